@@ -1,10 +1,10 @@
-//! A client that sends whatever it likes, with a valid certificate for one export.
+//! A client that sends whatever it likes, with a valid certificate for one export, and an admin that forges blocks.
 
 use std::fs;
 
 use client::{Client, FilePath, LastLink, Options};
 use runtime::{Clock, Tasks};
-use testkit::cluster::Cluster;
+use testkit::cluster::{Cluster, eventually};
 use tonic::{Response, Status};
 use types::{
     AttributeChanges, BlockId, Change, CloneRange, Content, Create, Credentials, Extent, FileExtent, FileKind, Lin,
@@ -303,6 +303,54 @@ impl Attack {
         Ok(NewExtent { extent, pg_version: PgVersion(pg_version), acknowledged })
     }
 
+    /// Tries to destroy a block of a locked snapshot, and to publish another under its digest.
+    async fn forge_blocks_as_admin(&self) {
+        let cli = self.cluster.cli_without_cluster();
+        cli.ok("snapshot lock monday --for 1h");
+        let to = Certificate::create(&self.cluster, "eve", "--role admin").endpoint(0).connect().await.unwrap();
+        let opened = to.namespace().open_session(v1::OpenSessionRequest::default()).await.unwrap();
+        let own = BlockId { session: SessionId(opened.into_inner().session), sequence: 1 };
+        let lin = self.lin("/secret/data").await;
+        let victim = self.first_extent(lin).await;
+        let groups = to.namespace().placement_groups(v1::PlacementGroupsRequest {}).await.unwrap().into_inner().groups;
+        let group = groups.iter().find(|group| group.id != victim.pg.0).unwrap();
+        let data = vec![0; victim.block_length as usize];
+        let other = block::encode(&data).unwrap();
+        let replicate = async |id: BlockId, digest: types::Digest| {
+            let block =
+                v1::StoredBlock { id: Some(id.into()), digest: digest.0.to_vec().into(), stored: other.stored.clone() };
+            code(to.call(v1::ReplicateRequest { pg: group.id, pg_version: group.version, blocks: vec![block] }).await)
+        };
+        assert_eq!(replicate(victim.block, victim.digest).await, "denied");
+        assert_eq!(replicate(victim.block, other.digest).await, "denied");
+        assert_eq!(replicate(BlockId { session: self.session, sequence: 9 }, other.digest).await, "denied");
+        assert_eq!(replicate(BlockId { session: SessionId(1 << 40), ..own }, other.digest).await, "no_session");
+        assert_eq!(replicate(own, victim.digest).await, "bad_block");
+        assert_eq!(replicate(own, other.digest).await, "ok");
+
+        let extent = Extent { block: own, pg: PgId(group.id), ..victim.clone() };
+        let forged = NewExtent { extent, pg_version: PgVersion(group.version), acknowledged: ReplicaSet(0b111) };
+        let changes = vec![v1::NumberedChange { sequence: 1, change: write(lin, forged).try_into().ok() }];
+        let executed =
+            to.namespace().execute(v1::ExecuteRequest { session: own.session.0, low_water: 1, changes }).await;
+        let result = client::ChangeResult::try_from(executed.unwrap().into_inner().results.remove(0)).unwrap();
+        assert_eq!(result.unwrap_err().code, "too_few_replicas");
+
+        let restore = async |extent: Extent, data: &[u8]| {
+            let request = v1::RestoreBlockRequest { extent: Some(extent.into()), data: data.to_vec().into() };
+            code(to.verification().restore_block(request).await)
+        };
+        let original = fs::read(self.cluster.path("data")).unwrap();
+        assert_eq!(restore(Extent { digest: other.digest, ..victim.clone() }, &data).await, "wrong_digest");
+        assert_eq!(restore(victim, &original).await, "ok");
+
+        assert!((1..=3).all(|node| self.cluster.cli(node).bytes("fs cat /secret/data") == original));
+        for method in ["Blocks/Replicate", "Verification/RestoreBlock"] {
+            let is_denial = |line: &str| ["eve", "access.deny", method].iter().all(|part| line.contains(part));
+            eventually(method, || cli.ok("--json audit --limit 1000").lines().any(is_denial));
+        }
+    }
+
     /// Changes the export and the user while connections to all nodes stay open.
     async fn lose_access(&self) {
         let viewer = Certificate::create(&self.cluster, "dashboard", "--role viewer");
@@ -356,5 +404,6 @@ async fn client_reaches_nothing_outside_its_export() {
     Box::pin(attack.read_outside()).await;
     Box::pin(attack.change_outside()).await;
     Box::pin(attack.steal_sessions_and_blocks()).await;
+    Box::pin(attack.forge_blocks_as_admin()).await;
     Box::pin(attack.lose_access()).await;
 }

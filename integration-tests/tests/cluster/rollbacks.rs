@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 use testkit::cluster::{Cli, Cluster, eventually};
 
+use super::runbooks::lin;
 use crate::support::{Webhook, write_random};
 
 const DEADLINE: Duration = Duration::from_mins(2);
@@ -69,6 +70,26 @@ fn older_copy_is_repaired_before_the_cluster_is_healthy() {
         assert!(cluster.cli(3).ok("fs ls /").contains("late"), "{disks:?}");
     }
     assert!(cluster.nodes().iter().all(|node| !node.log().contains("panicked")));
+}
+
+#[test]
+fn metadata_older_than_the_volume_repeats_no_block_id() {
+    let mut cluster = Cluster::formed(1).unwrap();
+    let cli = cluster.cli(1);
+    cluster.node(1).terminate(DEADLINE).unwrap();
+    copy(&cluster, "n1/data", "old-data");
+    cluster.node(1).start().unwrap();
+    (0..10).for_each(|number| put(&cli, &format!("lost-{number}")));
+    let last_lost = lin(&cli, "/lost-9");
+    cluster.node(1).terminate(DEADLINE).unwrap();
+    copy(&cluster, "old-data", "n1/data");
+    cluster.node(1).start().unwrap();
+
+    put(&cli, "new");
+    assert!(lin(&cli, "/new") > last_lost);
+    assert!(cli.bytes("fs cat /new") == fs::read(cluster.path("new")).unwrap());
+    assert!(cluster.node(1).log().contains("a volume is newer than the metadata"));
+    cli.ok("fsck");
 }
 
 #[test]

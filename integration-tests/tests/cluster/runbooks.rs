@@ -63,6 +63,11 @@ fn assert_stored(cli: &Cli, name: &str) {
     assert!(cli.bytes(&format!("fs cat /{name}")) == fs::read(cli.dir().join(name)).unwrap(), "{name}");
 }
 
+/// Returns a file's LIN, which is the revision that created or reserved it.
+pub fn lin(cli: &Cli, path: &str) -> u64 {
+    cli.json(&format!("fs stat {path}"))["lin"].as_u64().unwrap()
+}
+
 /// Forms a cluster of the first three nodes.
 fn form(cluster: &Cluster) {
     cluster.cli(1).ok("cluster init --bootstrap-expect 3");
@@ -126,6 +131,8 @@ fn survivor_continues_alone_and_fences_the_former_members() {
     // The survivor misses a file and a backup, and loses a block.
     put(&cluster.cli(2), "late");
     cluster.cli(2).ok("backup run daily");
+    cluster.cli(2).ok(&format!("fs mkdir -p {}", "/lost".repeat(100)));
+    let last_lost = lin(&cluster.cli(2), &"/lost".repeat(100));
     [2, 3].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
     corrupt_replica(&cluster, "damaged");
 
@@ -146,6 +153,7 @@ fn survivor_continues_alone_and_fences_the_former_members() {
     assert_stored(&survivor, "intact");
     survivor.exits(7, "fs cat /damaged");
     put(&survivor, "alone");
+    assert!(lin(&survivor, "/alone") > last_lost, "revisions, and so the IDs of blocks, are used again");
     let report = shell(&context, &heal);
     assert!(report.contains("/damaged: healed"), "{report}");
     until_healthy(&context, &["n1"]);

@@ -278,6 +278,16 @@ impl Attack {
             assert_eq!(restored(&format!("home/conflict-{node}")), format!("published {node}").as_bytes());
         }
     }
+
+    /// Gives every node a replica of every block, also where it has other bytes under that ID.
+    fn repair_conflicting_blocks(&self) {
+        self.cli.ok("pool set default --replicas 5");
+        for node in 1..=5 {
+            // A node prefers its own replica.
+            let read = || self.cluster.cli(node).run(&format!("fs cat /home/conflict-{node}")).text();
+            eventually("the published block", || read() == format!("published {node}"));
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -291,4 +301,5 @@ async fn client_neither_forges_blocks_nor_evades_quotas_nor_stops_backups() {
     Box::pin(attack.rewrite_with_other_bytes()).await;
     Box::pin(attack.store_extreme_files()).await;
     attack.back_up_and_restore();
+    attack.repair_conflicting_blocks();
 }

@@ -163,8 +163,8 @@ impl BlockStore {
     /// placement group.
     ///
     /// # Errors
-    /// A block is invalid, its ID exists with another digest, the volume is full, or I/O failed. Some blocks of a
-    /// failed put may have been stored.
+    /// A block is invalid, its ID exists with another digest, it would replace a live block with other content, the volume
+    /// is full, or I/O failed. Some blocks of a failed put may have been stored.
     pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<(), BlockStoreError> {
         self.check_not_deleted()?;
         let bytes = blocks.iter().map(|block| block.stored.len() as u64).sum();

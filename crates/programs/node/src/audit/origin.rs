@@ -75,6 +75,7 @@ impl Origin {
         let reason = match failure.code {
             _ if failure.kind == ErrorKind::Denied => Some(failure.message),
             ErrorCode::OverLimit | ErrorCode::TooManySessions => Some(failure.message),
+            ErrorCode::BadBlock | ErrorCode::WrongDigest => Some(failure.message),
             ErrorCode::NoInode if matches!(self.principal(), Principal::Client(_)) => outside_export(daemon, &failure),
             _ => None,
         };

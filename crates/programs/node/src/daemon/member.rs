@@ -1,14 +1,13 @@
 //! The handles of a node that belongs to a cluster.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use auth::{Credentials, Identity, Keystore, Roots, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
 use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
-use cluster::membership::RevocationSync;
+use cluster::membership::{RevocationSync, skip_past_volumes};
 use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
 use cluster::time::ClockTracker;
@@ -16,7 +15,7 @@ use cluster::{ClusterError, ReplicatedState};
 use gateway::Gateway;
 use parking_lot::Mutex;
 use runtime::Tasks;
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 use types::{ErrorKind, NodeId};
 use wire::{ErrorCode, Failure};
 
@@ -38,8 +37,8 @@ pub struct Member {
     pub state: ReplicatedState,
     pub metadata_space: MetadataSpace,
     pub space_meter: SpaceMeter,
-    /// Caches that the first pool exists; pools are never deleted.
-    pub is_formed: AtomicBool,
+    /// Caches the success of [`Self::require_formed`]; pools are never deleted.
+    pub is_formed: OnceCell<()>,
     /// Admits one `fsck` at a time.
     pub fsck_slot: Arc<Semaphore>,
 
@@ -226,15 +225,18 @@ impl Member {
         }
     }
 
-    /// Fails until the first pool exists, without which blocks cannot be placed.
+    /// Fails until the first pool exists, without which blocks cannot be placed. The first success also ensures that no
+    /// new session gets the ID of blocks that are already on the volumes.
     pub async fn require_formed(&self) -> Result<(), ClusterError> {
-        if self.is_formed.load(Ordering::Relaxed) {
+        if self.is_formed.initialized() {
             return Ok(());
         }
         let (pools, nodes) =
             self.state.read(|view| Ok::<_, ClusterError>((view.pools()?.len(), view.nodes()?.len()))).await?;
         if pools > 0 {
-            self.is_formed.store(true, Ordering::Relaxed);
+            let volumes = self.volumes.ids();
+            Box::pin(self.is_formed.get_or_try_init(|| skip_past_volumes(&self.state, &self.volumes, &volumes)))
+                .await?;
             return Ok(());
         }
         let expected = self.identity.bootstrap_expect;

@@ -1,7 +1,6 @@
 //! Assembles a [`Member`] from the data directory and starts it.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use auth::{Acquaintances, Credentials, Identity, Keystore, Roots, TokenStore};
 use blockstore::volumes::Volumes;
@@ -117,7 +116,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         config: config.clone(),
         background,
         state,
-        is_formed: AtomicBool::new(false),
+        is_formed: tokio::sync::OnceCell::new(),
         fsck_slot: Arc::new(tokio::sync::Semaphore::new(1)),
         volumes,
         volume_tasks: Mutex::default(),

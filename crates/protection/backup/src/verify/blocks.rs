@@ -53,7 +53,13 @@ async fn lost_block(
     if !context.blocks.read(&extent).await.is_err_and(|error| error.kind != ErrorKind::NotFound) {
         return Ok(None);
     }
-    let path = runtime::blocking(move || path_of(&view, lin)).await?;
+    let lost = extent.clone();
+    let describe = move || {
+        // Saves a search when the block is restored.
+        view.cache_digest(&lost)?;
+        path_of(&view, lin)
+    };
+    let path = runtime::blocking(describe).await?;
     Ok(Some(v1::LostBlock { path: path.into(), extent: Some(extent.into()) }))
 }
 

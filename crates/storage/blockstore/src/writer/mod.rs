@@ -142,6 +142,8 @@ impl Writer {
 
     /// Returns the deduplicated records that must be written: new, quarantined or suspect blocks, and blocks moving to
     /// another placement group, as when a client retries a partly replicated put on a different group.
+    ///
+    /// A record that would replace a live one is verified against its digest, since the CRCs prove nothing about its content.
     fn fresh(&self, records: Vec<NewRecord>, changes: &Changes<'_>) -> Result<Vec<NewRecord>, BlockStoreError> {
         let mut seen = BTreeMap::new();
         let mut fresh = Vec::new();
@@ -153,6 +155,10 @@ impl Writer {
             check_digest(id, known, given)?;
             let is_current = |row: Row| row.is_live() && row.pg == record.header.pg && !self.suspects.contains(&row);
             if !row.is_some_and(is_current) && seen.insert(id, given).is_none() {
+                if row.is_some_and(|row| row.is_live()) {
+                    block::decode_shared(&record.payload, &given)
+                        .map_err(|source| BlockStoreError::BadBlock { id, source })?;
+                }
                 fresh.push(record);
             }
         }

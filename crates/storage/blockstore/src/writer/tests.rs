@@ -2,7 +2,6 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
 use runtime::{ByteBudget, FileHook, FileOperation, Metrics};
 use tokio::sync::oneshot;
 use types::{PgId, SessionId};
@@ -49,14 +48,16 @@ fn writer(dir: &Path, files: &Files, queue: mpsc::Receiver<Command>) -> Writer {
 }
 
 fn record(sequence: u64, length: usize) -> NewRecord {
-    let payload = Bytes::from(vec![7; length]);
+    let mut plain = vec![0; length];
+    runtime::Seed::fixed(sequence).fill(&mut plain);
+    let block::Encoded { stored: payload, digest, plain_length } = block::encode(&plain).unwrap();
     let header = RecordHeader {
         kind: RecordKind::Block,
         id: BlockId { session: SessionId(1), sequence },
         pg: PgId(1),
-        digest: Digest::default(),
-        plain_length: 0,
-        payload_length: u32::try_from(length).unwrap(),
+        digest,
+        plain_length,
+        payload_length: u32::try_from(payload.len()).unwrap(),
         payload_crc: crc32fast::hash(&payload),
         synced_before: 0,
     };

@@ -55,6 +55,17 @@ async fn put_is_idempotent_and_rejects_digest_mismatch() {
 }
 
 #[tokio::test]
+async fn put_to_another_group_cannot_replace_a_block_with_other_content() {
+    let dir = Dir::new();
+    let store = dir.open().await;
+    let block = block_of(1, b"one");
+    store.put(vec![block.clone()]).await.unwrap();
+    let forged = NewBlock { pg: PgId(2), digest: block.digest, ..block_of(1, b"other") };
+    assert!(matches!(store.put(vec![forged]).await, Err(BlockStoreError::BadBlock { .. })));
+    assert_contains(&store, &[block]).await;
+}
+
+#[tokio::test]
 async fn put_rejects_invalid_block() {
     let dir = Dir::new();
     let store = dir.open().await;

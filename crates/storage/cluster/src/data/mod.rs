@@ -1,6 +1,7 @@
 //! The block data path: quorum writes to a placement group, and reads from any node that has the block.
 
 mod acknowledgements;
+mod digests;
 mod in_flight;
 mod mover;
 mod read;
@@ -9,8 +10,10 @@ mod uploads;
 mod write;
 
 pub use acknowledgements::Acknowledgements;
+pub use digests::search_digests;
 pub use mover::BlockMover;
 pub(crate) use read::SearchScope;
 pub use read::{BlockReader, CloudSource, to_message};
+pub(crate) use shards::invalid_block;
 pub use uploads::{Uploads, VerifiedBlock, verify_blocks};
 pub use write::{BlockWriter, Put, StoredBlock};

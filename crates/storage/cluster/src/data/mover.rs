@@ -48,7 +48,11 @@ impl Loaded {
         let length = block::plain_length(&stored).map_err(|error| invalid_block(id, &error))?;
         let shards = match scheme {
             Some(scheme) => runtime::blocking(move || block::erasure::split(&stored, digest, scheme)).await,
-            None => Ok(Vec::new()),
+            // The move frees the other replicas, so this one must be right. Splitting verifies it too.
+            None => {
+                block.verify(digest).await?;
+                Ok(Vec::new())
+            }
         };
         Ok(Self { from, block, length, shards: shards.map_err(|error| invalid_block(id, &error))? })
     }

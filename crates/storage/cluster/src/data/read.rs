@@ -70,7 +70,7 @@ pub struct BlockReader {
     pub(super) clock: Clock,
     cloud: Option<Arc<dyn CloudSource>>,
     /// Replicas with another digest count as absent.
-    digest: Option<Digest>,
+    pub(super) digest: Option<Digest>,
 }
 
 impl BlockReader {

@@ -86,13 +86,16 @@ struct ShardReader<'a> {
     group: &'a PlacementGroup,
     scheme: ErasureScheme,
     block: BlockId,
+    /// Whole shards of a block with another digest count as absent.
+    digest: Option<Digest>,
     /// Nodes that are probably down, although they may not count as offline yet.
     overdue: BTreeSet<NodeId>,
 }
 
 impl<'a> ShardReader<'a> {
     fn new(reader: &BlockReader, group: &'a PlacementGroup, scheme: ErasureScheme, block: BlockId) -> Self {
-        Self { reader: reader.expecting_any(), group, scheme, block, overdue: reader.peers.liveness.overdue() }
+        let overdue = reader.peers.liveness.overdue();
+        Self { reader: reader.expecting_any(), group, scheme, block, digest: reader.digest, overdue }
     }
 
     fn is_overdue(&self, index: u8) -> bool {
@@ -185,11 +188,10 @@ impl<'a> ShardReader<'a> {
         let found = StoredBlock::try_from(found)?;
         let invalid = |error| invalid_block(self.block, &error);
         if verify == Verify::Digest {
-            let StoredBlock { stored, digest, .. } = found.clone();
-            blocking(move || block::decode_shared(&stored, &digest)).await.map_err(invalid)?;
+            found.verify(found.digest).await?;
         }
         let shard = Shard::parse_stored(&found.stored, self.scheme, index).map_err(invalid)?;
-        Ok(Some((found, shard)))
+        Ok(self.digest.is_none_or(|digest| digest == shard.stripe.digest).then_some((found, shard)))
     }
 
     /// Looks for a shard as for a replica whose group is the members that hold its index.
@@ -216,6 +218,6 @@ impl<'a> ShardReader<'a> {
     }
 }
 
-pub(super) fn invalid_block(block: BlockId, error: &BlockError) -> Failure {
+pub(crate) fn invalid_block(block: BlockId, error: &BlockError) -> Failure {
     Failure::new(error.kind(), ErrorCode::CorruptBlock, format!("block {block}: {error}"))
 }

@@ -8,7 +8,7 @@ use runtime::Clock;
 use types::{Action, Node, NodeId, Operation, PoolOperation};
 use wire::peer;
 
-use super::{Health, Mode, NodeState, NodeStates};
+use super::{Health, Mode, NodeState, NodeStates, revision_gap};
 use crate::ClusterError;
 use crate::net::{Peers, Traffic, is_from_peer};
 
@@ -35,11 +35,11 @@ pub async fn running_nodes(peers: &Peers, address: &str, clock: &Clock) -> Vec<S
     Vec::new()
 }
 
-/// Returns the operations that fence all nodes but `survivor`, let that accept writes alone, and end all sessions. The
-/// controllers then remove the fenced nodes like any other whose data has been given up.
+/// Returns the operations that skip the revisions of the lost changes, fence all nodes but `survivor`, let that accept writes
+/// alone, and end all sessions. The controllers then remove the fenced nodes like any other whose data has been given up.
 pub fn continue_alone(view: &View, survivor: NodeId) -> Result<Vec<Operation>, ClusterError> {
     let states = NodeStates::read(view)?;
-    let mut operations = Vec::new();
+    let mut operations = revision_gap::skip(revision_gap::GAP);
     for node in view.nodes()? {
         let before = states.of(node.id).clone();
         if node.id == survivor {

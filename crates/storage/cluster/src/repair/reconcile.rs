@@ -20,6 +20,7 @@ use runtime::Clock;
 use types::VolumeId;
 
 use super::losses::{LossReporter, Report};
+use crate::membership::skip_past_volumes;
 use crate::{ClusterError, ReplicatedState};
 
 /// How often to check whether a pass is due.
@@ -63,6 +64,7 @@ impl Reconciler {
         }
         // Catch up on blocks published while this node was offline.
         self.state.consensus.read().await?;
+        skip_past_volumes(&self.state, volumes, &[volume]).await?;
         // The pass consults the index, which does not know about deleted segment files.
         volumes.detect_lost_segments(volume).await?;
         if !volumes.is_reconciled(volume).await? {

@@ -94,7 +94,8 @@ impl Transaction<'_> {
         self.add_block(new.id, new.pg, share)?;
         // Nothing leads from a block to its files.
         self.convert_if_wanted(None, &group, new.length)?;
-        Ok(self.queue_missing_replicas(new, &group)?)
+        self.queue_missing_replicas(new, &group)?;
+        Ok(())
     }
 
     fn count_tiered(&mut self, copy: &CloudCopy, blocks: i64) -> Result<(), StoreError> {

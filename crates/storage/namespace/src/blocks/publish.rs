@@ -89,11 +89,11 @@ impl Transaction<'_> {
         Ok(pg)
     }
 
-    /// Queues repair for the replicas that did not acknowledge the block.
-    pub fn queue_missing_replicas(&mut self, new: &NewReplicas, pg: &PlacementGroup) -> Result<(), StoreError> {
+    /// Queues repair for the replicas that did not acknowledge the block, and returns whether there are any.
+    pub fn queue_missing_replicas(&mut self, new: &NewReplicas, pg: &PlacementGroup) -> Result<bool, StoreError> {
         let missing = pg.replicas.iter().enumerate().filter(|&(index, _)| !new.acknowledged.contains(index));
         let nodes: BTreeSet<_> = missing.map(|(_, replica)| replica.node).collect();
-        if nodes.is_empty() { Ok(()) } else { self.set_missing(pg, new.id, &nodes) }
+        if nodes.is_empty() { Ok(false) } else { self.set_missing(pg, new.id, &nodes).map(|()| true) }
     }
 }
 

@@ -97,7 +97,9 @@ impl Transaction<'_> {
                     if !self.imported.contains_key(&extent.block) {
                         let pg = self.check_quorum(&new.replicas(), publish::Form::Replicas)?;
                         self.convert_if_wanted(Some(content.lin), &pg, extent.block_length)?;
-                        self.queue_missing_replicas(&new.replicas(), &pg)?;
+                        if self.queue_missing_replicas(&new.replicas(), &pg)? {
+                            self.under_replicated.push((extent.block, extent.digest));
+                        }
                     }
                 }
             }

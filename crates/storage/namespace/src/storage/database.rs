@@ -15,6 +15,7 @@ use self_cell::self_cell;
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
+use crate::storage::digests::DigestCache;
 
 /// Memtable size per family. With `atomic_flush`, one full memtable flushes all families.
 const MEMTABLE_BYTES: usize = 32 << 20;
@@ -65,6 +66,7 @@ pub struct Database {
     db: DB,
     /// The rows read through snapshots, for each family.
     rows_read: [AtomicU64; Family::ALL.len()],
+    pub digests: DigestCache,
 }
 
 impl Database {
@@ -89,7 +91,7 @@ impl Database {
             ColumnFamilyDescriptor::new(family.name(), options)
         });
         let db = DB::open_cf_descriptors(&options, dir, families).map_err(failed(dir, "opening"))?;
-        Ok(Self { db, rows_read: Family::ALL.map(|_| AtomicU64::new(0)) })
+        Ok(Self { db, rows_read: Family::ALL.map(|_| AtomicU64::new(0)), digests: DigestCache::default() })
     }
 
     /// Writes a batch without the RocksDB WAL; the Raft log serves as the WAL
@@ -190,6 +192,10 @@ pub struct DbSnapshot(OwnedSnapshot);
 impl DbSnapshot {
     pub fn new(database: Arc<Database>) -> Self {
         Self(OwnedSnapshot::new(database, |database| database.db.snapshot()))
+    }
+
+    pub fn digests(&self) -> &DigestCache {
+        &self.0.borrow_owner().digests
     }
 
     /// Like [`Rows::walk`], but does not count the rows as read.

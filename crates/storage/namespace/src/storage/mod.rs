@@ -10,6 +10,7 @@ pub mod cache;
 #[doc(hidden)]
 pub mod damage;
 pub mod database;
+pub mod digests;
 mod gaps;
 pub mod genesis;
 pub mod history;

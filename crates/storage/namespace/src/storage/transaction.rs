@@ -19,6 +19,7 @@ use crate::schema::tables::{Deadlist, Snapshots, Table, Versioned};
 use crate::storage::budget::{Budget, ROWS_MAX};
 use crate::storage::cache::RowCache;
 use crate::storage::database::{Database, Direction, Pairs, Rows};
+use crate::storage::digests::DigestCache;
 use crate::storage::history::history_key;
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
 use crate::storage::overlay::Overlay;
@@ -58,6 +59,7 @@ impl ApplyState {
 /// A write batch in progress. Each operation ends with [`Transaction::commit`] or [`Transaction::rollback`].
 pub struct Transaction<'a> {
     overlay: Overlay<'a>,
+    digests: &'a DigestCache,
     /// The progress row to be written with this batch.
     pub progress: ProgressRow,
     /// The leader's wall clock when it proposed the entry. Unlike state time it may jump either way.
@@ -80,6 +82,8 @@ pub struct Transaction<'a> {
     pub added_extents: BTreeMap<Lin, i64>,
     /// The blocks that the operation publishes as tiered; see [`types::Import::tiered`].
     pub imported: BTreeMap<types::BlockId, types::CloudCopy>,
+    /// The blocks that the operation publishes with a missing replica. Repair will ask for their digests.
+    pub under_replicated: Vec<(types::BlockId, types::Digest)>,
     /// The session that issued the operation; `None` for internal operations.
     pub caller: Option<SessionId>,
     /// The user on whose behalf it did so, if an export confines it.
@@ -114,6 +118,7 @@ impl<'a> Transaction<'a> {
         let before = Counts::of(&progress);
         Self {
             overlay: Overlay::new(database, cache),
+            digests: &database.digests,
             progress,
             leader_clock: Timestamp::default(),
             before,
@@ -125,6 +130,7 @@ impl<'a> Transaction<'a> {
             released: BTreeMap::new(),
             added_extents: BTreeMap::new(),
             imported: BTreeMap::new(),
+            under_replicated: Vec::new(),
             caller: None,
             caller_uid: None,
             is_unprivileged: false,
@@ -196,6 +202,9 @@ impl<'a> Transaction<'a> {
         debug_assert!(self.accounts.is_empty(), "quota charges must be settled before commit");
         debug_assert!(self.added_extents.values().all(|added| *added <= 0), "an inode must be saved after its extents");
         self.overlay.commit(&mut self.hasher);
+        for (block, digest) in self.under_replicated.drain(..) {
+            self.digests.insert(block, digest);
+        }
         self.changes_snapshots = false;
         let opened = std::mem::take(&mut self.opened_sessions);
         self.sessions = self.sessions.map(|sessions| sessions.saturating_add_signed(opened));
@@ -212,6 +221,7 @@ impl<'a> Transaction<'a> {
         self.several_pools = None;
         self.opened_sessions = 0;
         self.released.clear();
+        self.under_replicated.clear();
         self.added_extents.clear();
         self.accounts.clear();
     }

@@ -27,6 +27,11 @@ impl View {
         Ok(self.block_location(block)?.is_some())
     }
 
+    /// Returns whether an ID is taken by a live block: as its extents name it, or as volumes store it or one of its shards.
+    pub fn is_id_in_use(&self, id: BlockId) -> Result<bool, StoreError> {
+        Ok(self.uses_block(id)? || live_block(&*self.rows, id)?.is_some())
+    }
+
     /// Returns whether a block can still be published: its session is live and has neither published nor abandoned it.
     pub fn may_be_published(&self, block: BlockId) -> Result<bool, StoreError> {
         Ok(self.publishable_in(block.session)?(block.sequence))

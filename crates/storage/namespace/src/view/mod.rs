@@ -5,6 +5,7 @@ mod audit;
 mod blocks;
 mod changed_ranges;
 mod changes;
+mod digests;
 mod erasure;
 mod labels;
 mod leases;

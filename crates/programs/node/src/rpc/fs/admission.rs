@@ -3,7 +3,8 @@
 //! [`Subject`].
 //!
 //! A client is confined to its exports, its own sessions and the blocks of files that it may read. An admin or a node is
-//! confined to an export only if it asks to be, and is then still trusted with sessions and blocks.
+//! confined to an export only if it asks to be, and may then still use any session and read any block. Only nodes are
+//! trusted with the blocks that they write (docs/protocols/storage-data.md#untrusted-blocks).
 
 use std::net::IpAddr;
 
@@ -11,13 +12,14 @@ use auth::Caller;
 use cluster::ClusterError;
 use namespace::{Accessor, Need, View};
 use tonic::Request;
+use tonic::transport::server::UdsConnectInfo;
 use types::{
     Credentials, Errno, ErrorKind, Export, Lin, OperationError, Principal, SessionId, Subject, User, UserRole,
 };
 use wire::{CREDENTIALS_HEADER, EXPORT_HEADER, ErrorCode, Failure};
 
 use crate::daemon::Member;
-use crate::rpc::principal;
+use crate::rpc::{is_from_node, principal};
 
 /// What a request may access. The default is unrestricted.
 #[derive(Clone, Default)]
@@ -30,6 +32,8 @@ pub struct Admission {
     pub client: Option<User>,
     /// The session whose own leases a read does not recall.
     pub reading_session: Option<SessionId>,
+    /// Whether the caller's blocks, and its claims about them, must be verified.
+    pub is_untrusted: bool,
 }
 
 /// What a request asks for, and who sent it.
@@ -48,13 +52,20 @@ pub fn admit<'a, T>(
 ) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
     let claim = Claim::of(request);
     let reading_session = wire::reading_session(request.metadata());
+    let is_untrusted = !is_from_node(request) && !is_from_this_process(request);
     async move {
         let admission = match claim? {
             Some(claim) => check_cached(member, move |view| claim.admit(view)).await?,
             None => Admission::default(),
         };
-        Ok(Admission { reading_session, ..admission })
+        Ok(Admission { reading_session, is_untrusted, ..admission })
     }
+}
+
+/// The node's own gateway calls it through the Unix socket.
+fn is_from_this_process<T>(request: &Request<T>) -> bool {
+    let peer = request.extensions().get::<UdsConnectInfo>().and_then(|socket| socket.peer_cred?.pid());
+    peer.is_some_and(|pid| u32::try_from(pid) == Ok(std::process::id()))
 }
 
 /// Runs a check on the local state. A failure may only mean that this node lags, so it is confirmed by a linearizable read.
@@ -114,7 +125,7 @@ impl Claim {
         }
         // A node's sessions serve the clients of all exports, so their handles vouch for nobody.
         subject.principal = Some(self.principal.clone()).filter(|principal| !matches!(principal, Principal::Node(_)));
-        Ok(Admission { export: Some(export), subject: Some(subject), client, reading_session: None })
+        Ok(Admission { export: Some(export), subject: Some(subject), client, ..Admission::default() })
     }
 
     fn export_of(&self, view: &View, user: &User, address: Option<IpAddr>) -> Result<Export, ClusterError> {
@@ -187,6 +198,6 @@ fn find_export(view: &View, name: &str) -> Result<Export, ClusterError> {
     }
 }
 
-fn denied(message: String) -> ClusterError {
+pub fn denied(message: String) -> ClusterError {
     Failure::new(ErrorKind::Denied, ErrorCode::Denied, message).into()
 }

@@ -8,14 +8,15 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use namespace::{Need, View};
 use tonic::{Request, Response};
 use types::{
-    BlockId, BlockPart, ErrorKind, FileExtent, Lin, OperationError, PgId, PgVersion, PlacementGroup, SnapshotId,
+    BlockId, BlockPart, ErrorKind, FileExtent, Lin, OperationError, PgId, PgVersion, PlacementGroup, Principal,
+    SnapshotId,
 };
 use wire::v1::blocks_server::Blocks;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
 
-use super::admission::{Admission, admit, check, check_cached};
+use super::admission::{Admission, admit, check, check_cached, denied};
 use crate::daemon::{IoKind, Member};
-use crate::rpc::{budget, service, too_many};
+use crate::rpc::{budget, principal, service, too_many};
 
 /// Blocks per request. The message size limit bounds their bytes.
 const BLOCKS_MAX: usize = 4096;
@@ -33,17 +34,18 @@ impl Blocks for BlocksService {
         let started = member.platform.clock.now();
         let admission = admit(member, &request).await?;
         member.activity.record_client_io();
+        let writer = principal(&request)?;
         let v1::ReplicateRequest { pg, pg_version, blocks } = request.into_inner();
         let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
         let blocks = stored_blocks(blocks)?;
         let mut verified = Vec::new();
-        if let Some(user) = admission.client.as_ref().map(|user| user.name.clone()) {
+        if admission.is_untrusted {
             let ids: Arc<[BlockId]> = blocks.iter().map(|block| block.id).collect();
             let lengths: Arc<[_]> = blocks.iter().map(|block| (block.id, block.stored.len())).collect();
             let uploads = member.uploads.clone();
             let admit = move |view: &View| {
-                check_writable(view, &admission, &ids)?;
-                uploads.reserve(view, &user, &lengths)
+                check_writable(view, &admission, &writer, &ids)?;
+                admission.client.as_ref().map_or(Ok(()), |user| uploads.reserve(view, &user.name, &lengths))
             };
             check(member, admit).await?;
             verified = verify_blocks(&blocks).await?;
@@ -99,11 +101,33 @@ impl Blocks for BlocksService {
     }
 }
 
-fn check_writable(view: &View, admission: &Admission, blocks: &[BlockId]) -> Result<(), ClusterError> {
+/// Checks that blocks belong to the writer's own sessions, and may still be published.
+fn check_writable(
+    view: &View,
+    admission: &Admission,
+    writer: &Principal,
+    blocks: &[BlockId],
+) -> Result<(), ClusterError> {
     if admission.export.as_ref().is_some_and(|export| export.read_only) {
         return Err(OperationError::ReadOnlyExport.into());
     }
-    check_unpublished(view, admission, blocks)
+    for blocks in blocks.chunk_by(|block, next| block.session == next.session) {
+        let Some(&BlockId { session, .. }) = blocks.first() else { continue };
+        let may_be_published = view.publishable_in(session)?;
+        let stale = blocks.iter().copied().find(|block| !may_be_published(block.sequence));
+        if let Some(block) = stale
+            && view.is_id_in_use(block)?
+        {
+            return Err(denied(format!("block {block} holds file data, and cannot be written again")));
+        }
+        if view.session(session)?.ok_or(OperationError::NoSession { session })?.owner.as_ref() != Some(writer) {
+            return Err(denied(format!("session {session} does not belong to {writer}")));
+        }
+        if let Some(block) = stale {
+            return Err(OperationError::StaleBlock { block }.into());
+        }
+    }
+    Ok(())
 }
 
 /// Checks that blocks belong to a client's own sessions, and are not yet part of a file.

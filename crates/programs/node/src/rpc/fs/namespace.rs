@@ -364,7 +364,7 @@ fn keyed_requests(
     request.changes.into_iter().map(keyed).collect()
 }
 
-/// Makes the checks that precede the proposal of a session's changes: corrects what an untrusted client claims about blocks,
+/// Makes the checks that precede the proposal of a session's changes: corrects what an untrusted caller claims about blocks,
 /// and refuses growth while metadata space is low.
 pub async fn check_changes(
     member: &Member,
@@ -372,13 +372,16 @@ pub async fn check_changes(
     session: SessionId,
     requests: &mut [types::Request],
 ) -> Result<(), ClusterError> {
-    if admission.client.is_some() {
+    if admission.is_untrusted {
+        let is_client = admission.client.is_some();
         let mut extents = Vec::new();
         for change in client_changes(requests) {
             let new = change.new_extents();
-            check_mapped(new)?;
-            // The state machine rejects the blocks of other sessions.
-            extents.extend(new.iter_mut().filter(|new| new.extent.block.session == session));
+            if is_client {
+                check_mapped(new)?;
+            }
+            // The state machine rejects a client's blocks of other sessions.
+            extents.extend(new.iter_mut().filter(|new| !is_client || new.extent.block.session == session));
         }
         Box::pin(member.acknowledgements.verify(extents, &member.state, &member.reader)).await?;
     }
@@ -387,7 +390,7 @@ pub async fn check_changes(
 
 fn client_changes(requests: &mut [types::Request]) -> impl Iterator<Item = &mut Change> {
     requests.iter_mut().filter_map(|request| match &mut request.operation {
-        Operation::ChangeAs { change, .. } => Some(change),
+        Operation::Change(change) | Operation::ChangeAs { change, .. } => Some(change),
         Operation::Logged(logged) => Some(&mut logged.change),
         _ => None,
     })

@@ -1,7 +1,7 @@
 //! Writes must name the current version of their placement group (docs/protocols/storage-data.md#group-versions).
 
 use bytes::Bytes;
-use types::{BlockId, SessionId};
+use types::BlockId;
 use wire::{Endpoint, ErrorCode, Failure, v1};
 
 use crate::harness::Daemons;
@@ -11,9 +11,10 @@ async fn put_with_wrong_placement_version_is_rejected() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let connection = Endpoint::Unix(daemons.node(0).socket()).connect().await.unwrap();
+    let session = daemons.client(0).await.open_session("test").await.unwrap();
     let encoded = block::encode(b"some bytes").unwrap();
     let put = |pg_version| {
-        let id = BlockId { session: SessionId(1 << 40), sequence: 1 };
+        let id = BlockId { session: session.id(), sequence: 1 };
         let digest = Bytes::copy_from_slice(&encoded.digest.0);
         let block = v1::StoredBlock { id: Some(id.into()), digest, stored: encoded.stored.clone() };
         v1::ReplicateRequest { pg: 1, pg_version, blocks: vec![block] }

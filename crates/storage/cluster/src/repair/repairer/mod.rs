@@ -2,8 +2,9 @@
 //!
 //! The replicated state holds a repair queue for each node, ordered so that blocks with the fewest remaining replicas
 //! come first (docs/protocols/storage-data.md#write-quorum). Each node works through its own queue. It copies the
-//! encoded bytes from another node, the volume verifies their CRCs and syncs them, and only then an operation removes
-//! the entries. After a crash the entries remain and the next pass finds the blocks already on disk.
+//! encoded bytes from another node and verifies them against the digest in the state. The volume syncs them, and only
+//! then an operation removes the entries. After a crash the entries remain and the next pass finds the blocks already on
+//! disk.
 //!
 //! A member of a coded group copies its shard in the same way, or computes it from the other shards.
 //!
@@ -12,13 +13,13 @@
 //! that make no progress back off exponentially.
 
 mod destination;
+mod digests;
 mod search;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blockstore::NewBlock;
 use blockstore::volumes::Volumes;
 use control::Task;
 use futures::stream::{self, StreamExt as _};
@@ -26,13 +27,16 @@ use namespace::{Repair, View};
 use runtime::Clock;
 use runtime::metrics::{Counter, Metrics};
 use tokio::time::Instant;
-use types::{BlockId, NodeId, Operation, PgId, PlacementGroup, ReplicaOperation, ReplicaState, SessionId, VolumeId};
+use types::{
+    BlockId, Digest, NodeId, Operation, PgId, PlacementGroup, ReplicaOperation, ReplicaState, SessionId, VolumeId,
+};
 
-use self::destination::{Attempt, Destination};
+use self::destination::{Attempt, Destination, Expected};
+use self::digests::DigestSearch;
 use self::search::StraySearch;
 use super::{Activity, LossReporter};
 use crate::balance::recovery_settings;
-use crate::data::{BlockReader, SearchScope, StoredBlock, to_message};
+use crate::data::{BlockReader, SearchScope, StoredBlock};
 use crate::gc::RemovalLocks;
 use crate::net::Peers;
 use crate::pacing::transfer_time;
@@ -78,6 +82,7 @@ pub struct RepairContext {
 pub struct Repairer {
     context: RepairContext,
     pass: Pass,
+    digest_search: DigestSearch,
     repaired_replicas: Counter,
     repaired_bytes: Counter,
 }
@@ -88,6 +93,7 @@ impl Repairer {
         Self {
             context,
             pass: Pass::new(clock.now()),
+            digest_search: DigestSearch::default(),
             repaired_replicas: metrics.counter("node_repaired_replicas", "Block replicas repaired on this node"),
             repaired_bytes: metrics.counter("node_repaired_bytes", "Bytes fetched for replica repair"),
         }
@@ -98,7 +104,7 @@ impl Task for Repairer {
     type Error = ClusterError;
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
-        let Self { context, pass, .. } = self;
+        let Self { context, pass, digest_search, .. } = self;
         let state = &context.state;
         let now = clock.now();
         let node = state.node;
@@ -117,11 +123,12 @@ impl Task for Repairer {
             pass.skip_past(batch.end_of_group());
             return Ok(Duration::ZERO);
         };
+        let digests = digest_search.digests(state, &batch.repairs, after, clock).await?;
         // A stray replica that is being deleted must not be counted as repaired.
         let volume = destination.volume();
         let _lock = context.removal_locks.lock(volume).await;
         let started = clock.now();
-        let (blocks, fetched_bytes) = context.repair(&batch, &destination, pass.search.scope()).await;
+        let (blocks, fetched_bytes) = context.repair(&batch, &digests, &destination, pass.search.scope()).await;
         let pause = context.activity.pause(clock.now().duration_since(started), batch.share_percent).min(PAUSE_MAX);
         let failed = batch.repairs.len().saturating_sub(blocks.len());
         if failed > 0 {
@@ -154,11 +161,23 @@ impl RepairContext {
         destination.inspect_err(|error| tracing::debug!(%volume, %error, "volume is unavailable for repair")).ok()
     }
 
-    /// Returns the stored IDs of what was repaired and the bytes fetched, including those of failed attempts.
-    async fn repair(&self, batch: &Batch, destination: &Destination<'_>, scope: SearchScope) -> (Vec<BlockId>, u64) {
-        let attempts = stream::iter(batch.repairs.clone()).map(|Repair { pg, block, .. }| async move {
-            let stored = batch.stored_id(self.state.node, pg, block);
-            (stored, destination.repair(pg, stored, Box::pin(self.fetch(batch, pg, block, scope))).await)
+    /// Returns the stored IDs of what was repaired and the bytes fetched, including those of failed attempts. Skips the
+    /// blocks that are not in `digests`.
+    async fn repair(
+        &self,
+        batch: &Batch,
+        digests: &BTreeMap<BlockId, Digest>,
+        destination: &Destination<'_>,
+        scope: SearchScope,
+    ) -> (Vec<BlockId>, u64) {
+        let known: Vec<_> =
+            batch.repairs.iter().filter_map(|repair| Some((*repair, *digests.get(&repair.block)?))).collect();
+        let attempts = stream::iter(known).map(|(Repair { pg, block, .. }, digest)| async move {
+            let group = batch.groups.get(&pg).expect("a batch has the groups of its repairs");
+            let id = batch.stored_id(self.state.node, pg, block);
+            let shard = group.scheme.zip(group.replica_of(self.state.node).map(|own| own.shard));
+            let expected = Expected { id, pg, digest, shard };
+            (id, destination.repair(expected, Box::pin(self.fetch(group, block, expected, scope))).await)
         });
         let attempts: Vec<_> = attempts.buffer_unordered(CONCURRENCY).collect().await;
         let mut repaired = Vec::new();
@@ -176,28 +195,27 @@ impl RepairContext {
     /// Also tries the other local volumes, one of which may have held this replica before: first if it is being rebuilt.
     async fn fetch(
         &self,
-        batch: &Batch,
-        pg: PgId,
+        group: &PlacementGroup,
         block: BlockId,
+        expected: Expected,
         scope: SearchScope,
-    ) -> Result<NewBlock, ClusterError> {
-        let group = batch.groups.get(&pg).expect("a batch has the groups of its repairs");
-        if let Some((scheme, own)) = group.scheme.zip(group.replica_of(self.state.node)) {
-            return Ok(self.reader.recover_shard(group, scheme, block, own.shard, scope).await?.into_new(pg));
+    ) -> Result<StoredBlock, ClusterError> {
+        let reader = self.reader.expecting(expected.digest);
+        if let Some((scheme, index)) = expected.shard {
+            return reader.recover_shard(group, scheme, block, index, scope).await;
         }
-        let is_rebuilding = group.replica_of(self.state.node).is_some_and(|own| own.state == ReplicaState::Rebuilding);
-        let fetched = if is_rebuilding && let Ok(Some(found)) = self.volumes.get(block).await {
-            to_message(block, found)
-        } else {
-            match self.reader.read_remote(group, block, scope).await {
-                Ok(fetched) => fetched,
-                Err(error) => match self.volumes.get(block).await {
-                    Ok(Some(found)) => to_message(block, found),
-                    Ok(None) | Err(_) => return Err(error),
-                },
-            }
+        let local = || async {
+            let found = self.volumes.get(block).await.ok()?.filter(|found| found.digest == expected.digest)?;
+            Some(StoredBlock { id: block, digest: found.digest, stored: found.stored })
         };
-        Ok(StoredBlock::try_from(fetched)?.into_new(pg))
+        let is_rebuilding = group.replica_of(self.state.node).is_some_and(|own| own.state == ReplicaState::Rebuilding);
+        if is_rebuilding && let Some(found) = local().await {
+            return Ok(found);
+        }
+        match reader.read_remote(group, block, scope).await {
+            Ok(fetched) => Ok(fetched.try_into()?),
+            Err(error) => local().await.ok_or(error),
+        }
     }
 }
 

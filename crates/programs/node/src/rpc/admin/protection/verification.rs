@@ -5,13 +5,13 @@ use std::time::Duration;
 use backup::jobs::Verify;
 use backup::verify::{self, ReadData};
 use cluster::ClusterError;
-use cluster::data::{Put, StoredBlock};
+use cluster::data::{Put, StoredBlock, search_digests};
 use control::By;
 use runtime::OnError;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use types::{Action, ErrorKind, Extent, Name, SiteId, SnapshotId};
+use types::{Action, BlockLocation, ErrorKind, Extent, Name, SiteId, SnapshotId};
 use wire::v1::verification_server::Verification;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
 
@@ -114,8 +114,14 @@ impl Verification for AdminService {
         let member = self.daemon.member()?;
         let v1::RestoreBlockRequest { extent, data } = request.into_inner();
         let extent = Extent::try_from(extent.ok_or(InvalidMessage::Missing { field: "extent" })?)?;
-        let read = move |view: namespace::View| {
-            let Extent { block, digest, .. } = extent;
+        let block = extent.block;
+        let (location, view) = member.state.read(move |view| view.block_location(block).map(|at| (at, view))).await?;
+        // A block that has been freed or tiered meanwhile needs no healing.
+        let Some(from @ BlockLocation::Replicas { pg, id }) = location else {
+            return Ok(Response::new(v1::RestoreBlockResponse {}));
+        };
+        search_digests(view.clone(), vec![id]).await?;
+        let encode = move || {
             let invalid = || {
                 Failure::new(
                     ErrorKind::InvalidRequest,
@@ -123,20 +129,15 @@ impl Verification for AdminService {
                     format!("the data is not block {block}"),
                 )
             };
+            let digest = view.cached_digest(id).filter(|digest| *digest == extent.digest).ok_or_else(invalid)?;
             let stored = verify::encode_block(&extent, &data).ok_or_else(invalid)?;
-            // A block that has been freed or tiered meanwhile needs no healing.
-            let Some(types::BlockLocation::Replicas { pg, id }) = view.block_location(block)? else { return Ok(None) };
-            Ok::<_, ClusterError>(Some((view.placement_group(pg)?, id, StoredBlock { id: block, digest, stored })))
+            Ok::<_, ClusterError>((view.placement_group(pg)?, StoredBlock { id: block, digest, stored }))
         };
-        match member.state.read(read).await? {
-            Some((group, id, block)) if group.scheme.is_some() => {
-                let from = types::BlockLocation::Replicas { pg: group.id, id };
-                cluster::erasure::heal(&member.state, &member.survey, &member.mover(), from, block).await?;
-            }
-            Some((group, id, block)) => {
-                member.writer.replicate(Put { group, blocks: vec![StoredBlock { id, ..block }] }).await?;
-            }
-            None => {}
+        let (group, block) = runtime::blocking(encode).await?;
+        if group.scheme.is_some() {
+            cluster::erasure::heal(&member.state, &member.survey, &member.mover(), from, block).await?;
+        } else {
+            member.writer.replicate(Put { group, blocks: vec![StoredBlock { id, ..block }] }).await?;
         }
         Ok(Response::new(v1::RestoreBlockResponse {}))
     }

@@ -1,0 +1,63 @@
+//! Skips the revisions that a lost part of the cluster's history may have used (docs/protocols/storage-cluster.md#revisions).
+//!
+//! Sessions, and so blocks, take their IDs from revisions, as do inodes, snapshots, sites and backup sets. Volumes, clients
+//! and repositories outlive the metadata, and would take a new object for the old one with the same ID.
+
+use blockstore::volumes::Volumes;
+use control::State as _;
+use futures::future::join_all;
+use types::{
+    BlockId, Condition, Import, ImportLock, ImportStep, Operation, RecordUpdate, Revision, SessionId, VolumeId,
+};
+
+use crate::{ClusterError, ReplicatedState};
+
+/// Forty days of 5,000 operations a second. It cannot be much larger, because mounts need LINs below 2⁴⁴ to number the
+/// inodes of snapshots.
+pub(super) const GAP: u64 = 1 << 34;
+/// No cluster has issued such a session ID. Earlier releases let an admin store a block under any ID.
+const SESSION_MAX: u64 = 1 << 43;
+const LOCK: &str = "revision gap";
+
+/// Returns the operations that skip `count` revisions. They are those of a restore job, which every release can apply.
+pub(super) fn skip(count: u64) -> Vec<Operation> {
+    let step = ImportStep::ReserveLins { count };
+    vec![
+        RecordUpdate::default().put(LOCK, &ImportLock, Condition::Any).into(),
+        Operation::Import(Box::new(Import { lock: LOCK.to_owned(), step, tiered: Vec::new(), overwrite: false })),
+        RecordUpdate::default().delete::<ImportLock>(LOCK, Condition::Any).into(),
+    ]
+}
+
+/// Skips far past the sessions that have blocks on these volumes but are newer than the cluster's metadata. Ignores the
+/// volumes that cannot be listed.
+///
+/// # Errors
+/// There is no leader.
+pub async fn skip_past_volumes(
+    state: &ReplicatedState,
+    volumes: &Volumes,
+    ids: &[VolumeId],
+) -> Result<(), ClusterError> {
+    let mut revision = state.consensus.local_view()?.revision();
+    while let Some(session) = later_session(volumes, ids, revision).await {
+        // This read follows the listing, so it includes every session of this history that the listing has found.
+        revision = state.consensus.read().await?.revision();
+        if session.0 <= revision.0 {
+            continue;
+        }
+        tracing::error!(%session, %revision, "a volume is newer than the metadata; its newer blocks will be deleted");
+        for result in state.submit_all(skip(session.0 - revision.0 + GAP)).await? {
+            result?;
+        }
+        revision = Revision(session.0 + GAP);
+    }
+    Ok(())
+}
+
+/// Returns some session after `revision` that has a block on one of the volumes.
+async fn later_session(volumes: &Volumes, ids: &[VolumeId], revision: Revision) -> Option<SessionId> {
+    let after = BlockId { session: SessionId(revision.0), sequence: u64::MAX };
+    let listings = join_all(ids.iter().map(|volume| volumes.list(*volume, Some(after), 1))).await;
+    listings.into_iter().flatten().flatten().map(|block| block.session).filter(|session| session.0 < SESSION_MAX).max()
+}
