@@ -115,9 +115,24 @@ async fn user_gets_only_its_share_of_sessions_and_connections() {
     cluster.cli_without_cluster().ok("fs put DIR/file /by-the-admin");
 }
 
+/// Sends a request of empty changes over gRPC and over a data connection.
+async fn request_that_would_expand_is_refused(attacker: &Certificate) {
+    let request = v1::ExecuteRequest { changes: vec![v1::NumberedChange::default(); 100_000], ..Default::default() };
+    let channel = attacker.endpoint(0).connect().await.unwrap();
+    let over_grpc = channel.namespace().execute(request.clone()).await.unwrap_err();
+    let mut connection = attacker.data_connection().await;
+    let frame = Frame { path: v1::ExecuteRequest::PATH.to_owned(), body: Body::encode(request), ..Frame::default() };
+    frame.write(&mut connection).await.unwrap();
+    let response = Frame::read(&mut connection, 1000).await.unwrap();
+    for refusal in [over_grpc, tonic::Status::from_header_map(&response.metadata).unwrap()] {
+        assert!(refusal.message().contains("when decoded"), "{refusal:?}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn unfinished_requests_hold_only_their_users_memory() {
     let (cluster, attacker) = cluster_with_attacker("");
+    Box::pin(request_that_would_expand_is_refused(&attacker)).await;
     let used = || metric(&cluster, "used", "user_request_bytes");
     let refused = || metric(&cluster, "exceeded_total", "user_request_bytes");
     let length = 16_000_000_u32;

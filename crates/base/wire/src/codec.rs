@@ -1,9 +1,11 @@
-//! A protobuf codec with buffers sized for small messages.
+//! A protobuf codec with buffers sized for small messages, which checks the decoded size of a request before it decodes it.
 
 use std::marker::PhantomData;
 
+use bytes::Buf as _;
 use prost::Message;
-use tonic::codec::{BufferSettings, Codec};
+use tonic::Status;
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstCodec;
 
 /// The initial buffer size in bytes. tonic's default is 8 KiB per message, but most messages are a few hundred bytes,
@@ -31,13 +33,29 @@ where
     type Encode = T;
     type Decode = U;
     type Encoder = <ProstCodec<T, U> as Codec>::Encoder;
-    type Decoder = <ProstCodec<T, U> as Codec>::Decoder;
+    type Decoder = Protobuf<(), U>;
 
     fn encoder(&mut self) -> Self::Encoder {
         ProstCodec::<T, U>::raw_encoder(BufferSettings::new(BUFFER_LENGTH, WRITE_LENGTH))
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_LENGTH, WRITE_LENGTH))
+        Protobuf::default()
+    }
+}
+
+impl<U: Message + Default + 'static> Decoder for Protobuf<(), U> {
+    type Item = U;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
+        let message = buffer.copy_to_bytes(buffer.remaining());
+        crate::expansion::check::<U>(&message)?;
+        // The code that gRPC specifies for a message that cannot be parsed.
+        U::decode(message).map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_LENGTH, WRITE_LENGTH)
     }
 }

@@ -41,6 +41,12 @@ pub enum InvalidMessage {
         /// The path in the mask.
         path: String,
     },
+    /// The message is not in the encoding of Protocol Buffers.
+    #[error("the request is not a valid Protocol Buffers message")]
+    Encoding,
+    /// The repeated fields of a request would take too much memory.
+    #[error("a request of {length} bytes may take at most {limit} bytes when decoded: send fewer items at once")]
+    Expansion { length: usize, limit: usize },
     /// The value has no representation in this message.
     #[error("{what} cannot be sent in this message")]
     Unrepresentable {

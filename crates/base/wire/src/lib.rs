@@ -14,6 +14,7 @@ mod convert;
 pub mod data;
 mod endpoint;
 mod error_code;
+mod expansion;
 mod failure;
 mod identity;
 mod invalid;

@@ -65,6 +65,7 @@ impl Body {
 
     /// Decodes a message.
     pub fn decode<M: Payload>(self) -> Result<M, Status> {
+        crate::expansion::check::<M>(&self.message)?;
         let mut message = M::decode(self.message).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if message.blocks().count() != self.blocks.len() {
             return Err(Status::invalid_argument("the message and its frame differ in their number of blocks"));
