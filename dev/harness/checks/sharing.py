@@ -23,6 +23,8 @@ DELAY_SECONDS_MAX = 15
 LEASE_SECONDS = 5
 # A recalled directory gets no lease for a minute, so the turns rotate through enough of them.
 CACHED_DIRECTORIES = 40
+# A mount that has lost changes fails syncs with the first, and changes with the second.
+LOSS_ERRORS = errno.EIO, errno.EROFS
 
 
 class Client:
@@ -48,6 +50,16 @@ class Client:
     def unmount(self):
         self.process.terminate()
         self.process.communicate()
+
+    def refuses_changes(self):
+        """Returns whether the mount has become read-only. The change that this tries waits for all earlier ones, and never succeeds."""
+        try:
+            os.removexattr(self.root / "common", "user.absent")
+        except OSError as error:
+            if error.errno not in (errno.ENODATA, *LOSS_ERRORS):
+                raise
+            return error.errno == errno.EROFS
+        raise AssertionError("removed an attribute that was never set")
 
     @contextmanager
     def paused(self):
@@ -107,7 +119,8 @@ class Sharing(Workload):
     """Hands directories over between two mounts.
 
     The first turns have a healthy cluster: they tolerate no errors, and they measure the delay of each fault. Later turns
-    coincide with faults of the nodes, which can get any holder revoked, so `EIO` only ends the turn.
+    coincide with faults of the nodes, which can get any holder revoked, so `EIO` or `EROFS` only ends the turn. A
+    mount that has lost changes is read-only, and is mounted again before the next turn.
     """
 
     record = [*Workload.record, "synced", "undisturbed_seconds", "durations", "interrupted"]
@@ -157,12 +170,26 @@ class Sharing(Workload):
                 self.durations.append(seconds)
             if is_healthy and is_revoked and not fault:
                 self.report(f"{holder.name} was revoked without a fault")
+            if is_revoked and not self.mount_again_if_stopped(holder) and is_healthy:
+                self.report(f"{holder.name} accepts changes after it has lost some")
         except OSError as error:
             self.interrupted += 1
-            if is_healthy or error.errno != errno.EIO:
+            stopped = [client for client in self.clients if self.mount_again_if_stopped(client)]
+            if is_healthy or error.errno not in (LOSS_ERRORS if stopped else [errno.EIO]):
                 self.report(error)
         if self.steps == len(self.healthy_turns) - 1:
             self.pipe.send("the healthy turns are done")
+
+    def mount_again_if_stopped(self, client):
+        """Returns whether the mount had become read-only."""
+        if not client.refuses_changes():
+            return False
+        client.unmount()
+        if client.process.returncode == 0:
+            self.report(f"{client.name} was read-only, but its exit status reports no loss")
+        log(f"{client.name} has lost changes, and is mounted again")
+        client.mount()
+        return True
 
     def report(self, problem):
         self.problems.append(f"{self.name}: turn {self.steps} at {time.strftime('%T')}: {problem}")
@@ -248,8 +275,8 @@ class Sharing(Workload):
                 self.report(f"{holder.name} created {private}/exclusive exclusively, although it existed")
 
         # Any call may fail while the holder discards its changes, but only a sync counts as a report.
-        fails_with_eio(lambda: self.check_synced(holder, cached))
-        reports = [fails_with_eio(create_again), fails_with_eio(lambda: fsync(holder.root / private))]
+        fails_with([errno.EIO], lambda: self.check_synced(holder, cached))
+        reports = [fails_with(LOSS_ERRORS, create_again), fails_with([errno.EIO], lambda: fsync(holder.root / private))]
         self.check_synced(holder, cached)
         self.check_synced(holder, f"{private}/b")
         return any(reports)
@@ -278,11 +305,11 @@ class Sharing(Workload):
         return differences(self.synced, {path: data for path, data in found.items() if path in self.synced})
 
 
-def fails_with_eio(call):
+def fails_with(codes, call):
     try:
         call()
         return False
     except OSError as error:
-        if error.errno != errno.EIO:
+        if error.errno not in codes:
             raise
         return True

@@ -13,7 +13,7 @@ use super::{Certificate, DENIED};
 const EVERYONE: &str = "Cluster/ListAddresses Users/Renew Shares/ListSlots Health/* ServerReflection/* Enrolment/*";
 const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Describe Exports/VisibleSnapshots \
     Placement/ChoosePools Shares/Create Shares/List Shares/Get Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot \
-    Leases/ApplyLog Leases/PollRecalls Leases/Reset Leases/Headroom";
+    Leases/ApplyLog Leases/PollRecalls Leases/Reset Leases/Headroom Leases/ReportLoss";
 const VIEWER: &str = "Cluster/Status Alerts/List Notifications/List Pools/List Exports/List Snapshots/List Sites/List \
     Policies/Get Policies/List Schedules/Get Schedules/List Schedules/Status Snapshots/GetSpace \
     Exports/Get Sites/Get Snapshots/Get Quotas/Get Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \

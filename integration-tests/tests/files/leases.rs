@@ -33,25 +33,37 @@ fn incremental_backup_includes_buffered_file_with_lin_older_than_its_base() {
     let fields = ["path", "mode", "label", "recalled"].map(|key| listed[key].to_string());
     assert_eq!(fields, [r#""/data/sub""#, r#""exclusive""#, r#""scripted holder""#, "false"]);
     assert_eq!(cli.ok("--json fs leases /data/su"), "");
-    let status = || cli.command("status /data/sub/later").output().unwrap().stdout;
-    assert!(!holder.while_buffering(Change::Create(create(directory, "later")), status).is_empty());
 }
 
 #[test]
-fn du_of_a_client_includes_what_is_buffered_in_its_tree_and_disturbs_no_other() {
+fn silent_holder_keeps_its_changes_and_is_named_by_the_commands_that_it_concerns() {
     let mut cluster = Cluster::formed(1).unwrap();
-    cluster.cli(1).all_ok(&[
-        "fs mkdir -p /home/sub/deep /home/other",
+    let cli = &cluster.cli(1);
+    std::fs::create_dir(cluster.path("bucket")).unwrap();
+    cli.add_site("file://DIR/bucket");
+    cli.all_ok(&[
+        "fs mkdir -p /home/sub/deep /other",
         "export create home /home",
         "user create laptop --role client --export home",
+        "policy create other --site cloud /other",
     ]);
     let mut holder = Holder::new(&mut cluster);
     let directory = holder.lin("/home/sub/deep");
     holder.lease(directory);
+    let names_holder =
+        |command: &str| cli.exits(0, command).stderr.contains("(\"scripted holder\"), which did not answer");
+    for command in ["quota set /other --inodes 9", "quota list", "quota show /other", "backup run other", "fs du /home"]
+    {
+        assert!(!names_holder(command), "{command}");
+    }
     let laptop = cluster.cli_without_cluster();
-    // The holder does not answer now, so a flush request would cost it its lease.
-    laptop.ok("--context laptop fs du /other");
-    let total = || laptop.run_json("--context laptop fs du /").last_row();
-    assert_eq!(holder.while_buffering(Change::Create(create(directory, "late")), total)["bytes"], 4);
     assert_eq!(laptop.json("--context laptop fs df")["snapshot_bytes"], Value::Null);
+    // Together these wait for longer than a holder may ignore a recall.
+    for command in ["snapshot create monday", "export update home --no-root-squash"] {
+        assert!(names_holder(command), "{command}");
+    }
+    assert!(
+        !holder.while_buffering(Change::Create(create(directory, "late")), || names_holder("snapshot create tuesday"))
+    );
+    assert_eq!(cli.ok("fs cat --at tuesday /home/sub/deep/late"), "late");
 }

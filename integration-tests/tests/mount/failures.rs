@@ -88,7 +88,7 @@ fn write_back_error_reaches_fsync_and_close() {
             other.communicate(b'go')
         finally:
             signal_mount('a', signal.SIGCONT)
-        fails(errno.EDQUOT, os.rename, 'a/limited/own/file', 'a/limited/own/good')
+        fails(errno.EROFS, os.rename, 'a/limited/own/file', 'a/limited/own/good')
         fails(errno.EDQUOT, os.fsync, file)
         fails(errno.EDQUOT, os.close, file)
         assert len(read('a/limited/own/file')) == 1_000_000
@@ -140,7 +140,9 @@ fn unavailable_cluster_gives_eio_and_the_mount_recovers() {
 
 #[test]
 fn client_that_lost_its_lock_cannot_write() {
-    let Some(fixture) = Fixture::configured(1, "[sessions]\nlease_seconds = 3", &["a", "b"]) else { return };
+    let Some(fixture) = Fixture::configured(1, "[sessions]\nlease_seconds = 3", &["a", "b", "c", "d", "e"]) else {
+        return;
+    };
     fixture.python(
         "
         def overwrite(file): os.write(file, b'stale')
@@ -151,21 +153,28 @@ fn client_that_lost_its_lock_cannot_write() {
         write('a/source', os.urandom(1 << 17))
         source = os.open('a/source', os.O_RDONLY)
         # Whether the change itself finds the session expired depends on what the mount has cached, so it is repeated.
-        for number, change in enumerate([overwrite, overwrite, overwrite, extend, truncate, clone]):
-            stale, current = f'a/{number}', f'b/{number}'
+        # A write that is accepted and then discarded stops its mount.
+        changes = [overwrite, overwrite, overwrite, extend, truncate, clone]
+        for number, (mount, change) in enumerate(zip('cdeaaa', changes)):
+            stale, current = f'{mount}/{number}', f'b/{number}'
             first, second = os.open(stale, os.O_RDWR | os.O_CREAT), os.open(current, os.O_RDWR)
             fcntl.lockf(first, fcntl.LOCK_EX)
             os.fsync(first)
-            signal_mount('a', signal.SIGSTOP)
+            signal_mount(mount, signal.SIGSTOP)
             try:
                 fcntl.lockf(second, fcntl.LOCK_EX)
                 os.write(second, b'current')
                 os.close(second)
             finally:
-                signal_mount('a', signal.SIGCONT)
-            fails(errno.EIO, lambda: (change(first), os.fsync(first)))
+                signal_mount(mount, signal.SIGCONT)
+            accepted = []
+            fails(errno.EIO, lambda: (change(first), accepted.append(change), os.fsync(first)))
             fails(errno.EIO, fcntl.lockf, first, fcntl.LOCK_EX)
             fails(errno.EIO, os.ftruncate, first, 3)
+            if overwrite in accepted:
+                fails(errno.EROFS, open, stale, 'ab')
+                assert read(stale) == b'current', (number, read(stale)[:20])
+                continue
             with open(stale, 'ab') as reopened:
                 reopened.write(b'!')
             assert read(stale) == b'current!', (number, read(stale)[:20])
@@ -257,13 +266,13 @@ fn blocked_calls_can_be_interrupted() {
 
 #[test]
 fn file_that_lost_its_data_replaces_no_other() {
-    let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
+    let Some(mut fixture) = Fixture::new(1, &["a", "b"]) else { return };
     fixture.shell("head -c 9500000 /dev/urandom > filler");
     // The small write is lost with the change log, when the rename asks for a lease. The large one is lost at `close`.
     fixture.python(
         "
-        for size in 1_040_000, 2_000_000:
-            top = f'a/{size}'
+        for mount, size in ('a', 1_040_000), ('b', 2_000_000):
+            top = f'{mount}/{size}'
             shell(f'holdfast fs mkdir /{size} /{size}/stage /{size}/final /{size}/other')
             shell(f'holdfast quota set /{size} --bytes 10MiB; echo good | holdfast fs put - /{size}/final/file')
             eventually(lambda: b'counting' not in shell('holdfast quota list'))
@@ -272,22 +281,25 @@ fn file_that_lost_its_data_replaces_no_other() {
             file = os.open(f'{top}/stage/file', os.O_WRONLY | os.O_CREAT)
             fsync(top)
             os.write(file, bytes(size))
-            signal_mount('a', signal.SIGSTOP)
+            signal_mount(mount, signal.SIGSTOP)
             try:
                 other.communicate(b'go')
             finally:
-                signal_mount('a', signal.SIGCONT)
+                signal_mount(mount, signal.SIGCONT)
             try:
                 os.close(file)
             except OSError:
                 pass
-            fails(errno.EDQUOT, os.rename, f'{top}/stage/file', f'{top}/final/file')
-            fails(errno.EDQUOT, fsync, top)
+            # A lookup that precedes the first rename may be what finds the loss.
+            for code in (errno.EDQUOT, errno.EROFS), errno.EROFS:
+                fails(code, os.rename, f'{top}/stage/file', f'{top}/final/file')
+                fails(errno.EDQUOT, fsync, top)
             assert read(f'{top}/final/file').strip() == b'good'
         ",
     );
-    fixture.shell("umount a");
-    assert!(!fixture.mounts[0].1.wait().unwrap().success());
+    fixture.shell("umount a b");
+    assert!(fixture.mounts.iter_mut().all(|(_, mount)| !mount.wait().unwrap().success()));
+    fixture.shell("holdfast status > status || true; grep /1040000/stage/file status; grep /2000000/stage/file status");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use rustix::mount::{UnmountFlags, unmount};
 
 use super::Fixture;
+use crate::support::{PROMPT_ALERTS, Webhook};
 
 #[test]
 fn another_client_sees_logged_changes_and_takes_the_lease_away() {
@@ -113,14 +114,21 @@ fn lock_from_before_the_lease_is_respected() {
 }
 
 #[test]
-fn revoked_holder_reports_its_lost_changes() {
-    let Some(mut fixture) = Fixture::new(1, &["a", "b"]) else { return };
+fn revoked_holder_stops_and_reports_its_lost_changes() {
+    let Some(mut fixture) = Fixture::configured(1, PROMPT_ALERTS, &[]) else { return };
+    let webhook = Webhook::subscribe(&fixture.cluster.cli(1), "hook");
+    let log = std::fs::File::create(fixture.cluster.path("log")).unwrap();
+    fixture.mount_logging_to("a", &[], log.into());
+    fixture.mount("b", &[]);
     let node = fixture.cluster.node(1).pid().unwrap();
     fixture.python(&format!(
         "
         os.mkdir('a/d')
         write('a/d/good', b'good')
         write('a/d/temporary', b'')
+        os.mkdir('a/old')
+        write('a/old/file', b'original')
+        other = os.open('a/old/file', os.O_RDWR)
         fsync('a/d')
         # With the node stopped, the first change occupies the log's only request, and the write stays behind it.
         os.kill({node}, signal.SIGSTOP)
@@ -135,16 +143,33 @@ fn revoked_holder_reports_its_lost_changes() {
             write('b/d/good', b'newer')
         finally:
             signal_mount('a', signal.SIGCONT)
-        fails(errno.EIO, fsync, 'a')
+        # The mount may not know of the revocation yet.
+        fails(errno.EROFS, os.unlink, 'a/old/file')
+        for path in ['a', 'a/d', 'a/d/temporary'] * 2:
+            fails(errno.EIO, fsync, path)
         assert sorted(os.listdir('a/d')) == ['good', 'temporary']
-        fails(errno.EIO, os.rename, 'a/d/temporary', 'a/d/good')
-        assert read('a/d/good') == b'newer'
-        write('a/d/later', b'later')
-        fsync('a/d/later')
+        for change in [
+            (os.rename, 'a/d/temporary', 'a/d/good'), (os.link, 'a/d/temporary', 'a/d/link'), (os.mkdir, 'a/new'),
+            (write, 'a/d/later', b''), (os.open, 'a/old/file', os.O_WRONLY), (os.chmod, 'a/old', 0o700),
+            (os.write, other, b'x'), (os.ftruncate, other, 0), (os.posix_fallocate, other, 0, 4096),
+            (os.setxattr, other, 'user.name', b''),
+        ]:
+            fails(errno.EROFS, *change)
+        fcntl.flock(other, fcntl.LOCK_EX)
+        fcntl.flock(other, fcntl.LOCK_UN)
+        assert (read('a/d/good'), read('a/old/file')) == (b'newer', b'original')
         "
     ));
     unmount(fixture.cluster.path("a"), UnmountFlags::empty()).unwrap();
     assert!(!fixture.mounts[0].1.wait().unwrap().success());
+    webhook.wait_for("firing", "changes_lost");
+    fixture.mount("a", &[]);
+    fixture.shell(
+        "echo later > a/d/later; sync a/d/later
+        holdfast status > status || true
+        for name in \"$PWD/a on \" /d/renamed /d/temporary; do grep -F \"$name\" log; grep -F \"$name\" status; done
+        holdfast status --dismiss changes_lost; holdfast status > status || true; fails grep /d/renamed status",
+    );
 }
 
 #[test]

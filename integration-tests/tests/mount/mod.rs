@@ -26,7 +26,7 @@ def fails(code, call, *arguments):
     try:
         call(*arguments)
     except OSError as error:
-        assert error.errno == code, error
+        assert error.errno in (code if isinstance(code, tuple) else [code]), error
     else:
         raise AssertionError(f'{call.__name__} succeeded')
 def read(path):
@@ -104,9 +104,14 @@ impl Fixture {
     }
 
     pub fn mount(&mut self, name: &'static str, options: &[&str]) {
+        self.mount_logging_to(name, options, Stdio::inherit());
+    }
+
+    fn mount_logging_to(&mut self, name: &'static str, options: &[&str], log: Stdio) {
         fs::create_dir_all(self.cluster.path(name)).unwrap();
         let mut command = self.cluster.cli_without_cluster().command("mount");
-        let mut child = command.args(options).arg(self.cluster.path(name)).stdout(Stdio::piped()).spawn().unwrap();
+        command.args(options).arg(self.cluster.path(name));
+        let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
         self.mounts.push((name, child));

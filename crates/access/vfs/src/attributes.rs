@@ -331,6 +331,7 @@ impl Vfs {
         let Some(current) = self.cached_attributes(node) else { return false };
         let mode = changes.mode.map(|mode| mode & 0o7777);
         changes.size.is_none()
+            && self.stopped_by().is_none()
             && self.credentials().is_none_or(|who| who.owns(&current))
             && changes.uid.is_none_or(|uid| uid == current.uid)
             && changes.gid.is_none_or(|gid| gid == current.gid)

@@ -8,6 +8,7 @@
 //!   [`Vfs::open`] revalidates the file, and so does acquiring a lock.
 //! - **Without any lease, attributes are cached for [`CACHE_TTL`]** and names not at all. Extents and extended attributes are
 //!   cached as long as the inode's [`Version`] stays the same. Blocks are immutable, so the block cache never goes stale.
+//! - **A mount that has lost a change refuses all further ones**; see [`Vfs::stop_after_loss`].
 //! - **Permissions are not checked here.** The front end (for FUSE, the kernel) checks mode bits and ACLs. In an export
 //!   the cluster checks them too, for the [`Requester`] of the calling task; write-back and read-ahead keep that requester.
 //!
@@ -19,6 +20,7 @@ mod cache;
 mod directory;
 mod error;
 mod export;
+mod fail_stop;
 mod file;
 mod headroom;
 mod lease;
@@ -50,6 +52,7 @@ pub use wire::Requester;
 use crate::access::AccessTracker;
 use crate::attributes::{DetailsCache, details_cache};
 use crate::cache::AttributeCache;
+use crate::fail_stop::FailStop;
 use crate::file::{BlockCache, ExtentCache, Fragments, OpenFile};
 use crate::headroom::Allowances;
 use crate::lease::Local;
@@ -79,6 +82,7 @@ pub struct Vfs {
     dirty_bytes: AtomicUsize,
     /// See [`Version`].
     discards: AtomicU64,
+    fail_stop: OnceLock<FailStop>,
     rename_snapshots: OnceLock<fn(&mut [Snapshot])>,
     is_snapshot_name_reserved: AtomicBool,
     are_sticky_directories_protected: AtomicBool,
@@ -114,6 +118,7 @@ impl Vfs {
             open_files: Mutex::default(),
             dirty_bytes: AtomicUsize::new(0),
             discards: AtomicU64::new(0),
+            fail_stop: OnceLock::new(),
             rename_snapshots: OnceLock::new(),
             is_snapshot_name_reserved: AtomicBool::new(false),
             are_sticky_directories_protected: AtomicBool::new(false),
@@ -141,6 +146,7 @@ impl Vfs {
         self.sessions.begin_close();
         let flushed = self.flush_all().await;
         let discarded = self.local.lock().losses.first().map_or(Ok(()), Err);
+        self.finish_loss_reports().await;
         self.report_reads().await;
         flushed.and(discarded).and(self.sessions.close().await)
     }

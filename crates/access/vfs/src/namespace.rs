@@ -177,8 +177,8 @@ impl Vfs {
             return Ok(directory);
         }
         self.drain_changes_to(directory.lin).await?;
-        let parents = self.client.parents(directory.lin, directory.snapshot()).await?;
-        Ok(Node { lin: *parents.first().ok_or(Errno::STALE)?, ..directory })
+        let links = self.client.links(directory.lin, directory.snapshot()).await?;
+        Ok(Node { lin: links.first().ok_or(Errno::STALE)?.0, ..directory })
     }
 
     /// Creates a file, directory, symbolic link or special file.
@@ -292,7 +292,7 @@ impl Vfs {
         self.flush_intact(lin).await?;
         let change = Change::Link { lin, parent, name: name.clone() };
         if self.log_link(&change, lin, parent, &name).await.is_none() {
-            self.drain_log().await?;
+            self.drain_log_before_change().await?;
             self.flush_intact(lin).await?;
             let sent = self.attributes.stamp();
             let result = self.commit("create the link", change).await;
@@ -307,6 +307,7 @@ impl Vfs {
     /// Flushes a file that is about to get another name, and fails if it has lost data.
     async fn flush_intact(self: &Arc<Self>, lin: Lin) -> Result<()> {
         let error = self.write_back_node(Node::head(lin)).await;
+        self.ensure_writable()?;
         error.or_else(|| self.local.lock().losses.of(lin)).map_or(Ok(()), Err)
     }
 
@@ -374,7 +375,7 @@ impl Vfs {
             return Ok(Renamed { source, target });
         }
         // Asking for leases may have sent the log, and lost the source's data.
-        self.drain_log().await?;
+        self.drain_log_before_change().await?;
         if let Some(source) = source.filter(|_| target.is_some()) {
             self.flush_intact(source).await?;
         }

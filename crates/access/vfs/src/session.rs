@@ -103,12 +103,12 @@ impl Vfs {
         self.sessions.is_replaceable.store(false, Ordering::SeqCst);
     }
 
-    /// Runs a synchronous operation, once the changes that precede it have been committed.
+    /// Runs a synchronous change, once the changes that precede it have been committed.
     pub(crate) async fn after_log<T, F>(&self, operation: impl Fn(Session) -> F) -> Result<T>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        self.drain_log().await?;
+        self.drain_log_before_change().await?;
         self.sessions.run(operation).await
     }
 

@@ -29,6 +29,7 @@ mod status;
 mod transport;
 mod update;
 pub mod v1;
+pub mod warning;
 
 pub use alert::AlertCode;
 pub use connection::{BULK_LENGTH_MAX, Connection, MESSAGE_LENGTH_MAX, REQUEST_LENGTH_MAX};

@@ -11,7 +11,7 @@ use wire::{ConnectError, Endpoint, Requester};
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::rotation;
-use crate::ui::output::Output;
+use crate::ui::output::{Output, warn};
 
 /// Time allowed for closing the session of a failed or interrupted command.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -95,6 +95,8 @@ impl Invocation {
             }
             source => source.into(),
         })?;
+        let format = self.output.format();
+        client.on_warning(move |text| warn(format, &text));
         if let Some(requester) = &self.requester {
             client.attach(requester.clone()).await?;
         }

@@ -1,6 +1,7 @@
 //! Connects the `import` crate to this node.
 
 use cluster::data::{BlockWriter, Put};
+use cluster::leases::Holders;
 use cluster::maintenance::MetadataSpace;
 use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
@@ -29,7 +30,7 @@ impl import::Host for ImportHost {
     }
 
     fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
-        Box::pin(self.state.flush_holders())
+        Box::pin(self.state.flush_holders(Holders::ALL))
     }
 
     fn set_rule(

@@ -27,6 +27,7 @@ mod error;
 mod imports;
 mod lifecycle;
 mod metrics;
+mod mount_losses;
 mod passwords;
 mod rotation;
 mod rpc;

@@ -78,6 +78,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("job", Recovery::Dropped),
     ("job report", Recovery::Dropped),
     ("journal", Recovery::Dropped),
+    ("mount losses", Recovery::Dropped),
     ("next authority", Recovery::Dropped),
     ("node state", Recovery::Dropped),
     ("open job", Recovery::Dropped),

@@ -89,6 +89,11 @@ impl Client {
         self.router().add_addresses(addresses);
     }
 
+    /// Sets the function that gets the warnings which nodes attach to their responses. By default they are ignored.
+    pub fn on_warning(&self, handle: impl Fn(&str) + Send + Sync + 'static) {
+        self.router().on_warning.get_or_init(|| Box::new(handle));
+    }
+
     /// Names the admin socket of a node on this machine. A request that the nodes refuse from remote callers, because it names one
     /// of their directories or loopback addresses, is repeated there.
     pub fn set_local_socket(&self, socket: std::path::PathBuf) {

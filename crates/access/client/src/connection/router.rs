@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use runtime::{Clock, Seed};
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 use tracing::debug;
 use wire::{ConnectError, Connection, Endpoint, ErrorCode, Failure, RequestId, Requester};
@@ -44,6 +45,7 @@ const LEASE_WAITS_MAX: u32 = 10;
 const DETOUR: Duration = Duration::from_secs(60);
 
 type AnyMessage = Box<dyn Any + Send>;
+type WarningHandler = Box<dyn Fn(&str) + Send + Sync>;
 
 /// The timeout class of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +103,8 @@ pub struct Router {
     pub requester: OnceLock<Requester>,
     /// The session whose leases the reads do not recall.
     pub reading_session: Mutex<Option<types::SessionId>>,
+    /// Gets the warnings that accompany responses.
+    pub on_warning: OnceLock<WarningHandler>,
 }
 
 /// Counts failovers, so that concurrent failures of one endpoint cause only one.
@@ -133,6 +137,7 @@ impl Router {
             watchdog,
             requester: OnceLock::new(),
             reading_session: Mutex::default(),
+            on_warning: OnceLock::new(),
         }
     }
 
@@ -342,7 +347,9 @@ impl Router {
         let endpoint = self.current.lock().endpoint;
         let sent = async {
             let exchange = async {
-                let response = send(self.connection().await?).await.map(Response::into_inner);
+                let response = send(self.connection().await?).await;
+                let response = response.inspect(|response| self.pass_warnings(response.metadata()));
+                let response = response.map(Response::into_inner);
                 response.map_err(|status| ClientError::Rejected { action, failure: Failure::from(status) })
             };
             tokio::select! {
@@ -359,6 +366,12 @@ impl Router {
             let endpoint = self.endpoints().get(endpoint).map(Endpoint::name).unwrap_or_default();
             Err(ClientError::Timeout { action, endpoint, limit })
         })
+    }
+
+    fn pass_warnings(&self, metadata: &MetadataMap) {
+        if let Some(handle) = self.on_warning.get() {
+            wire::warning::received(metadata).for_each(handle);
+        }
     }
 
     /// Attempts a block transfer with the first usable endpoint among `addresses`. Returns `None` if the current node

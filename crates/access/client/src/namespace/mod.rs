@@ -214,14 +214,14 @@ impl Client {
         })
     }
 
-    /// Returns the directories that have a link to an inode.
+    /// Returns the links to an inode, each as its directory and its name.
     ///
     /// # Errors
     /// `NotFound` if the inode does not exist.
-    pub async fn parents(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<Vec<Lin>, ClientError> {
+    pub async fn links(&self, lin: Lin, snapshot: Option<SnapshotId>) -> Result<Vec<(Lin, Bytes)>, ClientError> {
         let request = v1::ListLinksRequest { lin: lin.0, snapshot: snapshot.map(SnapshotId::get) };
         let links = call!(self, "list the links", namespace.list_links(request)).await?.links;
-        Ok(links.into_iter().map(|link| Lin(link.parent)).collect())
+        Ok(links.into_iter().map(|link| (Lin(link.parent), link.name)).collect())
     }
 
     /// Returns the usage of each entry of a directory, in pages, as the cluster sums it.

@@ -105,6 +105,11 @@ impl Client {
         Ok(Headroom { bytes, inodes })
     }
 
+    /// Tells the cluster that a mount has discarded changes, which raises an alert.
+    pub async fn report_loss(&self, report: v1::ReportLossRequest) -> Result<(), ClientError> {
+        call!(self, "report the lost changes", leases.report_loss(report)).await.map(drop)
+    }
+
     /// Lists all directory leases, without recalling any.
     ///
     /// # Errors

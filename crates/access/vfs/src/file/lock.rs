@@ -80,7 +80,7 @@ impl Vfs {
         let acquire = |session: client::Session| async move {
             if is_lost(session.id()) { Ok(None) } else { session.lock(lin, lock).await.map(|()| Some(session.id())) }
         };
-        match self.after_log(acquire).await {
+        match self.lock_after_log(acquire).await {
             Ok(session) => record(session.ok_or(Errno::IO)?),
             // The file was deleted before the cluster learned that it is open. Nobody can open it any more.
             Err(error) if error.0 == Errno::STALE && handle.inline.is_some() => None,
@@ -160,7 +160,10 @@ impl Vfs {
         });
         let may_log = range == LockRange::ALL || count <= LOGGED_LOCKS_MAX;
         if !may_log || self.log_change(&change).is_none() {
-            self.commit("unlock the file", change).await?;
+            let change = &change;
+            let unlock =
+                |session: client::Session| async move { session.execute_one("unlock the file", change.clone()).await };
+            self.lock_after_log(unlock).await?;
         }
         if range == LockRange::ALL {
             file.lock_owners.lock().remove(&key);
@@ -193,6 +196,15 @@ impl Vfs {
             return Err(Errno::IO.into());
         }
         Ok(owners.values().any(|by| by.session == Some(session)).then_some(session))
+    }
+
+    /// Like [`Self::after_log`], for a change of locks, which readers still need once the mount has stopped.
+    async fn lock_after_log<T, F>(&self, operation: impl Fn(client::Session) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T, client::ClientError>>,
+    {
+        self.drain_log().await?;
+        self.sessions.run(operation).await
     }
 
     /// Like [`Self::after_log`], but fails with `EIO` instead of changing a file whose locks have been lost.

@@ -144,11 +144,14 @@ impl Vfs {
     /// Opens a regular file and returns its current attributes. Reads then see everything that other clients have flushed.
     ///
     /// # Errors
-    /// `ESTALE` if the file has been deleted; `ENFILE` above 65,536 open files.
+    /// `ESTALE` if the file has been deleted; `ENFILE` above 65,536 open files; `EROFS` for writing once the mount has stopped.
     pub async fn open(self: &Arc<Self>, node: Node, mode: OpenMode) -> Result<(Stat, FileHandle)> {
         let Ok(lin) = node.writable() else {
             return Ok((self.stat(node).await?, FileHandle::new(node, None)));
         };
+        if mode == OpenMode::Write {
+            self.ensure_writable()?;
+        }
         if self.open_files.lock().len() >= OPEN_FILES_MAX {
             return Err(Errno::NFILE.into());
         }

@@ -97,6 +97,11 @@ impl WriteState {
         Some(Pending { end, mtime: self.mtime, ctime: self.changed, attributes })
     }
 
+    /// Returns the requester of the uncommitted writes, if there are any.
+    pub(crate) fn uncommitted_by(&self) -> Option<Option<Requester>> {
+        self.end().map(|_| self.writer.clone())
+    }
+
     /// Returns the error of a write-back that failed since the handle was opened.
     pub(super) fn check(&self, handle: &FileHandle) -> Result<()> {
         self.error.filter(|_| self.failures > handle.failures_at_open).map_or(Ok(()), Err)
@@ -197,14 +202,15 @@ impl Vfs {
     /// file must not be concurrent if any of them appends.
     ///
     /// # Errors
-    /// `EDQUOT`, `ENOSPC`, or the error of an earlier write-back; `EFBIG` beyond the maximum file size.
+    /// `EDQUOT`, `ENOSPC`, or the error of an earlier write-back; `EFBIG` beyond the maximum file size; `EROFS` once
+    /// the mount has stopped.
     pub async fn write(self: &Arc<Self>, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Result<()> {
         let file = handle.writable()?;
         if data.is_empty() {
             return Ok(());
         }
         self.make_room(file, mode).await;
-        self.check(handle)?;
+        self.check(handle).and(self.ensure_writable())?;
         let inode = self.attributes(handle.node).await?;
         let (range, usage) = {
             let state = file.writes.lock();
@@ -261,7 +267,7 @@ impl Vfs {
     ) -> Result<()> {
         let file = handle.writable()?;
         // Checked under the lock, so that no write slips in after a failure or after the final flush.
-        state.check(handle).and(self.sessions.ensure_open())?;
+        state.check(handle).and(self.ensure_writable()).and(self.sessions.ensure_open())?;
         state.locked_in = state.locked_in.or(self.locking_session(handle)?);
         let before = state.buffer.bytes();
         state.buffer.write(offset, data);

@@ -18,6 +18,7 @@ use types::{Change, FileExtent, SessionId, Tail};
 use super::write::WriteState;
 use super::{FileHandle, OpenFile};
 use crate::cache::Stamp;
+use crate::fail_stop::locations_of;
 use crate::lease::may_lose_privileges;
 use crate::log::queue::Body;
 use crate::{Error, Node, Requester, Result, Vfs};
@@ -94,7 +95,7 @@ impl Vfs {
     /// Makes all earlier changes of this client durable, except writes to files that are still open.
     ///
     /// # Errors
-    /// Changes have been discarded since this was last reported, or the cluster is unreachable.
+    /// The mount has stopped, changes have been discarded since this was last reported, or the cluster is unreachable.
     pub async fn sync_directory(&self, node: Node) -> Result<()> {
         self.sync_log(node.lin).await
     }
@@ -241,6 +242,7 @@ impl Vfs {
     ) -> Result<()> {
         let file = handle.writable()?;
         let locked_in = self.locking_session(handle)?;
+        self.drain_log_before_change().await?;
         let (sender, result) = oneshot::channel();
         {
             let mut state = file.writes.lock();
@@ -305,6 +307,8 @@ impl Vfs {
                     // A stateless server has its clients write the data again. Nobody can miss the data of a deleted file.
                     if !file.is_stateless() && error.0 != Errno::STALE {
                         vfs.local.lock().losses.record([file.lin], error);
+                        let lost = locations_of(&[], vec![(file.lin, batch.writer.clone())]);
+                        vfs.stop(lost, error, &format!("cannot commit buffered writes: {error}"));
                     }
                 }
                 _ => {}

@@ -291,7 +291,7 @@ impl Vfs {
 
     async fn own_in(&self, directory: Lin, lin: Lin) -> Option<Attributes> {
         let is_writable = self.leases()?.attachment.as_ref().is_none_or(|export| !export.read_only);
-        if !is_writable || !self.acquire(directory, LeaseMode::Exclusive).await {
+        if !is_writable || self.stopped_by().is_some() || !self.acquire(directory, LeaseMode::Exclusive).await {
             return None;
         }
         self.wait_for_room().await.ok()?;
@@ -308,8 +308,8 @@ impl Vfs {
     /// Applies a change locally and appends it to the log, if it can be. The caller has checked permissions and quotas.
     pub(crate) fn log_change(&self, change: &Change) -> Option<Logged> {
         let mut local = self.leases()?;
-        // Checked under the lock, so that no change slips in after the final drain.
-        self.sessions.ensure_open().ok()?;
+        // Checked under the lock, so that no change slips in after the final drain or after a loss.
+        self.sessions.ensure_open().and(self.ensure_writable()).ok()?;
         let time = self.now();
         let mut change = change.clone();
         if let Change::Create(Create { lin, inode, open, .. }) = &mut change {

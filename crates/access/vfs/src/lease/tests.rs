@@ -228,3 +228,13 @@ fn reserved_lins_are_used_in_order_and_lost_with_the_leases() {
     local.forget_leases();
     assert_eq!(local.next_lin(), None);
 }
+
+#[test]
+fn new_directory_may_have_its_own_quota_after_a_shared_lease() {
+    let mut tree = with_new_file(&stamps());
+    let inner = Lin(20);
+    tree.apply(&create(inner, DIRECTORY, "inner", FileKind::Directory), NOW).unwrap();
+    assert_eq!(tree.directory(inner).unwrap().origin, DIRECTORY);
+    tree.downgrade(inner);
+    assert_eq!(tree.directory(inner).unwrap().origin, inner);
+}

@@ -152,6 +152,8 @@ impl LeasedTree {
     pub fn downgrade(&mut self, lin: Lin) {
         let Some(directory) = self.directories.get_mut(&lin) else { return };
         directory.mode = LeaseMode::Shared;
+        // A quota that is set on it from now on brings this client no flush request.
+        directory.origin = lin;
         for entry in directory.entries.values() {
             if let Entry::Present { lin, .. } = entry
                 && let Some(covered) = self.inodes.get_mut(lin)

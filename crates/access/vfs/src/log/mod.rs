@@ -6,7 +6,8 @@
 //! Everything that bypasses the log waits for it first: a synchronous change for all of it, and a read for the records that
 //! affect its inode.
 //!
-//! If a change is rejected or the leases are revoked, the rest of the log is discarded; see [`sender`].
+//! If a change is rejected or the leases are revoked, the rest of the log is discarded and the mount stops; see [`sender`]
+//! and [`crate::fail_stop`].
 
 pub mod queue;
 mod sender;
@@ -50,7 +51,7 @@ impl Signals {
     }
 }
 
-/// The consequences of discarded changes.
+/// The errors that discarded changes and locks leave behind, for as long as the client has not stopped.
 #[derive(Default)]
 pub struct Losses {
     /// The first error, which the exit status reports.
@@ -165,6 +166,16 @@ impl Vfs {
         self.wait_for_log(|local| Some(local.log.appended())).await
     }
 
+    /// Waits until the whole log has been committed, before a change that may build on it.
+    ///
+    /// # Errors
+    /// Also `EROFS` if the mount has stopped, now or earlier.
+    pub(crate) async fn drain_log_before_change(&self) -> Result<()> {
+        self.ensure_writable()?;
+        let drained = self.drain_log().await;
+        self.ensure_writable().and(drained)
+    }
+
     /// Waits until the cluster has all logged changes to an inode.
     pub(crate) async fn drain_changes_to(&self, lin: Lin) -> Result<()> {
         self.wait_for_log(|local| local.log.pending(lin)).await
@@ -175,9 +186,11 @@ impl Vfs {
         self.wait_for_log(|local| local.log.is_full().then(|| local.log.completed() + 1)).await
     }
 
-    /// Makes all logged changes durable, for an `fsync` of an inode.
+    /// Makes all logged changes durable, for an `fsync` of an inode. A sync covers all earlier changes of the mount, so none
+    /// succeeds once the mount has stopped.
     pub(crate) async fn sync_log(&self, lin: Lin) -> Result<()> {
         let drained = self.wait_for_log(|local| (!local.log.is_clean()).then(|| local.log.appended())).await;
-        self.local.lock().losses.report(lin).map_or(drained, Err)
+        let unreported = self.local.lock().losses.report(lin);
+        self.stopped_by().or(unreported).map_or(drained, Err)
     }
 }

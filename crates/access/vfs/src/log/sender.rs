@@ -2,7 +2,7 @@
 //!
 //! Each record has a position that the cluster counts too, so sending a record again is harmless, and the log outlasts an
 //! outage. It is discarded only if a change is rejected for good, the leases are revoked, or the session expires. The client
-//! then forgets all leases, starts a new epoch, and reports the loss.
+//! then forgets all leases, starts a new epoch, and [stops](crate::fail_stop) if it has lost more than locks.
 
 use std::collections::{HashSet, VecDeque};
 use std::pin::pin;
@@ -16,6 +16,7 @@ use wire::{ErrorCode, Failure, Requester};
 
 use super::NO_CHANGE;
 use super::queue::{Body, Record};
+use crate::fail_stop::locations_of;
 use crate::lease::Epoch;
 use crate::{Error, Vfs};
 
@@ -233,10 +234,13 @@ impl Sender {
             local.losses.record(affected.iter().copied(), error);
             vfs.discard_cached_data();
         }
+        let mut buffered = Vec::new();
         for (file, state) in writes.iter_mut().filter(|(file, _)| affected.contains(&file.lin)) {
+            buffered.extend(state.uncommitted_by().map(|writer| (file.lin, writer)));
             vfs.fail_writes(state, error);
             file.lose_locks();
         }
+        vfs.stop(locations_of(&records, buffered), error, &message);
         // These need no lease, and nothing else would repeat them. If they were all there was, they would only fail again.
         for record in records.into_iter().filter(|_| is_revoked || changes > 0) {
             if let Body::Change(Change::OpenHandle { .. } | Change::CloseHandle { .. } | Change::Unlock { .. }) =

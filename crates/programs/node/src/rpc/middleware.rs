@@ -115,7 +115,7 @@ where
         let uri = request.uri().clone();
         let extensions = request.extensions();
         let origin = Origin::of(extensions.get(), extensions.get(), extensions.get());
-        let response = span.in_scope(|| self.inner.call(request));
+        let response = wire::warning::collect(span.in_scope(|| self.inner.call(request)));
         let tracked = async move {
             let _guard = guard;
             let response = match &id {

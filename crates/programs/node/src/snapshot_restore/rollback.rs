@@ -5,6 +5,7 @@
 //! of both versions without a gap. The next one compares again.
 
 use client::{FilePath, Restored, Session};
+use cluster::leases::Holders;
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobError, JobKind, Progress};
 use import::in_place;
@@ -90,6 +91,11 @@ async fn advance(mut comparison: Comparison) -> Result<(Comparison, Option<Steps
 }
 
 impl Rollback {
+    /// Returns the lease holders whose changes the rollback would replace.
+    pub fn holders(&self) -> Holders {
+        Holders::OnPaths(vec![self.restore.path.clone()])
+    }
+
     async fn roll_back(
         &self,
         session: &Session,
@@ -102,7 +108,7 @@ impl Rollback {
         let source = session.client().find_in_snapshot(&path, snapshot).await.map_err(job_error)?;
 
         progress.begin("comparing");
-        state.flush_holders().await.map_err(Failure::from)?;
+        state.flush_holders(self.holders()).await.map_err(Failure::from)?;
         let live = state.read(Ok::<_, ClusterError>).await.map_err(Failure::from)?;
         let saved = live.at(snapshot).map_err(ClusterError::from).map_err(Failure::from)?;
         let versions = Versions { saved, live, path, source };
@@ -122,7 +128,7 @@ impl Rollback {
         }
 
         // The comparison may have taken long enough for mounts to buffer more.
-        state.flush_holders().await.map_err(Failure::from)?;
+        state.flush_holders(self.holders()).await.map_err(Failure::from)?;
         state
             .propose(Operation::Quota(QuotaOperation::Exempt { session: session.id() }))
             .await

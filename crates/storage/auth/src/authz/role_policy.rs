@@ -102,6 +102,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Leases/PollRecalls", Access::Client),
     rule("/holdfast.v1.Leases/Reset", Access::Client),
     rule("/holdfast.v1.Leases/Headroom", Access::Client),
+    rule("/holdfast.v1.Leases/ReportLoss", Access::Client),
     rule("/holdfast.v1.Leases/List", Access::Admin),
     rule("/holdfast.v1.Files/Stat", Access::Client),
     rule("/holdfast.v1.Files/List", Access::Client),

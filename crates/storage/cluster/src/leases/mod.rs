@@ -1,11 +1,14 @@
 //! The nodes' part in directory leases.
 //!
 //! The node that serves a conflicting request recalls the lease, waits and tries again (`recall`). Holders learn of recalls by
-//! long polling, and the leader revokes the leases of one that does not answer ([`Revoker`]).
+//! long polling, and the leader revokes the leases of one that does not answer ([`Revoker`]). A flush request (`flush`)
+//! only asks holders for their changes, and never costs them a lease.
 
+mod flush;
 mod recall;
 mod revoker;
 mod watcher;
 
+pub use self::flush::Holders;
 pub use self::revoker::Revoker;
 pub use self::watcher::RecallWatcher;

@@ -1,13 +1,11 @@
-//! Proposals and reads that recall the leases in their way, flush requests, and the holders' long poll.
+//! Proposals and reads that recall the leases in their way, and the holders' long poll.
 
 use std::time::Duration;
 
 use namespace::{StoreError, View};
 use runtime::blocking;
 use tokio::time::Instant;
-use types::{
-    LeaseConflict, LeaseOperation, Lin, Operation, OperationError, Outcome, Recall, Request, Revision, SessionId,
-};
+use types::{LeaseConflict, LeaseOperation, Operation, OperationError, Outcome, Recall, Request, SessionId};
 
 use crate::{ClusterError, ReplicatedState};
 
@@ -70,37 +68,6 @@ impl ReplicatedState {
         }
     }
 
-    /// Waits until every holder of an exclusive lease has sent the changes that it made before the call, and has discarded
-    /// what it knew about quotas and free space, or has been revoked. Nobody else loses a lease.
-    ///
-    /// # Errors
-    /// Raft failed, or a holder is slow ([`OperationError::Leased`]).
-    pub async fn flush_holders(&self) -> Result<(), ClusterError> {
-        let view = self.consensus.read().await?;
-        if view.lease_counts().held.exclusive == 0 {
-            return Ok(());
-        }
-        self.flush(view.revision(), LeaseOperation::Flush).await
-    }
-
-    /// Like [`Self::flush_holders`], for the holders of leases on `directory` and below it.
-    pub async fn flush_holders_below(&self, directory: Lin) -> Result<(), ClusterError> {
-        let read = move |view: View| view.writers_below(directory).map(|writers| (view.revision(), writers));
-        let (revision, writers) = self.read(read).await?;
-        if writers.is_empty() {
-            return Ok(());
-        }
-        self.flush(revision, LeaseOperation::FlushSessions(writers.into_iter().collect())).await
-    }
-
-    async fn flush(&self, current: Revision, request: LeaseOperation) -> Result<(), ClusterError> {
-        let deadline = self.clock.now() + WAIT_MAX;
-        // A holder may already have answered an earlier request, and a session has only one at a time.
-        Box::pin(self.await_flushes(current, deadline)).await?;
-        Box::pin(self.propose_lease_operation(request)).await?;
-        Box::pin(self.await_flushes(self.consensus.local_view()?.revision(), deadline)).await
-    }
-
     /// Returns the epoch of a session's leases and its outstanding recalls, after waiting briefly for one. The answer is no
     /// older than the call, so a holder that gets no recall knows that none can be overdue for some time.
     ///
@@ -131,26 +98,8 @@ impl ReplicatedState {
         Err(OperationError::Leased(conflict).into())
     }
 
-    /// Waits until the flush requests that were issued up to a revision are acknowledged or revoked.
-    async fn await_flushes(&self, until: Revision, deadline: Instant) -> Result<(), ClusterError> {
-        let is_flushing = move |view: &View| {
-            for found in view.recalls(None) {
-                let found = found?;
-                if found.recall.directory.is_none() && found.issued <= until {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
-        };
-        if self.watch_recalls(deadline, is_flushing, |is_flushing| !is_flushing).await? {
-            let conflict = LeaseConflict { directories: Vec::new(), keep_shared: true, requester: None };
-            return Err(OperationError::Leased(conflict).into());
-        }
-        Ok(())
-    }
-
     /// Proposes an operation that is never rejected, and waits until this node has applied it too.
-    async fn propose_lease_operation(&self, operation: LeaseOperation) -> Result<(), ClusterError> {
+    pub(super) async fn propose_lease_operation(&self, operation: LeaseOperation) -> Result<(), ClusterError> {
         let request = Request { key: None, author: None, operation: Operation::Lease(operation) };
         self.consensus.propose(vec![request]).await?;
         self.consensus.read().await?;
@@ -159,7 +108,7 @@ impl ReplicatedState {
 
     /// Reads the local state whenever the recalls have changed, until the result `is_final` or the deadline passes. Returns
     /// the last result.
-    async fn watch_recalls<T: Send + 'static>(
+    pub(super) async fn watch_recalls<T: Send + 'static>(
         &self,
         deadline: Instant,
         read: impl Fn(&View) -> Result<T, ClusterError> + Clone + Send + 'static,

@@ -1,4 +1,4 @@
-//! Revokes the leases of a holder that does not answer a recall. Runs on the leader.
+//! Revokes the leases of a holder that does not answer a recall. Runs on the leader. A flush request is not a recall.
 //!
 //! A holder uses its leases for [`LEASE_VALIDITY`] after sending a poll that found no recall. That poll was answered before
 //! the recall was committed, and so before this task saw it. The timeout is measured on the monotonic clock from then, so no
@@ -86,6 +86,10 @@ impl Task for Revoker {
         if !self.state.consensus.is_leader() || self.state.lease_counts.borrow().outstanding == 0 {
             return Ok(INTERVAL);
         }
+        // The flush request of a dead holder stays outstanding for long, and must not cost a linearizable read in each step.
+        if self.state.read_local(|view| recalled_holders(&view)).await?.is_empty() {
+            return Ok(INTERVAL);
+        }
         let holders = self.state.read(|view| recalled_holders(&view)).await?;
         let timers = Timers::observe(previous, self.state.consensus.status().term, clock.now(), &holders);
         let revocation = |(session, holder): (&SessionId, &Holder)| {
@@ -109,7 +113,9 @@ fn recalled_holders(view: &View) -> Result<BTreeMap<SessionId, Holder>, ClusterE
     let mut recalls: BTreeMap<SessionId, Vec<_>> = BTreeMap::new();
     for recall in view.recalls(None) {
         let recall = recall?;
-        recalls.entry(recall.session).or_default().push(recall);
+        if recall.recall.directory.is_some() {
+            recalls.entry(recall.session).or_default().push(recall);
+        }
     }
     let mut holders = BTreeMap::new();
     for (id, recalls) in recalls {
@@ -122,13 +128,13 @@ fn recalled_holders(view: &View) -> Result<BTreeMap<SessionId, Holder>, ClusterE
 
 #[cfg(test)]
 mod tests {
-    use types::Recall;
+    use types::{Lin, Recall};
 
     use super::*;
 
     const RECALL: OutstandingRecall = OutstandingRecall {
         session: SessionId(2),
-        recall: Recall { directory: None, keep_shared: false },
+        recall: Recall { directory: Some(Lin::ROOT), keep_shared: false },
         issued: Revision(3),
     };
 

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use types::{LeaseConflict, LeaseMode, Lin, Recall, Revision, SessionId};
+use types::{ErrorKind, FileKind, LeaseConflict, LeaseMode, Lin, Name, Recall, Revision, SessionId};
 
 use super::View;
 use crate::access::{Accessor, check_targets};
@@ -104,6 +104,27 @@ impl View {
                 writers.extend(lease.holders);
             }
         }
+        Ok(writers)
+    }
+
+    /// Like [`Self::writers_below`], for an absolute path, which need not exist. Includes the sessions that may have created
+    /// or renamed one of its components.
+    pub fn writers_on_path(&self, path: &[u8]) -> Result<BTreeSet<SessionId>, Failure> {
+        let mut writers = BTreeSet::new();
+        let mut directory = Lin::ROOT;
+        for component in path.split(|byte| *byte == b'/').filter(|component| !component.is_empty()) {
+            let lease = self.rows.row::<Leases>(&directory)?.filter(|lease| lease.mode == LeaseMode::Exclusive);
+            writers.extend(lease.into_iter().flat_map(|lease| lease.holders));
+            match Name::new(component.to_vec()).map(|name| self.lookup(directory, &name)) {
+                Ok(Ok(entry)) if entry.kind == FileKind::Directory => directory = entry.lin,
+                Ok(Ok(entry)) if entry.kind != FileKind::Symlink => return Ok(writers),
+                Ok(Err(failure)) if failure.kind() == ErrorKind::NotFound => return Ok(writers),
+                Ok(Err(failure)) => return Err(failure),
+                // A symbolic link or `..` may lead anywhere.
+                Ok(Ok(_)) | Err(_) => return Ok(self.writers_below(Lin::ROOT)?),
+            }
+        }
+        writers.extend(self.writers_below(directory)?);
         Ok(writers)
     }
 

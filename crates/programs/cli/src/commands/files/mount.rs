@@ -66,6 +66,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         connected = Box::pin(connect(invocation, timeout, strongest_lease)) => connected?,
         () = signals.recv() => return Ok(()),
     };
+    let mount_point = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
+    vfs.stop_after_loss(format!("{} on {}", mount_point.display(), this_process()));
     let read_only = read_only || is_export_read_only;
     let allow_other = allow_other || rustix::process::geteuid().is_root();
     // `mount -a` recognizes a mounted line of fstab by its source, which names the context.
@@ -123,9 +125,13 @@ async fn connect(
         });
     }
     let is_read_only = client.attachment().is_some_and(|export| export.read_only);
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let label = format!("mount on {host}, process {}", std::process::id());
+    let label = format!("mount on {}", this_process());
     Ok((Vfs::new(client, label, Some(strongest_lease), Clock::real(), invocation.tasks.clone()).await?, is_read_only))
+}
+
+/// Returns the host name and the process ID, which identify the mount to administrators.
+fn this_process() -> String {
+    format!("{}, process {}", rustix::system::uname().nodename().to_string_lossy(), std::process::id())
 }
 
 /// Lets the mount fail over to nodes that its context does not list, so that it outlives all those that it does.

@@ -5,6 +5,7 @@ use wire::v1::alerts_server::Alerts;
 use wire::v1::notifications_server::Notifications;
 use wire::{AlertCode, Failure, RpcResult, v1};
 
+use crate::mount_losses;
 use crate::rpc::{AdminService, check_name, invalid_setting, principal};
 
 #[tonic::async_trait]
@@ -15,14 +16,20 @@ impl Alerts for AdminService {
     }
 
     async fn dismiss(&self, request: Request<v1::DismissAlertRequest>) -> RpcResult<v1::DismissAlertResponse> {
-        let code = AlertCode::RansomwareSuspected.name();
-        if request.get_ref().code != code {
-            let reason =
-                format!("only {code} can be dismissed: the other alerts end with their cause, or with `job dismiss`");
-            return Err(invalid_setting(reason).into());
-        }
         let state = self.daemon.member()?.shared_state();
-        backup::dismiss_ransomware_alert(&*state, principal(&request)?).await.map_err(Failure::from)?;
+        let principal = principal(&request)?;
+        let [ransomware, losses] = [AlertCode::RansomwareSuspected, AlertCode::ChangesLost].map(AlertCode::name);
+        let dismissed = match request.get_ref().code.as_str() {
+            code if code == ransomware => backup::dismiss_ransomware_alert(&*state, principal).await,
+            code if code == losses => mount_losses::dismiss(&*state, principal).await,
+            _ => {
+                let others = "the other alerts end with their cause, or with `job dismiss`";
+                return Err(
+                    invalid_setting(format!("only {ransomware} and {losses} can be dismissed: {others}")).into()
+                );
+            }
+        };
+        dismissed.map_err(Failure::from)?;
         Ok(Response::new(v1::DismissAlertResponse {}))
     }
 }

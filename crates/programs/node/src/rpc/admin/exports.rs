@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use cluster::ClusterError;
+use cluster::leases::Holders;
 use namespace::View;
 use tonic::{Request, Response};
 use types::{
@@ -54,7 +55,7 @@ impl Exports for AdminService {
         };
         check_nfs_settings(&export)?;
         member.smb().check_share(&export).await?;
-        member.state.flush_holders().await?;
+        member.state.flush_holders(Holders::Below(root)).await?;
         let export = member.state.read(move |view| check_new(&view, &export).map(|()| export)).await?;
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Absent);
         member.state.propose_for(principal, update.audited(Action::CreateExport, summary(&export)).into()).await?;
@@ -88,9 +89,9 @@ impl Exports for AdminService {
         }
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
         // Before, so that the new settings reject no buffered change; afterwards, so that none is buffered under the old ones.
-        member.state.flush_holders().await?;
+        member.state.flush_holders(Holders::Below(export.root)).await?;
         member.state.propose_for(principal, update.audited(Action::UpdateExport, summary(&export)).into()).await?;
-        member.state.flush_holders().await?;
+        member.state.flush_holders(Holders::Below(export.root)).await?;
         if smb_address.or(former_address).is_some() {
             member.smb().settle().await?;
         }
@@ -117,10 +118,15 @@ impl Exports for AdminService {
         let name = request.into_inner().name;
         check_name("export", &name)?;
         let update = RecordUpdate::default().delete::<Export>(&name, Condition::Present);
+        let member = self.daemon.member()?;
+        let key = name.clone();
+        let read = move |view: View| view.record::<Export>(&key);
         // Afterwards its clients could not answer. Their polls fail, so they stop using their leases.
-        self.daemon.member()?.state.flush_holders().await?;
-        self.daemon.member()?.state.propose_for(principal, update.audited(Action::DeleteExport, name).into()).await?;
-        self.daemon.member()?.smb().settle().await?;
+        if let Some(export) = member.state.read(read).await? {
+            member.state.flush_holders(Holders::Below(export.value.root)).await?;
+        }
+        member.state.propose_for(principal, update.audited(Action::DeleteExport, name).into()).await?;
+        member.smb().settle().await?;
         Ok(Response::new(v1::DeleteExportResponse {}))
     }
 

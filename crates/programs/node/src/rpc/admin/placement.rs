@@ -1,5 +1,6 @@
 //! The `Placement` service: node labels and the placement rules of directories.
 
+use cluster::leases::Holders;
 use cluster::{ClusterError, rules};
 use namespace::{StoreError, View};
 use tonic::{Request, Response};
@@ -40,9 +41,9 @@ impl Placement for AdminService {
         let v1::SetRuleRequest { directory, constraint, best_effort } = request.into_inner();
         let constraint = Constraint::try_from(constraint.unwrap_or_default())?;
         member.require_formed().await?;
-        member.state.flush_holders().await?;
+        member.state.flush_holders(Holders::Below(Lin(directory))).await?;
         rules::set(&member.state, &member.survey, principal, Lin(directory), constraint, best_effort).await?;
-        member.state.flush_holders().await?;
+        member.state.flush_holders(Holders::Below(Lin(directory))).await?;
         let rule = rules::list(&member.state).await?.into_iter().find(|rule| rule.directory == directory);
         let removed = || Failure::new(ErrorKind::Conflict, ErrorCode::NoRule, "the rule was removed concurrently");
         Ok(Response::new(rule.ok_or_else(removed)?))
@@ -51,8 +52,9 @@ impl Placement for AdminService {
     async fn unset_rule(&self, request: Request<v1::UnsetRuleRequest>) -> RpcResult<v1::UnsetRuleResponse> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        rules::unset(&member.state, principal, Lin(request.into_inner().directory)).await?;
-        member.state.flush_holders().await?;
+        let directory = request.into_inner().directory;
+        rules::unset(&member.state, principal, Lin(directory)).await?;
+        member.state.flush_holders(Holders::Below(Lin(directory))).await?;
         Ok(Response::new(v1::UnsetRuleResponse {}))
     }
 
@@ -67,7 +69,6 @@ impl Placement for AdminService {
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> RpcResult<v1::Explanation> {
         let v1::ExplainRequest { lin, snapshot } = request.into_inner();
         let member = self.daemon.member()?;
-        member.state.flush_holders().await?;
         Ok(Response::new(rules::explain(&member.state, &member.survey, Lin(lin), snapshot.map(SnapshotId)).await?))
     }
 

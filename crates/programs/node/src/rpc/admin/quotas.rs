@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use cluster::ClusterError;
+use cluster::leases::Holders;
 use namespace::View;
 use tonic::{Request, Response};
 use types::{Account, Limits, Operation, Quota, QuotaOperation};
@@ -15,9 +16,8 @@ use wire::{InvalidMessage, Page, RpcResult, v1};
 use crate::rpc::{AdminService, principal};
 
 impl AdminService {
-    /// Returns a quota with its current usage. Lease holders also learn of changed limits by the flush request.
+    /// Returns a quota with its current usage.
     async fn current_quota(&self, account: Account) -> RpcResult<v1::Quota> {
-        self.daemon.member()?.state.flush_holders().await?;
         let read =
             move |view: View| view.quota(account).map_err(ClusterError::from).and_then(|quota| with_path(&view, quota));
         Ok(Response::new(self.daemon.member()?.state.read(read).await?))
@@ -34,8 +34,10 @@ impl Quotas for AdminService {
         let set = QuotaOperation::Set { account, limits };
         let state = &self.daemon.member()?.state;
         // Changes that were buffered under the old limits must not be rejected under the new ones.
-        state.flush_holders().await?;
+        state.flush_holders(holders_of(account)).await?;
         state.propose_for(principal, Operation::Quota(set)).await?;
+        // This makes the holders ask for the new limits.
+        state.flush_holders(holders_of(account)).await?;
         self.current_quota(account).await
     }
 
@@ -51,7 +53,6 @@ impl Quotas for AdminService {
             let quotas = quotas.into_iter().map(|quota| with_path(&view, quota)).collect::<Result<_, _>>()?;
             Ok(v1::ListQuotasResponse { quotas, next_page_token })
         };
-        self.daemon.member()?.state.flush_holders().await?;
         Ok(Response::new(self.daemon.member()?.state.read(read).await?))
     }
 
@@ -60,8 +61,16 @@ impl Quotas for AdminService {
         let account = account_of(request.into_inner().account)?;
         let state = &self.daemon.member()?.state;
         state.propose_for(principal, Operation::Quota(QuotaOperation::Remove { account })).await?;
-        state.flush_holders().await?;
+        state.flush_holders(holders_of(account)).await?;
         Ok(Response::new(v1::DeleteQuotaResponse {}))
+    }
+}
+
+/// Returns the lease holders whose changes may count against an account.
+const fn holders_of(account: Account) -> Holders {
+    match account {
+        Account::Directory(directory) => Holders::Below(directory),
+        Account::User(_) | Account::Group(_) => Holders::ALL,
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use auth::{Authority, Caller, KeyFingerprint, Roots};
 use cluster::ClusterError;
+use cluster::leases::Holders;
 use cluster::membership::close_sessions_without_owner;
 use control::secrets::FormerCluster;
 use namespace::View;
@@ -78,10 +79,11 @@ impl Users for AdminService {
         };
         member.state.read(check).await?;
         // Before, so that the new settings reject no buffered change; afterwards, so that none is buffered under the old ones.
-        member.state.flush_holders().await?;
+        let holders = Holders::Of(role.principal(name.clone()));
+        member.state.flush_holders(holders.clone()).await?;
         member.state.propose_for(principal, update.into()).await?;
         member.revocations.catch_up().await?;
-        member.state.flush_holders().await?;
+        member.state.flush_holders(holders).await?;
         Ok(Response::new(with_etag(member.state.read(move |view| existing::<User>(&view, &name)).await?)))
     }
 

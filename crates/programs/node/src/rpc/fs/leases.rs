@@ -7,13 +7,14 @@ use types::{
     FileOwner, Headroom, LeaseOperation, Lin, LogPosition, LoggedChange, Operation, Outcome, SessionId, Subject,
 };
 use wire::v1::leases_server::Leases;
-use wire::{InvalidMessage, Numbered as _, RpcResult, v1};
+use wire::{Failure, InvalidMessage, Numbered as _, RpcResult, v1};
 
 use super::admission::admit;
 use super::namespace::{CHANGES_MAX, check_changes, check_space};
 use crate::audit::Origin;
 use crate::daemon::IoKind;
-use crate::rpc::{service, too_many};
+use crate::mount_losses::{self, Loss};
+use crate::rpc::{principal, service, too_many};
 
 /// Directories per response. Each can have 256 holders and a path of 4 KiB.
 const LISTED_MAX: usize = 32;
@@ -74,6 +75,17 @@ impl Leases for LeasesService {
         }
         let space = cluster::balance::pool_space(&member.state, &member.survey, Lin(lin)).await?;
         Ok(Response::new(v1::HeadroomResponse { bytes: bytes.min(space.free_bytes), inodes }))
+    }
+
+    async fn report_loss(&self, request: Request<v1::ReportLossRequest>) -> RpcResult<v1::ReportLossResponse> {
+        let member = self.daemon.member()?;
+        let user = principal(&request)?;
+        // The client may have lost the changes because it has lost its export.
+        let export = admit(member, &request).await.ok().and_then(|admission| Some(admission.export?.name));
+        let loss = Loss::new(request.get_ref(), export, control::wall_time(&member.platform.clock));
+        let state = member.shared_state();
+        mount_losses::record(&*state, &user, loss).await.map_err(Failure::from)?;
+        Ok(Response::new(v1::ReportLossResponse {}))
     }
 
     async fn list(&self, request: Request<v1::ListLeasesRequest>) -> RpcResult<v1::ListLeasesResponse> {

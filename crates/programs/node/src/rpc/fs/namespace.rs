@@ -293,13 +293,6 @@ impl Namespace for NamespaceService {
     async fn disk_usage(&self, request: Request<v1::DiskUsageRequest>) -> RpcResult<Self::DiskUsageStream> {
         let admission = self.admit(&request).await?;
         let v1::DiskUsageRequest { directory, snapshot } = request.into_inner();
-        // One view serves the whole walk, so leases cannot be recalled along the way. The access is checked first, so that
-        // a client cannot disturb the mounts of other exports.
-        if snapshot.is_none() {
-            let caller = admission.clone();
-            self.read_at(None, move |view| caller.authorize_read(&view, Lin(directory), Need::List)).await?;
-            self.member()?.state.flush_holders_below(Lin(directory)).await?;
-        }
         let start = move |view| disk_usage::Walk::start(view, admission, Lin(directory));
         Ok(Response::new(self.read_at(snapshot, start).await?.into_stream()))
     }

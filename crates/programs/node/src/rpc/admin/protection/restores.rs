@@ -1,10 +1,12 @@
 //! The `Restores` service: jobs that restore from a repository or a snapshot into the cluster.
 
+use cluster::leases::Holders;
 use import::ImportError;
 use import::in_place::undo_snapshot_name;
 use tonic::{Request, Response, Status};
 use types::SnapshotId;
 use wire::v1::restores_server::Restores;
+use wire::v1::start_restore_request::Scope;
 use wire::{RpcResult, v1};
 
 use crate::rpc::admin::jobs::read_job;
@@ -29,7 +31,11 @@ impl Restores for AdminService {
             }
         }
         member.require_formed().await?;
-        member.state.flush_holders().await?;
+        let holders = match &request.get_ref().scope {
+            Some(Scope::Path(restore)) => Holders::OnPaths(vec![restore.destination.to_vec()]),
+            _ => Holders::ALL,
+        };
+        member.state.flush_holders(holders).await?;
         let name = Box::pin(member.imports().start(principal, request.into_inner())).await;
         read_job(member, name.map_err(ImportError::into_failure)?).await.map(Response::new)
     }
@@ -51,6 +57,8 @@ impl Restores for AdminService {
             undo_snapshot: undo_snapshot_name("rollback", &member.platform.seed),
             dry_run,
         };
+        // The job flushes too, but cannot warn the caller.
+        member.state.flush_holders(rollback.holders()).await?;
         Ok(Response::new(member.jobs().start(principal, &rollback).await?))
     }
 }

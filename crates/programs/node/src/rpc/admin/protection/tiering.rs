@@ -3,6 +3,7 @@
 use backup::Keys as _;
 use backup::sites::GrantedKey;
 use cluster::ClusterError;
+use cluster::leases::Holders;
 use control::By;
 use control::job::JobKind;
 use futures::stream::{self, BoxStream};
@@ -108,7 +109,7 @@ impl AdminService {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::MoveFilesRequest { lin, snapshot } = request.into_inner();
-        member.state.flush_holders().await?;
+        member.state.flush_holders(Holders::Below(Lin(lin))).await?;
         let tree = member.state.read(move |head| Tree::new(&head, Lin(lin), snapshot.map(SnapshotId))).await?;
         Ok(Response::new(member.jobs().start(principal, &kind(tree)).await?))
     }

@@ -80,7 +80,6 @@ impl Verification for AdminService {
     async fn describe_path(&self, request: Request<v1::DescribePathRequest>) -> RpcResult<v1::DescribePathResponse> {
         let path = components(&request.get_ref().path)?;
         let now = self.daemon.platform.wall();
-        self.daemon.member()?.state.flush_holders().await?;
         let read = move |view| verify::describe_path(&view, &path, now).map_err(|error| failed(error.kind(), &error));
         Ok(Response::new(self.daemon.member()?.state.read(read).await?))
     }
@@ -93,7 +92,6 @@ impl Verification for AdminService {
         let v1::FindLostBlocksRequest { path, snapshot, quick } = request.into_inner();
         let names = components(&path)?;
         let context = member.backups()?.maintainer.context.clone();
-        member.state.flush_holders().await?;
         let read = move |view: namespace::View| {
             let view = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(SnapshotId(snapshot)))?;
             verify::resolve(&view, &names).map(|root| (root, view))

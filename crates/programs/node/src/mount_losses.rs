@@ -1,0 +1,122 @@
+//! The changes that mounts have reported as lost. Each report is an alert until an administrator dismisses it.
+
+use control::{By, State, StateError};
+use namespace::{StoreError, View};
+use serde::{Deserialize, Serialize};
+use types::{Action, Condition, Principal, Record, RecordUpdate, Stored, Timestamp};
+use wire::{AlertCode, v1};
+
+/// Further mounts of the same user are only logged, so that a client can neither flood the alerts nor displace one.
+const MOUNTS_PER_USER_MAX: usize = 16;
+const PATHS_MAX: usize = 8;
+const TEXT_CHARACTERS_MAX: usize = 256;
+
+/// The reports of one user, after whom the record is named.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+struct Losses {
+    mounts: Vec<Loss>,
+}
+
+impl Record for Losses {
+    const KIND: &'static str = "mount losses";
+}
+
+/// The latest report of a mount.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct Loss {
+    mount: String,
+    /// The export at whose root the paths start.
+    export: Option<String>,
+    cause: String,
+    paths: Vec<String>,
+    path_count: u64,
+    /// When the mount's first report arrived.
+    time: Timestamp,
+}
+
+impl Loss {
+    /// Makes a client's report safe to store and to print.
+    pub fn new(report: &v1::ReportLossRequest, export: Option<String>, time: Timestamp) -> Self {
+        Self {
+            mount: printable(&report.mount),
+            export,
+            cause: printable(&report.cause),
+            paths: report.paths.iter().take(PATHS_MAX).map(|path| printable(path)).collect(),
+            path_count: report.path_count,
+            time,
+        }
+    }
+
+    fn alert(&self, user: &str) -> v1::Alert {
+        let Self { mount, export, cause, paths, path_count, time } = self;
+        let others = match path_count.saturating_sub(paths.len() as u64) {
+            0 => String::new(),
+            count => format!(" and {count} more paths"),
+        };
+        let export = export.as_ref().map(|name| format!(" in export {name}")).unwrap_or_default();
+        let paths = paths.join(", ");
+        let summary = format!("The mount {mount} of {user} has lost changes to {paths}{others}{export}: {cause}.");
+        AlertCode::ChangesLost.alert(mount, summary).since(Some((*time).into()))
+    }
+}
+
+impl Losses {
+    fn add(&mut self, loss: Loss) {
+        match self.mounts.iter_mut().find(|known| known.mount == loss.mount) {
+            Some(known) => *known = Loss { time: known.time, ..loss },
+            None => self.mounts.push(loss),
+        }
+        self.mounts.truncate(MOUNTS_PER_USER_MAX);
+    }
+}
+
+fn printable(text: &str) -> String {
+    text.chars().take(TEXT_CHARACTERS_MAX).map(|letter| if letter.is_control() { '?' } else { letter }).collect()
+}
+
+/// Stores the report of one of a user's mounts.
+pub async fn record(state: &(dyn State + 'static), user: &Principal, loss: Loss) -> Result<(), StateError> {
+    let user = user.to_string();
+    tracing::warn!("{}", loss.alert(&user).summary);
+    state.update(&user, By::NODE, |losses: &mut Losses| losses.add(loss.clone())).await
+}
+
+/// Returns an alert for each mount that has reported a loss.
+pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, StoreError> {
+    let users = view.records::<Losses>()?;
+    Ok(users.iter().flat_map(|user| user.value.mounts.iter().map(|loss| loss.alert(&user.name))).collect())
+}
+
+/// Deletes all reports.
+pub async fn dismiss(state: &(dyn State + 'static), principal: Principal) -> Result<(), StateError> {
+    let delete_all = |users: Vec<Stored<Losses>>| {
+        let mut update = RecordUpdate::default();
+        for user in users {
+            update = update.delete::<Losses>(&user.name, Condition::Unchanged(user.modified));
+        }
+        Ok::<_, StateError>((update, ()))
+    };
+    let by = By::user(principal, Action::DismissAlert, AlertCode::ChangesLost.name());
+    state.transact(by, |view: &View| view.records::<Losses>(), delete_all).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_are_bounded_and_printable() {
+        let loss = |mount: usize, path_count| {
+            let paths = vec!["/\x1b[2J".repeat(100); 20];
+            let report = v1::ReportLossRequest { mount: mount.to_string(), cause: "a\nb".into(), paths, path_count };
+            Loss::new(&report, Some("home".into()), Timestamp::default())
+        };
+        let mut losses = Losses::default();
+        (0..100).for_each(|mount| losses.add(loss(mount, 20)));
+        losses.add(loss(0, 30));
+        assert_eq!(losses.mounts.len(), MOUNTS_PER_USER_MAX);
+        let summary = losses.mounts[0].alert("client").summary;
+        assert!(summary.ends_with(" and 22 more paths in export home: a?b."), "{summary}");
+        assert!(summary.len() < 2500 && !summary.contains(char::is_control), "{summary}");
+    }
+}

@@ -1,0 +1,128 @@
+//! Flush requests, which ask the holders of exclusive leases for the changes that they have buffered.
+//!
+//! A holder that does not answer keeps its leases and its changes. Its request stays outstanding until it answers, or its
+//! leases end for another reason.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use namespace::{Failure, StoreError, View};
+use types::{LeaseOperation, Lin, Principal, Revision, SessionId};
+
+use crate::{ClusterError, ReplicatedState};
+
+/// How long holders have to answer. A request that flushes twice must still end before its client stops waiting.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// How many of the holders that did not answer are named in warnings.
+const NAMED_MAX: usize = 5;
+
+/// The holders of exclusive leases that an operation concerns.
+#[derive(Clone, Debug)]
+pub enum Holders {
+    /// Those with a lease on this directory or below it.
+    Below(Lin),
+    /// Those with a lease on one of these absolute paths, below it or on the way to it.
+    OnPaths(Vec<Vec<u8>>),
+    /// Those whose session this user has opened.
+    Of(Principal),
+}
+
+impl Holders {
+    /// Every holder.
+    pub const ALL: Self = Self::Below(Lin::ROOT);
+
+    fn sessions(&self, view: &View) -> Result<BTreeSet<SessionId>, Failure> {
+        let mut sessions = BTreeSet::new();
+        match self {
+            Self::Below(directory) => sessions = view.writers_below(*directory)?,
+            Self::OnPaths(paths) => {
+                for path in paths {
+                    sessions.extend(view.writers_on_path(path)?);
+                }
+            }
+            Self::Of(user) => {
+                for writer in view.writers_below(Lin::ROOT)? {
+                    if view.session(writer)?.is_some_and(|session| session.owner.as_ref() == Some(user)) {
+                        sessions.insert(writer);
+                    }
+                }
+            }
+        }
+        Ok(sessions)
+    }
+}
+
+impl ReplicatedState {
+    /// Asks holders to send the changes that they made before the call, and to forget what they knew about quotas and free
+    /// space. Waits a few seconds at most. Those that have not answered by then are named in the log, and in a
+    /// [warning](wire::warning) to the caller of the current request.
+    ///
+    /// # Errors
+    /// Raft failed.
+    pub async fn flush_holders(&self, holders: Holders) -> Result<(), ClusterError> {
+        let read = move |view: View| holders.sessions(&view).map(|sessions| (view.revision(), sessions));
+        let (revision, sessions) = self.read(read).await?;
+        let silent = Box::pin(self.flush(revision, sessions)).await?;
+        if !silent.is_empty() {
+            for warning in self.read_local(move |view| warnings(&view, &silent)).await? {
+                tracing::warn!("{warning}");
+                wire::warning::add(&warning);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the sessions that have not answered in time.
+    async fn flush(&self, start: Revision, mut unasked: BTreeSet<SessionId>) -> Result<Vec<SessionId>, ClusterError> {
+        let deadline = self.clock.now() + WAIT_MAX;
+        // A session has one request at a time, and its answer to an earlier one may lack recent changes. So each session
+        // first answers any request from before `start`, and then a new one.
+        let mut awaited: BTreeMap<_, _> = unasked.iter().map(|session| (*session, start)).collect();
+        while !awaited.is_empty() {
+            let requests = awaited.clone();
+            let read = move |view: &View| Ok(answered(view, &requests)?);
+            let mut sessions = self.watch_recalls(deadline, read, |sessions: &Vec<_>| !sessions.is_empty()).await?;
+            if sessions.is_empty() {
+                break;
+            }
+            for session in &sessions {
+                awaited.remove(session);
+            }
+            sessions.retain(|session| unasked.remove(session));
+            if !sessions.is_empty() {
+                self.propose_lease_operation(LeaseOperation::FlushSessions(sessions.clone())).await?;
+                let issued = self.consensus.local_view()?.revision();
+                awaited.extend(sessions.into_iter().map(|session| (session, issued)));
+            }
+        }
+        Ok(awaited.into_keys().collect())
+    }
+}
+
+/// Returns the sessions that have no outstanding flush request from their revision or before it.
+fn answered(view: &View, requests: &BTreeMap<SessionId, Revision>) -> Result<Vec<SessionId>, StoreError> {
+    let mut sessions = Vec::new();
+    for (&session, &revision) in requests {
+        let first = view.recalls(Some(session)).next().transpose()?;
+        if first.is_none_or(|first| first.recall.directory.is_some() || first.issued > revision) {
+            sessions.push(session);
+        }
+    }
+    Ok(sessions)
+}
+
+fn warnings(view: &View, silent: &[SessionId]) -> Result<Vec<String>, StoreError> {
+    let mut holders = Vec::new();
+    for &id in silent.iter().take(NAMED_MAX) {
+        let Some(session) = view.session(id)? else { continue };
+        // The client chooses its label, but not its owner.
+        let owner = session.owner.map(|owner| format!(" of {owner}")).unwrap_or_default();
+        holders.push(format!("session {id}{owner} ({:?})", session.label));
+    }
+    if silent.len() > NAMED_MAX {
+        holders.push(format!("{} more sessions", silent.len() - NAMED_MAX));
+    }
+    let seconds = WAIT_MAX.as_secs();
+    let warning = |holder| format!("left out the unsent changes of {holder}, which did not answer within {seconds} s");
+    Ok(holders.into_iter().map(warning).collect())
+}
