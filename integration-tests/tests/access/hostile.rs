@@ -334,7 +334,7 @@ impl Attack {
         let executed =
             to.namespace().execute(v1::ExecuteRequest { session: own.session.0, low_water: 1, changes }).await;
         let result = client::ChangeResult::try_from(executed.unwrap().into_inner().results.remove(0)).unwrap();
-        assert_eq!(result.unwrap_err().code, "too_few_replicas");
+        assert_eq!(result.unwrap_err().code.as_str(), "too_few_replicas");
 
         let restore = async |extent: Extent, data: &[u8]| {
             let request = v1::RestoreBlockRequest { extent: Some(extent.into()), data: data.to_vec().into() };

@@ -8,7 +8,7 @@ use thiserror::Error;
 use types::{ErrorKind, NameError, Timestamp};
 use uuid::Uuid;
 
-use crate::Failure;
+use crate::{ErrorCode, Failure};
 
 /// A received message is malformed. Field names are those in `proto/`.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -70,7 +70,7 @@ impl From<Infallible> for InvalidMessage {
 
 impl From<InvalidMessage> for Failure {
     fn from(error: InvalidMessage) -> Self {
-        Self::new(error.kind(), crate::code::INVALID_MESSAGE, error.to_string())
+        Self::new(error.kind(), ErrorCode::InvalidMessage, error.to_string())
     }
 }
 

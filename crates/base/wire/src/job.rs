@@ -71,7 +71,7 @@ impl FromStr for JobName {
 
 impl From<JobNameError> for tonic::Status {
     fn from(error: JobNameError) -> Self {
-        Failure::new(ErrorKind::InvalidRequest, crate::code::INVALID_MESSAGE, error.to_string()).into()
+        Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidMessage, error.to_string()).into()
     }
 }
 

@@ -86,7 +86,8 @@ impl<S, RequestBody, ResponseBody> Service<http::Request<RequestBody>> for Track
 where
     S: Service<http::Request<RequestBody>, Response = http::Response<ResponseBody>>,
     S::Future: Send + 'static,
-    ResponseBody: Default,
+    S::Error: 'static,
+    ResponseBody: Default + 'static,
 {
     type Response = S::Response;
     type Error = S::Error;

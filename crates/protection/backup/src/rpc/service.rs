@@ -89,7 +89,7 @@ mod tests {
         for (caller, expected) in [
             (Caller::Local { uid: 0 }, "not_a_node"),
             (Caller::Node { node: NodeId(4) }, "foreign_worker"),
-            (Caller::Node { node: examples::pull().worker.node }, ErrorCode::Starting),
+            (Caller::Node { node: examples::pull().worker.node }, "starting"),
         ] {
             let mut pull = Request::new(examples::pull().into());
             pull.extensions_mut().insert(caller.clone());
