@@ -120,7 +120,9 @@ fn check_writable(
         {
             return Err(denied(format!("block {block} holds file data, and cannot be written again")));
         }
-        if view.session(session)?.ok_or(OperationError::NoSession { session })?.owner.as_ref() != Some(writer) {
+        // A mount opens a new session only on this error, so it must also cover a session that is not closed yet.
+        let live = view.session(session)?.filter(|state| !state.has_expired);
+        if live.ok_or(OperationError::NoSession { session })?.owner.as_ref() != Some(writer) {
             return Err(denied(format!("session {session} does not belong to {writer}")));
         }
         if let Some(block) = stale {
