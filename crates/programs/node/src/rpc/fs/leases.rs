@@ -80,6 +80,9 @@ impl Leases for LeasesService {
     async fn report_loss(&self, request: Request<v1::ReportLossRequest>) -> RpcResult<v1::ReportLossResponse> {
         let member = self.daemon.member()?;
         let user = principal(&request)?;
+        if request.get_ref().mount.is_empty() {
+            return Err(InvalidMessage::Missing { field: "mount" }.into());
+        }
         // The client may have lost the changes because it has lost its export.
         let export = admit(member, &request).await.ok().and_then(|admission| Some(admission.export?.name));
         let loss = Loss::new(request.get_ref(), export, control::wall_time(&member.platform.clock));
