@@ -56,8 +56,12 @@ impl Filesystem {
 
     /// Acts for the process that opened a file. Its descriptor may have been passed on, and the kernel writes pages back in
     /// nobody's name.
+    ///
+    /// A file server's open files are unrestricted. Its clients keep the access that they opened a file with, and it must be able to
+    /// release their locks after the export has been deleted, because its session lives on.
     pub(super) fn opener(&self, request: &fuser::Request, handle: fuser::FileHandle) -> Call {
-        let file = self.0.export.as_ref().and_then(|_| self.0.files.get(handle).ok());
+        let is_confined = self.0.export.is_some() && !self.0.is_for_server;
+        let file = is_confined.then(|| self.0.files.get(handle).ok()).flatten();
         self.call(request, file.and_then(|file| file.handle.opener().cloned()))
     }
 
