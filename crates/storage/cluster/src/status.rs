@@ -88,7 +88,8 @@ impl LocalStatus for NodeReporter {
                 state_samples: self.samples.samples(),
                 nfs_address: self.nfs_address.clone().unwrap_or_default(),
                 share_url: self.share_url.clone().unwrap_or_default(),
-                version: env!("CARGO_PKG_VERSION").to_owned(),
+                // Keeps the version a string in the optimized program, where a test edits it to imitate another release.
+                version: std::hint::black_box(env!("CARGO_PKG_VERSION")).to_owned(),
                 format_level: self.format_level,
                 ..Default::default()
             })
