@@ -190,7 +190,7 @@ def build(*packages):
 
 def init_environment(script):
     """Re-executes the script under scripts/env if necessary, and installs a SIGTERM handler."""
-    if "HOLDFAST_CACHE" not in os.environ:
+    if os.environ.get("HOLDFAST_CHECKOUT") != str(ROOT):
         command = f'. "{ROOT}/scripts/env" && exec "$0" "$@"'
         os.execvp("bash", ["bash", "-c", command, sys.executable, script, *sys.argv[1:]])
     signal.signal(signal.SIGTERM, exit_on_signal)
