@@ -88,11 +88,13 @@ fn write_back_error_reaches_fsync_and_close() {
             other.communicate(b'go')
         finally:
             signal_mount('a', signal.SIGCONT)
-        fails(errno.EROFS, os.rename, 'a/limited/own/file', 'a/limited/own/good')
+        fails(errno.EDQUOT, os.rename, 'a/limited/own/file', 'a/limited/own/good')
         fails(errno.EDQUOT, os.fsync, file)
         fails(errno.EDQUOT, os.close, file)
         assert len(read('a/limited/own/file')) == 1_000_000
         assert read('a/limited/own/good') == b'good'
+        # The program has been told, so the mount does not stop.
+        write('a/elsewhere', b'unaffected')
         ",
     );
 }
@@ -291,7 +293,7 @@ fn file_that_lost_its_data_replaces_no_other() {
             except OSError:
                 pass
             # A lookup that precedes the first rename may be what finds the loss.
-            for code in (errno.EDQUOT, errno.EROFS), errno.EROFS:
+            for code in [(errno.EDQUOT, errno.EROFS), errno.EROFS] if mount == 'a' else [errno.EDQUOT]:
                 fails(code, os.rename, f'{top}/stage/file', f'{top}/final/file')
                 fails(errno.EDQUOT, fsync, top)
             assert read(f'{top}/final/file').strip() == b'good'
@@ -299,7 +301,7 @@ fn file_that_lost_its_data_replaces_no_other() {
     );
     fixture.shell("umount a b");
     assert!(fixture.mounts.iter_mut().all(|(_, mount)| !mount.wait().unwrap().success()));
-    fixture.shell("holdfast status > status || true; grep /1040000/stage/file status; grep /2000000/stage/file status");
+    fixture.shell("holdfast status > status || true; grep /1040000/stage/file status");
 }
 
 #[test]

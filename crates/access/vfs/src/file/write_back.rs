@@ -307,8 +307,11 @@ impl Vfs {
                     // A stateless server has its clients write the data again. Nobody can miss the data of a deleted file.
                     if !file.is_stateless() && error.0 != Errno::STALE {
                         vfs.local.lock().losses.record([file.lin], error);
-                        let lost = locations_of(&[], vec![(file.lin, batch.writer.clone())]);
-                        vfs.stop(lost, error, &format!("cannot commit buffered writes: {error}"));
+                        // A refusal concerns only this file, whose `close` and `fsync` report it.
+                        if ![Errno::DQUOT, Errno::NOSPC, Errno::ACCESS, Errno::PERM].contains(&error.0) {
+                            let lost = locations_of(&[], vec![(file.lin, batch.writer.clone())]);
+                            vfs.stop(lost, error, &format!("cannot commit buffered writes: {error}"));
+                        }
                     }
                 }
                 _ => {}
