@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use namespace::Repair;
+use namespace::{Repair, StoreError};
 use runtime::Clock;
 use tokio::time::Instant;
 use types::{BlockId, Digest};
@@ -41,7 +41,15 @@ impl DigestSearch {
         if repairs.iter().any(|repair| cached(repair).is_none()) && self.due.is_none_or(|due| started >= due) {
             let node = state.node;
             let queue = view.clone();
-            let queued = runtime::blocking(move || queue.repairs(node, after, SEARCH_ENTRIES)).await?;
+            let read = move || {
+                // The front of the queue has the most endangered blocks, which the cursor may have passed during the pause.
+                let mut queued = queue.repairs(node, None, SEARCH_ENTRIES)?;
+                if after.is_some() {
+                    queued.extend(queue.repairs(node, after, SEARCH_ENTRIES)?);
+                }
+                Ok::<_, StoreError>(queued)
+            };
+            let queued = runtime::blocking(read).await?;
             search_digests(view.clone(), queued.into_iter().map(|repair| repair.block).collect()).await?;
             let ended = clock.now();
             self.due = Some(ended + (ended - started) * PAUSE_FACTOR);
