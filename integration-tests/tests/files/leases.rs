@@ -1,5 +1,7 @@
 //! Directory leases, as commands and backups see them.
 
+use std::time::Duration;
+
 use serde_json::Value;
 use testkit::cluster::Cluster;
 use types::{Change, Create, Outcome};
@@ -66,4 +68,25 @@ fn silent_holder_keeps_its_changes_and_is_named_by_the_commands_that_it_concerns
         !holder.while_buffering(Change::Create(create(directory, "late")), || names_holder("snapshot create tuesday"))
     );
     assert_eq!(cli.ok("fs cat --at tuesday /home/sub/deep/late"), "late");
+}
+
+#[test]
+fn quota_waits_for_a_holder_that_is_still_sending_its_changes() {
+    let mut cluster = Cluster::formed(1).unwrap();
+    let cli = &cluster.cli(1);
+    cli.ok("fs mkdir /slow");
+    let mut holder = Holder::new(&mut cluster);
+    let directory = holder.lin("/slow");
+    holder.lease(directory);
+
+    std::thread::scope(|scope| {
+        let setting = scope.spawn(|| cli.ok("quota set /slow --inodes 1"));
+        // This takes longer than a node waits for a silent holder.
+        for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+            holder.log(Change::Create(create(directory, name)));
+            std::thread::sleep(Duration::from_secs(1));
+        }
+        holder.while_buffering(Change::Create(create(directory, "last")), || setting.join().unwrap());
+    });
+    assert_eq!(cli.ok("fs cat /slow/last"), "last");
 }

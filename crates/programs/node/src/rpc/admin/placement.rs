@@ -41,7 +41,7 @@ impl Placement for AdminService {
         let v1::SetRuleRequest { directory, constraint, best_effort } = request.into_inner();
         let constraint = Constraint::try_from(constraint.unwrap_or_default())?;
         member.require_formed().await?;
-        member.state.flush_holders(Holders::Below(Lin(directory))).await?;
+        member.state.drain_holders(Holders::Below(Lin(directory))).await?;
         rules::set(&member.state, &member.survey, principal, Lin(directory), constraint, best_effort).await?;
         member.state.flush_holders(Holders::Below(Lin(directory))).await?;
         let rule = rules::list(&member.state).await?.into_iter().find(|rule| rule.directory == directory);

@@ -34,7 +34,7 @@ impl Quotas for AdminService {
         let set = QuotaOperation::Set { account, limits };
         let state = &self.daemon.member()?.state;
         // Changes that were buffered under the old limits must not be rejected under the new ones.
-        state.flush_holders(holders_of(account)).await?;
+        state.drain_holders(holders_of(account)).await?;
         state.propose_for(principal, Operation::Quota(set)).await?;
         // This makes the holders ask for the new limits.
         state.flush_holders(holders_of(account)).await?;
