@@ -54,6 +54,7 @@ impl Blocks for BlocksService {
         let put = Put { group, blocks };
         #[cfg(debug_assertions)]
         if let Some(claimed) = super::early_ack::replicate(member, &put) {
+            member.acknowledgements.record(&verified, PgId(pg), PgVersion(pg_version), claimed);
             return Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: claimed.0.into() }));
         }
         let acknowledged = member.writer.replicate(put).await?;
