@@ -25,7 +25,7 @@ mod tasks;
 pub mod tree;
 
 pub use error::{FileOperation, TestkitError};
-pub use seeds::{number, rounds, seed, seeds, steps, uses_fixed_seeds};
+pub use seeds::{noise, number, rounds, seed, seeds, steps, uses_fixed_seeds};
 pub use skip::skip;
 pub use small_disk::SmallDisk;
 pub use tasks::tasks;

@@ -44,6 +44,13 @@ pub fn seeds(last: u64) -> impl Iterator<Item = Seed> {
     numbers.into_iter().take_while(move |_| start.elapsed().as_secs() <= seconds).map(print_seed)
 }
 
+/// Returns incompressible bytes, which are the same for the same `seed`.
+pub fn noise(seed: u64, length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    Seed::fixed(seed).fill(&mut bytes);
+    bytes
+}
+
 /// Returns whether [`seeds`] includes the constant seeds. Only then can a test expect to reach particular states.
 pub fn uses_fixed_seeds() -> bool {
     [VARIABLE, HISTORIES, HISTORY_SECONDS].into_iter().all(|variable| from_env(variable).is_none())

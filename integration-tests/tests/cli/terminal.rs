@@ -13,6 +13,7 @@ use rustix::io::ioctl_fionread;
 use rustix::process::{Pid, Signal, kill_process};
 use testkit::cluster::{Cluster, wait_for};
 use testkit::compare::{CompareOptions, compare};
+use testkit::noise;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -20,23 +21,11 @@ fn arg(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// Returns incompressible bytes.
-fn noise(length: usize) -> Vec<u8> {
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut next = || {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state.to_le_bytes()
-    };
-    (0..length.div_ceil(8)).flat_map(|_| next()).take(length).collect()
-}
-
 /// Returns a single-node cluster with a large file `/big`, and the path of a local copy.
 fn cluster_with_big_file() -> (Cluster, PathBuf) {
     let cluster = Cluster::formed(1).unwrap();
     let big = cluster.path("big");
-    fs::write(&big, noise(150 << 20)).unwrap();
+    fs::write(&big, noise(0, 150 << 20)).unwrap();
     cluster.cli(1).ok(&["fs", "put", &arg(&big), "/big"]);
     (cluster, big)
 }
@@ -117,7 +106,7 @@ fn interrupted_put_leaves_no_file() {
     let mut put = cluster.cli(1).command("fs put - /stream");
     let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     // Standard input stays open, so only the signal can stop the upload.
-    put.stdin.as_mut().unwrap().write_all(&noise(20 << 20)).unwrap();
+    put.stdin.as_mut().unwrap().write_all(&noise(0, 20 << 20)).unwrap();
 
     interrupt(&put);
 

@@ -17,7 +17,7 @@ fn cluster() -> (Cluster, Cli) {
 }
 
 fn bytes() -> Vec<u8> {
-    (0..60_000_000_u32 / 4).flat_map(|number| number.wrapping_mul(2_654_435_761).to_le_bytes()).collect()
+    testkit::noise(0, 60_000_000)
 }
 
 #[test]
