@@ -77,7 +77,7 @@ impl Sender {
             match Requester::scope_of(requester, Box::pin(self.send())).await {
                 Ok(()) => {}
                 Err(error) if error.kind() == ErrorKind::Unavailable && error.code() != ErrorCode::LogFenced => {
-                    tracing::warn!(%error, "cannot commit changes; will try again");
+                    tracing::warn!(%error, "cannot commit changes; retrying");
                     self.report(Some(Errno::IO.into()));
                     self.vfs.clock.sleep(RETRY_DELAY).await;
                 }
