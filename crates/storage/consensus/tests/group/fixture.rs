@@ -108,6 +108,7 @@ impl Node {
             Arc::new(MemberTransport { from: id, net: net.clone(), clock: clock.clone(), tasks: Tasks::new("wire") });
         let files = setup.files.clone();
         let context = Context { tasks: tasks.clone(), clock, files, metrics: metrics.clone(), transport };
+        wait_until_unlocked(dir.path()).await;
         let mut member = Stopped::open(options, context).await?;
         prepare(&mut member).await;
         let handle = member.start().await?;
@@ -175,6 +176,26 @@ impl Node {
         let found = self.handle.wait_status(|_| has_file(&self.handle.local_view().unwrap(), name));
         Clock::real().timeout(TIMEOUT, found).await.expect("timed out").unwrap();
     }
+}
+
+/// Waits until this process holds no RocksDB lock below `dir`.
+///
+/// A member that has stopped may keep its store open a little longer: openraft does not join its state machine worker, and a
+/// flush on a blocking thread outlives the task that started it. A real node exits instead of opening the store again.
+async fn wait_until_unlocked(dir: &Path) {
+    let dir = dir.canonicalize().unwrap();
+    let is_locked = || {
+        let descriptors = Files::real().list(Path::new("/proc/self/fd")).unwrap();
+        let mut open = descriptors.iter().filter_map(|descriptor| descriptor.path.read_link().ok());
+        open.any(|path| path.starts_with(&dir) && path.ends_with("LOCK"))
+    };
+    let clock = Clock::real();
+    let unlocked = async {
+        while is_locked() {
+            clock.sleep(Duration::from_millis(10)).await;
+        }
+    };
+    clock.timeout(TIMEOUT, unlocked).await.expect("the store of the stopped member is still open");
 }
 
 /// Starts three members, stops the third and purges the log past its position. Returns the two running members, the
