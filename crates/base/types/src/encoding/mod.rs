@@ -27,7 +27,7 @@ use thiserror::Error;
 
 /// The newest format level that this release supports. Each level adds fields, variants or behaviour, which a cluster
 /// may use only when all of its nodes support that level.
-pub const FORMAT_LEVEL: u32 = 1;
+pub const FORMAT_LEVEL: u32 = 2;
 
 /// Why bytes cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
