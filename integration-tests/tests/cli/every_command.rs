@@ -170,6 +170,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "cluster token", &["tokens"]),
     (2, "cluster join TOKEN", &["cluster", "node"]),
     (1, "node show n2", &["health", "luks", "mode", "name"]),
+    (1, "node tasks n2", &["errors", "last_error", "last_success", "node", "state", "task"]),
     (1, "node list", &["health", "mode", "name", "role"]),
     (1, "node maintenance n2 --force", &["name", "state"]),
     (1, "node resume n2", &["name", "state"]),

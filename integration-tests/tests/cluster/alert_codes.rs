@@ -42,8 +42,10 @@ fn add_site(cli: &Cli, name: &str) {
 }
 
 #[test]
-fn problems_of_backups_are_sent() {
-    let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+fn problems_of_backups_and_tasks_are_sent() {
+    // Nothing listens there, so the task that forwards the audit log fails throughout.
+    let settings = format!("{PROMPT_ALERTS}[audit]\nsyslog = \"tcp://127.0.0.1:1\"\n");
+    let cluster = Cluster::formed_with(1, &settings).unwrap();
     let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
     let webhook = Webhook::subscribe(&cli, "hook");
     assert!(!cli.run_json("status").text().contains("no_policy"), "there are no files");
@@ -83,6 +85,16 @@ fn problems_of_backups_are_sent() {
     cli.ok("policy pause slow");
     webhook.wait_for("resolved", "backup_overdue slow");
     search_for_uncovered_files_stops(&cli);
+    failing_task_is_named(&cli, &webhook);
+}
+
+fn failing_task_is_named(cli: &Cli, webhook: &Webhook) {
+    webhook.wait_for("firing", "task_failing n1");
+    let tasks = cli.run_json("node tasks").rows();
+    let task = |name: &str| tasks.iter().find(|task| task["task"] == name).unwrap();
+    assert_eq!(task("syslog")["state"], "failing");
+    assert!(task("syslog")["last_error"].as_str().unwrap().contains("refused"), "{}", task("syslog"));
+    assert_eq!(task("heartbeat")["state"], "ok");
 }
 
 fn tiering_loses_its_site(cli: &Cli, webhook: &Webhook) {

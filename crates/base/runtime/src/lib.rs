@@ -26,4 +26,6 @@ pub use files::{
 };
 pub use metrics::Metrics;
 pub use seed::Seed;
-pub use tasks::{CloseTimeout, OnError, Shutdown, TaskFailure, TaskOutput, Tasks, blocking};
+pub use tasks::{
+    CloseTimeout, OnError, Shutdown, StepError, TaskFailure, TaskOutput, TaskReport, TaskReporter, Tasks, blocking,
+};

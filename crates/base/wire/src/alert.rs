@@ -159,6 +159,9 @@ alert_codes! {
     ClockSkewed = "clock_skewed", Warning,
         "Schedules, time stamps and certificate checks may be wrong.",
         "Synchronize the clocks of all nodes with NTP.";
+    TaskFailing = "task_failing", Warning,
+        "The work of these tasks is not done.",
+        "Run `holdfast node tasks SUBJECT`, and remove the causes of the errors.";
     SecretsMissing = "secrets_missing", Warning,
         "The node cannot do the work that needs them.",
         "Start a node that has them; they are fetched automatically.";

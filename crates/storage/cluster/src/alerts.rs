@@ -12,6 +12,8 @@ use crate::status::count;
 const NEARLY_FULL_PERCENT: u64 = 85;
 /// A volume with less space refuses a block of the largest size.
 pub(crate) const VOLUME_FREE_MIN: u64 = (4 << 20) + (64 << 10);
+/// Elections and restarts of other nodes make tasks fail for a shorter time.
+const TASK_FAILING_SECONDS: u64 = 60;
 const SKEW_MAX_SECONDS: u64 = namespace::CLOCK_SKEW_MAX.as_secs();
 
 /// Returns the alerts about the quorum, nodes, disks and clocks. `is_current` says whether a quorum has confirmed the
@@ -28,6 +30,8 @@ pub(crate) fn of_nodes(status: &v1::ClusterStatus, is_current: bool) -> Vec<v1::
         alerts.extend(membership(node));
         alerts.extend(contents(node));
         alerts.extend(disks(node));
+        // Without a quorum most tasks fail, which is no problem of their own.
+        alerts.extend(failing_tasks(node).filter(|_| is_current));
     }
     alerts.extend(clocks(status));
     alerts.extend(releases(&status.nodes));
@@ -133,6 +137,19 @@ fn contents(status: &v1::NodeStatus) -> Vec<v1::Alert> {
         alerts.push(AlertCode::NodeCatchingUp.alert(node, summary).since(status.missing_since));
     }
     alerts
+}
+
+/// Returns one alert for all tasks of a node that keep failing, because they often have one cause.
+fn failing_tasks(status: &v1::NodeStatus) -> Option<v1::Alert> {
+    let node = name(status);
+    let failing: Vec<_> = status.tasks.iter().filter(|task| task.failing_seconds >= TASK_FAILING_SECONDS).collect();
+    let longest = failing.iter().max_by_key(|task| task.failing_seconds)?;
+    let names = failing.iter().map(|task| task.name.as_str()).collect::<Vec<_>>().join(", ");
+    let summary = format!(
+        "Background tasks keep failing on node {node}: {names}. The last error of {} is: {}.",
+        longest.name, longest.last_error
+    );
+    Some(AlertCode::TaskFailing.alert(node, summary))
 }
 
 fn disks(status: &v1::NodeStatus) -> Vec<v1::Alert> {

@@ -10,6 +10,7 @@ use blockstore::volumes::{FailedVolume, VolumeSpace, Volumes, VolumesStatus};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use namespace::{Backlog, TimeJump, View};
+use runtime::{TaskReport, Tasks, WallTime};
 use tokio::sync::watch;
 use types::{Divergence, Node, NodeId, PlacementGroup, Pool, ReplicaState, Timestamp};
 use wire::v1;
@@ -46,6 +47,8 @@ pub struct NodeReporter {
     pub clock: Arc<ClockTracker>,
     /// Provides the samples for consistency checks.
     pub samples: Arc<StateSamples>,
+    /// Provides the reports of the background tasks.
+    pub tasks: Tasks,
     /// The `host:port` at which this node serves NFS, if it does.
     pub nfs_address: Option<String>,
     /// The public URL at which this node serves share links, if it does.
@@ -86,6 +89,7 @@ impl LocalStatus for NodeReporter {
                 clock: Some(clock),
                 certificate_expiry_time: expiry.map(Into::into),
                 state_samples: self.samples.samples(),
+                tasks: self.tasks.reports().into_iter().map(task_status).collect(),
                 nfs_address: self.nfs_address.clone().unwrap_or_default(),
                 share_url: self.share_url.clone().unwrap_or_default(),
                 // Keeps the version a string in the optimized program, where a test edits it to imitate another release.
@@ -107,6 +111,19 @@ fn volume_status(VolumeSpace { volume, dir, capacity }: VolumeSpace, luks: Optio
         block_bytes: capacity.block_bytes,
         luks,
         ..Default::default()
+    }
+}
+
+fn task_status(report: TaskReport) -> v1::TaskStatus {
+    let timestamp = |WallTime { seconds, nanoseconds }| Timestamp { seconds, nanoseconds }.into();
+    v1::TaskStatus {
+        name: report.name,
+        last_success_time: report.last_success.map(timestamp),
+        errors: report.errors,
+        consecutive_errors: report.consecutive_errors,
+        failing_seconds: report.failing_for.as_secs(),
+        last_error_time: report.last_error.as_ref().map(|error| timestamp(error.time)),
+        last_error: report.last_error.map(|error| error.message).unwrap_or_default(),
     }
 }
 

@@ -9,6 +9,10 @@ use runtime::{Clock, OnError, Shutdown, Tasks};
 use tokio::time::Instant;
 
 const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A failing task waits at least for the time that it has been failing, divided by this. A short outage thus delays nothing.
+const BACKOFF_DIVISOR: u32 = 30;
+/// The longest delay that the backoff adds to the recovery from a long outage.
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// Background work that proceeds in steps until shutdown.
 pub trait Task: Send + 'static {
@@ -18,7 +22,7 @@ pub trait Task: Send + 'static {
     /// Does some work and returns the delay until the next step. The future is dropped at shutdown.
     fn step(&mut self, clock: &Clock) -> impl Future<Output = Result<Duration, Self::Error>> + Send;
 
-    /// Logs a failed step and returns the delay until the next.
+    /// Logs a failed step and returns the delay until the next. The runner extends it while the task keeps failing.
     fn on_error(&self, error: &Self::Error) -> Duration {
         tracing::info!(%error, "background task failed; retrying");
         DEFAULT_RETRY_DELAY
@@ -35,13 +39,20 @@ pub struct TaskRunner {
 }
 
 impl TaskRunner {
-    /// Runs `task` until shutdown. A panic stops the process.
+    /// Runs `task` until shutdown, and records the outcomes of its steps in [`Tasks::reports`]. A panic stops the process.
     pub fn spawn(&self, name: &str, mut task: impl Task) {
         let shutdown = self.tasks.shutdown();
         let clock = self.clock.clone();
+        let mut reporter = self.tasks.reporter(name, clock.clone());
         self.tasks.spawn(name, OnError::Exit, async move {
             while let Some(result) = shutdown.unless_cancelled(Box::pin(task.step(&clock))).await {
-                let delay = result.unwrap_or_else(|error| task.on_error(&error));
+                let delay = match result {
+                    Ok(delay) => {
+                        reporter.succeeded();
+                        delay
+                    }
+                    Err(error) => task.on_error(&error).max(backoff(reporter.failed(&error.to_string()))),
+                };
                 shutdown.unless_cancelled(clock.sleep(delay)).await;
             }
         });
@@ -51,6 +62,10 @@ impl TaskRunner {
     pub fn supervisor<K>(&self, restart_pause: Duration) -> Supervisor<K> {
         Supervisor { runner: self.clone(), restart_pause, children: BTreeMap::new() }
     }
+}
+
+fn backoff(failing_for: Duration) -> Duration {
+    (failing_for / BACKOFF_DIVISOR).min(BACKOFF_MAX)
 }
 
 /// Keeps one child running for each wanted key. Its owner, usually a [`Task`], says which keys those are.
@@ -119,6 +134,42 @@ mod tests {
     use super::*;
 
     const PAUSE: Duration = Duration::from_secs(3);
+
+    /// Fails until an instant.
+    struct Recovering(Instant);
+
+    impl Task for Recovering {
+        type Error = &'static str;
+
+        async fn step(&mut self, clock: &Clock) -> Result<Duration, Self::Error> {
+            if clock.now() < self.0 { Err("no disk") } else { Ok(PAUSE) }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failing_task_is_reported_and_backs_off() {
+        let runner = TaskRunner { tasks: Tasks::new("test"), clock: Clock::real() };
+        let TaskRunner { tasks, clock } = &runner;
+        let outage = Duration::from_hours(1);
+        runner.spawn("scrub", Recovering(clock.now() + outage));
+        clock.sleep(outage).await;
+        let failing = tasks.reports().remove(0);
+        assert_eq!(failing.name, "scrub");
+        assert_eq!(failing.last_success, None);
+        assert_eq!(failing.last_error.as_ref().unwrap().message, "no disk");
+        assert!((360..500).contains(&failing.consecutive_errors), "{failing:?}");
+        assert!(failing.failing_for >= outage - BACKOFF_MAX);
+
+        clock.sleep(BACKOFF_MAX).await;
+        let recovered = tasks.reports().remove(0);
+        assert!(recovered.last_success.is_some());
+        assert_eq!(recovered.consecutive_errors, 0);
+        assert_eq!(recovered.errors, failing.errors);
+        assert_eq!(recovered.last_error, failing.last_error);
+
+        tasks.close(PAUSE).await.unwrap();
+        assert_eq!(tasks.reports(), []);
+    }
 
     /// Returns the keys whose children were started. The child of "exits" does so at once.
     async fn reconcile(supervisor: &mut Supervisor<&'static str>, wanted: &[&'static str]) -> Vec<&'static str> {

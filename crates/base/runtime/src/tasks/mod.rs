@@ -7,6 +7,7 @@
 mod blocking;
 mod dormant;
 mod output;
+mod report;
 mod shutdown;
 
 use std::any::Any;
@@ -29,7 +30,10 @@ use tracing::{Instrument, Span, error, error_span, warn};
 pub use self::blocking::blocking;
 use self::dormant::Dormant;
 pub use self::output::TaskOutput;
+use self::report::Reports;
+pub use self::report::{StepError, TaskReport, TaskReporter};
 pub use self::shutdown::Shutdown;
+use crate::Clock;
 
 /// What to do when a task returns an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +85,7 @@ struct Process {
     shutdown: Shutdown,
     failure: OnceLock<TaskFailure>,
     started: AtomicU64,
+    reports: Reports,
 }
 
 /// Registers a task in its group and all ancestors until dropped.
@@ -119,6 +124,19 @@ impl Tasks {
     /// Returns the paths of the running tasks in this group and its descendants.
     pub fn running(&self) -> Vec<String> {
         self.group.running.lock().values().map(ToString::to_string).collect()
+    }
+
+    /// Adds a report to [`Self::reports`], which stays until the reporter is dropped.
+    pub fn reporter(&self, name: &str, clock: Clock) -> TaskReporter {
+        let process = &self.group.process;
+        TaskReporter::new(Arc::clone(&process.reports), process.started.fetch_add(1, Ordering::Relaxed), name, clock)
+    }
+
+    /// Returns the reports of all groups of the tree, ordered by name.
+    pub fn reports(&self) -> Vec<TaskReport> {
+        let mut reports: Vec<_> = self.group.process.reports.lock().values().cloned().collect();
+        reports.sort_by(|left, right| left.name.cmp(&right.name));
+        reports
     }
 
     /// Spawns a task. Tasks are never aborted, so it must watch [`Tasks::shutdown`] itself.

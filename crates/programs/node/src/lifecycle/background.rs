@@ -183,11 +183,12 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
         bytes_per_second: mebibytes(blocks.scrub_mib_per_second),
     };
     let bytes_per_second = mebibytes(blocks.compaction_mib_per_second);
-    runner.spawn("compact", Compactor { volumes: volumes(), volume, bytes_per_second });
-    runner.spawn("damage", DamageReporter::new(state(), volumes(), losses.clone(), volume));
-    runner.spawn("reconcile", Reconciler::new(state(), volumes(), losses.clone(), volume));
-    runner.spawn("reopen", Reopener::new(volumes(), volume));
-    runner.spawn("scrub", Scrubber::new(volumes(), volume, pace));
+    let name = |task: &str| format!("{task} {volume}");
+    runner.spawn(&name("compact"), Compactor { volumes: volumes(), volume, bytes_per_second });
+    runner.spawn(&name("damage"), DamageReporter::new(state(), volumes(), losses.clone(), volume));
+    runner.spawn(&name("reconcile"), Reconciler::new(state(), volumes(), losses.clone(), volume));
+    runner.spawn(&name("reopen"), Reopener::new(volumes(), volume));
+    runner.spawn(&name("scrub"), Scrubber::new(volumes(), volume, pace));
     member.volume_tasks.lock().insert(volume, runner.tasks);
 }
 

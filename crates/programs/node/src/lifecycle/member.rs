@@ -71,6 +71,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         keyring: keyring.clone(),
         clock: Arc::clone(&clock_tracker),
         samples: Arc::clone(&state_samples),
+        tasks: background.clone(),
         nfs_address: config.nfs_address(),
         share_url: config.share_url(),
         format_level: crate::FORMAT_LEVEL,

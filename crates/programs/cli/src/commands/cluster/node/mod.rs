@@ -2,6 +2,7 @@
 
 mod diagnose;
 mod maintenance;
+mod tasks;
 mod update;
 
 use clap::Subcommand;
@@ -28,6 +29,12 @@ pub enum Command {
     Show {
         /// Name or ID of the node
         node: String,
+    },
+    /// List the background tasks with their last success, errors and last error
+    #[command(after_help = examples(&["holdfast node tasks", "holdfast node tasks nas-1"]))]
+    Tasks {
+        /// Name or ID of the node [default: all nodes]
+        node: Option<String>,
     },
     /// Move all replicas and the vote off a node, which stays a member
     ///
@@ -93,6 +100,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let (node, mode, force, wait) = match command {
         Command::List => return list(invocation).await,
         Command::Show { node } => return show(node, invocation).await,
+        Command::Tasks { node } => return tasks::run(node, invocation).await,
         Command::Update(arguments) => return update::run(arguments, invocation).await,
         Command::Diagnose(arguments) => return diagnose::run(arguments, invocation).await,
         Command::Drain { node, detach } => (node, NodeMode::Draining, false, !detach),
