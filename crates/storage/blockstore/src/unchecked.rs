@@ -37,9 +37,17 @@ pub enum Selection {
 }
 
 impl BlockRanges {
+    /// The most blocks in one of the ranges of a set that does not have all IDs.
+    pub const RANGE_BLOCKS_MAX: usize = RANGE_LENGTH_MAX as usize;
+
     /// Returns the set of all IDs.
     pub const fn all() -> Self {
         Self { ranges: BTreeMap::new(), is_all: true }
+    }
+
+    /// Returns whether the set has all IDs.
+    pub const fn is_all(&self) -> bool {
+        self.is_all
     }
 
     /// Adds all IDs of another set.

@@ -100,7 +100,7 @@ impl Session {
     ) -> Result<Outcome, ClientError> {
         let published = self.publish_with_retries(action, extents, change, key).await;
         self.report_published().await;
-        published
+        published.inspect_err(|_| self.release_abandoned())
     }
 
     /// Reports the session's block mark if it is due, which lets the cluster collect abandoned blocks. Call this after

@@ -97,8 +97,8 @@ impl Session {
             groups.entry(group.id).or_default().push(block);
         }
         let requests = groups.into_values().flat_map(requests);
-        let put = try_join_all(requests.map(|request| self.put_request(request, first))).await?;
-        let mut put: Vec<_> = put.into_iter().flatten().collect();
+        let put = try_join_all(requests.map(|request| self.put_request(request, first))).await;
+        let mut put: Vec<_> = put.inspect_err(|_| self.release_abandoned())?.into_iter().flatten().collect();
         put.sort_by_key(|(index, _)| *index);
         Ok(put.into_iter().map(|(_, unpublished)| unpublished).collect())
     }
@@ -152,6 +152,7 @@ impl PutBatch<'_> {
         for skip in 1..GROUPS_TRIED {
             match response {
                 Err(error) if error.kind() == ErrorKind::NoSpace => {
+                    self.session.release_abandoned();
                     response = self.replicate(attempt.saturating_add(skip)).await;
                 }
                 response => return response,

@@ -122,6 +122,7 @@ impl FileWriter {
     async fn release_blocks(self) {
         let session = self.session.clone();
         drop(self);
+        session.release_abandoned();
         session.report_published().await;
     }
 

@@ -37,6 +37,8 @@ struct Numbers {
     reserved: BTreeSet<u64>,
     /// The highest mark that the cluster has acknowledged.
     reported: u64,
+    /// A write has failed, and may abandon blocks below this sequence number.
+    failed_below: Option<u64>,
 }
 
 impl Numbers {
@@ -67,7 +69,10 @@ impl Drop for Reserved {
 
 impl BlockIds {
     pub fn new(session: SessionId) -> Arc<Self> {
-        Arc::new(Self { session, numbers: Mutex::new(Numbers { next: 1, reserved: BTreeSet::new(), reported: 1 }) })
+        Arc::new(Self {
+            session,
+            numbers: Mutex::new(Numbers { next: 1, reserved: BTreeSet::new(), reported: 1, failed_below: None }),
+        })
     }
 
     /// Reserves the next ID.
@@ -92,6 +97,21 @@ impl BlockIds {
         };
         let mark = numbers.mark();
         (mark >= numbers.reported.saturating_add(step)).then_some(mark)
+    }
+
+    /// Records that a write has failed. Returns whether that begins a release, which ends with [`Self::end_release`].
+    pub fn begin_release(&self) -> bool {
+        let mut numbers = self.numbers.lock();
+        let next = numbers.next;
+        next > numbers.reported && numbers.failed_below.replace(next).is_none()
+    }
+
+    /// Ends the release, and returns `true`, if the reported mark has passed the blocks of all failed writes.
+    pub fn end_release(&self) -> bool {
+        let mut numbers = self.numbers.lock();
+        let reported = numbers.reported;
+        numbers.failed_below = numbers.failed_below.filter(|below| *below > reported);
+        numbers.failed_below.is_none()
     }
 
     /// Records that the cluster has acknowledged a mark.

@@ -13,10 +13,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use runtime::{OnError, Shutdown};
+use runtime::{Clock, OnError, Shutdown};
 use tokio::sync::{Notify, Semaphore};
 use tracing::{debug, warn};
-use types::{Attributes, Change, Outcome, SessionId};
+use types::{Attributes, Change, ErrorKind, Outcome, SessionId};
 use wire::{ErrorCode, Failure, InvalidMessage, v1};
 
 use crate::error::check_count;
@@ -30,6 +30,9 @@ pub const CHANGES_MAX: usize = 256;
 const REQUESTS_IN_FLIGHT: usize = 4;
 /// The number of results that the cluster caches per session, which bounds the span of sequence numbers in flight.
 const WINDOW: u64 = 1024;
+
+/// After a failed write, how often the block mark is reported if it has advanced.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(500);
 
 const EXECUTE: &str = "apply changes";
 
@@ -186,6 +189,15 @@ impl Session {
         }
     }
 
+    /// After a failed write, lets the cluster delete its blocks as soon as their holders have dropped them.
+    pub(crate) fn release_abandoned(&self) {
+        let shared = &self.shared;
+        if shared.blocks.begin_release() {
+            let release = release(Arc::downgrade(shared), shared.client.shared.clock.clone(), shared.ended.clone());
+            shared.client.shared.tasks.spawn("release blocks", OnError::Log, release);
+        }
+    }
+
     /// Applies changes in order. Each has its own result, and a rejection does not stop later changes. A change too
     /// large for a log entry is rejected locally.
     ///
@@ -249,6 +261,10 @@ impl Session {
             return Err(ClientError::SessionExpired { action, session: shared.id });
         }
         shared.lease.renew(sent);
+        let is_full = |failure: &Failure| matches!(failure.kind, ErrorKind::NoSpace | ErrorKind::OverQuota);
+        if results.iter().any(|result| result.as_ref().is_err_and(is_full)) {
+            self.release_abandoned();
+        }
         Ok(results)
     }
 
@@ -279,6 +295,24 @@ async fn keep_alive(session: Weak<Shared>, ended: Shutdown) {
                 return;
             }
             Some(Err(error)) => debug!(%error, "failed to renew the session"),
+        }
+    }
+}
+
+/// Reports the block mark until it has passed the blocks of the failed writes.
+async fn release(session: Weak<Shared>, clock: Clock, ended: Shutdown) {
+    while ended.unless_cancelled(clock.sleep(RELEASE_INTERVAL)).await.is_some() {
+        let Some(shared) = session.upgrade() else { return };
+        if let Some(mark) = shared.blocks.mark_to_report(ReportMark::Now)
+            && let Some(Err(error)) = ended.unless_cancelled(shared.report_block_mark(mark)).await
+        {
+            debug!(%error, mark, "failed to raise the block mark");
+            if error.code() == ErrorCode::NoSession {
+                return;
+            }
+        }
+        if shared.blocks.end_release() {
+            return;
         }
     }
 }

@@ -13,6 +13,9 @@
 //! Orphans enter quarantine, and are deleted once a later pass and a linearizable read both confirm that they are still
 //! unneeded. The quarantine and the blocks to check are in memory and bounded; a restart only delays deletion.
 //!
+//! The blocks of a failed write need none: those written since the volume was opened are checked every second until they are
+//! published or abandoned. A block that was published and then freed keeps the quarantine of [`super::FreedCollector`].
+//!
 //! Stray replicas need no quarantine, because readers find the other replicas. So that a move frees its source promptly,
 //! a pass starts early when a group that used to be on this node has settled elsewhere.
 
@@ -31,6 +34,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use types::{BlockId, NodeId, PgId, PlacementGroup, Replica, ReplicaState, VolumeId};
 
+use super::new_blocks::NewBlocks;
 use crate::net::{Survey, reliable_volumes};
 use crate::time::QUARANTINE_TICKS;
 use crate::{ClusterError, ReplicatedState};
@@ -80,6 +84,8 @@ pub struct OrphanCollector {
     full_pass: Option<Instant>,
     hosted: Hosted,
     pending: BTreeMap<VolumeId, Pending>,
+    /// The new blocks that may still be published.
+    unpublished: BTreeMap<VolumeId, BlockRanges>,
     quarantine: Quarantine,
     reliable: Option<(Instant, Arc<BTreeSet<VolumeId>>)>,
     quarantined: Gauge,
@@ -100,6 +106,7 @@ impl Task for OrphanCollector {
     type Error = ClusterError;
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        self.check_new_blocks(clock).await;
         if self.has_move_ended().await? {
             self.retry_delay = RETRY_DELAY_MIN;
         } else if self.due.is_some_and(|due| clock.now() < due) {
@@ -148,6 +155,7 @@ impl OrphanCollector {
             full_pass: None,
             hosted: Hosted::default(),
             pending: BTreeMap::new(),
+            unpublished: BTreeMap::new(),
             quarantine: Quarantine::default(),
             reliable: None,
             quarantined: metrics.gauge("node_orphans_quarantined", "Orphaned blocks awaiting deletion"),
@@ -170,11 +178,52 @@ impl OrphanCollector {
         Ok(!ended.is_empty())
     }
 
+    /// Deletes the blocks of failed writes, and leaves the other new blocks that need a decision to the next pass.
+    async fn check_new_blocks(&mut self, clock: &Clock) {
+        let mut before = std::mem::take(&mut self.unpublished);
+        for volume in self.volumes.ids() {
+            // All blocks of a volume are unchecked once it opens.
+            let Ok(mut blocks) = self.volumes.take_unchecked(volume) else { continue };
+            blocks.merge(before.remove(&volume).unwrap_or_default());
+            if !blocks.is_all() {
+                match self.release_abandoned(volume, &blocks, clock).await {
+                    Ok(()) => continue,
+                    Err(error) => tracing::info!(%volume, %error, "failed to check new blocks"),
+                }
+            }
+            self.pending.entry(volume).or_default().blocks.merge(blocks);
+        }
+    }
+
+    async fn release_abandoned(
+        &mut self,
+        volume: VolumeId,
+        blocks: &BlockRanges,
+        clock: &Clock,
+    ) -> Result<(), ClusterError> {
+        let node = self.state.node;
+        let selections: Vec<_> = blocks.selections().collect();
+        for selection in selections {
+            let page = self.volumes.select(volume, selection, None, BlockRanges::RANGE_BLOCKS_MAX).await?;
+            let pause = PAUSE_PER_BLOCK * u32::try_from(page.len()).unwrap_or(u32::MAX);
+            let mut found = self.state.read_local(move |view| NewBlocks::read(&view, node, volume, &page)).await?;
+            if !found.maybe_freed.is_empty() {
+                found.abandoned.extend(self.volumes.on_full_volumes(&found.maybe_freed).await.unwrap_or_default());
+            }
+            if !found.abandoned.is_empty() {
+                self.remove(volume, found.abandoned, Arc::default()).await?;
+            }
+            self.unpublished.entry(volume).or_default().extend(found.unpublished);
+            self.pending.entry(volume).or_default().blocks.extend(found.maybe_freed.into_iter().chain(found.elsewhere));
+            clock.sleep(pause).await;
+        }
+        Ok(())
+    }
+
     /// Checks the pending blocks of a volume. After an error, all of them stay pending.
     async fn check_volume(&mut self, volume: VolumeId, clock: &Clock) -> Result<(), ClusterError> {
         let pending = self.pending.entry(volume).or_default();
         pending.has_strays = false;
-        pending.blocks.merge(self.volumes.take_unchecked(volume)?);
         if !pending.groups.is_empty() {
             // The listing of a group omits them.
             pending.blocks.extend(self.volumes.bad_blocks(volume, None, QUARANTINE_MAX).await?.blocks);

@@ -66,6 +66,32 @@ async fn full_volumes_reject_only_block_writes() {
     assert_readable(&client, 0..files).await;
 }
 
+/// The session stays open, as that of a mount does, and its lease is too long for a keepalive or a quarantine to help.
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_write_returns_its_space_while_its_session_lives() {
+    let daemons = Daemons::start_with(1, "[blocks]\nreserve_mib = 1\ncapacity_mib = 24\n");
+    daemons.form().await;
+    let client = daemons.client(0).await;
+    let session = client.open_session("test").await.unwrap();
+    try_put(&session, 0).await.unwrap();
+    let stored = || async { client.status().await.unwrap().nodes[0].block_bytes };
+    let before = stored().await;
+
+    let mut writer = session.write_file(Create::new(Lin::ROOT, Name::new("large").unwrap(), new_file()));
+    let written = async move {
+        writer.write(0, &content(9, 32 << 20)).await?;
+        writer.finish().await.map(drop)
+    };
+    assert_eq!(Box::pin(written).await.unwrap_err().kind(), ErrorKind::NoSpace);
+    let is_released = || async {
+        let now = stored().await;
+        if now == before { Ok(()) } else { Err(format!("{now} bytes, not {before}")) }
+    };
+    daemons.until("the failed write is released", is_released).await;
+    try_put(&session, 1).await.unwrap();
+    assert_readable(&client, 0..2).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn full_data_directory_rejects_changes_only_without_a_majority_with_space() {
     const ENOUGH: &str = "[metadata]\nreserve_mib = 1\n";
