@@ -73,6 +73,7 @@ pub fn batch() -> Batch {
             step: types::ImportStep::AddXattrs { lin: Lin::ROOT, xattrs: Vec::new() },
             tiered: Vec::new(),
             overwrite: false,
+            coded: Vec::new(),
         })),
         Operation::ChangeAs { subject: Box::new(subject()), change: Change::CloseHandle { lin: FILE } },
         Operation::CheckConsistency(consistency_check()),

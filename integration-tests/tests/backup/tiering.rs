@@ -238,7 +238,7 @@ fn policies_tier_by_age_and_hold_three_times_the_capacity() {
     let check = || fixture.cli.json("fs stat /data/0").get("last_read").map(drop).ok_or("no access");
     wait_for("the access to be recorded", DEADLINE, check).unwrap();
     fixture.cli.ok("policy update p --clear tier-after");
-    fixture.cli.fails("fs recall /data", "full");
+    fixture.cli.fails("fs recall /data", "too full to recall /data: it needs at least");
     fixture.cli.ok("fsck");
 }
 

@@ -15,6 +15,7 @@ mod fs;
 mod id;
 mod operation;
 mod record;
+mod size;
 mod time;
 
 pub use access::acl::Acl;
@@ -49,6 +50,7 @@ pub use cluster::pool::{GroupChange, NodeVolume, Pool, PoolOperation, RecoverySe
 pub use cluster::replica::{
     Backfill, BackfillScan, BlockCount, FreedReplica, GroupUsage, ReplicaOperation, UnderReplicatedBlock,
 };
+pub use cluster::room::WritePriority;
 pub use cluster::rule::{PlacementCheck, PlacementRule};
 pub use cluster::topology::{Node, PlacementGroup, Replica, ReplicaState};
 pub use error::detail::{
@@ -84,4 +86,5 @@ pub use id::{
 };
 pub use operation::{Batch, JobOperation, NewNode, Operation, Outcome, Registration, Request, RequestKey};
 pub use record::{Condition, ConditionFault, Record, RecordUpdate, RecordWrite, Stored};
+pub use size::rounded_bytes;
 pub use time::Timestamp;

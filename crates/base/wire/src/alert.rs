@@ -168,6 +168,9 @@ alert_codes! {
     PlacementUnmet = "placement_unmet", Warning,
         "The files are on nodes that the rule excludes, and writes may fail.",
         "Add nodes that meet the rule, or change it with `holdfast placement set`.";
+    ConversionWaiting = "conversion_waiting", Warning,
+        "Some blocks keep their former replicas or shards.",
+        "Delete files and snapshots, or add capacity with `holdfast disk add`. The conversion then continues by itself.";
     CertificateExpiring = "certificate_expiring", Warning,
         "The user cannot connect once it has expired.",
         "Renew it with `holdfast user renew`, after `holdfast user update` if the account ends then too, or run `holdfast user revoke SUBJECT`.";

@@ -45,6 +45,7 @@ impl Alerts {
             alerts.extend(backup::alerts(&view, now, &cache).map_err(Failure::from)?);
             alerts.extend(of_jobs(&view, now)?);
             alerts.extend(of_tiering(&view)?);
+            alerts.extend(cluster::erasure::alerts(&view)?);
             alerts.extend(crate::mount_losses::alerts(&view)?);
             alerts.extend(address::alerts(&view)?);
             alerts.extend(smb::alerts(&view)?);

@@ -1,5 +1,6 @@
 //! Connects the `import` crate to this node.
 
+use cluster::balance::{Topology, observe};
 use cluster::data::{BlockWriter, Put};
 use cluster::leases::Holders;
 use cluster::maintenance::MetadataSpace;
@@ -8,7 +9,7 @@ use cluster::secrets::Keyring;
 use cluster::{ClusterError, ReplicatedState};
 use control::secrets::SharedSecret;
 use futures::future::BoxFuture;
-use types::{Constraint, Lin, NodeId, Principal, ReplicaSet};
+use types::{Constraint, Lin, NodeId, Principal, ReplicaSet, WritePriority};
 
 /// The parts of the node that restore jobs use.
 pub struct ImportHost {
@@ -21,8 +22,12 @@ pub struct ImportHost {
 }
 
 impl import::Host for ImportHost {
-    fn replicate(&self, put: Put) -> BoxFuture<'_, Result<ReplicaSet, ClusterError>> {
-        Box::pin(self.writer.replicate(put))
+    fn store(&self, put: Put, priority: WritePriority) -> BoxFuture<'_, Result<ReplicaSet, ClusterError>> {
+        Box::pin(self.writer.store(put, priority))
+    }
+
+    fn topology(&self) -> BoxFuture<'_, Result<Topology, ClusterError>> {
+        Box::pin(observe(&self.state, &self.survey))
     }
 
     fn check_growth(&self) -> Result<(), ClusterError> {

@@ -158,24 +158,17 @@ fn of_uncovered_files(view: &View, roots: &[String]) -> Result<Option<v1::Alert>
     let bound = if budget == 0 { "at least " } else { "" };
     let summary = match (example, pending.back()) {
         (None, None) => return Ok(None),
-        _ if roots.is_empty() => format!("No backup policies: {} in no policy.", rounded_bytes(view.usage().bytes)),
+        _ if roots.is_empty() => {
+            format!("No backup policies: {} in no policy.", types::rounded_bytes(view.usage().bytes))
+        }
         (Some(example), _) => {
-            format!("Files in no policy: {bound}{files}, with {bound}{}, such as {example}.", rounded_bytes(bytes))
+            format!(
+                "Files in no policy: {bound}{files}, with {bound}{}, such as {example}.",
+                types::rounded_bytes(bytes)
+            )
         }
         // The directories that were not read may contain files.
         (None, Some((_, example))) => format!("Directories in no policy: at least {directories}, such as {example}."),
     };
     Ok(Some(AlertCode::NoPolicy.alert("", summary)))
-}
-
-/// Formats a byte count with a binary unit: `1.50 GiB`.
-fn rounded_bytes(count: u64) -> String {
-    let units = [(50, "PiB"), (40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    match units.into_iter().find(|&(shift, _): &(u32, &str)| count >> shift > 0) {
-        Some((shift, unit)) => {
-            let hundredths = (u128::from(count) * 100) >> shift;
-            format!("{}.{:02} {unit}", hundredths / 100, hundredths % 100)
-        }
-        None => format!("{count} B"),
-    }
 }

@@ -96,6 +96,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (GrantedKey::KIND, Recovery::Dropped),
     ("tiering status", Recovery::Dropped),
     ("unfenced site", Recovery::Dropped),
+    ("waiting conversion", Recovery::Dropped),
 ];
 
 /// Bytes available for records, out of the 64 MiB limit for a configuration object.

@@ -9,10 +9,11 @@ use control::secrets::SharedSecret;
 use control::{By, State, StateError};
 use futures::future::BoxFuture;
 use namespace::View;
+use placement::Topology;
 use runtime::{Clock, Files, Seed};
 use types::{
     ClusterId, Condition, Constraint, ErrorKind, Import, ImportLock, ImportStep, Lin, NodeId, Operation,
-    OperationError, Outcome, RecordUpdate, ReplicaSet, Stored, Timestamp,
+    OperationError, Outcome, RecordUpdate, ReplicaSet, Stored, Timestamp, WritePriority,
 };
 use wire::JobName;
 
@@ -21,8 +22,11 @@ use crate::job::Job;
 
 /// The services of a node that involve other nodes or its disks.
 pub trait Host: Send + Sync + 'static {
-    /// Stores blocks on a quorum of their group, and returns the replicas that have acknowledged.
-    fn replicate(&self, put: Put) -> BoxFuture<'_, Result<ReplicaSet, ClusterError>>;
+    /// See [`cluster::data::BlockWriter::store`].
+    fn store(&self, put: Put, priority: WritePriority) -> BoxFuture<'_, Result<ReplicaSet, ClusterError>>;
+
+    /// Returns the pools, and the space on the volumes.
+    fn topology(&self) -> BoxFuture<'_, Result<Topology, ClusterError>>;
 
     /// Fails if the disk of the replicated state is too full for it to grow.
     fn check_growth(&self) -> Result<(), ClusterError>;
@@ -141,5 +145,11 @@ fn missing(id: u64) -> ImportError {
 
 /// Returns the operation that applies a step for as long as the job runs.
 pub fn import(job: &Job, step: ImportStep) -> Operation {
-    Operation::Import(Box::new(Import { lock: job.lock(), step, tiered: Vec::new(), overwrite: false }))
+    Operation::Import(Box::new(Import {
+        lock: job.lock(),
+        step,
+        tiered: Vec::new(),
+        overwrite: false,
+        coded: Vec::new(),
+    }))
 }

@@ -4,7 +4,7 @@
 //! A job is a replicated record ([`job`]) and has no coordinator. Each of its stages consists of work units, which
 //! nodes claim by updating that record. Every unit can be repeated, so any node takes over from one that is lost.
 //!
-//! 1. **Prepare** and **adopt** ([`prepare`]). Take over the repository, choose the newest backup of each policy, and reserve their LINs.
+//! 1. **Prepare** and **adopt** ([`prepare`]). Check the [`space`], take over the repository, choose the newest backup of each policy, and reserve their LINs.
 //! 2. **Copy**, for each backup, newest first. Every node computes the same [`plan`] and runs a share of it ([`copy`]).
 //! 3. **Snapshot**, after each backup. It becomes the base of the policy's next backup.
 //! 4. **Configure** ([`configure`]). Add the site, policies, schedules, quotas and exports.
@@ -30,6 +30,7 @@ mod prepare;
 mod recall;
 mod requests;
 mod runner;
+mod space;
 #[cfg(test)]
 mod tests;
 

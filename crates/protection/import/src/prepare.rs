@@ -15,9 +15,9 @@ use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, S
 use crate::grant::Grant;
 use crate::job::{Job, SPARE_LINS, Source};
 use crate::journal::{self, Promoted};
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, space};
 
-/// Adopts the repository if the job asks for it, chooses the backups and reserves their LINs.
+/// Checks that the data fits, adopts the repository if the job asks for it, chooses the backups and reserves their LINs.
 pub async fn run(
     context: &ImportContext,
     scratch: &Path,
@@ -29,7 +29,8 @@ pub async fn run(
     let view = context.view().await?;
     runtime::blocking(move || check_empty(&view)).await?;
     job.sources = choose_sources(&repository, job.scope.until())?;
-    read_configuration(&repository, &job.sources).await?;
+    let settings = read_configuration(&repository, &job.sources).await?;
+    Box::pin(space::check_recovery(context, job, &repository, &settings)).await?;
     if job.scope.adopts() {
         // A kit that was exported before the checksum was chosen lacks it, and so does a plain URL.
         let latest = read_configuration(&repository, &choose_sources(&repository, None)?).await?;

@@ -21,7 +21,7 @@ use wire::JobName;
 use crate::grant::Grant;
 use crate::job::{Job, Queue, Source, Stage, Worker};
 use crate::plan::Plan;
-use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall};
+use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall, space};
 
 /// Units that a node copies at once: one can be downloaded while another is written.
 const WORKERS: u8 = 3;
@@ -250,6 +250,7 @@ impl Runner {
             None => Arc::new(Plan::build(&self.context, self.scratch.clone(), job, index, repository).await?),
         };
         self.plan = Some((index, Arc::clone(&plan)));
+        Box::pin(space::check_restore(&self.context, job, &plan)).await?;
         if job.queue.is_done() {
             self.context.clock.sleep(RETRY_DELAY + THAW_DELAY * u32::try_from(job.archived.len()).unwrap_or(1)).await;
         }
@@ -299,7 +300,7 @@ impl Runner {
             }
             // All directories exist now, and no file is copied until this unit is complete.
             if unit + 1 == plan.summary.serial_units {
-                Box::pin(configure::add_rules_early(&self.context, job, repository)).await?;
+                Box::pin(configure::add_placement_early(&self.context, job, repository)).await?;
             }
             self.update(job, |job| job.complete(worker, unit, &report)).await?;
         }

@@ -49,7 +49,11 @@ struct Node {
 }
 
 impl Host for Node {
-    fn replicate(&self, put: Put) -> BoxFuture<'_, Result<ReplicaSet, ClusterError>> {
+    fn topology(&self) -> BoxFuture<'_, Result<placement::Topology, ClusterError>> {
+        Box::pin(async { Ok(placement::Topology::default()) })
+    }
+
+    fn store(&self, put: Put, _: types::WritePriority) -> BoxFuture<'_, Result<ReplicaSet, ClusterError>> {
         self.blocks.lock().extend(put.blocks.into_iter().map(|block| (block.id, block.stored)));
         Box::pin(async { Ok(ReplicaSet(1)) })
     }
@@ -87,6 +91,10 @@ impl BlockSource for Node {
 }
 
 impl Mover for Node {
+    fn room(&self) -> BoxFuture<'_, Result<u64, ClusterError>> {
+        Box::pin(async { Ok(u64::MAX) })
+    }
+
     fn recall<'a>(&'a self, _: PgId, _: &'a [BlockId]) -> BoxFuture<'a, Result<u64, ClusterError>> {
         panic!("the restore of a path recalls nothing")
     }

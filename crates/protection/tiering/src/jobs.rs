@@ -1,16 +1,22 @@
 //! The jobs that tier and recall a file or tree. Another attempt skips what has moved.
 
+use std::collections::BTreeSet;
+
 use cluster::ClusterError;
 use control::job::{JobError, JobKind, Progress};
 use futures::future::BoxFuture;
 use namespace::View;
+use repo::BlockAddress;
 use serde::{Deserialize, Serialize};
-use types::{Action, Lin, SnapshotId};
-use wire::Failure;
+use types::{Action, ErrorKind, Lin, SnapshotId, rounded_bytes};
 use wire::v1::MoveReport;
+use wire::{ErrorCode, Failure};
 
 use crate::scan::{LocatedExtent, Scan};
 use crate::{Tiering, Totals};
+
+/// Bounds the memory with which the size of a recall is estimated. Further blocks are not counted.
+const COUNTED_BLOCKS_MAX: usize = 1 << 20;
 
 /// A file or tree, in the head or in a snapshot.
 #[derive(Debug, Serialize, Deserialize)]
@@ -51,6 +57,37 @@ impl Tree {
                 batch.iter().filter(|found| found.is_tiered() == is_tiered).map(LocatedExtent::length).sum::<u64>();
         }
         Ok(bytes)
+    }
+
+    /// Fails if its tiered blocks, which have at most `plain_bytes` before compression, cannot fit into the cluster.
+    async fn check_room(&self, tiering: &Tiering, plain_bytes: u64) -> Result<(), ClusterError> {
+        let room = tiering.mover.room().await?;
+        if plain_bytes <= room {
+            return Ok(());
+        }
+        let mut scan = Scan::new(vec![self.root], self.snapshot);
+        let mut counted = BTreeSet::new();
+        let mut needed = 0;
+        while counted.len() < COUNTED_BLOCKS_MAX
+            && let Some(batch) = scan.next(&*tiering.state).await?
+        {
+            for found in batch {
+                let address = found.location.cloud().and_then(|copy| BlockAddress::decode(&copy.address));
+                let address = address.filter(|_| counted.insert(found.extent.block));
+                needed += address.map_or(0, |address| address.location.stored_estimate());
+            }
+        }
+        if needed <= room {
+            return Ok(());
+        }
+        let text = format!(
+            "the cluster is too full to recall {}: it needs at least {}, and {} are available; delete files or snapshots, \
+             or add capacity",
+            self.path,
+            rounded_bytes(needed),
+            rounded_bytes(room)
+        );
+        Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, text).into())
     }
 }
 
@@ -107,6 +144,7 @@ impl JobKind for Recall {
         if bytes > 0 && (tree.root != Lin::ROOT || tree.snapshot.is_some()) {
             bytes = tree.measure(tiering, true).await.map_err(Failure::from)?;
         }
+        Box::pin(tree.check_room(tiering, bytes)).await.map_err(Failure::from)?;
         progress.begin_transfer("recalling", bytes);
         let totals = Totals::default();
         follow(Box::pin(tiering.recall(tree.root, tree.snapshot, &totals)), &totals, progress).await

@@ -46,11 +46,18 @@ pub type Totals = watch::Sender<v1::MoveReport>;
 pub trait Mover: Send + Sync + 'static {
     /// See [`BlockMover::recall`].
     fn recall<'a>(&'a self, pg: PgId, blocks: &'a [BlockId]) -> BoxFuture<'a, Result<u64, ClusterError>>;
+
+    /// See [`BlockMover::room`].
+    fn room(&self) -> BoxFuture<'_, Result<u64, ClusterError>>;
 }
 
 impl Mover for BlockMover {
     fn recall<'a>(&'a self, pg: PgId, blocks: &'a [BlockId]) -> BoxFuture<'a, Result<u64, ClusterError>> {
         Box::pin(Self::recall(self, pg, blocks))
+    }
+
+    fn room(&self) -> BoxFuture<'_, Result<u64, ClusterError>> {
+        Box::pin(Self::room(self))
     }
 }
 

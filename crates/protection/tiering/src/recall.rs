@@ -6,7 +6,7 @@ use cluster::ClusterError;
 use futures::stream::{self, StreamExt as _};
 use namespace::{MisplacedBlock, PlacementWalk, View};
 use placement::{PlacementKey, PlacementMap};
-use types::{BlockId, ErrorKind, Lin, PgId, PlacementRule, PoolId, SnapshotId};
+use types::{BlockId, ErasurePolicy, ErrorKind, Lin, PgId, PlacementRule, PoolId, SnapshotId};
 use wire::{ErrorCode, Failure};
 
 use crate::scan::{LocatedExtent, Scan};
@@ -27,17 +27,32 @@ struct RecallItem {
     length: u64,
     lin: Lin,
     offset: u64,
+    /// Whether it is coded at once, if its pool has erasure coding.
+    is_coded: bool,
 }
 
 impl RecallItem {
     fn of(found: &LocatedExtent) -> Self {
-        Self { block: found.extent.block, length: found.length(), lin: found.lin, offset: found.extent.offset }
+        Self {
+            block: found.extent.block,
+            length: found.length(),
+            lin: found.lin,
+            offset: found.extent.offset,
+            is_coded: false,
+        }
+    }
+
+    /// The block is in the backup that is being recovered, so a single parity shard suffices too.
+    fn of_recovered(found: &LocatedExtent) -> Self {
+        Self { is_coded: found.extent.block_length >= ErasurePolicy::BLOCK_LENGTH_MIN, ..Self::of(found) }
     }
 }
 
 /// Blocks that go to one placement group.
 struct Batch {
-    /// The groups to try, in order.
+    /// The coded groups to try first, in order.
+    coded: Vec<PgId>,
+    /// The replicated groups to try, in order.
     groups: Vec<PgId>,
     /// Each block with its uncompressed length.
     blocks: BTreeMap<BlockId, u64>,
@@ -66,15 +81,15 @@ impl Tiering {
         damage.map_or(Ok(()), Err)
     }
 
-    /// Recalls regular files, which does not count as reading them. Returns those that the sites have lost data of, each
-    /// with a reason.
+    /// Recalls the regular files of a recovery, as shards where their pool has erasure coding. That does not count as reading
+    /// them. Returns those that the sites have lost data of, each with a reason.
     pub async fn recall_files(&self, files: Vec<Lin>) -> Result<BTreeMap<Lin, String>, ClusterError> {
         let mut scan = Scan::new(files, None);
         let progress = Totals::new(wire::v1::MoveReport::default());
         let mut lost = BTreeMap::new();
         while let Some(mut items) = scan.next(&*self.state).await? {
             items.retain(LocatedExtent::is_tiered);
-            let wanted = items.iter().map(RecallItem::of).collect();
+            let wanted = items.iter().map(RecallItem::of_recovered).collect();
             let mut damage = None;
             self.recall_blocks(wanted, &progress, &mut damage).await?;
             let Some(damage) = damage else { continue };
@@ -102,7 +117,7 @@ impl Tiering {
             let mut items = Vec::new();
             for (block, copy) in page.blocks {
                 let offset = block.sequence.wrapping_mul(BATCH_BYTES);
-                items.push(RecallItem { block, length: copy.length.into(), lin: Lin::ROOT, offset });
+                items.push(RecallItem { block, length: copy.length.into(), lin: Lin::ROOT, offset, is_coded: false });
             }
             self.recall_blocks(items, progress, damage).await?;
             after = page.next;
@@ -129,6 +144,7 @@ impl Tiering {
                 length: length.into(),
                 lin,
                 offset,
+                is_coded: false,
             };
             self.recall_blocks(found.into_iter().map(item).collect(), progress, damage).await?;
         }
@@ -157,16 +173,24 @@ impl Tiering {
     }
 
     /// Returns the bytes recalled. A move is skipped if the block's address is updated meanwhile, and is then repeated.
-    async fn recall_batch(&self, Batch { groups, mut blocks }: Batch) -> Result<u64, ClusterError> {
+    async fn recall_batch(&self, Batch { coded, groups, mut blocks }: Batch) -> Result<u64, ClusterError> {
         let bytes = blocks.values().sum();
         let mut failure =
             Failure::new(ErrorKind::Unavailable, ErrorCode::NoPlacement, "no placement group accepts the blocks");
-        for pg in groups {
+        let mut can_code = true;
+        for pg in [coded.as_slice(), groups.as_slice()].concat() {
+            if !can_code && coded.contains(&pg) {
+                continue;
+            }
             let ids: Vec<_> = blocks.keys().copied().collect();
             match self.mover.recall(pg, &ids).await.map_err(Failure::from) {
                 Ok(_) => {}
                 Err(error) if error.code == ErrorCode::Site => return Err(error.into()),
-                Err(error) => failure = error,
+                Err(error) => {
+                    // Shards need all their nodes, and each attempt downloads the blocks again.
+                    can_code = can_code && error.kind == ErrorKind::NoSpace;
+                    failure = error;
+                }
             }
             blocks = self.state.read(move |view| still_tiered(&view, blocks)).await?;
             if blocks.is_empty() {
@@ -185,22 +209,31 @@ fn still_tiered(view: &View, blocks: BTreeMap<BlockId, u64>) -> Result<BTreeMap<
     Ok(tiered)
 }
 
-/// Cuts items into batches of consecutive blocks that belong in the same pool.
-fn batches(view: &View, items: Vec<RecallItem>) -> Result<Vec<Batch>, ClusterError> {
-    let map = PlacementMap::new(&view.pools()?, &view.placement_groups()?);
+/// Cuts items into batches of consecutive blocks that belong in the same pool, and have the same form.
+fn batches(view: &View, mut items: Vec<RecallItem>) -> Result<Vec<Batch>, ClusterError> {
+    let pools = view.pools()?;
+    let map = PlacementMap::new(&pools, &view.placement_groups()?);
+    let has_erasure = pools.iter().any(|pool| pool.erasure.is_some());
+    items.iter_mut().for_each(|item| item.is_coded &= has_erasure);
+    items.sort_by_key(|item| item.is_coded);
     let mut batches = Vec::<Batch>::new();
-    let mut open = None::<(PoolId, u64)>;
+    let mut open = None::<((PoolId, bool), u64)>;
     // A block that several extents use would otherwise be stored once for each batch, because batches run concurrently.
     let mut seen = BTreeSet::new();
-    for RecallItem { block, length, lin, offset } in items.into_iter().filter(|item| seen.insert(item.block)) {
+    for RecallItem { block, length, lin, offset, is_coded } in items.into_iter().filter(|item| seen.insert(item.block))
+    {
         let pool = view.pool_for_block(lin, block)?;
-        let bytes = open.filter(|&(known, bytes)| known == pool && bytes < BATCH_BYTES).map(|(_, bytes)| bytes);
+        let bytes =
+            open.filter(|&(known, bytes)| known == (pool, is_coded) && bytes < BATCH_BYTES).map(|(_, bytes)| bytes);
         if bytes.is_none() {
             let key = PlacementKey::of_file(lin, offset);
             let groups = (0..GROUPS_TRIED).filter_map(|attempt| map.choose(pool, key, attempt)).map(|group| group.id);
-            batches.push(Batch { groups: groups.collect(), blocks: BTreeMap::new() });
+            let coded =
+                (0..GROUPS_TRIED).filter(|_| is_coded).filter_map(|attempt| map.choose_coded(pool, key, attempt));
+            let coded = coded.map(|group| group.id).collect();
+            batches.push(Batch { coded, groups: groups.collect(), blocks: BTreeMap::new() });
         }
-        open = Some((pool, bytes.unwrap_or(0) + length));
+        open = Some(((pool, is_coded), bytes.unwrap_or(0) + length));
         if let Some(batch) = batches.last_mut() {
             batch.blocks.insert(block, length);
         }

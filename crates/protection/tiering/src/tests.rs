@@ -142,6 +142,10 @@ impl Node {
 }
 
 impl Mover for Node {
+    fn room(&self) -> BoxFuture<'_, Result<u64, ClusterError>> {
+        Box::pin(async { Ok(u64::MAX) })
+    }
+
     fn recall<'a>(&'a self, pg: PgId, blocks: &'a [BlockId]) -> BoxFuture<'a, Result<u64, ClusterError>> {
         Box::pin(async move {
             self.recalls.lock().push(pg);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use runtime::{ByteBudget, Files, OnError, Seed, Tasks, blocking};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use types::{BlockId, BlockPart, Digest, PgId, VolumeId};
+use types::{BlockId, BlockPart, Digest, PgId, VolumeId, WritePriority};
 
 use crate::fault::FaultLatch;
 use crate::format::identity::{self, Expectation, HasSegments, identify};
@@ -166,11 +166,21 @@ impl BlockStore {
     /// A block is invalid, its ID exists with another digest, it would replace a live block with other content, the volume
     /// is full, or I/O failed. Some blocks of a failed put may have been stored.
     pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<(), BlockStoreError> {
+        self.put_with(blocks, WritePriority::Client).await
+    }
+
+    /// Like [`Self::put`], but leaves the reserve of `priority` free.
+    pub(crate) async fn put_with(&self, blocks: Vec<NewBlock>, priority: WritePriority) -> Result<(), BlockStoreError> {
         self.check_not_deleted()?;
         let bytes = blocks.iter().map(|block| block.stored.len() as u64).sum();
         let permit = self.inner.in_flight.acquire(bytes).await;
         let records = blocking(move || blocks.into_iter().map(validate).collect::<Result<Vec<_>, _>>()).await?;
-        self.submit(|reply| Command::Put(Put { records, permit, reply })).await
+        self.submit(|reply| Command::Put(Put { records, priority, permit, reply })).await
+    }
+
+    /// Fails if a put of `bytes` would not fit now.
+    pub(crate) async fn check_room(&self, bytes: u64, priority: WritePriority) -> Result<(), BlockStoreError> {
+        self.submit(|reply| Command::CheckRoom { bytes, priority, reply }).await
     }
 
     /// Reads an encoded block, or only the frames that cover the requested range. Returns `None` if it does not exist.

@@ -66,6 +66,8 @@ pub struct Group {
 pub struct PlacementMap {
     /// The writable groups of every pool, sorted by ID.
     pools: BTreeMap<PoolId, Vec<Group>>,
+    /// For each pool with erasure coding, the shard pool to which its blocks are converted.
+    shard_pools: BTreeMap<PoolId, PoolId>,
 }
 
 impl PlacementMap {
@@ -82,7 +84,14 @@ impl PlacementMap {
             let groups = writable.iter().filter(|group| group.pool == pool.id);
             (pool.id, groups.map(|group| Group { id: group.id, version: group.version }).collect())
         };
-        Self { pools: pools.iter().map(of_pool).collect() }
+        let with_shard_pool = |pool: &Pool| {
+            let target = pool.conversion_target()?;
+            Some((pool.id, pools.iter().find(|coded| coded.shards == Some(target))?.id))
+        };
+        Self {
+            pools: pools.iter().map(of_pool).collect(),
+            shard_pools: pools.iter().filter_map(with_shard_pool).collect(),
+        }
     }
 
     /// Returns a pool's group for a key, or `None` if it has no writable one. Each further attempt selects the next.
@@ -90,6 +99,11 @@ impl PlacementMap {
         let groups = self.pools.get(&pool)?;
         let index = key.hash.wrapping_add(attempt.into()).checked_rem(groups.len() as u64)?;
         groups.get(usize::try_from(index).ok()?).copied()
+    }
+
+    /// Like [`Self::choose`], among the coded groups to which the blocks of `pool` are converted.
+    pub fn choose_coded(&self, pool: PoolId, key: PlacementKey, attempt: u32) -> Option<Group> {
+        self.choose(*self.shard_pools.get(&pool)?, key, attempt)
     }
 
     /// Returns the pool if there is only one, in which case no placement rule needs to be looked up.

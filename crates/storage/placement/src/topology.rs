@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use types::{Constraint, Distances, GroupUsage, Labels, NodeId, PgId, PlacementGroup, Pool, VolumeId};
+use types::{Constraint, Distances, GroupUsage, Labels, NodeId, PgId, PlacementGroup, Pool, VolumeId, WritePriority};
 
 /// What should happen to the replicas on a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +59,13 @@ pub struct Space {
     pub free_bytes: u64,
     /// The bytes that blocks occupy, after compression.
     pub block_bytes: u64,
+}
+
+impl Space {
+    /// Returns the bytes that writes of this priority can still put on a volume.
+    pub fn room(self, priority: WritePriority) -> u64 {
+        self.free_bytes.saturating_sub(priority.reserve_bytes(self.capacity_bytes))
+    }
 }
 
 /// The cluster at one moment.
@@ -171,23 +178,45 @@ impl Topology {
     /// Returns the space for a pool's data, counting each block once. Nodes that are offline or being drained do not
     /// contribute, nor does the part of a large node that the others cannot match. Pools may share this space.
     pub fn usable_space(&self, pool: &Pool) -> Space {
-        let eligible = self.nodes_of(pool);
-        let usable = |bytes: fn(Space) -> u64| {
-            let mut nodes: BTreeMap<NodeId, u64> = BTreeMap::new();
-            for volume in self.volumes.values().filter(|volume| volume.stays() && eligible.contains(&volume.node)) {
-                if let Some(space) = volume.space {
-                    let total = nodes.entry(volume.node).or_default();
-                    *total = total.saturating_add(bytes(space));
-                }
-            }
-            replicated_bytes(nodes.into_values().collect(), pool.replicas.into())
-                .saturating_mul(pool.data_shards().into())
-        };
         Space {
-            capacity_bytes: usable(|space| space.capacity_bytes),
-            free_bytes: usable(|space| space.free_bytes),
-            block_bytes: usable(|space| space.block_bytes),
+            capacity_bytes: self.usable(pool, |space| space.capacity_bytes),
+            free_bytes: self.usable(pool, |space| space.free_bytes),
+            block_bytes: self.usable(pool, |space| space.block_bytes),
         }
+    }
+
+    /// Returns the free bytes of [`Self::usable_space`] that writes of this priority may use.
+    pub fn room_for(&self, pool: &Pool, priority: WritePriority) -> u64 {
+        self.usable(pool, |space| space.room(priority))
+    }
+
+    /// Returns the most bytes that background work can write to any replicated pool; `None` if there is no pool.
+    pub fn background_room(&self) -> Option<u64> {
+        let replicated = self.pools.iter().filter(|pool| pool.shards.is_none());
+        replicated.map(|pool| self.room_for(pool, WritePriority::Background)).max()
+    }
+
+    /// Returns the bytes that writes of this priority may put on the fullest online member of a group that counts.
+    pub fn room_in(&self, group: &PlacementGroup, priority: WritePriority) -> u64 {
+        let counted = group.replicas.iter().filter(|member| member.state.counts_towards_quorum());
+        counted.filter_map(|member| self.room_on(member.volume, priority)).min().unwrap_or_default()
+    }
+
+    /// Returns `None` if the volume is offline.
+    pub(crate) fn room_on(&self, volume: VolumeId, priority: WritePriority) -> Option<u64> {
+        Some(self.volumes.get(&volume)?.space?.room(priority))
+    }
+
+    fn usable(&self, pool: &Pool, bytes: impl Fn(Space) -> u64) -> u64 {
+        let eligible = self.nodes_of(pool);
+        let mut nodes: BTreeMap<NodeId, u64> = BTreeMap::new();
+        for volume in self.volumes.values().filter(|volume| volume.stays() && eligible.contains(&volume.node)) {
+            if let Some(space) = volume.space {
+                let total = nodes.entry(volume.node).or_default();
+                *total = total.saturating_add(bytes(space));
+            }
+        }
+        replicated_bytes(nodes.into_values().collect(), pool.replicas.into()).saturating_mul(pool.data_shards().into())
     }
 
     /// Returns [`Self::usable_space`] with a capacity that includes what the pool's coded blocks have saved. The free space

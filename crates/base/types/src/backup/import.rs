@@ -35,6 +35,10 @@ pub struct Import {
     /// usage at its end.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub overwrite: bool,
+    /// The blocks of the step's extents that are coded from the start, each with its shards, which have another ID of the
+    /// same session. Needs format level 2.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub coded: Vec<(crate::BlockId, crate::NewReplicas)>,
 }
 
 /// What an [`Import`] does. Each step returns [`Outcome::Done`](crate::Outcome::Done) unless stated otherwise.

@@ -8,5 +8,6 @@ pub(crate) mod labels;
 pub(crate) mod location;
 pub(crate) mod pool;
 pub(crate) mod replica;
+pub(crate) mod room;
 pub(crate) mod rule;
 pub(crate) mod topology;

@@ -192,7 +192,12 @@ impl Member {
 
     /// Returns a handle for moving blocks.
     pub fn mover(&self) -> cluster::data::BlockMover {
-        cluster::data::BlockMover::new(self.state.clone(), self.reader.clone(), self.writer.clone())
+        cluster::data::BlockMover::new(
+            self.state.clone(),
+            self.reader.clone(),
+            self.writer.clone(),
+            self.survey.clone(),
+        )
     }
 
     /// Signs a certificate for `node`, whose key the caller has authenticated, and returns it with its chain. Blocks.

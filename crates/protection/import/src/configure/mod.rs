@@ -63,8 +63,9 @@ async fn send_read_key(context: &ImportContext, job: &Job, grant: &Grant) -> Res
     Ok(())
 }
 
-/// Restores the placement rules of the directories that exist, so that their files are written only to allowed nodes.
-pub async fn add_rules_early(
+/// Restores the pool settings, and the placement rules of the directories that exist, so that files are written in their final
+/// form and only to allowed nodes.
+pub async fn add_placement_early(
     context: &ImportContext,
     job: &Job,
     repository: &Repository<Listed>,
@@ -73,12 +74,10 @@ pub async fn add_rules_early(
         return Ok(());
     }
     let saved = read_configuration(repository, &job.sources).await?;
-    if saved.pools.iter().all(|pool| pool.directories.is_empty()) {
-        return Ok(());
-    }
     // Warnings are left to `run`, because a later source may bring a directory that is missing now.
     let job = &mut job.clone();
-    Configurer { context, job, repository }.add_rules(&saved).await
+    let mut configurer = Configurer { context, job, repository };
+    Box::pin(configurer.add_placement(&saved)).await
 }
 
 /// Restores the saved configuration.

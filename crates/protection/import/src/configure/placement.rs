@@ -3,7 +3,7 @@
 //! A setting that the new nodes cannot meet would block writes, so it becomes a warning instead.
 
 use backup::{Configuration, SavedPool};
-use control::{By, optional};
+use control::{By, StateError, optional};
 use types::{ErrorKind, Labels, Lin, Operation, Pool, PoolId, PoolOperation};
 
 use super::Configurer;
@@ -18,11 +18,30 @@ impl Configurer<'_> {
                 self.set_erasure(pool, nodes).await?;
             }
         }
+        if saved.pools.iter().any(|saved| saved.pool.erasure.is_some()) {
+            self.add_coded_groups().await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Without this, blocks would be replicated until the balancer has added the groups.
+    async fn add_coded_groups(&self) -> Result<(), ImportError> {
+        let topology = self.context.host.topology().await?;
+        let coded = topology.pools.iter().filter(|pool| pool.shards.is_some());
+        let additions: Vec<_> = coded.filter_map(|pool| topology.new_groups(pool)).collect();
+        for addition in additions {
+            match self.context.state.propose(Operation::Pool(addition)).await {
+                // The balancer may have come first.
+                Ok(_) | Err(StateError::Rejected(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
         Ok(())
     }
 
     /// Restores the rules, and the labels and replica counts that decide whether they can be met.
-    pub(super) async fn add_rules(&mut self, saved: &Configuration) -> Result<(), ImportError> {
+    async fn add_rules(&mut self, saved: &Configuration) -> Result<(), ImportError> {
         let state = &self.context.state;
         let nodes = state.read(|view| view.nodes()).await?;
         for (name, labels) in &saved.labels {

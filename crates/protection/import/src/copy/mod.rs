@@ -20,6 +20,7 @@ use types::{
 };
 
 use self::fetch::{Payload, Wanted, fetch, read_options};
+pub use self::session::CODED_IMPORT_LEVEL;
 use self::session::{NewBlock, Publisher};
 use crate::job::{Job, PathFailure, Report, Scope};
 use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
@@ -51,6 +52,8 @@ pub async fn run(
     // After an error, the session keeps a large file for the next attempt until its lease expires.
     if result.is_ok() || !items.iter().any(|item| matches!(item.data, Data::Large(_))) {
         copier.session.close().await;
+    } else {
+        copier.session.abandon_blocks().await;
     }
     copier.report(&items, result?).await
 }

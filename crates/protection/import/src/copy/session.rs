@@ -4,19 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use block::Encoded;
-use cluster::ClusterError;
 use cluster::data::{Put, StoredBlock};
 use cluster::rules::Targets;
+use cluster::{ClusterError, format_level};
 use futures::future::try_join_all;
+use namespace::{StoreError, View};
 use parking_lot::Mutex;
 use placement::PlacementKey;
 use types::{
-    BlockId, CloudCopy, Content, ErrorKind, Extent, Import, ImportStep, NewExtent, NewInode, Operation, OperationError,
-    Outcome, PlacementGroup, SessionId,
+    BlockId, CloudCopy, Content, ErasurePolicy, ErrorKind, Extent, Import, ImportStep, NewExtent, NewInode,
+    NewReplicas, Operation, OperationError, Outcome, PgId, PgVersion, PlacementGroup, ReplicaSet, SessionId,
 };
 use wire::{ErrorCode, Failure};
 
-use crate::job::Job;
+use crate::job::{Job, Scope};
 use crate::{ImportContext, ImportError};
 
 /// Placement groups tried for each request, when some lack a quorum or space.
@@ -26,12 +27,33 @@ const PUT_BYTES: usize = 4 << 20;
 /// A proposal is closed at this many operations or bytes, well within the limits of a log entry.
 const PROPOSAL_STEPS: usize = 1024;
 const PROPOSAL_BYTES: usize = 2 << 20;
+/// The format level that [`Import::coded`] needs.
+pub const CODED_IMPORT_LEVEL: u32 = 2;
+/// Coded blocks have a range of sequence numbers of their own, because aligning them among the others would leave gaps, of
+/// which a session may have only so many.
+const FIRST_CODED_SEQUENCE: u64 = 1 << 48;
 
 /// A block for a range of a file.
 pub struct NewBlock {
     pub offset: u64,
     pub key: PlacementKey,
     pub encoded: Encoded,
+}
+
+impl NewBlock {
+    fn extent(&self, NewReplicas { id: block, length, pg, pg_version, acknowledged }: NewReplicas) -> NewExtent {
+        let digest = self.encoded.digest;
+        let extent = Extent { offset: self.offset, length, block, block_offset: 0, block_length: length, digest, pg };
+        NewExtent { extent, pg_version, acknowledged }
+    }
+}
+
+/// Blocks for one placement group, each with its position among all.
+#[derive(Default)]
+struct Request {
+    is_coded: bool,
+    bytes: usize,
+    blocks: Vec<(usize, NewBlock)>,
 }
 
 /// A session. Blocks that it has not published, and files that it has not named, are deleted when it ends
@@ -41,16 +63,25 @@ pub struct Publisher<'a> {
     job: &'a Job,
     pub id: SessionId,
     next_block: AtomicU64,
+    next_coded: AtomicU64,
     /// The tiered blocks that no step has imported yet.
     tiered: Mutex<BTreeMap<BlockId, CloudCopy>>,
+    /// The same for coded blocks, with their shards.
+    coded: Mutex<BTreeMap<BlockId, NewReplicas>>,
 }
 
 impl<'a> Publisher<'a> {
     pub async fn open(context: &'a ImportContext, job: &'a Job) -> Result<Self, ImportError> {
         match context.state.propose(Operation::OpenSession { label: format!("restore job {}", job.id) }).await? {
-            Outcome::Session(id) => {
-                Ok(Self { context, job, id, next_block: AtomicU64::new(0), tiered: Mutex::default() })
-            }
+            Outcome::Session(id) => Ok(Self {
+                context,
+                job,
+                id,
+                next_block: AtomicU64::new(0),
+                next_coded: AtomicU64::new(FIRST_CODED_SEQUENCE),
+                tiered: Mutex::default(),
+                coded: Mutex::default(),
+            }),
             other => Err(ClusterError::unexpected("OpenSession", &other).into()),
         }
     }
@@ -62,6 +93,14 @@ impl<'a> Publisher<'a> {
         }
     }
 
+    /// Releases the blocks that are not published, but keeps the files. If that fails, they go when the session expires.
+    pub async fn abandon_blocks(&self) {
+        let abandon = Operation::RaiseBlockMark { session: self.id, mark: u64::MAX };
+        if let Err(error) = self.context.state.propose(abandon).await {
+            tracing::debug!(session = %self.id, %error, "failed to release unpublished blocks");
+        }
+    }
+
     /// Assigns an ID to a block that stays in the repository.
     pub fn add_tiered(&self, copy: CloudCopy) -> BlockId {
         let block = BlockId { session: self.id, sequence: self.next_block.fetch_add(1, Ordering::Relaxed) };
@@ -69,7 +108,7 @@ impl<'a> Publisher<'a> {
         block
     }
 
-    /// Returns a step together with the tiered blocks that it publishes.
+    /// Returns a step together with the tiered and coded blocks that it publishes.
     fn import(&self, step: ImportStep) -> Import {
         let extents = match &step {
             ImportStep::Create { inode: NewInode { content: Content::Extents(extents), .. }, .. }
@@ -78,44 +117,55 @@ impl<'a> Publisher<'a> {
         };
         let mut pending = self.tiered.lock();
         let tiered = extents.iter().filter_map(|new| pending.remove_entry(&new.extent.block)).collect();
-        Import { lock: self.job.lock(), step, tiered, overwrite: self.job.scope.overwrites() }
+        let mut pending = self.coded.lock();
+        let coded = extents.iter().filter_map(|new| pending.remove_entry(&new.extent.block)).collect();
+        Import { lock: self.job.lock(), step, tiered, overwrite: self.job.scope.overwrites(), coded }
     }
 
-    /// Stores blocks on a quorum of replicas, and returns their extents in order.
+    /// Stores blocks as replicas or shards, and returns their extents in order.
     pub async fn put(&self, blocks: Vec<NewBlock>) -> Result<Vec<NewExtent>, ImportError> {
         if blocks.is_empty() {
             return Ok(Vec::new());
         }
         let owners = blocks.iter().map(|block| block.key.owner).collect();
-        let targets = self.context.state.read_local(move |view| Targets::read(&view, owners)).await?;
-        let mut requests = Vec::new();
-        let mut open = BTreeMap::<_, (usize, Vec<_>)>::new();
-        for (index, block) in blocks.into_iter().enumerate() {
-            let (bytes, request) = open.entry(targets.choose(block.key, 0).map(|group| group.id)).or_default();
-            *bytes += block.encoded.stored.len();
-            request.push((index, block));
-            if *bytes >= PUT_BYTES {
-                *bytes = 0;
-                requests.push(std::mem::take(request));
-            }
-        }
-        requests.extend(open.into_values().map(|(_, request)| request));
+        let read =
+            move |view: View| Ok::<_, StoreError>((Targets::read(&view, owners)?, format_level::current(&view)?));
+        let (targets, level) = self.context.state.read_local(read).await?;
+        // The backup that is being recovered is the one that a single parity shard requires.
+        let may_code = level >= CODED_IMPORT_LEVEL && matches!(self.job.scope, Scope::Cluster { .. });
+        let requests = requests(blocks, &targets, may_code);
         let puts: Vec<_> = requests.iter().map(|request| self.put_anywhere(&targets, request)).collect();
         let mut extents: Vec<_> = try_join_all(puts).await?.into_iter().flatten().collect();
         extents.sort_by_key(|(index, _)| *index);
         Ok(extents.into_iter().map(|(_, extent)| extent).collect())
     }
 
+    /// Falls back from shards to replicas, which need only a quorum, unless the shards lack space.
     async fn put_anywhere(
         &self,
         targets: &Targets,
+        request: &Request,
+    ) -> Result<Vec<(usize, NewExtent)>, ClusterError> {
+        let Some(key) = request.blocks.first().map(|(_, block)| block.key) else { return Ok(Vec::new()) };
+        if request.is_coded {
+            let groups = (0..GROUPS_TRIED).filter_map(|attempt| targets.choose_coded(key, attempt)).collect();
+            match self.put_in_any(groups, &request.blocks).await {
+                Err(error) if error.kind() != ErrorKind::NoSpace => tracing::debug!(%error, "cannot store shards"),
+                result => return result,
+            }
+        }
+        let groups = (0..GROUPS_TRIED).filter_map(|attempt| targets.choose(key, attempt)).collect();
+        self.put_in_any(groups, &request.blocks).await
+    }
+
+    async fn put_in_any(
+        &self,
+        groups: Vec<&PlacementGroup>,
         blocks: &[(usize, NewBlock)],
     ) -> Result<Vec<(usize, NewExtent)>, ClusterError> {
-        let Some(key) = blocks.first().map(|(_, block)| block.key) else { return Ok(Vec::new()) };
         let mut result =
             Err(Failure::new(ErrorKind::Unavailable, ErrorCode::NoPlacement, "no placement group is writable").into());
-        for attempt in 0..GROUPS_TRIED {
-            let Some(group) = targets.choose(key, attempt) else { break };
+        for group in groups {
             result = self.put_in(group, blocks).await;
             if result.is_ok() {
                 break;
@@ -131,21 +181,36 @@ impl<'a> Publisher<'a> {
         group: &PlacementGroup,
         blocks: &[(usize, NewBlock)],
     ) -> Result<Vec<(usize, NewExtent)>, ClusterError> {
-        let first = self.next_block.fetch_add(blocks.len() as u64, Ordering::Relaxed);
+        let ids = self.allocate(group, blocks.len() as u64);
         let mut stored = Vec::new();
-        let mut extents = Vec::new();
-        for (sequence, (index, NewBlock { offset, encoded, .. })) in (first..).zip(blocks) {
-            let block = BlockId { session: self.id, sequence };
-            let digest = encoded.digest;
-            let length = encoded.plain_length;
-            stored.push(StoredBlock { id: block, digest, stored: encoded.stored.clone() });
-            let offset = *offset;
-            let pg = group.id;
-            extents.push((*index, Extent { offset, length, block, block_offset: 0, block_length: length, digest, pg }));
+        for (&id, (_, NewBlock { encoded, .. })) in ids.iter().zip(blocks) {
+            stored.push(StoredBlock { id, digest: encoded.digest, stored: encoded.stored.clone() });
         }
-        let acknowledged = self.context.host.replicate(Put { group: group.clone(), blocks: stored }).await?;
-        let accepted = |(index, extent)| (index, NewExtent { extent, pg_version: group.version, acknowledged });
-        Ok(extents.into_iter().map(accepted).collect())
+        let put = Put { group: group.clone(), blocks: stored };
+        let acknowledged = self.context.host.store(put, self.job.scope.priority()).await?;
+        let mut extents = Vec::new();
+        for (id, (index, block)) in ids.into_iter().zip(blocks) {
+            let length = block.encoded.plain_length;
+            let new = NewReplicas { id, length, pg: group.id, pg_version: group.version, acknowledged };
+            let named = if group.scheme.is_some() { self.add_coded(new) } else { new };
+            extents.push((*index, block.extent(named)));
+        }
+        Ok(extents)
+    }
+
+    /// Returns unused IDs for blocks in `group`.
+    fn allocate(&self, group: &PlacementGroup, count: u64) -> Vec<BlockId> {
+        let next = if group.scheme.is_some() { &self.next_coded } else { &self.next_block };
+        let stride = group.scheme.map_or(1, |_| BlockId::CODED_STRIDE);
+        let first = next.fetch_add(count * stride, Ordering::Relaxed);
+        (0..count).map(|index| BlockId { session: self.id, sequence: first + index * stride }).collect()
+    }
+
+    /// Returns how extents name a coded block: like one that has moved, by an ID that no volume has, and with no group.
+    fn add_coded(&self, shards: NewReplicas) -> NewReplicas {
+        let id = BlockId { sequence: shards.id.sequence + BlockId::CODED_STRIDE - 1, ..shards.id };
+        self.coded.lock().insert(id, shards);
+        NewReplicas { id, pg: PgId(0), pg_version: PgVersion(0), acknowledged: ReplicaSet::default(), ..shards }
     }
 
     /// Applies the steps of several inodes, in order. Returns for each inode the first rejection that retrying cannot
@@ -192,6 +257,25 @@ impl<'a> Publisher<'a> {
         }
         Ok(())
     }
+}
+
+/// Divides blocks among their preferred placement groups.
+fn requests(blocks: Vec<NewBlock>, targets: &Targets, may_code: bool) -> Vec<Request> {
+    let mut requests = Vec::new();
+    let mut open = BTreeMap::<_, Request>::new();
+    for (index, block) in blocks.into_iter().enumerate() {
+        let is_large = block.encoded.plain_length >= ErasurePolicy::BLOCK_LENGTH_MIN;
+        let coded = targets.choose_coded(block.key, 0).filter(|_| may_code && is_large);
+        let request = open.entry(coded.or_else(|| targets.choose(block.key, 0)).map(|group| group.id)).or_default();
+        request.is_coded = coded.is_some();
+        request.bytes += block.encoded.stored.len();
+        request.blocks.push((index, block));
+        if request.bytes >= PUT_BYTES {
+            requests.push(std::mem::take(request));
+        }
+    }
+    requests.extend(open.into_values());
+    requests
 }
 
 /// Rejections without an error number call for storing the blocks again, unless the backup itself is malformed.

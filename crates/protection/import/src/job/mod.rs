@@ -10,7 +10,7 @@ use bytes::Bytes;
 use repo::ExtentRecord;
 pub use restore::{Counts, PathFailure, Report};
 use serde::{Deserialize, Serialize};
-use types::{CommitTicket, Epoch, ImportLock, Lin, Name, Record, SetId, SnapshotId, Timestamp};
+use types::{CommitTicket, Epoch, ImportLock, Lin, Name, Record, SetId, SnapshotId, Timestamp, WritePriority};
 
 pub use self::convert::{get_job, list_jobs};
 pub use self::queue::{PlanSummary, Queue, Worker};
@@ -167,6 +167,15 @@ impl Scope {
 
     pub const fn has_new_authority(&self) -> bool {
         matches!(self, Self::Cluster { new_authority: true, .. })
+    }
+
+    /// Returns how far the job may fill the volumes. No client writes during a recovery, unless it is instant.
+    pub const fn priority(&self) -> WritePriority {
+        if matches!(self, Self::Cluster { instant: false, .. }) {
+            WritePriority::Repair
+        } else {
+            WritePriority::Background
+        }
     }
 
     /// Returns the time to recover to, unless it is the latest.

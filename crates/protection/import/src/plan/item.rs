@@ -21,6 +21,8 @@ pub struct Item {
     pub data: Data,
     /// Uncompressed data, without holes.
     pub bytes: u64,
+    /// About what one replica of its blocks takes.
+    pub stored_bytes: u64,
 }
 
 /// The data of an inode.
@@ -53,7 +55,15 @@ impl Item {
 
     /// Returns an item without data.
     pub fn new(lin: Lin, links: Vec<(Lin, Name)>, inode: InodeRecord) -> Self {
-        Self { position: Default::default(), lin, links, inode, data: Data::Listed(Vec::new()), bytes: 0 }
+        Self {
+            position: Default::default(),
+            lin,
+            links,
+            inode,
+            data: Data::Listed(Vec::new()),
+            bytes: 0,
+            stored_bytes: 0,
+        }
     }
 
     pub fn counts(&self) -> Counts {

@@ -42,6 +42,8 @@ pub struct Plan {
     pub pruned: Option<u64>,
     /// Of an overwrite: what it changes.
     pub changes: Option<(Differences, Growth)>,
+    /// About what one replica of its blocks takes.
+    pub stored_bytes: u64,
     file: File,
     units: Vec<Range<u64>>,
 }
@@ -115,7 +117,14 @@ struct UnitWriter {
 
 impl UnitWriter {
     fn new(file: File, scope: Scope) -> Self {
-        let plan = Plan { summary: PlanSummary::default(), pruned: None, changes: None, file, units: Vec::new() };
+        let plan = Plan {
+            summary: PlanSummary::default(),
+            pruned: None,
+            changes: None,
+            stored_bytes: 0,
+            file,
+            units: Vec::new(),
+        };
         Self { plan, scope, hasher: blake3::Hasher::new(), items: Vec::new(), bytes: 0, rows: 0 }
     }
 
@@ -125,6 +134,7 @@ impl UnitWriter {
             self.close_unit()?;
         }
         self.plan.summary.counts.add(item.counts());
+        self.plan.stored_bytes = self.plan.stored_bytes.saturating_add(item.stored_bytes);
         self.hasher.update(&item.lin.0.to_be_bytes());
         let data = item.extents().iter().map(|(_, extent)| self.scope.download_length(extent));
         let bytes = item.memory_size() as u64 + data.sum::<u64>();

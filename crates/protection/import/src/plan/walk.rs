@@ -16,6 +16,7 @@ use super::newer::{Newer, Origin};
 use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, components};
 use crate::ImportError;
 use crate::job::Scope;
+use crate::space::stored_bytes;
 
 /// Memory of each of the three sorters that exist at a time.
 const SORT_BYTES: usize = 24 << 20;
@@ -330,6 +331,7 @@ impl Walk {
                 item.position = (extent.location.object, extent.location.slot_offset);
             }
             item.bytes = item.bytes.saturating_add(extent.length.into());
+            item.stored_bytes = item.stored_bytes.saturating_add(stored_bytes(&item.inode, &extent));
             downloaded = self.scope.download_length(&extent).saturating_add(downloaded);
             match &mut item.data {
                 Data::Listed(extents) if extents.len() < UNIT_ROWS && downloaded <= UNIT_BYTES => {

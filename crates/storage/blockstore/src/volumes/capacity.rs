@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
-use types::BlockId;
+use types::{BlockId, VolumeId, WritePriority};
 
-use super::{STATUS_TIMEOUT, Volumes};
-use crate::Usage;
+use super::{STATUS_TIMEOUT, VolumeError, Volumes, WRITE_TIMEOUT};
+use crate::{NewBlock, Usage};
 
 /// The storage capacity of a node, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +28,24 @@ impl Capacity {
 }
 
 impl Volumes {
+    /// Like [`Volumes::put`], but leaves the reserve of `priority` free. The volume's writer checks that, so concurrent puts
+    /// cannot overfill it.
+    pub async fn put_with(
+        &self,
+        volume: VolumeId,
+        blocks: Vec<NewBlock>,
+        priority: WritePriority,
+    ) -> Result<(), VolumeError> {
+        let found = &self.volume(volume)?;
+        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.put_with(blocks, priority)).await
+    }
+
+    /// Fails if a put of `bytes` would not fit now. Reserves nothing.
+    pub async fn check_room(&self, volume: VolumeId, bytes: u64, priority: WritePriority) -> Result<(), VolumeError> {
+        let found = &self.volume(volume)?;
+        self.with_read_timeout(found, found.store()?.check_room(bytes, priority)).await
+    }
+
     /// Returns those of `ids` that are on nearly full volumes, or `None` if no volume is nearly full.
     pub async fn on_full_volumes(&self, ids: &[BlockId]) -> Option<BTreeSet<BlockId>> {
         let volumes = self.all();
@@ -44,7 +62,8 @@ impl Volumes {
     }
 }
 
-/// The threshold exceeds what can be written between two checks.
+/// The threshold exceeds what can be written between two checks, and the reserve at which background work stops.
 fn is_nearly_full(usage: &Usage) -> bool {
-    usage.available_bytes() < (usage.capacity_bytes / 20).clamp(64 << 20, 4 << 30)
+    let reserve = WritePriority::Background.reserve_bytes(usage.capacity_bytes);
+    usage.available_bytes() < (reserve + reserve / 4).max(64 << 20)
 }

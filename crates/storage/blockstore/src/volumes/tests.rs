@@ -56,6 +56,26 @@ async fn removal_from_one_volume_ignores_hung_volume() {
 }
 
 #[tokio::test]
+async fn each_priority_leaves_its_reserve() {
+    use types::WritePriority::{Background, Client, Repair, Replacement};
+
+    const CAPACITY: u64 = 80_000;
+    let fixture = Fixture::with(testkit::tasks(), |opener| opener.capacity_bytes = Some(CAPACITY)).await;
+    let volumes = &fixture.volumes;
+    let limits = [(Background, 76_000), (Repair, 79_000), (Client, CAPACITY), (Replacement, CAPACITY + (3 << 20))];
+    for (priority, limit) in limits {
+        volumes.check_room(fixture.first, limit, priority).await.unwrap();
+        let refused = volumes.check_room(fixture.first, limit + 1, priority).await.unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::NoSpace, "{priority:?}");
+    }
+
+    let racing = (1..1000).map(|sequence| volumes.put_with(fixture.first, vec![fixture::block(sequence)], Background));
+    assert!(join_all(racing).await.iter().any(Result::is_err));
+    assert!(volumes.usage(fixture.first).await.unwrap().available_bytes() >= 4000);
+    fixture.close().await;
+}
+
+#[tokio::test]
 async fn only_blocks_on_full_volumes_are_reported() {
     let mut fixture = Fixture::with(testkit::tasks(), |opener| opener.capacity_bytes = Some(64 << 20)).await;
     let blocks = [1, 2, 3].map(id);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use runtime::BytePermit;
 use tokio::sync::oneshot;
-use types::BlockId;
+use types::{BlockId, WritePriority};
 
 use crate::BlockStoreError;
 use crate::format::record::RecordHeader;
@@ -13,6 +13,12 @@ use crate::index::{ReconcileEvent, Row, RowState};
 pub(crate) enum Command {
     /// Store blocks.
     Put(Put),
+    /// Check that a put of this many bytes would fit.
+    CheckRoom {
+        bytes: u64,
+        priority: WritePriority,
+        reply: Reply,
+    },
     /// Remove blocks.
     Remove {
         ids: Vec<BlockId>,
@@ -56,6 +62,7 @@ pub(crate) enum Command {
 /// The blocks of one put.
 pub(crate) struct Put {
     pub(crate) records: Vec<NewRecord>,
+    pub(crate) priority: WritePriority,
     /// Accounts for the memory of `records`.
     pub(crate) permit: BytePermit,
     pub(crate) reply: Reply,

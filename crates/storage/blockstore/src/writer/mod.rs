@@ -13,7 +13,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use runtime::{Files, LockGuard, Shutdown};
 use tokio::sync::mpsc;
-use types::{BlockId, Digest, VolumeId};
+use types::{BlockId, Digest, VolumeId, WritePriority};
 
 pub(crate) use self::command::{Command, NewRecord, Put, Relocation, Reply};
 pub(crate) use self::log::{Log, WriteFault};
@@ -63,6 +63,7 @@ impl Writer {
         while let Some(command) = self.next.take().or_else(|| self.queue.blocking_recv()) {
             match command {
                 Command::Put(first) => self.put(first),
+                Command::CheckRoom { bytes, priority, reply } => reply.send(self.check_space(bytes, priority)),
                 Command::Remove { ids, reply } => reply.send(self.remove(&ids)),
                 Command::Relocate(relocation) => self.relocate(relocation),
                 Command::DropDeadRecords { segment, ids, reply } => {
@@ -83,16 +84,16 @@ impl Writer {
         let index = Arc::clone(&self.index);
         let mut batch = Batch::new(&index);
         let mut waiting = Vec::new();
-        self.uncounted = 0;
         let puts = self.gather(first);
         let written: Vec<BlockId> = puts.iter().flat_map(Put::ids).collect();
         for put in puts {
-            match self.append_put(put.records, &mut batch) {
+            match self.append_put(put.records, put.priority, &mut batch) {
                 Ok(()) => waiting.push((put.reply, put.permit)),
                 Err(error) => put.reply.send(Err(error)),
             }
         }
         let failed = self.make_durable(batch).err();
+        self.uncounted = 0;
         for (reply, _permit) in waiting {
             reply.send(failed.as_ref().map_or(Ok(()), |failure| Err(self.error(failure))));
         }
@@ -126,9 +127,14 @@ impl Writer {
     }
 
     /// Appends the new blocks of a put. Appends nothing if the digest or space check fails.
-    fn append_put(&mut self, records: Vec<NewRecord>, batch: &mut Batch<'_>) -> Result<(), BlockStoreError> {
+    fn append_put(
+        &mut self,
+        records: Vec<NewRecord>,
+        priority: WritePriority,
+        batch: &mut Batch<'_>,
+    ) -> Result<(), BlockStoreError> {
         let fresh = self.fresh(records, &batch.changes)?;
-        self.check_space(fresh.iter().map(|record| record.header.record_length()).sum())?;
+        self.check_space(fresh.iter().map(|record| record.header.record_length()).sum(), priority)?;
         for NewRecord { header, payload } in fresh {
             let row = self.append(header, &payload, batch)?;
             self.uncounted += header.record_length();
@@ -264,12 +270,24 @@ impl Writer {
         self.suspects.remove_dead(&self.index)
     }
 
-    fn check_space(&self, needed: u64) -> Result<(), BlockStoreError> {
+    fn check_space(&self, needed: u64, priority: WritePriority) -> Result<(), BlockStoreError> {
         if needed == 0 {
             return Ok(());
         }
-        self.check_capacity(needed)?;
-        self.check_free(needed, self.options.reserve_bytes)
+        let for_clients = self.reserve_for_clients(priority)?;
+        self.check_capacity(needed, for_clients, priority.overdraft_bytes())?;
+        let reserve = self.options.reserve_bytes;
+        let overdraft = priority.overdraft_bytes().min(reserve / 2);
+        self.check_free(needed, (reserve - overdraft).saturating_add(for_clients))
+    }
+
+    fn reserve_for_clients(&self, priority: WritePriority) -> Result<u64, BlockStoreError> {
+        // Saves a system call in the common case.
+        if priority == WritePriority::Client {
+            return Ok(0);
+        }
+        let total = self.files.free_space(&self.options.dir)?.total;
+        Ok(priority.reserve_bytes(self.options.capacity_bytes.map_or(total, |limit| limit.min(total))))
     }
 
     fn check_free(&self, needed: u64, reserve: u64) -> Result<(), BlockStoreError> {
@@ -279,14 +297,14 @@ impl Writer {
         if free >= wanted { Ok(()) } else { Err(BlockStoreError::NoSpace { volume, free, needed, reserve }) }
     }
 
-    fn check_capacity(&self, needed: u64) -> Result<(), BlockStoreError> {
+    fn check_capacity(&self, needed: u64, reserve: u64, overdraft: u64) -> Result<(), BlockStoreError> {
         let Some(capacity) = self.options.capacity_bytes else { return Ok(()) };
         let (_, used) = self.index.total_use()?;
-        let free = capacity.saturating_sub(used.live_bytes).saturating_sub(self.uncounted);
-        if free >= needed {
+        let free = capacity.saturating_add(overdraft).saturating_sub(used.live_bytes).saturating_sub(self.uncounted);
+        if free >= needed.saturating_add(reserve) {
             return Ok(());
         }
-        Err(BlockStoreError::NoSpace { volume: self.volume, free, needed, reserve: 0 })
+        Err(BlockStoreError::NoSpace { volume: self.volume, free, needed, reserve })
     }
 
     fn error(&self, failure: &WriteFault) -> BlockStoreError {

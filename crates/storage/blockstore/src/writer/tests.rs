@@ -75,7 +75,12 @@ async fn run_with(puts: u64, length: usize) -> (u64, Vec<Result<(), BlockStoreEr
     for sequence in 0..puts {
         let (reply, response) = oneshot::channel();
         let permit = ByteBudget::new(1).acquire(0).await;
-        let put = Put { records: vec![record(sequence, length)], permit, reply: Reply(reply) };
+        let put = Put {
+            records: vec![record(sequence, length)],
+            priority: WritePriority::Client,
+            permit,
+            reply: Reply(reply),
+        };
         assert!(sender.try_send(Command::Put(put)).is_ok());
         responses.push(response);
     }
@@ -113,7 +118,16 @@ async fn volume_after(records: Vec<NewRecord>) -> tempfile::TempDir {
     for record in records {
         let (reply, response) = oneshot::channel();
         let permit = ByteBudget::new(1).acquire(0).await;
-        assert!(sender.try_send(Command::Put(Put { records: vec![record], permit, reply: Reply(reply) })).is_ok());
+        assert!(
+            sender
+                .try_send(Command::Put(Put {
+                    records: vec![record],
+                    priority: WritePriority::Client,
+                    permit,
+                    reply: Reply(reply)
+                }))
+                .is_ok()
+        );
         responses.push(response);
     }
     assert!(sender.try_send(Command::Close).is_ok());

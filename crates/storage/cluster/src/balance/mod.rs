@@ -1,8 +1,8 @@
 //! Keeps replicas where they belong as nodes and volumes come, go and fail
 //! (docs/protocols/storage-data.md#move-planner).
 //!
-//! - `observe` builds the [`placement::Topology`] from the replicated state and from what the nodes report;
-//! - [`Balancer`] proposes the changes that [`placement::Topology::plan`] computes from it;
+//! - `observe` builds the [`Topology`] from the replicated state and from what the nodes report;
+//! - [`Balancer`] proposes the changes that [`Topology::plan`] computes from it;
 //! - [`Backfiller`] queues the blocks of new replicas, which [`crate::repair`] then copies;
 //! - `pools` serves the administrator's view of the pools.
 
@@ -15,5 +15,6 @@ pub use backfiller::Backfiller;
 pub use balancer::Balancer;
 pub use observe::{observe, pool_space};
 pub(crate) use observe::{read_topology, with_space};
+pub use placement::Topology;
 pub(crate) use pools::invalid_setting;
 pub use pools::{check_drain, ensure_pool, list_pools, recovery_settings, update_pool};

@@ -1,6 +1,7 @@
 //! The block data path: quorum writes to a placement group, and reads from any node that has the block.
 
 mod acknowledgements;
+mod background;
 mod digests;
 mod in_flight;
 mod mover;
@@ -10,8 +11,10 @@ mod uploads;
 mod write;
 
 pub use acknowledgements::Acknowledgements;
+pub use background::priority_of;
 pub use digests::search_digests;
 pub use mover::BlockMover;
+pub(crate) use mover::MoveTarget;
 pub(crate) use read::SearchScope;
 pub use read::{BlockReader, CloudSource, to_message};
 pub(crate) use shards::invalid_block;

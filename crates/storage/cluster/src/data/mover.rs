@@ -11,11 +11,14 @@ use futures::stream::{self, StreamExt as _};
 use namespace::View;
 use types::{
     BlockId, BlockLocation, Digest, ErasureScheme, ErrorKind, NewLocation, NewReplicas, Operation, Outcome, PgId,
-    Relocation, SessionId,
+    Relocation, ReplicaState, SessionId, VolumeId, WritePriority,
 };
 
+use super::background::CodedBlock;
 use super::shards::invalid_block;
 use super::{BlockReader, BlockWriter, Put, StoredBlock};
+use crate::balance::observe;
+use crate::net::Survey;
 use crate::{ClusterError, ReplicatedState};
 
 /// Concurrent reads, enough to hide the latency of a site.
@@ -30,6 +33,14 @@ pub struct BlockMover {
     state: ReplicatedState,
     reader: BlockReader,
     writer: BlockWriter,
+    survey: Survey,
+}
+
+/// Where blocks move to, and how far they may fill its volumes.
+#[derive(Clone, Copy)]
+pub(crate) struct MoveTarget {
+    pub pg: PgId,
+    pub priority: WritePriority,
 }
 
 /// A block that was read from `from`.
@@ -60,37 +71,47 @@ impl Loaded {
 
 impl BlockMover {
     /// Creates a mover.
-    pub const fn new(state: ReplicatedState, reader: BlockReader, writer: BlockWriter) -> Self {
-        Self { state, reader, writer }
+    pub const fn new(state: ReplicatedState, reader: BlockReader, writer: BlockWriter, survey: Survey) -> Self {
+        Self { state, reader, writer, survey }
+    }
+
+    /// Returns how many stored bytes can be recalled at most, counting each block once.
+    ///
+    /// # Errors
+    /// There is no leader.
+    pub async fn room(&self) -> Result<u64, ClusterError> {
+        Ok(observe(&self.state, &self.survey).await?.background_room().unwrap_or(u64::MAX))
     }
 
     /// Moves blocks from other placement groups to `pg`, and returns how many moved. Skips dead and tiered blocks.
     ///
     /// # Errors
-    /// The group has no write quorum, or a block is unreadable. The readable ones have moved in that case.
+    /// The group has no write quorum or no room, or a block is unreadable. The readable ones have moved in that case.
     pub async fn move_to(&self, pg: PgId, blocks: &[(BlockId, Digest)]) -> Result<u64, ClusterError> {
         let blocks = blocks.iter().map(|&(id, digest)| (id, Some(digest))).collect();
-        Box::pin(self.relocate(pg, blocks, move |from| from.pg().is_some_and(|from| from != pg))).await
+        let to = MoveTarget { pg, priority: WritePriority::Background };
+        Box::pin(self.relocate(to, blocks, move |from| from.pg().is_some_and(|from| from != pg))).await
     }
 
-    /// Gives tiered blocks replicas in `pg`, and returns how many got them. Skips all other blocks.
+    /// Gives tiered blocks replicas or shards in `pg`, and returns how many got them. Skips all other blocks.
     ///
     /// # Errors
     /// Same as [`BlockMover::move_to`].
     pub async fn recall(&self, pg: PgId, blocks: &[BlockId]) -> Result<u64, ClusterError> {
         let blocks = blocks.iter().map(|&id| (id, None)).collect();
-        Box::pin(self.relocate(pg, blocks, |from| from.cloud().is_some())).await
+        let to = MoveTarget { pg, priority: WritePriority::Background };
+        Box::pin(self.relocate(to, blocks, |from| from.cloud().is_some())).await
     }
 
-    /// Moves those of the blocks that are still in one of the groups `from` to `pg`, and returns how many moved. A coded
+    /// Moves those of the blocks that are still in one of the groups `from`, and returns how many moved. A coded
     /// block needs no digest.
     pub(crate) async fn convert(
         &self,
         from: BTreeSet<PgId>,
-        pg: PgId,
+        to: MoveTarget,
         blocks: BTreeMap<BlockId, Option<Digest>>,
     ) -> Result<u64, ClusterError> {
-        Box::pin(self.relocate(pg, blocks, move |at| at.pg().is_some_and(|at| from.contains(&at)))).await
+        Box::pin(self.relocate(to, blocks, move |at| at.pg().is_some_and(|at| from.contains(&at)))).await
     }
 
     /// Gives a block that has lost too many shards replicas in `pg`, from a copy that the caller has verified. Returns
@@ -101,7 +122,9 @@ impl BlockMover {
     pub async fn replace(&self, from: BlockLocation, pg: PgId, block: StoredBlock) -> Result<bool, ClusterError> {
         let loaded = Loaded::new(from, block, None).await?;
         let session = self.open_session().await?;
-        let moved = self.store(pg, vec![loaded], &mut BlockId { session, sequence: 0 }).await;
+        // This may be the last chance to keep the block, so it needs only a quorum with space.
+        let to = MoveTarget { pg, priority: WritePriority::Client };
+        let moved = self.store(to, vec![loaded], &mut BlockId { session, sequence: 0 }).await;
         self.close_session(session).await;
         Ok(moved? > 0)
     }
@@ -109,7 +132,7 @@ impl BlockMover {
     /// Takes each block with its digest, unless it is tiered or coded: sites and coded groups have only verified blocks.
     async fn relocate(
         &self,
-        pg: PgId,
+        to: MoveTarget,
         blocks: BTreeMap<BlockId, Option<Digest>>,
         is_wanted: impl Fn(&BlockLocation) -> bool + Send + 'static,
     ) -> Result<u64, ClusterError> {
@@ -125,7 +148,7 @@ impl BlockMover {
             return Ok(0);
         }
         let session = self.open_session().await?;
-        let moved = self.copy(session, pg, wanted).await;
+        let moved = self.copy(session, to, wanted).await;
         self.close_session(session).await;
         moved
     }
@@ -146,9 +169,10 @@ impl BlockMover {
     async fn copy(
         &self,
         session: SessionId,
-        pg: PgId,
+        to: MoveTarget,
         blocks: Vec<(BlockId, Option<Digest>, BlockLocation)>,
     ) -> Result<u64, ClusterError> {
+        let pg = to.pg;
         let scheme = self.state.read_local(move |view| view.placement_group(pg)).await?.scheme;
         let loads: Vec<_> =
             blocks.into_iter().map(|(block, digest, from)| self.load(pg, scheme, block, digest, from)).collect();
@@ -171,11 +195,11 @@ impl BlockMover {
                 Err(error) => unreadable = Some(error),
             }
             if bytes >= BATCH_BYTES || batch.len() >= BATCH_BLOCKS {
-                moved += self.store(pg, std::mem::take(&mut batch), &mut next).await?;
+                moved += self.store(to, std::mem::take(&mut batch), &mut next).await?;
                 bytes = 0;
             }
         }
-        moved += self.store(pg, batch, &mut next).await?;
+        moved += self.store(to, batch, &mut next).await?;
         unreadable.map_or(Ok(moved), Err)
     }
 
@@ -198,10 +222,11 @@ impl BlockMover {
     }
 
     /// Stores a batch under the IDs from `next` on, relocates it, and returns how many blocks moved.
-    async fn store(&self, pg: PgId, batch: Vec<Loaded>, next: &mut BlockId) -> Result<u64, ClusterError> {
+    async fn store(&self, target: MoveTarget, batch: Vec<Loaded>, next: &mut BlockId) -> Result<u64, ClusterError> {
         if batch.is_empty() {
             return Ok(0);
         }
+        let MoveTarget { pg, priority } = target;
         let session = next.session;
         let first = next.sequence;
         let count = batch.len() as u64;
@@ -211,21 +236,15 @@ impl BlockMover {
         let stride = scheme.map_or(1, |_| BlockId::CODED_STRIDE);
         next.sequence += count * stride;
         let ids: Vec<_> = (0..count).map(|index| BlockId { session, sequence: first + index * stride }).collect();
-        let acknowledged = if let Some(scheme) = scheme {
-            let mut shards = vec![Vec::new(); scheme.shards().into()];
-            for (old, id) in batch.iter().zip(&ids) {
-                for ((index, shard), blocks) in (0..=u8::MAX).zip(&old.shards).zip(&mut shards) {
-                    blocks.push(StoredBlock {
-                        id: id.shard(index),
-                        digest: shard.digest,
-                        stored: shard.stored.clone(),
-                    });
-                }
-            }
-            self.writer.store_shards(&group, &shards).await?
+        let acknowledged = if scheme.is_some() {
+            let sources: Vec<_> = batch.iter().map(|old| old.from.clone()).collect();
+            let replaced = self.state.read_local(move |view| holders(&view, &sources)).await?;
+            let coded = batch.iter().zip(&ids).map(|(old, id)| CodedBlock { id: *id, shards: old.shards.clone() });
+            let coded: Vec<_> = coded.collect();
+            Box::pin(self.writer.store_shards(&group, &coded, priority, &replaced)).await?
         } else {
             let blocks = batch.iter().zip(&ids).map(|(old, id)| StoredBlock { id: *id, ..old.block.clone() }).collect();
-            self.writer.replicate(Put { group, blocks }).await?
+            Box::pin(self.writer.store(Put { group, blocks }, priority)).await?
         };
         let relocation = |(Loaded { from, block, length, .. }, id)| {
             let new = NewReplicas { id, length, pg, pg_version, acknowledged };
@@ -241,4 +260,22 @@ impl BlockMover {
         self.state.propose(Operation::RaiseBlockMark { session, mark: next.sequence }).await?;
         Ok(count.saturating_sub(skipped))
     }
+}
+
+/// Returns the volumes that have a whole replica of every one of these blocks.
+fn holders(view: &View, blocks: &[BlockLocation]) -> Result<BTreeSet<VolumeId>, ClusterError> {
+    let mut common = None::<BTreeSet<VolumeId>>;
+    for location in blocks {
+        let &BlockLocation::Replicas { pg, id } = location else { return Ok(BTreeSet::new()) };
+        let group = view.placement_group(pg)?;
+        if group.scheme.is_some() {
+            return Ok(BTreeSet::new());
+        }
+        let missing = view.nodes_missing(pg, id)?;
+        let active = group.replicas.iter().filter(|replica| replica.state == ReplicaState::Active);
+        let volumes = active.filter(|replica| !missing.contains(&replica.node)).map(|replica| replica.volume);
+        let kept = volumes.filter(|volume| common.as_ref().is_none_or(|common| common.contains(volume))).collect();
+        common = Some(kept);
+    }
+    Ok(common.unwrap_or_default())
 }

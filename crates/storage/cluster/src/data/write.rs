@@ -24,9 +24,10 @@ use runtime::{Clock, OnError, Tasks};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use types::{BlockId, Digest, ErrorKind, OperationError, PlacementGroup, Replica, ReplicaSet};
-use types::{NodeId, PgId, Pool};
+use types::{NodeId, PgId, Pool, WritePriority};
 use wire::{ErrorCode, Failure, InvalidMessage, peer, v1};
 
+use super::background::empty_request;
 use super::in_flight::{InFlight, ReplicaWrites};
 use crate::net::{Peers, Traffic, timed_out};
 use crate::{ClusterError, ReplicatedState, rules};
@@ -82,7 +83,7 @@ pub struct Put {
 }
 
 impl Put {
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.blocks.iter().map(|block| block.stored.len() as u64).sum()
     }
 }
@@ -90,11 +91,11 @@ impl Put {
 /// Writes blocks to their replicas. Clones share the memory budgets.
 #[derive(Clone)]
 pub struct BlockWriter {
-    state: ReplicatedState,
-    peers: Peers,
-    volumes: Arc<Volumes>,
+    pub(super) state: ReplicatedState,
+    pub(super) peers: Peers,
+    pub(super) volumes: Arc<Volumes>,
     tasks: Tasks,
-    clock: Clock,
+    pub(super) clock: Clock,
     in_flight: Arc<InFlight>,
 }
 
@@ -109,11 +110,15 @@ impl BlockWriter {
     /// # Errors
     /// Fewer than a write quorum of active replicas acknowledged, or are allowed by the pool's placement rule.
     pub async fn replicate(&self, put: Put) -> Result<ReplicaSet, ClusterError> {
+        self.replicate_with(put, WritePriority::Client).await
+    }
+
+    pub(super) async fn replicate_with(&self, put: Put, priority: WritePriority) -> Result<ReplicaSet, ClusterError> {
         let (pool, excluded) = self.check_rule(&put.group).await?;
         let needed = put.group.write_quorum(&pool);
         let send = |put: Arc<Put>, replica: Replica| {
             let writer = self.clone();
-            async move { writer.write_replica(&put, &replica).await }
+            async move { writer.write_replica(&put, &replica, priority).await }
         };
         QuorumWrite {
             tasks: &self.tasks,
@@ -129,7 +134,7 @@ impl BlockWriter {
     }
 
     /// Returns a group's pool and the members that its constraint excludes, if the others are a write quorum.
-    async fn check_rule(&self, group: &PlacementGroup) -> Result<(Pool, BTreeSet<NodeId>), ClusterError> {
+    pub(super) async fn check_rule(&self, group: &PlacementGroup) -> Result<(Pool, BTreeSet<NodeId>), ClusterError> {
         let (pool, excluded) = self.state.peek(|view| {
             let pool = view.pool(group.pool)?;
             let excluded = rules::excluded_members(&view, &pool, group)?;
@@ -143,43 +148,20 @@ impl BlockWriter {
         Err(self.state.read_local(move |view| rules::refusal(&view, &pool, needed)).await?.into())
     }
 
-    /// Writes to each member of a coded group the blocks at the index of its shard, and returns those that acknowledged.
-    ///
-    /// # Errors
-    /// A member that counts did not acknowledge, or is excluded by the pool's placement rule.
-    pub(super) async fn store_shards(
+    pub(super) async fn write_replica(
         &self,
-        group: &PlacementGroup,
-        shards: &[Vec<StoredBlock>],
-    ) -> Result<ReplicaSet, ClusterError> {
-        let excluded = &self.check_rule(group).await?.1;
-        let writes = group.replicas.iter().map(|member| async move {
-            let blocks = shards.get(usize::from(member.shard));
-            let blocks = blocks.filter(|blocks| !blocks.is_empty() && !excluded.contains(&member.node)).cloned();
-            let blocks = blocks.ok_or(OperationError::NoReplica { pg: group.id, node: member.node })?;
-            self.write_replica(&Put { group: group.clone(), blocks }, member).await
-        });
-        let responses = futures::future::join_all(writes).await;
-        let mut acknowledged = ReplicaSet::default();
-        for (index, (member, response)) in group.replicas.iter().zip(responses).enumerate() {
-            match response {
-                Ok(()) => acknowledged = acknowledged.with(index),
-                Err(error) if member.state.counts_towards_quorum() => return Err(error),
-                Err(error) => tracing::info!(node = %member.node, %error, "shard write failed"),
-            }
-        }
-        Ok(acknowledged)
-    }
-
-    async fn write_replica(&self, put: &Put, replica: &Replica) -> Result<(), ClusterError> {
+        put: &Put,
+        replica: &Replica,
+        priority: WritePriority,
+    ) -> Result<(), ClusterError> {
         let write = async {
             if replica.node == self.state.node {
                 let blocks = put.blocks.iter().map(|block| block.clone().into_new(put.group.id)).collect();
-                return Ok(self.volumes.put(replica.volume, blocks).await?);
+                return Ok(self.volumes.put_with(replica.volume, blocks, priority).await?);
             }
             let connection = self.peers.connect(replica.node, Traffic::Bulk)?;
             let blocks = put.blocks.iter().map(v1::StoredBlock::from).collect();
-            connection.call(peer::PutRequest { pg: put.group.id.0, pg_version: put.group.version.0, blocks }).await?;
+            connection.call(peer::PutRequest { blocks, ..empty_request(&put.group, priority) }).await?;
             Ok(())
         };
         self.clock.timeout(WRITE_TIMEOUT, write).await.map_err(|_| timed_out(replica.node))?
@@ -347,8 +329,7 @@ impl Tally {
 
 fn no_space_message(last: &Option<Failure>) -> String {
     let last = last.as_ref().map(|failure| format!(" ({failure})")).unwrap_or_default();
-    let hint = "the space of failed writes returns by itself, normally within 30 minutes";
-    format!("volumes are full: see `holdfast fs df`, then delete files or snapshots, or add capacity; {hint}{last}")
+    format!("volumes are full: see `holdfast fs df`, then delete files or snapshots, or add capacity{last}")
 }
 
 #[cfg(test)]

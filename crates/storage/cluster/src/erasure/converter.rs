@@ -13,14 +13,15 @@ use control::{Task, optional};
 use namespace::{ExtentSearch, UncodedBlock, View};
 use runtime::Clock;
 use types::{
-    BlockId, Condition, Digest, ErasureCheck, ErrorKind, Lin, Operation, OperationError, PgId, Pool, PoolId,
-    PoolOperation, RecordUpdate, Revision, Timestamp,
+    BlockId, Condition, Digest, ErasureCheck, ErrorKind, ImportLock, Lin, Operation, OperationError, PgId, Pool,
+    PoolId, PoolOperation, RecordUpdate, Revision, Timestamp, WritePriority,
 };
-use wire::{ErrorCode, Failure};
 
+use super::batch::{BATCH_BYTES, Batch, Candidate};
+use super::waiting::{self, Waiting};
 use super::{choose_group, find_pool};
 use crate::balance::{observe, recovery_settings};
-use crate::data::BlockMover;
+use crate::data::{BlockMover, MoveTarget};
 use crate::net::Survey;
 use crate::pacing::transfer_time;
 use crate::repair::Activity;
@@ -34,10 +35,12 @@ const IDLE_FACTOR: u32 = 10;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The records read at a time.
 const PAGE: usize = 256;
-/// A batch goes to one placement group, and is closed at this many bytes before compression.
-const BATCH_BYTES: u64 = 16 << 20;
-/// Replicas take more space than shards, so converting back leaves this fraction of a pool free.
-const RESERVE_DIVISOR: u64 = 20;
+/// With less free space on a volume, each step waits until the space of its replicas has returned.
+const LOW_SPACE_BYTES: u64 = 64 << 20;
+/// A nearly full volume deletes freed replicas within this time.
+const RECLAIM_PAUSE: Duration = Duration::from_secs(3);
+/// A pass gives up on a pool after this many consecutive batches without room. Other blocks may be on other volumes.
+const REFUSALS_MAX: u32 = 64;
 
 /// Tells which files have a verified backup. The methods block.
 pub trait BackedUp: Send + Sync + 'static {
@@ -75,7 +78,12 @@ pub struct Converter {
     moving: Duration,
     /// The pools for which this pass has found no destination.
     stalled: BTreeSet<PoolId>,
-    has_failed: bool,
+    /// By the name of the pool, the batches that this pass has found no room for since its last success.
+    refusals: BTreeMap<String, u32>,
+    /// By the name of the pool, why its last batch found no room.
+    waiting: BTreeMap<String, String>,
+    /// The last error of this pass, other than a lack of space.
+    failure: Option<ClusterError>,
     /// What the last complete pass over the files started from.
     examined: Option<Inputs>,
     /// The earliest state time at which one of those files is due.
@@ -93,14 +101,6 @@ struct Inputs {
     backups: Vec<Revision>,
 }
 
-#[derive(Default)]
-struct Batch {
-    blocks: BTreeMap<BlockId, Option<Digest>>,
-    bytes: u64,
-    /// Whether every block may be coded with a single parity shard.
-    is_backed_up: bool,
-}
-
 impl Converter {
     /// Creates the task.
     pub const fn new(context: ConverterContext) -> Self {
@@ -111,7 +111,9 @@ impl Converter {
             turn: 0,
             moving,
             stalled: BTreeSet::new(),
-            has_failed: false,
+            refusals: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            failure: None,
             examined: None,
             due: None,
         }
@@ -239,10 +241,7 @@ impl Converter {
         clock: &Clock,
     ) {
         let batch = self.batches.entry(pool).or_default();
-        batch.is_backed_up = is_backed_up && (batch.is_backed_up || batch.blocks.is_empty());
-        if batch.blocks.insert(block, digest).is_none() {
-            batch.bytes += bytes;
-        }
+        batch.add(block, Candidate { digest, bytes }, is_backed_up);
         if batch.bytes >= BATCH_BYTES {
             self.flush(pool, clock).await;
         }
@@ -256,9 +255,9 @@ impl Converter {
         }
         let started = clock.now();
         let least = transfer_time(batch.bytes, self.context.bytes_per_second);
-        if let Err(error) = Box::pin(self.move_batch(pool, batch)).await {
+        if let Err(error) = Box::pin(self.move_batch(pool, batch, clock)).await {
             tracing::info!(%pool, %error, "failed to convert blocks; retrying later");
-            self.has_failed = true;
+            self.failure = Some(error);
         }
         let worked = clock.now() - started;
         let settings = self.context.state.read_local(|view| recovery_settings(&view)).await.unwrap_or_default();
@@ -268,24 +267,64 @@ impl Converter {
     }
 
     /// The destination follows from the current settings, which may have changed since the batch was begun.
-    async fn move_batch(&mut self, pool: PoolId, batch: Batch) -> Result<(), ClusterError> {
-        let ConverterContext { state, survey, mover, .. } = &self.context;
-        let topology = observe(state, survey).await?;
+    async fn move_batch(&mut self, pool: PoolId, batch: Batch, clock: &Clock) -> Result<(), ClusterError> {
+        let topology = observe(&self.context.state, &self.context.survey).await?;
         let Some(source) = find_pool(&topology, pool) else { return Ok(()) };
         let Some(target) = destination(&topology.pools, source, batch.is_backed_up) else { return Ok(()) };
-        let space = topology.usable_space(target);
         self.turn += 1;
-        let chosen = if target.shards.is_none() && space.free_bytes < space.capacity_bytes / RESERVE_DIVISOR {
-            let text = format!("pool {} has too little free space for more replicas", target.name());
-            Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, text))
-        } else {
-            choose_group(&topology, target, self.turn)
-        };
-        if chosen.is_err() {
+        // The pool is new or nodes are down, which other alerts report.
+        let Ok(group) = choose_group(&topology, target, self.turn) else {
             self.stalled.insert(pool);
-        }
+            return Ok(());
+        };
+        let is_saving = saves_space(source, target);
+        let priority = if is_saving { WritePriority::Repair } else { WritePriority::Background };
+        // A shard has at most half of a block, so a step leaves clients at least half of the free space.
+        let bytes_max = if is_saving { topology.room_in(group, WritePriority::Client) } else { u64::MAX };
         let from = topology.groups_of(source).map(|group| group.id).collect();
-        mover.convert(from, chosen?, batch.blocks).await.map(drop)
+        let to = MoveTarget { pg: group.id, priority };
+        let moved = self.context.mover.convert(from, to, batch.step(self.turn, bytes_max)).await;
+        if let Err(error) = &moved
+            && error.kind() == ErrorKind::NoSpace
+        {
+            self.record_refusal(source, error, if is_saving { REFUSALS_MAX } else { 1 });
+            return Ok(());
+        }
+        moved?;
+        self.refusals.remove(&source.name());
+        self.waiting.remove(&source.name());
+        self.report_waiting().await?;
+        if bytes_max < LOW_SPACE_BYTES {
+            clock.sleep(RECLAIM_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    fn record_refusal(&mut self, source: &Pool, error: &ClusterError, refusals_max: u32) {
+        self.waiting.insert(source.name(), error.to_string());
+        let refusals = self.refusals.entry(source.name()).or_default();
+        *refusals += 1;
+        if *refusals >= refusals_max {
+            self.stalled.insert(source.id);
+        }
+    }
+
+    async fn report_waiting(&self) -> Result<(), ClusterError> {
+        let reasons = self.waiting.clone();
+        self.update(self.context.state.read_local(move |view| waiting::update(&view, reasons)).await?).await
+    }
+
+    /// Reports what waits for space, and returns the pause until the next pass or, after that pause, the pass's failure.
+    async fn end_pass(&mut self, reading: Duration, clock: &Clock) -> Result<Duration, ClusterError> {
+        if self.is_leader() {
+            self.waiting.retain(|pool, _| self.refusals.contains_key(pool));
+            self.report_waiting().await?;
+        }
+        let is_blocked = self.failure.is_some() || !self.stalled.is_empty() || !self.refusals.is_empty();
+        let pause = (reading * IDLE_FACTOR).clamp(if is_blocked { RETRY_INTERVAL } else { INTERVAL }, INTERVAL_MAX);
+        let Some(failure) = self.failure.take() else { return Ok(pause) };
+        clock.sleep(pause).await;
+        Err(failure)
     }
 }
 
@@ -301,7 +340,8 @@ impl Task for Converter {
             let needs_backup = pools.iter().any(|pool| pool.erasure.is_some_and(|policy| policy.needs_backup()));
             let backups = if needs_backup { backed_up.observe(&view)? } else { Vec::new() };
             let has_shards = pools.iter().any(|pool| pool.shards.is_some());
-            if !is_leader || (!has_shards && view.records_after::<ErasureCheck>("", 1)?.is_empty()) {
+            let has_work = has_shards || !view.records_after::<ErasureCheck>("", 1)?.is_empty();
+            if !is_leader || (!has_work && view.records::<Waiting>()?.is_empty()) {
                 return Ok::<_, ClusterError>(None);
             }
             let search = view.record::<ErasureCheck>(ErasureCheck::ALL)?.map(|request| request.modified);
@@ -312,7 +352,8 @@ impl Task for Converter {
         self.batches.clear();
         self.stalled.clear();
         self.moving = Duration::ZERO;
-        self.has_failed = false;
+        self.refusals.clear();
+        self.failure = None;
         self.retire(clock).await?;
         if self.examined.take().is_none_or(|before| before != inputs) || self.due.is_some_and(|due| due <= now) {
             self.due = None;
@@ -324,7 +365,7 @@ impl Task for Converter {
             self.flush(pool, clock).await;
         }
         let reading = (clock.now() - started).saturating_sub(self.moving);
-        Ok((reading * IDLE_FACTOR).clamp(if self.has_failed { RETRY_INTERVAL } else { INTERVAL }, INTERVAL_MAX))
+        self.end_pass(reading, clock).await
     }
 }
 
@@ -350,7 +391,9 @@ impl FilePage {
         let due_time = |block: &UncodedBlock| changed.plus(Duration::from_secs(block.policy.after_seconds));
         let next_due = due.iter().map(due_time).filter(|time| *time > now).min();
         due.retain(|block| changed > now || due_time(block) <= now);
-        if due.iter().any(|block| block.policy.needs_backup()) && !backed_up.contains(view, lin)? {
+        // While a recovery keeps the cluster read-only, every file is in the backup that it comes from.
+        let is_recovering = view.record::<ImportLock>(ImportLock::RECOVERY)?.is_some();
+        if !is_recovering && due.iter().any(|block| block.policy.needs_backup()) && !backed_up.contains(view, lin)? {
             due.retain(|block| !block.policy.needs_backup());
         }
         let revisit = if due.is_empty() { next_due } else { Some(now) };
@@ -368,6 +411,12 @@ fn destination<'a>(pools: &'a [Pool], source: &Pool, is_backed_up: bool) -> Opti
         Some(coded) if is_allowed => Some(coded),
         _ => Some(parent).filter(|parent| parent.id != source.id),
     }
+}
+
+/// Returns whether a block takes less space in the pool `target` than in `source`, and is coded there.
+fn saves_space(source: &Pool, target: &Pool) -> bool {
+    let cost = |pool: &Pool, other: &Pool| u32::from(pool.replicas) * u32::from(other.data_shards());
+    target.shards.is_some() && cost(target, source) < cost(source, target)
 }
 
 /// Of the shard pools that nothing converts to, returns the groups that have blocks, and the pools that have none.

@@ -2,19 +2,24 @@
 //!
 //! - `settings` checks an administrator's request;
 //! - [`Converter`] moves blocks between a pool and its shard pools;
+//! - [`alerts`] reports a conversion that waits for space;
 //! - [`heal`] replaces a block that has lost too many shards.
 //!
 //! Reads and repair of shards are in [`crate::data`]. Everything else treats a coded group like any other.
 
+mod batch;
 mod converter;
 mod settings;
+mod waiting;
 
 pub use converter::{BackedUp, Converter, ConverterContext};
 use placement::Topology;
 pub(crate) use settings::requested_policy;
-use types::{BlockLocation, ErrorKind, PgId, Pool, PoolId};
+use types::{BlockLocation, ErrorKind, PlacementGroup, Pool, PoolId, WritePriority};
+pub use waiting::alerts;
 use wire::{ErrorCode, Failure};
 
+use self::batch::BATCH_BYTES;
 use crate::balance::observe;
 use crate::data::{BlockMover, StoredBlock};
 use crate::net::Survey;
@@ -36,7 +41,7 @@ pub async fn heal(
     let pool = group.and_then(|group| find_pool(&topology, group.pool));
     let pool = pool.and_then(|pool| find_pool(&topology, pool.owner()));
     let moved = || Failure::new(ErrorKind::Unavailable, ErrorCode::BlockMoved, "the block moved while it was healed");
-    let pg = choose_group(&topology, pool.ok_or_else(moved)?, block.id.sequence)?;
+    let pg = choose_group(&topology, pool.ok_or_else(moved)?, block.id.sequence)?.id;
     if Box::pin(mover.replace(from, pg, block)).await? { Ok(()) } else { Err(moved().into()) }
 }
 
@@ -44,12 +49,13 @@ fn find_pool(topology: &Topology, id: PoolId) -> Option<&Pool> {
     topology.pools.iter().find(|pool| pool.id == id)
 }
 
-/// Returns one of the writable groups of a pool. Consecutive turns go through all of them.
-fn choose_group(topology: &Topology, pool: &Pool, turn: u64) -> Result<PgId, Failure> {
-    let groups: Vec<_> = topology.groups_of(pool).filter(|group| topology.is_writable(pool, group)).collect();
+/// Returns one of the writable groups of a pool. Consecutive turns go through all that have enough room, or else the most.
+fn choose_group<'a>(topology: &'a Topology, pool: &Pool, turn: u64) -> Result<&'a PlacementGroup, Failure> {
+    let mut groups: Vec<_> = topology.groups_of(pool).filter(|group| topology.is_writable(pool, group)).collect();
+    let room = |group: &PlacementGroup| topology.room_in(group, WritePriority::Background).min(BATCH_BYTES);
+    let most = groups.iter().copied().map(room).max();
+    groups.retain(|group| Some(room(group)) == most);
     let chosen = turn.checked_rem(groups.len() as u64).and_then(|index| groups.get(usize::try_from(index).ok()?));
     let unwritable = || format!("pool {} has no writable placement group", pool.name());
-    chosen
-        .map(|group| group.id)
-        .ok_or_else(|| Failure::new(ErrorKind::Unavailable, ErrorCode::NoPlacement, unwritable()))
+    chosen.copied().ok_or_else(|| Failure::new(ErrorKind::Unavailable, ErrorCode::NoPlacement, unwritable()))
 }

@@ -24,7 +24,13 @@ pub(super) fn skip(count: u64) -> Vec<Operation> {
     let step = ImportStep::ReserveLins { count };
     vec![
         RecordUpdate::default().put(LOCK, &ImportLock, Condition::Any).into(),
-        Operation::Import(Box::new(Import { lock: LOCK.to_owned(), step, tiered: Vec::new(), overwrite: false })),
+        Operation::Import(Box::new(Import {
+            lock: LOCK.to_owned(),
+            step,
+            tiered: Vec::new(),
+            overwrite: false,
+            coded: Vec::new(),
+        })),
         RecordUpdate::default().delete::<ImportLock>(LOCK, Condition::Any).into(),
     ]
 }

@@ -30,4 +30,10 @@ impl Targets {
         let chosen = self.map.choose(*self.pools.get(&key.owner)?, key, attempt)?;
         self.groups.iter().find(|group| group.id == chosen.id)
     }
+
+    /// Like [`Self::choose`], for a block that is coded at once. Returns `None` if the pool has no erasure coding.
+    pub fn choose_coded(&self, key: PlacementKey, attempt: u32) -> Option<&PlacementGroup> {
+        let chosen = self.map.choose_coded(*self.pools.get(&key.owner)?, key, attempt)?;
+        self.groups.iter().find(|group| group.id == chosen.id)
+    }
 }

@@ -15,10 +15,18 @@ use super::publish::Form;
 use super::replicas::check_count;
 use crate::backup::site;
 use crate::error::{Failure, StoreError};
+use crate::schema::rows::SessionRow;
 use crate::schema::tables::{Blocks, Locations, Sessions, Sites, Tiered};
 use crate::storage::database::Rows;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
+
+/// Where an imported block is stored, if it has no replicas.
+#[derive(Clone, Debug)]
+pub enum Imported {
+    Tiered(CloudCopy),
+    Coded(NewReplicas),
+}
 
 /// Returns the location of a block, or `None` if it is dead or unpublished.
 pub fn location_of(rows: &impl Rows, block: BlockId) -> Result<Option<BlockLocation>, StoreError> {
@@ -70,6 +78,21 @@ impl Transaction<'_> {
         Ok(self.count_tiered(copy, 1)?)
     }
 
+    /// Records that a new block of `session` is stored as shards, as if it had been converted.
+    pub fn add_coded(&mut self, block: BlockId, shards: &NewReplicas, session: &mut SessionRow) -> Result<(), Failure> {
+        let id = shards.id;
+        if id.session != block.session || !id.sequence.is_multiple_of(BlockId::CODED_STRIDE) {
+            return Err(OperationError::StaleBlock { block: id }.into());
+        }
+        // A writer that gives `block` the last ID of the stride leaves no gaps in its session, however long the file is.
+        for offset in 0..BlockId::CODED_STRIDE - 1 {
+            session.claim(BlockId { sequence: id.sequence + offset, ..id })?;
+        }
+        self.add_replicas(shards, Form::Shards)?;
+        self.put::<Locations>(&block, &BlockLocation::Replicas { pg: shards.pg, id });
+        Ok(())
+    }
+
     /// Gives up a block's location. Its replicas are quarantined as if they were freed at the tick `since`.
     pub fn release_location(&mut self, block: BlockId, location: &BlockLocation, since: u64) -> Result<(), StoreError> {
         if !matches!(location, BlockLocation::Replicas { id, .. } if *id == block) {
@@ -88,6 +111,10 @@ impl Transaction<'_> {
         let mut session = self.session(new.id.session)?;
         session.claim(new.id)?;
         self.put::<Sessions>(&new.id.session, &session);
+        self.add_replicas(new, form)
+    }
+
+    fn add_replicas(&mut self, new: &NewReplicas, form: Form) -> Result<(), Failure> {
         let group = self.check_quorum(new, form)?;
         // The planner and repair count what each member holds.
         let share = new.length.div_ceil(group.scheme.map_or(1, |scheme| scheme.data.into()));

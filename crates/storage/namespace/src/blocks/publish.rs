@@ -9,6 +9,7 @@ use types::{
     Quantity, RecordKind, SessionId,
 };
 
+use super::location::Imported;
 use crate::error::{Failure, StoreError, no_record, out_of_range};
 use crate::schema::rows::SessionRow;
 use crate::schema::tables::{Blocks, Pgs, Pools, Sessions};
@@ -52,7 +53,8 @@ impl Transaction<'_> {
             let mut session = session.ok_or(stale)?;
             session.claim(extent.block)?;
             match self.imported.get(&extent.block).cloned() {
-                Some(copy) => self.add_tiered(extent.block, &copy)?,
+                Some(Imported::Tiered(copy)) => self.add_tiered(extent.block, &copy)?,
+                Some(Imported::Coded(shards)) => self.add_coded(extent.block, &shards, &mut session)?,
                 None => self.add_block(extent.block, extent.pg, extent.block_length)?,
             }
             sessions.insert(id, session);

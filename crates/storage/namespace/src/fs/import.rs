@@ -13,6 +13,7 @@ use super::create::{body, store_content};
 use super::inode::{LINKS_MAX, entry_exists, entry_key};
 use super::xattr::{check_xattr, increment_count};
 use crate::backup::{policy, site};
+use crate::blocks::location::Imported;
 use crate::blocks::publish::check_length;
 use crate::error::{Failure, StoreError};
 use crate::quota::enforcement::Enforcement;
@@ -27,14 +28,15 @@ use crate::storage::transaction::Transaction;
 
 /// Applies a step, if its job is still running.
 pub fn perform(tx: &mut Transaction<'_>, import: &Import) -> Result<Outcome, Failure> {
-    let &Import { ref lock, ref step, ref tiered, overwrite } = import;
+    let &Import { ref lock, ref step, ref tiered, overwrite, ref coded } = import;
     if !has_lock(tx, lock)? {
         let kind = ImportLock::KIND.to_owned();
         let name = lock.clone();
         return Err(OperationError::ConditionFailed { kind, name, fault: ConditionFault::Missing }.into());
     }
     tx.check_leases_for_import(step, overwrite)?;
-    tx.imported.extend(tiered.iter().cloned());
+    tx.imported.extend(tiered.iter().map(|(block, copy)| (*block, Imported::Tiered(copy.clone()))));
+    tx.imported.extend(coded.iter().map(|&(block, shards)| (block, Imported::Coded(shards))));
     match step {
         ImportStep::ReserveLins { count } => return reserve(tx, *count),
         ImportStep::AttachSite(site) => return site::insert(tx, site),

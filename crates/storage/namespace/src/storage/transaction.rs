@@ -80,8 +80,8 @@ pub struct Transaction<'a> {
     pub released: BTreeMap<MappingKey, BlockExtentRow>,
     /// By file, the extents that the operation has added less those that it has dropped, until it saves the inode.
     pub added_extents: BTreeMap<Lin, i64>,
-    /// The blocks that the operation publishes as tiered; see [`types::Import::tiered`].
-    pub imported: BTreeMap<types::BlockId, types::CloudCopy>,
+    /// The blocks that the operation publishes without replicas; see [`types::Import`].
+    pub imported: BTreeMap<types::BlockId, crate::blocks::location::Imported>,
     /// The blocks that the operation publishes with a missing replica. Repair will ask for their digests.
     pub under_replicated: Vec<(types::BlockId, types::Digest)>,
     /// The session that issued the operation; `None` for internal operations.

@@ -16,6 +16,8 @@ use crate::Volume;
 const TOLERANCE: f64 = 1.04;
 /// The difference in use, as a fraction of capacity, that starts a move although no volume has come or gone.
 const DRIFT_MAX: f64 = 0.05;
+/// A move for balance fills a volume beyond this fraction of its capacity only if its source is fuller still.
+const FILL_MAX: f64 = 0.75;
 
 /// What is being evened out.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -107,10 +109,18 @@ impl<'p> Pass<'p> {
             let slot = ReplicaSlot::new(group, Some(place(from)));
             is_movable(projection, group)
                 && projection.admits(to, &slot)
-                && projection.has_room(to, slot.bytes)
+                && projection.has_room(to, &slot)
+                && !overfills(projection, from, to, slot.bytes)
                 && projection.colocated(to.id, &slot.others) <= projection.colocated(from.id, &slot.others)
         })
     }
+}
+
+/// Judges a move of `bytes` by what the volumes really store, since their data may compress very differently.
+fn overfills(projection: &Projection<'_>, from: &Volume, to: &Volume, bytes: u64) -> bool {
+    let used = |volume: &Volume| volume.space.map_or(0, |space| space.capacity_bytes.saturating_sub(space.free_bytes));
+    let after = (used(to) + projection.load(to.id).incoming_bytes + bytes) as f64 / capacity(to);
+    bytes > 0 && after > FILL_MAX.max(used(from) as f64 / capacity(from))
 }
 
 const fn place(volume: &Volume) -> NodeVolume {

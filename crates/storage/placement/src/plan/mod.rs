@@ -31,7 +31,7 @@ pub struct Plan {
     pub changing_groups: u32,
     /// The bytes of the planned moves, before compression. Rebuilding a replica is not a move.
     pub move_bytes: u64,
-    /// Replicas that should be rebuilt or moved, but fit on no eligible volume.
+    /// Replicas that should be rebuilt, repaired or moved, but fit on no eligible volume.
     pub without_space: u32,
     /// Whether all volumes are online and nothing is left to do.
     pub is_complete: bool,

@@ -60,7 +60,7 @@ pub fn new_groups(projection: &mut Projection<'_>, pool: &Pool) -> Option<PoolOp
 }
 
 fn new_group(projection: &mut Projection<'_>, pool: &Pool, seed: u64) -> Vec<NodeVolume> {
-    let mut slot = ReplicaSlot { pool, bytes: 0, others: Vec::new(), leaving: Vec::new(), seed };
+    let mut slot = ReplicaSlot { pool, bytes: 0, from: None, others: Vec::new(), leaving: Vec::new(), seed };
     while slot.others.len() < usize::from(pool.replicas)
         && let Some(volume) = projection.best_volume(&slot)
     {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use types::{
-    GroupChange, GroupUsage, NodeId, NodeVolume, PgId, PlacementGroup, Pool, PoolId, PoolOperation, ReplicaChange,
-    ReplicaState, VolumeId,
+    BLOCK_LENGTH_MAX, GroupChange, GroupUsage, NodeId, NodeVolume, PgId, PlacementGroup, Pool, PoolId, PoolOperation,
+    ReplicaChange, ReplicaState, VolumeId, WritePriority,
 };
 
 use super::Plan;
@@ -14,8 +14,6 @@ use crate::{Topology, Volume};
 /// A volume starts no further move while this many bytes are on their way to it. Few groups then have an extra replica
 /// to write to, and an urgent rebuild finds the disks free.
 const INCOMING_BYTES_MAX: u64 = 2 << 30;
-/// Moves leave 5 % of a volume free, up to this many bytes.
-const RESERVE_BYTES_MAX: u64 = 8 << 30;
 
 /// A placement group with its projected replicas.
 #[derive(Clone)]
@@ -47,6 +45,8 @@ pub struct Load {
 pub struct ReplicaSlot<'v> {
     pub pool: &'v Pool,
     pub bytes: u64,
+    /// The volume that it leaves, if any.
+    pub from: Option<VolumeId>,
     /// The other replicas of its group.
     pub others: Vec<NodeVolume>,
     /// Nodes that cannot take it, because a move is taking another replica from them.
@@ -61,7 +61,8 @@ impl<'v> ReplicaSlot<'v> {
         let others = from.map_or_else(|| group.replicas.clone(), |from| group.others(from.volume));
         let current = group.current.replicas.iter().map(|replica| replica.node);
         let leaving = current.filter(|node| group.replicas.iter().all(|replica| replica.node != *node)).collect();
-        Self { pool: group.pool, bytes: group.usage.live.bytes, others, leaving, seed: group.current.id.0.into() }
+        let from = from.map(|from| from.volume);
+        Self { pool: group.pool, bytes: group.usage.live.bytes, from, others, leaving, seed: group.current.id.0.into() }
     }
 }
 
@@ -149,16 +150,30 @@ impl<'a> Projection<'a> {
             && others.iter().all(is_compatible)
     }
 
-    pub fn has_room(&self, volume: &Volume, bytes: u64) -> bool {
+    /// A group's compression is unknown. A move can wait, so it must fit even if it does not compress at all. A rebuild
+    /// is tried if it fits with the average compression.
+    pub fn has_room(&self, volume: &Volume, slot: &ReplicaSlot<'_>) -> bool {
         let Some(space) = volume.space else { return false };
-        let room = space.free_bytes.saturating_sub((space.capacity_bytes / 20).min(RESERVE_BYTES_MAX));
-        bytes == 0 || self.stored((self.load(volume.id).incoming_bytes + bytes) as f64) <= room as f64
+        let incoming = self.stored(self.load(volume.id).incoming_bytes as f64);
+        if slot.bytes == 0 {
+            true
+        } else if slot.from.is_some_and(|from| self.topology.is_online(from)) {
+            incoming + slot.bytes as f64 <= self.room_for_moves(volume.id) as f64
+        } else {
+            incoming + self.stored(slot.bytes as f64) <= space.room(WritePriority::Repair) as f64
+        }
+    }
+
+    /// Repair fetches a block only if the longest one would fit.
+    pub fn room_for_moves(&self, volume: VolumeId) -> u64 {
+        let room = self.topology.room_on(volume, WritePriority::Background).unwrap_or_default();
+        room.saturating_sub(BLOCK_LENGTH_MAX.into())
     }
 
     /// Returns the best volume for a slot: in the location with the fewest replicas, then the least used.
     pub fn best_volume(&self, slot: &ReplicaSlot<'_>) -> Option<NodeVolume> {
         let volumes = self.topology.volumes.values();
-        let candidates = volumes.filter(|volume| self.admits(volume, slot) && self.has_room(volume, slot.bytes));
+        let candidates = volumes.filter(|volume| self.admits(volume, slot) && self.has_room(volume, slot));
         let best = candidates.min_by_key(|volume| {
             let load = self.load(volume.id);
             let weight = if slot.bytes == 0 { load.groups + 1 } else { load.bytes + slot.bytes };
@@ -190,15 +205,18 @@ impl<'a> Projection<'a> {
         self.plan.operations.push(PoolOperation::Change(planned));
     }
 
-    /// Plans the move of a working replica. It starts only if the destination is not busy.
+    /// Plans the move of a working replica. It starts only if the destination is not busy, and has room for all its moves
+    /// even if they do not compress.
     pub fn move_replica(&mut self, group: &ProjectedGroup<'_>, from: NodeVolume, to: NodeVolume) {
         let change = if from.node == to.node {
             ReplicaChange::Replace { from: from.node, to }
         } else {
             ReplicaChange::Add { to, replaces: Some(from.node) }
         };
-        self.plan.move_bytes += group.usage.live.bytes;
-        if self.load(to.volume).incoming_bytes < INCOMING_BYTES_MAX {
+        let bytes = group.usage.live.bytes;
+        self.plan.move_bytes += bytes;
+        let incoming = self.load(to.volume).incoming_bytes;
+        if incoming < INCOMING_BYTES_MAX && (bytes == 0 || incoming + bytes <= self.room_for_moves(to.volume)) {
             self.change(group, change);
         } else {
             self.project(group, change);

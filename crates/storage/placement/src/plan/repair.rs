@@ -1,6 +1,9 @@
 //! Gives each placement group the right number of replicas in the right places.
 
-use types::{Backfill, BackfillScan, NodeVolume, Pool, Replica, ReplicaChange, ReplicaState, VolumeId};
+use types::{
+    BLOCK_LENGTH_MAX, Backfill, BackfillScan, NodeVolume, Pool, Replica, ReplicaChange, ReplicaState, VolumeId,
+    WritePriority,
+};
 
 use super::projection::{ProjectedGroup, Projection, ReplicaSlot, capacity};
 use crate::Disposition;
@@ -22,16 +25,34 @@ pub fn repair_groups(projection: &mut Projection<'_>) {
             }
         }
     }
+    for group in &groups {
+        if !projection.is_changed(group) {
+            projection.plan.without_space += blocked_members(projection, group);
+        }
+    }
 }
 
-/// Removes a backfilling replica that is no longer wanted, or that would wait forever for an abandoned source.
+/// Counts the members that lack blocks, and have no room to repair them.
+fn blocked_members(projection: &Projection<'_>, group: &ProjectedGroup<'_>) -> u32 {
+    let is_blocked = |member: &Replica| {
+        let room = projection.topology.room_on(member.volume, WritePriority::Repair);
+        group.usage.missing.contains_key(&member.node) && room.is_some_and(|room| room < u64::from(BLOCK_LENGTH_MAX))
+    };
+    group.current.replicas.iter().map(|member| u32::from(is_blocked(member))).sum()
+}
+
+/// Removes a backfilling replica that is no longer wanted, that would wait forever for an abandoned source, or whose move
+/// has run out of room.
 fn cancel_backfill(projection: &mut Projection<'_>, group: &ProjectedGroup<'_>) -> Option<()> {
     let is_abandoned = |volume| projection.topology.disposition(volume) == Disposition::Abandoned;
     let mut added = group.current.replicas.iter().filter(|replica| replica.state == ReplicaState::Backfilling);
     let cancelled = added.find(|replica| {
         let source = group.usage.backfills.get(&replica.node).and_then(|backfill| backfill.replaces);
+        let is_move = source.is_some_and(|source| projection.topology.is_online(source));
+        let is_full = projection.topology.is_online(replica.volume) && projection.room_for_moves(replica.volume) == 0;
         group.replicas.len() > usize::from(group.pool.replicas)
             || source.is_some_and(is_abandoned)
+            || (is_move && is_full && group.usage.lacking_bytes(replica.node) > 0)
             || !belongs(projection, group.pool, NodeVolume { node: replica.node, volume: replica.volume })
     })?;
     projection.change(group, ReplicaChange::Remove { node: cancelled.node });

@@ -175,6 +175,45 @@ fn full_substitute_is_reported_and_not_overfilled() {
 }
 
 #[test]
+fn small_node_is_not_overfilled_by_groups_that_compress_less_than_the_average() {
+    for mut cluster in simulations(&[10; 3]) {
+        // The three nodes store a quarter of the bytes, and the groups that move may not compress at all.
+        for id in (1..=3).map(volume) {
+            let stored = cluster.bytes_on(id) / 4;
+            let space = cluster.topology.volumes.get_mut(&id).unwrap().space.as_mut().unwrap();
+            (space.block_bytes, space.free_bytes) = (stored, space.capacity_bytes - stored);
+        }
+        cluster.add_node(1, "");
+        let moved = cluster.topology.plan().move_bytes;
+        assert!((1..=GIB * 3 / 4).contains(&moved), "{moved} bytes move");
+    }
+}
+
+#[test]
+fn move_to_a_volume_that_has_filled_up_is_given_up_and_a_blocked_repair_is_reported() {
+    let mut cluster = Simulation::new(testkit::seed(), &[1000; 3]);
+    cluster.write(GIB / 4);
+    let new = cluster.add_node(10, "");
+    let group = &mut cluster.topology.groups[0];
+    group.replicas.push(types::Replica { node: NodeId(4), volume: new, state: ReplicaState::Backfilling, shard: 0 });
+    let pg = group.id;
+    cluster.topology.usage.get_mut(&pg).unwrap().backfills.insert(NodeId(4), Backfill::new(Some(volume(1))));
+    let set_free = |cluster: &mut Simulation, id, bytes| {
+        cluster.topology.volumes.get_mut(&id).unwrap().space.as_mut().unwrap().free_bytes = bytes;
+    };
+    let is_cancellation = |change: &ReplicaChange| matches!(change, ReplicaChange::Remove { node: NodeId(4) });
+    assert!(!changes(&cluster).iter().any(is_cancellation));
+    set_free(&mut cluster, new, GIB / 2);
+    assert!(changes(&cluster).iter().any(is_cancellation));
+
+    let other = cluster.topology.groups[1].id;
+    cluster.topology.usage.get_mut(&other).unwrap().missing.insert(NodeId(2), BlockCount { blocks: 1, bytes: 1 });
+    assert_eq!(cluster.topology.plan().without_space, 0);
+    set_free(&mut cluster, volume(2), GIB);
+    assert_eq!(cluster.topology.plan().without_space, 1);
+}
+
+#[test]
 fn disks_are_filled_and_retired_within_a_node() {
     for mut cluster in simulations(&[1000; 3]) {
         let total = cluster.bytes_on(volume(1));

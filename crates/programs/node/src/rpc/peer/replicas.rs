@@ -1,7 +1,7 @@
 //! The `Replicas` service: reads and writes of blocks on this node's own volumes.
 
 use cluster::ClusterError;
-use cluster::data::to_message;
+use cluster::data::{priority_of, to_message};
 use tonic::{Request, Response};
 use types::{BlockPart, NodeId, OperationError, PgId, PgVersion, PlacementGroup};
 use wire::peer::replicas_server::Replicas;
@@ -17,16 +17,21 @@ impl Replicas for ReplicasService {
     async fn put(&self, request: Request<peer::PutRequest>) -> RpcResult<peer::PutResponse> {
         calling_node(&request)?;
         let member = self.daemon.member()?;
-        let peer::PutRequest { pg, pg_version, blocks } = request.into_inner();
+        let priority = priority_of(request.get_ref());
+        let peer::PutRequest { pg, pg_version, blocks, probe_bytes, .. } = request.into_inner();
         let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
+        let replica = local_volume(&group, member.node())?;
+        if probe_bytes > 0 {
+            member.volumes.check_room(replica, probe_bytes, priority).await.map_err(ClusterError::from)?;
+            return Ok(Response::new(peer::PutResponse {}));
+        }
         // Shards come from the conversion, which would otherwise yield to itself.
         if group.scheme.is_none() {
             member.activity.record_client_io();
         }
-        let replica = local_volume(&group, member.node())?;
         let blocks = stored_blocks(blocks)?;
         let blocks = blocks.into_iter().map(|block| block.into_new(group.id)).collect();
-        member.volumes.put(replica, blocks).await.map_err(ClusterError::from)?;
+        member.volumes.put_with(replica, blocks, priority).await.map_err(ClusterError::from)?;
         Ok(Response::new(peer::PutResponse {}))
     }
 

@@ -34,7 +34,13 @@ async fn put(
     let digest = Bytes::copy_from_slice(&encoded.digest.0);
     let blocks = vec![v1::StoredBlock { id: Some(id.into()), digest, stored: encoded.stored }];
     let endpoint = endpoint_at(daemons.node(target).port(), cluster, Some(identity(daemons, WRITER)));
-    let put = endpoint.connect().await.unwrap().replicas().put(peer::PutRequest { pg: 1, pg_version, blocks }).await;
+    let put = endpoint
+        .connect()
+        .await
+        .unwrap()
+        .replicas()
+        .put(peer::PutRequest { pg: 1, pg_version, blocks, ..Default::default() })
+        .await;
     put.map(drop).map_err(Failure::from)
 }
 

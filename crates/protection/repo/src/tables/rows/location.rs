@@ -61,6 +61,18 @@ impl Location {
         self.slot_offset..self.slot_offset.saturating_add(self.slot_length as u64)
     }
 
+    /// Returns about how many bytes the block takes on a volume. The estimate is too low for a block that was compressed
+    /// together with others, because the size of the opened slot is unknown.
+    pub fn stored_estimate(&self) -> u64 {
+        let stored = u64::from(self.stored_length);
+        let slot = u64::from(self.slot_length);
+        match self.codec {
+            MemberCodec::Frames => stored,
+            MemberCodec::Plain if self.is_bundled() => stored.min(stored * slot / SLOT_LENGTH_MAX as u64),
+            MemberCodec::Plain => stored.min(slot),
+        }
+    }
+
     /// Returns whether the slot probably holds other blocks too.
     pub const fn is_bundled(&self) -> bool {
         match self.codec {

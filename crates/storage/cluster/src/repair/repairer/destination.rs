@@ -9,7 +9,7 @@ use block::BlockError;
 use block::erasure::Shard;
 use blockstore::volumes::{VolumeError, Volumes};
 use blockstore::{BlockStoreError, NewBlock};
-use types::{BLOCK_LENGTH_MAX, BlockId, Digest, ErasureScheme, ErrorKind, PgId, VolumeId};
+use types::{BLOCK_LENGTH_MAX, BlockId, Digest, ErasureScheme, ErrorKind, PgId, VolumeId, WritePriority};
 use wire::{ErrorCode, Failure};
 
 use crate::ClusterError;
@@ -43,7 +43,7 @@ impl Expected {
 pub struct Destination<'a> {
     volumes: &'a Volumes,
     volume: VolumeId,
-    /// Free space at the start, minus reservations.
+    /// Free space at the start, minus what is left to clients and minus reservations.
     free_bytes: AtomicI64,
 }
 
@@ -57,7 +57,9 @@ pub struct Attempt {
 
 impl<'a> Destination<'a> {
     pub async fn new(volumes: &'a Volumes, volume: VolumeId) -> Result<Self, ClusterError> {
-        let free_bytes = volumes.usage(volume).await?.available_bytes();
+        let usage = volumes.usage(volume).await?;
+        let free_bytes =
+            usage.available_bytes().saturating_sub(WritePriority::Repair.reserve_bytes(usage.capacity_bytes));
         let free_bytes = AtomicI64::new(i64::try_from(free_bytes).unwrap_or(i64::MAX));
         Ok(Self { volumes, volume, free_bytes })
     }
@@ -107,7 +109,7 @@ impl<'a> Destination<'a> {
     }
 
     async fn put(&self, replica: NewBlock) -> Result<(), VolumeError> {
-        self.volumes.put(self.volume, vec![replica]).await
+        self.volumes.put_with(self.volume, vec![replica], WritePriority::Repair).await
     }
 
     /// Replaces other content under the replica's ID.

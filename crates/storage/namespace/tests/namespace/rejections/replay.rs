@@ -358,6 +358,7 @@ impl Replay {
             step,
             tiered: Vec::new(),
             overwrite: false,
+            coded: Vec::new(),
         })));
         self.reject_change(Change::Remove {
             parent: Lin::ROOT,

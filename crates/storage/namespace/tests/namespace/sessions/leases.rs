@@ -131,7 +131,13 @@ fn restore_waits_for_leases_and_recovery_cancels_reservations() {
     acquire(&mut fixture, session, &[Lin::ROOT], LeaseMode::Shared);
     fixture.run(RecordUpdate::default().put("1", &ImportLock, Condition::Absent).into()).unwrap();
     let import = |step| {
-        request(Operation::Import(Box::new(Import { lock: "1".into(), step, tiered: Vec::new(), overwrite: false })))
+        request(Operation::Import(Box::new(Import {
+            lock: "1".into(),
+            step,
+            tiered: Vec::new(),
+            overwrite: false,
+            coded: Vec::new(),
+        })))
     };
     let Ok(Outcome::Lin(before)) = fixture.apply(vec![import(ImportStep::ReserveLins { count: 2 })]).remove(0) else {
         panic!("no reservation")
