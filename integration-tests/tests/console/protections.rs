@@ -108,6 +108,9 @@ fn check_forgery(cluster: &Cluster) {
     for options in forgeries {
         assert_eq!(session.request("/logout", options).status, 403, "{options:?}");
     }
+    let fields = "a&".repeat(2000);
+    assert_eq!(session.request("/logout", &["-d", csrf, "-d", &fields]).status, 413);
+    assert_eq!(session.request(&format!("/quotas?{fields}"), &[]).status, 413);
     assert_eq!(session.request("/logout", &[]).status, 405);
     assert_eq!(session.request("/logout", &["-d", csrf, "-H", &own_origin]).status, 303);
     assert_eq!(session.request("/", &[]).status, 401, "the cookie is void after signing out");

@@ -115,6 +115,31 @@ async fn user_gets_only_its_share_of_sessions_and_connections() {
     cluster.cli_without_cluster().ok("fs put DIR/file /by-the-admin");
 }
 
+/// Sends a short request with a list of 7 MB over gRPC and over a data connection, while its user has 4 MB left.
+async fn decoded_request_is_charged(cluster: &Cluster, attacker: &Certificate) {
+    let used = || metric(cluster, "used", "user_request_bytes");
+    let block = v1::StoredBlock { stored: vec![0; 8_000_000].into(), ..Default::default() };
+    let body = Body::encode(v1::ReplicateRequest { blocks: vec![block], ..Default::default() });
+    let mut frame = Vec::new();
+    Frame { path: v1::ReplicateRequest::PATH.to_owned(), body, ..Frame::default() }.write(&mut frame).await.unwrap();
+    let mut stalled = attacker.data_connection().await;
+    stalled.write_all(&frame[..1000]).await.unwrap();
+    stalled.flush().await.unwrap();
+    block_in_place(|| eventually("the stalled request to be charged", || used() >= 264_000_000));
+
+    let used_by = Some(v1::BlockUse { offsets: vec![0; 900_000], ..Default::default() });
+    let request = v1::FetchRequest { used_by, ..Default::default() };
+    let channel = attacker.endpoint(0).connect().await.unwrap();
+    let over_grpc = channel.blocks().fetch(request.clone()).await.unwrap_err();
+    let mut connection = attacker.data_connection().await;
+    let frame = Frame { path: v1::FetchRequest::PATH.to_owned(), body: Body::encode(request), ..Frame::default() };
+    frame.write(&mut connection).await.unwrap();
+    let response = Frame::read(&mut connection, 1000).await.unwrap();
+    for refusal in [over_grpc, tonic::Status::from_header_map(&response.metadata).unwrap()] {
+        assert_eq!(Failure::from(refusal).code, ErrorCode::OverLimit);
+    }
+}
+
 /// Sends a request of empty changes over gRPC and over a data connection.
 async fn request_that_would_expand_is_refused(attacker: &Certificate) {
     let request = v1::ExecuteRequest { changes: vec![v1::NumberedChange::default(); 100_000], ..Default::default() };
@@ -181,6 +206,7 @@ async fn unfinished_requests_hold_only_their_users_memory() {
     connection.flush().await.unwrap();
     let response = Frame::read(&mut connection, 1000).await.unwrap();
     assert_eq!(Failure::from(tonic::Status::from_header_map(&response.metadata).unwrap()).code, ErrorCode::OverLimit);
+    Box::pin(decoded_request_is_charged(&cluster, &attacker)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -91,6 +91,12 @@ impl Call {
         }
     }
 
+    /// Returns the bytes of memory that the call and its reply may take, besides the record.
+    pub fn memory_bytes(&self) -> usize {
+        let operations = if let Self::Compound(compound) = self { compound.operation_bytes() } else { 0 };
+        operations + self.reply_bytes()
+    }
+
     /// Returns how many bytes of file or directory data the reply may carry.
     pub fn reply_bytes(&self) -> usize {
         match self {

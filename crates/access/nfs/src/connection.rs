@@ -123,7 +123,7 @@ impl Connection {
             if is_admitted {
                 self.slot.mark_in_use();
             }
-            let bytes = record_bytes + request.call.reply_bytes();
+            let bytes = record_bytes + request.call.memory_bytes();
             let is_large = is_admitted && bytes > SMALL_BYTES;
             let share = match is_large {
                 true => Some((self.address_budget.acquire(bytes as u64).await, budget.acquire(bytes as u64).await)),

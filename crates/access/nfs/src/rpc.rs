@@ -41,7 +41,7 @@ pub enum Rejection {
 
 /// Decodes a record, or returns the reply that rejects it. `None` means that the record is not even a call.
 pub fn decode(record: Bytes) -> Option<Result<Request, Bytes>> {
-    let mut input = Decoder(record);
+    let mut input = Decoder::new(record);
     let xid = input.fixed().ok()?;
     input.fixed::<msg_type>().ok().filter(|kind| *kind == msg_type::CALL)?;
     Some(decode_call(xid, input).map_err(|rejection| rejection.reply(xid)))
@@ -51,7 +51,7 @@ fn decode_call(xid: u32, mut input: Decoder) -> Result<Request, Rejection> {
     if input.fixed::<u32>()? != RPC_VERSION_2 {
         return Err(Rejection::RpcVersion);
     }
-    let encoded_call = input.0.clone();
+    let encoded_call = input.rest.clone();
     let program = input.fixed()?;
     let version = input.fixed()?;
     let procedure = input.fixed()?;
@@ -62,11 +62,11 @@ fn decode_call(xid: u32, mut input: Decoder) -> Result<Request, Rejection> {
 /// Decodes the credentials and skips the verifier. A call without credentials is anonymous.
 fn decode_authentication(input: &mut Decoder) -> Result<Credentials, Rejection> {
     let flavor = input.fixed::<auth_flavor>()?;
-    let mut body = Decoder(input.opaque()?);
+    let mut body = Decoder::new(input.opaque()?);
     let _ = input.fixed::<u32>()?;
     let verifier = input.opaque()?;
     match flavor {
-        _ if body.0.len().max(verifier.len()) > AUTH_BYTES_MAX => Err(Rejection::Credentials),
+        _ if body.rest.len().max(verifier.len()) > AUTH_BYTES_MAX => Err(Rejection::Credentials),
         auth_flavor::AUTH_NULL => Ok(Credentials::NOBODY),
         auth_flavor::AUTH_UNIX => decode_auth_sys(&mut body),
         auth_flavor::AUTH_SHORT | auth_flavor::AUTH_DES => Err(Rejection::Credentials),
@@ -113,27 +113,59 @@ pub fn encode(value: &impl Pack) -> Bytes {
 }
 
 /// Reads XDR (RFC 4506). `nfs3_types` allocates whatever length the input claims, so it decodes only types without one.
-pub struct Decoder(Bytes);
+pub struct Decoder {
+    rest: Bytes,
+    /// Of the whole input, in bytes.
+    length: usize,
+}
 
 impl Decoder {
-    pub const fn new(input: Bytes) -> Self {
-        Self(input)
+    pub fn new(input: Bytes) -> Self {
+        Self { length: input.len(), rest: input }
     }
 
     /// Returns the input that has not been read.
     pub const fn rest(&self) -> &Bytes {
-        &self.0
+        &self.rest
     }
 
     /// Reads a value that contains no variable-length data.
     pub fn fixed<T: Unpack>(&mut self) -> Result<T, Rejection> {
-        T::unpack(&mut (&mut self.0).reader()).map(|(value, _)| value).map_err(|_| Rejection::Garbage)
+        T::unpack(&mut (&mut self.rest).reader()).map(|(value, _)| value).map_err(|_| Rejection::Garbage)
     }
 
-    /// Reads variable-length data or a string, without copying.
+    /// Reads variable-length data or a string. Only a value that makes up most of the input shares its buffer: a name or an
+    /// owner may be kept long after the call, and must not keep a padded record alive.
     pub fn opaque(&mut self) -> Result<Bytes, Rejection> {
         let length = self.fixed::<u32>()? as usize;
-        let padded = length.checked_next_multiple_of(4).filter(|padded| *padded <= self.0.len());
-        Ok(self.0.split_to(padded.ok_or(Rejection::Garbage)?).slice(..length))
+        let padded = length.checked_next_multiple_of(4).filter(|padded| *padded <= self.rest.len());
+        let value = self.rest.split_to(padded.ok_or(Rejection::Garbage)?).slice(..length);
+        Ok(if length > self.length / 2 { value } else { Bytes::copy_from_slice(&value) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_value_does_not_keep_its_record_alive() {
+        let record = Bytes::from([&4_u32.to_be_bytes()[..], &[1; 4], &1000_u32.to_be_bytes(), &[2; 1000]].concat());
+        let mut input = Decoder::new(record.clone());
+        let owner = input.opaque().unwrap();
+        let data = input.opaque().unwrap();
+        assert_eq!(data.as_ptr(), record[12..].as_ptr(), "the data of a write is not copied");
+        drop((input, data));
+        assert!(record.is_unique());
+        assert_eq!(owner[..], [1_u8; 4]);
+    }
+
+    #[test]
+    fn operations_of_a_compound_count_as_memory() {
+        let call = [7, 0, RPC_VERSION_2, 100_003, 4, 1, 0, 0, 0, 0];
+        let words = [&call[..], &[0, 1, 64], &[crate::v4::opcode::GETFH; 64]].concat();
+        let record: Vec<u8> = words.into_iter().flat_map(u32::to_be_bytes).collect();
+        let request = decode(record.into()).unwrap().unwrap();
+        assert!(request.call.memory_bytes() > 32 << 10);
     }
 }

@@ -50,7 +50,7 @@ impl<U: Message + Default + 'static> Decoder for Protobuf<(), U> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         let message = buffer.copy_to_bytes(buffer.remaining());
-        crate::expansion::check::<U>(&message)?;
+        crate::expansion::admit::<U>(&message)?;
         // The code that gRPC specifies for a message that cannot be parsed.
         U::decode(message).map(Some).map_err(|error| Status::internal(error.to_string()))
     }

@@ -4,10 +4,12 @@
 //! this way. The check adds up the sizes of those elements in one pass over the encoded request, without allocating.
 
 use std::any::TypeId;
+use std::sync::Arc;
 
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
+use tonic::Status;
 
-use crate::InvalidMessage;
+use crate::{Failure, InvalidMessage};
 
 /// The bytes that the elements of any request may take. The most changes that a request can have fit, however small.
 const ALLOWED_MIN: usize = 512 << 10;
@@ -31,13 +33,35 @@ enum Field {
 /// Generated from `proto/` by the build script, so that a new method or field needs no code here.
 static REQUESTS: &[(TypeId, Layout)] = include!(concat!(env!("OUT_DIR"), "/request_layouts.rs"));
 
-/// Checks an encoded message of type `M`. Only requests are limited.
-pub(crate) fn check<M: 'static>(message: &[u8]) -> Result<(), InvalidMessage> {
-    let Some((_, layout)) = REQUESTS.iter().find(|(id, _)| *id == TypeId::of::<M>()) else { return Ok(()) };
+/// Charges the bytes that the repeated fields of a request will take. An error refuses the request.
+pub type DecodeBudget = Arc<dyn Fn(usize) -> Result<(), Failure> + Send + Sync>;
+
+tokio::task_local! {
+    // tonic creates the decoder without access to the request.
+    static BUDGET: Option<DecodeBudget>;
+}
+
+/// Runs the handler of a call, whose request is charged to `budget` before it is decoded.
+pub fn with_decode_budget<F: Future>(budget: Option<DecodeBudget>, handler: F) -> impl Future<Output = F::Output> {
+    BUDGET.scope(budget, handler)
+}
+
+/// Checks an encoded message of type `M`, and charges its repeated fields to the budget of the current call, if any.
+pub(crate) fn admit<M: 'static>(message: &[u8]) -> Result<(), Status> {
+    let bytes = check::<M>(message)?;
+    match BUDGET.try_with(Option::clone) {
+        Ok(Some(charge)) => charge(bytes).map_err(Status::from),
+        Ok(None) | Err(_) => Ok(()),
+    }
+}
+
+/// Returns the bytes that the repeated fields of an encoded message will take. Only requests are counted and limited.
+fn check<M: 'static>(message: &[u8]) -> Result<usize, InvalidMessage> {
+    let Some((_, layout)) = REQUESTS.iter().find(|(id, _)| *id == TypeId::of::<M>()) else { return Ok(0) };
     let limit = (ALLOWED_MIN + message.len() * ALLOWED_PER_BYTE).min(ALLOWED_MAX);
     // The decoder could allocate much for a malformed message before it notices the fault.
     let decoded = element_bytes(layout, message, limit).ok_or(InvalidMessage::Encoding)?;
-    if decoded > limit { Err(InvalidMessage::Expansion { length: message.len(), limit }) } else { Ok(()) }
+    if decoded > limit { Err(InvalidMessage::Expansion { length: message.len(), limit }) } else { Ok(decoded) }
 }
 
 /// Returns the decoded size of all repeated fields, counting only until it exceeds `limit`, or `None` for a malformed message.
@@ -74,7 +98,7 @@ mod tests {
 
     fn is_refused<M: Message + 'static>(request: &M) -> bool {
         match check::<M>(&request.encode_to_vec()) {
-            Ok(()) => false,
+            Ok(_) => false,
             Err(InvalidMessage::Expansion { .. }) => true,
             Err(other) => panic!("{other}"),
         }

@@ -18,6 +18,8 @@ use crate::service::host_of;
 use crate::{App, Page, PageError, PageResult, layout, login};
 
 const BODY_LENGTH_MAX: usize = 1 << 20;
+/// In a form or a query. Two bytes encode a field, which takes about a hundred once it is decoded.
+const FIELDS_MAX: usize = 1000;
 /// Longer than a node waits for a leader, so that the node's own error arrives first.
 const READ_TIMEOUT: Duration = Duration::from_secs(25);
 /// Allows every node to probe a site.
@@ -77,6 +79,7 @@ pub async fn require_session(State(app): State<App>, request: Request, next: Nex
 }
 
 async fn handle(page: &Page, mut request: Request, next: Next) -> PageResult {
+    check_field_count(request.uri().query().unwrap_or_default().as_bytes())?;
     if !request.method().is_safe() {
         request = reject_forgery(page, request).await?;
     }
@@ -106,6 +109,9 @@ async fn reject_forgery(page: &Page, request: Request) -> Result<Request, PageEr
     }
     let too_large = |_| PageError::new(StatusCode::PAYLOAD_TOO_LARGE, "The form is incomplete or larger than 1 MiB.");
     let body = to_bytes(body, BODY_LENGTH_MAX).await.map_err(too_large)?;
+    if !is_multipart(&parts.headers) {
+        check_field_count(&body)?;
+    }
     let token = csrf_token(&parts.headers, &body).await.unwrap_or_default();
     // Digests compare in constant time.
     if blake3::hash(&token) != blake3::hash(page.session.csrf_token.as_bytes()) {
@@ -114,8 +120,24 @@ async fn reject_forgery(page: &Page, request: Request) -> Result<Request, PageEr
     Ok(Request::from_parts(parts, Body::from(body)))
 }
 
+/// Limits the fields of a URL-encoded form or query.
+fn check_field_count(encoded: &[u8]) -> Result<(), PageError> {
+    if encoded.split(|byte| *byte == b'&').nth(FIELDS_MAX).is_some() {
+        return Err(PageError::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("The form has more than {FIELDS_MAX} fields."),
+        ));
+    }
+    Ok(())
+}
+
+/// Handlers read such a form one field at a time.
+fn is_multipart(headers: &HeaderMap) -> bool {
+    header(headers, CONTENT_TYPE).starts_with("multipart/form-data")
+}
+
 async fn csrf_token(headers: &HeaderMap, body: &Bytes) -> Option<Vec<u8>> {
-    if !header(headers, CONTENT_TYPE).starts_with("multipart/form-data") {
+    if !is_multipart(headers) {
         return web::name::query(std::str::from_utf8(body).ok()?, CSRF_FIELD);
     }
     let mut request = Request::new(Body::from(body.clone()));

@@ -20,27 +20,31 @@ fn malformed(error: postcard::Error) -> DecodeError {
     DecodeError::Malformed(error.to_string())
 }
 
-pub(super) struct Decoder<'de>(postcard::Deserializer<'de, Slice<'de>>);
+pub(super) struct Decoder<'de> {
+    input: postcard::Deserializer<'de, Slice<'de>>,
+    /// The bytes of memory that further elements of sequences and maps may take.
+    pub(super) allowance: usize,
+}
 
 impl<'de> Decoder<'de> {
-    pub(super) fn new(bytes: &'de [u8]) -> Self {
-        Self(postcard::Deserializer::from_bytes(bytes))
+    pub(super) fn new(bytes: &'de [u8], allowance: usize) -> Self {
+        Self { input: postcard::Deserializer::from_bytes(bytes), allowance }
     }
 
     /// Returns the bytes that have not been read.
     pub(super) fn finish(self) -> Result<&'de [u8]> {
-        self.0.finalize().map_err(malformed)
+        self.input.finalize().map_err(malformed)
     }
 
     fn scalar<T: Deserialize<'de>>(&mut self) -> Result<T> {
-        T::deserialize(&mut self.0).map_err(malformed)
+        T::deserialize(&mut self.input).map_err(malformed)
     }
 }
 
 macro_rules! scalars {
     ($($method:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-            (&mut self.0).$method(visitor).map_err(malformed)
+            (&mut self.input).$method(visitor).map_err(malformed)
         }
     )*};
 }
@@ -66,16 +70,16 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         let left = self.scalar()?;
-        visitor.visit_seq(Elements { decoder: self, left })
+        visitor.visit_seq(Elements { decoder: self, left, is_allocated: true })
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         let left = self.scalar()?;
-        visitor.visit_map(Elements { decoder: self, left })
+        visitor.visit_map(Elements { decoder: self, left, is_allocated: true })
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value> {
-        visitor.visit_seq(Elements { decoder: self, left: length })
+        visitor.visit_seq(Elements { decoder: self, left: length, is_allocated: false })
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value> {
@@ -121,6 +125,19 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 struct Elements<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
     left: usize,
+    /// False for a tuple, whose elements are part of the value that contains it.
+    is_allocated: bool,
+}
+
+impl<'de> Elements<'_, 'de> {
+    fn read<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value> {
+        if self.is_allocated {
+            let left = self.decoder.allowance.checked_sub(size_of::<S::Value>());
+            self.decoder.allowance =
+                left.ok_or_else(|| DecodeError::Malformed("its lists take too much memory".to_owned()))?;
+        }
+        seed.deserialize(&mut *self.decoder)
+    }
 }
 
 impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
@@ -131,7 +148,7 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
             return Ok(None);
         }
         self.left -= 1;
-        seed.deserialize(&mut *self.decoder).map(Some)
+        self.read(seed).map(Some)
     }
 
     /// The length is untrusted, but serde reserves at most 1 MiB on a hint.
@@ -148,7 +165,7 @@ impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value> {
-        seed.deserialize(&mut *self.decoder)
+        self.read(seed)
     }
 }
 

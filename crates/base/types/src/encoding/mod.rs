@@ -79,7 +79,21 @@ pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, DecodeErr
 
 /// Decodes a value from the start of `bytes`, and returns it with the remaining bytes.
 pub fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, &'de [u8]), DecodeError> {
-    let mut decoder = decoder::Decoder::new(bytes);
+    let mut unlimited = usize::MAX;
+    take_within(bytes, &mut unlimited)
+}
+
+/// Like [`take`], for bytes from the network, where one byte can encode an element that takes hundreds. Subtracts the
+/// memory of the elements of all sequences and maps from `allowance`, in bytes.
+///
+/// # Errors
+/// As for [`decode`], or the elements take more than `allowance`.
+pub fn take_within<'de, T: Deserialize<'de>>(
+    bytes: &'de [u8],
+    allowance: &mut usize,
+) -> Result<(T, &'de [u8]), DecodeError> {
+    let mut decoder = decoder::Decoder::new(bytes, *allowance);
     let value = T::deserialize(&mut decoder)?;
+    *allowance = decoder.allowance;
     Ok((value, decoder.finish()?))
 }

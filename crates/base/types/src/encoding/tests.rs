@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{DecodeError, decode, encode, is_default, take};
+use super::{DecodeError, decode, encode, is_default, take, take_within};
 
 mod old {
     use serde::{Deserialize, Serialize};
@@ -130,4 +130,14 @@ fn malformed_bytes_are_errors() {
     let longer = [&OLD_BYTES[..], &[4]].concat();
     assert!(is_malformed(&longer));
     assert_eq!(take(&longer), Ok((old_row(), &[4_u8][..])));
+}
+
+#[test]
+fn elements_of_nested_lists_share_one_allowance() {
+    let bytes = encode(&vec![vec![(0_u64, 0_u64); 10]; 3]);
+    let needed = 3 * size_of::<Vec<(u64, u64)>>() + 30 * size_of::<(u64, u64)>();
+    let mut allowance = needed;
+    assert!(take_within::<Vec<Vec<(u64, u64)>>>(&bytes, &mut allowance).is_ok());
+    assert_eq!(allowance, 0);
+    assert!(take_within::<Vec<Vec<(u64, u64)>>>(&bytes, &mut (needed - 1)).is_err());
 }

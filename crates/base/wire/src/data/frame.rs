@@ -65,7 +65,7 @@ impl Body {
 
     /// Decodes a message.
     pub fn decode<M: Payload>(self) -> Result<M, Status> {
-        crate::expansion::check::<M>(&self.message)?;
+        crate::expansion::admit::<M>(&self.message)?;
         let mut message = M::decode(self.message).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if message.blocks().count() != self.blocks.len() {
             return Err(Status::invalid_argument("the message and its frame differ in their number of blocks"));
@@ -114,7 +114,7 @@ impl Frame {
 pub struct FrameHead {
     head: Head,
     /// The length of the message and blocks together, in bytes.
-    pub body_length: usize,
+    body_length: usize,
 }
 
 impl FrameHead {
@@ -132,9 +132,17 @@ impl FrameHead {
         Ok(Self { head, body_length: length as usize })
     }
 
+    /// Returns the bytes of memory that reading the body takes. One byte of the head can announce a block.
+    pub fn memory_bytes(&self) -> usize {
+        self.body_length + self.head.block_lengths.len() * (size_of::<u64>() + size_of::<Bytes>())
+    }
+
     /// Discards the body without buffering it.
     pub async fn skip_body(self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-        tokio::io::copy(&mut stream.take(self.body_length as u64), &mut tokio::io::sink()).await.map(drop)
+        let Self { head, body_length } = self;
+        // The sender may stall, and nothing is charged for the head.
+        drop(head);
+        tokio::io::copy(&mut stream.take(body_length as u64), &mut tokio::io::sink()).await.map(drop)
     }
 
     /// Reads the rest of the frame.
@@ -223,6 +231,15 @@ mod tests {
                 let _ = frame.body.decode::<v1::ReplicateRequest>();
             }
         }
+    }
+
+    #[tokio::test]
+    async fn empty_blocks_count_as_memory() {
+        let body = Body { message: Bytes::new(), blocks: vec![Bytes::new(); 50_000] };
+        let mut bytes = Vec::new();
+        Frame { body, ..Frame::default() }.write(&mut bytes).await.unwrap();
+        let head = FrameHead::read(&mut bytes.as_slice(), 1000).await.unwrap();
+        assert!(head.memory_bytes() >= 50_000 * size_of::<Bytes>());
     }
 
     #[test]

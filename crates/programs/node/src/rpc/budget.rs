@@ -2,6 +2,7 @@
 //!
 //! A message is charged by its length prefix, before it is buffered. A request that does not fit is refused, and its client
 //! repeats it later. Waiting instead would leave its bytes in the HTTP/2 window that the admitted requests need.
+//! The repeated fields of a request are charged too, before it is decoded.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -18,7 +19,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 use types::ErrorKind;
-use wire::{BULK_LENGTH_MAX, ErrorCode, Failure};
+use wire::{BULK_LENGTH_MAX, DecodeBudget, ErrorCode, Failure};
 
 /// The cost of any call. It covers small messages, and bounds the number of idle streams and watches.
 const CALL_BYTES: usize = 64 << 10;
@@ -46,6 +47,17 @@ pub fn charge(allowance: &Allowance, bytes: usize) -> Result<Charge, Failure> {
     })
 }
 
+/// Returns the budget for the repeated fields of one call's request. They stay charged until it is dropped.
+pub fn decode_budget(allowance: Arc<Allowance>) -> DecodeBudget {
+    let held = Mutex::new(None::<Charge>);
+    Arc::new(move |bytes: usize| -> Result<(), Failure> {
+        if bytes > CALL_BYTES {
+            *held.lock() = Some(charge(&allowance, bytes)?);
+        }
+        Ok(())
+    })
+}
+
 /// A service whose calls are charged.
 #[derive(Clone)]
 pub struct Budgeted<S>(pub S);
@@ -67,11 +79,15 @@ where
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let Some(allowance) = allowance(request.extensions().get()) else { return Either::Left(self.0.call(request)) };
         let is_buffering = BUFFERING.iter().any(|prefix| request.uri().path().starts_with(prefix));
+        let lists = decode_budget(Arc::clone(&allowance));
         let call = match charge(&allowance, if is_buffering { BUFFERING_CALL_BYTES } else { CALL_BYTES }) {
-            Ok(charge) => Arc::new(Call { allowance, _base: charge, message: Mutex::default() }),
+            Ok(charge) => {
+                Arc::new(Call { allowance, _base: charge, _lists: Arc::clone(&lists), message: Mutex::default() })
+            }
             Err(refusal) => return Either::Right(std::future::ready(Ok(Status::from(refusal).into_http())).boxed()),
         };
         let response = self.0.call(request.map(|body| Arc::clone(&call).charge_request(body)));
+        let response = wire::with_decode_budget(Some(lists), response);
         Either::Right(response.map(|response| Ok(response?.map(|body| call.charge_response(body)))).boxed())
     }
 }
@@ -80,6 +96,8 @@ where
 struct Call {
     allowance: Arc<Allowance>,
     _base: Charge,
+    /// A streaming response may keep its request.
+    _lists: DecodeBudget,
     /// For the longest message of the request, because the decoder's buffer does not shrink.
     message: Mutex<Option<Charge>>,
 }

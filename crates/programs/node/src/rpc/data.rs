@@ -20,7 +20,7 @@ use wire::v1::leases_server::Leases;
 use wire::v1::namespace_server::Namespace;
 use wire::{REQUEST_TIMEOUT_MAX, peer, v1};
 
-use super::budget::charge;
+use super::budget::{charge, decode_budget};
 use super::fs::{BlocksService, LeasesService, NamespaceService};
 use super::middleware::{TrackingLayer, TrackingService};
 use super::peer::{RaftService, ReplicasService};
@@ -76,7 +76,7 @@ impl DataServer {
     async fn exchange(&mut self, connection: &mut TlsConnection, certificate: &PeerCertificate) -> io::Result<()> {
         let charge = |bytes| certificate.allowance.as_ref().map(|allowance| charge(allowance, bytes)).transpose();
         let head = FrameHead::read(connection, BODY_LENGTH_MAX).await?;
-        let request_charge = match charge(head.body_length) {
+        let request_charge = match charge(head.memory_bytes()) {
             Ok(charge) => charge,
             Err(refusal) => {
                 head.skip_body(connection).await?;
@@ -89,7 +89,8 @@ impl DataServer {
         *request.uri_mut() = path.try_into().map_err(io::Error::other)?;
         *request.headers_mut() = metadata;
         request.extensions_mut().insert(certificate.clone());
-        let Ok(response) = self.service.call(request).await;
+        let lists = certificate.allowance.clone().map(decode_budget);
+        let Ok(response) = wire::with_decode_budget(lists, self.service.call(request)).await;
         drop(request_charge);
         match charge(response.body().length()) {
             Ok(_charge) => write(response, connection).await,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use namespace::View;
 use parking_lot::Mutex;
+use runtime::limits::Charge;
 use types::{BlockId, Digest, ErrorKind};
 use wire::{ErrorCode, Failure};
 
@@ -30,22 +31,30 @@ pub struct VerifiedBlock {
     pub(super) length: u32,
 }
 
-/// Decompresses and hashes blocks.
+/// Decompresses and hashes blocks, one at a time. `charge` is first given the most bytes by which one of them grows.
 ///
 /// # Errors
-/// A block is malformed or has another digest, or the blocks are too long together.
-pub async fn verify_blocks(blocks: &[StoredBlock]) -> Result<Vec<VerifiedBlock>, ClusterError> {
+/// A block is malformed or has another digest, or the blocks are too long together, or `charge` fails.
+pub async fn verify_blocks(
+    blocks: &[StoredBlock],
+    charge: impl FnOnce(usize) -> Result<Option<Charge>, Failure>,
+) -> Result<Vec<VerifiedBlock>, ClusterError> {
     let mut claims = Vec::with_capacity(blocks.len());
+    let mut growth = 0_usize;
     for &StoredBlock { id, digest, ref stored } in blocks {
         let length = block::plain_length(stored).map_err(|error| bad_block(id, &error))?;
+        growth = growth.max((length as usize).saturating_sub(stored.len()));
         claims.push(VerifiedBlock { id, digest, length });
     }
     let total: u64 = claims.iter().map(|claim| u64::from(claim.length)).sum();
     if total > PLAIN_BYTES_MAX {
         return Err(wire::InvalidMessage::Range { field: "uncompressed length of the blocks", value: total }.into());
     }
+    let charge = charge(growth)?;
     let blocks = blocks.to_vec();
     let verify = move || {
+        // The thread continues if the caller cancels the request.
+        let _charge = charge;
         blocks.iter().try_for_each(|StoredBlock { id, digest, stored }| {
             block::decode_shared(stored, digest).map(drop).map_err(|error| bad_block(*id, &error))
         })
@@ -127,5 +136,23 @@ impl Unpublished {
         }
         *self = Self { bytes: kept.iter().map(|(_, charge)| charge).sum(), kept: kept.len(), blocks: kept };
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn decompression_is_charged_before_it_starts() {
+        let block::Encoded { stored, .. } = block::encode(&vec![7; 1 << 20]).unwrap();
+        let growth = (1 << 20) - stored.len();
+        let blocks = [StoredBlock { id: BlockId::from_bytes([1; 16]), digest: Digest([0; 32]), stored }];
+        let refuse = |bytes: usize| {
+            assert_eq!(bytes, growth);
+            Err(Failure::new(ErrorKind::Unavailable, ErrorCode::OverLimit, "no memory"))
+        };
+        let error = verify_blocks(&blocks, refuse).await.unwrap_err();
+        assert!(matches!(error, ClusterError::Rpc(failure) if failure.code == ErrorCode::OverLimit));
     }
 }

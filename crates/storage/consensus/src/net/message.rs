@@ -17,6 +17,8 @@ use crate::raft::{
 use crate::state::Manifest;
 
 pub(crate) const VERSION: u8 = 7;
+/// The memory that the lists of one decoded message may take, in bytes. The contents of entries are opaque here.
+const LIST_BYTES_MAX: usize = 64 << 20;
 
 /// A request from one member to another.
 #[derive(Debug, Serialize, Deserialize)]
@@ -138,8 +140,12 @@ fn encode(value: &impl Serialize) -> Bytes {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, ConsensusError> {
+    let mut allowance = LIST_BYTES_MAX;
     match bytes.split_first() {
-        Some((&VERSION, body)) => encoding::decode(body).map_err(|_| ConsensusError::Malformed { what }),
+        Some((&VERSION, body)) => match encoding::take_within::<T>(body, &mut allowance) {
+            Ok((value, [])) => Ok(value),
+            _ => Err(ConsensusError::Malformed { what }),
+        },
         Some((&version, _)) => Err(ConsensusError::UnknownVersion { version }),
         None => Err(ConsensusError::Malformed { what }),
     }
@@ -175,6 +181,13 @@ mod tests {
         check(encode(&Message::Vote(VoteRequest::new(vote, Some(id)))), &[&[1, 7], VOTE, &[1], ID, &[0]]);
         check(encode(&Response::Append(AppendResponse::HigherVote(vote))), &[&[0, 3], VOTE]);
         check(encode(&Response::Vote(VoteResponse::new(vote, Some(id), true))), &[&[1, 7], VOTE, &[1, 1], ID]);
+    }
+
+    #[test]
+    fn rejects_message_whose_lists_take_too_much_memory() {
+        let part = Part { name: None, count: 0, bytes: Bytes::new() };
+        let bytes = encode_message(NodeId(1), &Message::ProposeAll(vec![part; LIST_BYTES_MAX / size_of::<Part>() + 1]));
+        assert!(matches!(decode_message(NodeId(1), &bytes), Err(ConsensusError::Malformed { .. })));
     }
 
     #[test]

@@ -9,6 +9,8 @@ use types::encoding::{self, DecodeError};
 use types::{Batch, Request, Timestamp};
 
 pub(crate) const VERSION: u8 = 7;
+/// The memory that one caller's decoded requests and their lists may take, in bytes. A client can send an eighth of it.
+const DECODED_BYTES_MAX: usize = 256 << 20;
 
 /// Encoded requests that are not yet part of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,12 +49,13 @@ impl EncodedRequests {
         Self::received(self.count.checked_sub(first)?, self.bytes.slice_ref(rest))
     }
 
-    /// Decodes the requests. Returns `None` unless the bytes hold exactly `count` of them.
+    /// Decodes the requests. Returns `None` unless the bytes hold exactly `count` of them, within [`DECODED_BYTES_MAX`].
     pub fn decode(&self) -> Option<Vec<Request>> {
         let mut rest: &[u8] = &self.bytes;
+        let mut allowance = DECODED_BYTES_MAX.checked_sub(self.count.checked_mul(size_of::<Request>())?)?;
         let mut requests = Vec::with_capacity(self.count.min(rest.len()));
         for _ in 0..self.count {
-            let (request, after) = encoding::take(rest).ok()?;
+            let (request, after) = encoding::take_within(rest, &mut allowance).ok()?;
             requests.push(request);
             rest = after;
         }

@@ -19,6 +19,8 @@ pub const READ_LT: u32 = 1;
 pub const WRITE_LT: u32 = 2;
 const XATTR_BYTES_MAX: u32 = 64 << 10;
 const LINK_TARGET_BYTES_MAX: u32 = 4096;
+/// Enough for the result of any operation that carries no file or directory data.
+const RESULT_BYTES: usize = 512;
 
 #[derive(Debug)]
 pub struct Request {
@@ -239,6 +241,11 @@ pub struct Lock {
 }
 
 impl Request {
+    /// Returns the bytes that the decoded operations and their results may take. Four bytes can encode an operation.
+    pub fn operation_bytes(&self) -> usize {
+        self.operations.len() * (size_of::<(u32, Operation)>() + RESULT_BYTES)
+    }
+
     /// Returns how many bytes of file or directory data the reply may carry.
     pub fn reply_bytes(&self) -> usize {
         let bytes = self.operations.iter().map(|(_, operation)| match operation {

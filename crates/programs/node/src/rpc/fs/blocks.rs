@@ -35,6 +35,7 @@ impl Blocks for BlocksService {
         let admission = admit(member, &request).await?;
         member.activity.record_client_io();
         let writer = principal(&request)?;
+        let allowance = budget::allowance(request.extensions().get());
         let v1::ReplicateRequest { pg, pg_version, blocks } = request.into_inner();
         let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
         let blocks = stored_blocks(blocks)?;
@@ -48,7 +49,8 @@ impl Blocks for BlocksService {
                 admission.client.as_ref().map_or(Ok(()), |user| uploads.reserve(view, &user.name, &lengths))
             };
             check(member, admit).await?;
-            verified = verify_blocks(&blocks).await?;
+            let charge = move |bytes: usize| allowance.map(|allowance| budget::charge(&allowance, bytes)).transpose();
+            verified = verify_blocks(&blocks, charge).await?;
         }
         let bytes = blocks.iter().map(|block| block.stored.len()).sum();
         let put = Put { group, blocks };
