@@ -113,6 +113,11 @@ class S3:
         self.process.communicate()
 
 
+def holdfast(cluster, *arguments):
+    """Runs the CLI as a remote administrator, who fails over between nodes."""
+    return subprocess.run([programs() / "holdfast", *arguments], env=cluster.environment, capture_output=True)
+
+
 def scrape(port):
     """Returns the samples of a Prometheus endpoint, by name."""
     samples = {}

@@ -15,7 +15,7 @@ import struct
 import subprocess
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 from harness.cluster import Cluster, is_listening, programs, run, wait_until
 
@@ -79,6 +79,20 @@ class Network:
         with open(self.namespace(host)) as namespace:
             if ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) != 0:
                 raise OSError(f"cannot enter the namespace of host {host}")
+
+    @contextmanager
+    def throttled(self, host, kilobits_per_second):
+        """Limits the rate at which a host sends. A kernel without a token bucket filter delays and drops its packets instead."""
+        qdisc = [*self.enter(host), "tc", "qdisc"]
+        bucket = ["tbf", "rate", f"{kilobits_per_second}kbit", "burst", "16k", "latency", "400ms"]
+        if subprocess.run([*qdisc, "add", "dev", "eth0", "root", *bucket], capture_output=True).returncode != 0:
+            with closing(SlowLink(self, host)):
+                yield
+            return
+        try:
+            yield
+        finally:
+            run([*qdisc, "delete", "dev", "eth0", "root"])
 
     def cut(self, links):
         """Silently drops the packets of exactly these (source, destination) pairs."""

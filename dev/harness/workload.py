@@ -62,6 +62,8 @@ class Workload:
     def start(self):
         self.prepare()
         context = multiprocessing.get_context("fork")
+        # Held during each step. Another process takes it to suspend the workload.
+        self.stepping = context.Lock()
         pipe, child_pipe = context.Pipe()
         process = context.Process(target=self.run, args=[child_pipe], daemon=True)
         process.start()
@@ -71,8 +73,9 @@ class Workload:
     def run(self, pipe):
         try:
             while not pipe.poll(self.pause):
-                started = time.monotonic()
-                self.step(random.Random(f"{self.seed}/{self.name}/{self.steps}"))
+                with self.stepping:
+                    started = time.monotonic()
+                    self.step(random.Random(f"{self.seed}/{self.name}/{self.steps}"))
                 took = time.monotonic() - started
                 if took > 10:
                     log(f"{self.name}: step {self.steps} took {took:.0f} s")

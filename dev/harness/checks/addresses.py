@@ -148,7 +148,7 @@ class NfsWriter(Workload):
     shows at the end whether a former holder of the address has ever applied its stale copy.
     """
 
-    pause = 0
+    pause = 0.01
     record = [*Workload.record, "content", "rewrites"]
 
     def __init__(self, cluster, mount, name, seed, address):

@@ -17,6 +17,7 @@ from harness.workload import Workload, differences, fsync, log, payload, write
 
 FAULTS = ["paused", "partitioned", "killed"]
 FAULT_PROBABILITY = 0.15
+SLOW_KILOBITS_PER_SECOND = 500
 # How long an unresponsive holder may delay another client of a healthy cluster.
 DELAY_SECONDS_MAX = 15
 # A holder may use its leases for this long without contact, so a safe revocation cannot be faster.
@@ -30,17 +31,20 @@ LOSS_ERRORS = errno.EIO, errno.EROFS
 class Client:
     """A mount on a host of its own. Each context manager named in `FAULTS` makes it unresponsive."""
 
-    def __init__(self, cluster, host, directory):
+    def __init__(self, cluster, host, directory, options=()):
         self.name = f"mount-{host}"
         self.path = cluster.directory / self.name
         self.root = self.path / directory
+        self.rescue = self.path.with_suffix(".rescue")
+        self.command = [programs() / "holdfast", *options, "mount", "--rescue-dir", self.rescue, self.path]
+        self.network, self.host = cluster.network, host
         self.prefix = cluster.network.enter(host)
         self.environment = cluster.environment
         self.path.mkdir()
 
     def mount(self):
         def attempt():
-            command = [*self.prefix, "setpriv", "--pdeathsig", "KILL", programs() / "holdfast", "mount", self.path]
+            command = [*self.prefix, "setpriv", "--pdeathsig", "KILL", *self.command]
             with open(self.path.with_suffix(".log"), "ab") as errors:
                 self.process = subprocess.Popen(command, env=self.environment, stdout=subprocess.PIPE, stderr=errors)
             return self.process.stdout.readline()
@@ -77,6 +81,9 @@ class Client:
             yield
         finally:
             run([*self.prefix, "nft", "flush ruleset"])
+
+    def slowed(self):
+        return self.network.throttled(self.host, SLOW_KILOBITS_PER_SECOND)
 
     @contextmanager
     def killed(self):
@@ -233,6 +240,7 @@ class Sharing(Workload):
 
         Returns how many seconds the other mount needed, and whether the holder reported lost changes.
         """
+        begun = time.monotonic()
         private = f"private/{self.steps}"
         cached = f"cached/{self.steps % CACHED_DIRECTORIES}/file"
         closed = {path: payload(rng) for path in ["common/file", *(f"{private}/{name}" for name in ("a", "b", "renamed"))]}
@@ -255,6 +263,8 @@ class Sharing(Workload):
             self.write_synced(other, cached, payload(rng))
             self.write_synced(other, f"{private}/exclusive", b"other")
             seconds = time.monotonic() - started
+        # A revoked holder replays its changes later, and reports nothing. That takes at least the time of a lease.
+        may_be_revoked = fault or time.monotonic() - begun >= LEASE_SECONDS
 
         is_revoked = self.resume(holder, private, cached)
         if fault:
@@ -263,8 +273,8 @@ class Sharing(Workload):
             self.report(f"{private}/renamed has its new name, but not its data")
         if fault != "killed" and not is_revoked:
             self.synced = {**closed, **self.synced}
-            if stale:
-                self.report(f"{other.name} read {list(stale)} stale, although {holder.name} reported no loss")
+            if stale and not may_be_revoked:
+                self.report(f"{other.name} read {list(stale)} stale, although {holder.name} had its leases")
         return seconds, is_revoked
 
     def resume(self, holder, private, cached):
@@ -274,7 +284,7 @@ class Sharing(Workload):
             if holder.create_exclusively(f"{private}/exclusive"):
                 self.report(f"{holder.name} created {private}/exclusive exclusively, although it existed")
 
-        # Any call may fail while the holder discards its changes, but only a sync counts as a report.
+        # Any call may fail while the holder rescues its changes, but only a sync counts as a report.
         fails_with([errno.EIO], lambda: self.check_synced(holder, cached))
         reports = [fails_with(LOSS_ERRORS, create_again), fails_with([errno.EIO], lambda: fsync(holder.root / private))]
         self.check_synced(holder, cached)

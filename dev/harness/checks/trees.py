@@ -1,0 +1,368 @@
+"""Mounts that copy and move trees without `fsync`, while they are paused, cut off and slowed.
+
+Meanwhile an admin takes snapshots and changes quotas and exports, and a third mount visits the same directories. Every file
+whose `close` succeeded must end in the cluster, perhaps under a conflict name, or in a rescue directory.
+
+Only child processes use the mounts, because this process would block on one that it has paused. Nobody removes or
+overwrites data that has no other copy, so a missing file is always a loss.
+"""
+
+import hashlib
+import os
+import random
+import re
+import shutil
+import subprocess
+import threading
+import time
+from collections import Counter
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from harness.checks.sharing import Client
+from harness.workload import log, payload
+
+SESSION_SECONDS = 30
+TREES_SETTINGS = f"[sessions]\nlease_seconds = {SESSION_SECONDS}\n"
+EXPORT = "trees"
+WRITERS = 2
+# The limit on any command.
+PATIENCE_SECONDS = 300
+CONFLICT_SUFFIX = re.compile(r"\.conflict-[^/]*")
+
+
+@dataclass(frozen=True)
+class Fault:
+    name: str
+    # The context manager of a `Client` that causes it.
+    method: str
+    seconds: int
+
+
+# The short ones outlast a lease and its recall.
+FAULTS = [
+    Fault("paused", "paused", 16),
+    Fault("paused beyond the session", "paused", SESSION_SECONDS + 12),
+    Fault("cut off", "partitioned", 16),
+    Fault("cut off beyond the session", "partitioned", SESSION_SECONDS + 12),
+    Fault("slowed", "slowed", 16),
+]
+
+
+@dataclass
+class Tree:
+    # The directories, relative to the export, to which the tree was copied or moved.
+    places: list
+    # The digest of each file whose `close` succeeded, by its path in the tree.
+    closed: dict = field(default_factory=dict)
+
+
+def digest(data):
+    return hashlib.sha256(data).digest()
+
+
+def make_tree(root, rng):
+    """Fills a local directory with files that all differ. Returns their digests by path."""
+    # Small files need no blocks, so a mount accepts them while it is cut off.
+    is_small, digests = rng.random() < 0.6, {}
+    for number in range(150 if is_small else 30):
+        path = f"d{number % 4}/f{number}" if number % 3 else f"f{number}"
+        data = rng.randbytes(16) + (rng.randbytes(rng.randrange(3000)) if is_small else payload(rng))
+        (root / path).parent.mkdir(parents=True, exist_ok=True)
+        (root / path).write_bytes(data)
+        digests[path] = digest(data)
+    return digests
+
+
+def succeeded(paths, errors, roots):
+    """Returns the paths that no error message of `cp` or `mv` concerns. `roots` are its source and its destination."""
+    failed = set()
+    for line in errors.splitlines():
+        named = [Path(quoted) for quoted in re.findall(r"'(/[^']*)'", line)]
+        # A message that names nothing in the tree may concern all of it.
+        failed |= {path.relative_to(root) for path in named for root in roots if path.is_relative_to(root)} or {Path()}
+    return [path for path in paths if failed.isdisjoint([Path(path), *Path(path).parents])]
+
+
+def index(root):
+    """Returns the paths of the files below a local directory, by digest."""
+    paths = {}
+    for path in root.rglob("*"):
+        if path.is_file():
+            paths.setdefault(digest(path.read_bytes()), []).append(str(path.relative_to(root)))
+    return paths
+
+
+def locate(trees, stored, rescued):
+    """Returns the paths of the closed files, by where they are. The other arguments are results of `index`."""
+    found = {"in the cluster": [], "conflict copies": [], "rescued": [], "lost": []}
+    for tree in trees:
+        for path, content in tree.closed.items():
+            expected = {f"{place}/{path}" for place in tree.places}
+            if expected.intersection(stored.get(content, [])):
+                outcome = "in the cluster"
+            elif expected.intersection(CONFLICT_SUFFIX.sub("", copy) for copy in stored.get(content, [])):
+                outcome = "conflict copies"
+            else:
+                outcome = "rescued" if content in rescued else "lost"
+            found[outcome].append(f"{tree.places[0]}/{path}")
+    return found
+
+
+def start(*command):
+    return subprocess.Popen(command, env=dict(os.environ, LC_ALL="C"), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
+
+
+def errors_of(process):
+    """Waits for a command. Returns its error messages, which are empty exactly if it succeeded."""
+    _, errors = process.communicate(timeout=PATIENCE_SECONDS)
+    return "" if process.returncode == 0 else errors or f"exit status {process.returncode}"
+
+
+class Actor:
+    """Runs `work` in a thread. An exception is a problem, and ends the thread."""
+
+    def __init__(self, name, seed):
+        self.name, self.rng = name, random.Random(f"{seed}/{name}")
+        self.counts, self.problems = Counter(), []
+        self.is_due = threading.Event()
+        self.thread = threading.Thread(target=self.run, daemon=True)
+
+    def run(self):
+        try:
+            self.work()
+        except (Exception, SystemExit) as error:
+            self.problems.append(f"{self.name} failed at {time.strftime('%T')}: {error!r}")
+            log(self.problems[-1])
+
+    def finish(self):
+        self.is_due.set()
+        self.thread.join(2 * PATIENCE_SECONDS)
+        if self.thread.is_alive():
+            raise SystemExit(f"{self.name} hangs")
+
+
+class Admin(Actor):
+    """Each method named in `KINDS` is an action. No mount may make one fail."""
+
+    KINDS = ["snapshot", "list_quotas", "high_quota", "low_quota", "read_only_export"]
+
+    def __init__(self, cluster, directories, seed):
+        super().__init__("admin", seed)
+        self.cli, self.directories = cluster.query, directories
+
+    def work(self):
+        while not self.is_due.is_set():
+            for kind in self.rng.sample(self.KINDS, len(self.KINDS)):
+                self.is_due.wait(self.rng.uniform(2, 6))
+                getattr(self, kind)()
+                self.counts[kind] += 1
+
+    def snapshot(self):
+        number = self.counts["snapshot"]
+        self.cli("snapshot", "create", f"trees-{number}")
+        if number >= 2:
+            self.cli("snapshot", "delete", f"trees-{number - 2}")
+
+    def list_quotas(self):
+        self.cli("quota", "list")
+
+    def high_quota(self):
+        self.cli("quota", "set", self.rng.choice(self.directories), "--bytes", "100GiB")
+
+    def low_quota(self):
+        directory = self.rng.choice(self.directories)
+        self.cli("quota", "set", directory, *self.rng.choice([("--bytes", "1MiB"), ("--inodes", "100")]))
+        time.sleep(self.rng.uniform(1, 3))
+        self.cli("quota", "delete", directory)
+
+    def read_only_export(self):
+        self.cli("export", "update", EXPORT, "--read-only")
+        time.sleep(self.rng.uniform(1, 3))
+        self.cli("export", "update", EXPORT, "--read-write")
+
+
+class Visitor(Actor):
+    """A mount without faults, which lists and changes the directories of the writers. Its commands may fail."""
+
+    KINDS = ["listing", "touch"]
+
+    def __init__(self, client, seed):
+        super().__init__("visitor", seed)
+        self.client = client
+        # The directory that each writer fills, relative to the export.
+        self.busy = {}
+
+    def work(self):
+        while not self.is_due.wait(self.rng.uniform(3, 10)):
+            if busy := list(self.busy.values()):
+                self.visit(self.rng.choice(busy), self.rng)
+
+    def visit(self, place, rng):
+        directory = self.client.root / place
+        if rng.random() < 0.3:
+            # This succeeds only if none of the writer's files has arrived, which then have no parent.
+            self.attempt("removal", "rmdir", directory)
+        self.attempt("listing", "ls", "-lR", directory)
+        # An exclusive creation of an empty file takes one of the writer's names, and cannot replace its data.
+        self.attempt("taken name", "dd", "if=/dev/null", f"of={directory}/f{rng.randrange(0, 30, 3)}", "conv=excl")
+        self.attempt("touch", "touch", directory / "visitor")
+
+    def attempt(self, kind, *command):
+        is_done = not errors_of(start(*command))
+        self.counts[kind] += is_done
+
+
+class Writer(Actor):
+    """A mount that receives trees. It causes its own faults, so that each begins around the start of a command."""
+
+    def __init__(self, client, visitor, seed):
+        super().__init__(client.name, seed)
+        self.client, self.visitor = client, visitor
+        self.source = client.path.with_suffix(".source")
+        self.trees = []
+        self.saw_read_only = False
+
+    def work(self):
+        self.client.mount()
+        for fault in self.faults():
+            for _ in range(self.rng.randint(1, 3)):
+                self.step(None)
+            # The admin's restrictions can end a step before its fault.
+            if not any(self.step(fault) for _ in range(30)):
+                raise SystemExit("30 steps in a row were refused")
+        self.unmount()
+
+    def faults(self):
+        """Yields each kind once, and then more until the time is over."""
+        yield from self.rng.sample(FAULTS, len(FAULTS))
+        while not self.is_due.is_set():
+            yield self.rng.choice(FAULTS)
+
+    def step(self, fault):
+        """Brings in a tree, and perhaps moves it on. Returns whether the fault occurred."""
+        tree, before = Tree([f"{self.name}/{len(self.trees)}"]), self.counts.copy()
+        self.trees.append(tree)
+        is_copied_again = self.rng.random() < 0.4
+        is_fault_late = is_copied_again and self.rng.random() < 0.7
+        if self.bring_in(tree, None if is_fault_late else fault):
+            if is_copied_again:
+                self.copy_and_remove(tree, fault if is_fault_late else None)
+            elif self.rng.random() < 0.5:
+                tree.places.append(f"{tree.places[0]}-moved")
+                self.wait(start("mv", "-T", *(self.client.root / place for place in tree.places)))
+        if self.saw_read_only:
+            self.mount_again()
+        time.sleep(self.rng.uniform(0.2, 1.5))
+        return fault is not None and self.counts[fault.name] > before[fault.name]
+
+    def bring_in(self, tree, fault):
+        """Copies or moves a new tree from the local disk, and removes the source. Returns whether that succeeded."""
+        digests, target = make_tree(self.source, self.rng), self.client.root / tree.places[0]
+        command = self.rng.choice([["cp", "-rT", self.source, target], ["mv", "-t", target, *self.source.iterdir()]])
+        errors = self.fill(tree.places[0], command, fault)
+        tree.closed = {path: digests[path] for path in succeeded(digests, errors, [self.source, target])}
+        self.counts["refused"] += len(digests) - len(tree.closed)
+        shutil.rmtree(self.source)
+        return not errors
+
+    def copy_and_remove(self, tree, fault):
+        """Moves a tree within the mount as a script would: `cp -r old new && rm -r old`."""
+        tree.places.append(f"{tree.places[0]}-copy")
+        old, new = (self.client.root / place for place in tree.places)
+        if not self.fill(tree.places[1], ["cp", "-rT", old, new], fault):
+            self.wait(start("rm", "-r", old))
+
+    def fill(self, place, command, fault):
+        """Creates a directory, and runs a command that fills it. Returns the error messages."""
+        if errors := self.wait(start("mkdir", self.client.root / place)):
+            return errors
+        self.visitor.busy[self.name] = place
+        if fault is None:
+            return self.wait(start(*command))
+        # Lets the directory reach the cluster, where the visitor can find it.
+        time.sleep(self.rng.choice([0, 0.7, 0.7]))
+        is_fault_first = fault.method != "paused" and self.rng.random() < 0.6
+        if not is_fault_first:
+            process = start(*command)
+            time.sleep(self.rng.uniform(0.01, 0.15))
+        with self.disturbed(fault, place):
+            if is_fault_first:
+                process = start(*command)
+        return self.wait(process)
+
+    @contextmanager
+    def disturbed(self, fault, place):
+        """Begins a fault. On exit, sends the visitor to a directory, and ends the fault when its time is over."""
+        log(f"{self.name} is {fault.name} while it fills {place}")
+        with getattr(self.client, fault.method)():
+            end = time.monotonic() + fault.seconds
+            yield
+            time.sleep(1)
+            self.visitor.visit(place, self.rng)
+            time.sleep(max(0, end - time.monotonic()))
+        self.counts[fault.name] += 1
+
+    def wait(self, process):
+        errors = errors_of(process)
+        self.saw_read_only |= "Read-only file system" in errors
+        if errors:
+            log(f"{self.name}: {len(errors.splitlines())} errors, first: {errors.splitlines()[0]}")
+        return errors
+
+    def mount_again(self):
+        """Programs cannot tell a mount that has stopped after a rescue from a read-only export, so this follows both."""
+        self.unmount()
+        self.client.mount()
+        self.saw_read_only = False
+        self.counts["mounted again"] += 1
+
+    def unmount(self):
+        self.client.unmount()
+        status = self.client.process.returncode
+        if status < 0 or (status > 0 and not any(path.is_file() for path in self.client.rescue.rglob("*"))):
+            self.problems.append(f"{self.name} exited with {status} at {time.strftime('%T')}, and not because of a rescue")
+
+
+def check_trees(cluster, seed, minutes):
+    """Runs the experiment on a cluster with a client host for each writer and the visitor. Returns the problems found."""
+    cluster.cli("fs", "mkdir", f"/{EXPORT}")
+    cluster.cli("export", "create", EXPORT, f"/{EXPORT}", "--no-root-squash")
+    user = cluster.directory / "user"
+    cluster.cli("user", "create", "writer", "--role", "client", "--export", EXPORT, "--output", user)
+    visitor_host, *writer_hosts = cluster.client_hosts
+    visitor = Visitor(Client(cluster, visitor_host, EXPORT), seed)
+    writers = [Writer(Client(cluster, host, "", ["--config", user / "config.toml"]), visitor, seed) for host in writer_hosts]
+    admin = Admin(cluster, [f"/{EXPORT}/{writer.name}" for writer in writers], seed)
+    for directory in admin.directories:
+        cluster.cli("fs", "mkdir", directory)
+    actors = [*writers, visitor, admin]
+    visitor.client.mount()
+    for actor in actors:
+        actor.thread.start()
+    time.sleep(minutes * 60)
+    for writer in writers:
+        writer.is_due.set()
+    for actor in actors:
+        actor.finish()
+    visitor.client.unmount()
+    counts = sum((actor.counts for actor in actors), Counter())
+    log(", ".join(f"{kind}: {count}" for kind, count in sorted(counts.items())))
+    required = [*(fault.name for fault in FAULTS), *Admin.KINDS, *Visitor.KINDS]
+    problems = [problem for actor in actors for problem in actor.problems]
+    problems += [f"never occurred: {kind}" for kind in required if not counts[kind]]
+    return problems + check_closed_files(cluster, writers, counts["refused"])
+
+
+def check_closed_files(cluster, writers, refused):
+    copy = cluster.directory / "stored"
+    cluster.cli("fs", "get", "-r", f"/{EXPORT}", copy)
+    rescued = {content for writer in writers for content in index(writer.client.rescue)}
+    found = locate([tree for writer in writers for tree in writer.trees], index(copy), rescued)
+    closed = sum(map(len, found.values()))
+    log(f"files: closed: {closed}, " + "".join(f"{where}: {len(paths)}, " for where, paths in found.items()) + f"refused: {refused}")
+    problems = [f"{len(found['lost'])} closed files are lost: {found['lost'][:10]}"] if found["lost"] else []
+    if not found["in the cluster"]:
+        problems.append("no file reached the cluster")
+    return problems
