@@ -85,28 +85,42 @@ def succeeded(paths, errors, roots):
     return [path for path in paths if failed.isdisjoint([Path(path), *Path(path).parents])]
 
 
-def index(root):
-    """Returns the paths of the files below a local directory, by digest."""
-    paths = {}
-    for path in root.rglob("*"):
-        if path.is_file():
-            paths.setdefault(digest(path.read_bytes()), []).append(str(path.relative_to(root)))
-    return paths
+def files_by_path(roots):
+    """Returns the files below local directories, by their relative paths without conflict suffixes."""
+    files = {}
+    for root in roots:
+        for file in filter(Path.is_file, root.rglob("*")):
+            files.setdefault(CONFLICT_SUFFIX.sub("", str(file.relative_to(root))), []).append(file)
+    return files
 
 
-def locate(trees, stored, rescued):
-    """Returns the paths of the closed files, by where they are. The other arguments are results of `index`."""
+def combined(files):
+    """Joins the parts of a file. Each has its bytes at their offsets, and zeros elsewhere."""
+    bits, length = 0, 0
+    for data in map(Path.read_bytes, files):
+        bits, length = bits | int.from_bytes(data, "little"), max(length, len(data))
+    return bits.to_bytes(length, "little")
+
+
+def locate(trees, stored, rescues):
+    """Returns the paths of the closed files, by where they are: in a copy of the export, or in one of the rescue directories."""
+    in_cluster = files_by_path([stored])
+    in_rescue = files_by_path(files for rescue in rescues for files in rescue.glob("*/files"))
+    # A file whose path is taken is rescued under another name.
+    rescued = {digest(file.read_bytes()) for rescue in rescues for file in rescue.rglob("*") if file.is_file()}
+
+    def outcome(paths, content):
+        copies = [file for path in paths for file in in_cluster.get(path, [])]
+        if intact := [file for file in copies if digest(file.read_bytes()) == content]:
+            return "conflict copies" if all(CONFLICT_SUFFIX.search(str(file)) for file in intact) else "in the cluster"
+        parts = copies + [file for path in paths for file in in_rescue.get(path, [])]
+        return "rescued" if content in rescued or (parts != copies and digest(combined(parts)) == content) else "lost"
+
     found = {"in the cluster": [], "conflict copies": [], "rescued": [], "lost": []}
     for tree in trees:
         for path, content in tree.closed.items():
-            expected = {f"{place}/{path}" for place in tree.places}
-            if expected.intersection(stored.get(content, [])):
-                outcome = "in the cluster"
-            elif expected.intersection(CONFLICT_SUFFIX.sub("", copy) for copy in stored.get(content, [])):
-                outcome = "conflict copies"
-            else:
-                outcome = "rescued" if content in rescued else "lost"
-            found[outcome].append(f"{tree.places[0]}/{path}")
+            paths = [f"{place}/{path}" for place in tree.places]
+            found[outcome(paths, content)].append(paths[0])
     return found
 
 
@@ -358,8 +372,7 @@ def check_trees(cluster, seed, minutes):
 def check_closed_files(cluster, writers, refused):
     copy = cluster.directory / "stored"
     cluster.cli("fs", "get", "-r", f"/{EXPORT}", copy)
-    rescued = {content for writer in writers for content in index(writer.client.rescue)}
-    found = locate([tree for writer in writers for tree in writer.trees], index(copy), rescued)
+    found = locate([tree for writer in writers for tree in writer.trees], copy, [writer.client.rescue for writer in writers])
     closed = sum(map(len, found.values()))
     log(f"files: closed: {closed}, " + "".join(f"{where}: {len(paths)}, " for where, paths in found.items()) + f"refused: {refused}")
     problems = [f"{len(found['lost'])} closed files are lost: {found['lost'][:10]}"] if found["lost"] else []
