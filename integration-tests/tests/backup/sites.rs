@@ -65,7 +65,8 @@ impl Fixture {
             grep.args(["-rlFs", "--exclude-dir=tree", "--exclude-dir=.tmp*", secret]).arg(self.cluster.dir());
             let files = String::from_utf8(grep.output().unwrap().stdout).unwrap();
             assert!(files.lines().all(|file| file.contains("/keystore/")), "{files}");
-            if files.lines().count() == keystores { Ok(()) } else { Err(files) }
+            // Each keystore has two copies of a file.
+            if files.lines().count() == 2 * keystores { Ok(()) } else { Err(files) }
         };
         wait_for(secret, DEADLINE, search).unwrap();
         assert!(!self.cli.ok("--json site list").contains(secret));

@@ -119,7 +119,7 @@ fn mail_reaches_only_trusted_servers_and_its_password_only_the_keystore() {
         let found = Command::new("grep").args(["-rl", "-D", "skip", "hunter2"]).arg(&dir).output().unwrap();
         String::from_utf8(found.stdout).unwrap()
     };
-    assert!(holders().lines().count() == 1 && holders().contains("/credentials-"), "{}", holders());
+    assert!(holders().lines().map(|file| file.contains("/credentials-")).eq([true, true]), "{}", holders());
     cli.ok("notify delete ops");
     eventually("the deletion of the password", || holders().is_empty());
 }

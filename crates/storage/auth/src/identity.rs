@@ -165,7 +165,7 @@ impl IdentityFile {
         let path = self.dir.join(IDENTITY_FILE);
         let text = toml::to_string(identity)
             .map_err(|error| IdentityError::Malformed { path: path.clone(), reason: error.to_string() })?;
-        Ok(self.files.write_atomic(&path, text.as_bytes(), 0o600)?)
+        Ok(crate::mirror::write(&self.files, &path, text.as_bytes())?)
     }
 }
 

@@ -15,7 +15,7 @@ use thiserror::Error;
 use types::{ClusterId, ErrorKind, NodeId, RepositoryId};
 
 use crate::{
-    Authority, AuthorityCertificate, Credentials, KeyFingerprint, NodeKey, PkiError, Roots, Secret, SecretText,
+    Authority, AuthorityCertificate, Credentials, KeyFingerprint, NodeKey, PkiError, Roots, Secret, SecretText, mirror,
 };
 
 const AUTHORITY_CERTIFICATE: &str = "authority.crt";
@@ -114,19 +114,19 @@ impl Keystore {
         let current = roots.current()?;
         if roots.rotations() == 0 {
             // An interrupted join of another cluster may have left it.
-            self.files.remove_if_exists(&self.dir.join(ROOTS))?;
+            mirror::remove(&self.files, &self.dir.join(ROOTS))?;
         } else if self.text(ROOTS)?.is_none_or(|stored| stored.expose() != roots.to_toml()) {
             self.put(ROOTS, roots.to_toml().as_bytes())?;
         }
         if self.text(AUTHORITY_CERTIFICATE)?.is_none_or(|stored| stored.expose() != current.pem()) {
-            self.files.remove_if_exists(&self.dir.join(AUTHORITY_KEY))?;
+            mirror::remove(&self.files, &self.dir.join(AUTHORITY_KEY))?;
             self.put(AUTHORITY_CERTIFICATE, current.pem().as_bytes())?;
         }
         if let Some(next) = self.text(NEXT_AUTHORITY_KEY)?
             && is_key_of(&next, &current)?
         {
             self.put(AUTHORITY_KEY, next.expose().as_bytes())?;
-            self.files.remove(&self.dir.join(NEXT_AUTHORITY_KEY))?;
+            mirror::remove(&self.files, &self.dir.join(NEXT_AUTHORITY_KEY))?;
         }
         Ok(())
     }
@@ -168,8 +168,8 @@ impl Keystore {
     /// Deletes the private keys of the CA.
     pub fn remove_authority_key(&self) -> Result<(), KeystoreError> {
         let _lock = self.authority_lock.lock();
-        self.files.remove_if_exists(&self.dir.join(NEXT_AUTHORITY_KEY))?;
-        Ok(self.files.remove_if_exists(&self.dir.join(AUTHORITY_KEY))?)
+        mirror::remove(&self.files, &self.dir.join(NEXT_AUTHORITY_KEY))?;
+        Ok(mirror::remove(&self.files, &self.dir.join(AUTHORITY_KEY))?)
     }
 
     /// Loads the CA with its roots, or returns `None` if this node lacks its key.
@@ -273,7 +273,7 @@ impl Keystore {
 
     /// Deletes one version of a site's credentials.
     pub fn remove_site_credentials(&self, id: u64) -> Result<(), KeystoreError> {
-        Ok(self.files.remove_if_exists(&self.dir.join(format!("{CREDENTIALS_PREFIX}{id}")))?)
+        Ok(mirror::remove(&self.files, &self.dir.join(format!("{CREDENTIALS_PREFIX}{id}")))?)
     }
 
     /// Lists the IDs of all stored site credentials.
@@ -293,7 +293,7 @@ impl Keystore {
 
     /// Deletes the grant of a restore job.
     pub fn remove_grant(&self, job: u64) -> Result<(), KeystoreError> {
-        Ok(self.files.remove_if_exists(&self.dir.join(format!("{GRANT_PREFIX}{job}")))?)
+        Ok(mirror::remove(&self.files, &self.dir.join(format!("{GRANT_PREFIX}{job}")))?)
     }
 
     /// Lists the restore jobs whose grants are stored.
@@ -305,7 +305,7 @@ impl Keystore {
     pub fn remove_shared_secrets(&self) -> Result<(), KeystoreError> {
         for entry in self.files.list(&self.dir)? {
             if ![AUTHORITY_CERTIFICATE, NODE_CHAIN, NODE_KEY].iter().any(|own| entry.name == *own) {
-                self.files.remove_if_exists(&entry.path)?;
+                mirror::remove(&self.files, &entry.path)?;
             }
         }
         Ok(())
@@ -324,7 +324,7 @@ impl Keystore {
 
     /// Deletes the private key of a repository.
     pub fn remove_read_key(&self, repository: RepositoryId) -> Result<(), KeystoreError> {
-        Ok(self.files.remove_if_exists(&self.dir.join(format!("{READ_KEY_PREFIX}{repository}")))?)
+        Ok(mirror::remove(&self.files, &self.dir.join(format!("{READ_KEY_PREFIX}{repository}")))?)
     }
 
     /// Lists the repositories whose private keys are stored.
@@ -356,7 +356,7 @@ impl Keystore {
     }
 
     fn put(&self, name: &str, bytes: &[u8]) -> Result<(), KeystoreError> {
-        Ok(self.files.write_atomic(&self.dir.join(name), bytes, 0o600)?)
+        Ok(mirror::write(&self.files, &self.dir.join(name), bytes)?)
     }
 
     fn text(&self, name: &str) -> Result<Option<SecretText>, KeystoreError> {
@@ -421,7 +421,7 @@ mod tests {
         assert_eq!(keystore.repository(repository).unwrap(), Some(keys));
         assert_eq!(keystore.repositories().unwrap(), [repository]);
         let names = Files::real().list(&keystore.dir).unwrap();
-        assert_eq!(names.len(), 6, "{names:?}");
+        assert_eq!(names.len(), 2 * 6, "{names:?}");
         for entry in names {
             assert_eq!(Files::real().mode(&entry.path).unwrap(), 0o600, "{entry:?}");
         }

@@ -9,6 +9,7 @@
 //! - `authz`: the [`Authorizer`] rejects every RPC that the [`RolePolicy`] does not allow.
 //! - `keystore`: the [`Keystore`] holds secrets, which never enter Raft, logs or metrics.
 //! - `identity`: the [`Identity`] binds a data directory to a node.
+//! - `mirror`: [`heal_file`] restores these files from their second copies.
 //! - `local_nodes`: [`LocalNodes`] remembers the nodes of this host outside their data directories.
 //!
 //! The crate does not depend on Raft or block storage, so it can be audited on its own.
@@ -19,6 +20,7 @@ mod identity;
 mod join;
 mod keystore;
 mod local_nodes;
+mod mirror;
 mod pki;
 mod secret;
 mod tls;
@@ -28,13 +30,14 @@ pub use authz::{
     Rule, is_removal,
 };
 pub use credentials_file::{CredentialsFile, CredentialsFileError};
-pub use identity::{AddedVolume, Identity, IdentityError, IdentityFile, MembershipState};
+pub use identity::{AddedVolume, IDENTITY_FILE, Identity, IdentityError, IdentityFile, MembershipState};
 pub use join::{
     Expiry, Inviter, PinnedError, Token, TokenError, TokenStore, TokenStoreError, fetch_authority, is_member_at,
     next_calling_node, token_fingerprint,
 };
 pub use keystore::{Acquaintances, Keystore, KeystoreError, RepositoryKeys};
 pub use local_nodes::{DEFAULT_SOCKET, LocalNode, LocalNodes};
+pub use mirror::{heal_file, heal_files_in};
 pub use pki::{
     Authority, AuthorityCertificate, CERTIFICATE_LIFETIME_MAX, Credentials, KeyFingerprint, NextRoot, NodeKey,
     PkiError, Principal, Role, Roots, USER_CERTIFICATE_LIFETIME, cluster_name, expiry, introduce, is_expiring,

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
-use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate};
+use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, fadvise, fallocate};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::error::ErrorContext;
@@ -118,6 +118,11 @@ impl File {
             }
         })?;
         Ok(Bytes::from(buffer).slice(start..start + length))
+    }
+
+    /// Drops the file's synced pages from the page cache, so that the next reads show what the disk has.
+    pub fn evict_cached(&self) -> Result<(), FileError> {
+        self.run(FileOperation::Read, |file| fadvise(file, 0, None, Advice::DontNeed))
     }
 
     /// Writes all of `bytes` at `offset`. The data is not durable until synced.

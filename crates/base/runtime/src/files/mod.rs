@@ -12,6 +12,7 @@ mod error;
 mod file;
 mod hook;
 mod limit;
+mod mirror;
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};

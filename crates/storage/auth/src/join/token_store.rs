@@ -180,7 +180,7 @@ impl TokenStore {
     fn write(&mut self, contents: Contents) -> Result<(), TokenStoreError> {
         let text = toml::to_string(&contents)
             .map_err(|error| TokenStoreError::Malformed { path: self.path.clone(), reason: error.to_string() })?;
-        self.files.write_atomic(&self.path, text.as_bytes(), 0o600)?;
+        crate::mirror::write(&self.files, &self.path, text.as_bytes())?;
         self.contents = contents;
         Ok(())
     }

@@ -1,0 +1,95 @@
+//! The second copies of the identity file, the keystore and the token store.
+//!
+//! These files have no checksum of their own, and release 0.2.0 changes them without updating the copy. All are text, and no
+//! valid change alters a single byte or only cuts off the end. That distinguishes damage from a newer version.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use parking_lot::Mutex;
+use runtime::{EntryKind, FileError, Files};
+
+/// Keeps a scrub from restoring a file while that is being changed.
+static LOCK: Mutex<()> = Mutex::new(());
+
+pub(crate) fn write(files: &Files, path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    let _lock = LOCK.lock();
+    files.write_mirrored(path, bytes)
+}
+
+pub(crate) fn remove(files: &Files, path: &Path) -> Result<(), FileError> {
+    let _lock = LOCK.lock();
+    files.remove_mirrored(path)
+}
+
+/// Restores a damaged text file from its second copy, or else brings the copy up to date. Returns the bytes checked. Blocks.
+pub fn heal_file(files: &Files, path: &Path) -> Result<u64, FileError> {
+    let _lock = LOCK.lock();
+    files.heal_mirrored(path, is_damaged)
+}
+
+/// Calls [`heal_file`] for each file in a directory, if that exists.
+pub fn heal_files_in(files: &Files, dir: &Path) -> Result<u64, FileError> {
+    if !files.exists(dir)? {
+        return Ok(0);
+    }
+    let entries = files.list(dir)?;
+    let names = entries.iter().filter(|entry| entry.kind == EntryKind::File).filter_map(|entry| entry.name.to_str());
+    let names: BTreeSet<_> =
+        names.filter(|name| !name.ends_with(".new")).map(|name| name.trim_end_matches(".copy")).collect();
+    names.into_iter().map(|name| heal_file(files, &dir.join(name))).sum()
+}
+
+fn is_damaged(bytes: &[u8], copy: &[u8]) -> bool {
+    let is_text = std::str::from_utf8(bytes).is_ok() && !bytes.contains(&0);
+    let changed = bytes.iter().zip(copy).filter(|(one, other)| one != other).count();
+    // Removing a TOML file's last table leaves a valid prefix, which ends with a line.
+    let is_cut_off = copy.starts_with(bytes) && !bytes.ends_with(b"\n");
+    !is_text || is_cut_off || (bytes.len() == copy.len() && changed == 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &[u8] = b"node = 1\nstate = \"member\"\n";
+
+    #[test]
+    fn either_copy_heals_the_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files::real();
+        let path = dir.path().join("file");
+        write(&files, &path, TEXT).unwrap();
+        for target in [path.clone(), dir.path().join("file.copy")] {
+            let intact = files.read(&target).unwrap();
+            let flipped = (0..intact.len()).map(|at| {
+                let mut bytes = intact.clone();
+                bytes[at] ^= 2;
+                bytes
+            });
+            for damaged in flipped.chain([Vec::new(), vec![0; intact.len()], intact[..5].to_vec()]) {
+                files.write_atomic(&target, &damaged, 0o600).unwrap();
+                heal_files_in(&files, dir.path()).unwrap();
+                assert_eq!(files.read(&target).unwrap(), intact);
+            }
+        }
+    }
+
+    #[test]
+    fn change_or_deletion_of_only_the_first_copy_stands() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files::real();
+        let path = dir.path().join("file");
+        for changed in ["node = 1\nstate = \"removed\"\n", "node = 1\n"] {
+            write(&files, &path, TEXT).unwrap();
+            files.write_atomic(&path, changed.as_bytes(), 0o600).unwrap();
+            heal_file(&files, &path).unwrap();
+            files.write_atomic(&path, &[0], 0o600).unwrap();
+            heal_file(&files, &path).unwrap();
+            assert_eq!(files.read(&path).unwrap(), changed.as_bytes());
+        }
+        files.remove(&path).unwrap();
+        heal_files_in(&files, dir.path()).unwrap();
+        assert!(files.list(dir.path()).unwrap().is_empty());
+    }
+}
