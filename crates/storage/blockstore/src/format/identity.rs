@@ -42,7 +42,10 @@ pub(crate) fn identify(
     seed: &Seed,
 ) -> Result<VolumeId, BlockStoreError> {
     let path = dir.join(FILE_NAME);
-    let found = if files.exists(&path)? { Some(read(files, &path)?) } else { None };
+    let found = match files.exists(&path)?.then(|| read(files, &path)).transpose() {
+        Err(error @ BlockStoreError::BadIdentity { .. }) => Some(restore(files, &path, wanted.expected)?.ok_or(error)?),
+        other => other?,
+    };
     let other = |expected, found| BlockStoreError::VolumeMismatch { dir: dir.to_owned(), expected, found };
     match (found, wanted.expected) {
         (Some(found), Some(expected)) if found != expected => Err(other(expected, FoundVolume::Volume(found))),
@@ -53,6 +56,18 @@ pub(crate) fn identify(
         (None, Some(expected)) => Err(other(expected, FoundVolume::Nothing)),
         (None, None) => write(files, &path, VolumeId(seed.uuid())),
     }
+}
+
+/// Rewrites a damaged file if it differs in one byte from that of the expected volume, which the node's identity names.
+fn restore(files: &Files, path: &Path, expected: Option<VolumeId>) -> Result<Option<VolumeId>, BlockStoreError> {
+    let Some(expected) = expected else { return Ok(None) };
+    let intact = encode(expected);
+    let bytes = files.read(path)?;
+    if bytes.len() != intact.len() || bytes.iter().zip(&intact).filter(|(one, other)| one != other).count() != 1 {
+        return Ok(None);
+    }
+    tracing::error!(path = %path.display(), "rewriting a damaged file");
+    write(files, path, expected).map(Some)
 }
 
 fn write(files: &Files, path: &Path, volume: VolumeId) -> Result<VolumeId, BlockStoreError> {
