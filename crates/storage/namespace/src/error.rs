@@ -86,8 +86,8 @@ impl DatabaseFault {
     const fn remedy(self) -> &'static str {
         match self {
             Self::Corruption => {
-                ": stop the node, move that directory aside and restart; the node rebuilds the store if its Raft \
-                 log is complete, and otherwise must be replaced (`holdfast node remove`)"
+                ": the node rebuilds it from its Raft log or from another voter; if it cannot, stop it and run \
+                 `holdfastd --repair` as described in docs/runbooks.md"
             }
             Self::NoSpace => ": free up disk space and restart the node",
             Self::Io => ": repair or replace the disk and restart the node",
@@ -106,6 +106,14 @@ impl StoreError {
             Self::Unsupported { .. } => ErrorKind::Unsupported,
             Self::OutOfOrder { .. } => ErrorKind::Internal,
         }
+    }
+
+    /// Describes the damage, if the error shows that a file of the store is corrupt, missing or has an unreadable sector.
+    pub fn damage(&self) -> Option<String> {
+        let Self::Database { fault, cause, .. } = self else { return None };
+        let message = cause.to_string();
+        let is_unreadable = message.starts_with("IO error: While pread") && message.ends_with("Input/output error");
+        (*fault == DatabaseFault::Corruption || is_unreadable).then_some(message)
     }
 
     /// Wraps and classifies a RocksDB error.

@@ -23,6 +23,7 @@
 //! | `check` | the invariant checker (fsck) |
 //! | `view` | the read API |
 //! | `apply` | [`Store`]: log entries in, results out |
+//! | `salvage` | [`ClosedStore`]: verifying a store, and copying what is intact |
 //!
 //! # Durability
 //! The store runs without a WAL and relies on RocksDB's atomic batches and `atomic_flush`. Each write batch includes
@@ -47,6 +48,7 @@ pub mod fuzzing;
 mod quota;
 mod record;
 mod rules;
+mod salvage;
 mod schema;
 mod session;
 mod snapshot;
@@ -60,6 +62,7 @@ pub use backup::destinations::{Destination, Destinations};
 pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};
 pub use rules::InheritedRule;
+pub use salvage::{ClosedStore, Salvaged};
 pub use schema::change_flags::ChangeFlags;
 pub use schema::family::Family;
 pub use schema::rows::{HeldLeases, LastConsistencyCheck, LeaseCounts, Usage};

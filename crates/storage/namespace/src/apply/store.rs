@@ -143,6 +143,11 @@ impl Store {
         Applied { index, position, membership }
     }
 
+    /// Describes the first damaged file that a read or write has met since the store was opened.
+    pub fn damage(&self) -> Option<String> {
+        self.database.damage.get().cloned()
+    }
+
     /// Returns the chained hash of all writes; see [`View::digest`].
     pub fn digest(&self) -> [u8; 32] {
         self.writer.lock().state.progress.digest

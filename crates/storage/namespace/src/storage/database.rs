@@ -2,8 +2,8 @@
 
 use std::cmp::Ordering;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
@@ -27,6 +27,8 @@ const CACHE_BYTES: usize = 128 << 20;
 const NAMES_BLOOM_RATIO: f64 = 0.02;
 /// Bounds memory and file descriptors.
 const OPEN_FILES_MAX: i32 = 1024;
+/// A read-only database is only scanned, one family at a time.
+const READ_ONLY_FILES_MAX: i32 = 64;
 
 pub type Pair = (Vec<u8>, Vec<u8>);
 /// An iterator over the rows of one family.
@@ -67,6 +69,8 @@ pub struct Database {
     /// The rows read through snapshots, for each family.
     rows_read: [AtomicU64; Family::ALL.len()],
     pub digests: DigestCache,
+    /// The first error that showed a file to be damaged.
+    pub damage: OnceLock<String>,
 }
 
 impl Database {
@@ -91,7 +95,31 @@ impl Database {
             ColumnFamilyDescriptor::new(family.name(), options)
         });
         let db = DB::open_cf_descriptors(&options, dir, families).map_err(failed(dir, "opening"))?;
-        Ok(Self { db, rows_read: Family::ALL.map(|_| AtomicU64::new(0)), digests: DigestCache::default() })
+        Ok(Self::new(db))
+    }
+
+    /// Opens a database without changing it, with a block cache of its own. A damaged table fails only when it is read.
+    pub fn open_read_only(dir: &Path) -> Result<Self, StoreError> {
+        let mut options = Options::default();
+        options.set_paranoid_checks(false);
+        options.set_max_open_files(READ_ONLY_FILES_MAX);
+        let family_options = family_options();
+        let families = Family::ALL.map(|family| ColumnFamilyDescriptor::new(family.name(), family_options.clone()));
+        DB::open_cf_descriptors_read_only(&options, dir, families, false).map(Self::new).map_err(failed(dir, "opening"))
+    }
+
+    fn new(db: DB) -> Self {
+        let rows_read = Family::ALL.map(|_| AtomicU64::new(0));
+        Self { db, rows_read, digests: DigestCache::default(), damage: OnceLock::new() }
+    }
+
+    /// Wraps a RocksDB error, and remembers one that shows damage.
+    fn error(&self, step: &'static str, cause: rocksdb::Error) -> StoreError {
+        let error = StoreError::database(self.db.path(), step, cause);
+        if let Some(damage) = error.damage() {
+            self.damage.get_or_init(|| damage);
+        }
+        error
     }
 
     /// Writes a batch without the RocksDB WAL; the Raft log serves as the WAL
@@ -99,7 +127,7 @@ impl Database {
     pub fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.db.write_opt(batch, &options).map_err(failed(self.db.path(), "writing a batch"))
+        self.db.write_opt(batch, &options).map_err(|cause| self.error("writing a batch", cause))
     }
 
     /// Atomically flushes all families to disk.
@@ -108,13 +136,13 @@ impl Database {
         options.set_wait(true);
         let families: Vec<&ColumnFamily> = Family::ALL.into_iter().map(|family| self.family(family)).collect();
         let families: Vec<_> = families.iter().collect();
-        self.db.flush_cfs_opt(&families, &options).map_err(failed(self.db.path(), "flushing"))
+        self.db.flush_cfs_opt(&families, &options).map_err(|cause| self.error("flushing", cause))
     }
 
     /// Creates a hard-linked checkpoint in a directory that must not exist.
     pub fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
-        let checkpoint = Checkpoint::new(&self.db).map_err(failed(self.db.path(), "preparing a checkpoint"))?;
-        checkpoint.create_checkpoint(dir).map_err(failed(self.db.path(), "creating a checkpoint"))
+        let checkpoint = Checkpoint::new(&self.db).map_err(|cause| self.error("preparing a checkpoint", cause))?;
+        checkpoint.create_checkpoint(dir).map_err(|cause| self.error("creating a checkpoint", cause))
     }
 
     /// Iterates over a range, but fails with an error recognized by [`hit_tombstone_limit`] on meeting more than
@@ -123,7 +151,7 @@ impl Database {
         let mut options = bounded(range);
         options.set_max_skippable_internal_keys(deleted_max);
         let iterator = self.db.raw_iterator_cf_opt(self.family(family), options);
-        Box::new(Cursor::start(iterator, direction, self.db.path()))
+        Box::new(Cursor::start(iterator, direction, self))
     }
 
     pub fn family(&self, family: Family) -> &ColumnFamily {
@@ -164,12 +192,12 @@ impl ForeignStore {
 
 impl Rows for Database {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.db.get_cf(self.family(family), key).map_err(failed(self.db.path(), "reading a row"))
+        self.db.get_cf(self.family(family), key).map_err(|cause| self.error("reading a row", cause))
     }
 
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
         let iterator = self.db.raw_iterator_cf_opt(self.family(family), bounded(range));
-        Box::new(Cursor::start(iterator, direction, self.db.path()))
+        Box::new(Cursor::start(iterator, direction, self))
     }
 }
 
@@ -207,7 +235,7 @@ impl DbSnapshot {
     ) -> impl Iterator<Item = Result<Pair, StoreError>> {
         let database = self.0.borrow_owner();
         let iterator = self.0.borrow_dependent().raw_iterator_cf_opt(database.family(family), bounded(range));
-        Cursor::start(iterator, direction, database.db.path())
+        Cursor::start(iterator, direction, database)
     }
 
     /// Returns and resets the number of rows of a family that all snapshots of the database have read.
@@ -228,7 +256,7 @@ impl Rows for DbSnapshot {
         self.rows_read(family).fetch_add(1, Relaxed);
         let database = self.0.borrow_owner();
         let value = self.0.borrow_dependent().get_cf(database.family(family), key);
-        value.map_err(failed(database.db.path(), "reading a row"))
+        value.map_err(|cause| database.error("reading a row", cause))
     }
 
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
@@ -241,20 +269,19 @@ impl Rows for DbSnapshot {
 struct Cursor<'a> {
     iterator: DBRawIterator<'a>,
     direction: Direction,
-    /// The store's directory, for error messages.
-    dir: &'a Path,
+    database: &'a Database,
     /// Whether the current row has been returned.
     yielded: bool,
 }
 
 impl<'a> Cursor<'a> {
     /// `iterator` must already have the range's bounds.
-    fn start(mut iterator: DBRawIterator<'a>, direction: Direction, dir: &'a Path) -> Self {
+    fn start(mut iterator: DBRawIterator<'a>, direction: Direction, database: &'a Database) -> Self {
         match direction {
             Direction::Forward => iterator.seek_to_first(),
             Direction::Reverse => iterator.seek_to_last(),
         }
-        Self { iterator, direction, dir, yielded: false }
+        Self { iterator, direction, database, yielded: false }
     }
 }
 
@@ -273,7 +300,7 @@ impl Iterator for Cursor<'_> {
         match self.iterator.item() {
             Some((key, value)) => Some(Ok((key.to_vec(), value.to_vec()))),
             // An invalid iterator is either exhausted or has failed.
-            None => self.iterator.status().err().map(|cause| Err(failed(self.dir, "scanning rows")(cause))),
+            None => self.iterator.status().err().map(|cause| Err(self.database.error("scanning rows", cause))),
         }
     }
 }

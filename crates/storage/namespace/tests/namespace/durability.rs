@@ -205,7 +205,7 @@ fn assert_corruption_reported(dir: &Path, file: &Path) {
     assert!(matches!(error, StoreError::Database { fault: DatabaseFault::Corruption, .. }), "{error:?}");
     let text = error.to_string();
     assert!(text.contains(&format!("{} is corrupt", dir.display())), "{text}");
-    assert!(text.contains(file.to_str().unwrap()) && text.contains("move that directory aside"), "{text}");
+    assert!(text.contains(file.to_str().unwrap()) && text.contains("`holdfastd --repair`"), "{text}");
 }
 
 /// Copies a closed store.

@@ -1,0 +1,207 @@
+//! Verifies a store that no one writes, and copies what is intact in a damaged one.
+//!
+//! `dentry` and `link` hold the same facts, so either is rebuilt from the other. Any other family keeps the rows before its
+//! first damaged block and after its last. The copy is usable only if no other row depends on those in between.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use rocksdb::WriteBatch;
+use types::{Change, Lin, Name};
+
+use crate::error::StoreError;
+use crate::schema::family::Family;
+use crate::schema::keys::{EntryKey, Key as _, KeyRange, LinkKey};
+use crate::schema::rows::{self, EntryRow, InodeRow, Present, ProgressRow, Stamped};
+use crate::storage::database::{Database, Direction, Pair, Rows as _};
+use crate::storage::meta;
+use crate::storage::read::{decode_key, decode_row};
+use crate::{Applied, View};
+
+const BATCH_BYTES: usize = 4 << 20;
+/// The paths that are listed for one family.
+const PATHS_MAX: usize = 100;
+/// The families that can lose rows without making others wrong. The check alone would not miss a user or a setting.
+const EXPENDABLE: [Family; 3] = [Family::Accessed, Family::Cooldown, Family::CachedResult];
+/// The families that describe files, with keys that begin with a LIN.
+const BY_FILE: [Family; 3] = [Family::Inode, Family::Extent, Family::Xattr];
+
+/// A read-only handle to a checkpoint, or to the store of a stopped node. All methods block.
+pub struct ClosedStore {
+    database: Arc<Database>,
+}
+
+/// The result of [`ClosedStore::salvage`].
+#[derive(Debug)]
+pub struct Salvaged {
+    /// Whether the copy satisfies all invariants and can replace the store.
+    pub is_usable: bool,
+    /// What is missing from the copy, in lines for an administrator.
+    pub losses: Vec<String>,
+}
+
+impl ClosedStore {
+    /// Opens the store in an existing directory.
+    ///
+    /// # Errors
+    /// The store has another format, or its list of tables is damaged.
+    pub fn open(dir: &Path) -> Result<Self, StoreError> {
+        meta::reject_other_format(dir)?;
+        Ok(Self { database: Arc::new(Database::open_read_only(dir)?) })
+    }
+
+    /// Reads every row, which verifies the checksums of the tables.
+    ///
+    /// # Errors
+    /// See [`StoreError::damage`].
+    pub fn verify(&self) -> Result<(), StoreError> {
+        Family::ALL.into_iter().try_for_each(|family| self.verify_family(family))
+    }
+
+    fn verify_family(&self, family: Family) -> Result<(), StoreError> {
+        self.database.scan(family, KeyRange::all()).try_for_each(|pair| pair.map(drop))
+    }
+
+    /// Returns the apply position.
+    pub fn applied(&self) -> Result<Applied, StoreError> {
+        let ProgressRow { index, position, membership, .. } = meta::progress(&*self.database)?;
+        Ok(Applied { index, position, membership })
+    }
+
+    /// Durably copies the intact rows into a new store in `dir`, and checks that.
+    ///
+    /// # Errors
+    /// The copy cannot be written, or the damage includes the rows from which others are rebuilt.
+    pub fn salvage(&self, dir: &Path) -> Result<Salvaged, StoreError> {
+        let mut output = Output { database: Database::open(dir)?, batch: WriteBatch::default() };
+        let mut salvaged = Salvaged { is_usable: true, losses: Vec::new() };
+        for family in Family::ALL {
+            if matches!(family, Family::Dentry | Family::Link) && self.verify_family(family).is_err() {
+                self.rebuild(family, &mut output)?;
+            } else if let Some(gap) = self.copy_family(family, &mut output)? {
+                salvaged.is_usable &= EXPENDABLE.contains(&family);
+                salvaged.losses.extend(self.describe_gap(family, &gap));
+            }
+        }
+        output.write()?;
+        output.database.flush()?;
+        salvaged.is_usable =
+            salvaged.is_usable && crate::check::fsck(&output.database, &AtomicBool::new(false))?.total == 0;
+        Ok(salvaged)
+    }
+
+    /// Copies a family from both ends, and returns the range that could not be read.
+    fn copy_family(&self, family: Family, output: &mut Output) -> Result<Option<KeyRange>, StoreError> {
+        let mut gap = KeyRange::all();
+        for direction in [Direction::Forward, Direction::Reverse] {
+            let mut rows = self.database.walk(family, gap.clone(), direction);
+            loop {
+                let (key, value) = match rows.next() {
+                    Some(Ok(pair)) => pair,
+                    Some(Err(error)) if error.damage().is_some() => break,
+                    Some(Err(error)) => return Err(error),
+                    None => return Ok(None),
+                };
+                output.put(family, &key, &value)?;
+                match direction {
+                    Direction::Forward => gap.start = key,
+                    Direction::Reverse => gap.end = Some(key),
+                }
+            }
+        }
+        Ok(Some(gap))
+    }
+
+    /// Rebuilds `dentry` or `link` from the other. One operation writes both rows, so they have the same revision.
+    fn rebuild(&self, family: Family, output: &mut Output) -> Result<(), StoreError> {
+        let source = if family == Family::Dentry { Family::Link } else { Family::Dentry };
+        for pair in self.database.scan(source, KeyRange::all()) {
+            let (key, value) = pair?;
+            let (key, value) =
+                if source == Family::Link { self.entry_of(&key, &value)? } else { link_of(&key, &value)? };
+            output.put(family, &key, &value)?;
+        }
+        Ok(())
+    }
+
+    fn entry_of(&self, key: &[u8], value: &[u8]) -> Result<Pair, StoreError> {
+        let LinkKey { lin, parent, name } = decode_key(Family::Link, key)?;
+        let link: Stamped<Present> = decode_row(Family::Link, key, value)?;
+        let inode_key = lin.encode();
+        let inode = self.database.get(Family::Inode, &inode_key)?.unwrap_or_default();
+        let inode: Stamped<InodeRow> = decode_row(Family::Inode, &inode_key, &inode)?;
+        let entry = Stamped { revision: link.revision, row: EntryRow { lin, kind: inode.row.kind } };
+        Ok((EntryKey { parent, name }.encode(), rows::encode(&entry)))
+    }
+
+    fn describe_gap(&self, family: Family, gap: &KeyRange) -> Vec<String> {
+        let table = family.name();
+        if !BY_FILE.contains(&family) {
+            return vec![format!("Some rows of the table `{table}`.")];
+        }
+        let lin = |key: &[u8]| key.iter().copied().take(size_of::<u64>()).collect::<Vec<_>>();
+        let end = gap.end.as_deref().map(|end| [lin(end), vec![u8::MAX]].concat());
+        let links = self.database.scan(Family::Link, KeyRange { start: lin(&gap.start), end });
+        let links = links.map_while(Result::ok).filter_map(|(key, _)| LinkKey::decode(&key)).take(PATHS_MAX);
+        let heading = format!("Some rows of the table `{table}`. Up to {PATHS_MAX} files that may be affected:");
+        std::iter::once(heading).chain(links.map(|link| format!("  {}", self.path(link.parent, &link.name)))).collect()
+    }
+
+    /// Returns the path that a change affects, as far as this store knows it.
+    pub fn path_of(&self, change: &Change) -> Option<String> {
+        let lin = match change {
+            Change::Create(create) => return Some(self.path(create.parent, &create.name)),
+            Change::Rename(rename) => return Some(self.path(rename.to_parent, &rename.to_name)),
+            Change::Link { parent, name, .. } | Change::Remove { parent, name, .. } => {
+                return Some(self.path(*parent, name));
+            }
+            Change::Append(append) => append.lin,
+            Change::Write { lin, .. }
+            | Change::WriteInline { lin, .. }
+            | Change::Patch { lin, .. }
+            | Change::ClearRange { lin, .. }
+            | Change::SetAttributes { lin, .. }
+            | Change::SetXattr { lin, .. }
+            | Change::RemoveXattr { lin, .. } => *lin,
+            _ => return None,
+        };
+        let (parent, name) = self.view()?.links(lin).ok()?.pop()?;
+        Some(self.path(parent, &name))
+    }
+
+    fn path(&self, parent: Lin, name: &Name) -> String {
+        match self.view().and_then(|view| view.directory_path(parent).ok()?) {
+            Some(directory) => format!("{}/{name}", String::from_utf8_lossy(&directory).trim_end_matches('/')),
+            None => format!("<inode {parent}>/{name}"),
+        }
+    }
+
+    fn view(&self) -> Option<View> {
+        View::new(Arc::clone(&self.database)).ok()
+    }
+}
+
+fn link_of(key: &[u8], value: &[u8]) -> Result<Pair, StoreError> {
+    let EntryKey { parent, name } = decode_key(Family::Dentry, key)?;
+    let entry: Stamped<EntryRow> = decode_row(Family::Dentry, key, value)?;
+    let link = Stamped { revision: entry.revision, row: Present };
+    Ok((LinkKey { lin: entry.row.lin, parent, name }.encode(), rows::encode(&link)))
+}
+
+/// The store that receives the copy.
+struct Output {
+    database: Database,
+    batch: WriteBatch,
+}
+
+impl Output {
+    fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        self.batch.put_cf(self.database.family(family), key, value);
+        if self.batch.size_in_bytes() < BATCH_BYTES { Ok(()) } else { self.write() }
+    }
+
+    fn write(&mut self) -> Result<(), StoreError> {
+        self.database.write(std::mem::take(&mut self.batch))
+    }
+}
