@@ -149,6 +149,29 @@ pub enum ConsensusError {
         /// The last purged entry.
         purged: u64,
     },
+    /// The log or state is damaged, and only a [`crate::Salvage`] can continue.
+    #[error(
+        "the metadata is damaged, and this node knows of no other voter that has it ({reason}). Run holdfastd with its \
+         usual --config or --data-dir and with --repair; see docs/runbooks.md"
+    )]
+    NeedsRepair { reason: String },
+    /// Both copies of the vote are damaged, so the member could vote twice in one term.
+    #[error(
+        "{} and its second copy are damaged, so this node must not vote again. Move its data directory aside, and join \
+         it with a new token; see docs/runbooks.md",
+        path.display()
+    )]
+    VoteLost { path: PathBuf },
+    /// A [`crate::Salvage`] is not needed.
+    #[error("the repair was refused: {reason}")]
+    RepairRefused { reason: &'static str },
+    /// No consistent state can be saved.
+    #[error("too little of the metadata is intact for a repair, and nothing has changed ({reason})")]
+    BeyondRepair {
+        reason: String,
+        /// What is unreadable, in lines for an administrator.
+        losses: Vec<String>,
+    },
     /// The options are inconsistent.
     #[error("invalid consensus options: {reason}")]
     Options { reason: String },
@@ -179,15 +202,28 @@ impl ConsensusError {
             | Self::Superseded
             | Self::ChangeInProgress { .. }
             | Self::AlreadyInitialized { .. }
+            | Self::RepairRefused { .. }
             | Self::LogExists { .. } => ErrorKind::Conflict,
             Self::UnknownVersion { .. } => ErrorKind::Unsupported,
             Self::LogLost { .. }
             | Self::EntriesLost { .. }
             | Self::MarkerLost { .. }
             | Self::ForeignDir { .. }
+            | Self::NeedsRepair { .. }
+            | Self::VoteLost { .. }
+            | Self::BeyondRepair { .. }
             | Self::StateBehindLog { .. } => ErrorKind::Corrupt,
             Self::Log(error) => error.kind(),
             Self::State(error) => error.kind(),
+        }
+    }
+
+    /// Returns whether the error shows damage to this member's files, for which [`crate::heal`] is the next step.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Log(error) => error.is_damage(),
+            Self::State(error) => error.damage().is_some(),
+            other => matches!(other, Self::EntriesLost { .. } | Self::StateBehindLog { .. }),
         }
     }
 

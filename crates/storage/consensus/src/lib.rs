@@ -6,6 +6,7 @@
 //! | module | role |
 //! | --- | --- |
 //! | `member` | the running member: startup, [`Handle`], routing to the leader, message server, log purging |
+//! | `repair` | replacing a damaged log or state while the member is stopped |
 //! | `propose` | group commit, and forwarding from followers |
 //! | `read` | read index batching and leader leases |
 //! | `leader` | leadership transfer, stall detection, membership changes |
@@ -40,6 +41,7 @@ mod options;
 mod propose;
 mod raft;
 mod read;
+mod repair;
 mod snapshot;
 mod state;
 
@@ -54,6 +56,7 @@ pub use net::{MessageKind, Transport, TransportError};
 pub use options::{Batching, Options, Retention, Timing};
 pub use raft::RequestResult;
 pub use raft::status::{Member, Role, Status, Vote};
+pub use repair::{Damage, Salvage, heal};
 #[doc(hidden)]
 pub use snapshot::{BareSnapshot, BareState};
 pub use state::StateError;

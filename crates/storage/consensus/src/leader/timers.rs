@@ -17,6 +17,7 @@ use types::NodeId;
 use crate::Role;
 use crate::apply::Raft;
 use crate::leader::LeaderTransfer;
+use crate::member::rollback::ElectionGate;
 use crate::options::Timing;
 use crate::raft::{Fatal, Status, status_of};
 
@@ -27,6 +28,7 @@ const DISTANT_HEARTBEATS: u32 = 40;
 #[derive(Clone)]
 pub(crate) struct Timers {
     pub node: NodeId,
+    pub election_gate: ElectionGate,
     pub raft: Raft,
     pub leader_transfer: LeaderTransfer,
     pub clock: Clock,
@@ -68,7 +70,7 @@ impl Timers {
             let heard = self.raft.with_raft_state(|state| state.vote_last_modified()).await?;
             let silence = heard.map_or(Duration::ZERO, |heard| heard.elapsed());
             let remaining = campaign_delay(&self.status(), self.timing).map(|delay| delay.saturating_sub(silence));
-            if remaining == Some(Duration::ZERO) {
+            if remaining == Some(Duration::ZERO) && self.election_gate.is_open() {
                 self.raft.trigger().elect(true).await?;
             }
             self.clock.sleep(remaining.filter(|left| !left.is_zero()).unwrap_or(self.timing.election_max)).await;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use runtime::FileError;
+use runtime::{FileError, FileOperation};
 use thiserror::Error;
 use types::ErrorKind;
 
@@ -14,7 +14,7 @@ pub enum LogError {
     #[error(transparent)]
     File(#[from] FileError),
     /// Previously synced data is corrupt.
-    #[error("{} has corrupt synced data at byte {offset}: rebuild this node from the others", path.display())]
+    #[error("{} has corrupt synced data at byte {offset}", path.display())]
     Damaged {
         /// The segment.
         path: PathBuf,
@@ -68,6 +68,14 @@ impl LogError {
             Self::Damaged { .. } | Self::Gap { .. } | Self::Missing { .. } => ErrorKind::Corrupt,
             Self::Foreign { .. } => ErrorKind::Unsupported,
             Self::NotConsecutive { .. } | Self::TooLarge { .. } => ErrorKind::Internal,
+        }
+    }
+
+    /// Returns whether the error shows that a file of the log is damaged.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::File(error) => error.operation == FileOperation::Read && error.is_eio(),
+            other => matches!(other, Self::Damaged { .. } | Self::Foreign { .. } | Self::Gap { .. }),
         }
     }
 }

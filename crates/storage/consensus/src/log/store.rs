@@ -21,6 +21,8 @@ use super::LogError;
 use super::committed_file::CommittedFile;
 use super::entry::{from_record, to_record};
 use super::journal::{Journal, SharedTable, numbers_in};
+use super::scrub::LogScrubber;
+use super::segment::{SEGMENT_HEADER_LENGTH, decode_header, path_of};
 use super::tail::TailCache;
 use super::vote_file::{VoteFile, VoteRecord};
 use super::writer::{Command, QUEUE, Writer};
@@ -55,6 +57,7 @@ struct Shared {
     hinted: Arc<AtomicU64>,
     writer: mpsc::Sender<Command>,
     progress: BusyTimer,
+    scrubber: LogScrubber,
 }
 
 /// The parameters of [`LogStore::open`].
@@ -78,6 +81,29 @@ impl LogDir {
         VoteFile::new(files, self.vote.clone(), node).write(None)
     }
 
+    /// Returns the directory in which a repair prepares the segments that replace the damaged ones.
+    pub fn replacement(&self) -> PathBuf {
+        self.segments.with_extension("new")
+    }
+
+    /// Puts the prepared segments in place, if a repair has moved the damaged ones away. Blocks.
+    pub fn finish_replacement(&self, files: &Files) -> Result<(), LogError> {
+        if !files.exists(&self.segments)? && files.exists(&self.replacement())? {
+            files.rename(&self.replacement(), &self.segments)?;
+            files.sync_dir(self.segments.parent().unwrap_or(&self.segments))?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the header of some segment names `node`. Blocks.
+    pub fn belongs_to(&self, files: &Files, node: NodeId) -> bool {
+        let header = |number: u64| -> Result<Vec<u8>, runtime::FileError> {
+            files.open_read(&path_of(&self.segments, number))?.read_exact_at(0, SEGMENT_HEADER_LENGTH)
+        };
+        let mut numbers = numbers_in(files, &self.segments).unwrap_or_default().into_iter();
+        numbers.any(|number| header(number).is_ok_and(|bytes| decode_header(&bytes, node).is_some()))
+    }
+
     /// Returns the first required path that is missing. Blocks.
     pub fn missing(&self, files: &Files) -> Result<Option<&Path>, LogError> {
         if !files.exists(&self.segments)? || numbers_in(files, &self.segments)?.is_empty() {
@@ -93,13 +119,15 @@ impl LogStore {
         let LogOptions { node, segment_bytes, files, clock, tasks, metrics } = options;
         let journal = Journal::open(&files, &dir.segments, node, segment_bytes)?;
         let vote_file = VoteFile::new(&files, dir.vote.clone(), node);
-        let vote = vote_file.read()?.map(Vote::from);
         let (committed_file, committed) = CommittedFile::open(&files, &dir.committed)?;
         let table = journal.table();
         let (first, last, purged) = {
             let table = table.read();
             (table.first(), table.last(), table.purged)
         };
+        vote_file.heal(last)?;
+        let vote = vote_file.read()?.map(Vote::from);
+        let scrubber = LogScrubber::new(Arc::clone(&table), vote_file.clone());
         if let Some(purged) = purged {
             metrics.publish_purged(purged.index);
         }
@@ -132,8 +160,14 @@ impl LogStore {
             hinted,
             writer,
             progress: shared_progress,
+            scrubber,
         };
         Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// Returns a handle that verifies the log, and does not keep its writer running.
+    pub fn scrubber(&self) -> LogScrubber {
+        self.shared.scrubber.clone()
     }
 
     /// Returns the last purged position.
@@ -209,7 +243,7 @@ impl LogStore {
             let stale = self.shared.table.read().truncations != truncations || self.shared.tail.read().purged != purged;
             match read {
                 Err(_) if stale => {}
-                other => return other,
+                other => return other.inspect_err(|error| self.shared.scrubber.observe(error)),
             }
         }
     }

@@ -1,12 +1,15 @@
-//! The persistent vote, replaced atomically and synced before the vote is granted.
+//! The persistent vote, replaced atomically and synced before the vote is granted, together with its second copy.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use runtime::Files;
 use types::NodeId;
 
 use super::LogError;
 use super::fields::{put_u32, put_u64, take_u32, take_u64};
+use crate::raft::position::Position;
 
 const MAGIC: [u8; 4] = *b"HFLV";
 pub(crate) const VERSION: u8 = 1;
@@ -25,16 +28,29 @@ pub(super) struct VoteFile {
     files: Files,
     path: PathBuf,
     node: NodeId,
+    /// Keeps a scrub from restoring the file while a vote is being written.
+    lock: Arc<Mutex<()>>,
 }
 
 impl VoteFile {
     pub fn new(files: &Files, path: PathBuf, node: NodeId) -> Self {
-        Self { files: files.clone(), path, node }
+        Self { files: files.clone(), path, node, lock: Arc::default() }
     }
 
     /// Durably replaces the vote. `None` means that this node has never voted.
     pub fn write(&self, vote: Option<VoteRecord>) -> Result<(), LogError> {
-        Ok(self.files.write_atomic(&self.path, &self.encode(vote), 0o600)?)
+        let _lock = self.lock.lock();
+        Ok(self.files.write_mirrored(&self.path, &self.encode(vote))?)
+    }
+
+    /// Restores either copy from the other, and returns the bytes checked. Release 0.2.0 writes only the first copy, so a
+    /// second one from before the term of the log's `last` entry is not used.
+    pub fn heal(&self, last: Option<Position>) -> Result<u64, LogError> {
+        let _lock = self.lock.lock();
+        let is_recent = |vote: Option<VoteRecord>| vote.map_or(0, |vote| vote.term) >= last.map_or(0, |last| last.term);
+        let is_damaged =
+            |bytes: &[u8], copy: &[u8]| self.decode(bytes).is_none() && self.decode(copy).is_some_and(is_recent);
+        Ok(self.files.heal_mirrored(&self.path, is_damaged)?)
     }
 
     pub fn encode(&self, vote: Option<VoteRecord>) -> Vec<u8> {
@@ -88,5 +104,11 @@ mod tests {
         bytes[17] ^= 4;
         files.write_atomic(&file.path, &bytes, 0o600).unwrap();
         assert!(matches!(file.read(), Err(LogError::Foreign { .. })), "a flipped bit");
+        file.heal(Some(Position { term: 9, leader: 2, index: 5 })).unwrap();
+        assert_eq!(file.read().unwrap(), Some(vote));
+
+        files.write_atomic(&file.path, &bytes, 0o600).unwrap();
+        file.heal(Some(Position { term: 10, leader: 2, index: 6 })).unwrap();
+        assert!(file.read().is_err(), "the second copy is out of date");
     }
 }

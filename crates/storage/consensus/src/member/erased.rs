@@ -10,6 +10,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use types::Request;
 
+use crate::log::LogScrubber;
 use crate::member::LocalMember;
 use crate::raft::{Change, RequestResult};
 use crate::read::ReadBatcher;
@@ -21,6 +22,7 @@ type Pending<'a, T> = BoxFuture<'a, Result<T, ConsensusError>>;
 /// The operations behind [`crate::Handle`], which documents them.
 pub(crate) trait DynMember: Send + Sync {
     fn store(&self) -> &StateStore;
+    fn log_scrubber(&self) -> &LogScrubber;
     fn status(&self) -> Status;
     fn is_leader(&self) -> bool;
     fn rollback(&self) -> Option<crate::Rollback>;
@@ -39,6 +41,10 @@ pub(crate) trait DynMember: Send + Sync {
 impl DynMember for LocalMember {
     fn store(&self) -> &StateStore {
         &self.store
+    }
+
+    fn log_scrubber(&self) -> &LogScrubber {
+        &self.log_scrubber
     }
 
     fn status(&self) -> Status {

@@ -19,6 +19,7 @@ use crate::member::start::Stopped;
 use crate::raft::payload::{self, EncodedRequests};
 use crate::raft::position::Position;
 use crate::raft::{Entry, EntryPayload, LeaderId, Membership, Payload, Vote};
+use crate::repair::Incomplete;
 
 /// More than three decades of an election every second.
 const TERMS_PER_GENERATION: u64 = 1_000_000_000;
@@ -28,7 +29,17 @@ pub(super) const fn generation(vote: &Vote) -> u64 {
     vote.leader_id.term / TERMS_PER_GENERATION
 }
 
+/// Returns the term in which a member that has seen `term` forces a new group.
+pub(crate) const fn next_generation(term: u64) -> u64 {
+    (term / TERMS_PER_GENERATION + 1) * TERMS_PER_GENERATION
+}
+
 impl Stopped {
+    /// Returns whether a repair has discarded the state, and the member has not caught up with a leader since.
+    pub fn has_lost_state(&self) -> bool {
+        self.incomplete.is_some_and(|incomplete| incomplete.has_lost_state)
+    }
+
     /// Returns the state after the last entry that is known to be committed.
     pub fn view(&self) -> Result<View, ConsensusError> {
         Ok(self.machine.store.view()?)
@@ -58,6 +69,10 @@ impl Stopped {
         let term = (current + u64::from(!self.is_forcing())) * TERMS_PER_GENERATION;
         let vote = Vote { leader_id: LeaderId { term, node_id: node.get() }, committed: true };
         self.log.save_vote(&vote).await.map_err(failed)?;
+        if self.incomplete.take().is_some() {
+            let (files, dir) = (self.context.files.clone(), self.options.dir.clone());
+            blocking(move || Incomplete::remove(&files, &dir)).await.map_err(ConsensusError::from)?;
+        }
 
         let nodes = BTreeMap::from([(node.get(), BasicNode::new(&self.options.address))]);
         let membership = Membership::new(vec![BTreeSet::from([node.get()])], nodes).map_err(failed)?;

@@ -12,7 +12,7 @@ use crate::member::erased::DynMember;
 use crate::member::route::ReadMode;
 use crate::raft::{Change, RequestResult};
 use crate::read::ReadBatcher;
-use crate::{ConsensusError, Status};
+use crate::{ConsensusError, Damage, Status};
 
 /// A handle to the local member of the Raft group; cheap to clone.
 #[derive(Clone)]
@@ -160,9 +160,24 @@ impl Handle {
         self.member.status()
     }
 
-    /// Returns `None` unless this member has found, since it started, that its directory is an older copy.
+    /// Returns `None` unless this member has found, since it started, that its directory is an older copy, or has
+    /// started without the entries that a repair had discarded.
     pub fn rollback(&self) -> Option<crate::Rollback> {
         self.member.rollback()
+    }
+
+    /// Verifies the state store, the log and the vote as they are on the disk, and returns the bytes checked. Blocks.
+    ///
+    /// # Errors
+    /// A file is damaged, which [`Handle::damage`] then reports too, or the store cannot be flushed.
+    pub fn scrub(&self) -> Result<u64, ConsensusError> {
+        Ok(self.member.store().scrub()? + self.member.log_scrubber().scrub()?)
+    }
+
+    /// Returns the damage that a scrub, a read, an apply or a snapshot transfer has found since this member started.
+    /// [`crate::heal`] repairs it once the member has stopped.
+    pub fn damage(&self) -> Option<Damage> {
+        self.member.store().damage().map(Damage::State).or_else(|| self.member.log_scrubber().damage().map(Damage::Log))
     }
 
     /// Returns whether this node believes it is the leader.

@@ -1,7 +1,7 @@
 //! The running member, which connects all other parts of the crate.
 
 mod erased;
-mod force;
+pub(crate) mod force;
 mod handle;
 mod monitor;
 mod purge;
@@ -28,12 +28,14 @@ pub use self::handle::Handle;
 use crate::apply::Raft;
 use crate::error::stopped;
 use crate::leader::{LeaderTransfer, MembershipChanger, membership};
+use crate::log::LogScrubber;
 use crate::member::route::{LeaderRequest, LeaderResponse, ReadMode, Retry};
 use crate::metrics::Metrics;
 use crate::propose::{Batcher, Forwarder};
 use crate::raft::payload::EncodedRequests;
 use crate::raft::{Change, Rejection, RequestResult, Status, status_of};
 use crate::read::{Lease, ReadBatcher};
+use crate::repair::Incomplete;
 use crate::snapshot::SnapshotReceiver;
 use crate::state::StateStore;
 use crate::{ConsensusError, Options, Transport};
@@ -63,6 +65,9 @@ pub(crate) struct LocalMember {
     pub votes_from: Instant,
     pub election_gate: rollback::ElectionGate,
     pub marks: Arc<rollback::Marks>,
+    /// What a repair had discarded when the member started.
+    pub incomplete: Option<Incomplete>,
+    pub log_scrubber: LogScrubber,
     pub rollback: parking_lot::Mutex<Option<rollback::Rollback>>,
     /// The index after the last applied entry.
     pub applied_end: watch::Receiver<u64>,

@@ -9,6 +9,9 @@
 //!
 //! A rolled-back member does vote for a candidate that has the newest log of all voters, or a group in which most were
 //! rolled back would never have a leader. Reaching the mark is not enough: the member acknowledged later entries too.
+//!
+//! A member whose [repair](crate::repair) has discarded entries is in the same position, but knows where its log ended. It
+//! votes as it would have with that log.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,6 +31,7 @@ use crate::log::LogStore;
 use crate::net::message::{MarkResponse, Message, Response, decode_response, encode_message};
 use crate::raft::VoteRequest;
 use crate::raft::position::Position;
+use crate::repair::Incomplete;
 use crate::{ConsensusError, LogError, MessageKind};
 
 /// How often a member announces its mark. A copy that is younger may go unnoticed.
@@ -35,7 +39,7 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 /// Far more than the voters of a group. Beyond it, the lowest mark is forgotten.
 const MARKS_MAX: usize = 256;
 
-/// The progress of a member that has found its directory to be an older copy.
+/// The progress of a member that has found its directory to be an older copy, or whose repair has discarded entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rollback {
     /// It may still lack entries that it had acknowledged.
@@ -110,12 +114,16 @@ fn is_covered(voter: &MarkResponse, candidate: Option<Position>, voters: &[u64])
 
 impl LocalMember {
     /// Starts the task that opens the election gate and then announces marks. `log_end` is the last index at startup.
-    pub(super) fn watch_for_rollback(self: &Arc<Self>, log: LogStore, log_end: u64) {
+    pub(super) fn watch_for_rollback(self: &Arc<Self>, log: LogStore, log_end: u64, files: Files) {
         let member = Arc::clone(self);
         let shutdown = self.tasks.shutdown();
         self.tasks.spawn("raft-marks", OnError::Log, async move {
             let watch = async {
-                member.check_marks(log_end).await;
+                if member.incomplete.is_some() {
+                    member.complete_repair(files).await;
+                } else {
+                    member.check_marks(log_end).await;
+                }
                 member.announce_marks(&log, log_end).await;
             };
             shutdown.unless_cancelled(watch).await;
@@ -127,11 +135,14 @@ impl LocalMember {
         if self.election_gate.is_open() {
             return true;
         }
+        let candidate = request.last_log_id.map(Position::from);
+        if let Some(incomplete) = self.incomplete {
+            return incomplete.admits(candidate);
+        }
         if self.rollback.lock().is_none() {
             return false;
         }
         let voters = self.voter_ids();
-        let candidate = request.last_log_id.map(Position::from);
         let responses = self.exchange_marks(0).await;
         responses.iter().all(|response| response.as_ref().is_some_and(|voter| is_covered(voter, candidate, &voters)))
     }
@@ -195,6 +206,23 @@ impl LocalMember {
         if let Some(rollback) = self.rollback.lock().as_mut() {
             *rollback = Rollback::CaughtUp;
         }
+    }
+
+    /// Opens the election gate once this member durably has what a repair had discarded.
+    async fn complete_repair(&self, files: Files) {
+        self.catch_up().await;
+        let (store, dir) = (self.store.clone(), self.options.dir.clone());
+        let record = move || {
+            store.flush()?;
+            Ok::<_, ConsensusError>(Incomplete::remove(&files, &dir)?)
+        };
+        match blocking(record).await {
+            Ok(()) => tracing::info!("the repair is complete: this node has caught up"),
+            Err(error) => tracing::warn!(%error, "cannot record that the repair is complete"),
+        }
+        self.raft.runtime_config().elect(true);
+        self.election_gate.set(true);
+        *self.rollback.lock() = Some(Rollback::CaughtUp);
     }
 
     /// Waits until this member has everything that the group has committed.

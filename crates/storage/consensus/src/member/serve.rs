@@ -151,7 +151,7 @@ impl LocalMember {
 
     async fn install(&self, vote: Vote, transfer: u64) -> Result<Response, ConsensusError> {
         let receiver = self.receiver.clone();
-        let Some(received) = blocking(move || receiver.finish(transfer)).await? else {
+        let Some(received) = blocking(move || receiver.finish_verified(transfer)).await? else {
             return Ok(Response::Installed(None));
         };
         let snapshot = snapshot_of(received)?;

@@ -15,13 +15,14 @@ use crate::log::{LogDir, LogOptions, LogStore};
 use crate::member::LocalMember;
 use crate::member::monitor::monitor_core;
 use crate::member::purge::{Flush, LogPurger};
-use crate::member::rollback::Marks;
+use crate::member::rollback::{Marks, Rollback};
 use crate::metrics::{LogMetrics, Metrics};
 use crate::net::Network;
 use crate::propose;
 use crate::propose::ForwardSender;
 use crate::raft::BusyTimer;
 use crate::read::{Lease, ReadBatcher, leader_round};
+use crate::repair::{Incomplete, record_membership};
 use crate::snapshot::{LaggingMembers, SnapshotCache, SnapshotReceiver};
 use crate::state::StateStore;
 use crate::{ConsensusError, Handle, Options, Timing, Transport};
@@ -81,8 +82,9 @@ pub struct Stopped {
     pub(super) options: Options,
     pub(super) log: LogStore,
     pub(super) machine: StateMachine,
-    config: Arc<Config>,
-    context: Context,
+    pub(super) incomplete: Option<Incomplete>,
+    pub(super) context: Context,
+    config: Config,
     cache: SnapshotCache,
     applying: BusyTimer,
 }
@@ -90,17 +92,19 @@ pub struct Stopped {
 impl Stopped {
     /// Performs the first half of [`start`].
     pub async fn open(options: Options, context: Context) -> Result<Self, ConsensusError> {
-        let config = Arc::new(config(&options)?);
+        let config = config(&options)?;
         let context = Context { tasks: context.tasks.child("consensus"), ..context };
         let log_config = options.clone();
         let log_context = context.clone();
         let (log, store) = blocking(move || open(&log_config, &log_context)).await?;
+        let (files, dir) = (context.files.clone(), options.dir.clone());
+        let incomplete = blocking(move || Incomplete::read(&files, &dir)).await?;
         let metrics = Metrics::new(&context.metrics);
         let cache = SnapshotCache::new(context.clock.clone());
         let applying = BusyTimer::default();
         let mut machine = StateMachine::new(store, cache.clone(), context.clock.clone(), metrics, applying.clone())?;
         apply_committed(&log, &mut machine).await?;
-        Ok(Self { options, log, machine, config, context, cache, applying })
+        Ok(Self { options, log, machine, incomplete, config, context, cache, applying })
     }
 
     /// Joins the protocol.
@@ -114,7 +118,9 @@ pub(crate) async fn start_with_flush(
     member: Stopped,
     flush: impl FnOnce(StateStore) -> Flush,
 ) -> Result<Handle, ConsensusError> {
-    let Stopped { options, log, machine, config, context, cache, applying } = member;
+    let Stopped { options, log, machine, incomplete, config, context, cache, applying } = member;
+    // A log that is being replayed may name this member as the only voter, who needs no one's vote.
+    let config = Arc::new(Config { enable_elect: incomplete.is_none(), ..config });
     let Context { tasks, clock, files, transport, .. } = context;
     let store = machine.store.clone();
     let metrics = machine.metrics.clone();
@@ -131,7 +137,8 @@ pub(crate) async fn start_with_flush(
     let raft = Raft::new(node.get(), config, network, log.clone(), machine).await.map_err(|fatal| stopped(&fatal))?;
 
     let leader = monitor_core(&tasks, &raft);
-    let receiver = Arc::new(SnapshotReceiver::new(files, store.clone(), clock.clone(), options.reserve_bytes));
+    record_membership(&tasks, &raft, files.clone(), options.dir.clone());
+    let receiver = Arc::new(SnapshotReceiver::new(files.clone(), store.clone(), clock.clone(), options.reserve_bytes));
     let purger = LogPurger {
         retention,
         raft: raft.clone(),
@@ -153,8 +160,15 @@ pub(crate) async fn start_with_flush(
         timing,
     }
     .start(&tasks);
-    Timers { node, raft: raft.clone(), leader_transfer: leader_transfer.clone(), clock: clock.clone(), timing }
-        .start(&tasks);
+    Timers {
+        node,
+        election_gate: election_gate.clone(),
+        raft: raft.clone(),
+        leader_transfer: leader_transfer.clone(),
+        clock: clock.clone(),
+        timing,
+    }
+    .start(&tasks);
     let proposer = propose::start(&tasks, raft.clone(), clock.clone(), options.batching, metrics.clone());
     let forwarder = ForwardSender::new(&options, &raft, &leader, &transport, &metrics).start(&tasks, &clock);
     let leader_rounds = leader_rounds(&tasks, &raft, &clock, timing);
@@ -163,7 +177,9 @@ pub(crate) async fn start_with_flush(
     let member = Arc::new(LocalMember {
         election_gate,
         marks,
-        rollback: parking_lot::Mutex::default(),
+        incomplete,
+        log_scrubber: log.scrubber(),
+        rollback: parking_lot::Mutex::new(incomplete.map(|_| Rollback::CatchingUp)),
         votes_from: clock.now() + timing.election_min,
         options,
         clock,
@@ -183,7 +199,7 @@ pub(crate) async fn start_with_flush(
         applied_end,
         read_requested,
     });
-    member.watch_for_rollback(log, log_end);
+    member.watch_for_rollback(log, log_end, files);
     Ok(Handle::new(member))
 }
 
@@ -242,7 +258,7 @@ fn open(options: &Options, context: &Context) -> Result<(LogStore, StateStore), 
         tasks,
         metrics: LogMetrics::new(&metrics),
     };
-    let log = open_log(options, log_options)?;
+    let log = LogStore::open(&check_log(options, &context.files)?, log_options)?;
     let store = StateStore::open(&context.files, &state)?;
     let applied = store.applied()?.position.map(|position| position.index);
     check_committed(&log, applied, options)?;
@@ -267,27 +283,41 @@ fn check_committed(log: &LogStore, applied: Option<u64>, options: &Options) -> R
     }
 }
 
-/// Opens the log after checking it against the marker.
+/// Checks the log against the marker, and returns its paths. Blocks.
 ///
 /// Both were created before the node could vote, so a member that lacks either may have lost a vote
 /// (docs/protocols/storage-cluster.md#node-identity).
-fn open_log(options: &Options, log_options: LogOptions) -> Result<LogStore, ConsensusError> {
-    let files = log_options.files.clone();
+pub(crate) fn check_log(options: &Options, files: &Files) -> Result<LogDir, ConsensusError> {
     let dir = LogDir::new(&options.dir);
-    let missing = dir.missing(&files)?.map(Path::to_owned);
-    match read_marker(&files, &options.marker)? {
+    dir.finish_replacement(files)?;
+    restore_marker(options, files, &dir)?;
+    let missing = dir.missing(files)?.map(Path::to_owned);
+    match read_marker(files, &options.marker)? {
         Some(found) if found != options.node => {
             Err(ConsensusError::ForeignDir { node: options.node, found, marker: options.marker.clone() })
         }
         Some(node) => match missing {
             Some(missing) => Err(ConsensusError::LogLost { node, missing }),
-            None => Ok(LogStore::open(&dir, log_options)?),
+            None => Ok(dir),
         },
         None => Err(match missing {
             Some(missing) => ConsensusError::LogLost { node: options.node, missing },
             None => ConsensusError::MarkerLost { marker: options.marker.clone() },
         }),
     }
+}
+
+/// Rewrites a marker that contradicts the log. It has no checksum, whereas the segments' headers do.
+fn restore_marker(options: &Options, files: &Files, dir: &LogDir) -> Result<(), ConsensusError> {
+    let is_wrong = match read_marker(files, &options.marker) {
+        Ok(found) => found.is_some_and(|found| found != options.node),
+        Err(error) => error.is_damage(),
+    };
+    if is_wrong && dir.belongs_to(files, options.node) {
+        tracing::error!(path = %options.marker.display(), "rewriting a damaged file");
+        write_marker(files, &options.marker, options.node)?;
+    }
+    Ok(())
 }
 
 const MARKER: &str = "this node has a Raft log; node ";

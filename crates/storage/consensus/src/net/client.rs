@@ -168,8 +168,9 @@ impl Peer {
         let mut guard =
             self.network.lagging.begin_transfer(self.node, checkpoint.position().map_or(0, |last| last.index));
         let described = Arc::clone(checkpoint);
-        let manifest =
-            blocking(move || described.manifest().cloned()).await.map_err(|error| Unreachable::new(&error))?;
+        let manifest = blocking(move || described.verify().and_then(|_| described.manifest().cloned()))
+            .await
+            .map_err(|error| Unreachable::new(&error))?;
         let offer = Message::Offer { vote, manifest: manifest.clone() };
         let response = self.call_snapshot(offer).await?;
         guard.mark_accepted();

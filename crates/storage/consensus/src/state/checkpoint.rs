@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use namespace::ClosedStore;
+use parking_lot::Mutex;
 use runtime::{File, Files};
 use serde::{Deserialize, Serialize};
 use tracing::{error, warn};
@@ -35,6 +37,10 @@ pub(crate) struct Checkpoint {
     /// Whether it was received from the leader, in which case it has no other readers.
     is_received: bool,
     is_moved: AtomicBool,
+    /// The size in bytes, once the checksums have been verified. Locked during the verification.
+    verified: Mutex<Option<u64>>,
+    /// Shared with the store whose tables the checkpoint links.
+    damage: Arc<OnceLock<String>>,
 }
 
 /// The description of a snapshot, sent in the offer.
@@ -56,9 +62,16 @@ pub(crate) struct FileEntry {
 
 impl Checkpoint {
     /// Takes ownership of a newly created checkpoint directory.
-    pub fn open(files: &Files, dir: &Path, applied: AppliedState) -> Result<Self, StateError> {
+    pub fn open(
+        files: &Files,
+        dir: &Path,
+        applied: AppliedState,
+        damage: Arc<OnceLock<String>>,
+    ) -> Result<Self, StateError> {
         let names = files.list(dir)?.into_iter().map(|entry| entry.name.to_string_lossy().into_owned()).collect();
-        Ok(Self::new(files, dir, applied, names))
+        let mut checkpoint = Self::new(files, dir, applied, names);
+        checkpoint.damage = damage;
+        Ok(checkpoint)
     }
 
     /// Takes ownership of the directory of a received snapshot.
@@ -83,7 +96,29 @@ impl Checkpoint {
             is_used: AtomicBool::new(false),
             is_received: false,
             is_moved: AtomicBool::new(false),
+            verified: Mutex::default(),
+            damage: Arc::default(),
         }
+    }
+
+    /// Verifies RocksDB's checksums once, and returns the size in bytes. The digests of a transfer would only confirm
+    /// that damage was copied faithfully. Blocks.
+    pub fn verify(&self) -> Result<u64, StateError> {
+        let mut verified = self.verified.lock();
+        if let Some(reason) = self.damage.get() {
+            return Err(StateError::Damaged { reason: reason.clone() });
+        }
+        if let Some(bytes) = *verified {
+            return Ok(bytes);
+        }
+        let result = verify_store(&self.files, &self.dir);
+        self.mark_used();
+        if let Some(reason) = result.as_ref().err().and_then(StateError::damage) {
+            error!(reason, "the state in a checkpoint is damaged");
+            self.damage.get_or_init(|| reason);
+        }
+        *verified = result.as_ref().ok().copied();
+        result
     }
 
     /// Reuses the SST digests of an earlier checkpoint of the same store; SSTs are immutable and their names unique.
@@ -207,6 +242,18 @@ impl Drop for Checkpoint {
             warn!(%error, "cannot remove snapshot directory; it will be removed at the next start");
         }
     }
+}
+
+/// Verifies the checksums of a store that no one writes, reading it from the disk. Returns its size in bytes. Blocks.
+pub(crate) fn verify_store(files: &Files, dir: &Path) -> Result<u64, StateError> {
+    let mut bytes = 0;
+    for entry in files.list(dir)? {
+        let file = files.open_read(&entry.path)?;
+        file.evict_cached()?;
+        bytes += file.len()?;
+    }
+    ClosedStore::open(dir)?.verify()?;
+    Ok(bytes)
 }
 
 /// Hashes the first `length` bytes of a file. Blocks.

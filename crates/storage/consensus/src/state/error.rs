@@ -17,6 +17,12 @@ pub enum StateError {
     /// The `namespace` store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// An earlier read found a damaged file.
+    #[error("the state store is damaged: {reason}")]
+    Damaged {
+        /// The file and its fault.
+        reason: String,
+    },
     /// The `CURRENT` file is invalid.
     #[error("{} does not name a state store", path.display())]
     Pointer {
@@ -75,7 +81,20 @@ impl StateError {
             Self::Store(error) => error.kind(),
             Self::Payload { .. } => ErrorKind::Unsupported,
             Self::SnapshotTaken => ErrorKind::Internal,
-            Self::Pointer { .. } | Self::Position | Self::WrongState { .. } | Self::Chunk { .. } => ErrorKind::Corrupt,
+            Self::Damaged { .. }
+            | Self::Pointer { .. }
+            | Self::Position
+            | Self::WrongState { .. }
+            | Self::Chunk { .. } => ErrorKind::Corrupt,
+        }
+    }
+
+    /// Describes the damage, if the error shows that a file of the store is damaged.
+    pub(crate) fn damage(&self) -> Option<String> {
+        match self {
+            Self::Store(error) => error.damage(),
+            Self::Damaged { reason } => Some(reason.clone()),
+            _ => None,
         }
     }
 }

@@ -6,8 +6,8 @@ mod checkpoint;
 mod error;
 mod store;
 
-pub(crate) use checkpoint::{Checkpoint, FileEntry, Manifest, digest_of};
+pub(crate) use checkpoint::{Checkpoint, FileEntry, Manifest, digest_of, verify_store};
 pub use error::StateError;
-pub(crate) use store::StateStore;
+pub(crate) use store::{AppliedState, StateStore, StoreDirs, applied_state};
 #[cfg(feature = "fuzzing")]
 pub(crate) use store::{decode_pointer, encode_pointer};

@@ -5,12 +5,12 @@
 //! needs the space. After a crash `CURRENT` names one of the two, and startup removes the other.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use namespace::{Store, View};
 use parking_lot::{Mutex, RwLock};
 use runtime::Files;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use super::{Checkpoint, StateError};
 use crate::raft::position::{self, MembershipRecord, Position};
@@ -26,6 +26,8 @@ struct Shared {
     dir: PathBuf,
     current: RwLock<Store>,
     dirs: Mutex<Directories>,
+    /// The first damage that the verification of a checkpoint has found.
+    damage: Arc<OnceLock<String>>,
 }
 
 /// Directory numbering. Its lock is held during an installation.
@@ -34,6 +36,13 @@ struct Directories {
     /// The previous store, until it is removed.
     old: Option<u64>,
     checkpoints: u64,
+}
+
+/// The directories of a store that is not open.
+pub(crate) struct StoreDirs {
+    pub current: PathBuf,
+    /// Takes the place of `current` when that is moved away.
+    pub next: PathBuf,
 }
 
 /// The applied position and membership of a store.
@@ -53,21 +62,39 @@ impl AppliedState {
 impl StateStore {
     /// Opens the store named by `CURRENT`, or creates the first one, and removes all others. Blocks.
     pub fn open(files: &Files, dir: &Path) -> Result<Self, StateError> {
-        files.create_dirs(dir)?;
-        let current = match read_pointer(files, dir)? {
-            Some(current) => current,
-            None => {
-                write_pointer(files, dir, 1)?;
-                1
-            }
-        };
+        let current = find_current(files, dir)?;
         remove_all_but(files, dir, current)?;
         // RocksDB would create the directory without syncing its entry, so a crash could lose all flushed data.
         files.create_dirs(&store_dir(dir, current))?;
         let store = Store::open(store_dir(dir, current))?;
         let dirs = Mutex::new(Directories { current, old: None, checkpoints: 0 });
-        let shared = Shared { files: files.clone(), dir: dir.to_owned(), current: RwLock::new(store), dirs };
+        let current = RwLock::new(store);
+        let shared = Shared { files: files.clone(), dir: dir.to_owned(), current, dirs, damage: Arc::default() };
         Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// Finds the store that [`Self::open`] would open. Blocks.
+    pub fn locate(files: &Files, dir: &Path) -> Result<StoreDirs, StateError> {
+        let current = find_current(files, dir)?;
+        Ok(StoreDirs { current: store_dir(dir, current), next: store_dir(dir, current + 1) })
+    }
+
+    /// Describes the first damage that a verification, read or write has found.
+    pub fn damage(&self) -> Option<String> {
+        self.shared.damage.get().cloned().or_else(|| self.current().damage())
+    }
+
+    /// Flushes the store, verifies it as it is on the disk, and returns its size in bytes. Blocks.
+    pub fn scrub(&self) -> Result<u64, StateError> {
+        if let Some(reason) = self.damage() {
+            return Err(StateError::Damaged { reason });
+        }
+        let Shared { files, dir, .. } = &*self.shared;
+        // A checkpoint links the tables, but copies the manifest.
+        for name in manifests(files, &store_dir(dir, self.numbered().0))? {
+            files.open_read(&name)?.evict_cached()?;
+        }
+        self.checkpoint()?.verify()
     }
 
     /// Removes a partially received snapshot if less than `reserve` is free, because startup must write to the log.
@@ -142,7 +169,7 @@ impl StateStore {
         };
         let dir = self.shared.dir.join(format!("checkpoint-{number:08}"));
         let applied = applied_state(&self.current().checkpoint(&dir)?)?;
-        Checkpoint::open(&self.shared.files, &dir, applied)
+        Checkpoint::open(&self.shared.files, &dir, applied, Arc::clone(&self.shared.damage))
     }
 
     /// Returns the directory for partially received snapshot files.
@@ -198,7 +225,7 @@ impl StateStore {
 }
 
 /// Decodes the position and membership that the store keeps as opaque bytes.
-fn applied_state(applied: &namespace::Applied) -> Result<AppliedState, StateError> {
+pub(crate) fn applied_state(applied: &namespace::Applied) -> Result<AppliedState, StateError> {
     let position = match &applied.position {
         Some(bytes) => Some(position::decode::<Position>(bytes).ok_or(StateError::Position)?),
         None => None,
@@ -220,6 +247,50 @@ fn parts_dir(dir: &Path) -> PathBuf {
 
 fn pointer(dir: &Path) -> PathBuf {
     dir.join("CURRENT")
+}
+
+/// Returns the number of the current store. Neither our `CURRENT` file nor RocksDB's has a checksum, so one that names
+/// nothing is rewritten from the directory listing.
+fn find_current(files: &Files, dir: &Path) -> Result<u64, StateError> {
+    files.create_dirs(dir)?;
+    let entries = files.list(dir)?;
+    let stores: Vec<u64> =
+        entries.iter().filter_map(|entry| entry.name.to_str()?.strip_prefix("store-")?.parse().ok()).collect();
+    let named = match read_pointer(files, dir) {
+        Err(StateError::Pointer { .. }) => None,
+        other => other?,
+    };
+    let current = match named.filter(|named| stores.is_empty() || stores.contains(named)) {
+        Some(named) => named,
+        None => {
+            // A received snapshot gets its number only when it is complete.
+            let newest = stores.iter().copied().max().unwrap_or(1);
+            write_pointer(files, dir, newest)?;
+            newest
+        }
+    };
+    if stores.contains(&current) {
+        restore_manifest_pointer(files, &store_dir(dir, current))?;
+    }
+    Ok(current)
+}
+
+fn restore_manifest_pointer(files: &Files, store: &Path) -> Result<(), StateError> {
+    let manifests = manifests(files, store)?;
+    let [manifest] = manifests.as_slice() else { return Ok(()) };
+    let expected = format!("{}\n", manifest.file_name().unwrap_or_default().to_string_lossy());
+    let path = pointer(store);
+    if files.read(&path).is_ok_and(|found| found != expected.as_bytes()) {
+        error!(path = %path.display(), "rewriting a damaged file");
+        files.write_atomic(&path, expected.as_bytes(), 0o600)?;
+    }
+    Ok(())
+}
+
+/// Lists the files in which RocksDB records the tables of a store.
+fn manifests(files: &Files, store: &Path) -> Result<Vec<PathBuf>, StateError> {
+    let entries = files.list(store)?.into_iter();
+    Ok(entries.filter(|entry| entry.name.to_string_lossy().starts_with("MANIFEST-")).map(|entry| entry.path).collect())
 }
 
 fn read_pointer(files: &Files, dir: &Path) -> Result<Option<u64>, StateError> {

@@ -291,7 +291,8 @@ pub async fn assert_converged(nodes: &[&Node]) {
     assert_eq!(digests.len(), 1, "the states differ: {digests:?}");
 }
 
-fn options(id: NodeId, dir: &TempDir, setup: &Setup) -> Options {
+/// Returns the options of the member in `dir`.
+pub fn options(id: NodeId, dir: &TempDir, setup: &Setup) -> Options {
     let raft = dir.path().join("raft");
     let marker = dir.path().join("marker");
     let mut options = Options::new(id, format!("node-{id}:1"), raft, marker);
@@ -330,7 +331,7 @@ pub fn image(from: &Path) -> TempDir {
 }
 
 /// Lists all files under a directory.
-fn names(dir: &Path) -> BTreeSet<PathBuf> {
+pub fn names(dir: &Path) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
     for entry in Files::real().list(dir).unwrap() {
         match entry.kind {

@@ -3,6 +3,7 @@
 #![cfg(test)]
 
 mod clock_jumps;
+mod damage;
 mod disks;
 mod fixture;
 mod forcing;

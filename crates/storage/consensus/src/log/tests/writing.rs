@@ -119,7 +119,7 @@ fn vote_is_ordered_after_earlier_appends() {
     let before = disk.syncs.load(Ordering::SeqCst);
     writer.run(queue);
     vote.blocking_recv().unwrap().unwrap();
-    assert_eq!(disk.syncs.load(Ordering::SeqCst) - before, 3, "entry, vote, entry");
+    assert_eq!(disk.syncs.load(Ordering::SeqCst) - before, 4, "entry, both copies of the vote, entry");
     assert_eq!(VoteFile::new(&files, log.path().join("vote"), NODE).read().unwrap(), Some(record));
 }
 
@@ -127,7 +127,7 @@ fn vote_is_ordered_after_earlier_appends() {
 #[test]
 fn io_error_never_loses_acknowledged_entries() {
     let mut outcomes = BTreeSet::new();
-    for fails in 0..120 {
+    for fails in 0..170 {
         let log = Log::new(2);
         drop(log.create());
         let files = Files::with_hook(Arc::new(Disk { fails: Some(fails), ..Disk::default() }));

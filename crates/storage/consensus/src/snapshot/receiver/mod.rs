@@ -228,6 +228,17 @@ impl SnapshotReceiver {
         self.run_step(|transfers| self.complete(transfers, transfer))
     }
 
+    /// Like [`Self::finish`], but also verifies RocksDB's checksums, and discards a snapshot that fails. Blocks.
+    pub fn finish_verified(&self, transfer: u64) -> Result<Option<Arc<Checkpoint>>, StateError> {
+        let Some(snapshot) = self.finish(transfer)? else { return Ok(None) };
+        if let Err(error) = snapshot.verify() {
+            warn!(%error, "discarding a received Raft snapshot");
+            self.transfer.lock().current.take_if(|active| active.number == transfer);
+            return Err(error);
+        }
+        Ok(Some(snapshot))
+    }
+
     fn complete(&self, transfers: &mut Transfers, transfer: u64) -> Result<Option<Arc<Checkpoint>>, StateError> {
         let Some(active) = transfers.current.as_mut().filter(|active| active.number == transfer) else {
             return Ok(None);

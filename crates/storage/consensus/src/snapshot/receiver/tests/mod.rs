@@ -67,6 +67,26 @@ impl Side {
     }
 }
 
+/// Release 0.2.0 sends a snapshot without verifying it.
+#[test]
+fn snapshot_with_a_damaged_table_is_discarded() {
+    let mut leader = Side::new();
+    leader.fill(&testkit::seed(), 3);
+    let snapshot = leader.store.checkpoint().unwrap();
+    let files = Files::real();
+    let is_table = |path: &PathBuf| path.extension().is_some_and(|kind| kind == "sst");
+    let table = files.list(snapshot.dir()).unwrap().into_iter().map(|entry| entry.path).rfind(is_table).unwrap();
+    let flipped = files.read(&table).unwrap()[10] ^ 1;
+    files.open_update(&table).unwrap().write_all_at(10, &[flipped]).unwrap();
+
+    let follower = Side::new();
+    let receiver = follower.receiver();
+    assert!(bare::send(&snapshot, &receiver, 1 << 20, u64::MAX).unwrap().1.is_some(), "the digests match");
+    assert!(receiver.finish_verified(1).unwrap_err().damage().is_some());
+    assert!(receiver.finish(1).unwrap().is_none());
+    assert_eq!(follower.store.damage(), None);
+}
+
 fn create(name: &str, seed: &Seed) -> Request {
     let mut bytes = vec![0; 2048];
     seed.fill(&mut bytes);

@@ -1,0 +1,151 @@
+//! Repairs the damaged log or state of a stopped member (docs/protocols/storage-cluster.md#damaged-metadata).
+//!
+//! [`heal`] does what loses nothing that the group has. [`Salvage`] is for the only voter, and may lose changes. Both move
+//! the damaged files to the directory `damaged`, which keeps only the latest of each kind.
+//!
+//! The durable steps of [`heal`] are: write [`Incomplete`] if entries will be missing, move the state aside, prepare the new
+//! log, move the old one aside, rename the new one. After a crash the next start finishes the last step, or finds the
+//! remaining damage again.
+
+mod markers;
+mod salvage;
+
+use std::path::Path;
+
+use namespace::ClosedStore;
+use runtime::Files;
+use tracing::error;
+
+pub(crate) use self::markers::{Incomplete, record_membership};
+pub use self::salvage::Salvage;
+use crate::log::{LogDir, Remains};
+use crate::member::start::check_log;
+use crate::raft::position::Position;
+use crate::state::{AppliedState, StateError, StateStore, StoreDirs, applied_state, verify_store};
+use crate::{ConsensusError, LogError, Options};
+
+/// Damage that a running member has found in its files.
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+pub enum Damage {
+    /// The state store is damaged, for this reason.
+    State(String),
+    /// Only the log is known to be damaged, for this reason.
+    Log(String),
+}
+
+/// Verifies a stopped member's log and state, and replaces what is damaged. Returns false if nothing was. Blocks.
+///
+/// The state is rebuilt from the log, or the log continued from the state, if that loses no entry. Otherwise the member
+/// gets the missing entries or a snapshot from the leader after its next start.
+///
+/// # Errors
+/// [`ConsensusError::NeedsRepair`] if entries would be lost and there is no other voter, or [`ConsensusError::VoteLost`].
+/// Nothing has changed then.
+pub fn heal(options: &Options, files: &Files) -> Result<bool, ConsensusError> {
+    let found = Findings::gather(options, files)?;
+    let Some(reason) = found.damage() else { return Ok(false) };
+    let base = found.base();
+    let is_lossless = found.log.completes(base);
+    if found.log.term.is_none() && found.has_peers {
+        return Err(ConsensusError::VoteLost { path: LogDir::new(&options.dir).vote });
+    }
+    if found.log.term.is_none() || !(is_lossless || found.has_peers) {
+        return Err(ConsensusError::NeedsRepair { reason });
+    }
+    if is_lossless {
+        error!(reason, "the metadata is damaged; rebuilding it from this node's intact files");
+    } else {
+        error!(reason, "the metadata is damaged; fetching it again from the other nodes");
+        let end = found.log.former_end(found.applied.position);
+        Incomplete { former_end: end, has_lost_state: base.is_none() }
+            .merged(found.incomplete)
+            .write(files, &options.dir)?;
+    }
+    found.discard_damaged_state()?;
+    found.replace_damaged_log(base)?;
+    Ok(true)
+}
+
+/// The condition of a stopped member's files.
+struct Findings {
+    options: Options,
+    files: Files,
+    log: Remains,
+    store: StoreDirs,
+    state_damage: Option<String>,
+    /// Empty if it cannot be read.
+    applied: AppliedState,
+    /// What an earlier repair has left to do.
+    incomplete: Option<Incomplete>,
+    /// Whether the latest known membership has another voter.
+    has_peers: bool,
+}
+
+impl Findings {
+    fn gather(options: &Options, files: &Files) -> Result<Self, ConsensusError> {
+        let log = Remains::read(files, check_log(options, files)?, options.node)?;
+        let store = StateStore::locate(files, &options.dir.join("state"))?;
+        let (applied, state_damage) = examine_state(files, &store.current)?;
+        let incomplete = Incomplete::read(files, &options.dir)?;
+        let known =
+            [log.entries.membership.clone(), applied.membership.clone(), markers::read_membership(files, &options.dir)];
+        let latest = known.into_iter().flatten().max_by_key(|membership| membership.at);
+        let voters = latest.map(|membership| membership.voters).unwrap_or_default();
+        let has_peers = incomplete.is_some() || voters.iter().flatten().any(|voter| *voter != options.node.get());
+        let (options, files) = (options.clone(), files.clone());
+        Ok(Self { options, files, log, store, state_damage, applied, incomplete, has_peers })
+    }
+
+    /// Returns the position of the state, unless that is damaged or empty.
+    fn base(&self) -> Option<Position> {
+        self.applied.position.filter(|_| self.state_damage.is_none())
+    }
+
+    /// Describes the most serious damage.
+    fn damage(&self) -> Option<String> {
+        let gap = (!self.log.completes(self.base())).then(|| "entries are missing from the Raft log".to_owned());
+        let vote = self.log.term.is_none().then(|| "both copies of the Raft vote are damaged".to_owned());
+        self.state_damage.clone().or_else(|| self.log.entries.damage.clone()).or(gap).or(vote)
+    }
+
+    fn discard_damaged_state(&self) -> Result<(), LogError> {
+        if self.state_damage.is_some() { self.put_aside(&self.options.dir.join("state"), "state") } else { Ok(()) }
+    }
+
+    /// Leaves a log that continues a state at `base`.
+    fn replace_damaged_log(&self, base: Option<Position>) -> Result<(), LogError> {
+        if self.log.entries.damage.is_none() && self.log.completes(base) {
+            return Ok(());
+        }
+        let dir = LogDir::new(&self.options.dir);
+        self.log.prepare_replacement(base, self.options.segment_bytes)?;
+        self.put_aside(&dir.segments, "log")?;
+        dir.finish_replacement(&self.files)
+    }
+
+    /// Moves a directory to `damaged/NAME`, in place of that of an earlier repair. If that repair has not completed, its
+    /// directory may have more, and is kept as well.
+    fn put_aside(&self, path: &Path, name: &str) -> Result<(), LogError> {
+        let files = &self.files;
+        let dir = self.options.dir.join("damaged");
+        files.create_dirs(&dir)?;
+        let keeps_earlier = self.incomplete.is_some() && files.exists(&dir.join(name))?;
+        let target = if keeps_earlier { dir.join(format!("{name}-partial")) } else { dir.join(name) };
+        files.remove_dir_all(&target)?;
+        files.rename(path, &target)?;
+        files.sync_dir(&dir)?;
+        Ok(files.sync_dir(path.parent().unwrap_or(path))?)
+    }
+}
+
+/// Returns the position of the store in `dir` as far as it can be read, and a description of any damage.
+fn examine_state(files: &Files, dir: &Path) -> Result<(AppliedState, Option<String>), StateError> {
+    if !files.exists(&dir.join("CURRENT"))? {
+        return Ok((AppliedState::default(), None));
+    }
+    let applied = || -> Result<AppliedState, StateError> { applied_state(&ClosedStore::open(dir)?.applied()?) };
+    match verify_store(files, dir) {
+        Ok(_) => Ok((applied()?, None)),
+        Err(error) => Ok((applied().unwrap_or_default(), Some(error.damage().ok_or(error)?))),
+    }
+}

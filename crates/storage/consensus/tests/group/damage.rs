@@ -1,0 +1,150 @@
+//! Members whose log or state store is damaged.
+
+use std::path::Path;
+use std::time::Duration;
+
+use consensus::{ConsensusError, Damage, Salvage, Stopped};
+use runtime::{Clock, Files};
+use tempfile::TempDir;
+use types::NodeId;
+
+use crate::fixture::{
+    Net, Node, Setup, TIMEOUT, assert_converged, create_file, group_with_lagging_member, has_file, image, names,
+    options, read, start_three,
+};
+
+/// Overwrites part of the first block of each table, in place. A running member may delete files meanwhile.
+fn damage_tables(dir: &Path) {
+    let files = Files::real();
+    for entry in files.list(dir).unwrap_or_default() {
+        if entry.path.is_dir() {
+            damage_tables(&entry.path);
+        } else if entry.path.extension().is_some_and(|kind| kind == "sst")
+            && let Ok(file) = files.open_update(&entry.path)
+        {
+            file.write_all_at(10, &[0xA5; 4]).unwrap();
+        }
+    }
+}
+
+/// Flips a bit in the log entry that creates the file `name`, which must be in the newest segment.
+fn damage_entry(dir: &TempDir, name: &str) {
+    let files = Files::real();
+    let path = names(&dir.path().join("raft/log")).pop_last().unwrap();
+    let bytes = files.read(&path).unwrap();
+    let at = bytes.windows(name.len()).position(|window| window == name.as_bytes()).unwrap();
+    files.open_update(&path).unwrap().write_all_at(at as u64, &[bytes[at] ^ 1]).unwrap();
+}
+
+fn heal(id: u64, dir: &TempDir, setup: &Setup) -> Result<bool, ConsensusError> {
+    consensus::heal(&options(NodeId(id), dir, setup), &setup.files)
+}
+
+/// Stops a member whose flush may fail, and returns a copy of its directory that nothing has open.
+async fn stop(node: Node) -> TempDir {
+    let _flushed = node.handle.stop(TIMEOUT).await;
+    image(node.dir.path())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_leader_sends_no_snapshot_and_gets_one_itself() {
+    let net = Net::default();
+    let (mut nodes, third, setup) = group_with_lagging_member(&net).await;
+    let first = nodes.remove(0);
+    damage_tables(first.dir.path());
+    let third = Node::start_in(&net, 3, third, &setup).await.unwrap();
+    let clock = Clock::real();
+    let found = async {
+        while first.handle.damage().is_none() {
+            clock.sleep(Duration::from_millis(10)).await;
+        }
+    };
+    clock.timeout(TIMEOUT, found).await.unwrap();
+    assert_eq!(first.metric("raft_snapshots_sent_total"), 0);
+
+    let dir = stop(first).await;
+    assert!(heal(1, &dir, &setup).unwrap());
+    assert!(dir.path().join("raft/damaged/state").exists());
+    let first = Node::start_in(&net, 1, dir, &setup).await.unwrap();
+    read(&nodes[0]).await;
+    create_file(&nodes[0], "afterwards").await;
+    assert_converged(&[&first, &nodes[0], &third]).await;
+    for node in [&first, &third] {
+        assert!(has_file(&read(node).await, "file 99"));
+        assert!(node.handle.scrub().unwrap() > 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repaired_members_elect_only_the_member_that_has_everything() {
+    let net = Net::default();
+    let setup = Setup::default();
+    let mut nodes = start_three(&net, &setup).await;
+    for name in ["on all", "on all as well"] {
+        create_file(&nodes[0], name).await;
+    }
+    nodes[2].wait_for_file("on all as well").await;
+    let third = stop(nodes.remove(2)).await;
+    create_file(&nodes[0], "on two").await;
+    let second = stop(nodes.remove(1)).await;
+    let first = stop(nodes.remove(0)).await;
+    let repair = |id, dir: &TempDir| {
+        damage_tables(dir.path());
+        damage_entry(dir, "on all");
+        assert!(heal(id, dir, &setup).unwrap());
+    };
+
+    repair(1, &first);
+    let impatient = Setup { request_deadline: Duration::from_secs(3), ..Setup::default() };
+    let first = Node::start_in(&net, 1, first, &impatient).await.unwrap();
+    let third = Node::start_in(&net, 3, third, &impatient).await.unwrap();
+    assert!(third.handle.read().await.is_err(), "a leader was elected that lacks a committed entry");
+
+    let third = stop(third).await;
+    repair(3, &third);
+    let third = Node::start_in(&net, 3, third, &setup).await.unwrap();
+    let second = Node::start_in(&net, 2, second, &setup).await.unwrap();
+    for node in [&second, &first, &third] {
+        assert!(has_file(&read(node).await, "on two"), "node {}", node.id);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_voter_heals_an_applied_entry_and_salvages_the_log_before_another() {
+    let net = Net::default();
+    let setup = Setup::default();
+    let node = Node::start(&net, 1, &setup).await;
+    node.handle.initialize().await.unwrap();
+    for name in ["applied", "flushed"] {
+        create_file(&node, name).await;
+    }
+    node.handle.scrub().unwrap();
+    damage_entry(&node.dir, "applied");
+    node.handle.scrub().unwrap_err();
+    assert!(matches!(node.handle.damage(), Some(Damage::Log(_))));
+    let dir = stop(node).await;
+    assert!(heal(1, &dir, &setup).unwrap());
+    let prepare = |dir: &TempDir| Salvage::prepare(&options(NodeId(1), dir, &setup), &setup.files);
+    assert!(matches!(prepare(&dir).err(), Some(ConsensusError::RepairRefused { .. })));
+
+    let node = Node::start_in(&net, 1, dir, &setup).await.unwrap();
+    read(&node).await;
+    for name in ["kept", "rotten", "later"] {
+        create_file(&node, name).await;
+    }
+    let dir = node.kill().await;
+    damage_entry(&dir, "rotten");
+    assert!(matches!(heal(1, &dir, &setup), Err(ConsensusError::NeedsRepair { .. })));
+    let salvage = prepare(&dir).unwrap();
+    assert_eq!(salvage.losses[1..], ["  /later"]);
+    salvage.commit().unwrap();
+
+    let force = async |member: &mut Stopped| {
+        assert!(member.is_forcing(), "IDs could be used again");
+        member.force_new_group(|_| Ok::<_, ConsensusError>(Vec::new())).await.unwrap();
+    };
+    let node = Node::start_prepared(&net, 1, dir, &setup, force).await.unwrap();
+    let view = read(&node).await;
+    assert_eq!(["applied", "kept", "rotten", "later"].map(|name| has_file(&view, name)), [true, true, false, false]);
+    assert!(view.check().unwrap().is_empty());
+}
