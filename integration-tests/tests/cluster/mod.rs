@@ -4,6 +4,7 @@ mod alert_codes;
 mod alerts;
 mod billing;
 mod clocks;
+mod damaged_metadata;
 mod erasure;
 mod failing_disk;
 mod failover;

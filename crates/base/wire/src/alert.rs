@@ -66,6 +66,10 @@ alert_codes! {
     NodeDiverged = "node_diverged", Error,
         "The node may serve wrong metadata.",
         "If the other nodes agree with each other, stop the node and run `holdfast node remove SUBJECT`.";
+    MetadataDamaged = "metadata_damaged", Error,
+        "Some files or settings may be unreadable on the node, and it may stop.",
+        "If another voter is intact, start it: the node then repairs itself. Otherwise back up what is readable, stop the \
+         node and run `holdfastd --repair`: see docs/runbooks.md.";
     BlocksCorrupt = "blocks_corrupt", Error,
         "These blocks have fewer replicas until they are repaired.",
         "Repair is automatic. Check the node's disks, and replace one that keeps failing.";

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,11 +30,35 @@ pub struct Alerts {
     pub roots: tokio::sync::watch::Receiver<Roots>,
     pub history: History,
     pub backup_cache: Arc<backup::AlertCache>,
+    /// This node's name.
+    pub name: String,
+    pub repair_report: PathBuf,
 }
 
 impl Alerts {
     /// Returns the cluster's status with all alerts, most severe first. Works without a quorum.
     pub async fn evaluate(&self) -> Result<v1::ClusterStatus, ClusterError> {
+        Box::pin(self.collect()).await.or_else(|error| self.of_damage().ok_or(error))
+    }
+
+    /// Returns what can be said without reading the state, if this node's metadata is damaged.
+    pub fn of_damage(&self) -> Option<v1::ClusterStatus> {
+        let summary = format!("The metadata of node {} is damaged: {}.", self.name, self.state.consensus.damage()?);
+        let mut alerts = vec![AlertCode::MetadataDamaged.alert(&self.name, summary)];
+        self.history.date(&mut alerts, wall_time(&self.clock));
+        let raft = self.state.consensus.status();
+        Some(v1::ClusterStatus {
+            cluster: self.identity.cluster.to_string(),
+            answered_by: self.state.node.0,
+            leader: raft.leader.map(types::NodeId::get),
+            term: raft.term,
+            health: v1::ClusterHealth::Unavailable.into(),
+            alerts,
+            ..Default::default()
+        })
+    }
+
+    async fn collect(&self) -> Result<v1::ClusterStatus, ClusterError> {
         let mut status = cluster_status(&self.state, &self.survey, &self.identity, Scope::AllNodes).await?;
         let now = wall_time(&self.clock);
         let mut alerts = std::mem::take(&mut status.alerts);
@@ -41,7 +66,9 @@ impl Alerts {
         let root = self.roots.borrow().current();
         alerts.extend(root.ok().and_then(|root| of_authority(root.expires(), now)));
         let cache = Arc::clone(&self.backup_cache);
+        let repair_report = self.repair_report.clone();
         let complete = move |view: View| {
+            alerts.extend(crate::lifecycle::repair::alert(&repair_report));
             alerts.extend(backup::alerts(&view, now, &cache).map_err(Failure::from)?);
             alerts.extend(of_jobs(&view, now)?);
             alerts.extend(of_tiering(&view)?);

@@ -34,8 +34,8 @@ const EXIT_CONFIG: u8 = 78;
 
 const EXIT_CODES: &str = "\
 Exit codes:
-   0  clean shutdown after SIGTERM or SIGINT, or valid configuration
-  64  invalid command line, or --bootstrap, --join or --force-new-cluster was refused
+   0  clean shutdown after SIGTERM or SIGINT, valid configuration, or successful --repair
+  64  invalid command line, or --bootstrap, --join, --force-new-cluster or --repair was refused
   70  fatal error; see the end of the log
   75  the data directory, a port or the socket is in use by another process
   78  invalid configuration; the message names the key";
@@ -45,6 +45,7 @@ pub fn exit_code(error: &NodeError) -> u8 {
     match error {
         // The service manager must not retry this until the other nodes happen to be unreachable.
         NodeError::CannotForce { .. } | NodeError::CannotBootstrap { .. } | NodeError::CannotJoin { .. } => EXIT_USAGE,
+        NodeError::CannotRepair { .. } => EXIT_USAGE,
         NodeError::Config(_) => EXIT_CONFIG,
         NodeError::Lock(runtime::LockError::Held { .. }) | NodeError::NoFreePorts => EXIT_IN_USE,
         NodeError::Net(error) if error.source.kind() == ErrorKind::AddrInUse => EXIT_IN_USE,
@@ -70,6 +71,12 @@ pub struct Arguments {
     /// takes effect once, and is then ignored until the node has started without it. See docs/runbooks.md.
     #[arg(long)]
     pub force_new_cluster: bool,
+    /// Save what is intact in the damaged metadata of the only voter, print what is lost, and exit
+    ///
+    /// The node must be stopped. Refused if nothing is damaged, or if there are other voters, from which a node repairs
+    /// itself. The damaged files are kept. See docs/runbooks.md.
+    #[arg(long, conflicts_with = "force_new_cluster")]
+    pub repair: bool,
     #[command(subcommand)]
     pub command: Option<Command>,
 }

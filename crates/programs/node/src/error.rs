@@ -61,6 +61,11 @@ pub enum NodeError {
          --join TOKEN instead. To found a new cluster deliberately, {remedy}"
     )]
     CannotBootstrap { evidence: String, remedy: String },
+    #[error("--repair was refused and nothing has changed: {reason}; see docs/runbooks.md")]
+    CannotRepair { reason: String },
+    /// Ends this run of the program, which then executes itself again.
+    #[error("the metadata is damaged: start the node again to repair it")]
+    RestartForRepair,
     #[error("cannot join the cluster: {reason}")]
     CannotJoin { reason: String },
     #[error(
@@ -113,6 +118,7 @@ impl From<NodeError> for Failure {
             NodeError::AdminName { .. } | NodeError::CannotForce { .. } => (ErrorKind::InvalidRequest, ErrorCode::Node),
             NodeError::Lock(LockError::Held { .. })
             | NodeError::CannotBootstrap { .. }
+            | NodeError::CannotRepair { .. }
             | NodeError::CannotJoin { .. }
             | NodeError::NoFreePorts => (ErrorKind::Conflict, ErrorCode::Node),
             NodeError::Net(_) | NodeError::Console(_) => (ErrorKind::Unavailable, ErrorCode::Node),
@@ -121,6 +127,7 @@ impl From<NodeError> for Failure {
             | NodeError::Runtime { .. }
             | NodeError::Share(_)
             | NodeError::Server { .. }
+            | NodeError::RestartForRepair
             | NodeError::FirstNodeId { .. }
             | NodeError::CatchUpTimeout { .. }
             | NodeError::CloseTimeout { .. }

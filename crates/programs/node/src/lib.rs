@@ -6,6 +6,7 @@
 //! | `daemon` | the state that handlers share |
 //! | `lifecycle` | startup, bootstrap, join, background tasks, shutdown |
 //! | `rpc` | the listeners and gRPC services |
+//! | `metadata_scrub` | finding damaged metadata while the node runs |
 //! | `metrics` | the Prometheus endpoint |
 //! | `backups` | the adapter for the `backup` crate |
 //!
@@ -26,6 +27,7 @@ mod diagnosis;
 mod error;
 mod imports;
 mod lifecycle;
+mod metadata_scrub;
 mod metrics;
 mod mount_losses;
 mod passwords;

@@ -106,6 +106,10 @@ fn membership(status: &v1::NodeStatus) -> Vec<v1::Alert> {
 fn contents(status: &v1::NodeStatus) -> Vec<v1::Alert> {
     let node = name(status);
     let mut alerts = Vec::new();
+    if !status.metadata_damage.is_empty() {
+        let summary = format!("The metadata of node {node} is damaged: {}.", status.metadata_damage);
+        alerts.push(AlertCode::MetadataDamaged.alert(node, summary));
+    }
     if !status.missing_secrets.is_empty() {
         let summary = format!("Node {node} is missing secrets: {}.", status.missing_secrets.join(", "));
         alerts.push(AlertCode::SecretsMissing.alert(node, summary));

@@ -2,9 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use runtime::{Files, LockGuard};
+use runtime::{FileError, Files, LockGuard};
 
 use crate::NodeError;
+
+const KEYSTORE: &str = "keystore";
+const TOKENS: &str = "tokens.toml";
+const CONSOLE_CERTIFICATE: &str = "console.pem";
 
 /// The data directory of a node, locked for this process.
 #[derive(Debug)]
@@ -20,6 +24,19 @@ impl DataDir {
         files.create_dirs(path)?;
         let lock = files.lock(&path.join("lock"))?;
         Ok(Self { path: path.to_owned(), _lock: lock })
+    }
+
+    /// Makes the identity files in the data directory `path` agree with their second copies, and returns the bytes
+    /// checked. Blocks.
+    pub fn heal_identity_files(files: &Files, path: &Path) -> Result<u64, FileError> {
+        let names = [auth::IDENTITY_FILE, TOKENS, CONSOLE_CERTIFICATE].into_iter();
+        let single = names.map(|name| auth::heal_file(files, &path.join(name)));
+        single.chain([auth::heal_files_in(files, &path.join(KEYSTORE))]).sum()
+    }
+
+    /// Returns the file in the data directory `path` that lists what `--repair` has lost.
+    pub fn repair_report(path: &Path) -> PathBuf {
+        path.join("repair-report.txt")
     }
 
     /// Returns the directory, which also holds the identity file.
@@ -44,12 +61,12 @@ impl DataDir {
 
     /// Returns the keystore directory.
     pub fn keystore(&self) -> PathBuf {
-        self.path.join("keystore")
+        self.path.join(KEYSTORE)
     }
 
     /// Returns the file of issued join tokens.
     pub fn tokens(&self) -> PathBuf {
-        self.path.join("tokens.toml")
+        self.path.join(TOKENS)
     }
 
     /// Returns the file that records when the clock last agreed with state time.
@@ -69,7 +86,7 @@ impl DataDir {
 
     /// Returns the file of the console's self-signed certificate and its key.
     pub fn console_certificate(&self) -> PathBuf {
-        self.path.join("console.pem")
+        self.path.join(CONSOLE_CERTIFICATE)
     }
 
     /// Returns the directory for the temporary files of backup jobs.

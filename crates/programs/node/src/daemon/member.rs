@@ -19,7 +19,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use types::{ErrorKind, NodeId};
 use wire::{ErrorCode, Failure};
 
-use super::{IoHistory, Platform};
+use super::{DataDir, IoHistory, Platform};
 use crate::NodeError;
 use crate::backups::BackupServices;
 use crate::config::Config;
@@ -164,6 +164,8 @@ impl Member {
             roots: self.roots.subscribe(),
             history: self.alert_history.clone(),
             backup_cache: Arc::clone(&self.backup_alert_cache),
+            name: self.config.name.clone(),
+            repair_report: DataDir::repair_report(&self.config.data_dir),
         }
     }
 

@@ -54,6 +54,7 @@ pub struct Daemon {
     /// Issues login links, once the console has started.
     pub console: console::Console,
     pub passwords: crate::passwords::Passwords,
+    pub repair: crate::lifecycle::repair::RepairState,
     /// Registered once, because volumes are opened again if a join is retried.
     block_metrics: BlockStoreMetrics,
     stage: Stage,
@@ -114,6 +115,7 @@ impl Daemon {
             work: backup::WorkService::default(),
             console: console::Console::default(),
             passwords: crate::passwords::Passwords::default(),
+            repair: crate::lifecycle::repair::RepairState::default(),
             block_metrics,
             stage: Stage::default(),
         }

@@ -23,6 +23,7 @@ use types::VolumeId;
 
 use super::certificate::CertificateRenewer;
 use super::force::SiteFencer;
+use super::repair::HeldByReport;
 use crate::alerts::AlertMonitor;
 use crate::backups::{BackupHost, BackupLauncher, VerifiedBackups};
 use crate::config::mebibytes;
@@ -139,7 +140,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     let orphans = OrphanCollector::new(state(), member.survey.clone(), volumes(), Arc::clone(&locks), tick, metrics);
     runner.spawn("ticks", Ticker::new(state(), tick, orphans.quarantined()));
     runner.spawn("lock lease", LockLeaseMonitor::new(state()));
-    runner.spawn("gc orphans", orphans);
+    runner.spawn("gc orphans", HeldByReport { report: DataDir::repair_report(&member.config.data_dir), task: orphans });
     runner.spawn("gc freed", FreedCollector::new(state(), volumes()));
 
     let repair = RepairContext {

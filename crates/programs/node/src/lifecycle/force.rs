@@ -63,6 +63,10 @@ pub async fn apply(daemon: &Daemon, node: NodeId, raft: &mut Stopped, peers: &Pe
 }
 
 async fn check(daemon: &Daemon, raft: &mut Stopped, peers: &Peers) -> Result<(), NodeError> {
+    if raft.has_lost_state() {
+        let reason = "this node's metadata was damaged, and it has not fetched it again; choose another survivor";
+        return Err(NodeError::CannotForce { reason: reason.to_owned() });
+    }
     if raft.is_only_voter().await? {
         return Err(NodeError::CannotForce { reason: "this node is the only voter, so it has a quorum".to_owned() });
     }

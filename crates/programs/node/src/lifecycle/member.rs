@@ -20,8 +20,8 @@ use types::NodeId;
 
 use super::{background, certificate, file_access, force};
 use crate::backups::BackupHost;
-use crate::config::mebibytes;
-use crate::daemon::{Daemon, IoHistory, Member, Platform};
+use crate::config::{Config, mebibytes};
+use crate::daemon::{Daemon, DataDir, IoHistory, Member, Platform};
 use crate::{NodeError, rpc};
 
 /// The contents of the keystore that a member needs at startup.
@@ -138,7 +138,7 @@ async fn start_raft(daemon: &Daemon, node: NodeId, peers: &Peers) -> Result<Repl
     let Platform { tasks, clock, files, metrics, .. } = daemon.platform.clone();
     let transport = Arc::new(PeerTransport::new(node, clock.clone(), peers.clone()));
     let context = Context { tasks, clock: clock.clone(), files, metrics, transport };
-    let mut raft = Stopped::open(raft_options(daemon, node), context).await?;
+    let mut raft = Stopped::open(raft_options(&daemon.config, &daemon.dir, node), context).await?;
     check_format_level(&raft.view()?)?;
     peers.registry.load(&raft.view()?)?;
     use_configured_addresses(daemon, peers);
@@ -173,6 +173,7 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
     background::spawn(member, &daemon.dir, daemon.work.clone());
     background::spawn_addresses(member, daemon.serving.subscribe());
     crate::audit::spawn(daemon, member);
+    crate::metadata_scrub::spawn(daemon, member);
     let cluster = member.identity.cluster;
     let address = &member.config.network.advertise;
     tracing::info!(node = %member.node(), %cluster, %address, "running as a cluster member");
@@ -180,16 +181,16 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
 
 /// Creates the empty Raft log of a node that is about to become a member. Blocks.
 pub fn create_log(daemon: &Daemon, node: NodeId) -> Result<(), NodeError> {
-    Ok(consensus::create(&raft_options(daemon, node), &daemon.platform.files)?)
+    Ok(consensus::create(&raft_options(&daemon.config, &daemon.dir, node), &daemon.platform.files)?)
 }
 
-fn raft_options(daemon: &Daemon, node: NodeId) -> Options {
+/// Returns the settings of a node's Raft member.
+pub fn raft_options(config: &Config, dir: &DataDir, node: NodeId) -> Options {
     /// The typical size of an entry that batches a few clients' operations.
     const ENTRY_BYTES: u64 = 2 << 10;
-    let dir = &daemon.dir;
-    let metadata = &daemon.config.metadata;
+    let metadata = &config.metadata;
     let retention = Retention::of_entries(metadata.log_entries.into());
-    let defaults = Options::new(node, daemon.config.network.advertise.clone(), dir.raft(), dir.raft_marker());
+    let defaults = Options::new(node, config.network.advertise.clone(), dir.raft(), dir.raft_marker());
     // Space is freed a segment at a time, so a short log needs small segments.
     let segment_bytes = defaults.segment_bytes.min(retention.keep_entries * ENTRY_BYTES);
     Options { retention, segment_bytes, reserve_bytes: mebibytes(metadata.reserve_mib), ..defaults }

@@ -12,6 +12,7 @@ mod join;
 mod member;
 mod readiness;
 mod removal;
+pub mod repair;
 mod shutdown;
 mod startup;
 mod volumes;

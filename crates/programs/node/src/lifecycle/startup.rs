@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::MembershipState;
+use futures::FutureExt as _;
 use runtime::{OnError, blocking};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{FirstStart, commands, file_access, first_start, member, removal, shutdown, welcome};
+use super::{FirstStart, commands, file_access, first_start, member, removal, repair, shutdown, welcome};
 use crate::NodeError;
 use crate::cli::Arguments;
 use crate::config::{Config, Instance};
@@ -28,10 +29,17 @@ const OPEN_FILES_PER_VOLUME: u64 = 512;
 pub fn run(arguments: &Arguments) -> Result<(), NodeError> {
     let platform = Platform::real();
     let overrides = &arguments.overrides;
+    if arguments.repair {
+        // Opening the instance would create its directory.
+        overrides.data_dir.as_deref().map_or(Ok(()), |dir| repair::require_node(&dir.join("data")))?;
+    }
     let instance = overrides.data_dir.as_deref().map(|dir| Instance::open(&platform.files, dir)).transpose()?;
     let config = overrides.load(&platform.files, arguments.config.as_deref(), instance.as_ref())?;
     runtime::telemetry::init(&config.telemetry())?;
     raise_open_file_limit(&config);
+    if arguments.repair {
+        return repair::salvage(&platform.files, &config);
+    }
     let confinement = config.confinement.clone();
     runtime::net::restrict_resolution(move |address| confinement.allows(address));
     let threads = tokio::runtime::Builder::new_multi_thread()
@@ -42,6 +50,9 @@ pub fn run(arguments: &Arguments) -> Result<(), NodeError> {
     let result = threads.block_on(serve(platform, config, arguments, number));
     // Any remaining threads are stuck in disk I/O whose result is no longer needed.
     threads.shutdown_timeout(THREADS_TIMEOUT);
+    if matches!(result, Err(NodeError::RestartForRepair)) {
+        repair::restart();
+    }
     result
 }
 
@@ -73,6 +84,7 @@ async fn serve(
     daemon.listeners.spawn("admin", OnError::Exit, serving);
     let result = tokio::select! {
         result = Box::pin(start_and_wait(&daemon, receiver, &arguments.first_start, instance)) => result,
+        () = daemon.repair.restart.cancelled() => Err(NodeError::RestartForRepair),
         name = signals.next() => {
             tracing::info!("received {name}; shutting down");
             Ok(())
@@ -80,6 +92,11 @@ async fn serve(
     };
     let stopped = shutdown::run(&daemon).await;
     let removed = blocking(move || socket.remove()).await;
+    if result.as_ref().is_err_and(|error| repair::needs_restart(&daemon, error)) {
+        // The new program would not get a signal that arrived during the shutdown.
+        let is_stopping = signals.next().now_or_never().is_some();
+        return if is_stopping { Ok(()) } else { Err(NodeError::RestartForRepair) };
+    }
     result.and(stopped).and(removed.map_err(Into::into))
 }
 
@@ -95,6 +112,7 @@ async fn start_and_wait(
     if is_recorded {
         first_start::record(daemon, instance).await;
     }
+    repair::heal_identity_files(daemon).await;
     serve_metrics(daemon).await?;
     serve_console(daemon).await?;
     file_access::start(daemon).await?;
@@ -173,6 +191,7 @@ async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool, NodeError> {
         None => return Ok(false),
         Some(identity) if identity.state == MembershipState::Removed => removal::leave(daemon, identity).await?,
         Some(identity) => {
+            repair::before_resuming(daemon, identity.node).await?;
             let listener = runtime::net::listen(daemon.config.network.listen).await?;
             let (dirs, expected) = identity.locate_volumes(&daemon.config.volumes);
             let volumes = daemon.volume_opener().open(&dirs, &expected).await?;

@@ -73,7 +73,8 @@ impl Survey {
         let node = node.cloned().map(Into::into);
         let role = self.role(self.state.node).into();
         let rolled_back = self.state.consensus.rollback() == Some(consensus::Rollback::CatchingUp);
-        Ok(v1::NodeStatus { node, role, rolled_back, reachable: true, ..self.local.status().await? })
+        let metadata_damage = self.state.consensus.damage().map(|damage| damage.to_string()).unwrap_or_default();
+        Ok(v1::NodeStatus { node, role, rolled_back, metadata_damage, reachable: true, ..self.local.status().await? })
     }
 
     async fn query_one(&self, node: &Node) -> Result<v1::NodeStatus, ClusterError> {

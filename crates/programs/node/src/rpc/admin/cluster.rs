@@ -111,7 +111,8 @@ impl Cluster for AdminService {
     async fn status(&self, request: Request<v1::ClusterStatusRequest>) -> RpcResult<v1::ClusterStatus> {
         let scope = if is_from_node(&request) { Scope::ThisNode } else { Scope::AllNodes };
         let member = self.daemon.member()?;
-        Ok(Response::new(cluster_status(&member.state, &member.survey, &member.identity, scope).await?))
+        let status = cluster_status(&member.state, &member.survey, &member.identity, scope).await;
+        Ok(Response::new(status.or_else(|error| member.alerts().of_damage().ok_or(error))?))
     }
 }
 

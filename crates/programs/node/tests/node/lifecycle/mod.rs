@@ -1,9 +1,9 @@
 //! Nodes that start, join, stop, crash and lose their state.
 
 mod address_changes;
+mod bit_flips;
 mod bootstrap;
 mod consistency;
-mod corrupt_state;
 mod joining;
 mod kills;
 mod missing_identity;

@@ -26,8 +26,9 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let output = &mut invocation.output;
     let (cluster, alerts) = futures::try_join!(client.status(), client.alerts())?;
     let health = cluster.health_name();
-    // Without a quorum, the other requests would only time out.
-    let is_known = cluster.ready && !alerts.iter().any(|alert| alert.is(AlertCode::NoQuorum));
+    // Without a quorum, or with damaged metadata, the other requests might only time out.
+    let is_intact = cluster.nodes.iter().all(|node| node.metadata_damage.is_empty());
+    let is_known = is_intact && cluster.ready && !alerts.iter().any(|alert| alert.is(AlertCode::NoQuorum));
     let (schedules, jobs, sites, tiered) = if is_known {
         futures::try_join!(
             client.schedule_status(),

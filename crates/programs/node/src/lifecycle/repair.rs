@@ -1,0 +1,222 @@
+//! Repairs damaged metadata (docs/protocols/storage-cluster.md#damaged-metadata).
+//!
+//! Only a stopped Raft member can be repaired. A node that finds damage therefore shuts down, which transfers its
+//! leadership, and executes itself again with a variable that makes it call [`consensus::heal`] first. Nothing records that
+//! intent: after a crash, the scrub that follows each start finds the damage again.
+//!
+//! `--repair` writes its report before it changes anything. While that file exists, no orphaned block is deleted.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use auth::{IdentityFile, MembershipState};
+use cluster::ClusterError;
+use consensus::{ConsensusError, Salvage};
+use control::Task;
+use runtime::{Clock, Files, Shutdown, blocking};
+use types::NodeId;
+use wire::{AlertCode, v1};
+
+use super::member::raft_options;
+use crate::NodeError;
+use crate::config::Config;
+use crate::daemon::{Daemon, DataDir};
+
+/// Set in a process that has been executed again in order to repair its metadata.
+const RESTARTED: &str = "HOLDFAST_METADATA_DAMAGED";
+/// How often a held task looks for the report.
+const HOLD_INTERVAL: Duration = Duration::from_secs(5);
+
+const RECOVERY_STEPS: &str = "\
+To recover from the backups, move the data directory aside, keep the volumes, and found a new cluster on them. The recovery
+reuses their blocks:
+  holdfastd --config node.toml --reuse-volumes    (or with --data-dir)
+  holdfast cluster init --bootstrap-expect 1 --name recovered
+  holdfast cluster recover --kit KIT";
+
+/// What the process knows about the repair of its metadata.
+#[derive(Default)]
+pub struct RepairState {
+    /// Cancelled to make the process restart for a repair.
+    pub restart: Shutdown,
+    is_resumed: AtomicBool,
+    has_found_nothing: AtomicBool,
+}
+
+impl RepairState {
+    /// Returns whether an earlier process wrote the metadata.
+    pub fn is_resumed(&self) -> bool {
+        self.is_resumed.load(Ordering::Relaxed)
+    }
+
+    /// Returns false if the last restart found no damage, because the next would probably not help either.
+    pub fn may_restart(&self) -> bool {
+        !self.has_found_nothing.load(Ordering::Relaxed)
+    }
+}
+
+/// Restores damaged identity files before they are read. A failure is left to those reads to report.
+pub async fn heal_identity_files(daemon: &Daemon) {
+    let (files, path) = (daemon.platform.files.clone(), daemon.dir.path().to_owned());
+    if let Err(error) = blocking(move || DataDir::heal_identity_files(&files, &path)).await {
+        tracing::warn!(%error, "cannot compare the identity files with their second copies");
+    }
+}
+
+/// Repairs the log and the state if the process was restarted for that.
+pub async fn before_resuming(daemon: &Daemon, node: NodeId) -> Result<(), NodeError> {
+    daemon.repair.is_resumed.store(true, Ordering::Relaxed);
+    if is_restarted() {
+        let options = raft_options(&daemon.config, &daemon.dir, node);
+        let files = daemon.platform.files.clone();
+        let has_found_damage = blocking(move || consensus::heal(&options, &files)).await?;
+        daemon.repair.has_found_nothing.store(!has_found_damage, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+fn is_restarted() -> bool {
+    std::env::var_os(RESTARTED).is_some()
+}
+
+/// Returns whether a repair may remove the cause of a fatal error. A start that fails directly after one is not repeated.
+pub fn needs_restart(daemon: &Daemon, error: &NodeError) -> bool {
+    match (daemon.started_member(), error) {
+        (Some(member), _) => member.state.consensus.damage().is_some() && daemon.repair.may_restart(),
+        (None, NodeError::Cluster(ClusterError::Consensus(error))) => error.is_damage() && !is_restarted(),
+        (None, NodeError::Cluster(ClusterError::State(error))) => error.damage().is_some() && !is_restarted(),
+        (None, _) => false,
+    }
+}
+
+/// Executes this program again with the same arguments. Returns only if that fails.
+pub fn restart() {
+    tracing::error!("restarting to repair damaged metadata");
+    // An upgrade may have replaced the file.
+    let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
+    let mut arguments = std::env::args_os();
+    let error =
+        Command::new(program).arg0(arguments.next().unwrap_or_default()).args(arguments).env(RESTARTED, "1").exec();
+    tracing::error!(%error, "cannot restart");
+}
+
+/// Refuses `--repair` for a directory without an identity file.
+pub fn require_node(data_dir: &Path) -> Result<(), NodeError> {
+    if data_dir.join(auth::IDENTITY_FILE).exists() { Ok(()) } else { Err(not_a_member(data_dir)) }
+}
+
+fn not_a_member(data_dir: &Path) -> NodeError {
+    NodeError::CannotRepair { reason: format!("{} holds no member of a cluster", data_dir.display()) }
+}
+
+/// Runs `holdfastd --repair`, and prints its report. Blocks.
+///
+/// # Errors
+/// The node is running, needs no such repair, or cannot be repaired. Its log and state have not changed then.
+pub fn salvage(files: &Files, config: &Config) -> Result<(), NodeError> {
+    let path = &config.data_dir;
+    require_node(path)?;
+    let dir = DataDir::open(files, path)?;
+    DataDir::heal_identity_files(files, path)?;
+    let identity = IdentityFile::new(files.clone(), path.clone()).read()?;
+    let identity =
+        identity.filter(|identity| identity.state == MembershipState::Member).ok_or_else(|| not_a_member(path))?;
+    let prepared = Salvage::prepare(&raft_options(config, &dir, identity.node), files).map_err(explain)?;
+    let report = report(&prepared, &dir);
+    if !prepared.losses.is_empty() {
+        files.write_atomic(&DataDir::repair_report(path), format!("{report}\n").as_bytes(), 0o600)?;
+    }
+    prepared.commit()?;
+    crate::print_line(std::io::stdout(), &report);
+    Ok(())
+}
+
+/// Prints what remains to be done if the metadata is beyond repair.
+fn explain(error: ConsensusError) -> NodeError {
+    if let ConsensusError::BeyondRepair { losses, .. } = &error {
+        let lines = losses.iter().map(String::as_str).chain([RECOVERY_STEPS]);
+        lines.for_each(|line| crate::print_line(std::io::stdout(), line));
+    }
+    match error {
+        ConsensusError::RepairRefused { reason } => NodeError::CannotRepair { reason: reason.to_owned() },
+        other => other.into(),
+    }
+}
+
+fn report(salvage: &Salvage, dir: &DataDir) -> String {
+    let aside = dir.raft().join("damaged");
+    let found = format!("Damage: {}\nThe damaged files are kept in {}.", salvage.damage, aside.display());
+    if salvage.losses.is_empty() {
+        return format!("{found}\nNothing was lost. Start the node as usual.");
+    }
+    format!(
+        "{found}\nLost:\n{}\nStart the node as usual. It ends all sessions, and any other node must join again.\n\
+         The blocks of lost files are kept until you delete {}.\n{RECOVERY_STEPS}",
+        salvage.losses.join("\n"),
+        DataDir::repair_report(dir.path()).display()
+    )
+}
+
+/// Returns an alert while the report of a repair exists. Blocks.
+pub fn alert(report: &Path) -> Option<v1::Alert> {
+    let path = report.display();
+    report.exists().then(|| v1::Alert {
+        risk: "Some changes are lost, and the space of their blocks is not freed.".to_owned(),
+        remedy: format!("Restore the lost files or recover the cluster, and then delete {path}: see docs/runbooks.md."),
+        ..AlertCode::MetadataDamaged.alert("repair", format!("A repair of the metadata lost what {path} lists."))
+    })
+}
+
+/// Suspends a task while the report of a repair exists.
+pub struct HeldByReport<T> {
+    pub report: PathBuf,
+    pub task: T,
+}
+
+impl<T: Task> Task for HeldByReport<T> {
+    type Error = T::Error;
+
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, T::Error> {
+        let report = self.report.clone();
+        if blocking(move || report.exists()).await {
+            return Ok(HOLD_INTERVAL);
+        }
+        self.task.step(clock).await
+    }
+
+    fn on_error(&self, error: &T::Error) -> Duration {
+        self.task.on_error(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Steps(u32);
+
+    impl Task for Steps {
+        type Error = ClusterError;
+
+        async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+            self.0 += 1;
+            Ok(Duration::ZERO)
+        }
+    }
+
+    #[tokio::test]
+    async fn report_holds_the_task_and_raises_the_alert_until_it_is_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let report = DataDir::repair_report(dir.path());
+        let mut held = HeldByReport { report: report.clone(), task: Steps(0) };
+        Files::real().write_atomic(&report, b"Lost", 0o600).unwrap();
+        held.step(&Clock::real()).await.unwrap();
+        assert_eq!((held.task.0, alert(&report).is_some()), (0, true));
+        Files::real().remove(&report).unwrap();
+        held.step(&Clock::real()).await.unwrap();
+        assert_eq!((held.task.0, alert(&report).is_some()), (1, false));
+    }
+}
