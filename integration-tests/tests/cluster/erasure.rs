@@ -10,7 +10,7 @@ use testkit::cluster::{Cli, Cluster, PASSPHRASE, free_ports, wait_for};
 
 use crate::mount;
 use crate::nfs::client::Client as NfsClient;
-use crate::support::{files_under, write_random};
+use crate::support::{PROMPT_ALERTS, Webhook, files_under, write_random};
 
 const DEADLINE: Duration = Duration::from_mins(3);
 const MIB: u64 = 1 << 20;
@@ -85,7 +85,7 @@ fn assert_reads(cli: &Cli, path: &str, content: &[u8]) {
 }
 
 /// Overwrites every copy of some bytes on the volumes.
-fn corrupt(cluster: &Cluster, bytes: &[u8]) {
+pub fn corrupt(cluster: &Cluster, bytes: &[u8]) {
     let volumes = cluster.nodes().iter().map(|node| node.dir().join("volume/segments"));
     let mut found = 0;
     for path in volumes.flat_map(|volume| files_under(&volume)) {
@@ -119,7 +119,7 @@ fn add_policy(cluster: &Cluster) -> Cli {
 
 #[test]
 fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
-    let mut cluster = Cluster::formed_with(3, &format!("{SHORT_TICKS}[blocks]\n{RARE_SCRUB}")).unwrap();
+    let mut cluster = Cluster::formed_with(3, &format!("{PROMPT_ALERTS}{SHORT_TICKS}[blocks]\n{RARE_SCRUB}")).unwrap();
     let saved = put(&cluster, "saved", ONE_BLOCK);
     put(&cluster, "small", 20_000);
     put(&cluster, "moved", ONE_BLOCK);
@@ -140,6 +140,7 @@ fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
     settle(&cli, replicated + coded(ONE_BLOCK).start..replicated + coded(ONE_BLOCK).end);
     cli.exits(0, "status").assert_stdout("coded as 2+1").assert_stdout("survives the loss of 1 node;");
     cli.exits(0, "fs df").assert_stdout("coded as 2+1");
+    requested_scrub_repairs_a_shard_that_nobody_reads(&cluster, &saved);
 
     // A corrupt shard is rebuilt, and is then needed to read past damage to the other one.
     let repaired = |cluster: &Cluster| -> u64 {
@@ -170,6 +171,7 @@ fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
 
     cli.all_ok(&["pool set default --erasure-after 1h", "placement set /tree/inbox --rank A --best-effort"]);
     cli.ok("backup run p");
+    single_parity_loses_its_backup(&cli);
     cluster.destroy().unwrap();
     let recovered = Cluster::formed(3).unwrap();
     let new = recovered.cli(1).in_dir(cluster.dir()).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
@@ -179,10 +181,33 @@ fn single_parity_waits_for_a_verified_backup_and_heals_from_it() {
     assert_eq!(new.json("placement list")["best_effort"], true);
 }
 
+fn requested_scrub_repairs_a_shard_that_nobody_reads(cluster: &Cluster, saved: &[u8]) {
+    let cli = cluster.cli(1);
+    corrupt(cluster, &saved[500..532]);
+    let report = cli.json("pool scrub default");
+    assert!(report["errors"] == 1 && report["repaired"] == 1 && report["complete"] == true, "{report}");
+    assert_eq!(cli.json("pool scrub default:2+1")["errors"], 0);
+}
+
+fn single_parity_loses_its_backup(cli: &Cli) {
+    let wait_for_backup = |state: &str| {
+        wait_until(cli, "cluster status", state, |status| status["survival"]["single_parity_backup"] == state);
+    };
+    wait_for_backup("verified");
+    let webhook = Webhook::subscribe(cli, "hook");
+    cli.all_ok(&["policy update p --exclude saved", "backup run p"]);
+    let alert = webhook.wait_for("firing", "parity_without_backup");
+    assert!(alert["summary"].as_str().unwrap().contains("1, such as /tree/saved"), "{alert}");
+    cli.ok("policy delete p");
+    wait_until(cli, "cluster status", "the alert", |status| status["alerts"].to_string().contains("no policy has"));
+    wait_for_backup("missing");
+}
+
 /// Starts with `saved` replicated, and a file in `/inbox` that is older than the verified backup.
 fn moved_directory_waits_for_its_own_verification(cli: &Cli) {
-    // This verification reads no data, so it does not count.
-    cli.all_ok(&["fs mv /inbox /tree", "backup run p", "repo verify cloud", "pool set default --erasure-after 0s"]);
+    // One verification reads no data and the other only the oldest object, so neither counts.
+    cli.all_ok(&["fs mv /inbox /tree", "backup run p", "repo verify cloud", "repo verify cloud --read-data 1KiB"]);
+    cli.ok("pool set default --erasure-after 0s");
     // If both files qualified, they would be converted in one batch.
     wait_until_coded(cli, "/tree/saved", "2+1");
     assert_eq!(coded_bytes(&cli.json("fs stat /tree/inbox/moved"), "2+1"), 0);

@@ -23,7 +23,8 @@ fn reports_inconsistency_only_on_the_damaged_node() {
     cluster.cli(1).ok("fs mkdir -p /a/b");
     cluster.cli(1).ok("snapshot create monday");
     let clean = cluster.cli(1).ok("fsck");
-    assert!(clean.starts_with("checked 3 inodes on node n1 at") && clean.ends_with(": no errors\n"), "{clean}");
+    assert!(clean.starts_with("checked 3 inodes on node n1 at") && clean.contains(": no errors\n"), "{clean}");
+    assert!(clean.contains("no file data was read"), "{clean}");
 
     assert!(cluster.node(3).terminate(Duration::from_secs(30)).unwrap().is_some());
     plant_dangling_xattr(cluster.node(3).dir());

@@ -242,6 +242,12 @@ fn block_lost_on_all_replicas_comes_back_from_the_repository() {
     fixture.corrupt_replica("unsaved");
     fixture.cli.exits(7, "fs cat /tree/file-1");
 
+    fixture.cli.exits(10, "pool scrub default").assert_stdout("2 blocks lost");
+    let damaged = fixture.cli.exits(10, "fs damaged").text();
+    let line = |path: &str| damaged.lines().find(|line| line.starts_with(path)).unwrap_or_default();
+    assert_contains(line("/tree/file-1: 1 block lost"), "of policy p at site cloud has the data");
+    assert_contains(line("/unsaved: 1 block lost"), "no backup has all the data");
+
     let report = fixture.cli.exits(10, "repo heal --kit kit").text();
     assert_contains(&report, "/tree/file-1: healed");
     assert_contains(&report, "/unsaved: not healed");
@@ -256,6 +262,18 @@ fn block_lost_on_all_replicas_comes_back_from_the_repository() {
     fixture.assert_state("/tree/file-1", 0, "current");
     fixture.cli.exits(0, "backup run p").assert_stderr("holdfast status");
     fixture.assert_state("/tree", 1, "damaged");
+}
+
+#[test]
+fn block_that_only_a_snapshot_has_is_named_and_healed() {
+    let mut fixture = Fixture::with_backups(1);
+    fixture.cli.all_ok(&["snapshot create kept", "fs rm /tree/file-1", "backup run p"]);
+    fixture.corrupt_replica("tree/file-1");
+    fixture.cli.exits(10, "pool scrub default");
+    let damaged = fixture.cli.exits(10, "fs damaged");
+    damaged.assert_stdout("snapshot kept").assert_stdout("an older backup at site cloud has the data");
+    fixture.cli.exits(0, "repo heal --kit kit").assert_stdout("/tree/file-1: healed");
+    assert!(fixture.cli.bytes("fs cat /tree/file-1 --at kept") == fs::read(fixture.tree.join("file-1")).unwrap());
 }
 
 #[test]

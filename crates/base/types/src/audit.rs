@@ -267,6 +267,10 @@ actions! {
     SetConsolePassword = "user.passwd",
     /// A user's console password was removed.
     RemoveConsolePassword = "user.remove_passwd",
+    /// A scrub of a pool was started.
+    ScrubPool = "pool.scrub",
+    /// Lost blocks were given up.
+    AcceptLoss = "block.accept_loss",
 }
 
 /// An action and the resource that it targets.

@@ -55,8 +55,9 @@ alert_codes! {
         "Writes to the pool fail.",
         "Bring back the nodes or disks that are down, and check `holdfast placement list`.";
     BlocksLost = "blocks_lost", Critical,
-        "Parts of some files exist only in backups.",
-        "See `holdfast repo heal --help`.";
+        "Parts of some files or snapshots cannot be read, and exist at most in backups.",
+        "List them with `holdfast fs damaged`. Bring back their disks, heal them with `holdfast repo heal`, or give them \
+         up with `holdfast fs damaged --accept-loss`: see docs/runbooks.md.";
     RansomwareSuspected = "ransomware_suspected", Critical,
         "The files may be unusable, and newer snapshots and backups contain them in that state.",
         "Stop the writer and roll back, then run `holdfast status --dismiss ransomware_suspected`: see docs/runbooks.md.";
@@ -150,6 +151,19 @@ alert_codes! {
     SiteNearlyFull = "site_nearly_full", Warning,
         "Backups to the site will fail when it is full.",
         "Enlarge the site, or keep fewer backups and run `holdfast repo prune SUBJECT`.";
+    NoRedundancy = "no_redundancy", Warning,
+        "The loss of one disk destroys data.",
+        "Join more nodes. If one replica is intended, run `holdfast pool set SUBJECT --replicas 1`.";
+    LocationEssential = "location_essential", Warning,
+        "Files cannot be read while that location is down, and are lost with it.",
+        "Add nodes in other locations, or choose more replicas or parity shards with `holdfast pool set`.";
+    ParityWithoutBackup = "parity_without_backup", Warning,
+        "The loss of two nodes or disks destroys these files.",
+        "Back them up and run `holdfast repo verify --read-data`, or change the scheme with `holdfast pool set`: see \
+         docs/erasure.md.";
+    ScrubOverdue = "scrub_overdue", Warning,
+        "Damaged blocks may stay unnoticed until their other replicas are lost too.",
+        "Run `holdfast pool scrub default`. If the alert returns, raise `blocks.scrub_mib_per_second` on the node.";
     BackupWarning = "backup_warning", Warning,
         "The newest backup may protect less than intended.",
         "See `holdfast job list --subject SUBJECT`.";

@@ -99,7 +99,7 @@ macro_rules! job_details {
     )+};
 }
 
-job_details!(BackupJob, MoveReport, PruneReport, RebuildReport, RestoreJob, RollbackJob, VerifyReport);
+job_details!(BackupJob, MoveReport, PruneReport, RebuildReport, RestoreJob, RollbackJob, ScrubReport, VerifyReport);
 
 impl v1::Job {
     /// Returns the details, if they are an `M`.

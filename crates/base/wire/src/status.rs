@@ -3,6 +3,7 @@
 use types::Health;
 
 use crate::v1::principal::Principal;
+use crate::v1::survival::Backup;
 use crate::{Numbered as _, v1};
 
 impl v1::ScheduleStatus {
@@ -51,6 +52,41 @@ impl v1::ClusterStatus {
             v1::ClusterHealth::Degraded => "degraded",
             v1::ClusterHealth::Unavailable | v1::ClusterHealth::Unspecified => "unavailable",
         }
+    }
+}
+
+impl v1::Survival {
+    /// Says in sentences which losses the data survives, and whether single parity has its backup.
+    pub fn sentences(&self) -> Vec<String> {
+        let backup = match self.single_parity_backup() {
+            Backup::Unspecified => None,
+            Backup::Unchecked => Some("The backup of the files with a single parity shard has not been checked yet."),
+            Backup::Verified => Some("The current files with a single parity shard have a verified backup."),
+            Backup::Missing => Some("Some data with a single parity shard has no verified backup."),
+            Backup::Waived => Some("Some data with a single parity shard may have no backup: its pool requires none."),
+        };
+        std::iter::once(self.losses()).chain(backup.map(str::to_owned)).collect()
+    }
+
+    /// Returns `unchecked`, `verified`, `missing` or `waived`; `None` if no block has a single parity shard.
+    pub fn backup_name(&self) -> Option<String> {
+        let backup = Some(self.single_parity_backup()).filter(|backup| *backup != Backup::Unspecified)?;
+        Some(backup.as_str_name().trim_start_matches("BACKUP_").to_ascii_lowercase())
+    }
+
+    fn losses(&self) -> String {
+        let count = |number: u32, noun: &str| format!("{number} {noun}{}", if number == 1 { "" } else { "s" });
+        let nodes = match self.nodes {
+            None => return "Some data cannot be read.".to_owned(),
+            Some(0) => return "Some data may not survive the loss of a single node or disk.".to_owned(),
+            Some(nodes) => count(nodes, "node"),
+        };
+        let locations = match self.locations {
+            None => "; not all locations are known".to_owned(),
+            Some(0) => ", but not of a location".to_owned(),
+            Some(locations) => format!(", or of {}", count(locations, "location")),
+        };
+        format!("The data survives the loss of {nodes}{locations}.")
     }
 }
 

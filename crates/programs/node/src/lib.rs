@@ -26,11 +26,13 @@ mod diagnosis;
 mod error;
 mod imports;
 mod lifecycle;
+mod lost_files;
 mod metrics;
 mod mount_losses;
 mod passwords;
 mod rotation;
 mod rpc;
+mod scrub;
 mod snapshot_restore;
 
 use std::ffi::OsString;

@@ -82,6 +82,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("next authority", Recovery::Dropped),
     ("node state", Recovery::Dropped),
     ("open job", Recovery::Dropped),
+    ("parity backup", Recovery::Dropped),
     ("placement check", Recovery::Dropped),
     ("ransomware findings", Recovery::Dropped),
     ("read key", Recovery::Dropped),

@@ -56,20 +56,14 @@ impl VerifiedCoverage {
         Ok(inputs)
     }
 
-    /// Returns whether a file, as it is now, is in a policy's newest backup and in one that a verification has covered while
-    /// reading data, at a site without known damage. Blocks.
+    /// Returns whether a file, as it is now, is in a policy's newest backup and in one whose objects have all been
+    /// read, at a site without known damage. Blocks.
     pub fn contains(&self, view: &View, lin: Lin) -> Result<bool, PlanError> {
         for policy in view.policies()? {
             for target in &policy.targets {
                 let record = Verification::of(view, &view.site(target.site)?)?;
-                let name = &policy.spec.name;
-                let is_intact = record.lost.is_empty()
-                    && record.suspected.is_none()
-                    && record.damaged_metadata.is_empty()
-                    && !record.lost_policies.contains(name);
-                let epoch = record.sampled.as_ref().and_then(|checkpoint| checkpoint.backups.get(name));
-                if is_intact
-                    && let Some(verified) = epoch.and_then(|epoch| self.revision(target, *epoch))
+                if let Some(epoch) = record.read_backup(&policy.spec.name)
+                    && let Some(verified) = self.revision(target, epoch)
                     && is_in_set_since(view, target, lin, verified)?
                 {
                     return Ok(true);

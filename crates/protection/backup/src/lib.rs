@@ -27,6 +27,7 @@ pub mod fuzzing;
 pub mod jobs;
 mod metrics;
 mod options;
+mod parity;
 mod plan;
 mod prune;
 mod ransomware;
@@ -49,6 +50,7 @@ pub use coverage::VerifiedCoverage;
 pub use exposure::exposures;
 pub use metrics::BackupMetrics;
 pub use options::Options;
+pub use parity::ParityMonitor;
 pub use plan::{
     Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool, members,
 };

@@ -120,7 +120,8 @@ impl Scan {
                 break;
             }
             bytes += u64::from(extent.block_length);
-            batch.extend(view.block_location(extent.block)?.map(|location| LocatedExtent { lin, extent, location }));
+            let location = view.block_location(extent.block)?.filter(|location| *location != BlockLocation::Lost);
+            batch.extend(location.map(|location| LocatedExtent { lin, extent, location }));
         }
         if let Some(next) = next {
             self.files.push_front((lin, next));

@@ -48,7 +48,21 @@ pub(crate) struct Reader {
 impl Reader {
     /// Reads a block's stored bytes and verifies the record's CRC-32.
     pub(crate) fn payload(&self, id: BlockId) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
-        let found = self.read_with_retry(id, self.index.row(id)?, |segment, row| read_payload(segment, id, row))?;
+        // The page cache may still have a record that the disk cannot read.
+        self.payload_by(id, |segment, row| read_record(segment, id, row, self.suspects.contains(row)))
+    }
+
+    /// Like [`Self::payload`], but never reads from the page cache, which would hide damage on the disk.
+    pub(crate) fn payload_on_disk(&self, id: BlockId) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
+        self.payload_by(id, |segment, row| read_record(segment, id, row, true))
+    }
+
+    fn payload_by(
+        &self,
+        id: BlockId,
+        read: impl Fn(&Segment, &Row) -> Result<Bytes, ReadFailure>,
+    ) -> Result<Option<(Row, Bytes)>, BlockStoreError> {
+        let found = self.read_with_retry(id, self.index.row(id)?, read)?;
         if let Some((row, _)) = &found {
             self.suspects.remove(row);
         }
@@ -150,7 +164,7 @@ impl Reader {
     ) -> Result<T, ReadFailure> {
         let segment = self.segments.get(row.segment)?;
         if !row.is_live() {
-            verify(row, &read_payload(&segment, id, row)?, ScrubDepth::Digests)?;
+            verify(row, &read_record(&segment, id, row, true)?, ScrubDepth::Digests)?;
             tracing::info!(block = %id, segment = row.segment.0, offset = row.offset, "quarantined block is intact");
             self.set_state(id, *row, RowState::Live);
         }
@@ -236,8 +250,13 @@ pub(crate) fn verify(row: &Row, stored: &[u8], depth: ScrubDepth) -> Result<(), 
 
 /// Reads a record's payload and verifies its CRC-32.
 pub(crate) fn read_payload(segment: &Segment, id: BlockId, row: &Row) -> Result<Bytes, ReadFailure> {
+    read_record(segment, id, row, false)
+}
+
+/// Like [`read_payload`]. With `bypass_cache`, a short record is read from the disk too.
+fn read_record(segment: &Segment, id: BlockId, row: &Row, bypass_cache: bool) -> Result<Bytes, ReadFailure> {
     let record = match RECORD_HEADER_LENGTH + row.payload_length as usize {
-        length @ ..DIRECT_BYTES_MIN => segment.file.read_exact_at(row.offset, length)?.into(),
+        length @ ..DIRECT_BYTES_MIN if !bypass_cache => segment.file.read_exact_at(row.offset, length)?.into(),
         length => segment.file.read_direct_at(row.offset, length)?,
     };
     let (header, payload) = parse_record(segment, id, row, &record)?;

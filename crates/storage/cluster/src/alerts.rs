@@ -151,6 +151,10 @@ fn disks(status: &v1::NodeStatus) -> Vec<v1::Alert> {
         }
         let summary = nearly_full(&what, volume.capacity_bytes, volume.free_bytes);
         alerts.extend(summary.map(|summary| AlertCode::VolumeNearlyFull.alert(&subject, summary)));
+        if volume.scrub_overdue && volume.block_bytes > 0 {
+            let summary = format!("{what} has not been scrubbed within `blocks.scrub_days`.");
+            alerts.push(AlertCode::ScrubOverdue.alert(&subject, summary));
+        }
     }
     if let Some(space) = status.data_dir {
         let what = format!("The disk of the data directory of node {node}");

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use auth::Identity;
 use control::Task;
-use namespace::{Repair, View};
+use namespace::View;
 use placement::{Plan, Redundancy, Topology};
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
@@ -19,7 +19,7 @@ use wire::v1::{self, ClusterHealth, Severity};
 
 use crate::balance::{read_topology, with_space};
 use crate::net::Survey;
-use crate::repair::Activity;
+use crate::repair::{Activity, losses_in};
 use crate::rules::strict_pools;
 use crate::status::{Scope, cluster_status, count};
 use crate::{ClusterError, ReplicatedState};
@@ -44,9 +44,10 @@ pub(crate) fn assess(status: &mut v1::ClusterStatus, view: &View) -> Result<(), 
     let has_quorum = !status.alerts.iter().any(|alert| alert.is(AlertCode::NoQuorum));
     status.ready = has_quorum && redundancy.writable_groups > 0;
     status.alerts.extend(data_failures(topology, redundancy, &strict_pools(view)?));
-    if has_lost_blocks(view, topology)? {
-        status.alerts.push(AlertCode::BlocksLost.alert("", "Some blocks are missing from all their replicas."));
-    }
+    let lost = lost_blocks(view, topology)?;
+    let is_readable = redundancy.unreadable_groups == 0 && lost.is_none();
+    status.alerts.extend(lost);
+    crate::survival::assess(status, view, topology, is_readable)?;
     status.alerts.extend(redundancy_problems(status, topology, redundancy, &plan, view.has_lost_replicas()?));
     status.alerts.sort_by_key(|alert| Reverse(alert.severity));
     status.set_health(match status.alerts.first().map(v1::Alert::severity) {
@@ -67,21 +68,12 @@ fn unreadable_groups(view: &View, topology: &Topology) -> Result<u32, ClusterErr
     Ok(groups)
 }
 
-/// Returns whether the most urgent repair of some node has no replica to copy from.
-fn has_lost_blocks(view: &View, topology: &Topology) -> Result<bool, ClusterError> {
-    for backlog in view.backlogs()? {
-        // A replica that moves between the volumes of one node is its own source.
-        let is_lost = |repair: &Repair| {
-            let source =
-                topology.usage_of(repair.pg).backfills.get(&backlog.node).and_then(|backfill| backfill.replaces);
-            let source = source.and_then(|volume| topology.volumes.get(&volume));
-            repair.replicas_left == 0 && source.is_none_or(|source| source.space.is_none())
-        };
-        if view.repairs(backlog.node, None, 1)?.iter().any(is_lost) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+/// Returns the alert about the blocks that no repair can bring back.
+fn lost_blocks(view: &View, topology: &Topology) -> Result<Option<v1::Alert>, ClusterError> {
+    let lost = losses_in(view, topology)?.count(|_| true, REPAIRS_CHECKED_MAX)?;
+    let bound = if lost.has_more { "at least " } else { "" };
+    let summary = format!("The cluster has lost {bound}{}.", count(lost.blocks, "block"));
+    Ok((lost.blocks > 0).then(|| AlertCode::BlocksLost.alert("", summary)))
 }
 
 /// Returns the reasons why blocks cannot be read or written.

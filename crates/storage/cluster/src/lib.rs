@@ -43,6 +43,7 @@ pub mod rules;
 pub mod secrets;
 mod state;
 pub mod status;
+mod survival;
 pub mod time;
 
 pub use action_rate::ActionRate;

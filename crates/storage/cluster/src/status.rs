@@ -25,6 +25,8 @@ use crate::{ClusterError, ReplicatedState, alerts};
 
 /// How long a node tries to confirm with a quorum that its state is current.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// The corrupt blocks of a volume that its status names.
+const CORRUPT_BLOCKS_MAX: usize = 100;
 
 /// The components that contribute to this node's own status.
 pub struct NodeReporter {
@@ -36,7 +38,7 @@ pub struct NodeReporter {
     pub luks: LuksCache,
     /// Reports the space of the data directory.
     pub metadata_space: MetadataSpace,
-    /// Reports client I/O and the rate of repair.
+    /// Reports client I/O, the rate of repair, and the scrubs.
     pub activity: Activity,
     /// Reports missing secrets.
     pub keyring: Keyring,
@@ -60,13 +62,14 @@ impl LocalStatus for NodeReporter {
             let VolumesStatus { capacity, volumes, damaged_blocks, unreconciled, suspect, failed } =
                 self.volumes.status().await;
             let data_dir_luks = self.luks.get(None, &self.data_dir).await;
+            let clock = self.clock.report();
+            let now = Timestamp { seconds: clock.now.unwrap_or_default().seconds, nanoseconds: 0 };
             let mut reported = Vec::new();
             for space in volumes {
                 let luks = self.luks.get(Some(space.volume), &space.dir).await;
-                reported.push(volume_status(space, luks));
+                let integrity = self.integrity(&space, damaged_blocks > 0, now).await;
+                reported.push(volume_status(space, luks, integrity));
             }
-            let clock = self.clock.report();
-            let now = Timestamp { seconds: clock.now.unwrap_or_default().seconds, nanoseconds: 0 };
             // The certificate was parsed when it was loaded.
             let expiry = self.credentials.borrow().imminent_expiry(now).unwrap_or_default();
             Ok(v1::NodeStatus {
@@ -98,7 +101,30 @@ impl LocalStatus for NodeReporter {
     }
 }
 
-fn volume_status(VolumeSpace { volume, dir, capacity }: VolumeSpace, luks: Option<bool>) -> v1::VolumeStatus {
+impl NodeReporter {
+    /// Returns the fields of a volume's status that concern scrubs and corrupt blocks.
+    async fn integrity(&self, space: &VolumeSpace, has_damage: bool, now: Timestamp) -> v1::VolumeStatus {
+        let mut status = v1::VolumeStatus::default();
+        if let Some(scrub) = self.activity.scrub_state(space.volume) {
+            status.scrub_time = scrub.completed_seconds.map(|seconds| Timestamp { seconds, nanoseconds: 0 }.into());
+            status.scrub_overdue = now.seconds > scrub.due_seconds;
+        }
+        // A volume that has not reported its capacity may hang.
+        if has_damage
+            && space.capacity.capacity_bytes > 0
+            && let Ok(bad) = self.volumes.bad_blocks(space.volume, None, CORRUPT_BLOCKS_MAX).await
+        {
+            status.corrupt_blocks = bad.blocks.into_iter().map(Into::into).collect();
+        }
+        status
+    }
+}
+
+fn volume_status(
+    VolumeSpace { volume, dir, capacity }: VolumeSpace,
+    luks: Option<bool>,
+    integrity: v1::VolumeStatus,
+) -> v1::VolumeStatus {
     v1::VolumeStatus {
         volume: volume.to_string(),
         dir: dir.display().to_string(),
@@ -106,7 +132,7 @@ fn volume_status(VolumeSpace { volume, dir, capacity }: VolumeSpace, luks: Optio
         free_bytes: capacity.free_bytes,
         block_bytes: capacity.block_bytes,
         luks,
-        ..Default::default()
+        ..integrity
     }
 }
 

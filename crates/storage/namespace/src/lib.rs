@@ -74,6 +74,7 @@ pub use view::{
     MovedPage, NamedLock, OutstandingRecall, PathChange, PlacementWalk, Repair, ReplicaCursor, RetainedSpace, Scan,
     SeekResult, SessionState, SpaceWalk, StoredContent, TieredPage, UncodedBlock, UsageWalk, View, Writer,
 };
+pub use view::{CandidatePage, Losses, LostCount, LostExtent, LostFile, LostPage};
 
 /// The names and versions of this crate's on-disk formats, for `--version`.
 pub const FORMATS: [(&str, u32); 2] =

@@ -8,6 +8,7 @@
 //! - [`choose_sites()`] chooses the sites for the copies of a backup.
 
 mod exclusion;
+mod locations;
 mod map;
 mod plan;
 mod redundancy;
@@ -16,6 +17,7 @@ mod spread;
 mod topology;
 
 pub use exclusion::excluded_members;
+pub use locations::LocationRisk;
 pub use map::{Group, PlacementKey, PlacementMap};
 pub use plan::{DrainError, Plan};
 pub use redundancy::Redundancy;

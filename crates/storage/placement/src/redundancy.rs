@@ -49,15 +49,19 @@ impl Topology {
     /// Returns how many more nodes a pool can lose, at least, before a block is unreadable; `None` if one may be already.
     pub fn survivable_losses(&self, pool: &Pool) -> Option<usize> {
         let spare = |group: &PlacementGroup| {
-            let usage = self.usage_of(group.id);
-            let has_all = |replica: &&Replica| {
-                self.is_online(replica.volume)
-                    && (usage.is_complete(replica.node) || self.is_local_move(usage, replica))
-            };
-            group.spare_members(group.replicas.iter().filter(has_all).map(|replica| replica.node))
+            group.spare_members(self.complete_members(group).into_iter().map(|replica| replica.node))
         };
         let used = self.groups_of(pool).filter(|group| self.usage_of(group.id).live.blocks > 0);
         used.map(spare).min().unwrap_or(usize::from(pool.replicas).checked_sub(pool.data_shards().into()))
+    }
+
+    /// Returns the online members that have every block of their group.
+    pub(crate) fn complete_members<'a>(&self, group: &'a PlacementGroup) -> Vec<&'a Replica> {
+        let usage = self.usage_of(group.id);
+        let has_all = |replica: &&Replica| {
+            self.is_online(replica.volume) && (usage.is_complete(replica.node) || self.is_local_move(usage, replica))
+        };
+        group.replicas.iter().filter(has_all).collect()
     }
 
     /// Returns whether a replica is moving from a working volume of its own node, which therefore still has the blocks.

@@ -16,5 +16,10 @@ impl Client {
         /// # Errors
         /// `NotFound` if the pool does not exist; `InvalidRequest` if a value is out of range.
         update_pool(UpdatePoolRequest) -> ListPoolsResponse = pools.update, "change the pool";
+        /// Starts a job that scrubs a pool.
+        ///
+        /// # Errors
+        /// `NotFound` if the pool does not exist; `Conflict` at format level 1.
+        scrub_pool(ScrubPoolRequest) -> Job = pools.scrub, "start the scrub";
     }
 }

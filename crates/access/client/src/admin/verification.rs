@@ -59,6 +59,21 @@ impl Client {
         call!(self, "restore the block", verification.restore_block(request), Transfer).await.map(drop)
     }
 
+    /// Returns a page of the files with lost blocks. `page_token` is empty for the first.
+    pub async fn lost_files(&self, page_token: String) -> Result<v1::ListLostFilesResponse, ClientError> {
+        let request = v1::ListLostFilesRequest { page_token };
+        call!(self, "list the damaged files", verification.list_lost_files(request), Long).await
+    }
+
+    /// Gives up some lost blocks. `page_token` is empty at first, and then that of the previous response.
+    ///
+    /// # Errors
+    /// `Conflict` if a node that may have the blocks does not answer, or at format level 1.
+    pub async fn accept_loss(&self, page_token: String) -> Result<v1::AcceptLossResponse, ClientError> {
+        let request = v1::AcceptLossRequest { page_token };
+        call!(self, "give up the lost blocks", verification.accept_loss(request), Long).await
+    }
+
     rpcs! {
         /// Starts a job that verifies and heals a site's repository.
         verify(VerifyRequest) -> Job = verification.verify, "start the verification";

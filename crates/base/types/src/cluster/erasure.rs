@@ -94,6 +94,23 @@ impl Record for ErasureCheck {
     const KIND: &'static str = "erasure check";
 }
 
+/// The result of checking that the blocks with a single parity shard still have a verified backup. The record exists
+/// only while there are blocks that need one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParityBackup {
+    /// What lacks a backup, if anything does.
+    pub problem: Option<String>,
+}
+
+impl ParityBackup {
+    /// The name of the only record.
+    pub const NAME: &'static str = "cluster";
+}
+
+impl Record for ParityBackup {
+    const KIND: &'static str = "parity backup";
+}
+
 impl BlockId {
     /// The sequence number of a coded block is a multiple of this. Its shards have the numbers that follow.
     pub const CODED_STRIDE: u64 = 16;

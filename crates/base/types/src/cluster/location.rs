@@ -17,21 +17,23 @@ pub enum BlockLocation {
     },
     /// Only in a repository: the block is *tiered*.
     Cloud(CloudCopy),
+    /// Nowhere: an administrator has accepted its loss, and reads fail. Needs format level 2.
+    Lost,
 }
 
 impl BlockLocation {
-    /// Returns the placement group, unless the block is tiered.
+    /// Returns the placement group, unless the block is tiered or lost.
     pub const fn pg(&self) -> Option<PgId> {
         match self {
             Self::Replicas { pg, .. } => Some(*pg),
-            Self::Cloud(_) => None,
+            Self::Cloud(_) | Self::Lost => None,
         }
     }
 
     /// Returns the copy in a repository, if the block is tiered.
     pub const fn cloud(&self) -> Option<&CloudCopy> {
         match self {
-            Self::Replicas { .. } => None,
+            Self::Replicas { .. } | Self::Lost => None,
             Self::Cloud(copy) => Some(copy),
         }
     }
@@ -76,6 +78,8 @@ pub enum NewLocation {
     },
     /// Shards that every counted member of a coded group has stored (docs/protocols/storage-data.md#erasure-coding).
     Shards(NewReplicas),
+    /// No copy: the block is given up (docs/protocols/storage-data.md#lost-blocks). Needs format level 2.
+    Lost,
 }
 
 /// A block that a quorum of a placement group has stored (docs/protocols/storage-data.md#write-quorum).

@@ -65,6 +65,13 @@ impl Pool {
         self.shards.map_or(self.id, |shards| shards.parent)
     }
 
+    /// Returns whether it holds blocks with a single parity shard, and its parent among `pools` has not waived their backup.
+    pub fn needs_backup(&self, pools: &[Self]) -> bool {
+        let policy = pools.iter().find(|pool| pool.id == self.owner()).and_then(|parent| parent.erasure);
+        self.shards.is_some_and(|shards| shards.scheme.parity == 1)
+            && policy.is_none_or(|policy| !policy.without_backup)
+    }
+
     /// Returns the number of members of a placement group that a read needs.
     pub fn data_shards(&self) -> u8 {
         self.shards.map_or(1, |shards| shards.scheme.data)

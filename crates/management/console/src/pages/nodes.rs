@@ -23,12 +23,23 @@ async fn nodes(page: Page) -> PageResult {
     let body = html! {
         @for alert in &cluster.alerts { (super::overview::alert(alert, page.now())) }
         (recovery(&cluster, &pools))
+        (survival(&cluster, page.now()))
         (ui::card("Members", ui::table(&["Node", "Status", "Role", "Rank", "Location", "#Missing replicas", "#Stored", "Space", ""], nodes)))
         (ui::card("Disks", ui::table(&["Node", "Directory", "Status", "#Placement groups", "#Stored", "Space"], disks)))
         @if !pools.is_empty() { (ui::card("Pools", pool_table(&pools))) }
     };
     let add = html! { @if page.may("Cluster/CreateTokens") { (page.button("/nodes/token", "Add a node", None)) } };
     Ok(page.render_with("Nodes", add, ui::live("nodes", body)))
+}
+
+/// Says which losses the data survives, or nothing while the cluster is forming.
+pub fn survival(cluster: &v1::ClusterStatus, now: i64) -> Markup {
+    let Some(survival) = &cluster.survival else { return html! {} };
+    let body = html! {
+        @for sentence in survival.sentences() { p { (sentence) } }
+        @if let Some(time) = survival.scrub_time { p.muted { "Oldest scrub: " (ui::ago(now, time.seconds)) } }
+    };
+    ui::card("Redundancy", body)
 }
 
 /// Shows the progress of recovery, or nothing if all replicas are in place.

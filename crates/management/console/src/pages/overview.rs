@@ -46,6 +46,7 @@ async fn overview(page: Page) -> PageResult {
         (first_steps)
         (figures(&status, &pools, page.now()))
         (nodes::recovery(&status.cluster, &pools))
+        (nodes::survival(&status.cluster, page.now()))
         @if status.cluster.ready {
             (ui::card("Protection", protection(&page, &status.schedules)))
             div.columns {

@@ -10,7 +10,7 @@ use cluster::erasure::{Converter, ConverterContext};
 use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
 use cluster::health::HealthMonitor;
 use cluster::leases::{RecallWatcher, Revoker};
-use cluster::maintenance::{BaseReleaser, Compactor, ConsistencyChecker, Housekeeper, Reopener, ScrubPace, Scrubber};
+use cluster::maintenance::{BaseReleaser, Compactor, ConsistencyChecker, Housekeeper, Reopener, Scrubber};
 use cluster::membership::{FailureDetector, MembershipController, SessionCloser, VolumeMonitor};
 use cluster::net::{DistancePublisher, Heartbeat};
 use cluster::repair::{DamageReporter, Reconciler, RepairContext, Repairer};
@@ -30,7 +30,6 @@ use crate::daemon::{DataDir, Member};
 use crate::metrics::Collector;
 use crate::snapshot_restore::SnapshotRestorer;
 
-const SECONDS_PER_DAY: i64 = 86_400;
 /// How long a tiering key may be unneeded, such as between its grant and the first tiered block.
 const TIERING_KEY_GRACE_TICKS: u32 = 10;
 /// However short the ticks are, the CLI needs time to derive the site's key from the passphrase and to start the job.
@@ -63,6 +62,7 @@ pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
             &member.platform.metrics,
         ),
     );
+    runner.spawn("parity backup", backup::ParityMonitor::new(member.shared_state()));
     runner.spawn("billing", billing::MeterTask::new(member.billing()));
     spawn_backups(&runner, member, scratch_dir, work);
 }
@@ -178,16 +178,12 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     let volumes = || Arc::clone(&member.volumes);
     let blocks = &member.config.blocks;
     let losses = &member.losses;
-    let pace = ScrubPace {
-        period_seconds: i64::from(blocks.scrub_days) * SECONDS_PER_DAY,
-        bytes_per_second: mebibytes(blocks.scrub_mib_per_second),
-    };
     let bytes_per_second = mebibytes(blocks.compaction_mib_per_second);
     runner.spawn("compact", Compactor { volumes: volumes(), volume, bytes_per_second });
     runner.spawn("damage", DamageReporter::new(state(), volumes(), losses.clone(), volume));
     runner.spawn("reconcile", Reconciler::new(state(), volumes(), losses.clone(), volume));
     runner.spawn("reopen", Reopener::new(volumes(), volume));
-    runner.spawn("scrub", Scrubber::new(volumes(), volume, pace));
+    runner.spawn("scrub", Scrubber::new(volumes(), volume, crate::scrub::pace(member), member.activity.clone()));
     member.volume_tasks.lock().insert(volume, runner.tasks);
 }
 

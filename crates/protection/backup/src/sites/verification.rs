@@ -84,7 +84,7 @@ pub struct Verification {
     pub first_seen: Option<Timestamp>,
     /// The last completed verification.
     pub verified: Option<Checkpoint>,
-    /// The last one that read some data.
+    /// The last one that read some data, as release 0.2.0 recorded it. Unused, since it vouches for no particular block.
     pub sampled: Option<Checkpoint>,
     /// The start of the last completed pass.
     pub data_read: Option<Checkpoint>,
@@ -222,6 +222,12 @@ impl Verification {
     /// Returns whether there may be damage beyond the files that the record lists.
     pub(crate) const fn is_suspect(&self) -> bool {
         self.suspected.is_some() || self.failure.is_some() || !self.damaged_metadata.is_empty()
+    }
+
+    /// Returns the newest backup of a policy whose objects have all been read, unless the site is not known to be intact.
+    pub(crate) fn read_backup(&self, policy: &str) -> Option<Epoch> {
+        let is_intact = self.lost.is_empty() && !self.is_suspect() && !self.lost_policies.contains(policy);
+        self.data_read.as_ref().filter(|_| is_intact)?.backups.get(policy).copied()
     }
 
     /// Describes what needs attention.

@@ -1,14 +1,16 @@
 //! Finds the blocks of the file system that no replica can return, so that they can be restored from a repository.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures::future::try_join_all;
 use namespace::View;
 use tokio::sync::mpsc;
-use types::{ErrorKind, Extent, FileKind, Lin};
+use types::{Digest, ErrorKind, Extent, FileKind, Lin, SiteId};
 use wire::v1;
 
 use crate::plan::{Descent, Item, Piece, Pieces, Visit, path_of, walk};
-use crate::{BackupContext, PlanError};
+use crate::{BackupContext, Maintainer, MaintenanceError, PlanError};
 
 /// Concurrent block reads. Few, because clients use the same disks.
 const READS_MAX: usize = 4;
@@ -90,4 +92,30 @@ fn send_extents(
 /// Returns the stored form of an extent's block, or `None` if `plain` is not that block. Blocks.
 pub fn encode_block(extent: &Extent, plain: &[u8]) -> Option<Bytes> {
     block::encode(plain).ok().filter(|encoded| encoded.digest == extent.digest).map(|encoded| encoded.stored)
+}
+
+impl Maintainer {
+    /// Returns those of the blocks that a site's repository lists in an object which is not known to be damaged.
+    ///
+    /// # Errors
+    /// The site cannot be read.
+    pub async fn blocks_at(
+        &self,
+        site: SiteId,
+        wanted: &BTreeSet<Digest>,
+    ) -> Result<BTreeSet<Digest>, MaintenanceError> {
+        let target = self.target(site).await?;
+        let mut found = BTreeSet::new();
+        if target.site.state.head.is_none() {
+            return Ok(found);
+        }
+        let inventory = Box::pin(self.inventory(&target.site)).await?;
+        let keyed: BTreeSet<_> = wanted.iter().map(|digest| inventory.keys().keyed(digest)).collect();
+        for (digest, copies) in Box::pin(inventory.find_blocks(&keyed)).await? {
+            if copies.iter().any(|copy| !target.record.lost.contains(&copy.location.object)) {
+                found.insert(inventory.keys().unkeyed(&digest));
+            }
+        }
+        Ok(found)
+    }
 }

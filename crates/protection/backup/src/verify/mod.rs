@@ -106,9 +106,7 @@ impl Maintainer {
             // The alert outlasts the verification that raised it, since the loss may have been an attack.
             record.lost_head.take_if(|lost| reported_head.as_ref() == Some(lost));
             record.verified = Some(target.checkpoint.clone());
-            if found.counts.objects_read > 0 {
-                record.sampled.clone_from(&record.verified);
-            }
+            record.sampled = None;
             record.metadata_cursor.clone_from(&found.metadata_cursor);
             record.object_bytes = found.counts.bytes;
             record.pass.clone_from(&found.pass);

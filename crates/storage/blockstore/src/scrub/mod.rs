@@ -148,7 +148,7 @@ impl Reader {
     }
 
     fn scrubbed_length(&self, id: BlockId, depth: ScrubDepth) -> Result<Option<u64>, BlockStoreError> {
-        let Some((row, stored)) = self.payload(id)? else { return Ok(None) };
+        let Some((row, stored)) = self.payload_on_disk(id)? else { return Ok(None) };
         match verify(&row, &stored, depth) {
             Ok(()) => Ok(Some(stored.len() as u64)),
             Err(damage) => Err(self.damaged(id, row, damage)),

@@ -170,6 +170,8 @@ fn describe(topology: &Topology, nodes: &[Node], pool: &Pool) -> v1::PoolStatus 
             parity_shards: shards.scheme.parity.into(),
         }),
         survivable_losses: topology.survivable_losses(pool).and_then(|losses| losses.try_into().ok()),
+        survivable_locations: topology.survivable_locations(pool).and_then(|losses| losses.try_into().ok()),
+        location_risk: topology.location_risk(pool).map(|risk| risk.to_string()).unwrap_or_default(),
         ..Default::default()
     };
     let mut volumes: BTreeMap<NodeVolume, (u32, u64)> = BTreeMap::new();

@@ -13,7 +13,7 @@
 //! - Moved: the read starts over at the new location.
 //! - Not in use: not found. The client lists the file's extents again.
 //! - In use or awaiting publication, and some node failed or is offline: unavailable.
-//! - In use, and every node reported it absent: lost.
+//! - In use, and every node reported it absent, or it was given up: lost.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -123,6 +123,7 @@ impl BlockReader {
                 (Some(current), _) if current != location => (location, failure) = (current, None),
                 (Some(BlockLocation::Cloud(_)), _) => return Err(failure.unwrap_or_else(|| moving(id).into())),
                 (Some(BlockLocation::Replicas { pg, .. }), _) => return Err(unreadable(id, pg, failure).into()),
+                (Some(BlockLocation::Lost), _) => return Err(given_up(id).into()),
                 (None, true) if failure.is_some() => return Err(unreadable(id, pg, failure).into()),
                 (None, _) => return Err(not_found(id, pg).into()),
             }
@@ -139,6 +140,7 @@ impl BlockReader {
     ) -> Result<Option<v1::StoredBlock>, ClusterError> {
         let found = match location {
             BlockLocation::Cloud(copy) => self.read_cloud(copy, part).await.map(Some),
+            BlockLocation::Lost => Ok(None),
             &BlockLocation::Replicas { pg, id } => {
                 let stored = BlockPart { id, ..part };
                 let local = if id == part.id { None } else { self.read_volumes(stored, failure).await? };
@@ -284,6 +286,11 @@ fn unreadable(id: BlockId, pg: PgId, failure: Option<ClusterError>) -> Failure {
     };
     let message = format!("block {id} of placement group {pg} is unavailable: {}", failure.message);
     Failure { kind, message, ..failure }.with("block", id)
+}
+
+fn given_up(id: BlockId) -> Failure {
+    let text = format!("block {id} is lost and was given up: delete the file, or restore it from a backup");
+    Failure::new(ErrorKind::Corrupt, ErrorCode::LostBlock, text).with("block", id)
 }
 
 fn moving(id: BlockId) -> Failure {

@@ -7,6 +7,7 @@ mod consistency;
 mod housekeeping;
 mod metadata_space;
 mod reopen;
+mod requested_scrub;
 mod scrub;
 mod space_meter;
 
@@ -16,5 +17,6 @@ pub use consistency::{ConsistencyChecker, StateSamples};
 pub use housekeeping::Housekeeper;
 pub use metadata_space::MetadataSpace;
 pub use reopen::Reopener;
+pub use requested_scrub::RequestedScrub;
 pub use scrub::{ScrubPace, Scrubber};
 pub use space_meter::SpaceMeter;

@@ -5,7 +5,9 @@
 //!
 //! A pass visits blocks in disk order at an even rate and takes slightly less than half the period, since a block may be
 //! read early in one pass and late in the next. A node that was offline catches up at the configured rate limit. The
-//! position is saved about once a minute. The wall clock only sets the pace.
+//! position is saved about once a minute. The wall clock only sets the pace, and decides when a scrub is overdue.
+//!
+//! A [requested scrub](super::requested_scrub) counts as a completed pass, but does not move the position.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +20,7 @@ use types::VolumeId;
 
 use crate::ClusterError;
 use crate::pacing::transfer_time;
+use crate::repair::{Activity, ScrubState};
 
 const STEP_BLOCKS: usize = 16;
 const RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -45,13 +48,14 @@ pub struct Scrubber {
     volumes: Arc<Volumes>,
     volume: VolumeId,
     pace: ScrubPace,
+    activity: Activity,
     pass: Option<Pass>,
 }
 
 impl Scrubber {
     /// Creates the task for `volume`.
-    pub const fn new(volumes: Arc<Volumes>, volume: VolumeId, pace: ScrubPace) -> Self {
-        Self { volumes, volume, pace, pass: None }
+    pub const fn new(volumes: Arc<Volumes>, volume: VolumeId, pace: ScrubPace, activity: Activity) -> Self {
+        Self { volumes, volume, pace, activity, pass: None }
     }
 }
 
@@ -59,7 +63,18 @@ impl Task for Scrubber {
     type Error = ClusterError;
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
-        Ok(step(&self.volumes, self.volume, &mut self.pass, self.pace, clock).await?.min(WAIT_MAX))
+        let known = self.activity.scrub_state(self.volume);
+        if let Some((pass, known)) = self.pass.as_mut().zip(known) {
+            // A requested scrub may have ended since the last step.
+            pass.progress.completed_seconds = known.completed_seconds;
+        }
+        let delay = step(&self.volumes, self.volume, &mut self.pass, self.pace, clock).await;
+        if let Some(pass) = &self.pass
+            && known.is_none_or(|known| known.completed_seconds != pass.progress.completed_seconds)
+        {
+            self.activity.record_scrub(self.volume, self.pace.state(&pass.progress));
+        }
+        Ok(delay?.min(WAIT_MAX))
     }
 
     fn on_error(&self, error: &ClusterError) -> Duration {
@@ -124,6 +139,15 @@ impl Pass {
 }
 
 impl ScrubPace {
+    /// A new volume has a whole period for its first pass.
+    pub(super) fn state(self, progress: &ScrubProgress) -> ScrubState {
+        let since = progress.completed_seconds.unwrap_or(progress.started_seconds);
+        ScrubState {
+            completed_seconds: progress.completed_seconds,
+            due_seconds: since.saturating_add(self.period_seconds),
+        }
+    }
+
     /// 45% of the period, so that two passes fit with some slack.
     const fn pass_seconds(self) -> i64 {
         self.period_seconds / 20 * 9
@@ -174,6 +198,12 @@ mod tests {
         let next = ScrubProgress { after: None, bytes: 0, started_seconds: 5450, completed_seconds: Some(5002) };
         assert_eq!(pass.progress, next);
         assert_eq!(wait(&pass.progress, 20, 5002, PACE), Duration::from_secs(448));
+    }
+
+    #[test]
+    fn scrub_is_due_a_period_after_the_last_one_or_after_the_first_start() {
+        assert_eq!(PACE.state(&begun(0)).due_seconds, 6000);
+        assert_eq!(PACE.state(&ScrubProgress { completed_seconds: Some(4600), ..begun(0) }).due_seconds, 5600);
     }
 
     #[test]

@@ -16,6 +16,7 @@ use wire::{ErrorCode, Failure, v1};
 use super::{Mode, NodeState, NodeStates, voters};
 use crate::balance::check_drain;
 use crate::net::{Survey, node_id, working_volumes};
+use crate::repair::doubtful_volumes;
 use crate::{ClusterError, ReplicatedState};
 
 /// Counting stops here; the number only serves as a warning.
@@ -126,6 +127,7 @@ impl NodeAdmin<'_> {
         let read = move |view: View| {
             Ok::<_, ClusterError>(ClusterView {
                 node: view.node(id)?,
+                doubtful: doubtful_volumes(&view, &statuses)?,
                 statuses,
                 states: NodeStates::read(&view)?,
                 pools: view.pools()?,
@@ -156,6 +158,8 @@ impl NodeAdmin<'_> {
 struct ClusterView {
     node: Node,
     statuses: Vec<v1::NodeStatus>,
+    /// Volumes with damage that the replicated state does not show yet.
+    doubtful: BTreeSet<VolumeId>,
     states: NodeStates,
     pools: Vec<Pool>,
     groups: Vec<PlacementGroup>,
@@ -212,7 +216,7 @@ impl ClusterView {
 
     /// Checks that the working volumes suffice to rebuild what is on the `failed` ones.
     fn check_not_needed(&self, view: &View, failed: &BTreeSet<VolumeId>) -> Result<(), ClusterError> {
-        let working = self.working_volumes();
+        let working = &self.working_volumes() - &self.doubtful;
         let mut lost = 0;
         for group in &self.groups {
             // `sole_replicas` covers the single blocks of replicated groups.
@@ -282,10 +286,11 @@ impl ClusterView {
     /// Counts the groups whose blocks are all readable with the node, but not from `others` alone.
     fn count_unreadable(&self, view: &View, others: &BTreeSet<VolumeId>) -> Result<usize, StoreError> {
         let with_node = others.iter().chain(&self.node.volumes).copied().collect();
+        let trusted = others - &self.doubtful;
         let mut count = 0;
         for group in self.groups.iter().filter(|group| group.replica_of(self.node.id).is_some()) {
             let is_needed =
-                Self::lacks_block_on(view, group, others)? && !Self::lacks_block_on(view, group, &with_node)?;
+                Self::lacks_block_on(view, group, &trusted)? && !Self::lacks_block_on(view, group, &with_node)?;
             count += usize::from(is_needed);
         }
         Ok(count)

@@ -1,12 +1,14 @@
-//! Tracks client I/O and the rate of repair, so that repair yields to clients and its end can be predicted.
+//! Tracks client I/O and the rate of repair, so that repair yields to clients and its end can be predicted. Also
+//! tracks the scrubs, so that the status reports them without reading a disk.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use runtime::Clock;
 use tokio::time::Instant;
+use types::VolumeId;
 
 /// Clients count as active for this long after a request. Longer than the interval at which nodes survey each other.
 const CLIENT_WINDOW: Duration = Duration::from_secs(3);
@@ -26,6 +28,16 @@ struct Recent {
     peers_serve_clients: bool,
     /// The start, the end and the bytes of each batch that ended within the window.
     repairs: VecDeque<(Instant, Instant, u64)>,
+    scrubs: BTreeMap<VolumeId, ScrubState>,
+}
+
+/// When a volume was scrubbed, in Unix seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ScrubState {
+    /// The end of the last pass.
+    pub completed_seconds: Option<i64>,
+    /// The latest time at which the next pass should end.
+    pub due_seconds: i64,
 }
 
 impl Activity {
@@ -54,6 +66,16 @@ impl Activity {
         let peers_serve_clients = self.recent.lock().peers_serve_clients;
         let share = share_percent.clamp(1, 100);
         if peers_serve_clients || self.serves_clients() { worked * (100 - share) / share } else { Duration::ZERO }
+    }
+
+    /// Records when a volume was scrubbed.
+    pub(crate) fn record_scrub(&self, volume: VolumeId, state: ScrubState) {
+        self.recent.lock().scrubs.insert(volume, state);
+    }
+
+    /// Returns when a volume was scrubbed, once its scrubber has started.
+    pub(crate) fn scrub_state(&self, volume: VolumeId) -> Option<ScrubState> {
+        self.recent.lock().scrubs.get(&volume).copied()
     }
 
     /// Records a batch of repairs that has just ended. `bytes` are counted before compression.

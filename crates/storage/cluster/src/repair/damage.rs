@@ -4,15 +4,19 @@
 //! task pages through that list and reports the blocks that the replicated state still counts as replicas. It keeps no
 //! durable state.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::{BadBlocks, Volumes};
 use control::Task;
+use namespace::{StoreError, View};
 use runtime::Clock;
 use types::{BlockId, VolumeId};
+use wire::v1;
 
 use super::losses::{LossReporter, Report};
+use crate::net::node_id;
 use crate::{ClusterError, ReplicatedState};
 
 /// Between passes. A pass over a healthy volume costs one index lookup.
@@ -86,6 +90,23 @@ async fn report_counted(
         tracing::warn!(replicas, "queued corrupt replicas for repair");
     }
     Ok(report)
+}
+
+/// Returns the volumes that have lost blocks which `view` still counts as replicas. No decision may rely on them.
+pub(crate) fn doubtful_volumes(view: &View, nodes: &[v1::NodeStatus]) -> Result<BTreeSet<VolumeId>, StoreError> {
+    let mut doubtful = BTreeSet::new();
+    for node in nodes {
+        for status in &node.volumes {
+            let Ok(volume) = status.volume.parse::<VolumeId>() else { continue };
+            let corrupt: Vec<BlockId> = status.corrupt_blocks.iter().copied().map(BlockId::from).collect();
+            if node.suspect_volumes.contains(&status.volume)
+                || !view.expected_replicas(node_id(node), volume, &corrupt)?.is_empty()
+            {
+                doubtful.insert(volume);
+            }
+        }
+    }
+    Ok(doubtful)
 }
 
 #[cfg(test)]

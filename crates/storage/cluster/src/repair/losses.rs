@@ -21,7 +21,7 @@ pub(crate) const MISSING_MAX: u64 = 100_000;
 
 /// The result of [`LossReporter::report`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Report {
+pub(crate) enum Report {
     /// The losses were recorded, or there were none.
     Done,
     /// The caller must report them again later.
@@ -43,7 +43,7 @@ impl LossReporter {
     }
 
     /// Reports that the replicas of `blocks` on a volume are lost, unless throttled.
-    pub(super) async fn report(&self, volume: VolumeId, blocks: Vec<BlockId>) -> Result<Report, ClusterError> {
+    pub(crate) async fn report(&self, volume: VolumeId, blocks: Vec<BlockId>) -> Result<Report, ClusterError> {
         if blocks.is_empty() {
             return Ok(Report::Done);
         }

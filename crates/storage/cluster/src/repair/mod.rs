@@ -8,17 +8,23 @@
 //! - `reconcile` finds the blocks that a volume has lost without knowing which;
 //! - `losses` throttles those reports;
 //! - `repairer` fetches the missing replicas and removes the rows;
+//! - `lost` gives up the blocks that cannot be repaired;
 //! - `activity` makes it yield to clients.
 
 mod activity;
 mod damage;
 mod losses;
+mod lost;
 mod reconcile;
 mod repairer;
 
 pub use activity::Activity;
+pub(crate) use activity::ScrubState;
 pub use damage::DamageReporter;
+pub(crate) use damage::doubtful_volumes;
 pub use losses::LossReporter;
 pub(crate) use losses::MISSING_MAX;
+pub(crate) use lost::losses_in;
+pub use lost::{AcceptedLoss, LossAcceptor, find_blocks, losses};
 pub use reconcile::Reconciler;
 pub use repairer::{RepairContext, Repairer};

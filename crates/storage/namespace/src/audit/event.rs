@@ -1,8 +1,8 @@
 //! Maps admin operations to audit events.
 
 use types::{
-    Account, Action, AuditEvent, Change, JobId, JobOperation, Lin, NodeId, Operation, PolicyId, PoolOperation,
-    QuotaOperation, Registration, ScheduleOperation, SiteId, Snapshot, SnapshotId,
+    Account, Action, AuditEvent, Change, JobId, JobOperation, Lin, NewLocation, NodeId, Operation, PolicyId,
+    PoolOperation, QuotaOperation, Registration, ScheduleOperation, SiteId, Snapshot, SnapshotId,
 };
 
 use crate::error::StoreError;
@@ -60,6 +60,9 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
                 },
             );
             (Action::UpdatePool, format!("{}: erasure {setting}", pool.name()))
+        }
+        Operation::Relocate(moves) if moves.iter().any(|relocation| relocation.to == NewLocation::Lost) => {
+            (Action::AcceptLoss, format!("lost blocks: {}", moves.len()))
         }
         Operation::Audit(event) | Operation::Observed { event, .. } => return Ok(Some(event.clone())),
         Operation::OpenSession { .. }

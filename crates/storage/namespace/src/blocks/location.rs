@@ -50,6 +50,11 @@ pub fn relocate(tx: &mut Transaction<'_>, relocations: &[Relocation]) -> Result<
                 tx.release_location(*block, from, FreedReplica::NO_QUARANTINE)?;
                 tx.add_tiered(*block, copy)?;
             }
+            NewLocation::Lost => {
+                // No reader can use what is left of the block, so there is no quarantine.
+                tx.release_location(*block, from, FreedReplica::NO_QUARANTINE)?;
+                tx.put::<Locations>(block, &BlockLocation::Lost);
+            }
         }
     }
     Ok(Outcome::Remaining(skipped))
@@ -78,6 +83,7 @@ impl Transaction<'_> {
         match location {
             BlockLocation::Replicas { pg, id } => self.free_block(*id, *pg, since),
             BlockLocation::Cloud(copy) => self.count_tiered(copy, -1),
+            BlockLocation::Lost => Ok(()),
         }
     }
 

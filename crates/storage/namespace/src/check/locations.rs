@@ -35,6 +35,7 @@ impl<R: Rows> Checker<'_, R> {
                     *usage = TieredUsage { blocks: usage.blocks + 1, bytes: usage.bytes + u64::from(copy.length) };
                     self.rows.row::<Sites>(&copy.site)?.is_some()
                 }
+                BlockLocation::Lost => true,
             };
             self.expect(exists, Family::Location, &key, "its replicas or its site do not exist");
         }

@@ -50,6 +50,11 @@ impl View {
         Ok(changes)
     }
 
+    /// Returns the path of an inode's first link, or `<inode N>` if it has none.
+    pub(super) fn first_path(&self, lin: Lin) -> Result<Bytes, Failure> {
+        self.links(lin)?.first().map_or_else(|| Ok(format!("<inode {lin}>").into()), |link| self.path_of(link))
+    }
+
     fn with_links(&self, lin: Lin) -> Result<(Option<Attributes>, BTreeSet<Link>), Failure> {
         match self.attributes(lin) {
             Ok(attributes) => Ok((Some(attributes), self.links(lin)?.into_iter().collect())),

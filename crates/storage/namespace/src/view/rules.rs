@@ -154,6 +154,7 @@ impl View {
             let is_misplaced = match location {
                 BlockLocation::Cloud(_) => walk.finds_tiered,
                 BlockLocation::Replicas { pg, .. } => !walk.finds_tiered && self.is_in_other_pool(pg, pool)?,
+                BlockLocation::Lost => false,
             };
             if is_misplaced {
                 let offset = mapping.start;

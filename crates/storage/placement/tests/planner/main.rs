@@ -328,3 +328,24 @@ fn lost_shards_are_replaced_only_while_enough_others_remain() {
     assert_eq!(cluster.topology.survivable_losses(&pool), None);
     assert_eq!(cluster.topology.redundancy(&[pool]).unreadable_groups as usize, cluster.topology.groups.len());
 }
+
+#[test]
+fn single_parity_needs_a_location_for_each_shard() {
+    let mut cluster = coded_cluster();
+    let mut assess = |data: u8, locations: [&str; 5]| {
+        let topology = &mut cluster.topology;
+        for (volume, location) in topology.volumes.values_mut().zip(locations) {
+            location.clone_into(&mut volume.labels.location);
+        }
+        let scheme = types::ErasureScheme { data, parity: 1 };
+        let shards = Some(types::ShardPool { parent: PoolId::DEFAULT, scheme });
+        let pool = Pool { replicas: u16::from(data) + 1, shards, ..topology.pools[0].clone() };
+        (topology.location_risk(&pool).map(|risk| risk.locations), topology.survivable_locations(&pool))
+    };
+    assert_eq!(assess(2, ["a", "b", "c", "a", "b"]), (None, Some(1)));
+    assert_eq!(assess(3, ["a", "b", "c", "a", "b"]).0, Some(3), "3+1 over three locations");
+    assert_eq!(assess(2, ["a", "a", "b", "c", "c"]), (None, Some(0)), "the shards have not been spread yet");
+    assert_eq!(assess(2, ["a", "a", "b", "b", "b"]), (Some(2), Some(0)));
+    assert_eq!(assess(2, ["a"; 5]), (None, Some(0)), "a single location promises nothing");
+    assert_eq!(assess(2, [""; 5]), (None, None));
+}

@@ -28,7 +28,7 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let value = json!({ "node": node, "revision": revision, "inodes": inodes, "errors": total, "complete": complete });
     invocation.output.result(line, &value)?;
     match total {
-        0 => Ok(()),
+        0 => invocation.output.line("no file data was read: `holdfast pool scrub` checks the replicas and shards"),
         findings => Err(CliError::DamageFound { findings }),
     }
 }

@@ -1,4 +1,4 @@
-//! Presents alerts and the progress of recovery.
+//! Presents alerts, what the data survives, and the progress of recovery.
 
 use serde_json::{Value, json};
 use types::Timestamp;
@@ -6,9 +6,25 @@ use wire::v1;
 
 use crate::ui::text;
 
-/// Returns the alerts and the progress of recovery.
+/// Returns the alerts, the progress of recovery, and what the data survives.
 pub fn lines(alerts: &[v1::Alert], status: &v1::ClusterStatus) -> Vec<String> {
-    alerts.iter().map(alert_text).chain(status.recovery.and_then(recovery_line)).collect()
+    let survival = status.survival.iter().map(survival_line);
+    alerts.iter().map(alert_text).chain(status.recovery.and_then(recovery_line)).chain(survival).collect()
+}
+
+fn survival_line(survival: &v1::Survival) -> String {
+    let scrub = text::time_of(survival.scrub_time).map(|time| format!("Oldest scrub: {}.", text::time(time)));
+    survival.sentences().into_iter().chain(scrub).collect::<Vec<_>>().join("\n")
+}
+
+/// Returns what the data survives as JSON.
+pub fn survival_value(survival: &v1::Survival) -> Value {
+    json!({
+        "nodes": survival.nodes,
+        "locations": survival.locations,
+        "single_parity_backup": survival.backup_name(),
+        "oldest_scrub": text::time_of(survival.scrub_time).map(text::exact_time),
+    })
 }
 
 fn alert_text(alert: &v1::Alert) -> String {

@@ -13,6 +13,7 @@ pub mod node;
 pub mod node_names;
 pub mod notify;
 pub mod pool;
+mod scrub;
 pub mod status;
 mod upgrade;
 
@@ -402,6 +403,7 @@ pub fn value(status: &v1::ClusterStatus) -> Value {
         "ready": status.ready,
         "health": status.health_name(),
         "recovery": health::recovery_value(status),
+        "survival": status.survival.as_ref().map(health::survival_value),
         "placement_groups": status.placement_groups,
         "state_time": format_time(status.state_time),
         "time_jump": status.time_jump.map(|jump| {

@@ -1,4 +1,4 @@
-//! `holdfast pool`: shows pools, and sets their replica count, their erasure coding and how they recover.
+//! `holdfast pool`: shows and scrubs pools, and sets their replica count, their erasure coding and how they recover.
 
 use std::time::Duration;
 
@@ -40,6 +40,18 @@ pub enum Command {
         #[command(flatten)]
         settings: Settings,
     },
+    /// Read every replica and shard of a pool, and every node's metadata, from the disks, and repair what is damaged
+    ///
+    /// Exits with 10 if blocks are lost or remain damaged, and with 6 if a node or disk could not be checked.
+    #[command(after_help = examples(&["holdfast pool scrub default", "holdfast pool scrub default --detach"]))]
+    Scrub {
+        /// Name of the pool
+        #[arg(default_value = "default")]
+        name: String,
+        /// Return as soon as the job has started
+        #[arg(long)]
+        detach: bool,
+    },
 }
 
 /// The settings that `pool set` changes.
@@ -72,6 +84,10 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     match command {
         Command::List => list(&client.pools().await?, output),
         Command::Show { name } => show(&client.pools().await?, &name, output),
+        Command::Scrub { name, detach } => {
+            let started = client.scrub_pool(v1::ScrubPoolRequest { name }).await?;
+            Box::pin(super::job::follow(&started, detach, &client, output)).await
+        }
         Command::Set { name, settings } => {
             let request = v1::UpdatePoolRequest {
                 name,
@@ -142,10 +158,19 @@ fn summary(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> String {
     let automatic = if pool.replicas_fixed { "" } else { " (automatic)" };
     let timeout = text::exact_duration(Duration::from_secs(all.down_timeout.map_or(0, wire::whole_seconds)));
     let problem = if pool.problem.is_empty() { String::new() } else { format!("\n! {}", pool.problem) };
+    let risks: String = location_risks(all, pool).iter().flat_map(|risk| ["\n! ", *risk]).collect();
     format!(
-        "pool {}: {replicas}{automatic} on {}; down timeout {timeout}, recovery share {}%{erasure}{problem}",
+        "pool {}: {replicas}{automatic} on {}; down timeout {timeout}, recovery share {}%{erasure}{problem}{risks}",
         pool.name, pool.constraint, all.recovery_share_percent
     )
+}
+
+/// Says why a pool, or one of its shard pools, does not survive the loss of a location.
+fn location_risks<'a>(all: &'a v1::ListPoolsResponse, pool: &v1::PoolStatus) -> Vec<&'a str> {
+    let is_own = |part: &&v1::PoolStatus| {
+        part.id == pool.id || part.shards.as_ref().is_some_and(|shards| shards.parent == pool.name)
+    };
+    all.pools.iter().filter(is_own).map(|part| part.location_risk.as_str()).filter(|risk| !risk.is_empty()).collect()
 }
 
 /// Returns the scheme of a shard pool.
@@ -231,6 +256,8 @@ fn value(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> Value {
         "shards": scheme(pool),
         "shards_of": pool.shards.as_ref().map(|shards| &shards.parent),
         "survivable_losses": pool.survivable_losses,
+        "survivable_locations": pool.survivable_locations,
+        "location_risks": location_risks(all, pool),
         "constraint": pool.constraint,
         "down_timeout_seconds": all.down_timeout.map_or(0, wire::whole_seconds),
         "recovery_share_percent": all.recovery_share_percent,

@@ -21,4 +21,10 @@ impl Pools for AdminService {
         update_pool(&member.state, &member.survey, principal, request.into_inner()).await?;
         Ok(Response::new(list_pools(&member.state, &member.survey).await?))
     }
+
+    async fn scrub(&self, request: Request<v1::ScrubPoolRequest>) -> RpcResult<v1::Job> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        Ok(Response::new(crate::scrub::start(member, principal, request.into_inner().name).await?))
+    }
 }

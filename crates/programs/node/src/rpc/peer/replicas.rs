@@ -1,5 +1,8 @@
 //! The `Replicas` service: reads and writes of blocks on this node's own volumes.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use cluster::ClusterError;
 use cluster::data::to_message;
 use tonic::{Request, Response};
@@ -14,6 +17,8 @@ service!(ReplicasService);
 
 #[tonic::async_trait]
 impl Replicas for ReplicasService {
+    type ScrubStream = crate::scrub::Totals;
+
     async fn put(&self, request: Request<peer::PutRequest>) -> RpcResult<peer::PutResponse> {
         calling_node(&request)?;
         let member = self.daemon.member()?;
@@ -39,6 +44,22 @@ impl Replicas for ReplicasService {
         };
         let Page { blocks, remaining } = read_until_full(block_parts(ids, ranges)?, read_local).await?;
         Ok(Response::new(peer::GetResponse { blocks, remaining }))
+    }
+
+    async fn find(&self, request: Request<peer::FindRequest>) -> RpcResult<peer::FindResponse> {
+        calling_node(&request)?;
+        let member = self.daemon.member()?;
+        Ok(Response::new(cluster::repair::find_blocks(&member.volumes, request.into_inner()).await?))
+    }
+
+    async fn scrub(&self, request: Request<peer::ScrubRequest>) -> RpcResult<Self::ScrubStream> {
+        calling_node(&request)?;
+        let member = self.daemon.member()?;
+        let mut volumes = BTreeSet::new();
+        for volume in &request.get_ref().volumes {
+            volumes.insert(types::VolumeId(wire::uuid("volumes", volume)?));
+        }
+        Ok(Response::new(crate::scrub::scrub_node(Arc::clone(member), volumes.into_iter().collect())))
     }
 }
 

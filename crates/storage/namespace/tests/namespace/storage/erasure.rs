@@ -163,3 +163,34 @@ fn search_finds_the_digest_of_a_moved_block_that_only_a_snapshot_uses() {
     assert_eq!(view.cached_digest(block), Some(extent(block.session, 0, 0, LENGTH).extent.digest));
     assert!(view.is_id_in_use(block.shard(2)).unwrap());
 }
+
+#[test]
+fn lost_block_of_a_snapshot_is_named_and_keeps_its_extent_when_given_up() {
+    let (mut fixture, coded) = with_coded_block();
+    let block = BlockId { sequence: 0, ..coded };
+    let snapshot = fixture.snapshot("before");
+    fixture.remove(Lin::ROOT, "file").unwrap();
+    let losses = |fixture: &Fixture, nodes: &[u64]| {
+        let volumes = nodes.iter().map(|node| (fixture.volume(NodeId(*node)).volume, NodeId(*node))).collect();
+        fixture.view().losses(&volumes).unwrap()
+    };
+    let count = |fixture: &Fixture, nodes: &[u64]| losses(fixture, nodes).count(|_| true, 10).unwrap().blocks;
+    assert_eq!([count(&fixture, &[1, 2]), count(&fixture, &[1])], [0, 1]);
+    let lost = ReplicaOperation::Lost { node: NodeId(1), blocks: vec![coded.shard(0)] };
+    fixture.run(Operation::Replicas(lost)).unwrap();
+    assert_eq!([count(&fixture, &[1, 2, 3]), count(&fixture, &[1, 2])], [0, 1]);
+    assert!(losses(&fixture, &[1, 2, 3]).files(None).unwrap().files.is_empty());
+    let file = losses(&fixture, &[1, 2]).files(None).unwrap().files.remove(0);
+    assert!(file.path == "/file" && !file.is_current && !file.blocks[&block].is_given_up, "{file:?}");
+    assert_eq!(file.snapshots[0].name, "before");
+
+    let from = BlockLocation::Replicas { pg: PG, id: coded };
+    fixture.run(Operation::Relocate(vec![Relocation { block, from, to: NewLocation::Lost }])).unwrap();
+    fixture.check();
+    assert_eq!((count(&fixture, &[1]), fixture.view().missing_replicas(NodeId(1)).unwrap()), (0, 0));
+    assert!(losses(&fixture, &[1, 2, 3]).files(None).unwrap().files[0].blocks[&block].is_given_up);
+
+    fixture.drop_snapshot(snapshot.id, 100);
+    fixture.check();
+    assert_eq!(fixture.view().block_location(block).unwrap(), None);
+}

@@ -133,6 +133,8 @@ pub async fn wait(name: &JobName, client: &Client, output: &mut Output) -> Resul
     } else if let Some(report) = job.unpack() {
         repo::verify::print(&job.name, &report, output)
     } else if let Some(report) = job.unpack() {
+        super::scrub::print(&job, &report, output)
+    } else if let Some(report) = job.unpack() {
         site::print_rebuilt(&job, &report, output)
     } else if let Some(report) = job.unpack() {
         fs::print_moved(&job, &report, output)

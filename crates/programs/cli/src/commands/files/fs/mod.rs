@@ -4,6 +4,7 @@
 mod append;
 mod cat;
 mod clone;
+mod damaged;
 mod destination;
 mod df;
 mod du;
@@ -106,6 +107,12 @@ pub enum Command {
     /// with several hard links counts once.
     #[command(after_help = examples(&["holdfast fs du /projects", "holdfast fs du --at monday /projects"]))]
     Du(du::Arguments),
+    /// List the files and snapshots that have lost blocks, and the backups that have those blocks
+    ///
+    /// It lists the losses that reads and scrubs have found; `holdfast pool scrub` finds all of them. `holdfast repo heal`
+    /// brings blocks back from a backup. Exits with 10 while lost blocks remain that have not been given up.
+    #[command(after_help = examples(&["holdfast fs damaged", "holdfast fs damaged --accept-loss"]))]
+    Damaged(damaged::Arguments),
     /// Show the locks held on files
     #[command(after_help = examples(&["holdfast fs locks /db/data /db/log"]))]
     Locks(locks::Arguments),
@@ -156,6 +163,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Ln(arguments) => link::run(arguments, invocation).await,
         Command::Df(arguments) => df::run(arguments, invocation).await,
         Command::Du(arguments) => Box::pin(du::run(arguments, invocation)).await,
+        Command::Damaged(arguments) => Box::pin(damaged::run(arguments, invocation)).await,
         Command::Locks(arguments) => locks::run(arguments, invocation).await,
         Command::Leases(arguments) => leases::run(arguments, invocation).await,
         Command::Tier(arguments) => Box::pin(tier::tier(arguments, invocation)).await,

@@ -32,7 +32,7 @@ pub struct Arguments {
     /// File or directory in the cluster whose blocks are read
     #[arg(default_value = "/")]
     path: OsString,
-    /// Read the files of this snapshot
+    /// Read the files of this snapshot; otherwise only those blocks of snapshots are healed that are known to be lost
     #[arg(long, value_name = "NAME")]
     snapshot: Option<String>,
     /// Read only the blocks that the cluster already knows to lack a replica
@@ -99,7 +99,11 @@ impl Arguments {
             text::bytes(bytes)
         );
         output.result(line, &json!({ "blocks_healed": healed, "bytes_healed": bytes, "blocks_lost": lost }))?;
-        if lost == 0 { Ok(()) } else { Err(CliError::DamageFound { findings: lost }) }
+        if lost == 0 {
+            return output.line("this does not check every replica, shard and snapshot: `holdfast pool scrub` does");
+        }
+        output.line("`holdfast fs damaged` lists the files and snapshots, and can give up their lost blocks")?;
+        Err(CliError::DamageFound { findings: lost })
     }
 }
 

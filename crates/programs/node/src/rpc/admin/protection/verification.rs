@@ -1,4 +1,4 @@
-//! The `Verification` service: verifies repositories, reports on paths, and restores lost blocks.
+//! The `Verification` service: verifies repositories, reports on paths, and lists, restores and gives up lost blocks.
 
 use std::time::Duration;
 
@@ -6,16 +6,18 @@ use backup::jobs::Verify;
 use backup::verify::{self, ReadData};
 use cluster::ClusterError;
 use cluster::data::{Put, StoredBlock, search_digests};
+use cluster::repair::LossAcceptor;
 use control::By;
 use runtime::OnError;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use types::{Action, BlockLocation, ErrorKind, Extent, Name, SiteId, SnapshotId};
+use types::{Action, BlockLocation, ErrorKind, Extent, Lin, Name, SiteId, SnapshotId};
 use wire::v1::verification_server::Verification;
-use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
+use wire::{ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
 
 use crate::daemon::Member;
+use crate::lost_files;
 use crate::rpc::{AdminService, principal};
 
 /// Messages buffered for a slow client.
@@ -94,15 +96,22 @@ impl Verification for AdminService {
         let context = member.backups()?.maintainer.context.clone();
         let read = move |view: namespace::View| {
             let view = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(SnapshotId(snapshot)))?;
-            verify::resolve(&view, &names).map(|root| (root, view))
+            verify::resolve(&view, &names).map(|root| (root, names, view))
         };
-        let (root, view) = member.state.read(read).await?;
+        let (root, names, view) = member.state.read(read).await?;
         let missing = || format!("{} does not exist", String::from_utf8_lossy(&path));
         let root = root.ok_or_else(|| Failure::new(ErrorKind::NotFound, ErrorCode::NoEntry, missing()))?;
         let (sender, blocks) = mpsc::channel(QUEUE);
         spawn_until_closed(member, "find lost blocks", sender.clone(), async move {
-            if let Err(error) = verify::find_lost_blocks(&context, view, root, quick, &sender).await {
+            if let Err(error) = verify::find_lost_blocks(&context, view.clone(), root, quick, &sender).await {
                 let _gone = sender.send(Err(failed(error.kind(), &error).into())).await;
+            } else if snapshot.is_none() {
+                let known = sender.clone();
+                if let Err(error) =
+                    runtime::blocking(move || lost_files::send_known(&view, &names, quick, &known)).await
+                {
+                    let _gone = sender.send(Err(error.into())).await;
+                }
             }
         });
         Ok(Response::new(ReceiverStream::new(blocks)))
@@ -114,7 +123,7 @@ impl Verification for AdminService {
         let extent = Extent::try_from(extent.ok_or(InvalidMessage::Missing { field: "extent" })?)?;
         let block = extent.block;
         let (location, view) = member.state.read(move |view| view.block_location(block).map(|at| (at, view))).await?;
-        // A block that has been freed or tiered meanwhile needs no healing.
+        // A block that has been freed, tiered or given up meanwhile needs no healing.
         let Some(from @ BlockLocation::Replicas { pg, id }) = location else {
             return Ok(Response::new(v1::RestoreBlockResponse {}));
         };
@@ -138,6 +147,30 @@ impl Verification for AdminService {
             member.writer.replicate(Put { group, blocks: vec![StoredBlock { id, ..block }] }).await?;
         }
         Ok(Response::new(v1::RestoreBlockResponse {}))
+    }
+
+    async fn list_lost_files(
+        &self,
+        request: Request<v1::ListLostFilesRequest>,
+    ) -> RpcResult<v1::ListLostFilesResponse> {
+        let member = self.daemon.member()?;
+        let after = Page::<u64>::new(0, &request.get_ref().page_token)?.after.map(Lin);
+        Ok(Response::new(Box::pin(lost_files::list(member, after)).await?))
+    }
+
+    async fn accept_loss(&self, request: Request<v1::AcceptLossRequest>) -> RpcResult<v1::AcceptLossResponse> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        // No inode has the number 0.
+        let after = Lin(Page::<u64>::new(0, &request.get_ref().page_token)?.after.unwrap_or_default());
+        member.state.read(|view| crate::scrub::require_level_2(&view, "fs damaged --accept-loss")).await?;
+        let acceptor = LossAcceptor { state: &member.state, peers: &member.peers, volumes: &member.volumes, principal };
+        let accepted = Box::pin(acceptor.accept(after)).await?;
+        Ok(Response::new(v1::AcceptLossResponse {
+            given_up_blocks: accepted.given_up,
+            kept_blocks: accepted.kept,
+            next_page_token: accepted.next.map(|lin| lin.0.to_string()).unwrap_or_default(),
+        }))
     }
 }
 

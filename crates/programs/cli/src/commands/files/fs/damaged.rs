@@ -1,0 +1,136 @@
+//! `holdfast fs damaged`: lists the files with lost blocks, and gives those blocks up.
+
+use clap::Args;
+use client::{Client, printable};
+use serde_json::{Value, json};
+use wire::v1;
+
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::Output;
+use crate::ui::text;
+
+/// Arguments of `fs damaged`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Give up all lost blocks for good, so that the cluster becomes healthy; reading them keeps failing
+    #[arg(long)]
+    accept_loss: bool,
+}
+
+#[derive(Default)]
+struct Totals {
+    files: u64,
+    /// The files with blocks that have not been given up.
+    unresolved_files: u64,
+    given_up_blocks: u64,
+    kept_blocks: u64,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let output = &mut invocation.output;
+    let mut totals = Totals::default();
+    if arguments.accept_loss {
+        Box::pin(give_up(&client, &mut totals)).await?;
+    }
+    Box::pin(list(&client, &mut totals, output)).await?;
+    let value = json!({
+        "files": totals.files,
+        "unresolved_files": totals.unresolved_files,
+        "given_up_blocks": totals.given_up_blocks,
+        "kept_blocks": totals.kept_blocks,
+    });
+    output.result(totals.summary(), &value)?;
+    match totals.unresolved_files {
+        0 => Ok(()),
+        findings => Err(CliError::DamageFound { findings }),
+    }
+}
+
+async fn give_up(client: &Client, totals: &mut Totals) -> Result<(), CliError> {
+    let mut token = String::new();
+    loop {
+        let page = client.accept_loss(token).await?;
+        totals.given_up_blocks += page.given_up_blocks;
+        totals.kept_blocks += page.kept_blocks;
+        token = page.next_page_token;
+        if token.is_empty() {
+            return Ok(());
+        }
+    }
+}
+
+async fn list(client: &Client, totals: &mut Totals, output: &mut Output) -> Result<(), CliError> {
+    let mut token = String::new();
+    loop {
+        let page = client.lost_files(token).await?;
+        for file in &page.files {
+            totals.files += 1;
+            totals.unresolved_files += u64::from(file.lost_blocks > 0);
+            output.result(line(file), &value(file))?;
+        }
+        token = page.next_page_token;
+        if token.is_empty() {
+            return Ok(());
+        }
+    }
+}
+
+impl Totals {
+    fn summary(&self) -> String {
+        let advice = match (self.files, self.unresolved_files, self.kept_blocks) {
+            (0, ..) => {
+                return "no file is known to have lost blocks; `holdfast pool scrub` checks all blocks".to_owned();
+            }
+            (_, 0, _) => "their lost blocks have been given up: delete the files, or restore them from a backup",
+            (_, _, 0) => "heal them with `holdfast repo heal`, or give up their lost blocks with --accept-loss",
+            _ => "some blocks were kept because a node has them after all: wait for their repair",
+        };
+        format!("{}; {advice}", text::count(self.files, "damaged file", "damaged files"))
+    }
+}
+
+fn line(file: &v1::LostFile) -> String {
+    let blocks =
+        |count: u64, state: &str| (count > 0).then(|| format!("{} {state}", text::count(count, "block", "blocks")));
+    let counts: Vec<_> =
+        blocks(file.lost_blocks, "lost").into_iter().chain(blocks(file.given_up_blocks, "given up")).collect();
+    format!("{}: {} in {}; {}", printable(&file.path), counts.join(" and "), versions(file), backups(file))
+}
+
+fn versions(file: &v1::LostFile) -> String {
+    let current = file.current.then(|| "the current version".to_owned());
+    let named = file.snapshots.iter().map(|name| format!("snapshot {}", printable(name.as_bytes())));
+    let unnamed = file.snapshots_total.saturating_sub(file.snapshots.len() as u64);
+    let unnamed = (unnamed > 0).then(|| text::count(unnamed, "older snapshot", "older snapshots"));
+    current.into_iter().chain(named).chain(unnamed).collect::<Vec<_>>().join(", ")
+}
+
+fn backups(file: &v1::LostFile) -> String {
+    let copy = |copy: &v1::LostFileCopy| match copy.backup {
+        Some(number) => format!("backup {number} of policy {} at site {} has the data", copy.policy, copy.site),
+        None => format!("an older backup at site {} has the data", copy.site),
+    };
+    let unchecked = file.unchecked_sites.iter().map(|site| format!("site {site} cannot be read"));
+    let parts: Vec<_> = file.copies.iter().map(copy).chain(unchecked).collect();
+    if parts.is_empty() { "no backup has all the data".to_owned() } else { parts.join("; ") }
+}
+
+fn value(file: &v1::LostFile) -> Value {
+    let copy = |copy: &v1::LostFileCopy| {
+        let policy = copy.backup.is_some().then_some(&copy.policy);
+        json!({ "site": copy.site, "policy": policy, "backup": copy.backup })
+    };
+    json!({
+        "path": text::name(&file.path),
+        "lin": file.lin,
+        "current": file.current,
+        "snapshots": file.snapshots,
+        "snapshots_total": file.snapshots_total,
+        "lost_blocks": file.lost_blocks,
+        "given_up_blocks": file.given_up_blocks,
+        "backups": file.copies.iter().map(copy).collect::<Vec<_>>(),
+        "unchecked_sites": file.unchecked_sites,
+    })
+}

@@ -1,0 +1,170 @@
+//! Lists the files with lost blocks, and the backups that have those blocks (docs/protocols/storage-data.md#lost-blocks).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cluster::ClusterError;
+use cluster::repair::losses;
+use futures::future::join_all;
+use namespace::{LostFile, View};
+use tokio::sync::mpsc;
+use tonic::Status;
+use types::{Digest, Lin, Name, Site, SiteId};
+use wire::{ErrorCode, Failure, v1};
+
+use crate::daemon::Member;
+
+/// The snapshots that the description of a file names.
+const SNAPSHOTS_MAX: usize = 16;
+/// The most urgent repairs of each member of a group that tell whether any block is lost.
+const REPAIRS_CHECKED_MAX: usize = 100;
+/// A site that takes longer to look up the blocks of a page counts as unchecked.
+const SITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A page of lost files, as far as the replicated state describes them.
+struct Page {
+    files: Vec<Entry>,
+    sites: Vec<Site>,
+    next: Option<Lin>,
+}
+
+struct Entry {
+    file: LostFile,
+    /// The newest backups of policies that were made of a version with the lost blocks.
+    backups: Vec<NewestBackup>,
+}
+
+struct NewestBackup {
+    site: SiteId,
+    policy: String,
+    number: u64,
+}
+
+/// The lost blocks that a site has.
+struct SiteContents {
+    site: Site,
+    /// `None` if it could not be read.
+    digests: Option<BTreeSet<Digest>>,
+}
+
+/// Returns the page of lost files after `after`.
+pub async fn list(member: &Member, after: Option<Lin>) -> Result<v1::ListLostFilesResponse, ClusterError> {
+    let page = member.state.read(move |view| Page::read(&view, after)).await?;
+    let wanted = page.digests();
+    let mut lookups = Vec::new();
+    for site in page.sites {
+        lookups.push(Box::pin(look_up(member, site, &wanted)));
+    }
+    let sites = join_all(lookups).await;
+    Ok(v1::ListLostFilesResponse {
+        files: page.files.iter().map(|entry| entry.describe(&sites)).collect(),
+        next_page_token: page.next.map(|lin| lin.0.to_string()).unwrap_or_default(),
+    })
+}
+
+async fn look_up(member: &Member, site: Site, wanted: &BTreeSet<Digest>) -> SiteContents {
+    let Ok(backups) = member.backups() else { return SiteContents { site, digests: None } };
+    let lookup = Box::pin(backups.maintainer.blocks_at(site.id, wanted));
+    let digests = member.platform.clock.timeout(SITE_TIMEOUT, lookup).await.ok().and_then(Result::ok);
+    SiteContents { site, digests }
+}
+
+impl Page {
+    fn read(view: &View, after: Option<Lin>) -> Result<Self, ClusterError> {
+        let page = losses(view)?.files(after)?;
+        let mut files = Vec::new();
+        for file in page.files {
+            files.push(Entry { backups: newest_backups(view, &file)?, file });
+        }
+        let sites = if files.is_empty() { Vec::new() } else { view.sites()? };
+        Ok(Self { files, sites, next: page.next })
+    }
+
+    fn digests(&self) -> BTreeSet<Digest> {
+        self.files.iter().flat_map(|entry| entry.file.blocks.values()).map(|lost| lost.extent.digest).collect()
+    }
+}
+
+fn newest_backups(view: &View, file: &LostFile) -> Result<Vec<NewestBackup>, ClusterError> {
+    let mut backups = Vec::new();
+    for policy in view.policies()? {
+        for target in &policy.targets {
+            if let Some((epoch, base)) = target.base.zip(target.base_snapshot)
+                && let Some(definition) = &target.base_definition
+                && file.snapshots.iter().any(|snapshot| snapshot.id == base)
+                && target.base_unreadable.iter().all(|(unreadable, _)| *unreadable != file.lin)
+            {
+                let members = backup::members(&view.at(base)?, definition, vec![file.lin]);
+                let members =
+                    members.map_err(|error| Failure::new(error.kind(), ErrorCode::Backup, error.to_string()))?;
+                if !members.is_empty() {
+                    backups.push(NewestBackup { site: target.site, policy: policy.spec.name.clone(), number: epoch.0 });
+                }
+            }
+        }
+    }
+    Ok(backups)
+}
+
+impl Entry {
+    fn describe(&self, sites: &[SiteContents]) -> v1::LostFile {
+        let file = &self.file;
+        let given_up = file.blocks.values().filter(|lost| lost.is_given_up).count();
+        let unchecked = sites.iter().filter(|contents| contents.digests.is_none());
+        v1::LostFile {
+            path: file.path.clone(),
+            lin: file.lin.0,
+            current: file.is_current,
+            snapshots: file.snapshots.iter().rev().take(SNAPSHOTS_MAX).map(|snapshot| snapshot.name.clone()).collect(),
+            snapshots_total: file.snapshots.len() as u64,
+            lost_blocks: (file.blocks.len() - given_up) as u64,
+            given_up_blocks: given_up as u64,
+            copies: sites.iter().filter_map(|contents| self.copy_at(contents)).collect(),
+            unchecked_sites: unchecked.map(|contents| contents.site.name.clone()).collect(),
+        }
+    }
+
+    fn copy_at(&self, SiteContents { site, digests }: &SiteContents) -> Option<v1::LostFileCopy> {
+        let digests = digests.as_ref()?;
+        let newest = self.backups.iter().find(|newest| newest.site == site.id);
+        self.file.blocks.values().all(|lost| digests.contains(&lost.extent.digest)).then(|| v1::LostFileCopy {
+            site: site.name.clone(),
+            policy: newest.map(|newest| newest.policy.clone()).unwrap_or_default(),
+            backup: newest.map(|newest| newest.number),
+        })
+    }
+}
+
+/// Sends the blocks at or below `root` that are known to be lost, which a walk of the current files does not reach: those
+/// that only snapshots use, or all of them if `with_current`. Blocks, until the receiver is dropped.
+pub fn send_known(
+    view: &View,
+    root: &[Name],
+    with_current: bool,
+    sender: &mpsc::Sender<Result<v1::LostBlock, Status>>,
+) -> Result<(), ClusterError> {
+    let losses = losses(view)?;
+    // Saves a scan of all extents.
+    let mut after = (losses.count(|_| true, REPAIRS_CHECKED_MAX)?.blocks > 0).then_some(Lin(0));
+    while after.is_some() && !sender.is_closed() {
+        let page = losses.files(after)?;
+        for file in page.files.into_iter().filter(|file| is_within(&file.path, root)) {
+            for lost in file.blocks.into_values().filter(|lost| !lost.is_given_up && (with_current || !lost.is_current))
+            {
+                // Saves a search when the block is restored.
+                view.cache_digest(&lost.extent)?;
+                let block = v1::LostBlock { path: file.path.clone(), extent: Some(lost.extent.into()) };
+                if sender.blocking_send(Ok(block)).is_err() {
+                    return Ok(());
+                }
+            }
+        }
+        after = page.next;
+    }
+    Ok(())
+}
+
+fn is_within(path: &[u8], root: &[Name]) -> bool {
+    let mut names = path.split(|byte| *byte == b'/').skip(1);
+    root.iter().all(|name| names.next() == Some(name.as_bytes()))
+}

@@ -1,0 +1,228 @@
+//! Lost blocks, and the files that use them (docs/protocols/storage-data.md#lost-blocks).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use types::{
+    BlockId, BlockLocation, Extent, Lin, NodeId, OperationError, PgId, PlacementGroup, Revision, Snapshot,
+    SnapshotState, VolumeId,
+};
+
+use super::View;
+use crate::blocks::replicas::queued_repairs;
+use crate::error::{Failure, StoreError};
+
+/// The inodes that one page examines in every snapshot.
+const PAGE_FILES: usize = 128;
+/// A page ends once it has this many blocks. A file lists at most twice as many.
+const PAGE_BLOCKS: usize = 100_000;
+
+/// Tells which blocks of a view are lost. The methods block.
+pub struct Losses {
+    view: View,
+    /// The groups whose complete members do not suffice for a read.
+    groups: BTreeMap<PgId, IncompleteGroup>,
+}
+
+struct IncompleteGroup {
+    group: PlacementGroup,
+    blocks: u64,
+    /// The members that may have every block.
+    complete: Vec<NodeId>,
+    /// The members that have the blocks which are not in their repair queues.
+    partial: Vec<NodeId>,
+}
+
+/// A number of lost blocks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LostCount {
+    /// The blocks that were counted.
+    pub blocks: u64,
+    /// Whether counting stopped at its limit.
+    pub has_more: bool,
+}
+
+/// A file with lost blocks, under one of the paths that it has in the head and in snapshots.
+#[derive(Debug)]
+pub struct LostFile {
+    /// The inode.
+    pub lin: Lin,
+    /// Its first name, or `<inode N>` if it has none.
+    pub path: Bytes,
+    /// Whether the file in the head has lost blocks.
+    pub is_current: bool,
+    /// The snapshots in which it has lost blocks, oldest first.
+    pub snapshots: Vec<Snapshot>,
+    /// An extent of each lost block.
+    pub blocks: BTreeMap<BlockId, LostExtent>,
+}
+
+/// An extent whose block is lost.
+#[derive(Clone, Debug)]
+pub struct LostExtent {
+    /// The extent.
+    pub extent: Extent,
+    /// Whether the file in the head uses the block.
+    pub is_current: bool,
+    /// Whether an administrator has accepted the loss.
+    pub is_given_up: bool,
+}
+
+/// Files with lost blocks, in the order of their inodes.
+#[derive(Debug)]
+pub struct LostPage {
+    /// The files; may be empty even if more follow.
+    pub files: Vec<LostFile>,
+    /// The cursor of the next page, if more may follow.
+    pub next: Option<Lin>,
+}
+
+impl View {
+    /// Prepares the search for lost blocks. `volumes` are those whose data has not been given up, with their nodes.
+    pub fn losses(&self, volumes: &BTreeMap<VolumeId, NodeId>) -> Result<Losses, StoreError> {
+        let mut all = self.group_usage()?;
+        let mut groups = BTreeMap::new();
+        for group in self.placement_groups()? {
+            let usage = all.remove(&group.id).unwrap_or_default();
+            // A replica that moves between the volumes of one node is its own source.
+            let is_local_move = |node: &NodeId| {
+                usage.backfills.get(node).and_then(|backfill| volumes.get(&backfill.replaces?)) == Some(node)
+            };
+            let members = group.replicas.iter().filter(|member| volumes.contains_key(&member.volume));
+            let (complete, partial): (Vec<NodeId>, Vec<NodeId>) = members
+                .map(|member| member.node)
+                .partition(|node| !usage.missing.contains_key(node) || is_local_move(node));
+            if usage.live.blocks > 0 && group.spare_members(complete.iter().copied()).is_none() {
+                groups.insert(group.id, IncompleteGroup { group, blocks: usage.live.blocks, complete, partial });
+            }
+        }
+        Ok(Losses { view: self.clone(), groups })
+    }
+}
+
+impl IncompleteGroup {
+    fn is_readable_without(&self, missing: &[NodeId]) -> bool {
+        let partial = self.partial.iter().filter(|node| !missing.contains(node));
+        self.group.spare_members(self.complete.iter().chain(partial).copied()).is_some()
+    }
+}
+
+impl Losses {
+    /// Counts the lost blocks that have not been given up, in the groups that `is_wanted` selects. Examines the `limit`
+    /// most urgent repairs of each member.
+    pub fn count(&self, is_wanted: impl Fn(PgId) -> bool, limit: usize) -> Result<LostCount, StoreError> {
+        let mut count = LostCount::default();
+        for (&pg, group) in self.groups.iter().filter(|(pg, _)| is_wanted(**pg)) {
+            if !group.is_readable_without(&[]) {
+                count.blocks += group.blocks;
+                continue;
+            }
+            let mut lost = BTreeSet::new();
+            for &node in &group.partial {
+                for block in queued_repairs(&*self.view.rows, node, pg).take(limit) {
+                    let block = block?;
+                    if self.is_lost(pg, block)? {
+                        lost.insert(block);
+                    }
+                }
+            }
+            count.blocks += lost.len() as u64;
+            count.has_more |= lost.len() >= limit;
+        }
+        Ok(count)
+    }
+
+    /// Returns the next page of files after `after` whose blocks are lost or have been given up. All pages together read
+    /// every extent.
+    pub fn files(&self, after: Option<Lin>) -> Result<LostPage, Failure> {
+        let candidates = self.view.files_with_blocks(after, |location| self.is_lost_at(location))?;
+        let mut snapshots = self.view.snapshots()?;
+        snapshots.retain(|snapshot| snapshot.state == SnapshotState::Live);
+        let mut page = LostPage { files: Vec::new(), next: candidates.next };
+        for (examined, lin) in (1..).zip(candidates.files) {
+            page.files.extend(self.versions(lin, &snapshots)?);
+            if examined == PAGE_FILES || page.files.iter().map(|file| file.blocks.len()).sum::<usize>() >= PAGE_BLOCKS {
+                page.next = Some(lin);
+                break;
+            }
+        }
+        Ok(page)
+    }
+
+    fn is_lost(&self, pg: PgId, id: BlockId) -> Result<bool, StoreError> {
+        let Some(group) = self.groups.get(&pg) else { return Ok(false) };
+        Ok(!group.is_readable_without(&self.view.nodes_missing(pg, id)?))
+    }
+
+    fn is_lost_at(&self, location: &BlockLocation) -> Result<bool, StoreError> {
+        match location {
+            BlockLocation::Replicas { pg, id } => self.is_lost(*pg, *id),
+            BlockLocation::Cloud(_) => Ok(false),
+            BlockLocation::Lost => Ok(true),
+        }
+    }
+
+    /// Describes an inode once for each path under which it has lost blocks.
+    fn versions(&self, lin: Lin, snapshots: &[Snapshot]) -> Result<Vec<LostFile>, Failure> {
+        let mut files = BTreeMap::new();
+        let mut examined: Option<Revision> = None;
+        let mut lost = Vec::new();
+        for snapshot in std::iter::once(None).chain(snapshots.iter().map(Some)) {
+            let view = snapshot.map_or_else(|| Ok(self.view.clone()), |snapshot| self.view.at(snapshot.id))?;
+            let changed = match view.file(lin) {
+                Err(Failure::Rejected(OperationError::NoInode { .. })) => continue,
+                file => file?.changed,
+            };
+            // Consecutive snapshots mostly have the same version.
+            if examined.replace(changed) != Some(changed) {
+                lost = self.lost_extents(&view, lin, snapshot.is_none())?;
+            }
+            if !lost.is_empty() {
+                let path = view.first_path(lin)?;
+                files.entry(path.clone()).or_insert_with(|| LostFile::new(lin, path)).add(snapshot, &lost);
+            }
+        }
+        Ok(files.into_values().collect())
+    }
+
+    fn lost_extents(&self, view: &View, lin: Lin, is_current: bool) -> Result<Vec<LostExtent>, Failure> {
+        let mut lost = Vec::new();
+        view.visit_extents(lin, |published| {
+            if let Some(location) = view.block_location(published.extent.block)?
+                && self.is_lost_at(&location)?
+            {
+                let extent =
+                    LostExtent { extent: published.extent, is_current, is_given_up: location == BlockLocation::Lost };
+                if extent.fits_after(lost.len()) {
+                    lost.push(extent);
+                }
+            }
+            Ok(())
+        })?;
+        Ok(lost)
+    }
+}
+
+impl LostFile {
+    const fn new(lin: Lin, path: Bytes) -> Self {
+        Self { lin, path, is_current: false, snapshots: Vec::new(), blocks: BTreeMap::new() }
+    }
+
+    /// Adds the version in a snapshot, or else in the head.
+    fn add(&mut self, snapshot: Option<&Snapshot>, lost: &[LostExtent]) {
+        self.is_current |= snapshot.is_none();
+        self.snapshots.extend(snapshot.cloned());
+        for extent in lost {
+            if extent.fits_after(self.blocks.len()) {
+                self.blocks.entry(extent.extent.block).or_insert_with(|| extent.clone());
+            }
+        }
+    }
+}
+
+impl LostExtent {
+    /// Blocks that have been given up leave room for the others, so that repeating a page reaches all of those.
+    const fn fits_after(&self, listed: usize) -> bool {
+        listed < if self.is_given_up { PAGE_BLOCKS } else { 2 * PAGE_BLOCKS }
+    }
+}
