@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use types::{
-    BlockId, BlockLocation, Extent, Lin, NodeId, OperationError, PgId, PlacementGroup, Revision, Snapshot,
+    BlockId, BlockLocation, Extent, Lin, NodeId, OperationError, PgId, PlacementGroup, Replica, Revision, Snapshot,
     SnapshotState, VolumeId,
 };
 
@@ -85,13 +85,19 @@ impl View {
         for group in self.placement_groups()? {
             let usage = all.remove(&group.id).unwrap_or_default();
             // A replica that moves between the volumes of one node is its own source.
-            let is_local_move = |node: &NodeId| {
-                usage.backfills.get(node).and_then(|backfill| volumes.get(&backfill.replaces?)) == Some(node)
+            let is_local_move = |member: &Replica| {
+                let source = usage.backfills.get(&member.node).and_then(|backfill| backfill.replaces);
+                source.is_some_and(|source| source != member.volume && volumes.get(&source) == Some(&member.node))
             };
-            let members = group.replicas.iter().filter(|member| volumes.contains_key(&member.volume));
-            let (complete, partial): (Vec<NodeId>, Vec<NodeId>) = members
-                .map(|member| member.node)
-                .partition(|node| !usage.missing.contains_key(node) || is_local_move(node));
+            let mut complete = Vec::new();
+            let mut partial = Vec::new();
+            for member in group.replicas.iter().filter(|member| volumes.contains_key(&member.volume)) {
+                if usage.missing.contains_key(&member.node) && !is_local_move(member) {
+                    partial.push(member.node);
+                } else {
+                    complete.push(member.node);
+                }
+            }
             if usage.live.blocks > 0 && group.spare_members(complete.iter().copied()).is_none() {
                 groups.insert(group.id, IncompleteGroup { group, blocks: usage.live.blocks, complete, partial });
             }
