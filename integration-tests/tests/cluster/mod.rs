@@ -20,4 +20,5 @@ mod power;
 mod rebalancing;
 mod rollbacks;
 mod runbooks;
+mod scrub;
 mod space;
