@@ -22,6 +22,10 @@ const PIECE_ALIGNMENT: usize = 64;
 #[expect(clippy::cast_possible_truncation, reason = "a few KiB")]
 pub const PREFIX: BlockRange = BlockRange { offset: 0, length: (HEADER_LENGTH + HEAD_LENGTH_MAX) as u32 };
 
+/// The range of a shard that has its header.
+#[expect(clippy::cast_possible_truncation, reason = "a few bytes")]
+pub const HEADER: BlockRange = BlockRange { offset: 0, length: HEADER_LENGTH as u32 };
+
 /// What all shards of a block say about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stripe {
@@ -89,6 +93,12 @@ impl Shard {
         }
         let stripe = Stripe { scheme, stored_length, digest: Digest(digest) };
         Ok(Self { stripe, piece: plain.slice(HEADER_LENGTH..), index })
+    }
+
+    /// Like [`Self::parse`], for bytes that may be any shard of any scheme. Returns `None` if they are not.
+    pub fn recognize(plain: &Bytes) -> Option<Self> {
+        let [_, data, parity, index] = *plain.first_chunk::<4>()?;
+        Self::parse(plain, ErasureScheme { data, parity }, index).ok()
     }
 
     /// Parses a whole shard in its stored form, without copying or verifying its piece. [`join`] verifies the result.

@@ -34,6 +34,11 @@ pub(crate) fn exists(files: &Files, dir: &Path) -> Result<bool, FileError> {
     files.exists(&dir.join(FILE_NAME))
 }
 
+/// Returns whether `dir` has the intact identity file of this volume.
+pub(crate) fn is_in(files: &Files, dir: &Path, volume: VolumeId) -> bool {
+    read(files, &dir.join(FILE_NAME)).is_ok_and(|found| found == volume)
+}
+
 /// Returns the ID of the volume in `dir`, creating an identity if the directory is new and none is expected.
 pub(crate) fn identify(
     files: &Files,

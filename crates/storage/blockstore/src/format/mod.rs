@@ -3,6 +3,7 @@
 pub(crate) mod envelope;
 pub(crate) mod fields;
 pub(crate) mod identity;
+pub(crate) mod owner;
 pub(crate) mod record;
 pub(crate) mod retired;
 pub(crate) mod segment;

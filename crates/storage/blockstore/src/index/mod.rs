@@ -19,6 +19,7 @@
 //! | `m`, `compared` | time of the last completed reconciliation |
 
 mod changes;
+mod digests;
 mod entries;
 mod keys;
 mod reconciliation;
@@ -37,6 +38,7 @@ use runtime::Files;
 use types::{BlockId, PgId};
 
 pub(crate) use self::changes::Changes;
+pub(crate) use self::digests::{DigestEntry, DigestIndex};
 use self::entries::{Entries, successor};
 pub(crate) use self::reconciliation::ReconcileEvent;
 pub(crate) use self::row::{LogPosition, Reconciled, Row, RowState, SegmentUse, VERSION as ROW_VERSION};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use thiserror::Error;
-use types::{ErrorKind, VolumeId};
+use types::{ClusterId, ErrorKind, VolumeId};
 
 use crate::BlockStoreError;
 
@@ -17,13 +17,22 @@ pub enum VolumeError {
     Store(#[from] BlockStoreError),
     /// A directory for a new volume already holds blocks.
     #[error(
-        "{} contains blocks but the node has no identity file: move the data away or restore the file",
+        "{} contains the blocks of an existing cluster. If that is running, join it with `holdfast cluster join`. If \
+         its metadata is lost, start holdfastd with --reuse-volumes, create the new cluster, and run \
+         `holdfast cluster recover`, which reuses the blocks",
         path.display()
     )]
     NotEmpty {
         /// The volume's directory.
         path: PathBuf,
     },
+    /// A directory holds the blocks of another cluster.
+    #[error(
+        "{} is a volume of another cluster ({owner}): use an empty directory. If this cluster is to be recovered \
+         from that one's backups, join the node with `holdfastd --reuse-volumes`",
+        path.display()
+    )]
+    OtherCluster { path: PathBuf, owner: ClusterId },
     /// The number of directories differs from the number of volumes in the node's identity.
     #[error(
         "{configured} volumes are configured but the node joined with {joined}: fix `volumes` in the configuration"
@@ -64,7 +73,7 @@ impl VolumeError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Store(error) => error.kind(),
-            Self::NotEmpty { .. } | Self::CountMismatch { .. } => ErrorKind::Conflict,
+            Self::NotEmpty { .. } | Self::OtherCluster { .. } | Self::CountMismatch { .. } => ErrorKind::Conflict,
             Self::NotFound { .. } => ErrorKind::NotFound,
             Self::NotOpen { .. } | Self::StillOpening { .. } | Self::Timeout { .. } => ErrorKind::Unavailable,
         }

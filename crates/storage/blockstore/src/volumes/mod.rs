@@ -8,10 +8,12 @@
 //! of reporting the block as absent.
 
 mod capacity;
+mod claim;
 mod error;
 #[cfg(any(test, feature = "test-fixtures"))]
 pub mod fixture;
 mod open;
+mod previous;
 mod reconcile;
 mod remove;
 mod volume;
@@ -26,8 +28,10 @@ use parking_lot::RwLock;
 use types::{BlockId, BlockPart, VolumeId};
 
 pub use self::capacity::Capacity;
+pub use self::claim::{Claim, Claimed};
 pub use self::error::VolumeError;
 pub use self::open::Opener;
+use self::previous::PreviousVolumes;
 pub use self::remove::Removal;
 use self::volume::Volume;
 use crate::{
@@ -55,6 +59,7 @@ pub struct Volumes {
     opener: Opener,
     /// In the order in which they were added.
     volumes: RwLock<Vec<Arc<Volume>>>,
+    previous: RwLock<PreviousVolumes>,
 }
 
 /// Capacity and health of all volumes.
@@ -108,17 +113,8 @@ pub struct BadBlocks {
 }
 
 impl Volumes {
-    async fn require_empty(&self) -> Result<(), VolumeError> {
-        for volume in &self.all() {
-            if self.usage_of(volume, READ_TIMEOUT).await?.blocks > 0 {
-                return Err(VolumeError::NotEmpty { path: volume.dir.clone() });
-            }
-        }
-        Ok(())
-    }
-
-    const fn empty(opener: Opener) -> Self {
-        Self { opener, volumes: RwLock::new(Vec::new()) }
+    fn empty(opener: Opener) -> Self {
+        Self { opener, volumes: RwLock::default(), previous: RwLock::default() }
     }
 
     fn add(&self, volume: Volume) {
@@ -397,6 +393,7 @@ impl Volumes {
         for volume in &self.all() {
             self.close_volume(volume).await;
         }
+        self.close_previous().await;
     }
 
     async fn close_volume(&self, volume: &Volume) {

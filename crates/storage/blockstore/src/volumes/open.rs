@@ -16,7 +16,7 @@ use futures::future::{BoxFuture, join_all};
 use runtime::Clock;
 use types::VolumeId;
 
-use super::{Volume, VolumeError, Volumes};
+use super::{Claim, Volume, VolumeError, Volumes};
 use crate::{BlockStore, BlockStoreError, Context, Options};
 
 /// How long startup waits for a volume. Crash recovery takes a second or two.
@@ -46,17 +46,7 @@ impl Opener {
     /// # Errors
     /// A directory is in use, is unusable, or already holds blocks, whose IDs could collide with new ones.
     pub async fn create(&self, dirs: &[PathBuf]) -> Result<Volumes, VolumeError> {
-        let volumes = Volumes::empty(self.clone());
-        for dir in dirs {
-            match self.open_store(dir, None).await {
-                Ok(store) => volumes.add(Volume::new(store.volume(), dir.clone(), Ok(store))),
-                Err(error) => return Err(abort(&volumes, error).await),
-            }
-        }
-        match volumes.require_empty().await {
-            Ok(()) => Ok(volumes),
-            Err(error) => Err(abort(&volumes, error).await),
-        }
+        Ok(self.claim(dirs, Claim::default()).await?.volumes)
     }
 
     /// Opens existing volumes. Failed and slow ones are included and reject operations.
@@ -115,7 +105,7 @@ impl Opener {
         volume.store().map(|_| ())
     }
 
-    fn open_store(&self, dir: &Path, expected: Option<VolumeId>) -> PendingOpen {
+    pub(super) fn open_store(&self, dir: &Path, expected: Option<VolumeId>) -> PendingOpen {
         let options = Options {
             expected,
             segment_bytes: self.segment_bytes,
@@ -128,7 +118,7 @@ impl Opener {
 }
 
 /// Closes the volumes opened so far, so that the caller can retry.
-async fn abort(volumes: &Volumes, error: impl Into<VolumeError>) -> VolumeError {
+pub(super) async fn abort(volumes: &Volumes, error: impl Into<VolumeError>) -> VolumeError {
     volumes.close().await;
     error.into()
 }

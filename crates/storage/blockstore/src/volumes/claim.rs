@@ -1,0 +1,181 @@
+//! Opens the directories of a node that does not know yet what they contain
+//! (docs/protocols/storage-cluster.md#returning-volumes).
+
+use std::path::{Path, PathBuf};
+
+use runtime::blocking;
+use types::{ClusterId, VolumeId};
+
+use super::open::abort;
+use super::{Opener, Volume, VolumeError, Volumes, WRITE_TIMEOUT, previous};
+use crate::format::owner;
+use crate::{BlockStore, BlockStoreError};
+
+/// Which volumes with blocks are acceptable.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Claim {
+    /// The cluster whose volumes are taken back; `None` for a new cluster.
+    pub cluster: Option<ClusterId>,
+    /// Whether any other volume is set aside for a recovery, and replaced by an empty one.
+    pub reuses_others: bool,
+}
+
+/// The result of [`Opener::claim`].
+pub struct Claimed {
+    /// One volume for each directory.
+    pub volumes: Volumes,
+    /// Whether some volume has blocks.
+    pub has_blocks: bool,
+    /// The volumes that have blocks but name no cluster. The caller must prove that they are its cluster's.
+    pub unlabelled: Vec<VolumeId>,
+}
+
+/// What a directory holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    Nothing,
+    Unlabelled,
+    Of(ClusterId),
+}
+
+impl Opener {
+    /// Opens the volumes in the directories, and initializes those that have none. Either all are opened or none.
+    ///
+    /// # Errors
+    /// A directory is in use, is unusable, or holds blocks that `claim` does not accept.
+    pub async fn claim(&self, dirs: &[PathBuf], claim: Claim) -> Result<Claimed, VolumeError> {
+        let mut claimed = Claimed { volumes: Volumes::empty(self.clone()), has_blocks: false, unlabelled: Vec::new() };
+        for dir in dirs {
+            if let Err(error) = Box::pin(self.claim_one(dir, claim, &mut claimed)).await {
+                return Err(abort(&claimed.volumes, error).await);
+            }
+        }
+        Ok(claimed)
+    }
+
+    async fn claim_one(&self, dir: &Path, claim: Claim, claimed: &mut Claimed) -> Result<(), VolumeError> {
+        let (files, path) = (self.context.files.clone(), dir.to_owned());
+        blocking(move || previous::resume_setting_aside(&files, &path)).await?;
+        let store = self.open_store(dir, None).await?;
+        let id = store.volume();
+        // From here on, the caller closes it after an error.
+        claimed.volumes.add(Volume::new(id, dir.to_owned(), Ok(store.clone())));
+        match (content(store).await?, claim.cluster) {
+            (Content::Nothing, _) => {}
+            (Content::Of(owner), Some(cluster)) if owner == cluster => claimed.has_blocks = true,
+            _ if claim.reuses_others => self.replace(dir, id, &claimed.volumes).await?,
+            (_, None) => return Err(VolumeError::NotEmpty { path: dir.to_owned() }),
+            (Content::Of(owner), Some(_)) => return Err(VolumeError::OtherCluster { path: dir.to_owned(), owner }),
+            (Content::Unlabelled, Some(_)) => {
+                claimed.has_blocks = true;
+                claimed.unlabelled.push(id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets an open volume aside, and creates an empty one in its directory.
+    async fn replace(&self, dir: &Path, id: VolumeId, volumes: &Volumes) -> Result<(), BlockStoreError> {
+        volumes.detach(id).await;
+        let (files, path) = (self.context.files.clone(), dir.to_owned());
+        blocking(move || previous::set_aside(&files, &path, id)).await?;
+        tracing::warn!(volume = %id, path = %dir.display(), "set the volume aside for `holdfast cluster recover`");
+        let store = self.open_store(dir, None).await?;
+        volumes.add(Volume::new(store.volume(), dir.to_owned(), Ok(store)));
+        Ok(())
+    }
+}
+
+async fn content(store: BlockStore) -> Result<Content, BlockStoreError> {
+    if store.usage().await?.blocks == 0 {
+        return Ok(Content::Nothing);
+    }
+    Ok(store.owner().await.map_or(Content::Unlabelled, Content::Of))
+}
+
+impl BlockStore {
+    pub(super) async fn owner(&self) -> Option<ClusterId> {
+        let (files, dir) = self.files_and_dir();
+        let volume = self.volume();
+        blocking(move || owner::read(&files, &dir, volume)).await
+    }
+
+    pub(super) async fn set_owner(&self, cluster: ClusterId) -> Result<(), BlockStoreError> {
+        let (files, dir) = self.files_and_dir();
+        let volume = self.volume();
+        Ok(blocking(move || owner::write(&files, &dir, volume, cluster)).await?)
+    }
+}
+
+impl Volumes {
+    /// Durably records on a volume that it belongs to `cluster`.
+    pub async fn set_owner(&self, volume: VolumeId, cluster: ClusterId) -> Result<(), VolumeError> {
+        let found = &self.volume(volume)?;
+        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.set_owner(cluster)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::Files;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::volumes::fixture::{Fixture, block};
+
+    const OURS: ClusterId = ClusterId(Uuid::from_u128(1));
+    const THEIRS: ClusterId = ClusterId(Uuid::from_u128(2));
+
+    /// Returns closed volumes that each have a block. Only the first names its cluster.
+    async fn abandoned() -> Fixture {
+        let mut fixture = Fixture::new(testkit::tasks()).await;
+        fixture.put(fixture.first, 1).await.unwrap();
+        fixture.put(fixture.second, 2).await.unwrap();
+        fixture.volumes.set_owner(fixture.first, OURS).await.unwrap();
+        fixture.volumes.close().await;
+        fixture.volumes = Volumes::empty(fixture.opener.clone());
+        fixture
+    }
+
+    #[tokio::test]
+    async fn only_its_own_cluster_takes_a_volume_back() {
+        let fixture = abandoned().await;
+        let claim = |cluster| fixture.opener.claim(&fixture.dirs, Claim { cluster, reuses_others: false });
+        let refused = claim(None).await.err().unwrap();
+        assert!(refused.to_string().contains("--reuse-volumes"), "{refused}");
+        let refused = claim(Some(THEIRS)).await.err().unwrap();
+        assert!(matches!(refused, VolumeError::OtherCluster { owner, .. } if owner == OURS), "{refused}");
+
+        let claimed = claim(Some(OURS)).await.unwrap();
+        assert_eq!(claimed.volumes.ids(), [fixture.first, fixture.second]);
+        assert!(claimed.has_blocks && claimed.unlabelled == [fixture.second]);
+        claimed.volumes.close().await;
+    }
+
+    #[tokio::test]
+    async fn previous_blocks_are_found_by_digest_until_they_are_released() {
+        let fixture = abandoned().await;
+        // A crash has interrupted the move of the first volume.
+        let aside = fixture.dirs[0].join("previous").join(fixture.first.to_string());
+        Files::real().create_dirs(&aside).unwrap();
+        Files::real().rename(&fixture.dirs[0].join("segments"), &aside.join("segments")).unwrap();
+        let claim = Claim { cluster: None, reuses_others: true };
+        let volumes = fixture.opener.claim(&fixture.dirs, claim).await.unwrap().volumes;
+        assert!(!volumes.ids().contains(&fixture.first) && !volumes.ids().contains(&fixture.second));
+        assert_eq!(volumes.get(block(1).id).await.unwrap(), None, "the new cluster may use the same IDs");
+
+        volumes.open_previous().await;
+        let digests = [1, 2, 3].map(|sequence| block(sequence).digest);
+        assert_eq!(volumes.find_previous(&digests).await, Some(vec![true, true, false]));
+        assert_eq!(volumes.read_previous(digests[1]).await[0].stored, block(2).stored);
+        volumes.remove_previous(&digests[..1]).await;
+        assert_eq!(volumes.find_previous(&digests).await, Some(vec![false, true, false]));
+
+        volumes.delete_previous(THEIRS).await.unwrap();
+        assert!(volumes.has_previous(), "they were not reserved for this cluster");
+        volumes.reserve_previous(THEIRS).await.unwrap();
+        volumes.delete_previous(THEIRS).await.unwrap();
+        assert!(!volumes.has_previous() && fixture.dirs.iter().all(|dir| !dir.join("previous").exists()));
+        volumes.close().await;
+    }
+}
