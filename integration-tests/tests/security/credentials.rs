@@ -181,6 +181,7 @@ fn ca_key_and_a_removed_node_admit_nobody() {
         name: "again".to_owned(),
         labels: None,
         format_level: types::encoding::FORMAT_LEVEL,
+        ..peer::JoinRequest::default()
     };
     let mut enrolment = peer::enrolment_client::EnrolmentClient::new(thief.connect(None));
     let too_old = peer::JoinRequest { format_level: types::encoding::FORMAT_LEVEL - 1, ..again.clone() };

@@ -70,6 +70,12 @@ pub struct Arguments {
     /// takes effect once, and is then ignored until the node has started without it. See docs/runbooks.md.
     #[arg(long)]
     pub force_new_cluster: bool,
+    /// Keep the blocks of a lost cluster on the volumes for `holdfast cluster recover`, when founding or joining a new one
+    ///
+    /// The recovery then reuses them instead of downloading them, and deletes the rest when it has succeeded. A member
+    /// ignores the option. See docs/disaster-recovery.md.
+    #[arg(long)]
+    pub reuse_volumes: bool,
     #[command(subcommand)]
     pub command: Option<Command>,
 }

@@ -1,6 +1,6 @@
 //! Connects the `import` crate to this node.
 
-use cluster::data::{BlockWriter, Put};
+use cluster::data::{BlockWriter, PreviousBlocks, Put};
 use cluster::leases::Holders;
 use cluster::maintenance::MetadataSpace;
 use cluster::net::{Peers, Survey};
@@ -18,6 +18,7 @@ pub struct ImportHost {
     pub metadata_space: MetadataSpace,
     pub peers: Peers,
     pub keyring: Keyring,
+    pub previous: PreviousBlocks,
 }
 
 impl import::Host for ImportHost {
@@ -41,6 +42,10 @@ impl import::Host for ImportHost {
     ) -> BoxFuture<'_, Result<(), ClusterError>> {
         let principal = Principal::Node(self.state.node);
         Box::pin(cluster::rules::set(&self.state, &self.survey, principal, directory, constraint, best_effort))
+    }
+
+    fn previous_blocks(&self) -> Option<&PreviousBlocks> {
+        Some(&self.previous)
     }
 
     fn is_online(&self, node: NodeId) -> bool {

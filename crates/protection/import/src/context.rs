@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use auth::Keystore;
 use cluster::ClusterError;
-use cluster::data::Put;
+use cluster::data::{PreviousBlocks, Put};
 use control::secrets::SharedSecret;
 use control::{By, State, StateError};
 use futures::future::BoxFuture;
@@ -37,6 +37,9 @@ pub trait Host: Send + Sync + 'static {
         constraint: Constraint,
         best_effort: bool,
     ) -> BoxFuture<'_, Result<(), ClusterError>>;
+
+    /// Returns the blocks that a lost cluster has left on the volumes, unless the host has no volumes.
+    fn previous_blocks(&self) -> Option<&PreviousBlocks>;
 
     /// Returns whether another node has responded recently.
     fn is_online(&self, node: NodeId) -> bool;

@@ -35,5 +35,5 @@ mod tests;
 
 pub use context::{Host, ImportContext};
 pub use error::ImportError;
-pub use job::{get_job, is_recovering, list_jobs};
+pub use job::{get_job, is_recovered, is_recovering, list_jobs};
 pub use runner::ImportTask;

@@ -66,6 +66,10 @@ impl Host for Node {
         panic!("the restore of a path sets no rule")
     }
 
+    fn previous_blocks(&self) -> Option<&cluster::data::PreviousBlocks> {
+        None
+    }
+
     fn is_online(&self, _: NodeId) -> bool {
         true
     }

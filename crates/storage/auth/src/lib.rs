@@ -28,7 +28,7 @@ pub use authz::{
     Rule, is_removal,
 };
 pub use credentials_file::{CredentialsFile, CredentialsFileError};
-pub use identity::{AddedVolume, Identity, IdentityError, IdentityFile, MembershipState};
+pub use identity::{AddedVolume, IDENTITY_FILE, Identity, IdentityError, IdentityFile, MembershipState};
 pub use join::{
     Expiry, Inviter, PinnedError, Token, TokenError, TokenStore, TokenStoreError, fetch_authority, is_member_at,
     next_calling_node, token_fingerprint,

@@ -97,7 +97,9 @@ impl From<ClusterError> for Failure {
             ClusterError::Keystore(_) => ErrorCode::Keystore,
             ClusterError::DataDirFull { .. } => ErrorCode::DataDirFull,
             ClusterError::Volume(VolumeError::Store(_)) => ErrorCode::BlockStore,
-            ClusterError::Volume(VolumeError::NotEmpty { .. }) => ErrorCode::UnexplainedData,
+            ClusterError::Volume(VolumeError::NotEmpty { .. } | VolumeError::OtherCluster { .. }) => {
+                ErrorCode::UnexplainedData
+            }
             ClusterError::Volume(VolumeError::NotOpen { .. } | VolumeError::StillOpening { .. }) => {
                 ErrorCode::VolumeNotOpen
             }

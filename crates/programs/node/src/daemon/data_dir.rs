@@ -42,6 +42,11 @@ impl DataDir {
         self.path.join("forced.marker")
     }
 
+    /// Returns the directory for the metadata of the node that this one was before it joined again.
+    pub fn former(&self) -> PathBuf {
+        self.path.join("former")
+    }
+
     /// Returns the keystore directory.
     pub fn keystore(&self) -> PathBuf {
         self.path.join("keystore")

@@ -90,6 +90,15 @@ pub struct Member {
 }
 
 impl Member {
+    /// Returns the blocks that a lost cluster has left on the volumes of all nodes.
+    pub fn previous_blocks(&self) -> cluster::data::PreviousBlocks {
+        cluster::data::PreviousBlocks {
+            node: self.node(),
+            peers: self.peers.clone(),
+            volumes: Arc::clone(&self.volumes),
+        }
+    }
+
     /// Returns this node's ID.
     pub const fn node(&self) -> NodeId {
         self.identity.node
@@ -216,6 +225,7 @@ impl Member {
                 metadata_space: self.metadata_space.clone(),
                 peers: self.peers.clone(),
                 keyring: self.keyring.clone(),
+                previous: self.previous_blocks(),
             }),
             tiering: self.tiering(),
             keystore: self.keystore.clone(),

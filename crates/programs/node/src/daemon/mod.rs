@@ -20,6 +20,7 @@ use wire::{ErrorCode, Failure};
 
 use self::limits::Limits;
 use crate::audit::Observations;
+use crate::cli::Arguments;
 use crate::config::{Config, mebibytes};
 
 pub use self::command::{COMMAND_QUEUE, Command};
@@ -36,6 +37,8 @@ pub struct Daemon {
     pub config: Config,
     /// Whether `--force-new-cluster` was given.
     pub force_new_cluster: bool,
+    /// Whether `--reuse-volumes` was given.
+    pub reuse_volumes: bool,
     pub dir: DataDir,
     /// The queue of the task that changes the identity file.
     pub commands: mpsc::Sender<Command>,
@@ -67,11 +70,16 @@ struct Stage {
     is_unjoined: OnceLock<()>,
     /// The answer to every request once the node has been removed.
     removed: OnceLock<Failure>,
+    /// The answer of a node that was removed before this process started, until it has joined again.
+    was_removed: OnceLock<Failure>,
 }
 
 impl Stage {
     fn member(&self) -> Result<&Arc<Member>, Failure> {
         if let Some(removed) = self.removed.get() {
+            return Err(removed.clone());
+        }
+        if let (None, Some(removed)) = (self.member.get(), self.was_removed.get()) {
             return Err(removed.clone());
         }
         self.member.get().ok_or_else(|| match self.is_unjoined.get() {
@@ -92,7 +100,7 @@ impl Daemon {
     pub fn new(
         platform: Platform,
         config: Config,
-        force_new_cluster: bool,
+        arguments: &Arguments,
         dir: DataDir,
         commands: mpsc::Sender<Command>,
     ) -> Self {
@@ -104,7 +112,8 @@ impl Daemon {
             observations: Arc::new(Observations::new(platform.clock.clone(), &platform.metrics)),
             platform,
             config,
-            force_new_cluster,
+            force_new_cluster: arguments.force_new_cluster,
+            reuse_volumes: arguments.reuse_volumes,
             dir,
             commands,
             requests,
@@ -147,12 +156,16 @@ impl Daemon {
 
     /// Rejects all further requests, because the node has been removed from its cluster.
     pub fn set_removed(&self, identity: &auth::Identity) {
+        let (answer, step) = match self.started_member() {
+            Some(_) => (&self.stage.removed, "restart holdfastd"),
+            None => (&self.stage.was_removed, "create a token on a member"),
+        };
         let message = format!(
-            "{identity} has been removed, or fenced by --force-new-cluster: to reuse this machine, stop holdfastd, empty {} and the volumes, and join again",
-            self.dir.path().display()
+            "{identity} has been removed, or fenced by --force-new-cluster: to reuse this machine, {step} and join \
+             again with `holdfast cluster join TOKEN`. Keep its volumes: the cluster takes their blocks back"
         );
         tracing::error!("{message}");
-        self.stage.removed.get_or_init(|| Failure::new(ErrorKind::Conflict, ErrorCode::NodeRemoved, message));
+        answer.get_or_init(|| Failure::new(ErrorKind::Conflict, ErrorCode::NodeRemoved, message));
         self.serving.send_replace(false);
     }
 

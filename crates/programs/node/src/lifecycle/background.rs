@@ -23,6 +23,7 @@ use types::VolumeId;
 
 use super::certificate::CertificateRenewer;
 use super::force::SiteFencer;
+use super::previous::PreviousVolumes;
 use crate::alerts::AlertMonitor;
 use crate::backups::{BackupHost, BackupLauncher, VerifiedBackups};
 use crate::config::mebibytes;
@@ -166,6 +167,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     };
     runner.spawn("erasure coding", Converter::new(conversion));
     runner.spawn("volume monitor", VolumeMonitor::new(state(), volumes()));
+    runner.spawn("previous volumes", PreviousVolumes::new(state(), volumes(), member.identity.cluster));
     for volume in member.volumes.ids() {
         spawn_volume(member, volume);
     }
@@ -185,7 +187,7 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     let bytes_per_second = mebibytes(blocks.compaction_mib_per_second);
     runner.spawn("compact", Compactor { volumes: volumes(), volume, bytes_per_second });
     runner.spawn("damage", DamageReporter::new(state(), volumes(), losses.clone(), volume));
-    runner.spawn("reconcile", Reconciler::new(state(), volumes(), losses.clone(), volume));
+    runner.spawn("reconcile", Reconciler::new(state(), volumes(), losses.clone(), volume, member.identity.cluster));
     runner.spawn("reopen", Reopener::new(volumes(), volume));
     runner.spawn("scrub", Scrubber::new(volumes(), volume, pace));
     member.volume_tasks.lock().insert(volume, runner.tasks);

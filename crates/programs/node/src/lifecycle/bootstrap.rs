@@ -9,6 +9,7 @@ use std::sync::Arc;
 use auth::{
     Acquaintances, Authority, CERTIFICATE_LIFETIME_MAX, Credentials, Identity, Keystore, NodeKey, Roots, Secret,
 };
+use blockstore::volumes::Claim;
 use cluster::ClusterError;
 use runtime::blocking;
 use types::{
@@ -67,7 +68,8 @@ pub async fn found(
     join::clear_failed_attempt(daemon).await?;
     // Bind first, so that a port conflict is found before anything is written.
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
-    let volumes = daemon.volume_opener().create(&daemon.config.volumes).await?;
+    let claim = Claim { cluster: None, reuses_others: daemon.reuse_volumes };
+    let volumes = daemon.volume_opener().claim(&daemon.config.volumes, claim).await?.volumes;
     let prepared = prepare(daemon, bootstrap_expect, volumes.ids()).await?;
     let member = member::open(daemon, prepared.identity.clone(), volumes).await?;
     if let Err(error) = register(daemon, &member, principal, &prepared, labels).await {

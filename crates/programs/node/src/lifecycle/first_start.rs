@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{LocalNode, LocalNodes};
+use blockstore::volumes::VolumeError;
 use clap::Args;
+use cluster::ClusterError;
 use futures::future::try_join_all;
 use runtime::blocking;
 use rustix::process::geteuid;
@@ -35,6 +37,8 @@ pub struct FirstStart {
     #[arg(long, value_name = "HOST:PORT", requires = "bootstrap", value_parser = parse_address)]
     peer: Vec<String>,
     /// Join a cluster with a token from `holdfast cluster token`, unless this node is already a member
+    ///
+    /// A node that has been removed, or has lost its data directory, joins again with the blocks on its volumes.
     #[arg(long, value_name = "TOKEN", conflicts_with = "join_file")]
     join: Option<String>,
     /// Like --join, with the token in this file; a member does not read it
@@ -85,6 +89,9 @@ fn refusal(error: NodeError) -> NodeError {
     match error {
         NodeError::Token(error) => NodeError::CannotJoin { reason: error.to_string() },
         NodeError::Cluster(error) if error.kind() == ErrorKind::Denied => {
+            NodeError::CannotJoin { reason: error.to_string() }
+        }
+        NodeError::Cluster(ClusterError::Volume(error @ VolumeError::OtherCluster { .. })) => {
             NodeError::CannotJoin { reason: error.to_string() }
         }
         error => error,

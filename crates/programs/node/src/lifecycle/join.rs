@@ -6,6 +6,8 @@
 //! empty one (docs/protocols/storage-cluster.md#node-identity).
 //!
 //! After a crash before the last step, a retry with the same token reuses the key and receives the same node ID.
+//!
+//! The volumes may already have blocks of the cluster (docs/protocols/storage-cluster.md#returning-volumes).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +16,14 @@ use auth::{
     Acquaintances, AuthorityCertificate, Credentials, Identity, Keystore, MembershipState, NodeKey, Roots, Secret,
     Token, cluster_name, fetch_authority,
 };
+use blockstore::volumes::{Claim, Claimed};
 use cluster::ClusterError;
 use consensus::Status;
 use runtime::blocking;
 use types::{ClusterId, Labels, NodeId, VolumeId};
 use wire::{ClientTls, Connection, Endpoint, ErrorCode, peer, v1};
 
-use super::{member, shutdown};
+use super::{member, removal, shutdown};
 use crate::NodeError;
 use crate::daemon::{Daemon, Member};
 
@@ -34,17 +37,29 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
 /// The node is already a member, the token is rejected, or the cluster is unreachable. A failed attempt can be
 /// repeated.
 pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v1::JoinClusterResponse, NodeError> {
-    ensure_unjoined(daemon)?;
+    // A removed node may join again, unless it has run as a member in this process.
+    if daemon.started_member().is_some() {
+        ensure_unjoined(daemon)?;
+    }
     let token: Token = token.parse()?;
-    let previous_key = clear_failed_attempt(daemon)
-        .await?
-        .filter(|previous| previous.cluster == token.cluster)
-        .map(|previous| previous.key);
+    let former = removal::former_identity(daemon).await?;
+    let previous = if former.is_some() { None } else { clear_failed_attempt(daemon).await? };
+    let previous_key = previous.filter(|previous| previous.cluster == token.cluster).map(|previous| previous.key);
     // Bind first, so that a port conflict is found before anything is written.
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
     let authority = fetch_authority(token.cluster, &token.address, token.authority_pin).await?;
-    let volumes = daemon.volume_opener().create(&daemon.config.volumes).await?;
-    let identity = match enrol(daemon, &token, authority, previous_key, volumes.ids(), labels).await {
+    let claim = Claim { cluster: Some(token.cluster), reuses_others: daemon.reuse_volumes };
+    let mut claimed = daemon.volume_opener().claim(&daemon.config.volumes, claim).await?;
+    let enrolling = async {
+        if let Some(former) = former {
+            label_volumes(&former, token.cluster, &mut claimed).await?;
+            removal::set_aside(daemon).await?;
+        }
+        enrol(daemon, &token, authority, previous_key, &claimed, labels).await
+    };
+    let enrolled = Box::pin(enrolling).await;
+    let volumes = claimed.volumes;
+    let identity = match enrolled {
         Ok(identity) => identity,
         Err(error) => {
             volumes.close().await;
@@ -58,17 +73,30 @@ pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v
     Ok(joined)
 }
 
+/// Labels the volumes that only the former identity proves to be of `cluster`: release 0.2.0 wrote no labels.
+async fn label_volumes(former: &Identity, cluster: ClusterId, claimed: &mut Claimed) -> Result<(), NodeError> {
+    for volume in claimed.unlabelled.clone() {
+        let was_its_own = former.volumes.contains(&volume) || former.added.iter().any(|added| added.id == volume);
+        if was_its_own && former.cluster == cluster {
+            claimed.volumes.set_owner(volume, cluster).await?;
+            claimed.unlabelled.retain(|other| *other != volume);
+        }
+    }
+    Ok(())
+}
+
 /// Obtains and stores this node's ID, certificate and secrets.
 async fn enrol(
     daemon: &Arc<Daemon>,
     token: &Token,
     authority: AuthorityCertificate,
     previous_key: Option<NodeKey>,
-    volumes: Vec<VolumeId>,
+    claimed: &Claimed,
     labels: Labels,
 ) -> Result<Identity, NodeError> {
+    let volumes = claimed.volumes.ids();
     let key = prepare(daemon, token.cluster, volumes.clone(), previous_key).await?;
-    let response = send_request(daemon, token, &authority, &key, &volumes, labels).await?;
+    let response = send_request(daemon, token, &authority, &key, claimed, labels).await?;
     store(daemon, token, key, response, volumes).await
 }
 
@@ -161,16 +189,20 @@ async fn send_request(
     token: &Token,
     authority: &AuthorityCertificate,
     key: &NodeKey,
-    volumes: &[VolumeId],
+    claimed: &Claimed,
     labels: Labels,
 ) -> Result<peer::JoinResponse, NodeError> {
     let connection = connect_to_issuer(token, authority).await?;
+    let all: Vec<String> = claimed.volumes.ids().iter().map(VolumeId::to_string).collect();
+    let (volumes, returning_volumes) = if claimed.has_blocks { (Vec::new(), all) } else { (all, Vec::new()) };
     let request = peer::JoinRequest {
         secret: token.secret.expose().to_vec().into(),
         certificate_request_pem: key.signing_request()?,
         name: daemon.config.name.clone(),
         address: daemon.config.network.advertise.clone(),
-        volumes: volumes.iter().map(VolumeId::to_string).collect(),
+        volumes,
+        returning_volumes,
+        unlabelled_volumes: claimed.unlabelled.iter().map(VolumeId::to_string).collect(),
         labels: Some(labels.into()),
         format_level: crate::FORMAT_LEVEL,
     };

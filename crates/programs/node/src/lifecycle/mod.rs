@@ -10,6 +10,7 @@ mod first_start;
 mod force;
 mod join;
 mod member;
+mod previous;
 mod readiness;
 mod removal;
 mod shutdown;

@@ -3,21 +3,24 @@
 //! It stops serving, marks its identity as removed, and deletes the shared secrets. The process keeps running, so that
 //! its admin socket can explain the situation. After a crash between these steps the node learns it again. Blocks and
 //! metadata stay on its disks.
+//!
+//! After a restart it can join again as a new node. Its metadata is put aside first, the identity file last, so that a
+//! crash leaves either a removed node or an empty one.
 
 use std::sync::Arc;
 
-use auth::{Identity, Keystore, MembershipState};
+use auth::{IDENTITY_FILE, Identity, Keystore, MembershipState};
 use runtime::blocking;
 
 use super::file_access;
 use crate::NodeError;
 use crate::daemon::Daemon;
 
-/// Stops everything but the admin socket, for good.
+/// Stops everything but the admin socket.
 pub async fn leave(daemon: &Arc<Daemon>, identity: Identity) -> Result<(), NodeError> {
-    // Close the TLS port first, so that clients fail over instead of receiving an error.
-    daemon.network.shutdown().cancel();
     if let Some(member) = daemon.started_member() {
+        // Close the TLS port first, so that clients fail over instead of receiving an error.
+        daemon.network.shutdown().cancel();
         member.background.shutdown().cancel();
         member.file_servers.shutdown().cancel();
     }
@@ -36,4 +39,39 @@ pub async fn leave(daemon: &Arc<Daemon>, identity: Identity) -> Result<(), NodeE
         file_access::stop(member).await;
     }
     recorded
+}
+
+/// Returns the identity of a node that has been removed.
+pub async fn former_identity(daemon: &Daemon) -> Result<Option<Identity>, NodeError> {
+    let file = daemon.identity_file();
+    Ok(blocking(move || file.read()).await?.filter(|identity| identity.state == MembershipState::Removed))
+}
+
+/// Moves the metadata of a removed node into a subdirectory, in place of that of any earlier one.
+pub async fn set_aside(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
+    let daemon = Arc::clone(daemon);
+    blocking(move || {
+        let (files, dir) = (&daemon.platform.files, &daemon.dir);
+        let former = dir.former();
+        files.create_dirs(&former)?;
+        let identity = dir.path().join(IDENTITY_FILE);
+        let positions = [dir.force_marker(), dir.clock(), dir.notified(), dir.syslog_position()];
+        let membership = [dir.raft(), dir.raft_marker(), dir.keystore(), dir.tokens(), identity];
+        for path in positions.into_iter().chain(membership) {
+            let Some(name) = path.file_name() else { continue };
+            if !files.exists(&path)? {
+                continue;
+            }
+            let target = former.join(name);
+            if target.is_dir() {
+                files.remove_dir_all(&target)?;
+            }
+            files.rename(&path, &target)?;
+            files.sync_dir(&former)?;
+            files.sync_dir(dir.path())?;
+        }
+        tracing::warn!(path = %former.display(), "put the metadata of the removed node aside");
+        Ok(())
+    })
+    .await
 }

@@ -68,7 +68,7 @@ async fn serve(
     let (sender, receiver) = mpsc::channel(COMMAND_QUEUE);
     let dir = lock_data_dir(&platform, &config).await?;
     let (listener, socket) = runtime::net::listen_unix(&config.admin.socket, SOCKET_MODE)?;
-    let daemon = Arc::new(Daemon::new(platform, config, arguments.force_new_cluster, dir, sender));
+    let daemon = Arc::new(Daemon::new(platform, config, arguments, dir, sender));
     let serving = rpc::serve_local(Arc::clone(&daemon), listener);
     daemon.listeners.spawn("admin", OnError::Exit, serving);
     let result = tokio::select! {
@@ -99,7 +99,8 @@ async fn start_and_wait(
     serve_console(daemon).await?;
     file_access::start(daemon).await?;
     let is_empty = !resume_membership(daemon).await?;
-    let is_first_start = is_empty && first.is_requested();
+    let is_removed = !is_empty && daemon.started_member().is_none();
+    let is_first_start = first.is_requested() && (is_empty || (is_removed && !first.is_bootstrap()));
     if is_first_start {
         Box::pin(first.run(daemon)).await?;
     } else if is_empty {

@@ -8,7 +8,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use auth::{AddedVolume, Identity};
+use blockstore::volumes::{Claim, Claimed};
 use cluster::ClusterError;
+use cluster::membership::TakeBack;
 use runtime::blocking;
 use types::{ErrorKind, Operation, Principal, Registration, VolumeId};
 use wire::{ErrorCode, Failure};
@@ -17,7 +19,7 @@ use super::background;
 use crate::NodeError;
 use crate::daemon::{Daemon, Member};
 
-/// Makes an empty directory a volume of this node.
+/// Makes a directory a volume of this node. It must be empty, or be a volume of this cluster that no node has.
 ///
 /// # Errors
 /// The directory is unsuitable, or there is no leader.
@@ -26,9 +28,22 @@ pub async fn add(daemon: &Arc<Daemon>, principal: Principal, dir: PathBuf) -> Re
     // The directory may be that of a volume that has just been retired.
     close_retired(daemon, member).await?;
     check_directory(daemon, member, dir.clone()).await?;
-    let created = daemon.volume_opener().create(std::slice::from_ref(&dir)).await?;
-    let id = created.ids().first().copied().expect("one volume is created for each directory");
-    member.volumes.attach(created);
+    let claim = Claim { cluster: Some(member.identity.cluster), reuses_others: false };
+    let Claimed { volumes, has_blocks, unlabelled } =
+        daemon.volume_opener().claim(std::slice::from_ref(&dir), claim).await?;
+    let id = volumes.ids().first().copied().expect("one volume is opened for each directory");
+    let take_back =
+        TakeBack { state: &member.state, survey: &member.survey, volumes: vec![id], unlabelled, has_blocks };
+    // Completed before the volume is attached, so that garbage collection keeps its stray replicas from the start.
+    let admitting = async {
+        take_back.admit_to_member().await?;
+        take_back.complete(member.node()).await
+    };
+    if let Err(error) = Box::pin(admitting).await {
+        volumes.close().await;
+        return Err(error.into());
+    }
+    member.volumes.attach(volumes);
     let volume = AddedVolume { id, dir };
     update_identity(daemon, move |identity| identity.added.push(volume)).await?;
     background::spawn_volume(member, id);
@@ -57,7 +72,12 @@ async fn check_directory(daemon: &Daemon, member: &Member, dir: PathBuf) -> Resu
     let files = daemon.platform.files.clone();
     let path = dir.clone();
     let entries = blocking(move || files.list(&path)).await.map_err(|error| refuse(&error.to_string()))?;
-    if entries.iter().all(|entry| entry.name == "lost+found") { Ok(()) } else { Err(refuse("it is not empty")) }
+    let is_volume = ["volume", "segments"].into_iter().all(|name| entries.iter().any(|entry| entry.name == name));
+    if is_volume || entries.iter().all(|entry| entry.name == "lost+found") {
+        Ok(())
+    } else {
+        Err(refuse("it is not empty"))
+    }
 }
 
 /// Closes the volumes that are not registered.

@@ -51,7 +51,7 @@ pub async fn fetch(
 
 /// Keeps a whole block in the encoding that it has. A part of one becomes a block of its own, so that the rest takes no
 /// space. The bytes are copied, because a slice would keep its entire bundle in memory.
-fn payload(wanted: &Wanted, block: &Block) -> Option<Payload> {
+pub fn payload(wanted: &Wanted, block: &Block) -> Option<Payload> {
     let ExtentRecord { length, block_offset, .. } = wanted.extent;
     let start = block_offset as usize;
     let plain = block.plain.get(start..start.saturating_add(length as usize)).filter(|plain| !plain.is_empty())?;

@@ -5,6 +5,7 @@
 
 mod fetch;
 mod postponed;
+mod reuse;
 mod session;
 
 use control::optional;
@@ -19,7 +20,7 @@ use types::{
     Operation,
 };
 
-use self::fetch::{Payload, Wanted, fetch, read_options};
+use self::fetch::{Payload, Wanted, read_options};
 use self::session::{NewBlock, Publisher};
 use crate::job::{Job, PathFailure, Report, Scope};
 use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};
@@ -135,7 +136,7 @@ impl Copier<'_> {
                 deferred => Ok(Content::Extents(deferred?)),
             });
         }
-        let (fetched, costs) = fetch(&self.reader, wanted).await?;
+        let (fetched, costs) = Box::pin(self.reuse_or_fetch(wanted)).await?;
         self.costs.lock().add(&costs);
         let mut fetched = fetched.into_iter();
         let mut blocks = Vec::new();

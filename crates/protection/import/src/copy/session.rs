@@ -16,6 +16,7 @@ use types::{
 };
 use wire::{ErrorCode, Failure};
 
+use super::reuse;
 use crate::job::Job;
 use crate::{ImportContext, ImportError};
 
@@ -152,6 +153,7 @@ impl<'a> Publisher<'a> {
     /// overcome.
     pub async fn apply(&self, inodes: Vec<Vec<ImportStep>>) -> Result<Vec<Option<OperationError>>, ImportError> {
         self.context.host.check_growth()?;
+        let digests = reuse::digests(self.job, &inodes);
         let mut rejections = vec![None; inodes.len()];
         let mut batch = Vec::new();
         let mut bytes = 0;
@@ -169,6 +171,7 @@ impl<'a> Publisher<'a> {
         if !batch.is_empty() {
             self.propose(batch, &mut rejections).await?;
         }
+        Box::pin(reuse::release(self.context, digests, &rejections)).await;
         Ok(rejections)
     }
 

@@ -126,6 +126,7 @@ impl From<Job> for v1::RestoreJob {
             total: Some(counts(total)),
             failed: report.failed,
             damaged: report.damaged,
+            bytes_fetched: report.bytes_fetched,
             failures: report.failures.iter().map(ToString::to_string).collect(),
             warnings: job.warnings,
             bytes_by_node: job.bytes_by_node,

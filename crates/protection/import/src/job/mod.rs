@@ -197,6 +197,12 @@ pub fn is_recovering(view: &namespace::View) -> Result<bool, namespace::StoreErr
     Ok(jobs.iter().any(|job| matches!(job.value.scope, Scope::Cluster { .. }) && !job.value.has_ended()))
 }
 
+/// Returns whether a recovery other than a rehearsal has finished, and any files that it lacks have been given up. Blocks.
+pub fn is_recovered(view: &namespace::View) -> Result<bool, namespace::StoreError> {
+    let has_succeeded = |job: &Job| job.scope.adopts() && job.stage == Stage::Finished && !job.is_incomplete();
+    Ok(view.records::<Job>()?.iter().any(|job| has_succeeded(&job.value)))
+}
+
 impl Job {
     pub fn new(scope: Scope, site: types::Site) -> Self {
         Self {

@@ -31,6 +31,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use types::{BlockId, NodeId, PgId, PlacementGroup, Replica, ReplicaState, VolumeId};
 
+use crate::membership::NodeStates;
 use crate::net::{Survey, reliable_volumes};
 use crate::time::QUARANTINE_TICKS;
 use crate::{ClusterError, ReplicatedState};
@@ -214,6 +215,7 @@ impl OrphanCollector {
             Ok::<_, ClusterError>((unassigned, orphans, strays, view.ticks()))
         };
         let (mut unassigned, orphans, strays, ticks) = self.state.read_local(read).await?;
+        let strays = if strays.is_empty() || self.keeps_strays(volume).await? { Vec::new() } else { strays };
         let candidates = [self.quarantine.admit(orphans, ticks), strays].concat();
         if !candidates.is_empty() {
             let count = candidates.len();
@@ -224,6 +226,18 @@ impl OrphanCollector {
         }
         undecided.blocks.extend(unassigned);
         Ok(())
+    }
+
+    /// Returns whether the volume may have been taken back recently, and still has a fifth of its space free.
+    async fn keeps_strays(&self, volume: VolumeId) -> Result<bool, ClusterError> {
+        let node = self.state.node;
+        let read = move |view: View| NodeStates::read(&view).map(|all| all.of(node).keeps_strays(view.state_time()));
+        // Linearizable, because a node that has just joined replays the log from before its join.
+        if !self.state.read(read).await? {
+            return Ok(false);
+        }
+        let usage = self.volumes.usage(volume).await?;
+        Ok(usage.available_bytes() >= usage.live_bytes / 4)
     }
 
     /// Deletes the blocks that a linearizable read confirms as unneeded; this node may have rejoined their placement

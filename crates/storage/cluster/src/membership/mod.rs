@@ -12,6 +12,7 @@ mod node_state;
 mod plan;
 mod revision_gap;
 mod revocations;
+mod take_back;
 mod volume_monitor;
 mod voters;
 
@@ -23,4 +24,5 @@ pub use node_state::{Health, Mode, NodeState, NodeStates, Outage, down_timeout};
 pub use placement::Disposition;
 pub use revision_gap::skip_past_volumes;
 pub use revocations::{RevocationSync, SessionCloser, close_sessions_without_owner};
+pub use take_back::TakeBack;
 pub use volume_monitor::VolumeMonitor;

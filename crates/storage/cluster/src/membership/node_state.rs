@@ -28,6 +28,9 @@ pub struct NodeState {
     pub lost: BTreeSet<VolumeId>,
     /// Volumes whose blocks may be given up while they are unavailable, even if no other replica has them.
     pub accept_loss: BTreeSet<VolumeId>,
+    /// When the node last brought a volume that already had blocks, in cluster time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub took_back: Option<Timestamp>,
     /// The start of the period that `outages` covers; `None` until the node has been seen up.
     pub observed_since: Option<Timestamp>,
     /// The most recent outages, oldest first.
@@ -95,6 +98,13 @@ impl NodeState {
             (false, false) if self.is_serving() => Disposition::Target,
             (false, false) => Disposition::Keep,
         }
+    }
+
+    /// Returns whether the node has taken a volume back within the day before `now`. Its stray replicas stay for that
+    /// long, because placement groups may return to it, and the other replicas may turn out to be damaged.
+    pub fn keeps_strays(&self, now: Timestamp) -> bool {
+        const DAY_SECONDS: u64 = 86_400;
+        self.took_back.is_some_and(|since| now.seconds.abs_diff(since.seconds) < DAY_SECONDS)
     }
 
     /// Returns whether the node is in service and up.

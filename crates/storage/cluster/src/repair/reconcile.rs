@@ -17,7 +17,7 @@ use blockstore::volumes::Volumes;
 use control::Task;
 use namespace::{ReplicaCursor, View};
 use runtime::Clock;
-use types::VolumeId;
+use types::{ClusterId, VolumeId};
 
 use super::losses::{LossReporter, Report};
 use crate::membership::skip_past_volumes;
@@ -38,6 +38,7 @@ pub struct Reconciler {
     volumes: Arc<Volumes>,
     losses: LossReporter,
     volume: VolumeId,
+    cluster: ClusterId,
     pass: Option<Pass>,
     /// Whether the volume has been marked as suspect because the node was rolled back.
     has_recorded_rollback: bool,
@@ -51,9 +52,15 @@ struct Pass {
 }
 
 impl Reconciler {
-    /// Creates the task for `volume`.
-    pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>, losses: LossReporter, volume: VolumeId) -> Self {
-        Self { state, volumes, losses, volume, pass: None, has_recorded_rollback: false }
+    /// Creates the task for `volume`, which belongs to `cluster`.
+    pub const fn new(
+        state: ReplicatedState,
+        volumes: Arc<Volumes>,
+        losses: LossReporter,
+        volume: VolumeId,
+        cluster: ClusterId,
+    ) -> Self {
+        Self { state, volumes, losses, volume, cluster, pass: None, has_recorded_rollback: false }
     }
 
     async fn start_pass_if_due(&self, now_seconds: i64) -> Result<Option<Pass>, ClusterError> {
@@ -61,6 +68,10 @@ impl Reconciler {
         let volume = self.volume;
         if volumes.is_reconciled(volume).await? && !is_due(volumes.reconciled_seconds(volume).await?, now_seconds) {
             return Ok(None);
+        }
+        // A disk that cannot be written must still be checked.
+        if let Err(error) = volumes.set_owner(volume, self.cluster).await {
+            tracing::warn!(%volume, %error, "failed to record the volume's cluster");
         }
         // Catch up on blocks published while this node was offline.
         self.state.consensus.read().await?;

@@ -24,7 +24,7 @@ pub enum Command {
     /// The node remembers the disk, so its configuration file need not change.
     #[command(after_help = examples(&["holdfast disk add /srv/disk3"]))]
     Add {
-        /// Empty directory on the disk
+        /// Empty directory on the disk, or a volume that has left this cluster
         dir: PathBuf,
     },
     /// Move all replicas off a disk, whether it works or has failed, and remove it from its node

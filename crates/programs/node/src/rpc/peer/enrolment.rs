@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use auth::{Authority, KeyFingerprint, TokenStore, TokenStoreError, token_fingerprint};
 use bytes::Bytes;
+use cluster::membership::TakeBack;
 use cluster::{ClusterError, format_level};
 use namespace::View;
 use runtime::blocking;
@@ -37,6 +38,13 @@ impl Enrolment for EnrolmentService {
         let request = request.into_inner();
         let invited_by = check_token(member, request.secret.clone(), TokenStore::check).await?;
         let new = new_node(&request)?;
+        let take_back = TakeBack {
+            state: &member.state,
+            survey: &member.survey,
+            volumes: new.volumes.clone(),
+            unlabelled: volume_ids(&request.unlabelled_volumes)?,
+            has_blocks: !request.returning_volumes.is_empty(),
+        };
         let labels = request.labels.clone().unwrap_or_default().applied_to(Labels::default())?;
         // Checked before the token is used up, and again once a raise of the level must take the node into account.
         format_level::admit(member.state.read(|view| format_level::current(&view)).await?, request.format_level)?;
@@ -46,7 +54,9 @@ impl Enrolment for EnrolmentService {
         refuse_removed(member, &invitation).await?;
         let principal = Principal::Token(invitation.token.clone());
         let new = NewNode { key_fingerprint: fingerprint.as_str().to_owned(), ..new };
+        Box::pin(take_back.admit(fingerprint.as_str())).await?;
         let node = register(member, principal, new).await?;
+        Box::pin(take_back.complete(node.id)).await?;
         let id = node.id.to_string();
         let update = RecordUpdate::default().put(&id, &labels, Condition::Any).put(&id, &invitation, Condition::Any);
         member.state.propose(update.into()).await?;
@@ -101,19 +111,24 @@ impl Enrolment for EnrolmentService {
 
 fn new_node(request: &peer::JoinRequest) -> Result<NewNode, InvalidMessage> {
     check_address(&request.address)?;
-    if request.volumes.is_empty() || request.volumes.len() > VOLUMES_MAX {
-        return Err(InvalidMessage::Range { field: "volumes", value: request.volumes.len() as u64 });
+    let mut volumes = volume_ids(&request.volumes)?;
+    volumes.extend(volume_ids(&request.returning_volumes)?);
+    if volumes.is_empty() || volumes.len() > VOLUMES_MAX {
+        return Err(InvalidMessage::Range { field: "volumes", value: volumes.len() as u64 });
     }
-    let volume = |text: &String| {
-        text.parse::<VolumeId>().map_err(|_| InvalidMessage::Uuid { field: "volumes", text: text.clone() })
-    };
-    let volumes = request.volumes.iter().map(volume).collect::<Result<_, _>>()?;
     Ok(NewNode {
         name: request.name.clone(),
         address: request.address.clone(),
         volumes,
         key_fingerprint: String::new(),
     })
+}
+
+fn volume_ids(texts: &[String]) -> Result<Vec<VolumeId>, InvalidMessage> {
+    let volume = |text: &String| {
+        text.parse::<VolumeId>().map_err(|_| InvalidMessage::Uuid { field: "volumes", text: text.clone() })
+    };
+    texts.iter().map(volume).collect()
 }
 
 type TokenCheck = fn(&TokenStore, &[u8], Timestamp) -> Result<(), TokenStoreError>;

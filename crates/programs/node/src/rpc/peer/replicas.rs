@@ -40,6 +40,33 @@ impl Replicas for ReplicasService {
         let Page { blocks, remaining } = read_until_full(block_parts(ids, ranges)?, read_local).await?;
         Ok(Response::new(peer::GetResponse { blocks, remaining }))
     }
+
+    async fn find_previous(
+        &self,
+        request: Request<peer::FindPreviousRequest>,
+    ) -> RpcResult<peer::FindPreviousResponse> {
+        calling_node(&request)?;
+        let previous = self.daemon.member()?.previous_blocks();
+        Ok(Response::new(previous.serve_find(request.into_inner()).await?))
+    }
+
+    async fn read_previous(
+        &self,
+        request: Request<peer::ReadPreviousRequest>,
+    ) -> RpcResult<peer::ReadPreviousResponse> {
+        calling_node(&request)?;
+        let previous = self.daemon.member()?.previous_blocks();
+        Ok(Response::new(previous.serve_read(request.into_inner()).await?))
+    }
+
+    async fn remove_previous(
+        &self,
+        request: Request<peer::RemovePreviousRequest>,
+    ) -> RpcResult<peer::RemovePreviousResponse> {
+        calling_node(&request)?;
+        let previous = self.daemon.member()?.previous_blocks();
+        Ok(Response::new(previous.serve_remove(request.into_inner()).await?))
+    }
 }
 
 fn local_volume(group: &PlacementGroup, node: NodeId) -> Result<types::VolumeId, ClusterError> {

@@ -113,6 +113,7 @@ pub fn value(job: &RestoreJob) -> Value {
         "sources": job.sources.iter().map(source).collect::<Value>(),
         "total": copied(job.total),
         "by_node": by_node.collect::<Value>(),
+        "bytes_fetched": job.bytes_fetched,
         "failed": job.failed,
         "failures": job.failures,
         "warnings": job.warnings,

@@ -1,0 +1,50 @@
+//! Opens the volumes that `--reuse-volumes` has set aside, and deletes them once the cluster has been recovered
+//! (docs/protocols/storage-cluster.md#returning-volumes).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::volumes::Volumes;
+use cluster::{ClusterError, ReplicatedState};
+use control::Task;
+use runtime::Clock;
+use types::ClusterId;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// A member gains no previous volumes.
+const IDLE_INTERVAL: Duration = Duration::from_hours(24);
+
+/// The task that keeps the previous volumes for as long as a recovery may need them.
+pub struct PreviousVolumes {
+    state: ReplicatedState,
+    volumes: Arc<Volumes>,
+    cluster: ClusterId,
+    is_open: bool,
+}
+
+impl PreviousVolumes {
+    pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>, cluster: ClusterId) -> Self {
+        Self { state, volumes, cluster, is_open: false }
+    }
+}
+
+impl Task for PreviousVolumes {
+    type Error = ClusterError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        if !self.is_open {
+            self.volumes.open_previous().await;
+            self.is_open = true;
+        }
+        if !self.volumes.has_previous() {
+            return Ok(IDLE_INTERVAL);
+        }
+        // A recovery that ended before the volumes arrived says nothing about their blocks, so only reserved ones go.
+        if self.state.read(|view| import::is_recovered(&view)).await? {
+            self.volumes.delete_previous(self.cluster).await?;
+        } else {
+            self.volumes.reserve_previous(self.cluster).await?;
+        }
+        Ok(INTERVAL)
+    }
+}

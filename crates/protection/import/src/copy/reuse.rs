@@ -1,0 +1,98 @@
+//! Takes the blocks of a recovery from the volumes of the lost cluster instead of the repository
+//! (docs/protocols/storage-cluster.md#returning-volumes).
+//!
+//! A block is stored anew, like a downloaded one. Its previous copies are deleted only after it has been published, so a
+//! crash leaves them until the recovery ends.
+
+use std::collections::BTreeMap;
+
+use cluster::data::{PreviousBlocks, ReusedBlock};
+use futures::{StreamExt as _, stream};
+use repo::Block;
+use types::{Content, Digest, ImportStep, NewExtent, NewInode, NodeId, OperationError};
+
+use super::Copier;
+use super::fetch::{Payload, Wanted, fetch, payload};
+use crate::job::{Job, PathFailure, Report, Scope};
+use crate::{ImportContext, ImportError};
+
+/// Blocks of up to 4 MiB that are read at once.
+const READS_IN_FLIGHT: usize = 4;
+
+/// The extents that use one block, each with its position among all wanted extents.
+type Uses = Vec<(usize, Wanted)>;
+
+impl Copier<'_> {
+    /// Like [`fetch`], but downloads only what no previous volume has.
+    pub(super) async fn reuse_or_fetch(
+        &self,
+        wanted: Vec<Wanted>,
+    ) -> Result<(Vec<Result<Payload, PathFailure>>, Report), ImportError> {
+        let mut reused = self.reuse(&wanted).await?;
+        let count = wanted.len();
+        let rest = wanted.into_iter().enumerate().filter(|(index, _)| !reused.contains_key(index));
+        let rest: Vec<Wanted> = rest.map(|(_, wanted)| wanted).collect();
+        let (fetched, costs) = fetch(&self.reader, rest).await?;
+        let mut fetched = fetched.into_iter();
+        let all = (0..count).filter_map(|index| reused.remove(&index).map(Ok).or_else(|| fetched.next()));
+        Ok((all.collect(), costs))
+    }
+
+    /// Returns the data that previous volumes have, by position in `wanted`.
+    async fn reuse(&self, wanted: &[Wanted]) -> Result<BTreeMap<usize, Payload>, ImportError> {
+        let is_recovery = matches!(self.job.scope, Scope::Cluster { .. });
+        let Some(previous) = self.context.host.previous_blocks().filter(|_| is_recovery) else {
+            return Ok(BTreeMap::new());
+        };
+        let mut blocks = BTreeMap::<Digest, Uses>::new();
+        for (index, wanted) in wanted.iter().enumerate() {
+            blocks.entry(self.backup.keys().unkeyed(&wanted.extent.digest)).or_default().push((index, *wanted));
+        }
+        let digests: Vec<Digest> = blocks.keys().copied().collect();
+        let holders = previous.locate(&digests).await?;
+        let mut reads = Vec::new();
+        for ((digest, uses), holders) in blocks.into_iter().zip(holders).filter(|(_, holders)| !holders.is_empty()) {
+            reads.push(Box::pin(read(previous, digest, holders, uses)));
+        }
+        let payloads: Vec<_> = stream::iter(reads).buffer_unordered(READS_IN_FLIGHT).collect().await;
+        Ok(payloads.into_iter().flatten().collect())
+    }
+}
+
+async fn read(previous: &PreviousBlocks, digest: Digest, holders: Vec<NodeId>, uses: Uses) -> Vec<(usize, Payload)> {
+    let Some(ReusedBlock { plain, stored }) = previous.read(digest, &holders).await else { return Vec::new() };
+    let block = Block { plain, stored: Some(stored) };
+    let convert = move || -> Vec<(usize, Payload)> {
+        uses.into_iter().filter_map(|(index, wanted)| Some((index, payload(&wanted, &block)?))).collect()
+    };
+    runtime::blocking(convert).await
+}
+
+/// Returns for each inode the digests of the blocks whose previous copies its steps make unnecessary. A rehearsal
+/// leaves them all for the real recovery.
+pub fn digests(job: &Job, inodes: &[Vec<ImportStep>]) -> Vec<Vec<Digest>> {
+    if !job.scope.adopts() || job.scope.is_instant() {
+        return Vec::new();
+    }
+    inodes.iter().map(|steps| steps.iter().flat_map(extents).map(|new| new.extent.digest).collect()).collect()
+}
+
+fn extents(step: &ImportStep) -> &[NewExtent] {
+    match step {
+        ImportStep::Create { inode: NewInode { content: Content::Extents(extents), .. }, .. }
+        | ImportStep::Extend { extents, .. } => extents.as_slice(),
+        _ => &[],
+    }
+}
+
+/// Deletes the previous copies of the [`digests`] of those inodes whose steps were accepted.
+pub async fn release(context: &ImportContext, digests: Vec<Vec<Digest>>, rejections: &[Option<OperationError>]) {
+    let Some(previous) = context.host.previous_blocks() else { return };
+    let mut published = Vec::new();
+    for (digests, rejection) in digests.into_iter().zip(rejections) {
+        if rejection.is_none() {
+            published.extend(digests);
+        }
+    }
+    previous.remove(&published).await;
+}
