@@ -19,3 +19,4 @@ mod power;
 mod rebalancing;
 mod rollbacks;
 mod runbooks;
+mod take_back;

@@ -19,7 +19,7 @@ const RUNBOOKS: &str = include_str!("../../../docs/runbooks.md");
 const DEADLINE: Duration = Duration::from_mins(2);
 
 /// Returns the code blocks of a runbook, without comments.
-fn blocks<const N: usize>(heading: &str) -> [Vec<&'static str>; N] {
+pub fn blocks<const N: usize>(heading: &str) -> [Vec<&'static str>; N] {
     let section = RUNBOOKS.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
     let code = |line: &'static str| line.split(" # ").next().map(str::trim).filter(|line| !line.is_empty());
     let blocks = section.split("```").skip(1).step_by(2).map(|block| block.lines().skip(1).filter_map(code).collect());
@@ -28,7 +28,7 @@ fn blocks<const N: usize>(heading: &str) -> [Vec<&'static str>; N] {
 
 /// Runs lines in a shell, and returns their output.
 #[track_caller]
-fn shell(cli: &Cli, lines: &[&str]) -> String {
+pub fn shell(cli: &Cli, lines: &[&str]) -> String {
     let output = cli.other_program("bash").args(["-ec", &lines.join("\n")]).output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{lines:?}: {stdout}{}", String::from_utf8_lossy(&output.stderr));
@@ -36,19 +36,19 @@ fn shell(cli: &Cli, lines: &[&str]) -> String {
 }
 
 /// Appends options to a node's command line, from its next start.
-fn set_options(cluster: &mut Cluster, node: usize, options: &str) {
+pub fn set_options(cluster: &mut Cluster, node: usize, options: &str) {
     let script = cluster.path(&format!("start-{node}"));
     fs::write(&script, format!("exec \"$@\" {options}\n")).unwrap();
     cluster.node(node).run_through(&format!("sh {}", script.display()));
 }
 
-fn stop(cluster: &mut Cluster, nodes: &[usize]) {
+pub fn stop(cluster: &mut Cluster, nodes: &[usize]) {
     for node in nodes {
         cluster.node(*node).terminate(DEADLINE).unwrap();
     }
 }
 
-fn start(cluster: &mut Cluster, nodes: &[usize]) {
+pub fn start(cluster: &mut Cluster, nodes: &[usize]) {
     nodes.iter().for_each(|node| cluster.node(*node).start().unwrap());
 }
 
@@ -86,7 +86,7 @@ fn until_healthy(cli: &Cli, names: &[&str]) {
     wait_for("a healthy cluster", DEADLINE, poll).unwrap();
 }
 
-fn until_error(cli: &Cli, message: &str) {
+pub fn until_error(cli: &Cli, message: &str) {
     let poll = || {
         let stderr = cli.run("fs ls /").stderr;
         if stderr.contains(message) { Ok(()) } else { Err(stderr) }

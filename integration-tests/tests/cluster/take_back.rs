@@ -1,0 +1,186 @@
+//! Volumes that return to their cluster, or serve its recovery (docs/protocols/storage-cluster.md#returning-volumes).
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+
+use serde_json::Value;
+use testkit::cluster::{Cli, Cluster, eventually};
+
+use super::runbooks::{blocks, set_options, shell, start, stop, until_error};
+use crate::support::{files_under, write_random};
+
+const MIB: u64 = 1 << 20;
+/// Short ticks end the quarantine of freed replicas soon.
+const SHORT_TICKS: &str = "[sessions]\nlease_seconds = 30\n";
+
+/// Starts four nodes, and forms a cluster of the first three.
+fn three_of_four() -> Cluster {
+    let cluster = Cluster::start_prepared(4, |node| node.configure(SHORT_TICKS).unwrap()).unwrap();
+    form(&cluster);
+    cluster
+}
+
+fn form(cluster: &Cluster) {
+    cluster.cli(1).ok("cluster init --bootstrap-expect 3");
+    [2, 3].into_iter().for_each(|node| cluster.join(node, 1).unwrap());
+    cluster.wait_until_ready().unwrap();
+}
+
+/// Writes a file of random bytes to the local tree.
+fn write(cluster: &Cluster, name: &str, length: u64) {
+    let path = cluster.path(&format!("tree/{name}"));
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    write_random(&path, length as usize);
+}
+
+fn put(cluster: &Cluster, node: usize, name: &str) {
+    write(cluster, name, 50_000);
+    cluster.cli(node).ok(&format!("fs put DIR/tree/{name} /tree/{name}"));
+}
+
+#[track_caller]
+fn assert_readable(cluster: &Cluster, nodes: &[usize]) {
+    let tree = cluster.path("tree");
+    for &node in nodes {
+        let copy = cluster.cli(node).download("fs get -r /tree");
+        for path in files_under(&tree).into_iter().filter(|path| path.is_file()) {
+            let read = fs::read(copy.join(path.strip_prefix(&tree).unwrap())).unwrap();
+            assert!(read == fs::read(&path).unwrap(), "{} through node {node}", path.display());
+        }
+    }
+}
+
+#[track_caller]
+fn until_status(cli: &Cli, what: &str, is_reached: impl Fn(&Value, &[Value]) -> bool) {
+    let poll = |status: Value| status["nodes"].as_array().is_some_and(|nodes| is_reached(&status, nodes.as_slice()));
+    eventually(what, || cli.run_json("cluster status").rows().into_iter().any(poll));
+}
+
+fn is_settled(status: &Value) -> bool {
+    status["health"] == "healthy" && status["recovery"]["moving_groups"] == 0
+}
+
+/// Joins a node with the commands of the runbook.
+fn join_again(cluster: &Cluster, node: usize) {
+    let [join] = blocks("Intact disks");
+    let token = cluster.cli(1).ok(&join[0].replace("holdfast ", ""));
+    cluster.cli(node).ok(&join[1].replace("holdfast ", "").replace("TOKEN", token.trim()));
+}
+
+#[test]
+fn second_survivor_brings_the_blocks_that_a_forced_cluster_lacks() {
+    let mut cluster = three_of_four();
+    let survivor = cluster.cli(1);
+    cluster.join(4, 1).unwrap();
+    eventually("placement groups without the survivor", || {
+        let nodes = survivor.rows("node list");
+        let groups: Vec<_> = nodes.iter().map(|node| node["placement_groups"].as_u64().unwrap()).collect();
+        groups[0] * 10 <= groups.iter().sum::<u64>() * 3
+    });
+    // Small files are placed by their directories.
+    (0..96).for_each(|number| write(&cluster, &format!("{number}/file-{number}"), 10_000));
+    survivor.ok("fs put -r DIR/tree /tree");
+    until_status(&survivor, "all replicas", |status, _| is_settled(status));
+    // The second survivor gets blocks of a session that the first never hears of.
+    stop(&mut cluster, &[1]);
+    write_random(&cluster.path("late"), 50_000);
+    eventually("a write without the survivor", || cluster.cli(2).try_ok("fs put DIR/late /late").is_ok());
+    (2..=4).for_each(|node| cluster.node(node).kill().unwrap());
+
+    set_options(&mut cluster, 1, "--force-new-cluster");
+    start(&mut cluster, &[1]);
+    eventually("the forced cluster", || survivor.try_ok("fs ls /").is_ok());
+    until_status(&survivor, "blocks to be reported as lost", |status, _| status["health"] == "unavailable");
+    start(&mut cluster, &[2]);
+    until_error(&cluster.cli(2), "restart holdfastd and join again");
+    stop(&mut cluster, &[2]);
+    start(&mut cluster, &[2]);
+    join_again(&cluster, 2);
+    assert!(cluster.path("n2/data/former/raft").is_dir());
+
+    until_status(&survivor, "all blocks", |status, nodes| status["health"] != "unavailable" && nodes.len() == 2);
+    put(&cluster, 1, "after-1");
+    put(&cluster, 2, "after-2");
+    assert_readable(&cluster, &[1, 2]);
+    survivor.ok("fsck");
+}
+
+#[test]
+fn volumes_outlive_the_data_directory_of_one_node_and_then_of_all() {
+    let mut cluster = three_of_four();
+    let cli = cluster.cli(1);
+    write(&cluster, "coded", 8 * MIB);
+    write(&cluster, "replicated", 100_000);
+    write(&cluster, "damaged", 100_000);
+    cli.all_ok(&[
+        "fs put -r DIR/tree /tree",
+        "pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup",
+    ]);
+    until_status(&cli, "shards instead of replicas", |status, nodes| {
+        is_settled(status) && nodes.iter().all(|node| node["block_bytes"].as_u64().unwrap() < 5 * MIB)
+    });
+
+    refuse_copy_of_live_volume(&cluster);
+    stop(&mut cluster, &[4]);
+    take_back_volume(&mut cluster);
+    recover_from_volumes(&mut cluster);
+}
+
+fn refuse_copy_of_live_volume(cluster: &Cluster) {
+    let cli = cluster.cli(1);
+    shell(&cli, &["mkdir -p n4/volume", "cp -r n2/volume/{volume,owner,segments} n4/volume"]);
+    let token = cli.ok("cluster token");
+    cluster.cli(4).fails(&format!("cluster join {}", token.trim()), "in use by node n2");
+    assert_eq!(cli.rows("node list").len(), 3);
+}
+
+fn take_back_volume(cluster: &mut Cluster) {
+    cluster.node(3).kill().unwrap();
+    fs::remove_dir_all(cluster.path("n3/data")).unwrap();
+    start(cluster, &[3]);
+    cluster.cli(3).fails("cluster init --bootstrap-expect 1", "--reuse-volumes");
+    // The leader may have been killed.
+    eventually("a leader", || cluster.cli(1).try_ok("fs ls /").is_ok());
+    join_again(cluster, 3);
+    until_status(&cluster.cli(1), "the former node's removal", |status, nodes| is_settled(status) && nodes.len() == 3);
+    let repaired = |what: &str| cluster.nodes()[2].metric(&format!("holdfast_node_repaired_{what}_total")).unwrap();
+    assert!(repaired("replicas") > 0, "the blocks were not verified");
+    assert_eq!(repaired("bytes"), 0, "the blocks were copied again");
+    put(cluster, 3, "after-joining");
+    assert_readable(cluster, &[1, 2, 3]);
+}
+
+fn recover_from_volumes(cluster: &mut Cluster) {
+    let cli = cluster.cli(1);
+    fs::create_dir(cluster.path("bucket")).unwrap();
+    cli.add_site("file://DIR/bucket");
+    cli.all_ok(&["policy create daily --site cloud /", "backup run daily"]);
+    for node in 1..=3 {
+        cluster.node(node).kill().unwrap();
+        fs::remove_dir_all(cluster.path(&format!("n{node}/data"))).unwrap();
+        damage_replica(cluster, node, "tree/damaged");
+        set_options(cluster, node, "--reuse-volumes");
+    }
+    // The context of the lost cluster.
+    drop(fs::remove_dir_all(cluster.path("home")));
+    start(cluster, &[1, 2, 3]);
+    form(cluster);
+    let previous = [1, 2, 3].map(|node| cluster.path(&format!("n{node}/volume/previous")));
+    assert!(previous.iter().all(|dir| dir.is_dir()));
+
+    let fetched = cli.json("cluster recover --kit DIR/kit")["bytes_fetched"].as_u64().unwrap();
+    assert!((100_000..2 * MIB).contains(&fetched), "only the damaged file needs the site, not {fetched} bytes");
+    eventually("the remaining blocks to be released", || previous.iter().all(|dir| !dir.exists()));
+    put(cluster, 2, "after-recovering");
+    assert_readable(cluster, &[1, 2, 3]);
+    cli.ok("fsck");
+}
+
+fn damage_replica(cluster: &Cluster, node: usize, name: &str) {
+    let content = fs::read(cluster.path(name)).unwrap();
+    for path in files_under(&cluster.path(&format!("n{node}/volume/segments"))) {
+        if let Some(at) = fs::read(&path).unwrap().windows(32).position(|window| window == &content[1000..1032]) {
+            fs::File::options().write(true).open(path).unwrap().write_all_at(&[0; 32], at as u64).unwrap();
+        }
+    }
+}
