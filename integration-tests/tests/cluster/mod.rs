@@ -22,3 +22,4 @@ mod rollbacks;
 mod runbooks;
 mod scrub;
 mod space;
+mod take_back;

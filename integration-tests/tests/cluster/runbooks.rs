@@ -86,7 +86,7 @@ fn until_healthy(cli: &Cli, names: &[&str]) {
     wait_for("a healthy cluster", DEADLINE, poll).unwrap();
 }
 
-fn until_error(cli: &Cli, message: &str) {
+pub fn until_error(cli: &Cli, message: &str) {
     let poll = || {
         let stderr = cli.run("fs ls /").stderr;
         if stderr.contains(message) { Ok(()) } else { Err(stderr) }

@@ -1,7 +1,7 @@
 //! Connects the `import` crate to this node.
 
 use cluster::balance::{Topology, observe};
-use cluster::data::{BlockWriter, Put};
+use cluster::data::{BlockWriter, PreviousBlocks, Put};
 use cluster::leases::Holders;
 use cluster::maintenance::MetadataSpace;
 use cluster::net::{Peers, Survey};
@@ -19,6 +19,7 @@ pub struct ImportHost {
     pub metadata_space: MetadataSpace,
     pub peers: Peers,
     pub keyring: Keyring,
+    pub previous: PreviousBlocks,
 }
 
 impl import::Host for ImportHost {
@@ -46,6 +47,10 @@ impl import::Host for ImportHost {
     ) -> BoxFuture<'_, Result<(), ClusterError>> {
         let principal = Principal::Node(self.state.node);
         Box::pin(cluster::rules::set(&self.state, &self.survey, principal, directory, constraint, best_effort))
+    }
+
+    fn previous_blocks(&self) -> Option<&PreviousBlocks> {
+        Some(&self.previous)
     }
 
     fn is_online(&self, node: NodeId) -> bool {

@@ -23,6 +23,7 @@ use types::VolumeId;
 
 use super::certificate::CertificateRenewer;
 use super::force::SiteFencer;
+use super::previous::PreviousVolumes;
 use super::repair::HeldByReport;
 use crate::alerts::AlertMonitor;
 use crate::backups::{BackupHost, BackupLauncher, VerifiedBackups};
@@ -167,6 +168,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     };
     runner.spawn("erasure coding", Converter::new(conversion));
     runner.spawn("volume monitor", VolumeMonitor::new(state(), volumes()));
+    runner.spawn("previous volumes", PreviousVolumes::new(state(), volumes(), member.identity.cluster));
     for volume in member.volumes.ids() {
         spawn_volume(member, volume);
     }
@@ -183,7 +185,7 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     let name = |task: &str| format!("{task} {volume}");
     runner.spawn(&name("compact"), Compactor { volumes: volumes(), volume, bytes_per_second });
     runner.spawn(&name("damage"), DamageReporter::new(state(), volumes(), losses.clone(), volume));
-    runner.spawn(&name("reconcile"), Reconciler::new(state(), volumes(), losses.clone(), volume));
+    runner.spawn(&name("reconcile"), Reconciler::new(state(), volumes(), losses.clone(), volume, member.identity.cluster));
     runner.spawn(&name("reopen"), Reopener::new(volumes(), volume));
     runner.spawn(&name("scrub"), Scrubber::new(volumes(), volume, crate::scrub::pace(member), member.activity.clone()));
     member.volume_tasks.lock().insert(volume, runner.tasks);
