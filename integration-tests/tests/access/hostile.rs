@@ -161,7 +161,7 @@ impl Attack {
             code(to.read_directory(v1::ReadDirectoryRequest { lin: outside, ..Default::default() }).await),
             code(to.disk_usage(v1::DiskUsageRequest { directory: outside, snapshot: None }).await),
             code(to.stat_fs(v1::StatFsRequest { directory: Some(outside) }).await),
-            code(self.to.leases().headroom(v1::HeadroomRequest { lin: outside, uid: 0, gid: 0 }).await),
+            code(self.to.leases().headroom(v1::HeadroomRequest { lin: outside, ..Default::default() }).await),
             code(to.list_locks(v1::ListLocksRequest { lin: secret.0 }).await),
             code(to.test_lock(v1::TestLockRequest { lin: secret.0, session: 0, lock: Some(lock.into()) }).await),
         ];

@@ -1,5 +1,6 @@
 //! `holdfast mount`, exercised through the kernel by ordinary programs.
 
+mod allowances;
 mod clients;
 mod costs;
 mod durability;

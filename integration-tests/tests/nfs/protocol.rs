@@ -40,16 +40,31 @@ fn write_back_error_is_reported(fixture: &Fixture, home: &nfs_fh3) {
     fixture.cluster.cli(1).ok("quota set /home/limited --bytes 64KiB");
     let file = client.create(&directory, "file", 0o644).unwrap();
     assert_eq!(client.write(&file, 0, &vec![1; 100_000], UNSTABLE), Err(NFS3ERR_DQUOT));
-    // Another file takes the room after this write has been accepted, and before it is committed.
+    // Another file cannot take the room of a write that has been accepted.
     let filler = client.create(&directory, "filler", 0o644).unwrap();
-    let verifier = client.write(&file, 0, &vec![1; 20_000], UNSTABLE).unwrap();
-    client
-        .set_attributes(&filler, nfs3::sattr3 { size: nfs3::Nfs3Option::Some(60_000), ..Default::default() })
-        .unwrap();
-    // If the file was closed as idle meanwhile, the new verifier alone reports the loss.
-    let committed = client.commit(&file);
-    assert!(committed == Err(NFS3ERR_DQUOT) || committed.is_ok_and(|new| new != verifier), "{committed:?}");
-    assert_ne!(client.commit(&file).unwrap(), verifier, "other writers must learn of the loss");
+    let kept = client.create(&directory, "kept", 0o644).unwrap();
+    let verifier = client.write(&kept, 0, &vec![1; 20_000], UNSTABLE).unwrap();
+    let grow = nfs3::sattr3 { size: nfs3::Nfs3Option::Some(60_000), ..Default::default() };
+    assert_eq!(client.set_attributes(&filler, grow), Err(NFS3ERR_DQUOT));
+    assert_eq!(client.commit(&kept), Ok(verifier));
+
+    // A new quota does apply to the buffer of a gateway, unless its periodic write-back comes first.
+    let is_lost = |uid: u32| {
+        let writer = fixture.client(1, uid);
+        let late = writer.create(home, &format!("late-{uid}"), 0o644).unwrap();
+        let verifier = writer.write(&late, 0, &vec![1; 20_000], UNSTABLE).unwrap();
+        fixture.cluster.cli(1).ok(&format!("quota set --user {uid} --bytes 1KiB"));
+        let committed = writer.commit(&late);
+        if committed == Ok(verifier) {
+            assert_eq!(writer.read(&late).unwrap().len(), 20_000);
+            return false;
+        }
+        // If the file was closed as idle meanwhile, the new verifier alone reports the loss.
+        assert!(committed == Err(NFS3ERR_DQUOT) || committed.is_ok(), "{committed:?}");
+        assert_ne!(writer.commit(&late).unwrap(), verifier, "other writers must learn of the loss");
+        true
+    };
+    assert!((4000..4020).any(is_lost));
     assert_eq!(client.write(&file, 0, &vec![1; 100_000], nfs3::stable_how::FILE_SYNC), Err(NFS3ERR_DQUOT));
     let verifier = client.write(&file, 0, b"fits", UNSTABLE).unwrap();
     assert_eq!((client.commit(&file), client.read(&file).unwrap()), (Ok(verifier), b"fits".to_vec()));

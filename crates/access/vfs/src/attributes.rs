@@ -9,12 +9,11 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use rustix::io::Errno;
 use types::{
-    Acl, AttributeChanges, Attributes, Change, Credentials, Device, FileKind, FileOwner, Lin, Revision,
-    SPARSE_SIZE_MIN, without_set_id,
+    Acl, AttributeChanges, Attributes, Change, Credentials, Device, FileKind, FileOwner, Headroom, Lin, NAME_CHARGE,
+    Revision, SPARSE_SIZE_MIN, without_set_id,
 };
 
 use crate::cache::Stamp;
-use crate::headroom::Usage;
 use crate::{FileHandle, Node, Result, Vfs, View};
 
 pub const SET_GID: u32 = 0o2000;
@@ -263,15 +262,15 @@ impl Vfs {
         self: &Arc<Self>,
         lin: Lin,
         handle: Option<&FileHandle>,
-        mut changes: AttributeChanges,
+        changes: AttributeChanges,
     ) -> Option<Attributes> {
         let current = self.own(lin).await?;
-        if let Some(who) = self.credentials() {
-            let acl = self.access_acl(Node::head(lin)).await.ok()?;
-            who.prepare_attributes(&current, acl.as_ref(), &mut changes, self.now()).ok()?;
-        }
         let owner = FileOwner { uid: changes.uid.unwrap_or(current.uid), gid: changes.gid.unwrap_or(current.gid) };
-        if owner != current.owner() && !self.reserve(lin, owner, Usage { bytes: current.size.into(), inodes: 1 }).await
+        let names = u64::from(current.nlink.saturating_sub(1)) * NAME_CHARGE;
+        let bytes = if current.kind == FileKind::Directory { 0 } else { current.size + names };
+        // The charge for extended attributes is not known here.
+        if owner != current.owner()
+            && (current.xattrs > 0 || !self.reserve(lin, owner, Headroom { bytes, inodes: 1 }).await)
         {
             return None;
         }

@@ -1,7 +1,7 @@
 //! Working inside an export, where the cluster checks every request against the current [`Requester`].
 
 use rustix::io::Errno;
-use types::{Attributes, Credentials, Lin, Permissions};
+use types::{Acl, Attributes, Credentials, Lin, Permissions};
 use wire::Requester;
 
 use crate::{Node, Result, Vfs};
@@ -67,10 +67,12 @@ impl Vfs {
         self.access_acl(node).await.is_ok_and(|acl| who.may(&attributes, acl.as_ref(), wanted))
     }
 
-    /// Returns whether the current task may add an entry to a directory, or remove that of `existing`.
-    pub(crate) async fn may_change_entry(&self, directory: &Attributes, existing: Option<&Attributes>) -> bool {
-        let is_sticky = |who: Credentials| existing.is_some_and(|file| who.check_sticky(directory, file).is_err());
-        !self.credentials().is_some_and(is_sticky)
-            && self.is_permitted(directory.lin, Permissions::WRITE | Permissions::EXECUTE).await
+    /// Returns an inode's access ACL, or `None` if it is not cached.
+    pub(crate) fn cached_acl(&self, inode: &Attributes) -> Option<Option<Acl>> {
+        if inode.xattrs == 0 {
+            return Some(None);
+        }
+        let details = self.cached_details(Node::head(inode.lin), inode)?;
+        Some(details.xattrs.iter().find(|(name, _)| name == Acl::ACCESS).and_then(|(_, value)| Acl::decode(value)))
     }
 }

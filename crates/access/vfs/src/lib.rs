@@ -15,6 +15,7 @@
 //! `docs/semantics.md` states these guarantees for users.
 
 mod access;
+mod allowance;
 mod attributes;
 mod cache;
 mod directory;
@@ -22,7 +23,6 @@ mod error;
 mod export;
 mod fail_stop;
 mod file;
-mod headroom;
 mod lease;
 mod log;
 mod namespace;
@@ -50,11 +50,11 @@ pub use node::{Node, SNAPSHOT_DIRECTORY, View};
 pub use wire::Requester;
 
 use crate::access::AccessTracker;
+use crate::allowance::Allowance;
 use crate::attributes::{DetailsCache, details_cache};
 use crate::cache::AttributeCache;
 use crate::fail_stop::FailStop;
 use crate::file::{BlockCache, ExtentCache, Fragments, OpenFile};
-use crate::headroom::Allowances;
 use crate::lease::Local;
 use crate::log::Signals;
 use crate::session::Sessions;
@@ -70,7 +70,9 @@ pub struct Vfs {
     strongest_lease: Option<LeaseMode>,
     local: Mutex<Local>,
     signals: Signals,
-    headroom: Allowances,
+    allowance: Allowance,
+    /// An upper bound of half the number of locks in the session; see `file::lock`.
+    lock_weight: AtomicU64,
     attributes: AttributeCache,
     details: DetailsCache,
     extents: ExtentCache,
@@ -108,7 +110,8 @@ impl Vfs {
             strongest_lease,
             local: Mutex::new(local),
             signals: Signals::new(),
-            headroom: Allowances::default(),
+            allowance: Allowance::default(),
+            lock_weight: AtomicU64::new(0),
             attributes: AttributeCache::new(&clock),
             details: details_cache(),
             extents: ExtentCache::new(&clock),
@@ -126,6 +129,8 @@ impl Vfs {
             clock,
             tasks,
         });
+        vfs.allowance.attach(&vfs);
+        vfs.tasks.spawn("allowance", OnError::Log, Arc::clone(&vfs).release_allowance_periodically());
         vfs.tasks.spawn("change log", OnError::Log, Arc::clone(&vfs).send_log());
         vfs.tasks.spawn("write-back", OnError::Log, Arc::clone(&vfs).write_back_periodically());
         vfs.tasks.spawn("defragment", OnError::Log, Arc::clone(&vfs).defragment_in_background());

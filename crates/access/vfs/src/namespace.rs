@@ -7,13 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustix::io::Errno;
 use types::{
-    Acl, Attributes, Change, Content, Create, Device, FileKind, FileOwner, LeaseMode, Lin, Name, NewInode, Permissions,
-    Removal, Rename, RenameMode, Timestamp,
+    Acl, Attributes, Change, Content, Create, Device, FileKind, FileOwner, Headroom, LeaseMode, Lin, NAME_CHARGE, Name,
+    NewInode, Permissions, Removal, Rename, RenameMode, Timestamp,
 };
 
+use crate::allowance::charge_of;
 use crate::attributes::{Details, SET_GID};
 use crate::cache::Stamp;
-use crate::headroom::Usage;
 use crate::lease::tree::{Entry, Listed};
 use crate::node::SNAPSHOT_DIRECTORY;
 use crate::{Node, Result, Stat, Vfs, View};
@@ -232,9 +232,8 @@ impl Vfs {
         if let Some(who) = self.credentials() {
             who.prepare_inode(&directory, &mut create.inode).ok()?;
         }
-        let usage = Usage { bytes: create.inode.target.len() as u128, inodes: 1 };
         let owner = FileOwner { uid: create.inode.uid, gid: create.inode.gid };
-        if !self.may_change_entry(&directory, None).await || !self.reserve(directory.lin, owner, usage).await {
+        if !self.reserve(directory.lin, owner, charge_of(&create.inode)).await {
             return None;
         }
         let inode = create.inode.clone();
@@ -315,13 +314,11 @@ impl Vfs {
         if self.leases()?.tree.covered(lin)?.directory != parent {
             return None;
         }
-        let directory = self.own_directory(parent).await?;
+        self.own_directory(parent).await?;
         let file = self.own(lin).await?;
         self.load_entry(parent, name).await.ok()?;
-        let is_owner = self.credentials().is_none_or(|who| who.owns(&file));
-        // Not a quota but the metadata's own disk may be full.
-        let fits = self.reserve(parent, file.owner(), Usage { bytes: 0, inodes: 1 }).await;
-        (is_owner && fits && self.may_change_entry(&directory, None).await).then(|| self.log_change(change))?.map(drop)
+        let fits = self.reserve(parent, file.owner(), Headroom { bytes: NAME_CHARGE, inodes: 0 }).await;
+        fits.then(|| self.log_change(change))?.map(drop)
     }
 
     /// Removes a name (`unlink(2)`, `rmdir(2)`). An open file remains accessible until its last handle is released.
@@ -396,7 +393,7 @@ impl Vfs {
         let mut local = self.local.lock();
         if from_parent != to_parent && source.into_iter().chain(target).any(|lin| local.tree.directory(lin).is_some()) {
             local.tree.reset_origins();
-            self.headroom.forget();
+            self.allowance.forget(self.clock.now());
         }
         result.map(|_| Renamed { source, target })
     }
@@ -411,15 +408,11 @@ impl Vfs {
 
     /// Tries to make sure that the removal or addition of an entry can be logged, and returns whether it can.
     async fn own_entry(&self, parent: Lin, existing: Option<Lin>) -> bool {
-        let Some(directory) = self.own_directory(parent).await else { return false };
-        let existing = match existing {
-            Some(lin) => match self.own(lin).await {
-                None => return false,
-                owned => owned,
-            },
-            None => None,
-        };
-        self.may_change_entry(&directory, existing.as_ref()).await
+        self.own_directory(parent).await.is_some()
+            && match existing {
+                Some(lin) => self.own(lin).await.is_some(),
+                None => true,
+            }
     }
 
     /// Returns the inode behind a name that is about to change. Without a lease, the front end's own lookup usually tells.

@@ -57,6 +57,10 @@ pub use error::detail::{
 pub use error::errno::Errno;
 pub use error::kind::ErrorKind;
 pub use error::operation::OperationError;
+pub use fs::allowance::{
+    ALLOWANCE_BYTES, ALLOWANCE_CHANGES, ALLOWANCE_FORMAT_LEVEL, AllowanceOperation, AllowanceRequest, ExportTerms,
+    NAME_CHARGE, Place, Reservation, xattr_length,
+};
 pub use fs::attributes::{
     AttributeChanges, Attributes, Device, FileKind, ParseDeviceError, SPARSE_SIZE_MIN, without_set_id,
 };

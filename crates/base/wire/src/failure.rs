@@ -178,7 +178,7 @@ fn details(error: &OperationError) -> (ErrorCode, Fields) {
         OperationError::NoReplica { pg, node } => details!(ErrorCode::NoReplica, pg, node),
         OperationError::HasReplica { pg, node } => details!(ErrorCode::HasReplica, pg, node),
         OperationError::NoQuota { account } => details!(ErrorCode::NoQuota, account),
-        OperationError::Leased(_) => details!(ErrorCode::Leased),
+        OperationError::Leased(_) | OperationError::Reserved { .. } => details!(ErrorCode::Leased),
         OperationError::Deferred => details!(ErrorCode::Deferred),
         OperationError::LogFenced { session, given, current } => {
             details!(ErrorCode::LogFenced, session, given, current)

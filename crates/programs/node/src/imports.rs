@@ -30,7 +30,7 @@ impl import::Host for ImportHost {
     }
 
     fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
-        Box::pin(self.state.drain_holders(Holders::ALL))
+        Box::pin(self.state.flush_holders(Holders::ALL))
     }
 
     fn set_rule(

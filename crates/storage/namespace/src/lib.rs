@@ -11,7 +11,7 @@
 //! | `schema` | column families, keys and rows |
 //! | `storage` | RocksDB access, versioned reads, the apply transaction and its budget |
 //! | `session` | client sessions, open handles, advisory locks, directory leases, change logs |
-//! | `quota` | usage accounting and quota enforcement |
+//! | `quota` | usage accounting, quota enforcement, allowances |
 //! | `snapshot` | snapshots, pins, the change index |
 //! | `blocks` | block publication, garbage collection, missing replicas |
 //! | `rules` | the placement rules of directories |
@@ -59,6 +59,7 @@ pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Results, Store};
 pub use backup::destinations::{Destination, Destinations};
 pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};
+pub use quota::allowance::Coverage;
 pub use rules::InheritedRule;
 pub use schema::change_flags::ChangeFlags;
 pub use schema::family::Family;
@@ -70,9 +71,10 @@ pub use storage::budget::{is_bounded_by_size, is_quick};
 pub use storage::damage;
 pub use storage::genesis::GENESIS;
 pub use view::{
-    Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, ExtentSearch, File, FileExtents, Lease, MisplacedBlock,
-    MovedPage, NamedLock, OutstandingRecall, PathChange, PlacementWalk, Repair, ReplicaCursor, RetainedSpace, Scan,
-    SeekResult, SessionState, SpaceWalk, StoredContent, TieredPage, UncodedBlock, UsageWalk, View, Writer,
+    Allowance, Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, ExtentSearch, File, FileExtents, Lease,
+    MisplacedBlock, MovedPage, NamedLock, OutstandingRecall, PathChange, PlacementWalk, Repair, ReplicaCursor,
+    RetainedSpace, Scan, SeekResult, SessionState, SpaceWalk, StoredContent, TieredPage, UncodedBlock, UsageWalk, View,
+    Writer,
 };
 
 /// The names and versions of this crate's on-disk formats, for `--version`.

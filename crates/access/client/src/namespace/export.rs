@@ -28,6 +28,14 @@ impl Attachment {
         let credentials = self.run_as.clone().unwrap_or(asserted);
         if self.root_squash { credentials.squashed() } else { credentials }
     }
+
+    /// Returns whether the cluster authorizes requests in the same way under both descriptions.
+    pub fn has_same_terms(&self, other: &Self) -> bool {
+        self.root == other.root
+            && self.read_only == other.read_only
+            && self.root_squash == other.root_squash
+            && self.run_as == other.run_as
+    }
 }
 
 impl Client {

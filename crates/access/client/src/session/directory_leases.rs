@@ -1,9 +1,9 @@
-//! Directory leases: the change log, recalls and headroom.
+//! Directory leases: the change log, recalls and allowances.
 //!
 //! These requests bypass the session's sequence window and request limit. Those can be exhausted by changes that wait for
 //! another client's lease, while that client waits for this one's log.
 
-use types::{Change, FileOwner, Headroom, Lin, LogPosition, Recall, SessionId, Timestamp};
+use types::{Change, FileOwner, Headroom, Lin, LogPosition, Place, Recall, SessionId, Timestamp};
 use wire::{Connection, ErrorCode, InvalidMessage, v1};
 
 use crate::error::check_count;
@@ -38,8 +38,13 @@ impl Session {
             Ok(v1::TimedChange { time: Some(time.into()), change: Some(change.try_into()?) })
         };
         let changes = changes.into_iter().map(timed).collect::<Result<_, InvalidMessage>>().map_err(invalid)?;
-        let request =
-            v1::ApplyLogRequest { session: self.id().0, epoch: position.epoch, index: position.index, changes };
+        let request = v1::ApplyLogRequest {
+            session: self.id().0,
+            epoch: position.epoch,
+            index: position.index,
+            changes,
+            uses_allowances: true,
+        };
         let send = |to: Connection| {
             let request = request.clone();
             async move { to.call(request).await }
@@ -77,6 +82,41 @@ impl Session {
         Ok(Recalls { epoch, recalls: recalls.into_iter().map(Into::into).collect() })
     }
 
+    /// Asks for the allowance `generation`, and for room at a place. A new generation replaces the current one, all of whose
+    /// changes must have been committed. The response has no grant if the cluster has no allowances.
+    ///
+    /// # Errors
+    /// `NotFound` if the place does not exist.
+    pub async fn request_allowance(
+        &self,
+        generation: u64,
+        place: Option<Place>,
+    ) -> Result<v1::HeadroomResponse, ClientError> {
+        let Place { lin, owner, wanted } = place.unwrap_or_else(|| Place {
+            lin: self.client().root_directory(),
+            owner: FileOwner { uid: 0, gid: 0 },
+            wanted: Headroom::default(),
+        });
+        let allowance = v1::AllowanceRequest {
+            session: self.id().0,
+            generation,
+            release: false,
+            reserve: place.is_some(),
+            wanted_bytes: wanted.bytes,
+            wanted_inodes: wanted.inodes,
+        };
+        let request = v1::HeadroomRequest { lin: lin.0, uid: owner.uid, gid: owner.gid, allowance: Some(allowance) };
+        call!(self.client(), "request an allowance", leases.headroom(request)).await
+    }
+
+    /// Returns the allowance that precedes `generation`, all of whose changes must have been committed.
+    pub async fn release_allowance(&self, generation: u64) -> Result<(), ClientError> {
+        let allowance = v1::AllowanceRequest { session: self.id().0, generation, release: true, ..Default::default() };
+        let lin = self.client().root_directory().0;
+        let request = v1::HeadroomRequest { lin, allowance: Some(allowance), ..Default::default() };
+        call!(self.client(), "return the allowance", leases.headroom(request)).await.map(drop)
+    }
+
     fn or_expired(&self, error: ClientError) -> ClientError {
         match error {
             ClientError::Rejected { action, failure } if failure.code == ErrorCode::NoSession => {
@@ -99,8 +139,8 @@ impl Client {
     /// # Errors
     /// `NotFound` if the inode does not exist.
     pub async fn headroom(&self, lin: Lin, owner: FileOwner) -> Result<Headroom, ClientError> {
-        let request = v1::HeadroomRequest { lin: lin.0, uid: owner.uid, gid: owner.gid };
-        let v1::HeadroomResponse { bytes, inodes } =
+        let request = v1::HeadroomRequest { lin: lin.0, uid: owner.uid, gid: owner.gid, allowance: None };
+        let v1::HeadroomResponse { bytes, inodes, .. } =
             call!(self, "get the free space", leases.headroom(request)).await?;
         Ok(Headroom { bytes, inodes })
     }

@@ -7,6 +7,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use rustix::io::Errno;
 use types::{Change, Lock, LockKind, LockRange, SessionId};
@@ -16,6 +17,9 @@ use crate::{Result, Vfs};
 
 /// An owner's further locks are synchronous, because the cluster limits how many a file may have.
 const LOGGED_LOCKS_MAX: u32 = 1024;
+/// Above this total [weight](LockOwner::weight) all locks are synchronous, so that the caller gets the `ENOLCK`. That leaves half
+/// of the session's 65,536 locks for the calls in progress.
+const LOGGED_WEIGHT_MAX: u64 = 16_384;
 
 /// The owners that may hold locks on a file.
 pub type LockOwners = HashMap<(LockKind, u64), LockOwner>;
@@ -28,6 +32,13 @@ pub struct LockOwner {
     session: Option<SessionId>,
     /// How often it has locked the file since it last had no locks on it.
     count: u32,
+}
+
+impl LockOwner {
+    /// Returns an upper bound of half the number of its locks. Each change adds at most two, and a file has at most 4,096.
+    fn weight(self) -> u64 {
+        self.count.min(2048).into()
+    }
 }
 
 impl OpenFile {
@@ -60,19 +71,19 @@ impl Vfs {
         let held = file.lock_owners.lock().get(&key).copied();
         let count = held.map_or(0, |by| by.count).saturating_add(1);
         let record = |session| {
-            file.lock_owners.lock().insert(key, LockOwner { handle: handle.id, session: Some(session), count })
+            self.set_lock_owner(file, key, Some(LockOwner { handle: handle.id, session: Some(session), count }))
         };
         // An owner that lost its locks must not continue as if it still held them.
         let is_lost = |session: SessionId| held.is_some_and(|by| by.session != Some(session));
         let session = self.sessions.id();
-        if !is_lost(session) && count <= LOGGED_LOCKS_MAX && self.is_uncontended(file, lock).await {
+        if !is_lost(session) && self.may_log_locks(count) && self.is_uncontended(file, lock).await {
             // Recorded first, so that a discarded log finds the owner.
             record(session);
             if self.log_change(&Change::Lock { lin: file.lin, lock }).is_some() {
                 return Ok(());
             }
             if held.is_none() {
-                file.lock_owners.lock().remove(&key);
+                self.set_lock_owner(file, key, None);
             }
         }
         self.register_unless_covered(file);
@@ -95,6 +106,23 @@ impl Vfs {
         // What a lease covers is current anyway.
         self.attributes.invalidate(lin);
         Ok(())
+    }
+
+    /// Records or forgets an owner, and returns its former state.
+    fn set_lock_owner(&self, file: &OpenFile, key: (LockKind, u64), owner: Option<LockOwner>) -> Option<LockOwner> {
+        let mut owners = file.lock_owners.lock();
+        let former = match owner {
+            Some(owner) => owners.insert(key, owner),
+            None => owners.remove(&key),
+        };
+        self.lock_weight.fetch_add(owner.map_or(0, LockOwner::weight), Ordering::SeqCst);
+        self.lock_weight.fetch_sub(former.map_or(0, LockOwner::weight), Ordering::SeqCst);
+        former
+    }
+
+    /// Returns whether the `count`-th change of an owner's locks is certain to stay within the cluster's limits.
+    fn may_log_locks(&self, count: u32) -> bool {
+        count <= LOGGED_LOCKS_MAX && self.lock_weight.load(Ordering::SeqCst) < LOGGED_WEIGHT_MAX
     }
 
     /// Returns whether it is certain that no other owner, here or elsewhere, has a lock of the same kind.
@@ -154,11 +182,10 @@ impl Vfs {
         self.write_back_node(handle.node).await;
         let change = Change::Unlock { lin: file.lin, kind, owner, range };
         // Unlocking the middle of a range adds a lock.
-        let count = file.lock_owners.lock().get_mut(&key).map_or(0, |by| {
-            by.count = by.count.saturating_add(1);
-            by.count
-        });
-        let may_log = range == LockRange::ALL || count <= LOGGED_LOCKS_MAX;
+        let held = file.lock_owners.lock().get(&key).map(|by| LockOwner { count: by.count.saturating_add(1), ..*by });
+        self.set_lock_owner(file, key, held);
+        let may_split = held.is_some_and(|by| self.may_log_locks(by.count)) && file.is_only_owner(kind, owner);
+        let may_log = range == LockRange::ALL || may_split;
         if !may_log || self.log_change(&change).is_none() {
             let change = &change;
             let unlock =
@@ -166,7 +193,7 @@ impl Vfs {
             self.lock_after_log(unlock).await?;
         }
         if range == LockRange::ALL {
-            file.lock_owners.lock().remove(&key);
+            self.set_lock_owner(file, key, None);
         }
         Ok(())
     }

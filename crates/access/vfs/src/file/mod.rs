@@ -166,7 +166,7 @@ impl Vfs {
                 Some(attributes) => attributes,
                 None => Box::pin(self.open_in_cluster(&file, &mut handle, mode)).await?,
             };
-            self.headroom.forget_file(lin, attributes.owner());
+            self.allowance.forget_file(lin, attributes.owner());
             let mut stat = self.stat_of(node, attributes).await?;
             pending.inspect(|pending| pending.apply_to(&mut stat.attributes));
             Ok(stat)

@@ -9,13 +9,12 @@ use bytes::Bytes;
 use client::{Piece, UPDATE_RANGES_MAX};
 use rustix::io::Errno;
 use tokio::time::Instant;
-use types::{AttributeChanges, Attributes, Lin, SessionId, Timestamp};
+use types::{AttributeChanges, Attributes, Headroom, Lin, SessionId, Timestamp};
 
 use super::buffer::{BUFFER_BYTES_MAX, WriteBuffer};
 use super::write_back::{Batch, Purpose};
 use super::{FileHandle, OpenFile};
 use crate::attributes::SET_ID;
-use crate::headroom::Usage;
 use crate::log::queue::combine;
 use crate::{Error, Requester, Result, Vfs};
 
@@ -129,9 +128,9 @@ impl WriteState {
     }
 
     /// Returns what a write takes from the pool or from a quota, which counts holes too.
-    fn usage_of(&self, range: &Range<u64>, size: u64) -> Usage {
+    fn usage_of(&self, range: &Range<u64>, size: u64) -> Headroom {
         let start = range.start.min(size.max(self.end().unwrap_or(0)));
-        Usage { bytes: (range.end - start).into(), inodes: 0 }
+        Headroom { bytes: range.end - start, inodes: 0 }
     }
 }
 
@@ -218,18 +217,16 @@ impl Vfs {
             let usage = state.usage_of(&range, inode.size);
             (range, usage)
         };
-        if self.reserve(file.lin, inode.owner(), usage).await {
-            // Another writer may have come first meanwhile.
-            loop {
-                {
-                    let mut state = file.writes.lock();
-                    if state.can_combine(mode) {
-                        let offset = state.range_of(mode, data.len(), range.start)?.start;
-                        return self.buffer_write(handle, &mut state, mode, offset, data);
-                    }
+        while self.reserve(file.lin, inode.owner(), usage).await {
+            {
+                let mut state = file.writes.lock();
+                // Another writer may have come first meanwhile, or ended the allowance.
+                if state.can_combine(mode) && self.allowance.accepts_writes() {
+                    let offset = state.range_of(mode, data.len(), range.start)?.start;
+                    return self.buffer_write(handle, &mut state, mode, offset, data);
                 }
-                self.write_back(file).await?;
             }
+            self.write_back(file).await?;
         }
         self.flush(handle).await?;
         let piece = Piece { offset: range.start, bytes: Bytes::copy_from_slice(data) };

@@ -207,7 +207,8 @@ impl Vfs {
         let mut local = self.leases().filter(|local| !local.log.is_full() && !is_lock_lost)?;
         let file = local.tree.owned(lin).filter(|file| !may_lose_privileges(file))?;
         if let Some(writer) = &state.writer {
-            let export = local.attachment.as_ref().filter(|export| !export.read_only)?;
+            // The export may have become read-only since. The allowance that covered the writes outlasts that.
+            let export = local.attachment.as_ref()?;
             let who = export.effective(writer.credentials.clone());
             who.may_access_data(file, None, types::Permissions::WRITE).then_some(())?;
         }

@@ -1,13 +1,13 @@
 //! Applies changes to the leased tree, as the cluster will once they have been sent.
 //!
 //! A change is applied only if exclusive leases cover all that it touches and its success is certain. Anything else, including
-//! every error, is left to the cluster. Permissions and quotas are the caller's concern.
+//! every error, is left to the cluster. The caller checks [permissions](super::permissions) and the allowance.
 
 use std::ops::Range;
 
 use types::{
-    AttributeChanges, Attributes, Change, Create, FileKind, LEASED_LINKS_MAX, LeaseMode, Lin, Name, Removal, Rename,
-    RenameMode, Revision, SPARSE_SIZE_MIN, SYMLINK_LENGTH_MAX, Timestamp,
+    AttributeChanges, Attributes, Change, Create, FileKind, LEASED_LINKS_MAX, LeaseMode, Lin, Lock, LockKind,
+    LockRange, Name, Removal, Rename, RenameMode, Revision, SPARSE_SIZE_MIN, SYMLINK_LENGTH_MAX, Timestamp,
 };
 
 use super::tree::{Covered, Entry, LeasedTree, Listed};
@@ -26,7 +26,9 @@ impl LeasedTree {
             Change::Remove { parent, name, expect } => self.remove(*parent, name, *expect, now),
             Change::Rename(rename) => self.rename(rename, now),
             Change::SetAttributes { lin, changes } => self.set_attributes(*lin, changes, now),
-            Change::Lock { lin, .. } | Change::Unlock { lin, .. } => {
+            Change::Lock { lin, lock: Lock { kind, range, .. } } | Change::Unlock { lin, kind, range, .. } => {
+                let is_valid = range.start < range.end && (*kind != LockKind::Whole || *range == LockRange::ALL);
+                is_valid.then_some(())?;
                 self.owned(*lin)?;
                 self.covered(*lin)?.has_no_foreign_locks.then(|| vec![*lin])
             }
@@ -110,7 +112,8 @@ impl LeasedTree {
             FileKind::Symlink => (1..=SYMLINK_LENGTH_MAX).contains(&new.target.len()),
             kind => !kind.is_device() && new.mode & SET_ID == 0,
         };
-        if !is_certain || !self.is_free(*parent, name) {
+        let is_valid = (new.kind == FileKind::Symlink || new.target.is_empty()) && are_valid([new.atime, new.mtime]);
+        if !is_certain || !is_valid || !self.is_free(*parent, name) {
             return None;
         }
         let attributes = Attributes {
@@ -214,7 +217,10 @@ impl LeasedTree {
         let drops_privileges = changes.size.is_some() || changes.uid.is_some() || changes.gid.is_some();
         // Only emptying a file has no effect on which of its ranges are holes.
         let is_simple_size = changes.size.is_none_or(|size| size == 0 && current.kind == FileKind::File);
-        if !is_simple_size || (drops_privileges && may_lose_privileges(current)) {
+        if !is_simple_size
+            || !are_valid([changes.atime, changes.mtime])
+            || (drops_privileges && may_lose_privileges(current))
+        {
             return None;
         }
         let inode = self.attributes_mut(lin)?;
@@ -227,6 +233,10 @@ impl LeasedTree {
         inode.ctime = now;
         Some(vec![lin])
     }
+}
+
+fn are_valid(times: [Option<Timestamp>; 2]) -> bool {
+    times.iter().flatten().all(|time| time.nanoseconds < 1_000_000_000)
 }
 
 /// Returns whether a write or a change of owner could remove set-ID bits or a file capability.

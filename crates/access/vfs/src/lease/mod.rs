@@ -7,7 +7,10 @@
 //! Leases may be used only for [`LEASE_VALIDITY`] after the client last made sure that none had been recalled. The cluster waits
 //! twice as long before it revokes them.
 
+#[cfg(test)]
+mod agreement_tests;
 mod apply;
+mod permissions;
 mod recall;
 #[cfg(test)]
 pub mod tests;
@@ -165,6 +168,9 @@ impl Local {
                 self.reserving = None;
                 if let Outcome::Lin(first) = outcome {
                     self.lins.push_back(first.0..first.0 + u64::from(*count));
+                } else {
+                    // The cluster keeps only the latest reservations, so unknown ones could displace those in use.
+                    self.lins.clear();
                 }
             }
             _ => {}
@@ -291,11 +297,16 @@ impl Vfs {
 
     async fn own_in(&self, directory: Lin, lin: Lin) -> Option<Attributes> {
         let is_writable = self.leases()?.attachment.as_ref().is_none_or(|export| !export.read_only);
-        if !is_writable || self.stopped_by().is_some() || !self.acquire(directory, LeaseMode::Exclusive).await {
+        if !is_writable || self.stopped_by().is_some() || !self.has_allowance().await {
             return None;
         }
+        self.acquire(directory, LeaseMode::Exclusive).await.then_some(())?;
         self.wait_for_room().await.ok()?;
         self.current_attributes(Node::head(lin)).await.ok()?;
+        if self.credentials().is_some() {
+            // Caches it for the permission check.
+            self.access_acl(Node::head(lin)).await.ok()?;
+        }
         self.leases()?.tree.owned(lin).cloned()
     }
 
@@ -305,13 +316,17 @@ impl Vfs {
         }
     }
 
-    /// Applies a change locally and appends it to the log, if it can be. The caller has checked permissions and quotas.
+    /// Applies a change locally and appends it to the log, if it can be. The caller has reserved the room that it takes.
     pub(crate) fn log_change(&self, change: &Change) -> Option<Logged> {
-        let mut local = self.leases()?;
+        let who = self.credentials();
+        let mut local = self.leases().filter(|_| self.allowance.is_open())?;
         // Checked under the lock, so that no change slips in after the final drain or after a loss.
         self.sessions.ensure_open().and(self.ensure_writable()).ok()?;
         let time = self.now();
         let mut change = change.clone();
+        if let Some(who) = &who {
+            local.tree.authorize(who, &mut change, |inode| self.cached_acl(inode), time)?;
+        }
         if let Change::Create(Create { lin, inode, open, .. }) = &mut change {
             self.reserve_lins(&mut local);
             if !local.has_room() || (inode.kind == FileKind::Directory && !local.has_room_for_directories()) {

@@ -80,7 +80,7 @@ impl Vfs {
             result => result?,
         };
         let attachment = self.client.current_attachment().await?;
-        self.local.lock().attachment = attachment;
+        self.learn_attachment(attachment);
         Ok((number == epoch.number).then_some(recalls))
     }
 
@@ -125,7 +125,7 @@ impl Vfs {
             // The cluster asks for the log before a snapshot, and after a change of quotas or placement rules.
             None => {
                 local.tree.reset_origins();
-                self.headroom.forget();
+                self.allowance.forget(now);
             }
         }
     }

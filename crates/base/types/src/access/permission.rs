@@ -106,6 +106,25 @@ impl Credentials {
         permitted(directory.mode & STICKY == 0 || self.owns(directory) || self.owns(file), file)
     }
 
+    /// Checks the addition of an entry to a directory, or the removal of that of `existing`. `acl` is the directory's.
+    ///
+    /// # Errors
+    /// `EACCES` or `EPERM`.
+    pub fn check_entry_change(
+        &self,
+        directory: &Attributes,
+        acl: Option<&Acl>,
+        existing: Option<&Attributes>,
+    ) -> Result {
+        accessible(self.may(directory, acl, Permissions::WRITE | Permissions::EXECUTE), directory)?;
+        existing.map_or(Ok(()), |file| self.check_sticky(directory, file))
+    }
+
+    /// Returns whether the caller may hold a handle or a lock, which takes permission to read or to write.
+    pub fn may_open(&self, file: &Attributes, acl: Option<&Acl>) -> bool {
+        self.may_access_data(file, acl, Permissions::READ) || self.may_access_data(file, acl, Permissions::WRITE)
+    }
+
     /// Checks the creation of a hard link, like Linux with `fs.protected_hardlinks`. A link keeps a file alive and inside an
     /// export, whatever its owner does with the original name.
     ///

@@ -119,6 +119,7 @@ impl OperationError {
             | Self::RangeChanged { .. }
             | Self::Fenced { .. }
             | Self::Leased(_)
+            | Self::Reserved { .. }
             | Self::Deferred
             | Self::LogFenced { .. }
             | Self::LogGap { .. }

@@ -96,7 +96,9 @@ impl OperationError {
                 ConditionFault::Modified => ErrorKind::Conflict,
             },
             Self::AccessDenied { .. } | Self::NotPermitted { .. } | Self::ReadOnlyExport => ErrorKind::Denied,
-            Self::SessionFull { .. } | Self::Leased(_) | Self::Deferred => ErrorKind::Unavailable,
+            Self::SessionFull { .. } | Self::Leased(_) | Self::Reserved { .. } | Self::Deferred => {
+                ErrorKind::Unavailable
+            }
             Self::OverQuota { .. } => ErrorKind::OverQuota,
         }
     }

@@ -366,4 +366,8 @@ pub enum OperationError {
     /// The session has not reserved the LIN, or has already used it or a higher one.
     #[error("inode number {lin} is not reserved: reserve more, and use them in ascending order")]
     LinNotReserved { lin: Lin },
+    /// The change fits a quota only with the room that allowances have reserved. Not cached: the node recalls them and
+    /// proposes the request again.
+    #[error("another client has reserved the rest of the quota of {account}: retry")]
+    Reserved { account: Account },
 }

@@ -48,7 +48,7 @@ pub struct Recall {
 }
 
 /// What can still be written at some place.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Headroom {
     /// Logical bytes.
     pub bytes: u64,
@@ -109,4 +109,6 @@ pub enum LeaseOperation {
     EndCooldowns(Vec<Lin>),
     /// Like [`Self::Flush`], for these sessions only.
     FlushSessions(Vec<SessionId>),
+    /// Changes allowances. Needs [`crate::ALLOWANCE_FORMAT_LEVEL`].
+    Allowance(Box<crate::AllowanceOperation>),
 }

@@ -1,5 +1,6 @@
 //! The file system model: inodes, extents, locks, quotas, snapshots and the changes that apply to them.
 
+pub(crate) mod allowance;
 pub(crate) mod attributes;
 pub(crate) mod change;
 pub(crate) mod extent;

@@ -21,7 +21,7 @@ pub enum Account {
 }
 
 /// The user and the group that an inode is charged to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FileOwner {
     /// The user ID.
     pub uid: u32,

@@ -128,7 +128,7 @@ impl Rollback {
         }
 
         // The comparison may have taken long enough for mounts to buffer more.
-        state.drain_holders(self.holders()).await.map_err(Failure::from)?;
+        state.flush_holders(self.holders()).await.map_err(Failure::from)?;
         state
             .propose(Operation::Quota(QuotaOperation::Exempt { session: session.id() }))
             .await

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use namespace::{Failure, StoreError, View};
-use types::{LeaseConflict, LeaseOperation, Lin, LogPosition, OperationError, Principal, Revision, SessionId};
+use types::{LeaseOperation, Lin, Principal, Revision, SessionId};
 
 use crate::{ClusterError, ReplicatedState};
 
@@ -53,8 +53,8 @@ impl Holders {
 }
 
 impl ReplicatedState {
-    /// Asks holders to send the changes that they made before the call, and to forget what they knew about quotas and free
-    /// space. Waits a few seconds at most. Those that have not answered by then are named in the log, and in a
+    /// Asks holders to send the changes that they made before the call, and to confirm their allowances before they accept
+    /// more. Waits a few seconds at most. Those that have not answered by then are named in the log, and in a
     /// [warning](wire::warning) to the caller of the current request.
     ///
     /// # Errors
@@ -63,27 +63,6 @@ impl ReplicatedState {
         let read = move |view: View| holders.sessions(&view).map(|sessions| (view.revision(), sessions));
         let (revision, sessions) = self.read(read).await?;
         let silent = Box::pin(self.flush(revision, sessions)).await?;
-        self.warn_about(silent).await
-    }
-
-    /// Like [`Self::flush_holders`], before a step that would reject or overwrite unsent changes. Only holders that have
-    /// sent nothing meanwhile are left out.
-    ///
-    /// # Errors
-    /// Raft failed, or a holder is still sending its changes ([`OperationError::Leased`]), so the caller should try again.
-    pub async fn drain_holders(&self, holders: Holders) -> Result<(), ClusterError> {
-        let read = move |view: View| {
-            let positions = log_positions(&view, holders.sessions(&view)?)?;
-            Ok::<_, Failure>((view.revision(), positions))
-        };
-        let (revision, before) = self.read(read).await?;
-        let silent = Box::pin(self.flush(revision, before.keys().copied().collect())).await?;
-        let sessions = silent.clone();
-        let after = self.read_local(move |view| log_positions(&view, sessions)).await?;
-        if after.iter().any(|(session, position)| before.get(session) != Some(position)) {
-            let conflict = LeaseConflict { directories: Vec::new(), keep_shared: true, requester: None };
-            return Err(OperationError::Leased(conflict).into());
-        }
         self.warn_about(silent).await
     }
 
@@ -134,18 +113,6 @@ fn answered(view: &View, requests: &BTreeMap<SessionId, Revision>) -> Result<Vec
         }
     }
     Ok(sessions)
-}
-
-/// Returns how far each of the sessions that still exist has sent its change log.
-fn log_positions(
-    view: &View,
-    sessions: impl IntoIterator<Item = SessionId>,
-) -> Result<BTreeMap<SessionId, LogPosition>, StoreError> {
-    let mut positions = BTreeMap::new();
-    for id in sessions {
-        positions.extend(view.session(id)?.map(|session| (id, session.log)));
-    }
-    Ok(positions)
 }
 
 fn warnings(view: &View, silent: &[SessionId]) -> Result<Vec<String>, StoreError> {

@@ -4,6 +4,7 @@
 //! long polling, and the leader revokes the leases of one that does not answer ([`Revoker`]). A flush request (`flush`)
 //! only asks holders for their changes, and never costs them a lease.
 
+mod allowances;
 mod flush;
 mod recall;
 mod revoker;

@@ -31,7 +31,12 @@ impl ReplicatedState {
         let mut done = Vec::with_capacity(requests.len());
         loop {
             let mut results = self.consensus.propose(requests.clone()).await?;
-            let must_wait = |result: &_| matches!(result, Err(OperationError::Leased(_) | OperationError::Deferred));
+            let must_wait = |result: &_| {
+                matches!(
+                    result,
+                    Err(OperationError::Leased(_) | OperationError::Reserved { .. } | OperationError::Deferred)
+                )
+            };
             let Some(first) = results.iter().position(must_wait) else {
                 done.append(&mut results);
                 return Ok(done);
@@ -42,6 +47,7 @@ impl ReplicatedState {
             match waiting {
                 Some(Err(OperationError::Leased(conflict))) => Box::pin(self.recall(conflict, deadline)).await?,
                 _ if self.clock.now() >= deadline => return Err(OperationError::Deferred.into()),
+                Some(Err(OperationError::Reserved { account })) => Box::pin(self.reclaim(account)).await?,
                 // It followed another request of its session in the log entry.
                 _ => {}
             }

@@ -6,6 +6,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use control::Task;
@@ -28,6 +29,7 @@ pub struct MetadataSpace {
     path: PathBuf,
     reserve: u64,
     space: Arc<Mutex<v1::DataDirSpace>>,
+    has_margin: Arc<AtomicBool>,
     free_bytes: Gauge,
 }
 
@@ -35,12 +37,17 @@ impl MetadataSpace {
     /// Creates a monitor that protects `reserve` bytes on the disk of `path`.
     pub fn new(files: Files, path: PathBuf, reserve: u64, metrics: &Metrics) -> Self {
         let free_bytes = metrics.gauge("node_data_free_bytes", "Free bytes on the data directory's disk");
-        Self { files, path, reserve, space: Arc::default(), free_bytes }
+        Self { files, path, reserve, space: Arc::default(), has_margin: Arc::default(), free_bytes }
     }
 
     /// Returns the last measurement.
     pub fn report(&self) -> v1::DataDirSpace {
         *self.space.lock()
+    }
+
+    /// Returns whether half of the reserve is still free. Changes that an allowance covers may use the other half.
+    pub fn has_margin(&self) -> bool {
+        self.has_margin.load(Ordering::Relaxed)
     }
 
     /// Checks that there is space for `requests`.
@@ -110,6 +117,7 @@ impl Task for MetadataSpace {
         let space = blocking(move || files.free_space(&path)).await?;
         let free = space.free;
         self.free_bytes.set(i64::try_from(free).unwrap_or(i64::MAX));
+        self.has_margin.store(free >= self.reserve / 2, Ordering::Relaxed);
         let is_low = free < self.reserve;
         let free_bytes = free.saturating_sub(self.reserve);
         let report = v1::DataDirSpace { capacity_bytes: space.total, free_bytes, full: is_low };

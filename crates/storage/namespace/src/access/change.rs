@@ -151,8 +151,8 @@ impl<R: Rows> Guard<'_, R> {
 
     fn change_entry(&self, directory: &Protected, existing: Option<&Protected>) -> Result<(), OperationError> {
         self.check_writable()?;
-        self.require(directory, Permissions::WRITE | Permissions::EXECUTE)?;
-        existing.map_or(Ok(()), |file| self.subject.credentials.check_sticky(&directory.attributes, &file.attributes))
+        let existing = existing.map(|file| &file.attributes);
+        self.subject.credentials.check_entry_change(&directory.attributes, directory.acl.as_ref(), existing)
     }
 
     fn require(&self, Protected { attributes, acl }: &Protected, wanted: Permissions) -> Result<(), OperationError> {

@@ -102,7 +102,7 @@ impl<'a, R: Rows> Guard<'a, R> {
             Need::List => who.may(file, acl, Permissions::READ),
             Need::Read => may_access(Permissions::READ),
             Need::Write => self.check_writable().map(|()| may_access(Permissions::WRITE))?,
-            Need::Open => may_access(Permissions::READ) || may_access(Permissions::WRITE),
+            Need::Open => who.may_open(file, acl),
         };
         if is_allowed { Ok(()) } else { Err(OperationError::AccessDenied { lin: file.lin }) }
     }

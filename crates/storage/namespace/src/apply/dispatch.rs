@@ -137,7 +137,8 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
         Change::ReleaseLeases { recalls } => tx.release_leases(recalls).map(|()| Outcome::Done),
     }?;
     tx.check_pools(change)?;
-    tx.settle_accounts(Enforcement::Enforced)?;
+    let enforcement = if import::modifies_files(change) { tx.spend_allowance(change)? } else { Enforcement::Enforced };
+    tx.settle_accounts(enforcement)?;
     tx.free_unused_blocks()?;
     Ok(outcome)
 }

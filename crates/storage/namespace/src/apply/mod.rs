@@ -7,7 +7,7 @@
 //! (docs/protocols/storage-cluster.md#idempotent-retries). An entry that exhausts its [budget](crate::storage::budget)
 //! stops early.
 //!
-//! A request that conflicts with a directory lease has no effect, and neither have those of the same origin that directly
+//! A request that conflicts with a directory lease or an allowance has no effect, and neither have those of the same origin that directly
 //! follow it. Their rejections are not cached, so that the node can propose them again after a recall.
 //!
 //! Rejections are part of the state (cached results, audit log), so they hold numeric codes rather than messages: two
@@ -121,12 +121,16 @@ fn apply_batch(tx: &mut Transaction<'_>, batch: &Batch) -> Result<Results, Store
             break;
         }
         let result = apply_request(tx, request)?;
-        waiting = origin.filter(|_| matches!(result, Err(OperationError::Leased(_))));
+        waiting = origin.filter(|_| needs_recall(&result));
         results.push(result);
     }
     dispatch::run_deferred_work(tx)?;
     tx.commit();
     Ok(results)
+}
+
+const fn needs_recall(result: &OperationResult) -> bool {
+    matches!(result, Err(OperationError::Leased(_) | OperationError::Reserved { .. }))
 }
 
 fn apply_request(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
@@ -141,7 +145,7 @@ fn apply_request(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
         Err(rejection) => return Ok(Err(rejection)),
     }
     let result = execute(tx, request)?;
-    if matches!(result, Err(OperationError::Leased(_))) {
+    if needs_recall(&result) {
         return Ok(result);
     }
     atomically(tx, |tx| tx.cache_result(key, &result))?.map_or_else(|rejection| Ok(Err(rejection)), |()| Ok(result))

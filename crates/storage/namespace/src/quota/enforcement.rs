@@ -6,8 +6,9 @@
 
 use types::{Account, OperationError, Resource};
 
-use crate::error::Failure;
-use crate::schema::rows::{AccountUsage, inodes_max};
+use super::allowance::{room, shares_of};
+use crate::error::{Failure, StoreError};
+use crate::schema::rows::{AccountUsage, QuotaRow, inodes_max};
 use crate::schema::tables::{Quotas, Usages};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::{PendingUsage, Transaction};
@@ -17,7 +18,8 @@ use crate::storage::transaction::{PendingUsage, Transaction};
 pub enum Enforcement {
     /// Reject the operation if it exceeds a limit.
     Enforced,
-    /// Only update usage: the operation accounts for data that already exists, or that its job has checked.
+    /// Only update usage: the operation accounts for data that already exists, or that its job has checked, or that
+    /// an allowance pays for.
     Skip,
 }
 
@@ -49,25 +51,42 @@ impl Transaction<'_> {
         Ok(self.live_session(caller)?.is_some_and(|session| session.is_quota_exempt))
     }
 
-    fn enforce_quota(&self, account: Account, pending: &PendingUsage) -> Result<(), Failure> {
-        let before = pending.stored.plus(pending.exempt);
-        let now = pending.now;
+    /// Returns the quota that limits an account's growth, if any.
+    pub fn enforced_quota(&self, account: Account, growth: AccountUsage) -> Result<Option<QuotaRow>, StoreError> {
         let counts = self.progress.quotas;
         let quotas = match account {
             Account::Directory(_) => counts.directories,
             Account::User(_) => counts.users,
             Account::Group(_) => counts.groups,
         };
-        if quotas == 0 || (now.inodes <= before.inodes && now.bytes <= before.bytes) {
-            return Ok(());
+        if quotas == 0 || growth == AccountUsage::default() {
+            return Ok(None);
         }
-        let Some(quota) = self.row::<Quotas>(&account)? else { return Ok(()) };
-        if !quota.is_enforced(account, counts) {
-            return Ok(());
-        }
+        Ok(self.row::<Quotas>(&account)?.filter(|quota| quota.is_enforced(account, counts)))
+    }
+
+    fn enforce_quota(&self, account: Account, pending: &PendingUsage) -> Result<(), Failure> {
+        let before = pending.stored.plus(pending.exempt);
+        let now = pending.now;
+        let growth = pending.growth();
+        let Some(quota) = self.enforced_quota(account, growth)? else { return Ok(()) };
         check_limit(account, Resource::Bytes, quota.limits.bytes, (before.bytes, now.bytes))?;
         let inodes = (before.inodes.into(), now.inodes.into());
-        Ok(check_limit(account, Resource::Inodes, inodes_max(quota.limits), inodes)?)
+        check_limit(account, Resource::Inodes, inodes_max(quota.limits), inodes)?;
+        let shares = shares_of(self, self.progress.ticks, account, &quota)?;
+        let reserved = shares.into_iter().fold(AccountUsage::default(), |sum, (_, left)| sum.plus(left));
+        let free = room(quota.limits, now);
+        if (growth.bytes > 0 && reserved.bytes > free.bytes) || (growth.inodes > 0 && reserved.inodes > free.inodes) {
+            return Err(OperationError::Reserved { account }.into());
+        }
+        Ok(())
+    }
+}
+
+impl PendingUsage {
+    /// Returns what the operation adds that limits apply to.
+    pub const fn growth(&self) -> AccountUsage {
+        self.now.minus(self.stored.plus(self.exempt))
     }
 }
 

@@ -1,6 +1,7 @@
 //! User, group and directory quotas.
 //!
 //! - [`enforcement`] rejects operations that exceed a limit. Start here.
+//! - [`allowance`] reserves room for the changes that clients have buffered.
 //! - [`accounting`] tracks the usage of each account.
 //! - [`groups`] starts and stops that for groups.
 //! - [`scopes`] determines which directory quotas an inode counts toward.
@@ -10,6 +11,7 @@
 //! not determine allocated bytes without scanning the extents.
 
 mod accounting;
+pub mod allowance;
 pub mod ancestor_index;
 pub mod enforcement;
 mod groups;
@@ -47,7 +49,7 @@ fn set(tx: &mut Transaction<'_>, account: Account, limits: Limits) -> Result<Out
         tx.put::<Quotas>(&account, &QuotaRow { limits, ..row });
         return Ok(Outcome::Done);
     }
-    let row = QuotaRow { limits, since: tx.revision() };
+    let row = QuotaRow::new(limits, tx.revision());
     match account {
         Account::User(_) => {
             tx.put::<Quotas>(&account, &row);

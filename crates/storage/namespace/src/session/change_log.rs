@@ -5,9 +5,11 @@
 
 use std::cmp::Ordering;
 
-use types::{Lin, LoggedChange, OperationError, Quantity, Timestamp};
+use serde::{Deserialize, Serialize};
+use types::{Lin, LoggedChange, OperationError, Quantity, Record, Timestamp};
 
 use crate::error::Failure;
+use crate::record;
 use crate::schema::tables::Sessions;
 use crate::schema::validate::check_times;
 use crate::storage::transaction::Transaction;
@@ -18,12 +20,29 @@ const CLOCK_TOLERANCE_SECONDS: i64 = 60;
 const RESERVED_LINS_MAX: u32 = 65_536;
 /// The reservations that a session keeps. It asks for the next while it still uses the previous one.
 pub const RESERVATIONS_MAX: usize = 4;
+/// Below this format level, a fence does not apply to logged changes.
+const FENCE_FORMAT_LEVEL: u32 = 2;
+
+/// The part of the cluster's record of format levels that the state machine needs.
+#[derive(Serialize, Deserialize)]
+struct FormatLevel {
+    level: u32,
+}
+
+impl Record for FormatLevel {
+    const KIND: &'static str = "format level";
+}
 
 impl Transaction<'_> {
     /// Advances the session's log over a change and renews the session. Returns `false` if the change was applied before.
     pub fn admit_logged(&mut self, logged: &LoggedChange) -> Result<bool, Failure> {
         let &LoggedChange { session, position, time, .. } = logged;
         let mut row = self.session(session)?;
+        if row.is_fenced
+            && record::get::<FormatLevel>(self, "cluster")?.is_some_and(|format| format.level >= FENCE_FORMAT_LEVEL)
+        {
+            return Err(OperationError::NoSession { session }.into());
+        }
         let next = row.leases.next;
         if position.epoch != next.epoch {
             return Err(OperationError::LogFenced { session, given: position.epoch, current: next.epoch }.into());

@@ -37,6 +37,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &LeaseOperation) -> Result<O
         LeaseOperation::Recall(ref conflict) => tx.recall_leases(conflict)?,
         LeaseOperation::Flush => tx.request_flush()?,
         LeaseOperation::FlushSessions(ref sessions) => tx.request_flush_of(sessions)?,
+        LeaseOperation::Allowance(ref operation) => crate::quota::allowance::perform(tx, operation)?,
         LeaseOperation::Revoke { session, directory, issued } => {
             if tx.row::<Recalls>(&RecallKey { session, directory })?.is_some_and(|recall| recall.issued == issued) {
                 tx.end_epoch(session)?;

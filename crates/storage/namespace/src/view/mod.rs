@@ -1,6 +1,7 @@
 //! Read-only queries on a consistent view of the state.
 
 mod access;
+mod allowances;
 mod audit;
 mod blocks;
 mod changed_ranges;
@@ -23,6 +24,7 @@ mod space;
 mod tree;
 mod usage;
 
+pub use allowances::Allowance;
 pub use changes::{Change, ChangeCursor, ChangePage, Writer};
 pub use erasure::{ExtentSearch, MovedPage, UncodedBlock};
 pub use leases::{Lease, OutstandingRecall};

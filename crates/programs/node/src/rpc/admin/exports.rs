@@ -89,7 +89,7 @@ impl Exports for AdminService {
         }
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
         // Before, so that the new settings reject no buffered change; afterwards, so that none is buffered under the old ones.
-        member.state.drain_holders(Holders::Below(export.root)).await?;
+        member.state.flush_holders(Holders::Below(export.root)).await?;
         member.state.propose_for(principal, update.audited(Action::UpdateExport, summary(&export)).into()).await?;
         member.state.flush_holders(Holders::Below(export.root)).await?;
         if smb_address.or(former_address).is_some() {

@@ -8,7 +8,7 @@ use types::{Action, Condition, Constraint, ErrorKind, Labels, Lin, NodeId, Opera
 use wire::v1::placement_server::Placement;
 use wire::{ErrorCode, Failure, Page, RpcResult, v1};
 
-use crate::rpc::fs::admission::admit;
+use crate::rpc::fs::admission::admit_holder;
 use crate::rpc::{AdminService, principal, too_many};
 
 const LINS_MAX: usize = 1024;
@@ -41,7 +41,7 @@ impl Placement for AdminService {
         let v1::SetRuleRequest { directory, constraint, best_effort } = request.into_inner();
         let constraint = Constraint::try_from(constraint.unwrap_or_default())?;
         member.require_formed().await?;
-        member.state.drain_holders(Holders::Below(Lin(directory))).await?;
+        member.state.flush_holders(Holders::Below(Lin(directory))).await?;
         rules::set(&member.state, &member.survey, principal, Lin(directory), constraint, best_effort).await?;
         member.state.flush_holders(Holders::Below(Lin(directory))).await?;
         let rule = rules::list(&member.state).await?.into_iter().find(|rule| rule.directory == directory);
@@ -74,7 +74,7 @@ impl Placement for AdminService {
 
     async fn choose_pools(&self, request: Request<v1::ChoosePoolsRequest>) -> RpcResult<v1::ChoosePoolsResponse> {
         let member = self.daemon.member()?;
-        admit(member, &request).await?;
+        admit_holder(member, &request, wire::reading_session(request.metadata())).await?;
         let lins = request.into_inner().lins;
         if lins.len() > LINS_MAX {
             return Err(too_many("lins", lins.len()).into());

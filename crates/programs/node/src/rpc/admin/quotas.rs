@@ -33,8 +33,8 @@ impl Quotas for AdminService {
         let limits = Limits::from(limits.ok_or(InvalidMessage::Missing { field: "limits" })?);
         let set = QuotaOperation::Set { account, limits };
         let state = &self.daemon.member()?.state;
-        // Changes that were buffered under the old limits must not be rejected under the new ones.
-        state.drain_holders(holders_of(account)).await?;
+        // This brings the usage up to date. What a holder has not sent by then stays covered by its allowance.
+        state.flush_holders(holders_of(account)).await?;
         state.propose_for(principal, Operation::Quota(set)).await?;
         // This makes the holders ask for the new limits.
         state.flush_holders(holders_of(account)).await?;

@@ -14,7 +14,8 @@ use namespace::{Accessor, Need, View};
 use tonic::Request;
 use tonic::transport::server::UdsConnectInfo;
 use types::{
-    Credentials, Errno, ErrorKind, Export, Lin, OperationError, Principal, SessionId, Subject, User, UserRole,
+    Credentials, Errno, ErrorKind, Export, ExportTerms, Lin, OperationError, Principal, SessionId, Subject, User,
+    UserRole,
 };
 use wire::{CREDENTIALS_HEADER, EXPORT_HEADER, ErrorCode, Failure};
 
@@ -26,7 +27,7 @@ use crate::rpc::{is_from_node, principal};
 pub struct Admission {
     /// The export that confines the request.
     pub export: Option<Export>,
-    /// Set together with `export`.
+    /// Set together with `export`, or in its place if `has_former_terms`.
     pub subject: Option<Subject>,
     /// The caller's record, if it has the client role.
     pub client: Option<User>,
@@ -34,6 +35,8 @@ pub struct Admission {
     pub reading_session: Option<SessionId>,
     /// Whether the caller's blocks, and its claims about them, must be verified.
     pub is_untrusted: bool,
+    /// Whether the caller was admitted under the settings that its allowance was granted with, which have changed since.
+    pub has_former_terms: bool,
 }
 
 /// What a request asks for, and who sent it.
@@ -50,12 +53,22 @@ pub fn admit<'a, T>(
     member: &'a Member,
     request: &Request<T>,
 ) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
+    admit_holder(member, request, None)
+}
+
+/// Like [`admit`], for a request that commits the change log of `holder`. While that session has an allowance, a change of
+/// its export or of the user's settings does not apply to it. A revocation of the user's certificate does.
+pub fn admit_holder<'a, T>(
+    member: &'a Member,
+    request: &Request<T>,
+    holder: Option<SessionId>,
+) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
     let claim = Claim::of(request);
     let reading_session = wire::reading_session(request.metadata());
     let is_untrusted = !is_from_node(request) && !is_from_this_process(request);
     async move {
         let admission = match claim? {
-            Some(claim) => check_cached(member, move |view| claim.admit(view)).await?,
+            Some(claim) => check_cached(member, move |view| claim.admit_holder(view, holder)).await?,
             None => Admission::default(),
         };
         Ok(Admission { reading_session, is_untrusted, ..admission })
@@ -111,6 +124,35 @@ impl Claim {
         }))
     }
 
+    fn admit_holder(&self, view: &View, holder: Option<SessionId>) -> Result<Admission, ClusterError> {
+        let current = self.admit(view);
+        let Some(session) = holder else { return current };
+        let allowance = view.allowance(session)?.filter(|allowance| allowance.has_exclusive_leases);
+        let Some(terms) = allowance.and_then(|allowance| allowance.terms) else { return current };
+        let is_unchanged = current.as_ref().is_ok_and(|current| current.terms().as_ref() == Some(&terms));
+        let is_same_export = self.export.as_ref().is_none_or(|name| *name == terms.export);
+        let is_owner = view.session(session)?.is_some_and(|state| state.owner.as_ref() == Some(&self.principal));
+        if is_unchanged || !is_same_export || !is_owner { current } else { self.admit_under(view, terms) }
+    }
+
+    fn admit_under(&self, view: &View, terms: ExportTerms) -> Result<Admission, ClusterError> {
+        let client = match &self.caller {
+            Caller::User { name, role: UserRole::Client, generation, .. } => {
+                Some(current_user(view, name, *generation)?)
+            }
+            _ => None,
+        };
+        let asserted = terms.run_as.unwrap_or_else(|| self.credentials.clone());
+        let credentials = if terms.root_squash { asserted.squashed() } else { asserted };
+        let subject = Subject { root: terms.root, read_only: false, credentials, principal: self.handle_owner() };
+        Ok(Admission { subject: Some(subject), client, has_former_terms: true, ..Admission::default() })
+    }
+
+    /// A node's sessions serve the clients of all exports, so their handles vouch for nobody.
+    fn handle_owner(&self) -> Option<Principal> {
+        Some(self.principal.clone()).filter(|principal| !matches!(principal, Principal::Node(_)))
+    }
+
     fn admit(&self, view: &View) -> Result<Admission, ClusterError> {
         let (export, client) = match &self.caller {
             Caller::User { name, role: UserRole::Client, generation, address } => {
@@ -123,8 +165,7 @@ impl Claim {
         if let Some(pinned) = client.as_ref().and_then(|user| user.run_as.clone()) {
             subject = export.subject(pinned);
         }
-        // A node's sessions serve the clients of all exports, so their handles vouch for nobody.
-        subject.principal = Some(self.principal.clone()).filter(|principal| !matches!(principal, Principal::Node(_)));
+        subject.principal = self.handle_owner();
         Ok(Admission { export: Some(export), subject: Some(subject), client, ..Admission::default() })
     }
 
@@ -147,6 +188,13 @@ impl Claim {
 }
 
 impl Admission {
+    /// Returns the settings that decide the caller's changes, if it is confined to a writable export.
+    pub fn terms(&self) -> Option<ExportTerms> {
+        let export = self.export.as_ref().filter(|export| !export.read_only)?;
+        let run_as = self.client.as_ref().and_then(|user| user.run_as.clone());
+        Some(ExportTerms { export: export.name.clone(), root: export.root, root_squash: export.root_squash, run_as })
+    }
+
     /// Checks an access to an inode, if the request is confined.
     pub fn authorize(&self, view: &View, lin: Lin, need: Need) -> Result<(), ClusterError> {
         Ok(self.subject.as_ref().map_or(Ok(()), |subject| view.authorize(subject, lin, need))?)

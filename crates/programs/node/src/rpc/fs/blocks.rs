@@ -14,7 +14,7 @@ use types::{
 use wire::v1::blocks_server::Blocks;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
 
-use super::admission::{Admission, admit, check, check_cached, denied};
+use super::admission::{Admission, admit, admit_holder, check, check_cached, denied};
 use crate::daemon::{IoKind, Member};
 use crate::rpc::{budget, principal, service, too_many};
 
@@ -32,7 +32,7 @@ impl Blocks for BlocksService {
     async fn replicate(&self, request: Request<v1::ReplicateRequest>) -> RpcResult<v1::ReplicateResponse> {
         let member = self.daemon.member()?;
         let started = member.platform.clock.now();
-        let admission = admit(member, &request).await?;
+        let admission = admit_holder(member, &request, wire::reading_session(request.metadata())).await?;
         member.activity.record_client_io();
         let writer = principal(&request)?;
         let v1::ReplicateRequest { pg, pg_version, blocks } = request.into_inner();

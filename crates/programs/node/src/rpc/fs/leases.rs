@@ -9,7 +9,8 @@ use types::{
 use wire::v1::leases_server::Leases;
 use wire::{Failure, InvalidMessage, Numbered as _, RpcResult, v1};
 
-use super::admission::admit;
+use super::admission::{admit, admit_holder};
+use super::allowances;
 use super::namespace::{CHANGES_MAX, check_changes, check_space};
 use crate::audit::Origin;
 use crate::daemon::IoKind;
@@ -27,11 +28,18 @@ impl Leases for LeasesService {
         let member = self.daemon.member()?;
         let started = member.platform.clock.now();
         member.require_formed().await?;
-        let admission = admit(member, &request).await?;
         let session = SessionId(request.get_ref().session);
+        let admission = admit_holder(member, &request, Some(session)).await?;
+        let uses_allowances = request.get_ref().uses_allowances;
         let origin = Origin::of_request(&request);
         let mut requests = logged_requests(request.into_inner(), admission.subject.as_ref())?;
         admission.check_session(member, session).await?;
+        if admission.has_former_terms {
+            Box::pin(allowances::check_covered(member, session, &requests)).await?;
+        }
+        if admission.has_former_terms || !uses_allowances {
+            allowances::withhold_exclusive_leases(&mut requests);
+        }
         check_changes(member, &admission, session, &mut requests).await?;
         let mut results = member.state.propose_all(requests).await?;
         if let Some(rejected) = results.iter().position(Result::is_err) {
@@ -64,17 +72,23 @@ impl Leases for LeasesService {
     async fn headroom(&self, request: Request<v1::HeadroomRequest>) -> RpcResult<v1::HeadroomResponse> {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
-        let v1::HeadroomRequest { lin, uid, gid } = request.into_inner();
+        let v1::HeadroomRequest { lin, uid, gid, allowance } = request.into_inner();
+        if let Some(request) = allowance
+            && allowances::are_enabled(member)?
+        {
+            let grant = allowances::grant(member, admission, Lin(lin), FileOwner { uid, gid }, request);
+            return Ok(Response::new(Box::pin(grant).await?));
+        }
         let read = move |view: View| {
             admission.authorize(&view, Lin(lin), Need::Attributes)?;
             Ok::<_, ClusterError>(view.quota_headroom(Lin(lin), FileOwner { uid, gid })?)
         };
         let Headroom { bytes, inodes } = member.state.read_leased(read).await?;
         if check_space(member, member.metadata_space.check_growth()).is_err() {
-            return Ok(Response::new(v1::HeadroomResponse { bytes: 0, inodes: 0 }));
+            return Ok(Response::new(v1::HeadroomResponse::default()));
         }
         let space = cluster::balance::pool_space(&member.state, &member.survey, Lin(lin)).await?;
-        Ok(Response::new(v1::HeadroomResponse { bytes: bytes.min(space.free_bytes), inodes }))
+        Ok(Response::new(v1::HeadroomResponse { bytes: bytes.min(space.free_bytes), inodes, grant: None }))
     }
 
     async fn report_loss(&self, request: Request<v1::ReportLossRequest>) -> RpcResult<v1::ReportLossResponse> {
@@ -104,7 +118,7 @@ fn logged_requests(
     request: v1::ApplyLogRequest,
     subject: Option<&Subject>,
 ) -> Result<Vec<types::Request>, InvalidMessage> {
-    let v1::ApplyLogRequest { session, epoch, index, changes } = request;
+    let v1::ApplyLogRequest { session, epoch, index, changes, .. } = request;
     if changes.len() > CHANGES_MAX {
         return Err(too_many("changes", changes.len()));
     }

@@ -1,6 +1,7 @@
 //! Services for file system clients: metadata and block data.
 
 pub mod admission;
+mod allowances;
 pub mod blocks;
 mod disk_usage;
 #[cfg(debug_assertions)]

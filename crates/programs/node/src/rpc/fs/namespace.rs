@@ -14,8 +14,8 @@ use wire::v1::namespace_server::Namespace;
 use wire::v1::seek_file_response::Found;
 use wire::{ErrorCode, InvalidMessage, Numbered as _, RpcResult, v1};
 
-use super::admission::{Admission, admit};
-use super::{disk_usage, reads, sessions};
+use super::admission::{Admission, admit, admit_holder};
+use super::{allowances, disk_usage, reads, sessions};
 use crate::audit::Origin;
 use crate::daemon::{IoKind, Member};
 use crate::rpc::{budget, principal, service, too_many};
@@ -121,7 +121,7 @@ impl Namespace for NamespaceService {
         &self,
         request: Request<v1::RaiseBlockMarkRequest>,
     ) -> RpcResult<v1::RaiseBlockMarkResponse> {
-        let admission = self.admit(&request).await?;
+        let admission = admit_holder(self.member()?, &request, Some(SessionId(request.get_ref().session))).await?;
         let v1::RaiseBlockMarkRequest { session, mark } = request.into_inner();
         let session = SessionId(session);
         self.propose_for_session(&admission, session, Operation::RaiseBlockMark { session, mark }).await?;
@@ -301,8 +301,8 @@ impl Namespace for NamespaceService {
         &self,
         request: Request<v1::PlacementGroupsRequest>,
     ) -> RpcResult<v1::PlacementGroupsResponse> {
-        self.admit(&request).await?;
         let member = self.member()?;
+        admit_holder(member, &request, wire::reading_session(request.metadata())).await?;
         member.require_formed().await?;
         let read = |view: View| Ok::<_, ClusterError>((view.pools()?, view.placement_groups()?));
         let (mut pools, mut groups) = member.state.read(read).await?;
@@ -358,7 +358,7 @@ fn keyed_requests(
 }
 
 /// Makes the checks that precede the proposal of a session's changes: corrects what an untrusted caller claims about blocks,
-/// and refuses growth while metadata space is low.
+/// withholds exclusive leases from a cluster without allowances, and refuses growth beyond them while metadata space is low.
 pub async fn check_changes(
     member: &Member,
     admission: &Admission,
@@ -378,10 +378,19 @@ pub async fn check_changes(
         }
         Box::pin(member.acknowledgements.verify(extents, &member.state, &member.reader)).await?;
     }
-    check_space(member, member.metadata_space.check(requests))
+    let is_acquisition = |change: &mut Change| matches!(change, Change::AcquireLeases { .. });
+    if client_changes(requests).any(is_acquisition) && !allowances::are_enabled(member)? {
+        allowances::withhold_exclusive_leases(requests);
+    }
+    let space = check_space(member, member.metadata_space.check(requests));
+    let is_covered = space.is_err()
+        && member.metadata_space.has_margin()
+        && Box::pin(allowances::check_covered(member, session, requests)).await.is_ok();
+    if is_covered { Ok(()) } else { space }
 }
 
-fn client_changes(requests: &mut [types::Request]) -> impl Iterator<Item = &mut Change> {
+/// Returns the changes among requests.
+pub fn client_changes(requests: &mut [types::Request]) -> impl Iterator<Item = &mut Change> {
     requests.iter_mut().filter_map(|request| match &mut request.operation {
         Operation::Change(change) | Operation::ChangeAs { change, .. } => Some(change),
         Operation::Logged(logged) => Some(&mut logged.change),

@@ -211,3 +211,33 @@ async fn free_space_is_reported_without_asking_a_stopped_node() {
     let surveyed = surveys().await - before;
     assert!(surveyed < 50, "{surveyed} surveys: only background tasks may make them");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn allowance_outlasts_its_export_for_the_log_only() {
+    let daemons = Daemons::start(1);
+    daemons.form().await;
+    let admin = daemons.client(0).await;
+    let export = "all".to_owned();
+    let request = wire::v1::CreateExportRequest {
+        name: export.clone(),
+        root: Lin::ROOT.0,
+        path: "/".to_owned(),
+        no_root_squash: true,
+        ..Default::default()
+    };
+    admin.create_export(request).await.unwrap();
+    let client = daemons.client(0).await;
+    client.attach(wire::Requester { export: export.clone(), credentials: types::Credentials::ROOT }).await.unwrap();
+    let mut holder = Holder::new(client).await;
+    assert!(holder.session.request_allowance(1, None).await.unwrap().grant.unwrap().open);
+    let delete = admin.delete_export(wire::v1::DeleteExportRequest { name: export });
+    holder.answer(delete, FLUSH, Vec::new()).await.unwrap();
+
+    let Ok(Outcome::Inode(file)) = holder.log(vec![create(Lin::ROOT, "late")]).await.remove(0) else { panic!() };
+    let ranges = vec![client::Piece { offset: 0, bytes: crate::harness::content(1, 100_000).into() }];
+    let update = client::FileUpdate { lin: file.lin, created_in: None, ranges, mtime: now(), attributes: None };
+    let staged = holder.session.stage(vec![update]).await.unwrap().remove(0);
+    assert!(holder.log(vec![staged.change()]).await[0].is_ok());
+    assert!(holder.session.request_allowance(2, None).await.is_err());
+    assert!(holder.session.execute_one("create", create(Lin::ROOT, "synchronous")).await.is_err());
+}

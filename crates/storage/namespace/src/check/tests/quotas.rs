@@ -100,10 +100,10 @@ fn detects_wrong_scope() {
 fn detects_wrong_quota_counters() {
     let (_dir, database, directory, _) = prepared();
     let account = Account::Directory(directory);
-    let later = encode(&QuotaRow { limits: Limits::default(), since: Revision(999) });
+    let later = encode(&QuotaRow::new(Limits::default(), Revision(999)));
     let inconsistencies = damaged(&database, Family::Quota, account.encode(), Some(later));
     assert!(inconsistencies.contains("quota was set at a future revision"), "{inconsistencies}");
-    let quota = encode(&QuotaRow { limits: Limits::default(), since: Revision(3) });
+    let quota = encode(&QuotaRow::new(Limits::default(), Revision(3)));
     let inconsistencies = damaged(&database, Family::Quota, Account::User(7).encode(), Some(quota));
     assert!(inconsistencies.contains("found QuotaCounts { directories: 1, users: 1"), "{inconsistencies}");
 }
@@ -151,7 +151,7 @@ fn detects_quota_rows_without_directory() {
     let (_dir, database, directory, _) = prepared();
     let inconsistencies = damaged(&database, Family::Scope, MISSING.encode(), Some(encode(&directory)));
     assert!(inconsistencies.contains("inode or scope directory does not exist"), "{inconsistencies}");
-    let quota = encode(&QuotaRow { limits: Limits::default(), since: Revision(2) });
+    let quota = encode(&QuotaRow::new(Limits::default(), Revision(2)));
     let inconsistencies = damaged(&database, Family::Quota, Account::Directory(MISSING).encode(), Some(quota));
     assert!(
         inconsistencies.contains("quota row") && inconsistencies.contains("directory does not exist"),
@@ -174,7 +174,7 @@ fn detects_unlinked_quota_directory_and_future_recount() {
     let fixture = Fixture::new();
     let removed = fixture.removed;
     let reason = "directory does not exist or is unlinked";
-    let quota = QuotaRow { limits: Limits::default(), since: Revision(2) };
+    let quota = QuotaRow::new(Limits::default(), Revision(2));
     let limited = |rows: &mut Rows<'_>| rows.put::<Quotas>(&Account::Directory(removed), &quota);
     fixture.assert_detects(limited, Family::Quota, reason);
     let counted = |rows: &mut Rows<'_>| rows.put::<Recounts>(&removed, &RecountRow::default());
@@ -192,7 +192,7 @@ fn detects_group_rows_that_tracking_does_not_explain() {
     let used = encode(&AccountUsage { inodes: 1, bytes: 1 });
     let inconsistencies = damaged(&database, Family::Usage, group.clone(), Some(used));
     assert!(inconsistencies.contains("group 7 has recorded usage"), "{inconsistencies}");
-    let quota = encode(&QuotaRow { limits: Limits::default(), since: Revision(3) });
+    let quota = encode(&QuotaRow::new(Limits::default(), Revision(3)));
     let inconsistencies = damaged(&database, Family::Quota, group, Some(quota));
     assert!(inconsistencies.contains("1 group quotas, but the tracking of groups is Off"), "{inconsistencies}");
 }

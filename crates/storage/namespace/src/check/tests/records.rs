@@ -167,7 +167,7 @@ fn detects_missing_creation_record() {
     break_backup(&fixture, |rows| put_records(rows, &[(POLICY.0, Action::CreateTokens)]), Family::Policy, reason);
     // A revision without an audit record.
     let other = Revision(fixture.session.0);
-    let quota = QuotaRow { limits: Limits::default(), since: other };
+    let quota = QuotaRow::new(Limits::default(), other);
     fixture.assert_detects(|rows| rows.put::<Quotas>(&Account::User(1), &quota), Family::Quota, reason);
 }
 

@@ -1,7 +1,9 @@
 //! The rows of directory leases.
 
 use serde::{Deserialize, Serialize};
-use types::{LeaseMode, LogPosition, Revision, SessionId, Timestamp};
+use types::{ExportTerms, LeaseMode, LogPosition, Reservation, Revision, SessionId, Timestamp};
+
+use super::AccountUsage;
 
 /// The leases on one directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +64,36 @@ pub struct SessionLeases {
     pub next: LogPosition,
     /// The LINs that it may still use, as sorted, non-empty, half-open ranges.
     pub reserved: Vec<(u64, u64)>,
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub allowance: AllowanceRow,
+}
+
+/// What a session has been promised. The default is no allowance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AllowanceRow {
+    /// Outlasts the allowance, so that a delayed request cannot bring it back.
+    pub generation: u64,
+    /// The revision that granted it.
+    pub issued: Revision,
+    /// The directory quotas that were set after this revision were missing or being counted at that time.
+    pub counted: Revision,
+    /// The tick at which it was granted.
+    pub tick: u64,
+    pub terms: Option<ExportTerms>,
+    /// The bytes that are left.
+    pub bytes: u64,
+    /// The logged changes that are left.
+    pub changes: u64,
+    pub shares: Vec<QuotaShare>,
+    /// Whether its holder has been asked to return it.
+    pub is_recalled: bool,
+}
+
+/// An allowance's part of a quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QuotaShare {
+    pub reservation: Reservation,
+    pub left: AccountUsage,
 }
 
 /// The cluster's lease counters.

@@ -5,7 +5,7 @@
 mod lease;
 mod quota;
 
-pub use lease::{CooldownRow, HeldLeases, LeaseCounts, LeaseRow, RecallRow, SessionLeases};
+pub use lease::{AllowanceRow, CooldownRow, HeldLeases, LeaseCounts, LeaseRow, QuotaShare, RecallRow, SessionLeases};
 pub use quota::{AccountUsage, Charge, GidTracking, QuotaCounts, QuotaRow, RecountRow, inodes_max, xattr_length};
 
 use std::time::Duration;

@@ -1,21 +1,13 @@
 //! Quota and usage rows.
 
 use serde::{Deserialize, Serialize};
-use types::{Account, Limits, Lin, Name, Revision};
+use types::{Account, Limits, Lin, Name, Revision, SessionId, Timestamp};
+pub use types::{NAME_CHARGE, xattr_length};
 
 /// The bytes of an inode's metadata that count as the inode, and not as bytes (docs/protocols/storage-data.md#quotas).
 pub const INODE_ALLOWANCE: u64 = 4096;
-/// The charge for each name of an inode but the first, in bytes.
-pub const NAME_CHARGE: u64 = 256;
-/// The charge for the row of an extended attribute, in bytes.
-const XATTR_CHARGE: u64 = 32;
 /// The inodes that even the smallest limit on bytes allows.
 const INODES_MIN: u64 = 1024;
-
-/// Returns the bytes that an extended attribute adds to its inode's metadata.
-pub const fn xattr_length(name: &[u8], value: &[u8]) -> u64 {
-    XATTR_CHARGE + (name.len() + value.len()) as u64
-}
 
 /// Returns a quota's limit on inodes. One on bytes implies it, or empty files could take any amount of space.
 pub fn inodes_max(limits: Limits) -> Option<u64> {
@@ -23,14 +15,24 @@ pub fn inodes_max(limits: Limits) -> Option<u64> {
 }
 
 /// A quota.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaRow {
     pub limits: Limits,
     /// The revision at which the quota was first set.
     pub since: Revision,
+    /// The sessions that may have reserved part of it. Their rows have the amounts.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub holders: Vec<SessionId>,
+    /// The state time from which it can be reserved again after a recall.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub reservable_from: Timestamp,
 }
 
 impl QuotaRow {
+    pub fn new(limits: Limits, since: Revision) -> Self {
+        Self { limits, since, holders: Vec::new(), reservable_from: Timestamp::default() }
+    }
+
     /// Returns whether the initial recount for this directory quota has finished.
     pub const fn is_counted(&self, counts: QuotaCounts) -> bool {
         counts.recounts == 0 || self.since.0 < counts.recounting_since.0

@@ -1,4 +1,5 @@
 //! Quotas.
 
+mod allowances;
 mod enforcement;
 mod histories;

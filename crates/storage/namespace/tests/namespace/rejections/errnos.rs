@@ -43,7 +43,7 @@ const ERRNOS: [(Option<Errno>, &str); 25] = [
          LastActiveReplica TimeNotAccepted content_too_long too_many_extents too_many_extents_replaced inline_too_long append_too_long \
          base_too_new bad_number_of_roots bad_number_of_replicas bad_number_of_groups too_many_groups \
          too_many_replicas_of_group too_many_blocks bad_block_number bad_lin ConditionFailed WrongPool \
-         Leased Deferred LogFenced LogGap LinNotReserved bad_number_of_lins too_many_leases",
+         Leased Reserved Deferred LogFenced LogGap LinNotReserved bad_number_of_lins too_many_leases",
     ),
 ];
 

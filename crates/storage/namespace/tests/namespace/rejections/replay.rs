@@ -24,9 +24,17 @@ use crate::fixture::{Fixture, OperationResult, create, extent, name, new_inode, 
 /// (docs/protocols/base.md#format-growth).
 const GOLDEN_DIGEST: &str = "a725aa35659697591f327be71db690ddb722e68c5d3e83e41bc240714c1b499f";
 
-/// Rejections that need tens of thousands of files, links, locks or sessions. Other tests cover their encoding.
-const TOO_EXPENSIVE: [&str; 6] =
-    ["TooDeep", "TooManyOpenHandles", "TooManyLinks", "TooManyLocks", "TooManyLocksOfSession", "TooManySessions"];
+/// Rejections that need tens of thousands of files, links, locks or sessions, or a later format level than this history
+/// has. Other tests cover their encoding.
+const TOO_EXPENSIVE: [&str; 7] = [
+    "Reserved",
+    "TooDeep",
+    "TooManyOpenHandles",
+    "TooManyLinks",
+    "TooManyLocks",
+    "TooManyLocksOfSession",
+    "TooManySessions",
+];
 
 /// Reason codes that are too expensive to trigger, or occur only in reads or a corrupt state.
 const UNCOVERED_CODES: [(&str, &str); 7] = [

@@ -1,0 +1,382 @@
+//! The allowance: what the cluster has promised to accept, and the client may therefore acknowledge before it is committed
+//! (docs/protocols/access.md#allowances).
+//!
+//! The client counts an upper bound of each change against the allowance. When that is used up or outdated, the client stops
+//! accepting changes, commits all that it has accepted, and asks for the next *generation*. What no allowance covers is
+//! committed by its own system call, which thus reports `EDQUOT` or `ENOSPC`.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use client::Attachment;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use types::{ALLOWANCE_BYTES, ALLOWANCE_CHANGES, FileOwner, Headroom, LeaseMode, Lin, NewInode, Place, xattr_length};
+use wire::v1;
+
+use crate::Vfs;
+
+/// After this long, the client asks about a place again. That is how it learns of a recall, and of the pool's free space.
+const PLACE_TTL: Duration = Duration::from_secs(1);
+/// The same for changes that take no room. Exclusive leases bring a flush request when their terms change.
+const OPEN_TTL: Duration = Duration::from_secs(10);
+/// How long the client does not ask again after it was refused an allowance.
+const REFUSAL_TTL: Duration = Duration::from_secs(1);
+/// Shares of quotas that have not been used for this long are returned.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
+const PLACES_MAX: usize = 4096;
+/// The client stops at half of an allowance. The rest is for synchronous writes and for the buffers that are yet to be logged.
+const BYTES_MAX: u64 = ALLOWANCE_BYTES / 2;
+const RECORDS_MAX: u64 = ALLOWANCE_CHANGES / 2;
+
+/// Returns an upper bound of what a new inode is charged.
+pub fn charge_of(inode: &NewInode) -> Headroom {
+    let xattrs: u64 = inode.xattrs.iter().map(|(name, value)| xattr_length(name, value)).sum();
+    Headroom { bytes: inode.target.len() as u64 + xattrs, inodes: 1 }
+}
+
+/// What one generation has been used for. This type does no I/O.
+#[derive(Default)]
+pub struct Ledger {
+    bytes: u64,
+    quotas: HashMap<String, Headroom>,
+}
+
+impl Ledger {
+    /// Counts a change, if it fits `space` bytes of the pool and all reservations. Returns whether it does.
+    pub fn take(&mut self, wanted: Headroom, space: u64, reservations: &[v1::QuotaReservation]) -> bool {
+        let fits = |reservation: &v1::QuotaReservation| {
+            let used = self.quotas.get(&reservation.account).copied().unwrap_or_default();
+            wanted.bytes <= reservation.bytes.saturating_sub(used.bytes)
+                && wanted.inodes <= reservation.inodes.saturating_sub(used.inodes)
+        };
+        if wanted.bytes > space.min(BYTES_MAX).saturating_sub(self.bytes) || !reservations.iter().all(fits) {
+            return false;
+        }
+        self.bytes += wanted.bytes;
+        for reservation in reservations {
+            let used = self.quotas.entry(reservation.account.clone()).or_default();
+            used.bytes += wanted.bytes;
+            used.inodes += wanted.inodes;
+        }
+        true
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+enum Phase {
+    /// No change may be accepted before the next generation.
+    #[default]
+    Closed,
+    Open {
+        confirmed_until: Instant,
+    },
+    /// The cluster has refused an allowance.
+    Refused {
+        until: Instant,
+    },
+    /// The cluster's format level has no allowances. Nothing is logged then, so `close` reports the fate of buffered writes.
+    Withheld {
+        until: Instant,
+    },
+}
+
+/// What the cluster has granted at a place.
+struct Cover {
+    space: u64,
+    reservations: Vec<v1::QuotaReservation>,
+    expires: Instant,
+}
+
+#[derive(Default)]
+struct State {
+    generation: u64,
+    phase: Phase,
+    ledger: Ledger,
+    /// The length of the log when the generation began.
+    first_record: u64,
+    /// By the inode whose quotas and pool apply, and the owner.
+    places: HashMap<(Lin, FileOwner), Cover>,
+    /// Incremented to void the responses to requests in flight.
+    version: u64,
+    /// Whether changes may have been accepted that are not known to be committed.
+    is_in_use: bool,
+    /// When to return the allowance, if it keeps room from others or has outdated terms.
+    release_at: Option<Instant>,
+}
+
+impl State {
+    const fn is_open(&self) -> bool {
+        matches!(self.phase, Phase::Open { .. })
+    }
+
+    fn forget_places(&mut self) {
+        self.places.clear();
+        self.version += 1;
+    }
+
+    fn close(&mut self) {
+        self.phase = Phase::Closed;
+        self.forget_places();
+    }
+
+    /// Decides whether a change may be accepted, and counts it. Returns `None` if the cluster must be asked.
+    fn take(&mut self, place: Option<Place>, records: u64, now: Instant) -> Option<bool> {
+        let confirmed_until = match self.phase {
+            Phase::Open { confirmed_until } if records.saturating_sub(self.first_record) < RECORDS_MAX => {
+                confirmed_until
+            }
+            Phase::Refused { until } if now < until => return Some(false),
+            Phase::Withheld { until } if now < until => return Some(place.is_some()),
+            _ => return None,
+        };
+        let Some(Place { lin, owner, wanted }) = place else { return (now < confirmed_until).then_some(true) };
+        let cover = self.places.get(&(lin, owner)).filter(|cover| now < cover.expires)?;
+        self.ledger.take(wanted, cover.space, &cover.reservations).then_some(())?;
+        if !cover.reservations.is_empty() {
+            self.release_at = Some(now + IDLE_MAX);
+        }
+        Some(true)
+    }
+
+    /// Processes a response. Returns whether the place has been refused, which the next generation would not change.
+    fn learn(&mut self, place: Option<Place>, response: v1::HeadroomResponse, now: Instant) -> bool {
+        let Some(grant) = response.grant else {
+            self.phase = Phase::Withheld { until: now + OPEN_TTL };
+            return false;
+        };
+        if !grant.open {
+            self.phase = if self.is_open() { Phase::Closed } else { Phase::Refused { until: now + REFUSAL_TTL } };
+            self.forget_places();
+            return false;
+        }
+        self.phase = Phase::Open { confirmed_until: now + OPEN_TTL };
+        self.is_in_use = true;
+        let Some(Place { lin, owner, .. }) = place else { return false };
+        if self.places.len() >= PLACES_MAX {
+            self.places.clear();
+        }
+        if grant.reserved {
+            let cover = Cover { space: response.bytes, reservations: grant.reservations, expires: now + PLACE_TTL };
+            self.places.insert((lin, owner), cover);
+        }
+        !grant.reserved
+    }
+}
+
+#[derive(Default)]
+pub struct Allowance {
+    state: Mutex<State>,
+    /// Held from the end of one generation to the start of the next.
+    renewal: tokio::sync::Mutex<()>,
+    /// Write-back needs the client's `Arc`, which not every change has.
+    vfs: OnceLock<Weak<Vfs>>,
+}
+
+impl Allowance {
+    pub fn attach(&self, vfs: &Arc<Vfs>) {
+        self.vfs.get_or_init(|| Arc::downgrade(vfs));
+    }
+
+    /// Returns whether changes may be logged. Call it with the log locked, so that the final flush includes the change.
+    pub fn is_open(&self) -> bool {
+        self.state.lock().is_open()
+    }
+
+    /// Like [`Self::is_open`], for a write, with its file locked.
+    pub fn accepts_writes(&self) -> bool {
+        matches!(self.state.lock().phase, Phase::Open { .. } | Phase::Withheld { .. })
+    }
+
+    /// Makes the next change ask the cluster.
+    pub fn forget(&self, now: Instant) {
+        let mut state = self.state.lock();
+        state.forget_places();
+        state.phase = if state.is_open() { Phase::Open { confirmed_until: now } } else { Phase::Closed };
+    }
+
+    /// Forgets the place of a file that no lease covers, so that an open sees new quotas.
+    pub fn forget_file(&self, lin: Lin, owner: FileOwner) {
+        self.state.lock().places.remove(&(lin, owner));
+    }
+}
+
+impl Vfs {
+    /// Accepts a change to an inode of `owner`, or in a directory for `owner`, if the allowance is known to cover it.
+    pub(crate) fn try_reserve(&self, lin: Lin, owner: FileOwner, wanted: Headroom) -> bool {
+        self.take(Some(Place { lin, owner, wanted })) == Some(true)
+    }
+
+    /// Like [`Self::try_reserve`], but asks the cluster if necessary.
+    pub(crate) async fn reserve(&self, lin: Lin, owner: FileOwner, wanted: Headroom) -> bool {
+        self.obtain(Some(Place { lin, owner, wanted })).await
+    }
+
+    /// Tries to get an allowance, without which no change may be logged. Returns whether the client has one.
+    pub(crate) async fn has_allowance(&self) -> bool {
+        self.strongest_lease == Some(LeaseMode::Exclusive) && self.obtain(None).await
+    }
+
+    /// Records the export's current settings. An allowance that was granted under others ends.
+    pub(crate) fn learn_attachment(&self, current: Option<Attachment>) {
+        let mut local = self.local.lock();
+        if local.attachment.as_ref().zip(current.as_ref()).is_some_and(|(known, now)| !known.has_same_terms(now)) {
+            let mut state = self.allowance.state.lock();
+            state.close();
+            if state.is_in_use {
+                state.release_at = Some(self.clock.now());
+            }
+        }
+        local.attachment = current;
+    }
+
+    /// Returns the place with the same quotas and pool that exists in the cluster.
+    fn origin_of(&self, place: Place) -> Place {
+        let local = self.local.lock();
+        let directory = local.tree.covering(place.lin).filter(|directory| directory.mode == LeaseMode::Exclusive);
+        Place { lin: directory.map_or(place.lin, |directory| directory.origin), ..place }
+    }
+
+    fn take(&self, place: Option<Place>) -> Option<bool> {
+        let place = place.map(|place| self.origin_of(place));
+        let records = self.local.lock().log.appended();
+        self.allowance.state.lock().take(place, records, self.clock.now())
+    }
+
+    async fn obtain(&self, place: Option<Place>) -> bool {
+        match self.take(place) {
+            Some(is_covered) => is_covered,
+            None => Box::pin(self.negotiate(place)).await,
+        }
+    }
+
+    async fn negotiate(&self, place: Option<Place>) -> bool {
+        let mut asked = None;
+        let _renewal = loop {
+            let (generation, is_open) = {
+                let state = self.allowance.state.lock();
+                (state.generation, state.is_open())
+            };
+            if is_open && asked != Some(generation) {
+                asked = Some(generation);
+                if let Some(is_covered) = self.ask(place, false).await {
+                    return is_covered;
+                }
+            }
+            let renewal = self.allowance.renewal.lock().await;
+            if let Some(is_covered) = self.take(place) {
+                return is_covered;
+            }
+            let state = self.allowance.state.lock();
+            // Otherwise another task has started a generation meanwhile.
+            if !state.is_open() || asked == Some(state.generation) {
+                break renewal;
+            }
+        };
+        self.end_generation().await.is_some() && self.ask(place, true).await == Some(true)
+    }
+
+    /// Asks the cluster about the current generation, which `is_new` or else open. Returns `None` if that is of no use.
+    async fn ask(&self, place: Option<Place>, is_new: bool) -> Option<bool> {
+        let origin = place.map(|place| self.origin_of(place));
+        let (generation, version) = {
+            let state = self.allowance.state.lock();
+            (is_new || state.is_open()).then_some((state.generation, state.version))?
+        };
+        let session = self.sessions.current();
+        let Ok(response) = Box::pin(session.request_allowance(generation, origin)).await else {
+            // Another client may have removed the origin, after moving the directory out of it.
+            self.local.lock().tree.reset_origin_of(place?.lin);
+            return None;
+        };
+        if response.grant.as_ref().is_some_and(|grant| !grant.reservations.is_empty()) {
+            self.allowance.state.lock().release_at.get_or_insert(self.clock.now() + IDLE_MAX);
+        }
+        if is_new && self.strongest_lease == Some(LeaseMode::Exclusive) {
+            // Permissions must be checked under the settings that the cluster has recorded with the allowance.
+            let current = Box::pin(self.client.current_attachment()).await.ok()?;
+            self.learn_attachment(current);
+        }
+        let is_refused = {
+            let mut state = self.allowance.state.lock();
+            state.version == version && state.learn(origin, response, self.clock.now())
+        };
+        if is_refused { Some(false) } else { self.take(place) }
+    }
+
+    /// Commits all that has been accepted, and returns the number of the next generation. The caller holds `renewal`.
+    async fn end_generation(&self) -> Option<u64> {
+        let is_in_use = {
+            let mut state = self.allowance.state.lock();
+            state.close();
+            state.is_in_use
+        };
+        if is_in_use {
+            let vfs = self.allowance.vfs.get()?.upgrade()?;
+            // A failed write is reported to its file. Only a log that is still pending needs the allowance.
+            let _ = Box::pin(vfs.flush_all()).await;
+            self.local.lock().log.is_clean().then_some(())?;
+        }
+        let first_record = self.local.lock().log.appended();
+        let mut state = self.allowance.state.lock();
+        let (generation, version) = (state.generation + 1, state.version + 1);
+        // `release_at` stays, because the cluster keeps the old allowance if it refuses the next.
+        *state = State { generation, version, first_record, release_at: state.release_at, ..State::default() };
+        Some(generation)
+    }
+
+    /// Returns an allowance whose shares of quotas are idle, or whose terms are outdated.
+    pub(crate) async fn release_allowance_periodically(self: Arc<Self>) {
+        let rounds = async {
+            loop {
+                self.clock.sleep(RELEASE_INTERVAL).await;
+                let _renewal = self.allowance.renewal.lock().await;
+                let is_due = self.allowance.state.lock().release_at.is_some_and(|due| due <= self.clock.now());
+                if is_due && let Some(generation) = Box::pin(self.end_generation()).await {
+                    self.allowance.state.lock().release_at = None;
+                    let session = self.sessions.current();
+                    // If this fails, the cluster revokes the shares when another client needs them.
+                    let _ = Box::pin(session.release_allowance(generation)).await;
+                }
+            }
+        };
+        let _: Option<()> = self.tasks.shutdown().unless_cancelled(rounds).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PLACE: Place =
+        Place { lin: Lin(2), owner: FileOwner { uid: 1, gid: 1 }, wanted: Headroom { bytes: 60, inodes: 0 } };
+
+    fn granted() -> v1::HeadroomResponse {
+        let reservations = vec![v1::QuotaReservation { account: "user 1".to_owned(), bytes: 100, inodes: 1 }];
+        let grant = Some(v1::AllowanceGrant { open: true, reserved: true, reservations });
+        v1::HeadroomResponse { bytes: 1000, inodes: 0, grant }
+    }
+
+    #[test]
+    fn places_with_a_common_quota_share_its_reservation() {
+        let now = runtime::Clock::real().now();
+        let other = Place { lin: Lin(3), ..PLACE };
+        let mut state = State::default();
+        state.learn(Some(PLACE), granted(), now);
+        assert_eq!(state.take(Some(PLACE), 0, now), Some(true));
+        state.learn(Some(other), granted(), now);
+        assert_eq!(state.take(Some(other), 0, now), None);
+        assert_eq!((state.take(None, 0, now), state.take(None, RECORDS_MAX, now)), (Some(true), None));
+    }
+
+    #[test]
+    fn cluster_without_allowances_permits_buffered_writes_but_no_log() {
+        let now = runtime::Clock::real().now();
+        let mut state = State::default();
+        state.learn(None, v1::HeadroomResponse { bytes: 1000, inodes: 1000, grant: None }, now);
+        assert_eq!((state.take(None, 0, now), state.take(Some(PLACE), 0, now)), (Some(false), Some(true)));
+        assert!(!state.is_open());
+    }
+}

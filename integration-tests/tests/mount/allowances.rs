@@ -1,0 +1,73 @@
+//! A limit is reported by the call that exceeds it, and costs nothing that the mount has accepted.
+
+use super::Fixture;
+
+#[test]
+fn limits_cost_no_accepted_change() {
+    let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.shell(
+        "holdfast fs mkdir /home; holdfast export create home /home --no-root-squash
+        holdfast user create laptop --role client --export home",
+    );
+    fixture.mount("nas", &["--context", "laptop", "--export", "home"]);
+    fixture.python(
+        "
+        def fill(top, make, code):
+            # Returns the number of files that were made before the limit was reported.
+            for number in range(1_000_000):
+                try:
+                    make(f'{top}/{number}')
+                except OSError as error:
+                    assert error.errno == code, error
+                    return number
+        def sizes(top, count):
+            return {os.stat(f'{top}/{number}').st_size for number in range(count)}
+        def limit(path, size):
+            shell(f'holdfast quota set {path} --bytes {size}')
+            eventually(lambda: b'counting' not in shell('holdfast quota list'))
+        data = os.urandom(100_000)
+
+        # A quota on a directory that another client has listed is exact.
+        os.mkdir('a/q'); shell('holdfast fs ls /q'); limit('/q', '1MiB')
+        assert fill('a/q', lambda path: write(path, data), errno.EDQUOT) == 10
+        assert sizes('a/q', 10) == {len(data)}
+
+        # Clones do not take the room of logged writes, and get the room that those leave.
+        os.mkdir('a/c'); os.mkdir('a/other'); write('a/source', os.urandom(2 << 20)); limit('/c', '7MiB')
+        def clone(path):
+            write(path + '.small', data)
+            write('a/other/' + os.path.basename(path), data)
+            with open('a/source', 'rb') as source, open(path, 'wb') as target:
+                while os.copy_file_range(source.fileno(), target.fileno(), 1 << 30):
+                    pass
+        assert fill('a/c', clone, errno.EDQUOT) == 3
+        assert sizes('a/c', 3) == {2 << 20} and sizes('a/other', 4) == {len(data)}
+
+        # Restrictions under a busy mount.
+        for mount, top, command, code in [
+            ('a', 'busy', 'quota set /busy --bytes 1KiB', errno.EDQUOT),
+            ('nas', 'home/busy', 'export update home --read-only', errno.EROFS),
+        ]:
+            os.mkdir(f'{mount}/busy')
+            def restrict():
+                eventually(lambda: os.path.exists(f'{mount}/busy/20'))
+                shell('holdfast ' + command)
+            count, _ = in_parallel(lambda: fill(f'{mount}/busy', lambda path: write(path, data[:2000]), code), restrict)
+            fsync(mount)
+            assert count >= 20 and sizes(f'a/{top}', count) == {2000}
+
+        # Well below the session's limit, locks become synchronous, so that the caller gets a refusal.
+        os.mkdir('a/locks')
+        files = [os.open(f'a/locks/{number}', os.O_RDWR | os.O_CREAT) for number in range(513)]
+        def lock(file):
+            for offset in range(32):
+                fcntl.lockf(file, fcntl.LOCK_EX, 1, 2 * offset)
+        for file in files[1:]:
+            lock(file)
+        fsync('a')
+        before = metric('raft_proposed_entries_total')
+        lock(files[0])
+        assert metric('raft_proposed_entries_total') - before >= 32
+        ",
+    );
+}
