@@ -98,6 +98,7 @@ fn leases() -> [Operation; 5] {
             time: TIME,
             subject: None,
             change,
+            precondition: None,
         })),
         Operation::Lease(types::LeaseOperation::Recall(conflict)),
         Operation::Change(Change::ReleaseLeases {

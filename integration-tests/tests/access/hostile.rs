@@ -257,7 +257,7 @@ impl Attack {
             code(to.execute(v1::ExecuteRequest { session, low_water: 9, changes: Vec::new() }).await),
             code(self.to.leases().apply_log(v1::ApplyLogRequest { session, ..Default::default() }).await),
             code(self.to.leases().poll_recalls(v1::PollRecallsRequest { session }).await),
-            code(self.to.leases().reset(v1::ResetLeasesRequest { session, epoch: 0 }).await),
+            code(self.to.leases().reset(v1::ResetLeasesRequest { session, ..Default::default() }).await),
             self.replicate(BlockId { session: victim.id(), sequence: 1 }).await.unwrap_err().code.to_string(),
         ];
         assert_eq!(codes, ["denied"; 7]);

@@ -45,5 +45,5 @@ pub use namespace::locks::NamedLock;
 pub use namespace::metadata::metadata_changes;
 pub use namespace::path::{FilePath, LastLink, printable};
 pub use placement::PlacementKey;
-pub use session::directory_leases::Recalls;
+pub use session::directory_leases::{Recalls, ReplayedChange};
 pub use session::{CHANGES_MAX, ChangeResult, Session};

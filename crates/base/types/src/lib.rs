@@ -67,7 +67,7 @@ pub use fs::extent::{
 };
 pub use fs::lease::{
     ACQUIRED_LEASES_MAX, Headroom, LEASE_VALIDITY, LEASED_LINKS_MAX, LEASES_MAX, LeaseConflict, LeaseMode,
-    LeaseOperation, LogPosition, LoggedChange, Recall,
+    LeaseOperation, LogPosition, LoggedChange, Precondition, Recall, ResumedLog,
 };
 pub use fs::lock::{HeldLock, LOCK_LEASE, Lock, LockKind, LockMode, LockRange};
 pub use fs::name::{

@@ -367,4 +367,6 @@ pub enum Outcome {
     Leases(Vec<crate::Lin>),
     /// The current epoch of a session's leases.
     LeaseEpoch(u64),
+    /// Where a change log continues.
+    ResumedLog(crate::ResumedLog),
 }

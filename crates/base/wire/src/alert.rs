@@ -117,9 +117,9 @@ alert_codes! {
         "If that was not intended, find who did it with `holdfast audit`, and bring them back with \
          `holdfast backup undelete`: see docs/retention.md.";
     ChangesLost = "changes_lost", Error,
-        "Programs were told that these changes had succeeded. The mount refuses further changes.",
-        "Mount again, check the paths, and run `holdfast status --dismiss changes_lost`. The mount's log lists all paths: \
-         see docs/semantics.md.";
+        "Programs were told that these changes had succeeded. After a rescue, the mount refuses further changes.",
+        "Merge the conflict copies. After a rescue, mount again and copy the rescued files back. Then run \
+         `holdfast status --dismiss changes_lost`. The mount's log lists all paths: see docs/semantics.md.";
     JobFailed = "job_failed", Error,
         "The job's work is not done.",
         "See `holdfast job show SUBJECT`.";

@@ -1,4 +1,4 @@
-//! The changes that mounts have reported as lost. Each report is an alert until an administrator dismisses it.
+//! The changes that mounts have rescued, or committed as conflict copies. Each report is an alert until an administrator dismisses it.
 
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
@@ -32,6 +32,13 @@ pub struct Loss {
     path_count: u64,
     /// When the mount's first report arrived.
     time: Timestamp,
+    /// Empty for a mount of a release that had none, and so has lost the changes.
+    #[serde(default)]
+    rescue_directory: String,
+    #[serde(default)]
+    conflicts: Vec<String>,
+    #[serde(default)]
+    conflict_count: u64,
 }
 
 impl Loss {
@@ -44,19 +51,36 @@ impl Loss {
             paths: report.paths.iter().take(PATHS_MAX).map(|path| printable(path)).collect(),
             path_count: report.path_count,
             time,
+            rescue_directory: printable(&report.rescue_directory),
+            conflicts: report.conflicts.iter().take(PATHS_MAX).map(|path| printable(path)).collect(),
+            conflict_count: report.conflict_count,
         }
     }
 
     fn alert(&self, user: &str) -> v1::Alert {
-        let Self { mount, export, cause, paths, path_count, time } = self;
-        let others = match path_count.saturating_sub(paths.len() as u64) {
-            0 => String::new(),
-            count => format!(" and {count} more paths"),
-        };
+        let Self { mount, export, cause, paths, path_count, time, rescue_directory, conflicts, conflict_count } = self;
         let export = export.as_ref().map(|name| format!(" in export {name}")).unwrap_or_default();
-        let paths = paths.join(", ");
-        let summary = format!("The mount {mount} of {user} has lost changes to {paths}{others}{export}: {cause}.");
+        let mut events = Vec::new();
+        if *conflict_count > 0 {
+            events.push(format!("had conflicts at {}{export}", list(conflicts, *conflict_count)));
+        }
+        if *path_count > 0 || events.is_empty() {
+            let changes = format!("changes to {}{export}", list(paths, *path_count));
+            events.push(match rescue_directory.as_str() {
+                "" => format!("lost {changes}: {cause}"),
+                directory => format!("rescued {changes} into {directory}: {cause}"),
+            });
+        }
+        let summary = format!("The mount {mount} of {user} has {}.", events.join(", and has "));
         AlertCode::ChangesLost.alert(mount, summary).since(Some((*time).into()))
+    }
+}
+
+/// Lists the first of `count` paths.
+fn list(paths: &[String], count: u64) -> String {
+    match count.saturating_sub(paths.len() as u64) {
+        0 => paths.join(", "),
+        others => format!("{} and {others} more paths", paths.join(", ")),
     }
 }
 
@@ -108,7 +132,13 @@ mod tests {
     fn reports_are_bounded_and_printable() {
         let loss = |mount: usize, path_count| {
             let paths = vec!["/\x1b[2J".repeat(100); 20];
-            let report = v1::ReportLossRequest { mount: mount.to_string(), cause: "a\nb".into(), paths, path_count };
+            let report = v1::ReportLossRequest {
+                mount: mount.to_string(),
+                cause: "a\nb".into(),
+                paths,
+                path_count,
+                ..Default::default()
+            };
             Loss::new(&report, Some("home".into()), Timestamp::default())
         };
         let mut losses = Losses::default();

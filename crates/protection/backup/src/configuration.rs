@@ -71,6 +71,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("balance", Recovery::Dropped),
     ("closed session", Recovery::Dropped),
     ("console password", Recovery::Dropped),
+    ("ended log", Recovery::Dropped),
     ("erasure check", Recovery::Dropped),
     ("format level", Recovery::Dropped),
     ("import lock", Recovery::Dropped),

@@ -3,7 +3,7 @@
 //! These requests bypass the session's sequence window and request limit. Those can be exhausted by changes that wait for
 //! another client's lease, while that client waits for this one's log.
 
-use types::{Change, FileOwner, Headroom, Lin, LogPosition, Recall, SessionId, Timestamp};
+use types::{Change, FileOwner, Headroom, Lin, LogPosition, Precondition, Recall, ResumedLog, SessionId, Timestamp};
 use wire::{Connection, ErrorCode, InvalidMessage, v1};
 
 use crate::error::check_count;
@@ -16,6 +16,28 @@ pub struct Recalls {
     pub epoch: u64,
     /// Up to 1,024 outstanding recalls. Each is reported until its release has been applied.
     pub recalls: Vec<Recall>,
+}
+
+/// A change for [`Session::replay_logged`].
+#[derive(Clone, Debug)]
+pub struct ReplayedChange {
+    /// When it was made.
+    pub time: Timestamp,
+    /// The change.
+    pub change: Change,
+    /// What it expects to find. A change without one ends the replay.
+    pub precondition: Option<Precondition>,
+}
+
+impl ReplayedChange {
+    fn into_message(self) -> Result<v1::TimedChange, InvalidMessage> {
+        let precondition = self.precondition.map(|expected| v1::ReplayPrecondition {
+            source: expected.source.map_or(0, Lin::get),
+            replaced: expected.replaced.map_or(0, Lin::get),
+            unchanged: expected.is_unchanged,
+        });
+        Ok(v1::TimedChange { time: Some(self.time.into()), change: Some(self.change.try_into()?), precondition })
+    }
 }
 
 impl Session {
@@ -32,12 +54,23 @@ impl Session {
         position: LogPosition,
         changes: Vec<(Timestamp, Change)>,
     ) -> Result<Vec<ChangeResult>, ClientError> {
+        let plain = |(time, change)| ReplayedChange { time, change, precondition: None };
+        self.replay_logged(position, changes.into_iter().map(plain).collect()).await
+    }
+
+    /// Like [`Self::apply_logged`], for the changes that follow [`Self::resume_log`]. They need no leases.
+    ///
+    /// # Errors
+    /// As for [`Self::apply_logged`].
+    pub async fn replay_logged(
+        &self,
+        position: LogPosition,
+        changes: Vec<ReplayedChange>,
+    ) -> Result<Vec<ChangeResult>, ClientError> {
         let action = "apply logged changes";
         let invalid = |source| ClientError::InvalidResponse { action, source };
-        let timed = |(time, change): (Timestamp, Change)| {
-            Ok(v1::TimedChange { time: Some(time.into()), change: Some(change.try_into()?) })
-        };
-        let changes = changes.into_iter().map(timed).collect::<Result<_, InvalidMessage>>().map_err(invalid)?;
+        let changes = changes.into_iter().map(ReplayedChange::into_message);
+        let changes = changes.collect::<Result<_, InvalidMessage>>().map_err(invalid)?;
         let request =
             v1::ApplyLogRequest { session: self.id().0, epoch: position.epoch, index: position.index, changes };
         let send = |to: Connection| {
@@ -64,9 +97,18 @@ impl Session {
     /// Gives up all leases and ends `epoch`, unless it has already ended. Returns the current epoch; the log of a new one
     /// starts at index 0.
     pub async fn reset_leases(&self, epoch: u64) -> Result<u64, ClientError> {
-        let request = v1::ResetLeasesRequest { session: self.id().0, epoch };
+        let request = v1::ResetLeasesRequest { session: self.id().0, epoch, previous_session: None };
         let response = call!(self.client(), "give up the leases", leases.reset(request)).await;
         Ok(response.map_err(|error| self.or_expired(error))?.epoch)
+    }
+
+    /// Like [`Self::reset_leases`], for an epoch of `previous`: this session, or an expired one that it replaces. This session
+    /// takes over the reserved LINs, and can then replay the changes that the epoch has not applied.
+    pub async fn resume_log(&self, previous: SessionId, epoch: u64) -> Result<ResumedLog, ClientError> {
+        let request = v1::ResetLeasesRequest { session: self.id().0, epoch, previous_session: Some(previous.0) };
+        let response = call!(self.client(), "resume the change log", leases.reset(request)).await;
+        let v1::ResetLeasesResponse { epoch, applied } = response.map_err(|error| self.or_expired(error))?;
+        Ok(ResumedLog { epoch, applied })
     }
 
     /// Returns the outstanding recalls, waiting up to a second for one. The answer is no older than the call.
@@ -105,7 +147,7 @@ impl Client {
         Ok(Headroom { bytes, inodes })
     }
 
-    /// Tells the cluster that a mount has discarded changes, which raises an alert.
+    /// Tells the cluster that a mount has rescued changes or had conflicts, which raises an alert.
     pub async fn report_loss(&self, report: v1::ReportLossRequest) -> Result<(), ClientError> {
         call!(self, "report the lost changes", leases.report_loss(report)).await.map(drop)
     }

@@ -80,6 +80,29 @@ pub struct LoggedChange {
     pub subject: Option<Subject>,
     /// The change.
     pub change: Change,
+    /// Set if the change is replayed after its leases have ended. Needs format level 2.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub precondition: Option<Precondition>,
+}
+
+/// What a replayed change expects to find, so that it destroys nothing that another client has made.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Precondition {
+    /// The inode that the removed or renamed name must refer to. Otherwise the change is rejected with `NoEntry`.
+    pub source: Option<Lin>,
+    /// The only inode that a rename may replace, provided that it is unchanged. Otherwise it is rejected with `EntryExists`.
+    pub replaced: Option<Lin>,
+    /// Whether the change is rejected with `RangeChanged` if anyone else has changed its file since the leases ended.
+    pub is_unchanged: bool,
+}
+
+/// Where a change log continues after its epoch has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResumedLog {
+    /// The current epoch of the session.
+    pub epoch: u64,
+    /// How many changes the ended epoch has applied. `None` if the cluster does not know, and then nothing can be replayed.
+    pub applied: Option<u64>,
 }
 
 /// An idempotent operation on leases. Returns [`crate::Outcome::Done`] unless stated otherwise.
@@ -109,4 +132,14 @@ pub enum LeaseOperation {
     EndCooldowns(Vec<Lin>),
     /// Like [`Self::Flush`], for these sessions only.
     FlushSessions(Vec<SessionId>),
+    /// Like [`Self::Reset`], and prepares the replay of the changes that the epoch has not applied. Needs format level 2.
+    /// Returns [`crate::Outcome::ResumedLog`].
+    Resume {
+        /// The session that replays them. It takes over the reserved LINs.
+        session: SessionId,
+        /// The session of the epoch: the same, or an expired one of the same owner.
+        previous: SessionId,
+        /// The epoch to end.
+        epoch: u64,
+    },
 }

@@ -20,6 +20,7 @@ impl TryFrom<Outcome> for v1::Outcome {
             }
             Outcome::Session(_) => return Err(InvalidMessage::Unrepresentable { what: "Session" }),
             Outcome::LeaseEpoch(_) => return Err(InvalidMessage::Unrepresentable { what: "LeaseEpoch" }),
+            Outcome::ResumedLog(_) => return Err(InvalidMessage::Unrepresentable { what: "ResumedLog" }),
             Outcome::Node(_) => return Err(InvalidMessage::Unrepresentable { what: "Node" }),
             Outcome::Incarnation(_) => return Err(InvalidMessage::Unrepresentable { what: "Incarnation" }),
             Outcome::Site(_) => return Err(InvalidMessage::Unrepresentable { what: "Site" }),

@@ -99,6 +99,7 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
     if import::modifies_files(change) {
         import::reject_during_recovery(tx)?;
     }
+    tx.check_precondition(change)?;
     let outcome = match change {
         Change::Create(create) => create::create(tx, create),
         Change::Link { lin, parent, name } => link::link(tx, *lin, *parent, name),

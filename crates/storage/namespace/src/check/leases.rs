@@ -59,7 +59,8 @@ impl<R: Rows> Checker<'_, R> {
             let counted = found == session.leases.held && found.all <= HELD_MAX;
             self.expect(counted, Family::Session, &id.encode(), format!("lease count is wrong: found {found:?}"));
             let mut valid = session.leases.reserved.len() <= RESERVATIONS_MAX;
-            let mut above = id.0;
+            // A session may have taken them over from an older one.
+            let mut above = Lin::ROOT.0;
             for (start, end) in session.leases.reserved {
                 valid &= above < start && start < end && end - 1 <= last.0;
                 let lins = KeyRange::all().from(&Lin(start)).until(&Lin(end));

@@ -42,7 +42,8 @@ pub fn create(tx: &mut Transaction<'_>, create: &Create) -> Result<Outcome, Fail
     let row = store_content(tx, lin, new, body)?;
     tx.add_entry_to(parent, &key, EntryRow { lin, kind: new.kind })?;
     let created = tx.insert_inode(lin, tx.scope_in(create.parent)?, row)?;
-    if create.lin.is_some() && new.kind == FileKind::Directory {
+    // A client answers no recalls while it replays its log.
+    if create.lin.is_some() && new.kind == FileKind::Directory && tx.precondition.is_none() {
         tx.lease_new_directory(lin)?;
     }
     if create.open {

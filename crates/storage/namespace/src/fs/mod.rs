@@ -14,7 +14,7 @@ pub mod clone;
 pub mod create;
 mod extents;
 pub mod import;
-mod inode;
+pub mod inode;
 pub mod link;
 pub mod remove;
 pub mod rename;

@@ -36,6 +36,11 @@ impl Transaction<'_> {
             }
         }
         row.leases.next.index += 1;
+        match &mut row.leases.replay {
+            Some(replay) if logged.precondition.is_some() => replay.add_own(self.revision()),
+            replay => *replay = None,
+        }
+        self.precondition = logged.precondition;
         row.renewed = self.progress.ticks;
         row.used = self.now();
         self.put::<Sessions>(&session, &row);

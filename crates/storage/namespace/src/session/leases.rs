@@ -49,6 +49,9 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &LeaseOperation) -> Result<O
             }
             return Ok(Outcome::LeaseEpoch(tx.session(session)?.leases.next.epoch));
         }
+        LeaseOperation::Resume { session, previous, epoch } => {
+            return tx.resume_log(session, previous, epoch).map(Outcome::ResumedLog);
+        }
         LeaseOperation::EndCooldowns(ref directories) => {
             tx.budget.charge(directories.len());
             for directory in directories {
@@ -169,9 +172,10 @@ impl Transaction<'_> {
     }
 
     /// Drops all leases and reservations of a session, which may have expired, and fences the rest of its log.
-    fn end_epoch(&mut self, session: SessionId) -> Result<(), StoreError> {
+    pub(super) fn end_epoch(&mut self, session: SessionId) -> Result<(), Failure> {
         let Some(mut row) = self.row::<Sessions>(&session)? else { return Ok(()) };
         self.drop_leases_of(session)?;
+        self.remember_log(session, &row)?;
         let next = LogPosition { epoch: row.leases.next.epoch + 1, index: 0 };
         row.leases = SessionLeases { next, ..SessionLeases::default() };
         self.put::<Sessions>(&session, &row);
@@ -217,9 +221,10 @@ impl Transaction<'_> {
     }
 
     /// Cancels all reservations of LINs. Their sessions learn of it by the end of their epoch.
-    pub fn cancel_reservations(&mut self) -> Result<(), StoreError> {
+    pub fn cancel_reservations(&mut self) -> Result<(), Failure> {
         let sessions = self.sessions_where(|leases| !leases.reserved.is_empty())?;
-        sessions.into_iter().try_for_each(|session| self.end_epoch(session))
+        sessions.into_iter().try_for_each(|session| self.end_epoch(session))?;
+        Ok(self.forget_logs(0)?)
     }
 
     fn sessions_where(&mut self, wanted: impl Fn(&SessionLeases) -> bool) -> Result<Vec<SessionId>, StoreError> {

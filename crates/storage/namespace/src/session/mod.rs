@@ -13,6 +13,7 @@ pub mod closed;
 pub mod handles;
 pub mod leases;
 pub mod locks;
+mod replay;
 
 use std::ops::Range;
 
@@ -86,6 +87,7 @@ impl Transaction<'_> {
             self.delete_results(id, KeyRange::prefix(id.encode()).from(&first))?;
             self.unpin_all(id)?;
             self.drop_leases_of(id)?;
+            self.remember_log(id, &row)?;
             self.delete::<Sessions>(&id);
             self.opened_sessions -= 1;
             self.last_results.remove(&id);

@@ -94,6 +94,8 @@ pub struct Transaction<'a> {
     pub is_untrusted: bool,
     /// The client's time, if the operation is a logged change.
     pub client_time: Option<Timestamp>,
+    /// Set if the operation is a replayed change.
+    pub precondition: Option<types::Precondition>,
     /// The operation's quota charges, until they are settled.
     pub accounts: BTreeMap<Account, PendingUsage>,
     /// The last consistency check requested in this batch.
@@ -136,6 +138,7 @@ impl<'a> Transaction<'a> {
             is_unprivileged: false,
             is_untrusted: false,
             client_time: None,
+            precondition: None,
             accounts: BTreeMap::new(),
             consistency_check: None,
             budget: Budget::default(),
@@ -169,6 +172,7 @@ impl<'a> Transaction<'a> {
         self.is_unprivileged = false;
         self.is_untrusted = false;
         self.client_time = None;
+        self.precondition = None;
         self.added_extents.clear();
         self.imported.clear();
         self.budget.begin();

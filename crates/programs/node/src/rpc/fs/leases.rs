@@ -4,7 +4,8 @@ use cluster::ClusterError;
 use namespace::{Lease, Need, View};
 use tonic::{Request, Response};
 use types::{
-    FileOwner, Headroom, LeaseOperation, Lin, LogPosition, LoggedChange, Operation, Outcome, SessionId, Subject,
+    FileOwner, Headroom, LeaseOperation, Lin, LogPosition, LoggedChange, Operation, Outcome, Precondition, ResumedLog,
+    SessionId, Subject,
 };
 use wire::v1::leases_server::Leases;
 use wire::{Failure, InvalidMessage, Numbered as _, RpcResult, v1};
@@ -12,7 +13,7 @@ use wire::{Failure, InvalidMessage, Numbered as _, RpcResult, v1};
 use super::admission::admit;
 use super::namespace::{CHANGES_MAX, check_changes, check_space};
 use crate::audit::Origin;
-use crate::daemon::IoKind;
+use crate::daemon::{IoKind, Member};
 use crate::mount_losses::{self, Loss};
 use crate::rpc::{principal, service, too_many};
 
@@ -30,6 +31,10 @@ impl Leases for LeasesService {
         let admission = admit(member, &request).await?;
         let session = SessionId(request.get_ref().session);
         let origin = Origin::of_request(&request);
+        if request.get_ref().changes.iter().any(|timed| timed.precondition.is_some()) && !can_replay(member).await? {
+            let message = "replaying a change log needs format level 2: run `holdfast cluster upgrade`";
+            return Err(Failure::new(types::ErrorKind::InvalidRequest, wire::ErrorCode::InvalidMessage, message).into());
+        }
         let mut requests = logged_requests(request.into_inner(), admission.subject.as_ref())?;
         admission.check_session(member, session).await?;
         check_changes(member, &admission, session, &mut requests).await?;
@@ -54,9 +59,16 @@ impl Leases for LeasesService {
         let member = self.daemon.member()?;
         let session = SessionId(request.get_ref().session);
         admit(member, &request).await?.check_session(member, session).await?;
-        let reset = LeaseOperation::Reset { session, epoch: request.into_inner().epoch };
+        let v1::ResetLeasesRequest { epoch, previous_session, .. } = request.into_inner();
+        let reset = match previous_session.map(SessionId) {
+            Some(previous) if can_replay(member).await? => LeaseOperation::Resume { session, previous, epoch },
+            _ => LeaseOperation::Reset { session, epoch },
+        };
         match member.state.propose(Operation::Lease(reset)).await? {
-            Outcome::LeaseEpoch(epoch) => Ok(Response::new(v1::ResetLeasesResponse { epoch })),
+            Outcome::LeaseEpoch(epoch) => Ok(Response::new(v1::ResetLeasesResponse { epoch, applied: None })),
+            Outcome::ResumedLog(ResumedLog { epoch, applied }) => {
+                Ok(Response::new(v1::ResetLeasesResponse { epoch, applied }))
+            }
             other => Err(ClusterError::unexpected("Reset", &other).into()),
         }
     }
@@ -100,6 +112,16 @@ impl Leases for LeasesService {
     }
 }
 
+/// Returns whether all nodes can apply the replay of a change log.
+async fn can_replay(member: &Member) -> Result<bool, ClusterError> {
+    member.state.read(|view: View| Ok::<_, ClusterError>(cluster::format_level::current(&view)? >= 2)).await
+}
+
+fn precondition(v1::ReplayPrecondition { source, replaced, unchanged }: v1::ReplayPrecondition) -> Precondition {
+    let inode = |lin: u64| (lin != 0).then_some(Lin(lin));
+    Precondition { source: inode(source), replaced: inode(replaced), is_unchanged: unchanged }
+}
+
 fn logged_requests(
     request: v1::ApplyLogRequest,
     subject: Option<&Subject>,
@@ -115,6 +137,7 @@ fn logged_requests(
             time: timed.time.ok_or(InvalidMessage::Missing { field: "time" })?.try_into()?,
             subject: subject.cloned(),
             change: timed.change.ok_or(InvalidMessage::Missing { field: "change" })?.try_into()?,
+            precondition: timed.precondition.map(precondition),
         };
         Ok(types::Request { key: None, author: None, operation: Operation::Logged(Box::new(logged)) })
     };

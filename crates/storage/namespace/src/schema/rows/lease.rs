@@ -62,6 +62,18 @@ pub struct SessionLeases {
     pub next: LogPosition,
     /// The LINs that it may still use, as sorted, non-empty, half-open ranges.
     pub reserved: Vec<(u64, u64)>,
+    /// Set from the resumption of its log until the first change that is not replayed.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub replay: Option<ReplayRow>,
+}
+
+/// The revisions that a session which replays its log has accounted for. Any other is a conflicting change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplayRow {
+    /// The revision at which its leases ended.
+    pub since: Revision,
+    /// The revisions of its replayed changes, as sorted, half-open ranges.
+    pub own: Vec<(u64, u64)>,
 }
 
 /// The cluster's lease counters.

@@ -5,7 +5,7 @@
 mod lease;
 mod quota;
 
-pub use lease::{CooldownRow, HeldLeases, LeaseCounts, LeaseRow, RecallRow, SessionLeases};
+pub use lease::{CooldownRow, HeldLeases, LeaseCounts, LeaseRow, RecallRow, ReplayRow, SessionLeases};
 pub use quota::{AccountUsage, Charge, GidTracking, QuotaCounts, QuotaRow, RecountRow, inodes_max, xattr_length};
 
 use std::time::Duration;

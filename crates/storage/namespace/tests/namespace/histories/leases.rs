@@ -24,7 +24,14 @@ impl History {
         };
         let time = Timestamp { seconds: self.clock - 100 + i64::try_from(self.below(200)).unwrap(), nanoseconds: 7 };
         let change = self.logged_change(session);
-        request(Operation::Logged(Box::new(LoggedChange { session, position, time, subject: None, change })))
+        request(Operation::Logged(Box::new(LoggedChange {
+            session,
+            position,
+            time,
+            subject: None,
+            change,
+            precondition: None,
+        })))
     }
 
     fn logged_change(&mut self, session: SessionId) -> Change {

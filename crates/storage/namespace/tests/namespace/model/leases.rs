@@ -89,6 +89,7 @@ impl Model {
                 }
                 return Ok(Outcome::LeaseEpoch(self.leases.log(session).epoch));
             }
+            LeaseOperation::Resume { .. } => unreachable!("the histories do not replay logs"),
             LeaseOperation::EndCooldowns(ref directories) => {
                 let cooldowns = &mut self.leases.cooldowns;
                 cooldowns.retain(|lin, ends| !directories.contains(lin) || ends.values().any(|end| now < *end));

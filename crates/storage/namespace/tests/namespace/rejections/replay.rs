@@ -133,7 +133,14 @@ impl Replay {
             let position = types::LogPosition { epoch, index };
             let change = Change::AcquireLeases { directories: vec![lin], mode: types::LeaseMode::Exclusive };
             let time = Timestamp::default();
-            Operation::Logged(Box::new(types::LoggedChange { session, position, time, subject: None, change }))
+            Operation::Logged(Box::new(types::LoggedChange {
+                session,
+                position,
+                time,
+                subject: None,
+                change,
+                precondition: None,
+            }))
         };
         self.fixture.run(logged(0, 0)).unwrap();
         self.reject(logged(0, 2));

@@ -17,7 +17,14 @@ fn log(fixture: &Fixture, session: SessionId, subject: Option<&Subject>, changes
     let next = fixture.view().session(session).unwrap().unwrap().log;
     let logged = |(index, change)| {
         let position = types::LogPosition { index, ..next };
-        let logged = LoggedChange { session, position, time: fixture.next_time(), subject: subject.cloned(), change };
+        let logged = LoggedChange {
+            session,
+            position,
+            time: fixture.next_time(),
+            subject: subject.cloned(),
+            change,
+            precondition: None,
+        };
         request(Operation::Logged(Box::new(logged)))
     };
     (next.index..).zip(changes).map(logged).collect()

@@ -4,4 +4,5 @@ mod handles;
 mod leases;
 mod locks;
 mod pins;
+mod replay;
 mod retries;

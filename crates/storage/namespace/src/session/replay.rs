@@ -1,0 +1,168 @@
+//! Replaying a change log whose leases have ended (docs/protocols/access.md#reintegration).
+//!
+//! The end of an epoch leaves a record that outlives the session. It tells the client how much of its log was applied, and
+//! keeps the LINs that the rest of the log uses. A replayed change needs no lease. Its [`Precondition`] makes sure that it
+//! destroys nothing that another client has made since the leases ended.
+//!
+//! Nothing is recorded below format level 2, so older entries apply as they always have.
+
+use std::mem;
+
+use serde::{Deserialize, Serialize};
+use types::{
+    Change, FileKind, Lin, LogPosition, OperationError, Precondition, Principal, Record, Rename, ResumedLog, Revision,
+    SessionId,
+};
+
+use crate::error::{Failure, StoreError};
+use crate::fs::inode::{entry_exists, entry_key};
+use crate::record;
+use crate::schema::keys::RecordKey;
+use crate::schema::rows::{ReplayRow, SessionRow};
+use crate::schema::tables::{Records, Sessions};
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+/// The most sessions whose ended logs are remembered. The oldest record makes room.
+const ENDED_LOGS_MAX: usize = 4096;
+/// The most runs of revisions that a replay remembers as its own. A forgotten one looks like another client's change.
+const OWN_RUNS_MAX: usize = 4096;
+
+/// The latest epoch of a session that applied changes. The record is named after the session.
+#[derive(Serialize, Deserialize)]
+struct EndedLog {
+    owner: Option<Principal>,
+    /// The position after the last applied change.
+    end: LogPosition,
+    /// The reserved LINs, until a session takes them over.
+    reserved: Vec<(u64, u64)>,
+    replay: ReplayRow,
+}
+
+impl Record for EndedLog {
+    const KIND: &'static str = "ended log";
+}
+
+impl EndedLog {
+    fn applied_in(&self, epoch: u64) -> Option<u64> {
+        (epoch >= self.end.epoch).then_some(if epoch == self.end.epoch { self.end.index } else { 0 })
+    }
+}
+
+impl ReplayRow {
+    /// Records that a replayed change has a revision.
+    pub(crate) fn add_own(&mut self, revision: Revision) {
+        match self.own.last_mut() {
+            Some((_, end)) if *end == revision.0 => *end += 1,
+            _ => self.own.push((revision.0, revision.0 + 1)),
+        }
+        if self.own.len() > OWN_RUNS_MAX {
+            self.own.remove(0);
+        }
+    }
+
+    fn knows(&self, revision: Revision) -> bool {
+        revision <= self.since || self.own.iter().any(|&(start, end)| (start..end).contains(&revision.0))
+    }
+}
+
+impl Transaction<'_> {
+    /// Records the end of a session's current epoch, given its row before that.
+    pub fn remember_log(&mut self, session: SessionId, row: &SessionRow) -> Result<(), Failure> {
+        let leases = &row.leases;
+        if (leases.next.index == 0 && leases.replay.is_none()) || !self.remembers_logs()? {
+            return Ok(());
+        }
+        let name = session.0.to_string();
+        let earlier = record::get::<EndedLog>(self, &name)?;
+        if earlier.is_none() {
+            self.forget_logs(ENDED_LOGS_MAX - 1)?;
+        }
+        // The client may still be asking about the earlier epoch, if it never heard of this one.
+        let end = earlier.filter(|_| leases.next.index == 0).map_or(leases.next, |earlier| earlier.end);
+        let replay = leases.replay.clone().unwrap_or(ReplayRow { since: self.revision(), own: Vec::new() });
+        let ended = EndedLog { owner: row.owner.clone(), end, reserved: leases.reserved.clone(), replay };
+        record::put(self, &name, &ended)
+    }
+
+    /// Returns whether the cluster has reached format level 2. A crate above this one owns the record.
+    fn remembers_logs(&self) -> Result<bool, StoreError> {
+        #[derive(Deserialize)]
+        struct Levels {
+            level: u32,
+        }
+        let row = self.row::<Records>(&RecordKey { kind: "format level".to_owned(), name: "cluster".to_owned() })?;
+        Ok(row.and_then(|row| serde_json::from_slice::<Levels>(&row.value).ok()).is_some_and(|it| it.level >= 2))
+    }
+
+    /// Deletes the records of ended logs, except the newest `kept`.
+    pub fn forget_logs(&mut self, kept: usize) -> Result<(), StoreError> {
+        let rows = self.rows::<Records>(RecordKey::range(EndedLog::KIND, ""));
+        let mut logs: Vec<_> = rows.map(|row| row.map(|(key, row)| (row.modified, key))).collect::<Result<_, _>>()?;
+        self.budget.charge(logs.len());
+        logs.sort_unstable();
+        for (_, key) in logs.iter().rev().skip(kept) {
+            self.delete::<Records>(key);
+        }
+        Ok(())
+    }
+
+    /// Ends an epoch of `previous`, unless it has ended, and lets `session` replay the rest of its log. Idempotent.
+    pub fn resume_log(&mut self, session: SessionId, previous: SessionId, epoch: u64) -> Result<ResumedLog, Failure> {
+        let owner = self.unfenced_session(session)?.owner;
+        if self.row::<Sessions>(&previous)?.is_some_and(|row| row.owner == owner && row.leases.next.epoch == epoch) {
+            self.end_epoch(previous)?;
+        }
+        let mut row = self.session(session)?;
+        let name = previous.0.to_string();
+        let mut ended = record::get::<EndedLog>(self, &name)?.filter(|ended| ended.owner == owner);
+        let applied = ended.as_ref().and_then(|ended| ended.applied_in(epoch));
+        let is_unused = row.leases.next.index == 0 && row.leases.replay.is_none() && row.leases.reserved.is_empty();
+        if let Some(ended) = ended.as_mut().filter(|_| applied.is_some() && is_unused) {
+            row.leases.reserved = mem::take(&mut ended.reserved);
+            row.leases.replay = Some(ended.replay.clone());
+            self.put::<Sessions>(&session, &row);
+            record::put(self, &name, &*ended)?;
+        }
+        Ok(ResumedLog { epoch: row.leases.next.epoch, applied })
+    }
+
+    /// Checks the precondition of a replayed change, which has been authorized.
+    pub fn check_precondition(&self, change: &Change) -> Result<(), Failure> {
+        let Some(Precondition { source, replaced, is_unchanged }) = self.precondition else { return Ok(()) };
+        let lin = match change {
+            Change::Remove { parent, name, .. }
+            | Change::Rename(Rename { from_parent: parent, from_name: name, .. }) => {
+                let found = self.entry(&entry_key(*parent, name))?.map(|entry| entry.lin);
+                let missing = || OperationError::NoEntry { parent: *parent, name: name.to_string() };
+                found.filter(|lin| Some(*lin) == source).ok_or_else(missing)?
+            }
+            Change::Link { lin, .. }
+            | Change::SetAttributes { lin, .. }
+            | Change::Write { lin, .. }
+            | Change::WriteInline { lin, .. }
+            | Change::Patch { lin, .. }
+            | Change::Lock { lin, .. } => *lin,
+            _ => return Ok(()),
+        };
+        if is_unchanged && self.has_changed(lin)? {
+            return Err(OperationError::RangeChanged { lin, offset: 0 }.into());
+        }
+        let Change::Rename(rename) = change else { return Ok(()) };
+        let key = entry_key(rename.to_parent, &rename.to_name);
+        match self.entry(&key)? {
+            Some(target) if Some(target.lin) != replaced || self.has_changed(target.lin)? => {
+                Err(entry_exists(&key).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether anyone but the replay has changed an inode since the caller's leases ended. A directory never counts:
+    /// its entries are checked one by one.
+    fn has_changed(&self, lin: Lin) -> Result<bool, Failure> {
+        let inode = self.inode(lin)?.attributes();
+        let replay = self.session(self.calling_session()?)?.leases.replay;
+        Ok(inode.kind != FileKind::Directory && !replay.is_some_and(|replay| replay.knows(inode.revision)))
+    }
+}

@@ -1,0 +1,88 @@
+//! Replaying a change log after its leases have ended.
+
+use bytes::Bytes;
+use types::{
+    Change, Condition, Content, Create, FileKind, LeaseOperation, Lin, LoggedChange, NewInode, Operation,
+    OperationError, Outcome, Precondition, RecordUpdate, RecordWrite, Removal, RenameMode, ResumedLog, SessionId,
+};
+
+use crate::fixture::{Fixture, OperationResult, name, rename};
+
+fn at_level(level: u32) -> (Fixture, SessionId) {
+    let (mut fixture, session) = Fixture::with_pool();
+    let value = Some(format!("{{\"level\":{level}}}").into());
+    let write = RecordWrite { kind: "format level".into(), name: "cluster".into(), condition: Condition::Any, value };
+    let mut update = RecordUpdate::default();
+    update.writes.push(write);
+    fixture.run(update.into()).unwrap();
+    (fixture, session)
+}
+
+fn log(fixture: &mut Fixture, session: SessionId, change: Change, expected: Option<Precondition>) -> OperationResult {
+    let position = fixture.view().session(session).unwrap().unwrap().log;
+    let time = fixture.next_time();
+    let logged = LoggedChange { session, position, time, subject: None, change, precondition: expected };
+    fixture.run(Operation::Logged(Box::new(logged)))
+}
+
+fn reserve(fixture: &mut Fixture, session: SessionId) -> Lin {
+    let Ok(Outcome::Lin(first)) = log(fixture, session, Change::ReserveLins { count: 10 }, None) else { panic!() };
+    first
+}
+
+fn resume(fixture: &mut Fixture, session: SessionId, previous: SessionId, epoch: u64) -> ResumedLog {
+    match fixture.run(Operation::Lease(LeaseOperation::Resume { session, previous, epoch })) {
+        Ok(Outcome::ResumedLog(resumed)) => resumed,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn log_resumes_after_its_session_has_been_closed() {
+    for level in [1, 2] {
+        let (mut fixture, old) = at_level(level);
+        let lin = reserve(&mut fixture, old);
+        // The client never gets this answer.
+        resume(&mut fixture, old, old, 0);
+        fixture.run(Operation::CloseSession { session: old }).unwrap();
+        let new = fixture.open_session();
+        for _ in 0..2 {
+            assert_eq!(resume(&mut fixture, new, old, 0), ResumedLog { epoch: 0, applied: (level == 2).then_some(1) });
+        }
+        fixture.check();
+        let mkdir = Create::new(Lin::ROOT, name("d"), NewInode::new(FileKind::Directory, 0o755));
+        let mkdir = Change::Create(Create { lin: Some(lin), ..mkdir });
+        assert_eq!(log(&mut fixture, new, mkdir, Some(Precondition::default())).is_ok(), level == 2);
+        assert_eq!(fixture.view().lease_counts().held.all, 0);
+    }
+}
+
+#[test]
+fn replayed_changes_yield_to_those_of_others() {
+    let (mut fixture, session) = at_level(2);
+    let [own, contested, _] = ["own", "contested", "other"].map(|text| fixture.file(Lin::ROOT, text));
+    reserve(&mut fixture, session);
+    resume(&mut fixture, session, session, 0);
+    fixture.write(contested, Content::Inline(Bytes::from_static(b"theirs"))).unwrap();
+    let write = |lin| Change::WriteInline { lin, bytes: Bytes::from_static(b"our data"), mtime: None };
+    let remove = |text| Change::Remove { parent: Lin::ROOT, name: name(text), expect: Removal::NotDirectory };
+    let expect = |source| Some(Precondition { source: Some(source), replaced: Some(contested), is_unchanged: true });
+    // The replay's own changes are no conflict, also after it has been interrupted.
+    for epoch in 1..3 {
+        log(&mut fixture, session, write(own), expect(own)).unwrap();
+        assert_eq!(resume(&mut fixture, session, session, epoch).applied, Some(1));
+    }
+    for change in [write(contested), remove("contested")] {
+        let changed = OperationError::RangeChanged { lin: contested, offset: 0 };
+        assert_eq!(log(&mut fixture, session, change, expect(contested)), Err(changed));
+    }
+    let removed = log(&mut fixture, session, remove("other"), expect(own));
+    assert!(matches!(removed, Err(OperationError::NoEntry { .. })), "{removed:?}");
+    for target in ["contested", "other"] {
+        let change = rename((Lin::ROOT, "own"), (Lin::ROOT, target), RenameMode::Replace);
+        let renamed = log(&mut fixture, session, change, expect(own));
+        assert!(matches!(renamed, Err(OperationError::EntryExists { .. })), "{renamed:?}");
+    }
+    log(&mut fixture, session, remove("own"), expect(own)).unwrap();
+    fixture.check();
+}
