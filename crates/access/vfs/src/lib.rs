@@ -8,7 +8,8 @@
 //!   [`Vfs::open`] revalidates the file, and so does acquiring a lock.
 //! - **Without any lease, attributes are cached for [`CACHE_TTL`]** and names not at all. Extents and extended attributes are
 //!   cached as long as the inode's [`Version`] stays the same. Blocks are immutable, so the block cache never goes stale.
-//! - **A mount that has lost a change refuses all further ones**; see [`Vfs::stop_after_loss`].
+//! - **An accepted change reaches the cluster or a rescue directory,** after which the mount refuses all further ones; see
+//!   [`Vfs::stop_after_loss`].
 //! - **Permissions are not checked here.** The front end (for FUSE, the kernel) checks mode bits and ACLs. In an export
 //!   the cluster checks them too, for the [`Requester`] of the calling task; write-back and read-ahead keep that requester.
 //!
@@ -44,6 +45,7 @@ pub use cache::CACHE_TTL;
 pub use client::StatFs;
 pub use directory::{DirectoryEntry, DirectoryReader};
 pub use error::{Error, Result};
+pub use fail_stop::check_rescue_directory;
 pub use file::{Fallocate, FileHandle, OpenMode, WriteMode};
 pub use namespace::{Creator, NewFile, Renamed};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};

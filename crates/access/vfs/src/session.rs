@@ -64,8 +64,8 @@ impl Sessions {
     async fn replace(&self, expired: &Session) -> Result<Session> {
         if !self.is_replaceable.load(Ordering::SeqCst) {
             self.begin_close();
+            return Err(Errno::NOTCONN.into());
         }
-        self.ensure_open()?;
         let new = expired.client().open_session(&self.label).await?;
         let mut current = self.current.lock();
         if current.id() == expired.id() {
@@ -87,6 +87,8 @@ impl Sessions {
     }
 
     pub async fn close(&self) -> Result<()> {
+        // Not earlier, because the final flush may need a new session.
+        self.is_replaceable.store(false, Ordering::SeqCst);
         Ok(self.current().close().await?)
     }
 }

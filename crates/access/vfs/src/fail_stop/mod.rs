@@ -1,67 +1,161 @@
-//! Stopping a mount that has discarded changes, like ext4's `errors=remount-ro`.
+//! What a mount does with accepted changes that the cluster will not apply: it rescues them, and stops.
+//!
+//! The changes go to a local [rescue] directory, and stay in memory until that has been written. The mount's log and an alert
+//! name their paths, and those of conflict copies.
 //!
 //! Programs such as `mv` and `cp` do not call `fsync`. They build on changes that they believe to be done, for example by
-//! removing the original of a copy. So after a loss every change fails with `EROFS` and every sync with the loss's error, until
-//! the file system is mounted again. Reads and locks keep working, and the writes that other files have buffered are committed.
+//! removing the original of a copy. So after a rescue every change fails with `EROFS` and every sync with the rescue's error, until
+//! the file system is mounted again, like ext4's `errors=remount-ro`. Reads and locks keep working, and the writes that other
+//! files have buffered are committed.
 //!
-//! A gateway serves many clients and cannot be mounted again, so it does not stop. It has no change log, and reports a failed
-//! write-back through the file concerned; see [`crate::log::Losses`].
+//! A gateway serves many clients and cannot be mounted again, so it neither rescues nor stops. It has no change log, and reports
+//! a failed write-back through the file concerned; see [`crate::log::Losses`].
 
 mod paths;
+mod rescue;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::ClientError;
-use runtime::OnError;
+use parking_lot::Mutex;
+use runtime::{OnError, blocking};
 use rustix::io::Errno;
 use tokio::sync::watch;
-use types::ErrorKind;
+use types::{Change, ErrorKind, Lin, Timestamp};
 use wire::v1;
 
-pub use self::paths::locations_of;
-use self::paths::{Location, Resolver};
+use self::paths::{Location, Names, Resolver};
+use self::rescue::Entry;
+pub use self::rescue::check_rescue_directory;
+use crate::lease::tree::LeasedTree;
+use crate::log::queue::{Body, Record};
 use crate::{Error, Result, Vfs};
 
-/// The number of paths that the cluster's alert names.
+/// The number of paths of each kind that the cluster's alert names.
 const REPORTED_PATHS_MAX: usize = 8;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// How long the end of a mount waits for its losses to be reported.
+/// How long the end of a mount waits for its rescues to be reported.
 const FINAL_REPORT_WAIT: Duration = Duration::from_secs(15);
 
-/// The state of a client that stops after a loss.
+/// Why a change cannot be committed.
+#[derive(Clone, Debug)]
+pub struct Cause {
+    /// What `fsync` reports.
+    pub error: Error,
+    pub text: String,
+}
+
+impl Cause {
+    /// Returns a cause that programs see as `EIO`.
+    pub fn new(text: &str) -> Self {
+        Self { error: Errno::IO.into(), text: text.to_owned() }
+    }
+}
+
+impl From<ClientError> for Cause {
+    fn from(error: ClientError) -> Self {
+        let text = error.to_string();
+        // `ENOENT` or `ESTALE` from `fsync` would seem to concern the caller's own file.
+        let error = if error.kind() == ErrorKind::NotFound { Errno::IO.into() } else { Error::from(error) };
+        Self { error, text }
+    }
+}
+
+/// A change that is to be rescued.
+pub struct Unapplied {
+    pub record: Record,
+    pub cause: Cause,
+}
+
+/// The state of a client that rescues changes.
 pub struct FailStop {
     /// Identifies the mount to administrators.
     mount: String,
+    directory: PathBuf,
+    names: Mutex<Names>,
     state: watch::Sender<State>,
+}
+
+/// A change to rescue, or a conflict to report.
+struct Incident {
+    location: Location,
+    /// The user who gets the rescued change.
+    owner: u32,
+    /// `None` for a conflict.
+    change: Option<Unapplied>,
 }
 
 #[derive(Default)]
 struct State {
-    /// The error of the first loss. The mount has stopped if there is one.
+    /// The error of the first rescue that has stopped the mount.
     error: Option<Error>,
-    cause: String,
-    /// What has lost changes. Nothing is accepted after a loss, so the size of the log and the open files bound it.
-    locations: Vec<Location>,
-    /// How many of the locations have been logged, and how many reported to the cluster.
-    logged: usize,
-    reported: usize,
+    /// The mount stops if these cannot be saved, so the size of the log and of the write buffers bounds them.
+    incidents: Vec<Incident>,
+    is_saving: bool,
+    report: v1::ReportLossRequest,
+    /// How often the report has changed, and which of these versions the cluster has.
+    version: u64,
+    reported: u64,
+}
+
+/// Formats a time for a file name, in UTC.
+pub fn utc_label(time: Timestamp) -> String {
+    jiff::Timestamp::from_second(time.seconds).unwrap_or_default().strftime("%Y%m%dT%H%M%SZ").to_string()
 }
 
 impl Vfs {
-    /// Makes the client refuse all changes once it has lost one that it had accepted, and report that to the cluster under the
-    /// name `mount`.
-    pub fn stop_after_loss(self: &Arc<Self>, mount: String) {
-        self.fail_stop.get_or_init(|| FailStop { mount, state: watch::Sender::default() });
+    /// Makes the client write the accepted changes that it cannot commit to `rescue_directory`, and refuse all further ones.
+    /// It reports that, and conflicts, to the cluster under the name `mount`. The directory is created when it is needed.
+    pub fn stop_after_loss(self: &Arc<Self>, mount: String, rescue_directory: PathBuf) {
+        let state = watch::Sender::default();
+        self.fail_stop.get_or_init(|| FailStop { mount, directory: rescue_directory, names: Mutex::default(), state });
         let vfs = Arc::clone(self);
-        self.tasks.spawn("report losses", OnError::Log, async move {
+        self.tasks.spawn("rescue", OnError::Log, async move {
             if let Some(stop) = vfs.fail_stop.get() {
-                vfs.tasks.shutdown().unless_cancelled(Box::pin(vfs.report_losses(stop))).await;
+                let work = futures::future::join(Box::pin(vfs.save_incidents(stop)), Box::pin(vfs.report_losses(stop)));
+                vfs.tasks.shutdown().unless_cancelled(work).await;
             }
         });
     }
 
-    /// Returns the error of the loss that has stopped the mount, if any.
+    /// Moves everything that has not been committed to the rescue directory, without waiting for the cluster. The client commits
+    /// nothing afterwards. Returns once the directory has been written, and keeps trying if that fails.
+    pub async fn rescue_uncommitted(&self) {
+        let Some(stop) = self.fail_stop.get() else { return };
+        self.sessions.begin_close();
+        self.abandon_log();
+        let rescued = async {
+            while self.drain_log().await.is_err() {}
+            self.rescue_buffers(&Cause::new(crate::log::ABANDONED));
+            // A buffer may have moved to the log meanwhile.
+            while self.drain_log().await.is_err() {}
+            stop.wait_for(|state| state.incidents.is_empty() && !state.is_saving).await;
+        };
+        self.tasks.shutdown().unless_cancelled(Box::pin(rescued)).await;
+    }
+
+    fn rescue_buffers(&self, cause: &Cause) {
+        let files: Vec<_> = self.open_files.lock().values().filter(|file| file.pending().is_some()).cloned().collect();
+        let mut records = Vec::new();
+        for file in &files {
+            records.extend(self.take_uncommitted(file.lin, &mut file.writes.lock(), cause.error));
+        }
+        if !records.is_empty() {
+            self.stop(cause);
+            self.rescue_writes(records, cause);
+        }
+    }
+
+    /// Returns whether the client rescues changes. A gateway does not.
+    pub(crate) fn can_rescue(&self) -> bool {
+        self.fail_stop.get().is_some()
+    }
+
+    /// Returns the error of the rescue that has stopped the mount, if any.
     pub(crate) fn stopped_by(&self) -> Option<Error> {
         self.fail_stop.get()?.state.borrow().error
     }
@@ -71,80 +165,158 @@ impl Vfs {
         self.stopped_by().map_or(Ok(()), |_| Err(Errno::ROFS.into()))
     }
 
-    /// Stops the mount, because the changes at `locations` have been discarded. Does nothing if there are none.
-    pub(crate) fn stop(&self, locations: Vec<Location>, error: Error, cause: &str) {
-        let Some(stop) = self.fail_stop.get().filter(|_| !locations.is_empty()) else { return };
+    /// Stops the mount, because changes are being rescued.
+    pub(crate) fn stop(&self, cause: &Cause) {
+        let Some(stop) = self.fail_stop.get().filter(|_| self.stopped_by().is_none()) else { return };
         tracing::error!(
             mount = stop.mount,
-            cause,
-            "changes were lost: the mount is read-only until it is mounted again"
+            cause = cause.text,
+            "changes cannot be committed: the mount is read-only until it is mounted again"
         );
-        stop.state.send_modify(|state| {
-            if state.error.is_none() {
-                state.error = Some(error);
-                cause.clone_into(&mut state.cause);
-            }
-            state.locations.extend(locations);
-        });
+        stop.state.send_modify(|state| state.error = state.error.or(Some(cause.error)));
     }
 
-    /// Logs the path of everything that has lost changes, and tells the cluster. Both wait for the end of an outage.
-    async fn report_losses(&self, stop: &FailStop) {
-        let mut changes = stop.state.subscribe();
+    /// Keeps the names and owners that a later rescue of `records`, or of writes to `files`, needs.
+    pub(crate) fn remember_names(&self, tree: &LeasedTree, records: &[Record], files: &[Lin]) {
+        if let Some(stop) = self.fail_stop.get() {
+            stop.names.lock().learn(tree, records, files);
+        }
+    }
+
+    pub(crate) fn remember_owner(&self, lin: Lin, owner: Option<u32>) {
+        if let Some(stop) = self.fail_stop.get() {
+            stop.names.lock().owners.extend(owner.map(|uid| (lin, uid)));
+        }
+    }
+
+    /// Rescues buffered writes, and makes `fsync` and the exit status report that.
+    pub(crate) fn rescue_writes(&self, records: Vec<Record>, cause: &Cause) {
+        let mut local = self.local.lock();
+        local.losses.record(records.iter().flat_map(|record| record.affected.clone()), cause.error);
+        self.remember_names(&local.tree, &records, &[]);
+        drop(local);
+        self.rescue(records.into_iter().map(|record| Unapplied { record, cause: cause.clone() }).collect());
+    }
+
+    /// Has changes written to the rescue directory in the background.
+    pub(crate) fn rescue(&self, changes: Vec<Unapplied>) {
+        let Some(stop) = self.fail_stop.get().filter(|_| !changes.is_empty()) else { return };
+        let names = stop.names.lock();
+        let incident = |change: Unapplied| {
+            let record = &change.record;
+            let location = match record.body {
+                Body::Change(Change::Create(_)) => names.locate_inode(record),
+                _ => names.locate_entry(record),
+            };
+            let owner = record.affected.first().and_then(|lin| names.owners.get(lin).copied());
+            let owner = owner.or(record.requester.as_ref().map(|requester| requester.credentials.uid));
+            Incident { location, owner: owner.unwrap_or(rustix::process::geteuid().as_raw()), change: Some(change) }
+        };
+        stop.state.send_modify(|state| state.incidents.extend(changes.into_iter().map(incident)));
+    }
+
+    /// Reports that a record has made a conflict copy, or has been skipped.
+    pub(crate) fn report_conflict(&self, record: &Record) {
+        let Some(stop) = self.fail_stop.get() else { return };
+        let location = stop.names.lock().locate_entry(record);
+        stop.state.send_modify(|state| state.incidents.push(Incident { location, owner: 0, change: None }));
+    }
+
+    async fn save_incidents(&self, stop: &FailStop) {
+        for round in 1_u64.. {
+            stop.wait_for(|state| !state.incidents.is_empty()).await;
+            let mut incidents = Vec::new();
+            stop.state.send_modify(|state| {
+                state.is_saving = true;
+                incidents = mem::take(&mut state.incidents);
+            });
+            let prefix = format!("{}-{}-{round}", utc_label(self.now()), std::process::id());
+            for (owner, entries) in self.announce(stop, incidents).await {
+                self.save(stop, format!("{prefix}-uid{owner}"), owner, entries).await;
+            }
+            stop.state.send_modify(|state| state.is_saving = false);
+        }
+    }
+
+    /// Logs the paths of incidents and adds them to the report. Returns the changes to rescue, by their owner.
+    async fn announce(&self, stop: &FailStop, incidents: Vec<Incident>) -> BTreeMap<u32, Vec<Entry>> {
         let mut resolver = Resolver::new(self);
-        let mut report = v1::ReportLossRequest { mount: stop.mount.clone(), ..Default::default() };
-        while changes.wait_for(|state| state.reported < state.locations.len()).await.is_ok() {
-            match self.report_once(stop, &mut resolver, &mut report).await {
+        let mut report = stop.state.borrow().report.clone();
+        let mut owners = BTreeMap::<u32, Vec<Entry>>::new();
+        let mut rescued = BTreeSet::new();
+        for Incident { location, owner, change } in incidents {
+            let path = resolver.path_of(location).await;
+            let text = format!("/{}", path.display());
+            let Some(change) = change else {
+                tracing::warn!(path = text, "conflict with another client");
+                report.conflict_count += 1;
+                report.conflicts.push(text);
+                continue;
+            };
+            if rescued.insert(text.clone()) {
+                tracing::error!(path = text, cause = change.cause.text, "rescuing changes");
+                report.path_count += 1;
+                report.paths.push(text);
+            }
+            if report.cause.is_empty() {
+                report.cause.clone_from(&change.cause.text);
+            }
+            owners.entry(owner).or_default().push(Entry { path, change });
+        }
+        report.paths.truncate(REPORTED_PATHS_MAX);
+        report.conflicts.truncate(REPORTED_PATHS_MAX);
+        stop.state.send_modify(|state| {
+            state.report = report;
+            state.version += 1;
+        });
+        owners
+    }
+
+    /// Writes the changes of one owner, however many attempts that takes.
+    async fn save(&self, stop: &FailStop, name: String, owner: u32, entries: Vec<Entry>) {
+        let path = stop.directory.join(&name);
+        let entries = Arc::new(entries);
+        loop {
+            let (base, name, entries) = (stop.directory.clone(), name.clone(), Arc::clone(&entries));
+            let Err(error) = blocking(move || rescue::save(&base, &name, owner, &entries)).await else { break };
+            tracing::error!(path = %path.display(), %error, "cannot rescue changes, which exist only in memory; retrying");
+            self.stop(&Cause::new("the rescue directory cannot be written"));
+            self.clock.sleep(RETRY_DELAY).await;
+        }
+        tracing::error!(path = %path.display(), "changes have been rescued");
+    }
+
+    /// Sends each new version of the report to the cluster, after any outage.
+    async fn report_losses(&self, stop: &FailStop) {
+        loop {
+            stop.wait_for(|state| state.reported < state.version).await;
+            let version = stop.state.borrow().version;
+            let mut report = stop.state.borrow().report.clone();
+            report.mount.clone_from(&stop.mount);
+            report.rescue_directory = stop.directory.display().to_string();
+            match self.client.report_loss(report).await {
                 Err(error) if error.kind() == ErrorKind::Unavailable => {
                     self.clock.sleep(RETRY_DELAY).await;
                     continue;
                 }
-                Err(error) => tracing::error!(%error, "the cluster has no alert about the lost changes"),
+                Err(error) => tracing::error!(%error, "the cluster has no alert about the rescues and conflicts"),
                 Ok(()) => {}
             }
-            stop.state.send_modify(|state| state.reported = state.logged);
+            stop.state.send_modify(|state| state.reported = version);
         }
     }
 
-    async fn report_once(
-        &self,
-        stop: &FailStop,
-        resolver: &mut Resolver<'_>,
-        report: &mut v1::ReportLossRequest,
-    ) -> Result<(), ClientError> {
-        while let Some(location) = stop.next_to_log() {
-            let path = resolver.path_of(&location).await?;
-            stop.log(&path);
-            report.path_count += 1;
-            if report.paths.len() < REPORTED_PATHS_MAX {
-                report.paths.push(path);
-            }
-        }
-        report.cause.clone_from(&stop.state.borrow().cause);
-        self.client.report_loss(report.clone()).await
-    }
-
-    /// Waits a limited time for the losses to be reported. Then logs the remaining ones without asking the cluster for paths.
+    /// Rescues whatever the final flush has left, and waits a limited time for the cluster to hear of it.
     pub(crate) async fn finish_loss_reports(&self) {
         let Some(stop) = self.fail_stop.get() else { return };
-        let mut changes = stop.state.subscribe();
-        let reported = async { changes.wait_for(|state| state.reported == state.locations.len()).await.is_ok() };
-        if self.clock.timeout(FINAL_REPORT_WAIT, reported).await.is_err() {
-            while let Some(location) = stop.next_to_log() {
-                stop.log(&location.to_string());
-            }
-        }
+        self.rescue_uncommitted().await;
+        let _ = self.clock.timeout(FINAL_REPORT_WAIT, stop.wait_for(|state| state.reported == state.version)).await;
     }
 }
 
 impl FailStop {
-    fn next_to_log(&self) -> Option<Location> {
-        let state = self.state.borrow();
-        state.locations.get(state.logged).cloned()
-    }
-
-    fn log(&self, path: &str) {
-        tracing::error!(path, "lost changes");
-        self.state.send_modify(|state| state.logged += 1);
+    async fn wait_for(&self, condition: fn(&State) -> bool) {
+        // The sender is a field, so it cannot have been dropped.
+        let _ = self.state.subscribe().wait_for(condition).await;
     }
 }

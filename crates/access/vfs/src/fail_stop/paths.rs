@@ -1,149 +1,186 @@
-//! The paths of lost changes. Records name inodes, some of which the cluster has never heard of.
+//! The paths of changes that the cluster has not applied. Records name inodes, some of which it has never heard of.
 
-use std::collections::{BTreeMap, HashMap};
-use std::fmt;
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use client::ClientError;
 use types::{Change, ErrorKind, Lin, Name};
 use wire::Requester;
 
 use crate::Vfs;
+use crate::lease::tree::{Entry, LeasedTree};
 use crate::log::queue::{Body, Record};
 
 /// No path that fits in `PATH_MAX` is deeper.
 const DEPTH_MAX: usize = 2048;
+/// Above this many names or owners, those of earlier incidents are forgotten.
+const REMEMBERED_MAX: usize = 100_000;
+/// How long a rescue waits for the cluster to name an inode.
+const LOOKUP_WAIT: Duration = Duration::from_secs(3);
 
-/// A file or directory, as a path from an inode that the cluster has.
+/// A file or directory, as a path from an inode whose own name is unknown.
 #[derive(Clone, Debug)]
 pub struct Location {
     base: Lin,
-    /// Empty, or starts with a slash.
-    below: String,
+    /// The last name comes first.
+    below: Vec<Name>,
     /// Who made the change, and so may look up the path.
     requester: Option<Requester>,
 }
 
-impl fmt::Display for Location {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "(inode {}){}", self.base, self.below)
+/// What the client knew about inodes when it lost its leases, so that a rescue needs no cluster.
+#[derive(Default)]
+pub struct Names {
+    links: HashMap<Lin, (Lin, Name)>,
+    pub owners: HashMap<Lin, u32>,
+}
+
+impl Names {
+    /// Learns the latest names and owners of `others` and of what consecutive records affect, and the names of their ancestors.
+    pub fn learn(&mut self, tree: &LeasedTree, records: &[Record], others: &[Lin]) {
+        if self.links.len().max(self.owners.len()) > REMEMBERED_MAX {
+            *self = Self::default();
+        }
+        records.iter().for_each(|record| self.learn_record(record));
+        let mut cached = HashMap::new();
+        for parent in tree.by_last_use() {
+            for (name, entry) in tree.directory(parent).into_iter().flat_map(|known| known.entries_after(None)) {
+                if let Entry::Present { lin, .. } = entry {
+                    cached.insert(*lin, (parent, name));
+                }
+            }
+        }
+        for mut lin in records.iter().flat_map(|record| &record.affected).chain(others).copied() {
+            self.owners.extend(tree.attributes(lin).map(|inode| (inode.lin, inode.uid)));
+            while let Some((parent, name)) = cached.remove(&lin) {
+                self.links.insert(lin, (parent, name.clone()));
+                lin = parent;
+            }
+        }
+    }
+
+    fn learn_record(&mut self, record: &Record) {
+        let (Body::Change(change), Some(&lin)) = (&record.body, record.affected.first()) else { return };
+        match change {
+            Change::Create(create) => self.owners.extend([(lin, create.inode.uid)]),
+            Change::SetAttributes { changes, .. } => self.owners.extend(changes.uid.map(|uid| (lin, uid))),
+            // Another name may remain.
+            Change::Remove { .. } if self.links.contains_key(&lin) => return,
+            _ => {}
+        }
+        self.links.extend(entry_of(record).map(|(parent, name)| (lin, (parent, name.clone()))));
+    }
+
+    /// Locates the name that a record adds or removes, or else its inode.
+    pub fn locate_entry(&self, record: &Record) -> Location {
+        match entry_of(record) {
+            Some((parent, name)) => self.locate(record, parent, vec![name.clone()]),
+            None => self.locate_inode(record),
+        }
+    }
+
+    /// Locates the inode of a record under its latest name.
+    pub fn locate_inode(&self, record: &Record) -> Location {
+        self.locate(record, record.affected.first().copied().unwrap_or_default(), Vec::new())
+    }
+
+    fn locate(&self, record: &Record, mut base: Lin, mut below: Vec<Name>) -> Location {
+        while let Some((parent, name)) = self.links.get(&base).filter(|_| below.len() < DEPTH_MAX) {
+            below.push(name.clone());
+            base = *parent;
+        }
+        Location { base, below, requester: record.requester.clone() }
     }
 }
 
-/// Returns what consecutive records change, and the files whose `buffered` writes follow them, each once. Locks, leases and
-/// handles change nothing.
-pub fn locations_of(records: &[Record], buffered: Vec<(Lin, Option<Requester>)>) -> Vec<Location> {
-    let mut created = HashMap::<Lin, (Lin, String)>::new();
-    let mut changed = BTreeMap::new();
-    for record in records {
-        let inode = |lin: Lin| created.get(&lin).cloned().unwrap_or((lin, String::new()));
-        let entry = |parent: Lin, name: &Name| {
-            let (base, below) = inode(parent);
-            (base, format!("{below}/{name}"))
-        };
-        let (paths, new_inode) = match &record.body {
-            Body::Write(update) => (vec![inode(update.lin)], None),
-            Body::Change(Change::SetAttributes { lin, .. }) => (vec![inode(*lin)], None),
-            Body::Change(Change::Create(create)) => (vec![entry(create.parent, &create.name)], create.lin),
-            Body::Change(Change::Link { parent, name, .. } | Change::Remove { parent, name, .. }) => {
-                (vec![entry(*parent, name)], None)
-            }
-            Body::Change(Change::Rename(rename)) => {
-                let paths =
-                    vec![entry(rename.from_parent, &rename.from_name), entry(rename.to_parent, &rename.to_name)];
-                (paths, record.affected.first().copied().filter(|moved| created.contains_key(moved)))
-            }
-            Body::Change(_) => continue,
-        };
-        created.extend(new_inode.zip(paths.last().cloned()));
-        changed.extend(paths.into_iter().map(|path| (path, record.requester.clone())));
+/// Returns the directory and the name that a record adds or removes.
+fn entry_of(record: &Record) -> Option<(Lin, &Name)> {
+    match &record.body {
+        Body::Change(Change::Create(create)) => Some((create.parent, &create.name)),
+        Body::Change(Change::Link { parent, name, .. } | Change::Remove { parent, name, .. }) => Some((*parent, name)),
+        Body::Change(Change::Rename(rename)) => Some((rename.to_parent, &rename.to_name)),
+        _ => None,
     }
-    for (lin, writer) in buffered {
-        changed.insert(created.remove(&lin).unwrap_or((lin, String::new())), writer);
-    }
-    changed.into_iter().map(|((base, below), requester)| Location { base, below, requester }).collect()
 }
 
-/// Asks the cluster for the paths of inodes.
+/// Asks the cluster for the rest of paths, for as long as it answers.
 pub struct Resolver<'a> {
     vfs: &'a Vfs,
     /// The directory and name of each inode that has been looked up, unless the cluster would not tell.
-    links: HashMap<Lin, Option<(Lin, String)>>,
+    links: HashMap<Lin, Option<(Lin, Name)>>,
+    is_offline: bool,
 }
 
 impl<'a> Resolver<'a> {
     pub fn new(vfs: &'a Vfs) -> Self {
-        Self { vfs, links: HashMap::new() }
+        Self { vfs, links: HashMap::new(), is_offline: false }
     }
 
-    /// Returns the path from the root of the mount, or else from the highest inode that can be found.
-    ///
-    /// # Errors
-    /// The cluster is unavailable.
-    pub async fn path_of(&mut self, location: &Location) -> Result<String, ClientError> {
-        let mut location = location.clone();
-        for _ in 0..DEPTH_MAX {
-            if location.base == self.vfs.root() {
-                return Ok(if location.below.is_empty() { "/".to_owned() } else { location.below });
-            }
-            let Some((parent, name)) = self.link_of(&location).await? else { break };
-            location = Location { base: parent, below: format!("/{name}{}", location.below), ..location };
+    /// Returns the path relative to the root of the mount. It starts with `inode-N` if no name of that inode can be found.
+    pub async fn path_of(&mut self, mut location: Location) -> PathBuf {
+        while location.base != self.vfs.root() && location.below.len() < DEPTH_MAX {
+            let Some((parent, name)) = self.link_of(&location).await else { break };
+            location.below.push(name);
+            location.base = parent;
         }
-        Ok(location.to_string())
+        let mut path = PathBuf::new();
+        if location.base != self.vfs.root() {
+            path.push(format!("inode-{}", location.base));
+        }
+        path.extend(location.below.iter().rev().map(|name| Path::new(OsStr::from_bytes(name.as_bytes()))));
+        path
     }
 
-    async fn link_of(&mut self, location: &Location) -> Result<Option<(Lin, String)>, ClientError> {
-        if let Some(link) = self.links.get(&location.base) {
-            return Ok(link.clone());
+    async fn link_of(&mut self, location: &Location) -> Option<(Lin, Name)> {
+        if self.is_offline || self.links.contains_key(&location.base) {
+            return self.links.get(&location.base).cloned().flatten();
         }
         let request = Box::pin(self.vfs.client.links(location.base, None));
-        let links = match Requester::scope_of(location.requester.clone(), request).await {
-            Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
-            links => links.unwrap_or_default(),
+        let answer =
+            self.vfs.clock.timeout(LOOKUP_WAIT, Requester::scope_of(location.requester.clone(), request)).await;
+        let link = match answer {
+            Ok(Ok(mut links)) => links.pop().and_then(|(parent, name)| Some((parent, Name::new(name).ok()?))),
+            Ok(Err(error)) if error.kind() != ErrorKind::Unavailable => None,
+            _ => {
+                self.is_offline = true;
+                None
+            }
         };
-        let link = links.first().map(|(parent, name)| (*parent, String::from_utf8_lossy(name).into_owned()));
         self.links.insert(location.base, link.clone());
-        Ok(link)
+        link
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use types::{AttributeChanges, FileKind, LockKind, LockRange, Rename, RenameMode};
+    use types::{FileKind, Rename, RenameMode};
 
     use super::*;
-    use crate::lease::tests::{DIRECTORY, FILE, NOW, create};
+    use crate::lease::tests::{DIRECTORY, NOW, create, name};
 
-    fn locations(changes: Vec<(Lin, Change)>) -> Vec<String> {
-        let record = |(lin, change)| Record {
+    #[test]
+    fn new_inodes_are_located_under_their_latest_name_from_a_directory_that_the_cluster_has() {
+        let [new, file] = [Lin(20), Lin(21)];
+        let [from_name, to_name] = ["f.part", "f"].map(name);
+        let rename = Rename { from_parent: new, from_name, to_parent: new, to_name, mode: RenameMode::Replace };
+        let records = [
+            (new, create(new, DIRECTORY, "new", FileKind::Directory)),
+            (file, create(file, new, "f.part", FileKind::File)),
+            (file, Change::Rename(rename)),
+        ]
+        .map(|(lin, change)| Record {
             sequence: 0,
             body: Body::Change(change),
             time: NOW,
             requester: None,
             affected: vec![lin],
-        };
-        let records: Vec<_> = changes.into_iter().map(record).collect();
-        locations_of(&records, Vec::new()).iter().map(ToString::to_string).collect()
-    }
-
-    #[test]
-    fn lost_inodes_are_located_from_a_directory_that_the_cluster_has() {
-        let [new, file] = [Lin(20), Lin(21)];
-        let [from_name, to_name] = ["f.part", "f"].map(|name| Name::new(name).unwrap());
-        let rename = Rename { from_parent: new, from_name, to_parent: new, to_name, mode: RenameMode::Replace };
-        let touch = |lin| (lin, Change::SetAttributes { lin, changes: AttributeChanges::default() });
-        let changes = vec![
-            (new, create(new, DIRECTORY, "new", FileKind::Directory)),
-            (file, create(file, new, "f.part", FileKind::File)),
-            (file, Change::Rename(rename)),
-            touch(file),
-            touch(FILE),
-        ];
-        assert_eq!(locations(changes), ["(inode 10)/new", "(inode 10)/new/f", "(inode 10)/new/f.part", "(inode 11)"]);
-    }
-
-    #[test]
-    fn locks_are_not_lost_changes() {
-        let unlock = Change::Unlock { lin: FILE, kind: LockKind::Whole, owner: 1, range: LockRange::ALL };
-        assert!(locations(vec![(FILE, unlock)]).is_empty());
+        });
+        let mut names = Names::default();
+        names.learn(&LeasedTree::default(), &records, &[]);
+        let location = names.locate_inode(&records[1]);
+        assert_eq!((location.base, location.below), (DIRECTORY, vec![name("f"), name("new")]));
+        assert_eq!(names.locate_entry(&records[1]).below, [name("f.part"), name("new")]);
     }
 }

@@ -24,7 +24,7 @@ pub type LockOwners = HashMap<(LockKind, u64), LockOwner>;
 #[derive(Clone, Copy)]
 pub struct LockOwner {
     handle: u64,
-    /// `None` if the lock was discarded with the change log.
+    /// `None` if the lock could not be replayed with the change log.
     session: Option<SessionId>,
     /// How often it has locked the file since it last had no locks on it.
     count: u32,
@@ -32,7 +32,7 @@ pub struct LockOwner {
 
 impl OpenFile {
     /// Returns whether any owner holds a lock on the file in a session.
-    pub(super) fn is_locked_in(&self, session: SessionId) -> bool {
+    pub(crate) fn is_locked_in(&self, session: SessionId) -> bool {
         self.lock_owners.lock().values().any(|by| by.session == Some(session))
     }
 
@@ -66,7 +66,7 @@ impl Vfs {
         let is_lost = |session: SessionId| held.is_some_and(|by| by.session != Some(session));
         let session = self.sessions.id();
         if !is_lost(session) && count <= LOGGED_LOCKS_MAX && self.is_uncontended(file, lock).await {
-            // Recorded first, so that a discarded log finds the owner.
+            // Recorded first, so that a replay of the log finds the owner.
             record(session);
             if self.log_change(&Change::Lock { lin: file.lin, lock }).is_some() {
                 return Ok(());

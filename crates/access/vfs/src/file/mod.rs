@@ -172,7 +172,11 @@ impl Vfs {
             Ok(stat)
         };
         match opened.await {
-            Ok(stat) => Ok((stat, handle)),
+            Ok(stat) => {
+                // A replay that the open has waited for concerns only the earlier handles.
+                handle.failures_at_open = file.writes.lock().failures;
+                Ok((stat, handle))
+            }
             Err(error) => {
                 Box::pin(self.release(&handle)).await;
                 Err(error)

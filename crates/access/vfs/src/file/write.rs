@@ -47,6 +47,8 @@ pub struct WriteState {
     pub(super) expects_more: bool,
     /// The requester that made the buffered writes, and in whose name they are committed.
     pub(super) writer: Option<Requester>,
+    /// The file's owner as of the latest write, who gets the data if it is rescued.
+    pub(super) owner: Option<u32>,
     /// The session whose locks protected the buffered writes. They must not be committed in another.
     pub(super) locked_in: Option<SessionId>,
     /// The batches that are being committed, oldest first, and how many have been started.
@@ -95,11 +97,6 @@ impl WriteState {
         let changes = self.in_flight.iter().map(|batch| &batch.update.attributes).chain([&self.attributes]).flatten();
         let attributes = changes.fold(AttributeChanges::default(), |earlier, later| combine(&earlier, later));
         Some(Pending { end, mtime: self.mtime, ctime: self.changed, attributes })
-    }
-
-    /// Returns the requester of the uncommitted writes, if there are any.
-    pub(crate) fn uncommitted_by(&self) -> Option<Option<Requester>> {
-        self.end().map(|_| self.writer.clone())
     }
 
     /// Returns the error of a write-back that failed since the handle was opened.
@@ -191,6 +188,7 @@ impl Vfs {
         self.check_locks(handle).ok()?;
         let mut state = file.writes.lock();
         let inode = self.cached_attributes(handle.node).filter(|inode| inode.mode & SET_ID == 0)?;
+        state.owner = Some(inode.uid);
         let range = state.range_of(mode, data.len(), inode.size).ok()?;
         let can_proceed = state.can_combine(mode)
             && !self.must_wait(&state)
@@ -212,6 +210,7 @@ impl Vfs {
         self.make_room(file, mode).await;
         self.check(handle).and(self.ensure_writable())?;
         let inode = self.attributes(handle.node).await?;
+        file.writes.lock().owner = Some(inode.uid);
         let (range, usage) = {
             let state = file.writes.lock();
             let range = state.range_of(mode, data.len(), inode.size)?;

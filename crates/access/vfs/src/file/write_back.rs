@@ -13,14 +13,14 @@ use client::{ClientError, FileUpdate, Piece, Published, Session};
 use runtime::OnError;
 use rustix::io::Errno;
 use tokio::sync::oneshot;
-use types::{Change, FileExtent, SessionId, Tail};
+use types::{Change, FileExtent, Lin, SessionId, Tail};
 
 use super::write::WriteState;
 use super::{FileHandle, OpenFile};
 use crate::cache::Stamp;
-use crate::fail_stop::locations_of;
+use crate::fail_stop::Cause;
 use crate::lease::may_lose_privileges;
-use crate::log::queue::Body;
+use crate::log::queue::{Body, Record};
 use crate::{Error, Node, Requester, Result, Vfs};
 
 /// The largest buffer that moves to the change log, in bytes and ranges.
@@ -62,6 +62,14 @@ impl Batch {
     }
 }
 
+/// Returns the records that have the effect of an update.
+fn records_of(mut update: FileUpdate, requester: Option<Requester>) -> Vec<Record> {
+    let (lin, time) = (update.lin, update.mtime);
+    let attributes = update.attributes.take().map(|changes| Body::Change(Change::SetAttributes { lin, changes }));
+    let record = |body| Record { sequence: 0, body, time, requester: requester.clone(), affected: vec![lin] };
+    std::iter::once(Body::Write(update)).chain(attributes).map(record).collect()
+}
+
 impl OpenFile {
     pub(super) async fn wait_for_batch(&self, number: u64) {
         // The sender is a field of the file, so it cannot have been dropped.
@@ -95,7 +103,7 @@ impl Vfs {
     /// Makes all earlier changes of this client durable, except writes to files that are still open.
     ///
     /// # Errors
-    /// The mount has stopped, changes have been discarded since this was last reported, or the cluster is unreachable.
+    /// The mount has stopped, writes have failed since this was last reported, or the cluster is unreachable.
     pub async fn sync_directory(&self, node: Node) -> Result<()> {
         self.sync_log(node.lin).await
     }
@@ -272,8 +280,7 @@ impl Vfs {
         result.await.unwrap_or(Err(Errno::IO.into()))
     }
 
-    /// Commits a batch in the background. If that fails and nobody takes the result, the data is dropped, as in the Linux page
-    /// cache, and the error is recorded.
+    /// Commits a batch in the background. If that fails and nobody takes the result, see [`Self::fail_batch`].
     fn start_batch(
         self: &Arc<Self>,
         file: &Arc<OpenFile>,
@@ -301,18 +308,7 @@ impl Vfs {
             match (result.map(drop), report) {
                 (result, Some(report)) => drop(report.send(result)),
                 (Err(error), None) if state.failures == batch.failures => {
-                    tracing::error!(lin = %file.lin, bytes = batch.bytes(), %error, "write-back failed");
-                    vfs.fail_writes(&mut state, error);
-                    vfs.discard_cached_data();
-                    // A stateless server has its clients write the data again. Nobody can miss the data of a deleted file.
-                    if !file.is_stateless() && error.0 != Errno::STALE {
-                        vfs.local.lock().losses.record([file.lin], error);
-                        // A refusal concerns only this file, whose `close` and `fsync` report it.
-                        if ![Errno::DQUOT, Errno::NOSPC, Errno::ACCESS, Errno::PERM].contains(&error.0) {
-                            let lost = locations_of(&[], vec![(file.lin, batch.writer.clone())]);
-                            vfs.stop(lost, error, &format!("cannot commit buffered writes: {error}"));
-                        }
-                    }
+                    vfs.fail_batch(&file, &mut state, &batch, error)
                 }
                 _ => {}
             }
@@ -320,15 +316,46 @@ impl Vfs {
         });
     }
 
-    /// Records that writes to a file have been lost.
-    pub(crate) fn fail_writes(&self, state: &mut WriteState, error: Error) {
+    /// Deals with a batch that could not be committed, and with the file's later writes. A mount rescues them. A gateway drops
+    /// them, as the Linux page cache does. The file's handles report the error.
+    fn fail_batch(&self, file: &OpenFile, state: &mut WriteState, batch: &Batch, error: Error) {
+        tracing::error!(lin = %file.lin, bytes = batch.bytes(), %error, "write-back failed");
+        let mut records = records_of(batch.update.clone(), batch.writer.clone());
+        records.extend(self.take_uncommitted(file.lin, state, error));
+        self.discard_cached_data();
+        // A stateless server has its clients write the data again. Nobody misses the data of a file that they have deleted.
+        let is_deleted = error.0 == Errno::STALE && (file.unlinked_here.load(Ordering::SeqCst) || !self.can_rescue());
+        if file.is_stateless() || is_deleted {
+            return;
+        }
+        let cause = Cause { error, text: format!("cannot commit buffered writes: {error}") };
+        // A refusal concerns only this file, whose `close` and `fsync` report it.
+        if ![Errno::DQUOT, Errno::NOSPC, Errno::ACCESS, Errno::PERM].contains(&error.0) {
+            self.stop(&cause);
+        }
+        self.rescue_writes(records, &cause);
+    }
+
+    /// Makes a file's handles and batches fail, and returns its uncommitted writes in order. Committing them would leave a gap
+    /// where earlier ones belong.
+    pub(crate) fn take_uncommitted(&self, lin: Lin, state: &mut WriteState, error: Error) -> Vec<Record> {
+        let batches = state.in_flight.iter().filter(|batch| batch.failures == state.failures);
+        let mut records: Vec<_> =
+            batches.flat_map(|batch| records_of(batch.update.clone(), batch.writer.clone())).collect();
+        let buffer = mem::take(&mut state.buffer);
+        let attributes = state.attributes.take();
+        if buffer.bytes() > 0 {
+            self.dirty_bytes.fetch_sub(buffer.bytes(), Ordering::SeqCst);
+            let ranges = buffer.into_pieces();
+            let update = FileUpdate { lin, created_in: None, ranges, mtime: state.mtime, attributes };
+            records.extend(records_of(update, state.writer.clone()));
+        }
+        self.remember_owner(lin, state.owner);
         state.failures += 1;
         state.error = Some(error);
-        // Committing later writes would leave a gap where the lost ones belong.
-        self.dirty_bytes.fetch_sub(mem::take(&mut state.buffer).bytes(), Ordering::SeqCst);
         state.first_write = None;
         state.locked_in = None;
-        state.attributes = None;
+        records
     }
 
     /// Returns `None` for an append, whose extents are unknown.
@@ -361,7 +388,13 @@ impl Vfs {
             }
             Ok::<_, ClientError>(Ok(Some(published)))
         };
-        self.sessions.run(commit).await.flatten()
+        let first_session = self.sessions.id();
+        let result = self.sessions.run(commit).await;
+        // It is unknown whether the expired session has committed the batch, but only an append would take effect twice.
+        if result.is_err() && self.sessions.id() != first_session && !batch.appending && self.can_rescue() {
+            return self.sessions.run(commit).await.flatten();
+        }
+        result.flatten()
     }
 
     /// Updates the caches after a write, if a lease has kept other clients from changing the file since `started`.

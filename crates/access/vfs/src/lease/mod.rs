@@ -79,7 +79,7 @@ pub struct Local {
     /// The files that are losing a name at the moment. They must not be opened without telling the cluster.
     pub unlinking: Vec<Lin>,
     pub last_rmdir: Option<Instant>,
-    /// `None` between a discarded log and the cluster's confirmation.
+    /// `None` while the log is replayed.
     epoch: Option<Epoch>,
     /// Comparable with [`Vfs::moment`].
     valid_until: Instant,

@@ -6,16 +6,18 @@
 //! Everything that bypasses the log waits for it first: a synchronous change for all of it, and a read for the records that
 //! affect its inode.
 //!
-//! If a change is rejected or the leases are revoked, the rest of the log is discarded and the mount stops; see [`sender`]
-//! and [`crate::fail_stop`].
+//! If a change is rejected or the leases are revoked, the rest of the log is [replayed](replay). What the cluster will not
+//! apply is rescued, and the mount stops; see [`crate::fail_stop`].
 
 pub mod queue;
+mod replay;
 mod sender;
 #[cfg(test)]
 mod tests;
 
 use std::collections::HashMap;
 
+use runtime::Shutdown;
 use rustix::io::Errno;
 use tokio::sync::{Notify, watch};
 use types::{Change, Lin, Timestamp};
@@ -27,6 +29,8 @@ use crate::{Error, Result, Vfs};
 
 /// A record that only takes up a position.
 pub const NO_CHANGE: Change = Change::ReleaseLeases { recalls: Vec::new() };
+/// Why changes are rescued when the client gives up on the cluster.
+pub const ABANDONED: &str = "the mount ended before the cluster had confirmed the change";
 /// How many inodes are remembered to have lost changes.
 const LOST_INODES_MAX: usize = 65_536;
 
@@ -34,24 +38,26 @@ const LOST_INODES_MAX: usize = 65_536;
 pub struct Signals {
     has_work: Notify,
     progress: watch::Sender<Progress>,
+    /// Makes the sender rescue the log instead of sending it.
+    abandoned: Shutdown,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Progress {
-    /// All records up to this one have been committed or discarded.
+    /// All records up to this one have been committed or rescued.
     completed: u64,
-    /// How often the sender has timed out or discarded changes, and the latest error.
+    /// How often the sender has timed out or been refused, and the latest error.
     failures: u64,
     error: Option<Error>,
 }
 
 impl Signals {
     pub fn new() -> Self {
-        Self { has_work: Notify::new(), progress: watch::Sender::default() }
+        Self { has_work: Notify::new(), progress: watch::Sender::default(), abandoned: Shutdown::new() }
     }
 }
 
-/// The errors that discarded changes and locks leave behind, for as long as the client has not stopped.
+/// The errors that rescued or failed changes leave behind, for as long as the client has not stopped.
 #[derive(Default)]
 pub struct Losses {
     /// The first error, which the exit status reports.
@@ -135,6 +141,11 @@ impl Vfs {
         local.log.appended()
     }
 
+    /// Has the log rescued instead of sent, from now on.
+    pub(crate) fn abandon_log(&self) {
+        self.signals.abandoned.cancel();
+    }
+
     /// Has the log sent up to a record without the usual delay.
     pub(crate) fn expedite(&self, local: &mut Local, sequence: u64) {
         local.log.expedite(sequence);
@@ -144,7 +155,7 @@ impl Vfs {
     /// Waits until the log has been committed up to the record that `choose` returns, if any. Cancel-safe.
     ///
     /// # Errors
-    /// `EIO` if the cluster is unreachable, or the error for which changes were discarded meanwhile.
+    /// `EIO` if the cluster is unreachable, or the error with which it refuses this client.
     pub(crate) async fn wait_for_log(&self, choose: impl FnOnce(&mut Local) -> Option<u64>) -> Result<()> {
         let (sequence, mut progress, failures) = {
             let mut local = self.local.lock();

@@ -36,7 +36,7 @@ pub struct Record {
 
 impl Record {
     /// Returns an upper bound on the bytes that vary in size, apart from names.
-    fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         match &self.body {
             Body::Write(update) => update.ranges.iter().map(|piece| piece.bytes.len()).sum(),
             Body::Change(Change::Create(Create { inode, .. })) => {
@@ -112,7 +112,7 @@ pub struct Queue {
     age: Option<Age>,
     /// The sequence number of the newest record.
     appended: u64,
-    /// All records up to this one have been committed or discarded.
+    /// All records up to this one have been committed or rescued.
     completed: u64,
     /// Somebody waits for the records up to this one.
     awaited: u64,
@@ -204,9 +204,9 @@ impl Queue {
         }
     }
 
-    /// Empties the log. Returns the unsent records.
-    pub fn discard(&mut self) -> VecDeque<Record> {
-        let empty = Self { appended: self.appended, completed: self.appended, ..Self::default() };
-        std::mem::replace(self, empty).unsent
+    /// Removes all unsent records. They count as uncommitted until they are [completed](Self::complete).
+    pub fn take_unsent(&mut self) -> VecDeque<Record> {
+        self.age = None;
+        std::mem::take(&mut self.unsent)
     }
 }

@@ -1,10 +1,10 @@
 //! The task that commits the change log, one request at a time.
 //!
 //! Each record has a position that the cluster counts too, so sending a record again is harmless, and the log outlasts an
-//! outage. It is discarded only if a change is rejected for good, the leases are revoked, or the session expires. The client
-//! then forgets all leases, starts a new epoch, and [stops](crate::fail_stop) if it has lost more than locks.
+//! outage. If a change is rejected, the leases are revoked or the session expires, the rest of the log is
+//! [replayed](super::replay).
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use rustix::io::Errno;
 use types::{Change, ErrorKind, LogPosition, Outcome};
 use wire::{ErrorCode, Failure, Requester};
 
-use super::NO_CHANGE;
 use super::queue::{Body, Record};
-use crate::fail_stop::locations_of;
-use crate::lease::Epoch;
+use super::replay::Replay;
+use super::{ABANDONED, NO_CHANGE};
+use crate::fail_stop::Cause;
 use crate::{Error, Vfs};
 
 /// A request is sent once no record has been added for this long. A program that makes one change after another would
@@ -26,18 +26,18 @@ const QUIET_TIME: Duration = Duration::from_millis(20);
 /// No record waits longer than this for the log to become quiet.
 const DELAY_MAX: Duration = Duration::from_millis(500);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+pub const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A record that is being sent.
-struct Outgoing {
-    record: Record,
+pub struct Outgoing {
+    pub record: Record,
     /// The blocks of a write, once they are stored.
-    staged: Option<StagedUpdate>,
+    pub staged: Option<StagedUpdate>,
 }
 
 impl Outgoing {
     /// Returns `None` for a write that has not been staged.
-    fn change(&self) -> Option<Change> {
+    pub fn change(&self) -> Option<Change> {
         match &self.record.body {
             Body::Change(change) => Some(change.clone()),
             Body::Write(_) => self.staged.as_ref().map(StagedUpdate::change),
@@ -53,15 +53,27 @@ struct Sender {
     batch: VecDeque<Outgoing>,
     /// Whether a request has carried records of `batch`, which fixes their positions.
     is_sent: bool,
+    replay: Option<Replay>,
 }
 
 impl Vfs {
     pub(crate) async fn send_log(self: Arc<Self>) {
         let shutdown = self.tasks.shutdown();
         let session = self.sessions.current();
-        let mut sender =
-            Sender { vfs: self, session, position: LogPosition::default(), batch: VecDeque::new(), is_sent: false };
-        shutdown.unless_cancelled(Box::pin(sender.run())).await;
+        let abandoned = self.signals.abandoned.clone();
+        let position = LogPosition::default();
+        let mut sender = Sender { vfs: self, session, position, batch: VecDeque::new(), is_sent: false, replay: None };
+        let work = async {
+            abandoned.unless_cancelled(Box::pin(sender.run())).await;
+            sender.rescue_everything().await;
+        };
+        shutdown.unless_cancelled(Box::pin(work)).await;
+    }
+
+    /// Wakes those who wait for the log, and fails them if there is an error.
+    pub(super) fn report_progress(&self, error: Option<Error>) {
+        let local = self.local.lock();
+        self.signals.progress.send_modify(|progress| progress.update(local.log.completed(), error));
     }
 }
 
@@ -78,13 +90,10 @@ impl Sender {
                 Ok(()) => {}
                 Err(error) if error.kind() == ErrorKind::Unavailable && error.code() != ErrorCode::LogFenced => {
                     tracing::warn!(%error, "cannot commit changes; retrying");
-                    self.report(Some(Errno::IO.into()));
+                    self.vfs.report_progress(Some(Errno::IO.into()));
                     self.vfs.clock.sleep(RETRY_DELAY).await;
                 }
-                Err(error) => {
-                    self.discard(error);
-                    self.start_epoch().await;
-                }
+                Err(error) => Box::pin(self.reintegrate(error)).await,
             }
         }
     }
@@ -210,70 +219,30 @@ impl Sender {
         if is_repaired { Ok(()) } else { Err(ClientError::Rejected { action: "commit changes", failure }) }
     }
 
-    fn report(&self, error: Option<Error>) {
-        let local = self.vfs.local.lock();
-        self.vfs.signals.progress.send_modify(|progress| progress.update(local.log.completed(), error));
+    /// Replays the rest of the log, and continues in a new epoch.
+    async fn reintegrate(&mut self, error: ClientError) {
+        tracing::warn!(%error, "the leases have ended; replaying the change log");
+        let replay = self.begin_replay();
+        let replay = self.replay.insert(replay);
+        replay.run(error.code() == ErrorCode::NoSession).await;
+        self.session = replay.session.clone();
+        self.position = replay.position;
+        self.replay = None;
     }
 
-    /// Drops the log and the leases, and everything cached that may reflect the dropped changes.
-    fn discard(&mut self, cause: ClientError) {
-        let vfs = &self.vfs;
-        let message = cause.to_string();
-        let is_revoked = [ErrorCode::LogFenced, ErrorCode::NoSession].contains(&cause.code());
-        let error = if is_revoked { Errno::IO.into() } else { Error::from(cause) };
-        // Writers lock their file before the log, and must not add to the log what follows a discarded write.
-        let files = vfs.open_files.lock();
-        let mut writes: Vec<_> = files.values().map(|file| (file, file.writes.lock())).collect();
-        let mut local = vfs.local.lock();
-        let records: Vec<_> = self.batch.drain(..).map(|sent| sent.record).chain(local.log.discard()).collect();
-        let changes = records.iter().filter(|record| !record.affected.is_empty()).count();
-        let affected: HashSet<_> = records.iter().flat_map(|record| record.affected.clone()).collect();
-        local.forget_leases();
-        if changes > 0 {
-            tracing::error!(changes, error = %message, "discarded changes that had not been synced");
-            local.losses.record(affected.iter().copied(), error);
-            vfs.discard_cached_data();
-        }
-        let mut buffered = Vec::new();
-        for (file, state) in writes.iter_mut().filter(|(file, _)| affected.contains(&file.lin)) {
-            buffered.extend(state.uncommitted_by().map(|writer| (file.lin, writer)));
-            vfs.fail_writes(state, error);
-            file.lose_locks();
-        }
-        vfs.stop(locations_of(&records, buffered), error, &message);
-        // These need no lease, and nothing else would repeat them. If they were all there was, they would only fail again.
-        for record in records.into_iter().filter(|_| is_revoked || changes > 0) {
-            if let Body::Change(Change::OpenHandle { .. } | Change::CloseHandle { .. } | Change::Unlock { .. }) =
-                record.body
-            {
-                local.log.push(Record { affected: Vec::new(), ..record }, vfs.clock.now());
-            }
-        }
-        let completed = local.log.completed();
-        vfs.signals.progress.send_modify(|progress| progress.update(completed, (changes > 0).then_some(error)));
+    fn begin_replay(&mut self) -> Replay {
+        let batch = std::mem::take(&mut self.batch);
+        Replay::new(Arc::clone(&self.vfs), self.session.clone(), self.position, batch, self.is_sent)
     }
 
-    /// Makes the cluster forget the leases too, in a new session if the old one has expired.
-    async fn start_epoch(&mut self) {
-        let vfs = &self.vfs;
-        let old_session = self.session.id();
-        let old_epoch = self.position.epoch;
-        let reset = |session: Session| async move {
-            let epoch = if session.id() == old_session { session.reset_leases(old_epoch).await? } else { 0 };
-            Ok((session, epoch))
-        };
+    /// Rescues the log instead of sending it, from now on.
+    async fn rescue_everything(&mut self) {
+        if let Some(mut interrupted) = self.replay.take() {
+            interrupted.give_up(Cause::new(ABANDONED));
+        }
         loop {
-            let started = vfs.moment();
-            match vfs.sessions.run(reset).await {
-                Ok((session, number)) => {
-                    vfs.local.lock().start_epoch(Epoch { session: session.id(), number }, started);
-                    self.session = session;
-                    self.position = LogPosition { epoch: number, index: 0 };
-                    return;
-                }
-                Err(error) => self.report(Some(error)),
-            }
-            vfs.clock.sleep(RETRY_DELAY).await;
+            self.begin_replay().give_up(Cause::new(ABANDONED));
+            self.vfs.signals.has_work.notified().await;
         }
     }
 }

@@ -54,11 +54,16 @@ pub struct Arguments {
     /// Fail a system call with EIO once the cluster has been unavailable for this long
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = timeout)]
     timeout: Duration,
+    /// Local directory for accepted changes that cannot be committed [default: /var/lib/holdfast-rescue for root, otherwise
+    /// ~/.local/state/holdfast/rescue]
+    #[arg(long, value_name = "DIRECTORY")]
+    rescue_dir: Option<PathBuf>,
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let Arguments { path, export, read_only, allow_other, suid, dev, sync, timeout } = arguments;
+    let Arguments { path, export, read_only, allow_other, suid, dev, sync, timeout, rescue_dir } = arguments;
     check_mount_point(&path)?;
+    let rescue_dir = rescue_directory(rescue_dir, &path)?;
     let strongest_lease = if sync || read_only { LeaseMode::Shared } else { LeaseMode::Exclusive };
     invocation.select_export(export)?;
     let mut signals = StopSignals::watch()?;
@@ -67,14 +72,14 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         () = signals.recv() => return Ok(()),
     };
     let mount_point = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
-    vfs.stop_after_loss(format!("{} on {}", mount_point.display(), this_process()));
+    vfs.stop_after_loss(format!("{} on {}", mount_point.display(), this_process()), rescue_dir.clone());
     let read_only = read_only || is_export_read_only;
     let allow_other = allow_other || rustix::process::geteuid().is_root();
     // `mount -a` recognizes a mounted line of fstab by its source, which names the context.
     let source = invocation.cluster.context.clone().unwrap_or_else(|| "holdfast".to_owned());
     let options = MountOptions { source, read_only, allow_other, suid, dev };
     let served = match Mount::new(Arc::clone(&vfs), &path, &options, &invocation.tasks) {
-        Ok(mount) => serve(mount, &path, &mut signals, &mut invocation.output).await,
+        Ok(mount) => serve(mount, &path, Some(&rescue_dir), &mut signals, &mut invocation.output).await,
         Err(error) => Err(error.into()),
     };
     let flushed = tokio::select! {
@@ -91,6 +96,26 @@ fn check_mount_point(path: &Path) -> Result<(), CliError> {
     }
     let advice = format!("the directory does not exist; create it with `mkdir -p {}`", path.display());
     Err(CliError::local("mount on", path, std::io::Error::new(std::io::ErrorKind::NotFound, advice)))
+}
+
+/// Returns the absolute path of the rescue directory, which need not exist yet.
+fn rescue_directory(chosen: Option<PathBuf>, mount_point: &Path) -> Result<PathBuf, CliError> {
+    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let directory = match chosen {
+        Some(directory) => directory,
+        None if rustix::process::geteuid().is_root() => PathBuf::from("/var/lib/holdfast-rescue"),
+        None => variable("XDG_STATE_HOME")
+            .or_else(|| variable("HOME").map(|home| home.join(".local/state")))
+            .ok_or_else(|| CliError::usage("$HOME is not set: specify --rescue-dir"))?
+            .join("holdfast/rescue"),
+    };
+    let directory = std::path::absolute(&directory).unwrap_or(directory);
+    if std::path::absolute(mount_point).is_ok_and(|mount_point| directory.starts_with(mount_point)) {
+        return Err(CliError::usage("the rescue directory must be outside the mount: specify --rescue-dir"));
+    }
+    vfs::check_rescue_directory(&directory)
+        .map_err(|source| CliError::local("use the rescue directory", &directory, source))?;
+    Ok(directory)
 }
 
 /// Returns the file system, and whether the selected export is read-only.
@@ -150,11 +175,18 @@ async fn discover_nodes(client: &Client, context: &ClusterOptions, cluster: &str
 pub async fn serve(
     mut mount: Mount,
     path: &Path,
+    rescue_dir: Option<&Path>,
     signals: &mut StopSignals,
     output: &mut Output,
 ) -> Result<(), CliError> {
+    let mut text = format!("mounted {}", path.display());
+    let mut value = json!({ "mounted": path.to_string_lossy() });
+    if let Some(directory) = rescue_dir {
+        text = format!("{text}\nchanges that cannot be committed go to {}", directory.display());
+        value = json!({ "mounted": path.to_string_lossy(), "rescue_directory": directory.to_string_lossy() });
+    }
     // A closed standard output is no reason to unmount.
-    let _ = output.summary(format_args!("mounted {}", path.display()), &json!({ "mounted": path.to_string_lossy() }));
+    let _ = output.summary(text, &value);
     let _ = output.flush();
     tokio::select! {
         result = mount.unmounted() => result?,

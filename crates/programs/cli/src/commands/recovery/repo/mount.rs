@@ -32,6 +32,6 @@ impl Arguments {
             () = signals.recv() => return Ok(()),
         };
         let mount = Mount::backups(repository, backups, &path, allow_other, &invocation.tasks)?;
-        serve(mount, &path, &mut signals, &mut invocation.output).await
+        serve(mount, &path, None, &mut signals, &mut invocation.output).await
     }
 }
