@@ -155,7 +155,7 @@ fn client_that_lost_its_lock_cannot_write() {
         write('a/source', os.urandom(1 << 17))
         source = os.open('a/source', os.O_RDONLY)
         # Whether the change itself finds the session expired depends on what the mount has cached, so it is repeated.
-        # A write that is accepted and then discarded stops its mount.
+        # A write that is accepted and then rescued stops its mount.
         changes = [overwrite, overwrite, overwrite, extend, truncate, clone]
         for number, (mount, change) in enumerate(zip('cdeaaa', changes)):
             stale, current = f'{mount}/{number}', f'b/{number}'
@@ -175,6 +175,7 @@ fn client_that_lost_its_lock_cannot_write() {
             fails(errno.EIO, os.ftruncate, first, 3)
             if overwrite in accepted:
                 fails(errno.EROFS, open, stale, 'ab')
+                assert read(rescued(mount, number)) == b'stale'
                 assert read(stale) == b'current', (number, read(stale)[:20])
                 continue
             with open(stale, 'ab') as reopened:
@@ -182,6 +183,39 @@ fn client_that_lost_its_lock_cannot_write() {
             assert read(stale) == b'current!', (number, read(stale)[:20])
         ",
     );
+}
+
+#[test]
+fn expired_session_costs_only_its_locks() {
+    let Some(mut fixture) = Fixture::configured(1, "[sessions]\nlease_seconds = 3", &["a", "b"]) else { return };
+    let node = fixture.cluster.node(1).pid().unwrap();
+    fixture.python(&format!(
+        "
+        data = random.randbytes(6000)
+        locked, waiting = os.open('a/lock', os.O_RDWR | os.O_CREAT), os.open('b/lock', os.O_RDWR)
+        fcntl.flock(locked, fcntl.LOCK_EX)
+        shell('holdfast fs mkdir /d')
+        os.mkdir('a/d/own')
+        write('a/d/own/part', data)
+        fsync('a')
+        def rest():
+            os.mkdir('a/d/own/new')
+            for name in 'xyz':
+                write('a/d/own/new/' + name, data)
+        leave_unsent({node}, 'a', lambda: os.rename('a/d/own/part', 'a/d/own/whole'), rest)
+        try:
+            fcntl.flock(waiting, fcntl.LOCK_EX)
+        finally:
+            signal_mount('a', signal.SIGCONT)
+        fsync('a')
+        fails(errno.EIO, os.write, locked, b'stale')
+        write('a/d/own/later', data)
+        fsync('a')
+        assert sorted(os.listdir('b/d/own')) == ['later', 'new', 'whole']
+        assert all(read('b/d/own/' + name) == data for name in ['later', 'whole', 'new/x', 'new/y', 'new/z'])
+        assert not os.path.exists('a.rescue')
+        "
+    ));
 }
 
 #[test]

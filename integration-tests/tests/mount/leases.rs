@@ -113,62 +113,102 @@ fn lock_from_before_the_lease_is_respected() {
     );
 }
 
+/// `a` has only conflicts and continues. `c` has changes that cannot be applied, and stops.
 #[test]
-fn revoked_holder_stops_and_reports_its_lost_changes() {
+fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
     let Some(mut fixture) = Fixture::configured(1, PROMPT_ALERTS, &[]) else { return };
     let webhook = Webhook::subscribe(&fixture.cluster.cli(1), "hook");
     let log = std::fs::File::create(fixture.cluster.path("log")).unwrap();
-    fixture.mount_logging_to("a", &[], log.into());
+    fixture.mount_logging_to("c", &[], log.into());
+    fixture.shell("holdfast fs mkdir /d /e");
+    fixture.mount("a", &[]);
     fixture.mount("b", &[]);
     let node = fixture.cluster.node(1).pid().unwrap();
     fixture.python(&format!(
         "
-        os.mkdir('a/d')
-        write('a/d/good', b'good')
-        write('a/d/temporary', b'')
-        os.mkdir('a/old')
-        write('a/old/file', b'original')
-        other = os.open('a/old/file', os.O_RDWR)
-        fsync('a/d')
-        # With the node stopped, the first change occupies the log's only request, and the write stays behind it.
-        os.kill({node}, signal.SIGSTOP)
+        data = random.randbytes(6000)
+        os.mkdir('a/d/own')
+        os.mkdir('c/e/own')
+        os.mkdir('c/e/own/gone')
+        a, c = 'a/d/own/', 'c/e/own/'
+        for path in [a + name for name in ['open', 'patched', 'changed', 'unwanted', 'target']] + [c + 'original', c + 'gone/ann']:
+            write(path, b'old')
+        os.chown(c + 'gone/ann', 1000, 1000)
+        write(c + 'gone/ann', b'old')
+        other = os.open(c + 'original', os.O_RDWR)
+        still_open, patched = os.open(a + 'open', os.O_RDWR), os.open(a + 'patched', os.O_RDWR)
+        fsync('a')
+        fsync('c')
+        def first():
+            os.mkdir(a + 'first')
+            os.utime(c + 'original')
+        def rest():
+            write(a + 'first/large', data)
+            write(a + 'part', b'ours')
+            os.rename(a + 'part', a + 'target')
+            write(a + 'both', b'ours')
+            os.pwrite(patched, b'O', 0)
+            os.close(patched)
+            os.ftruncate(still_open, 0)
+            os.write(still_open, b'ours')
+            os.unlink(a + 'changed')
+            os.unlink(a + 'unwanted')
+            write(c + 'gone/copy', b'old')
+            write(c + 'gone/ann', b'private')
+            os.unlink(c + 'original')
+            write(c + 'unaffected', b'arrives')
+        def interfere():
+            for name in ['open', 'patched', 'changed', 'target', 'both']:
+                write('b/d/own/' + name, b'theirs')
+        leave_unsent({node}, 'ac', first, rest)
         try:
-            os.utime('a/d/good')
-            time.sleep(0.2)
-            os.rename('a/d/temporary', 'a/d/renamed')
-            signal_mount('a', signal.SIGSTOP)
-        finally:
-            os.kill({node}, signal.SIGCONT)
-        try:
-            write('b/d/good', b'newer')
+            in_parallel(interfere, lambda: (os.unlink('b/e/own/gone/ann'), os.rmdir('b/e/own/gone')))
+            fsync('b')
         finally:
             signal_mount('a', signal.SIGCONT)
-        # The mount may not know of the revocation yet.
-        fails(errno.EROFS, os.unlink, 'a/old/file')
-        for path in ['a', 'a/d', 'a/d/temporary'] * 2:
+            signal_mount('c', signal.SIGCONT)
+
+        fsync('a')
+        fails(errno.EIO, os.close, still_open)
+        write(a + 'later', b'later')
+        fsync('a')
+        files = [name for name in os.listdir('b/d/own') if name != 'first']
+        found = sorted((name.split('-')[0], read('b/d/own/' + name)) for name in files)
+        assert found == [
+            ('both', b'theirs'), ('both.conflict', b'ours'), ('changed', b'theirs'), ('later', b'later'),
+            ('open', b'theirs'), ('open.conflict', b'ours'), ('patched', b'theirs'), ('patched.conflict', b'Oheirs'),
+            ('target', b'theirs'), ('target.conflict', b'ours'),
+        ], found
+        assert read('b/d/own/first/large') == data
+
+        for path in ['c', c, c + 'unaffected'] * 2:
             fails(errno.EIO, fsync, path)
-        assert sorted(os.listdir('a/d')) == ['good', 'temporary']
         for change in [
-            (os.rename, 'a/d/temporary', 'a/d/good'), (os.link, 'a/d/temporary', 'a/d/link'), (os.mkdir, 'a/new'),
-            (write, 'a/d/later', b''), (os.open, 'a/old/file', os.O_WRONLY), (os.chmod, 'a/old', 0o700),
-            (os.write, other, b'x'), (os.ftruncate, other, 0), (os.posix_fallocate, other, 0, 4096),
-            (os.setxattr, other, 'user.name', b''),
+            (os.unlink, c + 'original'), (os.rename, c + 'unaffected', c + 'original'), (os.mkdir, 'c/new'),
+            (os.link, c + 'original', c + 'link'), (write, c + 'later', b''), (os.open, c + 'original', os.O_WRONLY),
+            (os.chmod, c, 0o700), (os.write, other, b'x'), (os.ftruncate, other, 0),
+            (os.posix_fallocate, other, 0, 4096), (os.setxattr, other, 'user.name', b''),
         ]:
             fails(errno.EROFS, *change)
         fcntl.flock(other, fcntl.LOCK_EX)
         fcntl.flock(other, fcntl.LOCK_UN)
-        assert (read('a/d/good'), read('a/old/file')) == (b'newer', b'original')
+        assert (read('b/e/own/original'), read('b/e/own/unaffected')) == (b'old', b'arrives')
+        assert read(rescued('c', 'e/own/gone/copy')) == b'old'
+        private = rescued('c', 'e/own/gone/ann')
+        assert (read(private), os.stat(private).st_uid, os.stat(private).st_mode & 0o77) == (b'private', 1000, 0)
         "
     ));
-    unmount(fixture.cluster.path("a"), UnmountFlags::empty()).unwrap();
-    assert!(!fixture.mounts[0].1.wait().unwrap().success());
+    for (index, name, succeeds) in [(0, "c", false), (1, "a", true)] {
+        unmount(fixture.cluster.path(name), UnmountFlags::empty()).unwrap();
+        assert_eq!(fixture.mounts[index].1.wait().unwrap().success(), succeeds, "{name}");
+    }
     webhook.wait_for("firing", "changes_lost");
-    fixture.mount("a", &[]);
     fixture.shell(
-        "echo later > a/d/later; sync a/d/later
+        "grep -F '\"/e/own/original\": remove it' c.rescue/*/CHANGES.txt; fails test -e a.rescue
         holdfast status > status || true
-        for name in \"$PWD/a on \" /d/renamed /d/temporary; do grep -F \"$name\" log; grep -F \"$name\" status; done
-        holdfast status --dismiss changes_lost; holdfast status > status || true; fails grep /d/renamed status",
+        for name in \"$PWD/c on \" $PWD/c.rescue /e/own/gone/copy; do grep -F \"$name\" log; grep -F \"$name\" status; done
+        for name in \"$PWD/a on \" /d/own/both.conflict- /d/own/changed; do grep -F \"$name\" status; done
+        holdfast status --dismiss changes_lost; holdfast status > status || true; fails grep /e/own status",
     );
 }
 

@@ -21,7 +21,7 @@ use testkit::cluster::Cluster;
 
 /// Helpers for the Python snippets.
 const PYTHON_PRELUDE: &str = "
-import ctypes, errno, fcntl, json, mmap, os, random, signal, sqlite3, struct, subprocess, threading, time, urllib.request
+import ctypes, errno, fcntl, glob, json, mmap, os, random, signal, sqlite3, struct, subprocess, threading, time, urllib.request
 def fails(code, call, *arguments):
     try:
         call(*arguments)
@@ -45,6 +45,20 @@ def shell(script):
     return subprocess.run(['bash', '-euo', 'pipefail', '-c', script], check=True, stdout=subprocess.PIPE).stdout
 def signal_mount(name, number):
     os.kill(int(os.environ['PID_' + name]), number)
+def leave_unsent(node, mounts, first, rest):
+    # With the node stopped, the first changes occupy each log's only request, and the rest stay behind them.
+    os.kill(node, signal.SIGSTOP)
+    try:
+        first()
+        time.sleep(0.1)
+        rest()
+        for name in mounts:
+            signal_mount(name, signal.SIGSTOP)
+    finally:
+        os.kill(node, signal.SIGCONT)
+def rescued(mount, path):
+    eventually(lambda: any(os.path.exists(f'{top}/files/{path}') and os.path.exists(f'{top}/CHANGES.txt') for top in glob.glob(f'{mount}.rescue/*')))
+    return glob.glob(f'{mount}.rescue/*/files/{path}')[0]
 def eventually(condition):
     deadline = time.monotonic() + 90
     while not condition():
@@ -110,6 +124,7 @@ impl Fixture {
     fn mount_logging_to(&mut self, name: &'static str, options: &[&str], log: Stdio) {
         fs::create_dir_all(self.cluster.path(name)).unwrap();
         let mut command = self.cluster.cli_without_cluster().command("mount");
+        command.arg("--rescue-dir").arg(self.cluster.path(&format!("{name}.rescue")));
         command.args(options).arg(self.cluster.path(name));
         let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
         let mut line = String::new();

@@ -40,7 +40,7 @@ pub struct Stat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
     revision: Revision,
-    /// How often the client has discarded changes, which leaves the revision as it was.
+    /// How often a change that the client had cached has failed to commit, which leaves the revision as it was.
     discards: u64,
 }
 

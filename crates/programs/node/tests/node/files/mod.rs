@@ -6,6 +6,7 @@ mod kinds;
 mod leases;
 mod overwriting;
 mod quotas;
+mod rescue;
 mod sessions;
 mod snapshots;
 mod updates;
