@@ -66,6 +66,9 @@ pub struct SessionLeases {
     pub reserved: Vec<(u64, u64)>,
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub allowance: AllowanceRow,
+    /// Set from the resumption of its log until the first change that is not replayed.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub replay: Option<ReplayRow>,
 }
 
 /// What a session has been promised. The default is no allowance.
@@ -94,6 +97,15 @@ pub struct AllowanceRow {
 pub struct QuotaShare {
     pub reservation: Reservation,
     pub left: AccountUsage,
+}
+
+/// The revisions that a session which replays its log has accounted for. Any other is a conflicting change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplayRow {
+    /// The revision at which its leases ended.
+    pub since: Revision,
+    /// The revisions of its replayed changes, as sorted, half-open ranges.
+    pub own: Vec<(u64, u64)>,
 }
 
 /// The cluster's lease counters.
