@@ -97,8 +97,9 @@ impl Connection {
     /// Calls a method of the data path, over a [`data`] connection if one is available and otherwise over gRPC. The caller
     /// must set a timeout.
     pub async fn call<M: data::Method>(&self, request: M) -> Result<Response<M::Response>, Status> {
-        if let Some(pool) = self.data.as_ref().filter(|_| request.encoded_len() <= data::BODY_LENGTH_MAX)
-            && let Some(connection) = pool.take().await
+        let length = request.encoded_len();
+        if let Some(pool) = self.data.as_ref().filter(|_| length <= data::BODY_LENGTH_MAX)
+            && let Some(connection) = pool.take(length).await
         {
             return connection.call(request).await.map(Response::new);
         }

@@ -19,6 +19,7 @@ use wire::{ErrorCode, InvalidMessage, v1};
 use crate::blocks::publish::Unpublished;
 use crate::connection::placement::is_stale_placement;
 use crate::connection::router::TimeoutClass;
+use crate::connection::uploads::UploadSize;
 use crate::session::block_ids::{ReportMark, Reserved};
 use crate::{ClientError, PlacementKey, Session};
 
@@ -110,12 +111,22 @@ impl Session {
         first: u32,
     ) -> Result<Vec<(usize, Unpublished)>, ClientError> {
         let (indices, blocks): (Vec<_>, Vec<_>) = blocks.into_iter().unzip();
+        let size = UploadSize {
+            plain: blocks.iter().map(|block: &EncodedBlock| u64::from(block.length)).sum(),
+            sent: blocks.iter().map(|block| block.stored.len() as u64).sum(),
+        };
+        // Before the retry timeout starts.
+        let mut upload = self.client().router().uploads.admit(size).await;
         let mut batch = PutBatch { session: self, blocks, to: None };
         let mut refusals = 0;
         let mut retries = self.client().router().retries(PUT);
         loop {
-            match batch.send_with_fallback(first.saturating_add(retries.number())).await {
-                Ok(acknowledged) => return Ok(indices.into_iter().zip(batch.accepted(acknowledged)).collect()),
+            let response = batch.send_with_fallback(first.saturating_add(retries.number())).await;
+            match response.inspect_err(|_| upload.fail()) {
+                Ok(acknowledged) => {
+                    upload.finish(indices.len());
+                    return Ok(indices.into_iter().zip(batch.accepted(acknowledged)).collect());
+                }
                 // The placement map is stale. The retry refreshes it and assigns new block IDs.
                 Err(error) if matches!(&error, ClientError::Rejected { failure, .. } if is_stale_placement(failure)) => {
                     retries.retry_after(error).await?;

@@ -3,6 +3,7 @@
 pub(crate) mod background;
 pub(crate) mod placement;
 pub(crate) mod router;
+pub(crate) mod uploads;
 mod watchdog;
 
 use std::sync::{Arc, OnceLock};

@@ -22,6 +22,7 @@ use tracing::debug;
 use wire::{ConnectError, Connection, Endpoint, ErrorCode, Failure, RequestId, Requester};
 
 use crate::ClientError;
+use crate::connection::uploads::Uploads;
 use crate::connection::watchdog::Watchdog;
 
 /// The initial backoff. It doubles up to the duration of a leader election.
@@ -38,8 +39,8 @@ const TRANSFER_MAX: Duration = Duration::from_secs(60);
 /// Allows a node to probe a site and have all other nodes do the same.
 const LONG_MAX: Duration = Duration::from_secs(180);
 
-/// How often a request is repeated while another client drains its change log. A node waits 12 seconds each time, and the
-/// cluster revokes a lease after a minute at most.
+/// How often a request is repeated while another client's lease is recalled. A node waits 13 seconds each time, which is
+/// enough unless the leader changes.
 const LEASE_WAITS_MAX: u32 = 10;
 /// How long blocks take the detour through the current node after a direct transfer has failed.
 const DETOUR: Duration = Duration::from_secs(60);
@@ -99,6 +100,7 @@ pub struct Router {
     /// The state of direct transfers, by the index of the endpoint.
     direct: Mutex<BTreeMap<usize, Direct>>,
     watchdog: Watchdog,
+    pub uploads: Uploads,
     /// Applies to requests that are made outside any [`Requester::scope`].
     pub requester: OnceLock<Requester>,
     /// The session whose leases the reads do not recall.
@@ -126,6 +128,7 @@ impl Router {
     pub fn new(endpoints: Vec<Endpoint>, limits: Limits, clock: Clock, seed: Seed) -> Self {
         let current = Mutex::new(Current { failovers: Failovers(0), endpoint: 0, connection: None });
         let watchdog = Watchdog::new(clock.clone());
+        let uploads = Uploads::new(clock.clone());
         let endpoints = Mutex::new(Arc::new(endpoints));
         Self {
             endpoints,
@@ -135,6 +138,7 @@ impl Router {
             current,
             direct: Mutex::default(),
             watchdog,
+            uploads,
             requester: OnceLock::new(),
             reading_session: Mutex::default(),
             on_warning: OnceLock::new(),
@@ -354,7 +358,8 @@ impl Router {
             };
             tokio::select! {
                 biased;
-                response = self.clock.timeout(limit, exchange) => response.map_err(|_| limit),
+                response = exchange => Ok(response),
+                waited = self.time_out(limit) => Err(waited),
                 // Long requests are too expensive to repeat on suspicion, and some must not be repeated.
                 () = self.leave_if_unresponsive(endpoint), if class != TimeoutClass::Long => {
                     Err(Duration::from_secs((self.clock.now() - started).as_secs()))
@@ -366,6 +371,15 @@ impl Router {
             let endpoint = self.endpoints().get(endpoint).map(Endpoint::name).unwrap_or_default();
             Err(ClientError::Timeout { action, endpoint, limit })
         })
+    }
+
+    /// Completes when an attempt has timed out, and returns after how long. On a slow link, any request may be queued behind
+    /// the uploads in flight, so it gets their time too.
+    async fn time_out(&self, limit: Duration) -> Duration {
+        self.clock.sleep(limit).await;
+        let grace = self.uploads.grace();
+        self.clock.sleep(grace).await;
+        limit + grace
     }
 
     fn pass_warnings(&self, metadata: &MetadataMap) {
@@ -386,7 +400,8 @@ impl Router {
         let exchange = Requester::scope_of(self.current_requester(), async { send(connection).await });
         let response = tokio::select! {
             biased;
-            response = self.clock.timeout(self.limits.transfer, exchange) => response.ok(),
+            response = exchange => Some(response),
+            _ = self.time_out(self.limits.transfer) => None,
             _ = self.watchdog.watch(&endpoints, endpoint) => None,
         };
         let response = response.map(|response| response.map(Response::into_inner).map_err(Failure::from));
@@ -546,6 +561,7 @@ mod tests {
     use types::{ErrorKind, OperationError, PgId, PgVersion};
 
     use super::*;
+    use crate::connection::uploads::UploadSize;
 
     const LIMITS: Limits = Limits {
         retry_timeout: Duration::from_secs(10),
@@ -608,6 +624,22 @@ mod tests {
         };
         assert_eq!(router.call("query", send).await.unwrap(), "response");
         assert_eq!(router.current.lock().endpoint, 1, "the router failed over");
+    }
+
+    #[tokio::test]
+    async fn uploads_in_flight_extend_the_timeout() {
+        let hung = Hung::new(&["a"]);
+        let router = hung.router(&["a"], Duration::ZERO);
+        let slow = |_| async {
+            Clock::real().sleep(LIMITS.call * 3).await;
+            Ok::<_, Status>(Response::new(()))
+        };
+        let upload = router.uploads.start(UploadSize { plain: 4 << 20, sent: 4 << 20 });
+        router.call("renew", slow).await.unwrap();
+        drop(upload);
+        let sent = AtomicU32::new(0);
+        let error = router.call("renew", |_| never(&sent)).await.unwrap_err();
+        assert!(matches!(error, ClientError::Timeout { limit, .. } if limit == LIMITS.call), "{error}");
     }
 
     #[tokio::test]

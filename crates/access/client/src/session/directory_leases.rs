@@ -3,9 +3,11 @@
 //! These requests bypass the session's sequence window and request limit. Those can be exhausted by changes that wait for
 //! another client's lease, while that client waits for this one's log.
 
+use prost::Message as _;
 use types::{Change, FileOwner, Headroom, Lin, LogPosition, Recall, SessionId, Timestamp};
 use wire::{Connection, ErrorCode, InvalidMessage, v1};
 
+use crate::connection::uploads::UploadSize;
 use crate::error::check_count;
 use crate::{ChangeResult, Client, ClientError, Session};
 
@@ -45,7 +47,10 @@ impl Session {
             async move { to.call(request).await }
         };
         let sent = self.shared.lease.now();
+        let length = request.encoded_len() as u64;
+        let upload = self.client().router().uploads.start(UploadSize { plain: length, sent: length });
         let response = self.client().router().call(action, send).await.map_err(|error| self.or_expired(error))?;
+        upload.finish(0);
         let results = response.results.into_iter().map(ChangeResult::try_from);
         let results = results.collect::<Result<Vec<_>, _>>().map_err(invalid)?;
         let rejected = results.iter().position(Result::is_err);

@@ -27,7 +27,8 @@ use crate::{Client, ClientError};
 
 /// The maximum number of changes per request; a fraction of the result window, so that requests can overlap.
 pub const CHANGES_MAX: usize = 256;
-const REQUESTS_IN_FLIGHT: usize = 4;
+/// The leader commits concurrent requests together, so this bounds how many single changes share a commit.
+const REQUESTS_IN_FLIGHT: usize = 16;
 /// The number of results that the cluster caches per session, which bounds the span of sequence numbers in flight.
 const WINDOW: u64 = 1024;
 

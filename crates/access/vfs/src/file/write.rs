@@ -237,7 +237,10 @@ impl Vfs {
     }
 
     fn must_wait(&self, state: &WriteState) -> bool {
-        let is_over_budget = self.dirty_bytes.load(Ordering::Relaxed) > DIRTY_BYTES_MAX && !state.expects_more;
+        // A buffer may always fill while none of its file is in flight, so that it is cut at content-defined boundaries.
+        let window = if state.in_flight.is_empty() { usize::MAX } else { self.client.upload_window() };
+        let budget = DIRTY_BYTES_MAX.min(window);
+        let is_over_budget = self.dirty_bytes.load(Ordering::Relaxed) > budget && !state.expects_more;
         state.in_flight.len() >= BATCHES_IN_FLIGHT_MAX || is_over_budget
     }
 

@@ -155,7 +155,9 @@ impl Vfs {
         if bytes == 0 {
             return;
         }
-        let is_small = bytes <= LOGGED_BYTES_MAX && state.buffer.range_count() <= LOGGED_RANGES_MAX;
+        // On a slow link, one large record would make the log too long to drain for a recall.
+        let logged_max = LOGGED_BYTES_MAX.min(self.client.upload_window() / 2);
+        let is_small = bytes <= logged_max && state.buffer.range_count() <= LOGGED_RANGES_MAX;
         let mut update = FileUpdate {
             lin: file.lin,
             // Without it, a small update travels in its commit, which then is all that a sync waits for.

@@ -116,6 +116,7 @@ impl Vfs {
         affected: Vec<Lin>,
     ) {
         affected.iter().for_each(|lin| self.attributes.invalidate(*lin));
+        local.log.set_window(self.client.upload_window());
         let was_idle = local.log.age().is_none();
         let record = Record { sequence: 0, body, time, requester, affected };
         // A create that absorbs a later change happens at the time of that change.

@@ -10,9 +10,11 @@ use wire::Requester;
 /// The most records and bytes in one request.
 const BATCH_RECORDS_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 3 << 20;
-/// Above this many uncommitted records or bytes, new changes wait. The bounds keep a recall well within its deadline.
+/// Above this many uncommitted records or bytes, new changes wait, however fast the link is.
 const RECORDS_MAX: u64 = 4096;
 const BYTES_MAX: usize = 16 << 20;
+/// About what a record takes in a request, apart from its data.
+const RECORD_OVERHEAD_BYTES: usize = 192;
 
 /// The content of a record.
 #[derive(Clone, Debug)]
@@ -118,6 +120,8 @@ pub struct Queue {
     awaited: u64,
     /// The bytes of all uncommitted records.
     bytes: usize,
+    /// How many bytes can be sent well within the deadline of a recall, once that is known.
+    window: Option<usize>,
     /// The newest uncommitted record that affects each inode.
     pending: HashMap<Lin, u64>,
 }
@@ -141,8 +145,20 @@ impl Queue {
         self.pending.is_empty()
     }
 
-    pub const fn is_full(&self) -> bool {
-        self.appended - self.completed >= RECORDS_MAX || self.bytes >= BYTES_MAX
+    /// Returns the bytes of data in all uncommitted records.
+    pub const fn uncommitted_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Bounds the log by the time to drain it; see [`client::Client::upload_window`].
+    pub const fn set_window(&mut self, bytes: usize) {
+        self.window = Some(bytes);
+    }
+
+    pub fn is_full(&self) -> bool {
+        let records = self.appended - self.completed;
+        let to_send = self.bytes + records as usize * RECORD_OVERHEAD_BYTES;
+        records >= RECORDS_MAX || self.bytes >= BYTES_MAX || self.window.is_some_and(|window| to_send >= window)
     }
 
     /// Returns whether a request should be sent without waiting for more records.

@@ -62,6 +62,20 @@ fn create_absorbs_only_a_first_small_write_at_the_start() {
 }
 
 #[test]
+fn window_bounds_both_data_and_records() {
+    let fitting = |next: fn() -> Record| {
+        let mut queue = Queue::default();
+        queue.set_window(96_000);
+        while !queue.is_full() {
+            queue.push(next(), Clock::real().now());
+        }
+        queue.appended()
+    };
+    assert_eq!(fitting(|| write(0, vec![0; 10_000])), 10);
+    assert_eq!(fitting(create_file), 500);
+}
+
+#[test]
 fn attribute_changes_combine_unless_one_truncates() {
     let chown = set_attributes(AttributeChanges { uid: Some(7), ..AttributeChanges::default() });
     let truncate = set_attributes(AttributeChanges { size: Some(0), ..AttributeChanges::default() });

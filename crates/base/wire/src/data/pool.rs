@@ -27,6 +27,8 @@ use crate::{ClientTls, MESSAGE_LENGTH_MAX};
 const CONNECTIONS_MAX: usize = 16;
 /// A handshake pays off only if more calls follow, so this many use gRPC before each new connection.
 const MISSES_MAX: u32 = 3;
+/// A request of this many bytes gets a connection at once. On a slow link it would hold up the pings and calls of the gRPC channel.
+const LONG_REQUEST: usize = 256 << 10;
 /// Short, because the call can use gRPC instead.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A peer that does not accept data connections delays one call in this time.
@@ -74,12 +76,13 @@ impl Pool {
         Self { address, tls, connector: OnceLock::new(), in_use, state: Mutex::default(), clock: Clock::real() }
     }
 
-    /// Returns an idle or a new connection, or `None` if the call should use gRPC. That also reports an unreachable peer.
-    pub async fn take(&self) -> Option<Reserved<'_>> {
+    /// Returns an idle or a new connection for a request of `length` bytes, or `None` if the call should use gRPC. That also
+    /// reports an unreachable peer.
+    pub async fn take(&self, length: usize) -> Option<Reserved<'_>> {
         let permit = self.in_use.try_acquire().ok()?;
         let stream = match self.take_idle() {
             Some(stream) => stream,
-            None if self.should_connect() => Box::pin(self.connect()).await?,
+            None if self.should_connect(length) => Box::pin(self.connect()).await?,
             None => return None,
         };
         Some(Reserved { pool: self, stream, _permit: permit })
@@ -94,10 +97,10 @@ impl Pool {
         streams.find_map(|mut stream| stream.read_u8().now_or_never().is_none().then_some(stream))
     }
 
-    fn should_connect(&self) -> bool {
+    fn should_connect(&self, length: usize) -> bool {
         let mut state = self.state.lock();
         state.misses = (state.misses + 1) % (MISSES_MAX + 1);
-        state.misses == 0 && state.connect_after.is_none_or(|time| time <= self.clock.now())
+        (state.misses == 0 || length >= LONG_REQUEST) && state.connect_after.is_none_or(|time| time <= self.clock.now())
     }
 
     async fn connect(&self) -> Option<Stream> {
