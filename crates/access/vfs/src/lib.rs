@@ -28,6 +28,7 @@ mod log;
 mod namespace;
 mod node;
 mod session;
+mod unmount;
 mod xattr;
 
 use std::collections::HashMap;
@@ -47,6 +48,7 @@ pub use error::{Error, Result};
 pub use file::{Fallocate, FileHandle, OpenMode, WriteMode};
 pub use namespace::{Creator, NewFile, Renamed};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};
+pub use unmount::Backlog;
 pub use wire::Requester;
 
 use crate::access::AccessTracker;

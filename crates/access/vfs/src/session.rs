@@ -64,8 +64,8 @@ impl Sessions {
     async fn replace(&self, expired: &Session) -> Result<Session> {
         if !self.is_replaceable.load(Ordering::SeqCst) {
             self.begin_close();
+            return Err(Errno::NOTCONN.into());
         }
-        self.ensure_open()?;
         let new = expired.client().open_session(&self.label).await?;
         let mut current = self.current.lock();
         if current.id() == expired.id() {
@@ -76,7 +76,7 @@ impl Sessions {
         Ok(current.clone())
     }
 
-    /// Makes [`Self::ensure_open`] fail from now on.
+    /// Makes [`Self::ensure_open`] fail from now on. An expired session is still replaced, for the changes that remain.
     pub fn begin_close(&self) {
         self.closing.store(true, Ordering::SeqCst);
     }
@@ -87,6 +87,7 @@ impl Sessions {
     }
 
     pub async fn close(&self) -> Result<()> {
+        self.is_replaceable.store(false, Ordering::SeqCst);
         Ok(self.current().close().await?)
     }
 }

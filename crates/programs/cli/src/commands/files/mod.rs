@@ -4,3 +4,4 @@ pub mod fs;
 pub mod mount;
 pub mod placement;
 pub mod quota;
+mod unmount;

@@ -13,6 +13,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use types::LeaseMode;
 use vfs::Vfs;
 
+use super::unmount::Unmount;
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -77,11 +78,9 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         Ok(mount) => serve(mount, &path, &mut signals, &mut invocation.output).await,
         Err(error) => Err(error.into()),
     };
-    let flushed = tokio::select! {
-        result = Box::pin(vfs.shutdown()) => result.map_err(|error| std::io::Error::from(error.0)),
-        () = signals.recv() => Err(std::io::ErrorKind::Interrupted.into()),
-    };
-    served.and(flushed.map_err(|source| CliError::local("commit all changes and close the session of", &path, source)))
+    let unmount = Unmount { vfs: &vfs, path: &path, timeout, format: invocation.output.format() };
+    let flushed = Box::pin(unmount.finish(&mut signals)).await;
+    served.and(flushed)
 }
 
 /// Does not create the directory, so that a mistyped path leaves nothing behind.
@@ -164,16 +163,39 @@ pub async fn serve(
 }
 
 /// The signals that end a mount.
-pub struct StopSignals([Signal; 3]);
+pub struct StopSignals {
+    interrupt: Signal,
+    terminate: Signal,
+    hangup: Signal,
+    /// How many signals have arrived. Hangups do not count: a terminal that closes sends several, and nobody is asking to hurry.
+    requests: u32,
+}
 
 impl StopSignals {
     pub fn watch() -> Result<Self, CliError> {
         let watch = |kind| signal(kind).map_err(|source| CliError::Start { source });
-        Ok(Self([watch(SignalKind::interrupt())?, watch(SignalKind::terminate())?, watch(SignalKind::hangup())?]))
+        Ok(Self {
+            interrupt: watch(SignalKind::interrupt())?,
+            terminate: watch(SignalKind::terminate())?,
+            hangup: watch(SignalKind::hangup())?,
+            requests: 0,
+        })
     }
 
     pub async fn recv(&mut self) {
-        futures::future::select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+        let is_request = tokio::select! {
+            _ = self.interrupt.recv() => true,
+            _ = self.terminate.recv() => true,
+            _ = self.hangup.recv() => false,
+        };
+        self.requests += u32::from(is_request);
+    }
+
+    /// Waits for the second `SIGINT` or `SIGTERM` of this process. Cancel-safe.
+    pub async fn repeated(&mut self) {
+        while self.requests < 2 {
+            self.recv().await;
+        }
     }
 }
 
