@@ -6,11 +6,13 @@ use control::{State, StateError};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use namespace::{LeaseCounts, View};
+use parking_lot::Mutex;
 use runtime::{Clock, blocking};
 use tokio::sync::watch;
 use types::{Author, NodeId, Operation, OperationError, Outcome, Principal, Request};
 use wire::RequestId;
 
+use crate::leases::Delays;
 use crate::{ActionRate, ClusterError};
 
 /// One node's [`State`] on Raft. This crate and the file services also use the group itself, and the leases; everything
@@ -24,13 +26,22 @@ pub struct ReplicatedState {
     pub(crate) clock: Clock,
     /// Notifies when a recall has been applied or cleared; fed by [`crate::leases::RecallWatcher`].
     pub(crate) lease_counts: watch::Sender<LeaseCounts>,
+    /// Fed by [`crate::leases::DelayLimiter`].
+    pub(crate) lease_delays: Arc<Mutex<Delays>>,
     action_rate: Option<Arc<ActionRate>>,
 }
 
 impl ReplicatedState {
     /// Creates the handle of a node.
     pub fn new(node: NodeId, consensus: consensus::Handle, clock: Clock) -> Self {
-        Self { node, consensus, clock, lease_counts: watch::Sender::default(), action_rate: None }
+        Self {
+            node,
+            consensus,
+            clock,
+            lease_counts: watch::Sender::default(),
+            lease_delays: Arc::default(),
+            action_rate: None,
+        }
     }
 
     /// Limits the operations that [`Self::propose_for`] proposes for users. Sessions have their own limit.

@@ -66,6 +66,23 @@ impl Client {
         result.map_err(|failure| ClientError::Rejected { action, failure })
     }
 
+    /// Reads an inode of the head with its extended attributes. A directory's lease is not recalled for that, so its
+    /// attributes may lack what another client has not committed yet.
+    ///
+    /// # Errors
+    /// `NotFound` if the inode does not exist.
+    pub async fn describe_committed(&self, lin: Lin) -> Result<Inode, ClientError> {
+        let action = "stat";
+        let lins = vec![lin.get()];
+        let request = v1::DescribeRequest { lins, with_xattrs: true, directories_may_lag: true, ..Default::default() };
+        let described = self.describe_page(request).await?.pop();
+        let inode = match described.ok_or(ClientError::ResponseCount { action, found: 0, expected: 1 })? {
+            Ok(described) => self.with_all_xattrs(described, None).await?,
+            Err(failure) => Err(failure),
+        };
+        inode.map_err(|failure| ClientError::Rejected { action, failure })
+    }
+
     /// Reads up to 1024 inodes, in order, each with its own result.
     ///
     /// Large results take several RPCs, so they are only mutually consistent when read from a snapshot.
@@ -84,6 +101,7 @@ impl Client {
                 with_xattrs: parts.xattrs,
                 with_content: parts.content,
                 xattrs_after: Bytes::new(),
+                directories_may_lag: false,
             };
             let page = self.describe_page(request).await?;
             pending = pending.get(page.len()..).unwrap_or_default();
@@ -123,6 +141,7 @@ impl Client {
                 with_xattrs: true,
                 with_content: false,
                 xattrs_after: after.clone(),
+                directories_may_lag: false,
             };
             let page = match self.describe_page(request).await?.pop() {
                 Some(Ok(page)) => page,

@@ -109,4 +109,15 @@ pub enum LeaseOperation {
     EndCooldowns(Vec<Lin>),
     /// Like [`Self::Flush`], for these sessions only.
     FlushSessions(Vec<SessionId>),
+    /// Lets these directories get shared leases again after half a second. Needs format level 2.
+    ShortenCooldowns(Vec<Lin>),
+    /// Recalls all leases of a session, without a cooldown. Needs format level 2.
+    RecallSession(SessionId),
+    /// Records where a session asks for leases from. Needs format level 2.
+    SetAddress {
+        /// The session.
+        session: SessionId,
+        /// Its IP address, as a node saw it.
+        address: String,
+    },
 }

@@ -9,7 +9,7 @@ use cluster::balance::{Backfiller, Balancer};
 use cluster::erasure::{Converter, ConverterContext};
 use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
 use cluster::health::HealthMonitor;
-use cluster::leases::{RecallWatcher, Revoker};
+use cluster::leases::{DelayLimiter, RecallWatcher, Revoker};
 use cluster::maintenance::{BaseReleaser, Compactor, ConsistencyChecker, Housekeeper, Reopener, ScrubPace, Scrubber};
 use cluster::membership::{FailureDetector, MembershipController, SessionCloser, VolumeMonitor};
 use cluster::net::{DistancePublisher, Heartbeat};
@@ -98,6 +98,7 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     );
     runner.spawn("recall watcher", RecallWatcher::new(state.clone(), &member.platform.metrics));
     runner.spawn("lease revoker", Revoker::new(state.clone()));
+    runner.spawn("lease delay limiter", DelayLimiter::new(state.clone()));
     runner.spawn("housekeeping", Housekeeper { state: state.clone() });
     let samples = Arc::clone(&member.state_samples);
     runner.spawn("consistency", ConsistencyChecker::new(state.clone(), survey.clone(), samples));

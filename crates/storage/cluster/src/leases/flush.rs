@@ -152,9 +152,10 @@ fn warnings(view: &View, silent: &[SessionId]) -> Result<Vec<String>, StoreError
     let mut holders = Vec::new();
     for &id in silent.iter().take(NAMED_MAX) {
         let Some(session) = view.session(id)? else { continue };
-        // The client chooses its label, but not its owner.
+        // The client chooses its label, but not its owner or address.
         let owner = session.owner.map(|owner| format!(" of {owner}")).unwrap_or_default();
-        holders.push(format!("session {id}{owner} ({:?})", session.label));
+        let address = session.address.map(|address| format!(" at {address}")).unwrap_or_default();
+        holders.push(format!("session {id}{owner}{address} ({:?})", session.label));
     }
     if silent.len() > NAMED_MAX {
         holders.push(format!("{} more sessions", silent.len() - NAMED_MAX));

@@ -2,13 +2,22 @@
 //!
 //! The node that serves a conflicting request recalls the lease, waits and tries again (`recall`). Holders learn of recalls by
 //! long polling, and the leader revokes the leases of one that does not answer ([`Revoker`]). A flush request (`flush`)
-//! only asks holders for their changes, and never costs them a lease.
+//! only asks holders for their changes, and never costs them a lease. A holder that answers, but slowly, has all its leases
+//! recalled at once ([`DelayLimiter`]).
 
+mod delays;
 mod flush;
 mod recall;
 mod revoker;
 mod watcher;
 
+pub use self::delays::DelayLimiter;
+pub(crate) use self::delays::Delays;
 pub use self::flush::Holders;
 pub use self::revoker::Revoker;
 pub use self::watcher::RecallWatcher;
+
+/// Returns whether the cluster's format level allows the lease operations that level 2 has added.
+fn has_level_2(view: &namespace::View) -> Result<bool, namespace::StoreError> {
+    Ok(crate::format_level::current(view)? >= 2)
+}

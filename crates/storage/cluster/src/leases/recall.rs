@@ -7,11 +7,15 @@ use runtime::blocking;
 use tokio::time::Instant;
 use types::{LeaseConflict, LeaseOperation, Operation, OperationError, Outcome, Recall, Request, SessionId};
 
+use super::has_level_2;
 use crate::{ClusterError, ReplicatedState};
 
 /// How long one request waits for holders: until a silent one has been revoked, but less than a client waits for a response.
-/// A holder that is still draining its log can take longer, and the client then repeats its request.
+/// After a change of the leader it can take longer, and the client then repeats its request.
 const WAIT_MAX: Duration = Duration::from_secs(13);
+/// A directory whose holders have answered within this time may soon be cached again. After a slower answer it gets no lease
+/// for the whole cooldown, or the next change would wait as long.
+const PROMPT_ANSWER: Duration = Duration::from_secs(1);
 /// How long a poll waits for a recall. Holders poll continuously, so this is also how often they renew their leases.
 const POLL_MAX: Duration = Duration::from_secs(1);
 /// Recalls per poll.
@@ -87,11 +91,16 @@ impl ReplicatedState {
 
     /// Recalls the conflicting leases and waits until they are released or revoked.
     async fn recall(&self, conflict: LeaseConflict, deadline: Instant) -> Result<(), ClusterError> {
-        if self.clock.now() < deadline {
+        let started = self.clock.now();
+        if started < deadline {
             self.propose_lease_operation(LeaseOperation::Recall(conflict.clone())).await?;
             let waited_for = conflict.clone();
             let is_recalling = move |view: &View| Ok(view.is_recalling(&waited_for)?);
             if !self.watch_recalls(deadline, is_recalling, |is_recalling| !is_recalling).await? {
+                let is_prompt = self.clock.now() - started < PROMPT_ANSWER;
+                if is_prompt && !conflict.keep_shared && self.peek(|view| has_level_2(&view))? {
+                    self.propose_lease_operation(LeaseOperation::ShortenCooldowns(conflict.directories)).await?;
+                }
                 return Ok(());
             }
         }

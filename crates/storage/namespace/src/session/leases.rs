@@ -25,6 +25,8 @@ pub const HOLDERS_MAX: usize = 256;
 pub const HELD_MAX: u64 = 2 * LEASES_MAX;
 /// How long a recalled directory stays unavailable, so that two clients do not take its lease from each other in turn.
 const COOLDOWN: Duration = Duration::from_secs(60);
+/// What remains of a shortened cooldown for shared leases: time for the requests that waited for the recall to be repeated.
+const SHORT_COOLDOWN: Duration = Duration::from_millis(500);
 
 /// Returns whether a cooldown that lasts `until` then is in force. One from before state time was set back is not.
 pub fn is_cooling_down(until: types::Timestamp, now: types::Timestamp) -> bool {
@@ -37,6 +39,14 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &LeaseOperation) -> Result<O
         LeaseOperation::Recall(ref conflict) => tx.recall_leases(conflict)?,
         LeaseOperation::Flush => tx.request_flush()?,
         LeaseOperation::FlushSessions(ref sessions) => tx.request_flush_of(sessions)?,
+        LeaseOperation::ShortenCooldowns(ref directories) => tx.shorten_cooldowns(directories)?,
+        LeaseOperation::RecallSession(session) => tx.recall_session(session)?,
+        LeaseOperation::SetAddress { session, ref address } => {
+            if let Some(mut row) = tx.row::<Sessions>(&session)? {
+                row.address = Some(address.clone());
+                tx.put::<Sessions>(&session, &row);
+            }
+        }
         LeaseOperation::Revoke { session, directory, issued } => {
             if tx.row::<Recalls>(&RecallKey { session, directory })?.is_some_and(|recall| recall.issued == issued) {
                 tx.end_epoch(session)?;
@@ -197,6 +207,27 @@ impl Transaction<'_> {
                 cooldown.shared_from = until;
             }
             self.put::<Cooldowns>(directory, &cooldown);
+        }
+        Ok(())
+    }
+
+    fn shorten_cooldowns(&mut self, directories: &[Lin]) -> Result<(), StoreError> {
+        self.budget.charge(directories.len());
+        let until = self.now().plus(SHORT_COOLDOWN);
+        for directory in directories {
+            if let Some(mut cooldown) = self.row::<Cooldowns>(directory)? {
+                cooldown.shared_from = cooldown.shared_from.min(until);
+                self.put::<Cooldowns>(directory, &cooldown);
+            }
+        }
+        Ok(())
+    }
+
+    fn recall_session(&mut self, session: SessionId) -> Result<(), StoreError> {
+        let leases: Vec<_> = self.rows::<SessionLease>(KeyRange::prefix(session.encode())).collect::<Result<_, _>>()?;
+        self.budget.charge(2 * leases.len());
+        for (key, Present) in leases {
+            self.issue_recall(RecallKey { session, directory: Some(key.directory) }, false)?;
         }
         Ok(())
     }

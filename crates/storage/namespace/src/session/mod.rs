@@ -235,6 +235,7 @@ impl SessionRow {
             leases: SessionLeases::default(),
             is_quota_exempt: false,
             is_fenced: false,
+            address: None,
         }
     }
 

@@ -59,6 +59,14 @@ impl View {
         check_targets(&*self.rows, reader, lins.into_iter().map(|lin| (lin, None)), true, &Cell::default())
     }
 
+    /// Checks that no lease of either mode covers a file at the head. A holder may have the file open without a handle.
+    ///
+    /// # Errors
+    /// [`types::OperationError::Leased`] with the leases to recall.
+    pub fn check_unleased(&self, lin: Lin) -> Result<(), Failure> {
+        check_targets(&*self.rows, Accessor::default(), [(lin, None)], false, &Cell::default())
+    }
+
     /// Returns whether one of the conflicting leases is being recalled.
     pub fn is_recalling(&self, conflict: &LeaseConflict) -> Result<bool, StoreError> {
         for &directory in &conflict.directories {

@@ -46,13 +46,29 @@ pub struct SessionState {
     pub is_fenced: bool,
     /// Who opened the session.
     pub owner: Option<types::Principal>,
+    /// The IP address from which it last asked for leases, as a node saw it. `None` for a local socket, and at format level 1.
+    pub address: Option<String>,
 }
 
 impl SessionState {
     fn new(id: SessionId, row: SessionRow, ticks: u64) -> Self {
         let has_expired = row.has_expired(ticks);
-        let SessionRow { label, opened, used, low_water, block_mark, locks, owner, leases, is_fenced, .. } = row;
-        Self { id, label, low_water, block_mark, locks, opened, log: leases.next, used, has_expired, is_fenced, owner }
+        let SessionRow { label, opened, used, low_water, block_mark, locks, owner, leases, is_fenced, address, .. } =
+            row;
+        Self {
+            id,
+            label,
+            low_water,
+            block_mark,
+            locks,
+            opened,
+            log: leases.next,
+            used,
+            has_expired,
+            is_fenced,
+            owner,
+            address,
+        }
     }
 }
 

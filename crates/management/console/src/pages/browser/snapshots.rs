@@ -1,8 +1,11 @@
 //! Lists, creates and deletes snapshots.
 
+use std::sync::Arc;
+
 use axum::Form;
 use axum::extract::Path;
 use maud::{Markup, html};
+use parking_lot::Mutex;
 use types::{Name, Snapshot, SnapshotId, SnapshotState};
 
 use super::location::{Location, Source, number};
@@ -95,15 +98,22 @@ fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Mar
 pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     let name = fields.exact("name").to_owned();
     match Box::pin(submit(&page, &name)).await {
-        Ok(_) => Ok(page.redirect("/snapshots", format!("Created snapshot {name}."))),
+        Ok(warnings) => Ok(page.redirect("/snapshots", format!("Created snapshot {name}.{warnings}"))),
         Err(error) => render(page, fields.rejected(error)).await,
     }
 }
 
-async fn submit(page: &Page, name: &str) -> Result<Snapshot, PageError> {
+/// Returns a sentence for each mount whose changes the snapshot has left out.
+async fn submit(page: &Page, name: &str) -> Result<String, PageError> {
     // The name appears in `.snapshot` directories.
     Name::new(name.to_owned()).map_err(PageError::invalid)?;
-    Ok(page.client().await?.create_snapshot(name).await?)
+    let client = page.client().await?;
+    let warnings = Arc::new(Mutex::new(String::new()));
+    let collected = Arc::clone(&warnings);
+    client.on_warning(move |warning| collected.lock().extend([" Warning: ", warning, "."]));
+    client.create_snapshot(name).await?;
+    let warnings = warnings.lock().clone();
+    Ok(warnings)
 }
 
 pub async fn delete(page: Page, Path(id): Path<u64>) -> PageResult {

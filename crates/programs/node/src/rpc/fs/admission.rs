@@ -34,6 +34,8 @@ pub struct Admission {
     pub reading_session: Option<SessionId>,
     /// Whether the caller's blocks, and its claims about them, must be verified.
     pub is_untrusted: bool,
+    /// The address that a user has connected from.
+    pub address: Option<IpAddr>,
 }
 
 /// What a request asks for, and who sent it.
@@ -53,12 +55,16 @@ pub fn admit<'a, T>(
     let claim = Claim::of(request);
     let reading_session = wire::reading_session(request.metadata());
     let is_untrusted = !is_from_node(request) && !is_from_this_process(request);
+    let address = match request.extensions().get::<Caller>() {
+        Some(Caller::User { address, .. }) => *address,
+        _ => None,
+    };
     async move {
         let admission = match claim? {
             Some(claim) => check_cached(member, move |view| claim.admit(view)).await?,
             None => Admission::default(),
         };
-        Ok(Admission { reading_session, is_untrusted, ..admission })
+        Ok(Admission { reading_session, is_untrusted, address, ..admission })
     }
 }
 

@@ -122,12 +122,16 @@ fn logged_requests(
 }
 
 fn message(view: &View, lease: Lease) -> Result<v1::Lease, ClusterError> {
+    let holder = view.session(lease.session)?;
+    let holder = holder.as_ref();
     Ok(v1::Lease {
         directory: lease.directory.0,
         path: view.directory_path(lease.directory)?.unwrap_or_default(),
         mode: lease.mode.number(),
         session: lease.session.0,
-        label: view.session(lease.session)?.map(|session| session.label).unwrap_or_default(),
+        label: holder.map(|session| session.label.clone()).unwrap_or_default(),
+        user: holder.and_then(|session| session.owner.as_ref()).map(ToString::to_string).unwrap_or_default(),
+        address: holder.and_then(|session| session.address.clone()).unwrap_or_default(),
         recalled: lease.is_recalled,
     })
 }

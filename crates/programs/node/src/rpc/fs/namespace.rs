@@ -8,7 +8,8 @@ use namespace::{FileExtents, NamedLock, Need, SeekResult, View};
 use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::{
-    Change, Lin, Lock, Name, NewExtent, Operation, Outcome, RequestKey, Revision, Seek, SessionId, SnapshotId, Subject,
+    Change, FileKind, Lin, Lock, Name, NewExtent, Operation, Outcome, RequestKey, Revision, Seek, SessionId,
+    SnapshotId, Subject,
 };
 use wire::v1::namespace_server::Namespace;
 use wire::v1::seek_file_response::Found;
@@ -176,8 +177,11 @@ impl Namespace for NamespaceService {
             return Err(too_many("lins", request.lins.len()).into());
         }
         let snapshot = request.snapshot;
-        let read = move |view| {
-            admission.check_leases(&view, request.lins.iter().copied().map(Lin))?;
+        let read = move |view: View| {
+            let may_lag = |lin: Lin| {
+                request.directories_may_lag && view.attributes(lin).is_ok_and(|inode| inode.kind == FileKind::Directory)
+            };
+            admission.check_leases(&view, request.lins.iter().copied().map(Lin).filter(|lin| !may_lag(*lin)))?;
             reads::describe(&view, admission.subject.as_ref(), &request)
         };
         Ok(Response::new(self.read_attributes_at(snapshot, read).await?))
@@ -378,7 +382,28 @@ pub async fn check_changes(
         }
         Box::pin(member.acknowledgements.verify(extents, &member.state, &member.reader)).await?;
     }
+    check_lease_requests(member, admission, session, requests).await?;
     check_space(member, member.metadata_space.check(requests))
+}
+
+/// Withholds leases from a client that has been slow to return others.
+async fn check_lease_requests(
+    member: &Member,
+    admission: &Admission,
+    session: SessionId,
+    requests: &mut [types::Request],
+) -> Result<(), ClusterError> {
+    let asks = client_changes(requests).any(|change| matches!(change, Change::AcquireLeases { .. }));
+    let Some(address) = admission.address.filter(|_| asks) else { return Ok(()) };
+    let client = admission.client.as_ref().map(|user| user.name.clone());
+    if !Box::pin(member.state.may_get_leases(session, client, address)).await? {
+        for change in client_changes(requests) {
+            if let Change::AcquireLeases { directories, .. } = change {
+                directories.clear();
+            }
+        }
+    }
+    Ok(())
 }
 
 fn client_changes(requests: &mut [types::Request]) -> impl Iterator<Item = &mut Change> {

@@ -363,6 +363,9 @@ pub struct SessionRow {
     /// Whether its requests are rejected.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub is_fenced: bool,
+    /// The IP address from which it last asked for leases.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub address: Option<String>,
 }
 
 /// A result cached for retries.

@@ -77,6 +77,20 @@ impl Model {
                     self.leases.recalls.entry((*session, None)).or_insert((self.revision, false));
                 }
             }
+            LeaseOperation::ShortenCooldowns(ref directories) => {
+                for directory in directories {
+                    let ends = self.leases.cooldowns.get_mut(directory);
+                    if let Some(end) = ends.and_then(|ends| ends.get_mut(&LeaseMode::Shared)) {
+                        *end = (*end).min(now.plus(Duration::from_millis(500)));
+                    }
+                }
+            }
+            LeaseOperation::RecallSession(session) => {
+                for (directory, _) in self.leases.held.keys().filter(|(_, holder)| *holder == session) {
+                    self.leases.recalls.entry((session, Some(*directory))).or_insert((self.revision, false)).1 = false;
+                }
+            }
+            LeaseOperation::SetAddress { .. } => {}
             LeaseOperation::Revoke { session, directory, issued } => {
                 if self.leases.recalls.get(&(session, directory)).is_some_and(|(revision, _)| *revision == issued) {
                     self.leases.end_epoch(session);

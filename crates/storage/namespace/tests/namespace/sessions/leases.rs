@@ -78,6 +78,41 @@ fn inode_with_lin_reserved_before_a_snapshot_is_new_in_the_diff() {
 }
 
 #[test]
+fn shortened_cooldown_bars_only_exclusive_leases_of_that_directory() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let parent = fixture.directory(Lin::ROOT, "parent");
+    let child = fixture.directory(parent, "child");
+    assert_eq!(acquire(&mut fixture, session, &[parent], LeaseMode::Exclusive), [parent]);
+    let conflict = types::LeaseConflict { directories: vec![parent], keep_shared: false, requester: None };
+    fixture.run(Operation::Lease(LeaseOperation::Recall(conflict))).unwrap();
+    let recalls = vec![types::Recall { directory: Some(parent), keep_shared: false }];
+    logged(&mut fixture, session, None, Change::ReleaseLeases { recalls }).unwrap();
+    assert_eq!(acquire(&mut fixture, session, &[parent], LeaseMode::Shared), []);
+
+    fixture.run(Operation::Lease(LeaseOperation::ShortenCooldowns(vec![parent]))).unwrap();
+    // Each entry advances the fixture's clock by a second.
+    assert_eq!(acquire(&mut fixture, session, &[parent], LeaseMode::Shared), [parent]);
+    assert_eq!(acquire(&mut fixture, session, &[parent, child], LeaseMode::Exclusive), [child]);
+    fixture.check();
+}
+
+#[test]
+fn recall_of_a_session_spares_the_other_holders() {
+    let (mut fixture, slow) = Fixture::with_pool();
+    let other = fixture.open_session();
+    let own = fixture.directory(Lin::ROOT, "own");
+    acquire(&mut fixture, slow, &[own], LeaseMode::Exclusive);
+    for session in [slow, other] {
+        acquire(&mut fixture, session, &[Lin::ROOT], LeaseMode::Shared);
+    }
+    fixture.run(Operation::Lease(LeaseOperation::RecallSession(slow))).unwrap();
+    let view = fixture.view();
+    let recalled: Vec<_> = view.recalls(None).map(Result::unwrap).map(|it| (it.session, it.recall.directory)).collect();
+    assert_eq!(recalled, [(slow, Some(Lin::ROOT)), (slow, Some(own))]);
+    fixture.check();
+}
+
+#[test]
 fn leases_are_limited_per_session_and_per_directory() {
     let (mut fixture, session) = Fixture::with_pool();
     let first = reserve(&mut fixture, session, 65_536);

@@ -27,7 +27,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     }
     leases.sort_by(|one, other| one.path.cmp(&other.path));
     let rows: Vec<_> = leases.iter().map(row).collect();
-    invocation.output.table(&["PATH", "MODE", "RECALLED", "SESSION", "CLIENT"], &rows)
+    invocation.output.table(&["PATH", "MODE", "RECALLED", "SESSION", "USER", "ADDRESS", "CLIENT"], &rows)
 }
 
 fn row(lease: &v1::Lease) -> (Vec<String>, Value) {
@@ -37,6 +37,8 @@ fn row(lease: &v1::Lease) -> (Vec<String>, Value) {
         mode.to_owned(),
         if lease.recalled { "yes" } else { "no" }.to_owned(),
         lease.session.to_string(),
+        printable(lease.user.as_bytes()),
+        if lease.address.is_empty() { "-".to_owned() } else { printable(lease.address.as_bytes()) },
         printable(lease.label.as_bytes()),
     ];
     let value = json!({
@@ -45,6 +47,8 @@ fn row(lease: &v1::Lease) -> (Vec<String>, Value) {
         "mode": mode,
         "recalled": lease.recalled,
         "session": lease.session,
+        "user": lease.user,
+        "address": Some(&lease.address).filter(|address| !address.is_empty()),
         "label": lease.label,
     });
     (cells, value)
