@@ -117,6 +117,12 @@ impl Vfs {
     pub(crate) async fn attributes(&self, node: Node) -> Result<Attributes> {
         match self.cached_attributes(node) {
             Some(attributes) => Ok(attributes),
+            // `ls -l` must not cost the writers in the subdirectories their leases. A gateway takes no leases, and its clients
+            // validate their cached names by a directory's times.
+            None if node.view == View::Head && self.strongest_lease.is_some() => {
+                let describe = || self.client.describe_committed(node.lin);
+                Ok(self.fetch_inode_with(node, describe).await?.attributes)
+            }
             None => Ok(self.fetch_inode(node, false).await?.attributes),
         }
     }
@@ -131,11 +137,18 @@ impl Vfs {
 
     /// Fetches and caches an inode with its extended attributes, which permission checks usually need next.
     pub(crate) async fn fetch_inode(&self, node: Node, with_content: bool) -> Result<client::Inode> {
+        let parts = Parts { xattrs: true, content: with_content };
+        self.fetch_inode_with(node, || self.client.describe(node.lin, parts, node.snapshot())).await
+    }
+
+    async fn fetch_inode_with<F>(&self, node: Node, describe: impl FnOnce() -> F) -> Result<client::Inode>
+    where
+        F: Future<Output = Result<client::Inode, client::ClientError>>,
+    {
         self.drain_changes_to(node.lin).await?;
         let stamp = self.attributes.stamp();
         let extents_stamp = self.stamp_extents(node.lin);
-        let parts = Parts { xattrs: true, content: with_content };
-        let mut inode = Box::pin(self.client.describe(node.lin, parts, node.snapshot())).await?;
+        let mut inode = Box::pin(describe()).await?;
         let Some(current) = self.remember(node, &inode.attributes, stamp) else { return Ok(inode) };
         inode.attributes = current;
         let version = self.version(&inode.attributes);

@@ -122,7 +122,10 @@ impl Vfs {
         let (entries, more) = Box::pin(self.fetch_page(directory, after, limit)).await?;
         let is_subdirectory = |entry: &&DirectoryEntry| entry.attributes.kind == FileKind::Directory;
         if directory.view == View::Head {
-            self.request_subdirectories(entries.iter().filter(is_subdirectory).map(|entry| entry.node.lin).collect());
+            self.request_subdirectories(
+                directory.lin,
+                entries.iter().filter(is_subdirectory).map(|entry| entry.node.lin).collect(),
+            );
         }
         Ok((entries, more))
     }

@@ -25,7 +25,9 @@ impl Vfs {
     pub async fn commit_all(self: &Arc<Self>) {
         self.sessions.begin_close();
         while self.has_uncommitted() {
-            if Box::pin(self.flush_all()).await.is_err() {
+            // A failure is either retried, or recorded as a loss.
+            let _ = Box::pin(self.flush_all()).await;
+            if self.has_uncommitted() {
                 self.clock.sleep(RETRY_DELAY).await;
             }
         }

@@ -37,6 +37,17 @@ impl Access {
         .await
     }
 
+    /// Like [`Self::openers`], including those that have opened the file under a lease. Their leases are recalled, which makes
+    /// them commit their handles.
+    pub async fn all_openers(&self, node: Node) -> Result<Vec<SessionId>> {
+        self.read_holders(node, move |view| {
+            view.check_unleased(node.lin)?;
+            Ok(Vec::<()>::new())
+        })
+        .await?;
+        self.openers(node).await
+    }
+
     /// Unlike [`Self::read_state`], this sees everything that has been committed since the request began.
     async fn read_holders<T: Send + 'static>(
         &self,

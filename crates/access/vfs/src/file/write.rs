@@ -194,7 +194,7 @@ impl Vfs {
         let range = state.range_of(mode, data.len(), inode.size).ok()?;
         let can_proceed = state.can_combine(mode)
             && !self.must_wait(&state)
-            && self.try_reserve(file.lin, inode.owner(), state.usage_of(&range, inode.size));
+            && self.try_reserve(self.place_of(file, &state), inode.owner(), state.usage_of(&range, inode.size));
         can_proceed.then(|| self.buffer_write(handle, &mut state, mode, range.start, data))
     }
 
@@ -212,13 +212,13 @@ impl Vfs {
         self.make_room(file, mode).await;
         self.check(handle).and(self.ensure_writable())?;
         let inode = self.attributes(handle.node).await?;
-        let (range, usage) = {
+        let (place, range, usage) = {
             let state = file.writes.lock();
             let range = state.range_of(mode, data.len(), inode.size)?;
             let usage = state.usage_of(&range, inode.size);
-            (range, usage)
+            (self.place_of(file, &state), range, usage)
         };
-        if self.reserve(file.lin, inode.owner(), usage).await {
+        if self.reserve(place, inode.owner(), usage).await {
             // Another writer may have come first meanwhile.
             loop {
                 {
@@ -234,6 +234,12 @@ impl Vfs {
         self.flush(handle).await?;
         let piece = Piece { offset: range.start, bytes: Bytes::copy_from_slice(data) };
         Box::pin(self.write_through(handle, piece, !matches!(mode, WriteMode::At(_)))).await
+    }
+
+    /// Returns the inode at which to ask for the room of a write. The new files of a directory that other clients use share its
+    /// answer, which saves a request for each.
+    fn place_of(&self, file: &OpenFile, state: &WriteState) -> Lin {
+        state.created_in.filter(|directory| self.local.lock().is_refused(*directory)).unwrap_or(file.lin)
     }
 
     fn must_wait(&self, state: &WriteState) -> bool {

@@ -31,8 +31,14 @@ use crate::{CACHE_TTL, Node, Vfs, View};
 /// How long the front end may cache a name in a leased directory. A recall waits for that, because invalidating the kernel's
 /// entries needs locks that a blocked system call may hold.
 const NAME_TTL: Duration = Duration::from_millis(250);
+/// The same in a directory that another client has changed recently, and will probably change again.
+const CONTENDED_NAME_TTL: Duration = Duration::from_millis(10);
+/// How long a directory counts as contended after a recall for a change.
+const CONTENTION_TTL: Duration = Duration::from_secs(60);
 /// How long a directory is not requested again after a refusal or recall.
 const REFUSAL_TTL: Duration = Duration::from_secs(5);
+/// The same after the recall of a directory that was not contended. It outlasts the cluster's cooldown for shared leases.
+const FIRST_RECALL_TTL: Duration = Duration::from_secs(1);
 /// After this long, an operation proceeds without the lease that it has requested.
 const GRANT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The removal of a directory this recently suggests that a whole tree is being removed.
@@ -85,6 +91,8 @@ pub struct Local {
     valid_until: Instant,
     requests: HashMap<Lin, Request>,
     refusals: HashMap<Lin, Refusal>,
+    /// The directories that have been recalled for a change, and until when that counts.
+    contended: HashMap<Lin, Instant>,
     /// When the names expire that the front end has cached from directories that are no longer in the tree.
     names_expire: Instant,
     /// The unused parts of the reserved ranges of LINs.
@@ -106,6 +114,7 @@ impl Local {
             valid_until: now + LEASE_VALIDITY,
             requests: HashMap::new(),
             refusals: HashMap::new(),
+            contended: HashMap::new(),
             names_expire: now,
             lins: VecDeque::new(),
             reserving: None,
@@ -184,6 +193,22 @@ impl Local {
         self.refusals.insert(directory, Refusal { mode, until: now + REFUSAL_TTL });
     }
 
+    /// Returns whether a lease on a directory has been refused or recalled in the last few seconds.
+    pub fn is_refused(&self, directory: Lin) -> bool {
+        self.refusals.contains_key(&directory)
+    }
+
+    /// Records that a directory has been given back for another client's change.
+    fn note_contention(&mut self, directory: Lin, now: Instant) {
+        if self.contended.insert(directory, now + CONTENTION_TTL).is_none() {
+            self.refusals.insert(directory, Refusal { mode: LeaseMode::Shared, until: now + FIRST_RECALL_TTL });
+        }
+    }
+
+    fn name_lifetime(&self, directory: Lin) -> Duration {
+        if self.contended.contains_key(&directory) { CONTENDED_NAME_TTL } else { NAME_TTL }
+    }
+
     fn holds(&self, directory: Lin, mode: LeaseMode) -> bool {
         self.tree.directory(directory).is_some_and(|directory| directory.mode >= mode)
     }
@@ -240,9 +265,10 @@ impl Vfs {
         self.expedite(local, sequence);
     }
 
-    /// Requests leases on the subdirectories in a listing, which a program that walks the tree needs next.
-    pub(crate) fn request_subdirectories(&self, directories: Vec<Lin>) {
-        if let Some(mut local) = self.leases() {
+    /// Requests leases on the subdirectories in a listing, which a program that walks the tree needs next. In a contended
+    /// `parent` they would keep their creators from getting exclusive ones.
+    pub(crate) fn request_subdirectories(&self, parent: Lin, directories: Vec<Lin>) {
+        if let Some(mut local) = self.leases().filter(|local| !local.contended.contains_key(&parent)) {
             let is_removing = local.is_removing_a_tree(self.clock.now());
             let mode = self.strongest_lease.filter(|_| is_removing).unwrap_or(LeaseMode::Shared);
             self.request_leases(&mut local, directories, mode);
@@ -335,7 +361,8 @@ impl Vfs {
             return CACHE_TTL;
         }
         let Some(mut local) = self.leases().filter(|_| parent.view == View::Head) else { return Duration::ZERO };
-        let ttl = NAME_TTL.min(local.valid_until.saturating_duration_since(self.moment()));
+        let lifetime = local.name_lifetime(parent.lin);
+        let ttl = lifetime.min(local.valid_until.saturating_duration_since(self.moment()));
         let Some(directory) = local.tree.directory_mut(parent.lin) else { return Duration::ZERO };
         let is_current = match directory.entry(name) {
             Entry::Present { lin, .. } => node == Some(Node::head(lin)),
@@ -345,7 +372,7 @@ impl Vfs {
         if !is_current {
             return Duration::ZERO;
         }
-        directory.names_expire = self.clock.now() + NAME_TTL;
+        directory.names_expire = directory.names_expire.max(self.clock.now() + lifetime);
         ttl
     }
 

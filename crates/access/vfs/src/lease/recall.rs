@@ -49,6 +49,7 @@ impl Vfs {
                 return false;
             }
         };
+        let changed: Vec<_> = recalls.iter().filter(|it| !it.keep_shared).filter_map(|it| it.directory).collect();
         if self.give_back(recalls).await.is_err() {
             return false;
         }
@@ -59,6 +60,8 @@ impl Vfs {
             }
             let now = self.clock.now();
             local.refusals.retain(|_, refusal| refusal.until > now);
+            local.contended.retain(|_, until| *until > now);
+            changed.into_iter().for_each(|directory| local.note_contention(directory, now));
             local.choose_evictions()
         };
         let is_evicted = self.give_back(evicted.clone()).await.is_ok();

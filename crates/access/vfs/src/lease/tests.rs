@@ -238,3 +238,17 @@ fn new_directory_may_have_its_own_quota_after_a_shared_lease() {
     tree.downgrade(inner);
     assert_eq!(tree.directory(inner).unwrap().origin, inner);
 }
+
+#[test]
+fn one_recall_bars_a_shared_lease_briefly_and_makes_the_next_recall_quick() {
+    let now = Clock::real().now();
+    let mut local = Local::new(SessionId(1), None, now);
+    let mut is_requested_soon_after_recall = || {
+        local.refuse(DIRECTORY, LeaseMode::Shared, now);
+        local.note_contention(DIRECTORY, now);
+        local.should_request(DIRECTORY, LeaseMode::Shared, now + super::FIRST_RECALL_TTL)
+    };
+    assert!(is_requested_soon_after_recall());
+    assert!(!is_requested_soon_after_recall());
+    assert!(local.name_lifetime(DIRECTORY) * 10 < local.name_lifetime(Lin::ROOT));
+}

@@ -138,7 +138,7 @@ impl Compound<'_> {
     /// Returns the modes in which others have a file open. A handle does not tell its mode, so unless it belongs to a client of
     /// this node, it counts as both.
     async fn access_of_others(&self, context: &Context<'_>, own: &FileState) -> Result<u8> {
-        let openers = context.access.openers(own.node).await?;
+        let openers = Box::pin(context.access.all_openers(own.node)).await?;
         let clients: Vec<_> = self.server.v4.registry.lock().clients().map(Arc::clone).collect();
         let access_in = |session| {
             let client = clients.iter().find(|client| client.session_id() == Some(session) && !client.is_lost());
