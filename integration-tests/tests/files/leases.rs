@@ -68,6 +68,7 @@ fn silent_holder_keeps_its_changes_and_is_named_by_the_commands_that_it_concerns
         !holder.while_buffering(Change::Create(create(directory, "late")), || names_holder("snapshot create tuesday"))
     );
     assert_eq!(cli.ok("fs cat --at tuesday /home/sub/deep/late"), "late");
+    assert!(names_holder("export delete home"));
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn another_client_sees_logged_changes_and_takes_the_lease_away() {
         echo two > a/d/file; test $(cat b/d/file) = two
         holdfast fs leases | grep /d | grep shared | grep \"process $PID_a\"
         echo three > b/d/file; test $(cat a/d/file) = three
-        test -z \"$(holdfast fs leases | grep /d)\"",
+        test -z \"$(holdfast fs leases | grep /d | grep exclusive)\"",
     );
 }
 
@@ -243,7 +243,7 @@ fn open_file_survives_a_move_out_of_its_leased_directory() {
 }
 
 #[test]
-fn holder_whose_blocks_are_slow_to_store_is_not_revoked() {
+fn holder_whose_blocks_are_slow_to_store_is_revoked_and_loses_nothing() {
     let Some(mut fixture) = Fixture::unformed(2, "") else { return };
     fixture.shell(
         "holdfast --socket n1/admin.sock cluster init --bootstrap-expect 1; holdfast cluster status --wait
@@ -262,12 +262,9 @@ fn holder_whose_blocks_are_slow_to_store_is_not_revoked() {
         os.kill({replica}, signal.SIGSTOP)
         try:
             write('a/d/second', data)
-            reader = subprocess.Popen('holdfast --socket n1/admin.sock fs ls /d', shell=True)
-            time.sleep(13)
-            assert reader.poll() is None
+            assert b'first' in shell('holdfast --socket n1/admin.sock fs ls /d')
         finally:
             os.kill({replica}, signal.SIGCONT)
-        assert reader.wait() == 0
         fsync('a/d')
         assert shell('holdfast fs cat /d/second') == data
         "

@@ -1,6 +1,7 @@
 //! `holdfast mount`, exercised through the kernel by ordinary programs.
 
 mod clients;
+mod contention;
 mod costs;
 mod durability;
 mod exports;
@@ -9,6 +10,7 @@ mod leases;
 mod posix;
 mod recovery;
 mod rolling_restart;
+mod slow_link;
 mod tiering;
 
 use std::fs::{self, OpenOptions, Permissions};

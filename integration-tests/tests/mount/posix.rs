@@ -132,8 +132,11 @@ fn fstab_helper_mounts_in_the_background() {
     fixture.shell(&format!(
         "echo hello | holdfast fs put - /file; fails {0} - missing
         mkdir m; {0} - m -o ro,_netdev; trap 'umount m' EXIT
-        test $(cat m/file) = hello; fails touch m/file",
-        helper.display()
+        test $(cat m/file) = hello; fails touch m/file
+        lock=/run/holdfast-mounts/$(mountpoint --fs-devno m); exec 5< $lock; fails flock --nonblock 5
+        trap - EXIT; {1} $PWD/m; fails mountpoint m; flock --wait 60 5",
+        helper.display(),
+        helper.with_file_name("umount.fuse.holdfast").display()
     ));
 }
 

@@ -318,4 +318,14 @@ fn locks_conflict_with_those_of_a_mount() {
     assert_eq!(session.lock(&file, 0, false), Err(DENIED));
     drop(mounted);
     session.lock(&file, 0, false).unwrap();
+
+    // Under a lease, the mount tells the cluster nothing about the files that it has open.
+    fixture.shell("mkdir a/home/leased; touch a/home/leased/{written,read,closed}");
+    let written = std::fs::OpenOptions::new().write(true).open(fixture.cluster.path("a/home/leased/written")).unwrap();
+    let read = std::fs::File::open(fixture.cluster.path("a/home/leased/read")).unwrap();
+    let leased = session.lookup("home/leased").unwrap();
+    assert_eq!(session.open(&leased, "written", READ, WRITE), Err(SHARE_DENIED));
+    assert_eq!(session.open(&leased, "read", WRITE, READ), Err(SHARE_DENIED));
+    session.open(&leased, "closed", READ, WRITE).unwrap();
+    drop((written, read));
 }

@@ -113,7 +113,7 @@ async fn reads_and_changes_of_others_wait_for_the_holders_log() {
     let codes: Vec<_> = results.iter().map(|result| result.as_ref().err().map(|it| it.code.as_str())).collect();
     assert_eq!(codes, [None, None, Some("entry_exists")]);
 
-    let again = Change::AcquireLeases { directories: vec![Lin::ROOT, free.lin], mode: LeaseMode::Shared };
+    let again = Change::AcquireLeases { directories: vec![Lin::ROOT, free.lin], mode: LeaseMode::Exclusive };
     assert_eq!(holder.log(vec![again]).await, [Ok(Outcome::Leases(vec![free.lin]))], "the root is cooling down");
     assert_eq!(daemons.metric(2, "namespace_lease_recalls_total").await, Ok(2));
     assert_eq!(daemons.metric(2, "namespace_lease_revocations_total").await, Ok(0));
@@ -140,6 +140,33 @@ async fn log_stops_at_a_rejection_and_ignores_repeats() {
     let logged = holder.session.apply_logged(holder.position, vec![(now(), create(Lin::ROOT, "d"))]).await;
     assert_eq!(logged.unwrap_err().code(), ErrorCode::NoSession);
     assert_eq!(holder.session.poll_recalls().await.unwrap_err().code(), ErrorCode::NoSession);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holder_gains_no_time_by_progress_or_by_further_leases() {
+    let daemons = Daemons::start(1);
+    daemons.form().await;
+    let other = daemons.client(0).await.open_session("other").await.unwrap();
+    let mkdir = Create::new(Lin::ROOT, name("below"), NewInode::new(FileKind::Directory, 0o755));
+    let below = other.execute_on_inode("mkdir", Change::Create(mkdir)).await.unwrap().lin;
+    let mut holder = Holder::new(daemons.client(0).await).await;
+    let acquire = Change::AcquireLeases { directories: vec![below], mode: LeaseMode::Exclusive };
+    assert_eq!(holder.log(vec![acquire]).await, [Ok(Outcome::Leases(vec![below]))]);
+
+    let stall = async {
+        let mut records = 0;
+        let mut most_recalls = 0;
+        while holder.log(vec![Change::ReleaseLeases { recalls: Vec::new() }]).await[0].is_ok() {
+            records += 1;
+            most_recalls = most_recalls.max(holder.session.poll_recalls().await.unwrap().recalls.len());
+            runtime::Clock::real().sleep(std::time::Duration::from_millis(250)).await;
+        }
+        (records, most_recalls)
+    };
+    let (listed, (records, most_recalls)) = tokio::join!(names(other.client(), None), stall);
+    assert_eq!(listed, ["below"]);
+    assert!(records <= 100, "the holder kept its lease for {records} records");
+    assert_eq!(most_recalls, 2, "the lease that the reader would need next is recalled meanwhile");
 }
 
 /// The new leader starts the timeout again, so the request outlasts what a node waits for.
