@@ -2,6 +2,7 @@
 
 mod allowances;
 mod clients;
+mod contention;
 mod costs;
 mod durability;
 mod exports;
@@ -10,6 +11,7 @@ mod leases;
 mod posix;
 mod recovery;
 mod rolling_restart;
+mod slow_link;
 mod tiering;
 
 use std::fs::{self, OpenOptions, Permissions};

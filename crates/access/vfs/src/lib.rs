@@ -29,6 +29,7 @@ mod log;
 mod namespace;
 mod node;
 mod session;
+mod unmount;
 mod xattr;
 
 use std::collections::HashMap;
@@ -49,6 +50,7 @@ pub use fail_stop::check_rescue_directory;
 pub use file::{Fallocate, FileHandle, OpenMode, WriteMode};
 pub use namespace::{Creator, NewFile, Renamed};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};
+pub use unmount::Backlog;
 pub use wire::Requester;
 
 use crate::access::AccessTracker;

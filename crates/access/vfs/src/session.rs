@@ -76,7 +76,7 @@ impl Sessions {
         Ok(current.clone())
     }
 
-    /// Makes [`Self::ensure_open`] fail from now on.
+    /// Makes [`Self::ensure_open`] fail from now on. An expired session is still replaced, for the changes that remain.
     pub fn begin_close(&self) {
         self.closing.store(true, Ordering::SeqCst);
     }

@@ -191,7 +191,7 @@ impl Vfs {
         let range = state.range_of(mode, data.len(), inode.size).ok()?;
         let can_proceed = state.can_combine(mode)
             && !self.must_wait(&state)
-            && self.try_reserve(file.lin, inode.owner(), state.usage_of(&range, inode.size));
+            && self.try_reserve(self.place_of(file, &state), inode.owner(), state.usage_of(&range, inode.size));
         can_proceed.then(|| self.buffer_write(handle, &mut state, mode, range.start, data))
     }
 
@@ -210,13 +210,13 @@ impl Vfs {
         self.check(handle).and(self.ensure_writable())?;
         let inode = self.attributes(handle.node).await?;
         file.writes.lock().owner = Some(inode.uid);
-        let (range, usage) = {
+        let (place, range, usage) = {
             let state = file.writes.lock();
             let range = state.range_of(mode, data.len(), inode.size)?;
             let usage = state.usage_of(&range, inode.size);
-            (range, usage)
+            (self.place_of(file, &state), range, usage)
         };
-        while self.reserve(file.lin, inode.owner(), usage).await {
+        while self.reserve(place, inode.owner(), usage).await {
             {
                 let mut state = file.writes.lock();
                 // Another writer may have come first meanwhile, or ended the allowance.
@@ -232,8 +232,17 @@ impl Vfs {
         Box::pin(self.write_through(handle, piece, !matches!(mode, WriteMode::At(_)))).await
     }
 
+    /// Returns the inode at which to ask for the room of a write. The new files of a directory that other clients use share its
+    /// answer, which saves a request for each.
+    fn place_of(&self, file: &OpenFile, state: &WriteState) -> Lin {
+        state.created_in.filter(|directory| self.local.lock().is_refused(*directory)).unwrap_or(file.lin)
+    }
+
     fn must_wait(&self, state: &WriteState) -> bool {
-        let is_over_budget = self.dirty_bytes.load(Ordering::Relaxed) > DIRTY_BYTES_MAX && !state.expects_more;
+        // A buffer may always fill while none of its file is in flight, so that it is cut at content-defined boundaries.
+        let window = if state.in_flight.is_empty() { usize::MAX } else { self.client.upload_window() };
+        let budget = DIRTY_BYTES_MAX.min(window);
+        let is_over_budget = self.dirty_bytes.load(Ordering::Relaxed) > budget && !state.expects_more;
         state.in_flight.len() >= BATCHES_IN_FLIGHT_MAX || is_over_budget
     }
 

@@ -144,4 +144,15 @@ pub enum LeaseOperation {
         /// The epoch to end.
         epoch: u64,
     },
+    /// Lets these directories get shared leases again after half a second. Needs format level 2.
+    ShortenCooldowns(Vec<Lin>),
+    /// Recalls all leases of a session, without a cooldown. Needs format level 2.
+    RecallSession(SessionId),
+    /// Records where a session asks for leases from. Needs format level 2.
+    SetAddress {
+        /// The session.
+        session: SessionId,
+        /// Its IP address, as a node saw it.
+        address: String,
+    },
 }

@@ -37,6 +37,8 @@ pub struct Admission {
     pub is_untrusted: bool,
     /// Whether the caller was admitted under the settings that its allowance was granted with, which have changed since.
     pub has_former_terms: bool,
+    /// The address that a user has connected from.
+    pub address: Option<IpAddr>,
 }
 
 /// What a request asks for, and who sent it.
@@ -66,12 +68,16 @@ pub fn admit_holder<'a, T>(
     let claim = Claim::of(request);
     let reading_session = wire::reading_session(request.metadata());
     let is_untrusted = !is_from_node(request) && !is_from_this_process(request);
+    let address = match request.extensions().get::<Caller>() {
+        Some(Caller::User { address, .. }) => *address,
+        _ => None,
+    };
     async move {
         let admission = match claim? {
             Some(claim) => check_cached(member, move |view| claim.admit_holder(view, holder)).await?,
             None => Admission::default(),
         };
-        Ok(Admission { reading_session, is_untrusted, ..admission })
+        Ok(Admission { reading_session, is_untrusted, address, ..admission })
     }
 }
 
