@@ -78,9 +78,14 @@ pub async fn check_recovery(
         measured => measured?,
     };
     let mut topology = context.host.topology().await?;
+    let reusable = match context.host.previous_blocks().filter(|_| !job.scope.is_instant()) {
+        Some(previous) => previous.stored_bytes().await,
+        None => 0,
+    };
+    let reusable_per_volume = reusable.checked_div(topology.volumes.len() as u64).unwrap_or(0);
     // The cluster has no files, so the blocks on its volumes are either reused or deleted.
     for space in topology.volumes.values_mut().filter_map(|volume| volume.space.as_mut()) {
-        space.free_bytes = space.free_bytes.saturating_add(space.block_bytes);
+        space.free_bytes = space.free_bytes.saturating_add(space.block_bytes).saturating_add(reusable_per_volume);
     }
     let level = context.state.read(|view| cluster::format_level::current(&view)).await?;
     let may_code = job.scope.is_instant() || level >= CODED_IMPORT_LEVEL;

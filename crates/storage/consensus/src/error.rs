@@ -90,7 +90,7 @@ pub enum ConsensusError {
     /// (docs/protocols/storage-cluster.md#node-identity).
     #[error(
         "{} is missing, but node {node} is a cluster member; a node that lost its Raft log must not vote. Move its \
-         data directory and volumes aside and join it as a new node with a new token",
+         data directory aside and join it as a new node with a new token",
         missing.display()
     )]
     LogLost {
@@ -101,7 +101,7 @@ pub enum ConsensusError {
     /// The log ends before a committed entry that had been synced: the disk lost acknowledged writes.
     #[error(
         "Raft log ends at entry {last:?}, but {} shows that entry {committed} was synced: the disk lost acknowledged \
-         writes, so this node must not vote. Move its data directory and volumes aside and join it as a new node with \
+         writes, so this node must not vote. Move its data directory aside and join it as a new node with \
          a new token. If it is the only voter, remove that file to continue with the remaining entries",
         hint.display()
     )]
@@ -138,7 +138,7 @@ pub enum ConsensusError {
     /// The state store ends before the log begins: it was lost, or one of the two was restored from an older copy.
     #[error(
         "state store of node {node} {}, but its log begins after entry {purged}, so the state cannot be rebuilt \
-         locally. Move its data directory and volumes aside, join it as a new node with a new token, then run \
+         locally. Move its data directory aside, join it as a new node with a new token, then run \
          `holdfast node remove {node}`",
         describe_applied(*applied)
     )]

@@ -4,7 +4,9 @@
 //! another client's lease, while that client waits for this one's log.
 
 use prost::Message as _;
-use types::{Change, FileOwner, Headroom, Lin, LogPosition, Place, Precondition, Recall, ResumedLog, SessionId, Timestamp};
+use types::{
+    Change, FileOwner, Headroom, Lin, LogPosition, Place, Precondition, Recall, ResumedLog, SessionId, Timestamp,
+};
 use wire::{Connection, ErrorCode, InvalidMessage, v1};
 
 use crate::connection::uploads::UploadSize;
@@ -73,8 +75,13 @@ impl Session {
         let invalid = |source| ClientError::InvalidResponse { action, source };
         let changes = changes.into_iter().map(ReplayedChange::into_message);
         let changes = changes.collect::<Result<_, InvalidMessage>>().map_err(invalid)?;
-        let request =
-            v1::ApplyLogRequest { session: self.id().0, epoch: position.epoch, index: position.index, changes, uses_allowances: true };
+        let request = v1::ApplyLogRequest {
+            session: self.id().0,
+            epoch: position.epoch,
+            index: position.index,
+            changes,
+            uses_allowances: true,
+        };
         let send = |to: Connection| {
             let request = request.clone();
             async move { to.call(request).await }

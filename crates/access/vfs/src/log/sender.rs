@@ -5,7 +5,6 @@
 //! [replayed](super::replay).
 
 use std::collections::VecDeque;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +24,6 @@ use crate::{Error, Vfs};
 const QUIET_TIME: Duration = Duration::from_millis(20);
 /// No record waits longer than this for the log to become quiet.
 const DELAY_MAX: Duration = Duration::from_millis(500);
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 pub const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A record that is being sent.
@@ -165,15 +163,7 @@ impl Sender {
         if updates.is_empty() {
             return Ok(());
         }
-        let vfs = &self.vfs;
-        let mut staging = pin!(self.session.stage(updates));
-        let staged = loop {
-            match vfs.clock.timeout(HEARTBEAT_INTERVAL, &mut staging).await {
-                Ok(staged) => break staged?,
-                Err(_) if self.is_sent => {}
-                Err(_) => heartbeat(vfs, &self.session, &mut self.position).await?,
-            }
-        };
+        let staged = self.session.stage(updates).await?;
         slots.into_iter().zip(staged).for_each(|(slot, staged)| *slot = Some(staged));
         Ok(())
     }
@@ -245,27 +235,6 @@ impl Sender {
             self.vfs.signals.has_work.notified().await;
         }
     }
-}
-
-/// Advances the log by a record without effect. It shows that the client is alive while its blocks are slow to store, and the
-/// cluster then waits longer for a recalled lease.
-async fn heartbeat(vfs: &Vfs, session: &Session, position: &mut LogPosition) -> Result<(), ClientError> {
-    loop {
-        match session.apply_logged(*position, vec![(vfs.now(), NO_CHANGE)]).await.map(|mut results| results.pop()) {
-            Ok(Some(Ok(_))) => break,
-            Ok(Some(Err(failure))) => return Err(ClientError::Rejected { action: "commit changes", failure }),
-            Err(error) if error.kind() != ErrorKind::Unavailable => return Err(error),
-            // The position cannot be given to another record while the outcome is unknown.
-            _ => {
-                vfs.signals
-                    .progress
-                    .send_modify(|progress| progress.update(progress.completed, Some(Errno::IO.into())));
-                vfs.clock.sleep(RETRY_DELAY).await;
-            }
-        }
-    }
-    position.index += 1;
-    Ok(())
 }
 
 impl super::Progress {

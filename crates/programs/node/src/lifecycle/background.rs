@@ -186,7 +186,10 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     let name = |task: &str| format!("{task} {volume}");
     runner.spawn(&name("compact"), Compactor { volumes: volumes(), volume, bytes_per_second });
     runner.spawn(&name("damage"), DamageReporter::new(state(), volumes(), losses.clone(), volume));
-    runner.spawn(&name("reconcile"), Reconciler::new(state(), volumes(), losses.clone(), volume, member.identity.cluster));
+    runner.spawn(
+        &name("reconcile"),
+        Reconciler::new(state(), volumes(), losses.clone(), volume, member.identity.cluster),
+    );
     runner.spawn(&name("reopen"), Reopener::new(volumes(), volume));
     runner.spawn(&name("scrub"), Scrubber::new(volumes(), volume, crate::scrub::pace(member), member.activity.clone()));
     member.volume_tasks.lock().insert(volume, runner.tasks);

@@ -125,11 +125,17 @@ impl Task for SiteFencer {
             keyring: Arc::new(member.keyring.clone()),
             principal: Principal::Node(member.node()),
         };
+        let mut outcome = Ok(FENCE_INTERVAL);
         for site in sites {
             if let Err(error) = Box::pin(admin.fence_former_members(site.value)).await {
-                tracing::warn!(%error, "failed to fence the former members at a site; retrying");
+                outcome = Err(wire::Failure::from(error).into());
             }
         }
-        Ok(FENCE_INTERVAL)
+        outcome
+    }
+
+    fn on_error(&self, error: &ClusterError) -> Duration {
+        tracing::warn!(%error, "failed to fence the former members at a site; retrying");
+        FENCE_INTERVAL
     }
 }

@@ -5,12 +5,12 @@
 
 use std::cmp::Ordering;
 
-use serde::{Deserialize, Serialize};
-use types::{Lin, LoggedChange, OperationError, Quantity, Record, Timestamp};
+use serde::Deserialize;
+use types::{Lin, LoggedChange, OperationError, Quantity, Timestamp};
 
-use crate::error::Failure;
-use crate::record;
-use crate::schema::tables::Sessions;
+use crate::error::{Failure, StoreError};
+use crate::schema::keys::RecordKey;
+use crate::schema::tables::{Records, Sessions};
 use crate::schema::validate::check_times;
 use crate::storage::transaction::Transaction;
 
@@ -20,27 +20,25 @@ const CLOCK_TOLERANCE_SECONDS: i64 = 60;
 const RESERVED_LINS_MAX: u32 = 65_536;
 /// The reservations that a session keeps. It asks for the next while it still uses the previous one.
 pub const RESERVATIONS_MAX: usize = 4;
-/// Below this format level, a fence does not apply to logged changes.
-const FENCE_FORMAT_LEVEL: u32 = 2;
-
-/// The part of the cluster's record of format levels that the state machine needs.
-#[derive(Serialize, Deserialize)]
-struct FormatLevel {
-    level: u32,
-}
-
-impl Record for FormatLevel {
-    const KIND: &'static str = "format level";
-}
+/// From this format level, a fence applies to logged changes, and the end of a log is recorded.
+pub const DURABLE_LOG_LEVEL: u32 = 2;
 
 impl Transaction<'_> {
+    /// Returns the cluster's format level. A crate above this one owns the record.
+    pub fn format_level(&self) -> Result<u32, StoreError> {
+        #[derive(Deserialize)]
+        struct Levels {
+            level: u32,
+        }
+        let row = self.row::<Records>(&RecordKey { kind: "format level".to_owned(), name: "cluster".to_owned() })?;
+        Ok(row.and_then(|row| serde_json::from_slice::<Levels>(&row.value).ok()).map_or(1, |levels| levels.level))
+    }
+
     /// Advances the session's log over a change and renews the session. Returns `false` if the change was applied before.
     pub fn admit_logged(&mut self, logged: &LoggedChange) -> Result<bool, Failure> {
         let &LoggedChange { session, position, time, .. } = logged;
         let mut row = self.session(session)?;
-        if row.is_fenced
-            && record::get::<FormatLevel>(self, "cluster")?.is_some_and(|format| format.level >= FENCE_FORMAT_LEVEL)
-        {
+        if row.is_fenced && self.format_level()? >= DURABLE_LOG_LEVEL {
             return Err(OperationError::NoSession { session }.into());
         }
         let next = row.leases.next;

@@ -14,6 +14,7 @@ use types::{
     SessionId,
 };
 
+use super::change_log::DURABLE_LOG_LEVEL;
 use crate::error::{Failure, StoreError};
 use crate::fs::inode::{entry_exists, entry_key};
 use crate::record;
@@ -70,7 +71,7 @@ impl Transaction<'_> {
     /// Records the end of a session's current epoch, given its row before that.
     pub fn remember_log(&mut self, session: SessionId, row: &SessionRow) -> Result<(), Failure> {
         let leases = &row.leases;
-        if (leases.next.index == 0 && leases.replay.is_none()) || !self.remembers_logs()? {
+        if (leases.next.index == 0 && leases.replay.is_none()) || self.format_level()? < DURABLE_LOG_LEVEL {
             return Ok(());
         }
         let name = session.0.to_string();
@@ -83,16 +84,6 @@ impl Transaction<'_> {
         let replay = leases.replay.clone().unwrap_or(ReplayRow { since: self.revision(), own: Vec::new() });
         let ended = EndedLog { owner: row.owner.clone(), end, reserved: leases.reserved.clone(), replay };
         record::put(self, &name, &ended)
-    }
-
-    /// Returns whether the cluster has reached format level 2. A crate above this one owns the record.
-    fn remembers_logs(&self) -> Result<bool, StoreError> {
-        #[derive(Deserialize)]
-        struct Levels {
-            level: u32,
-        }
-        let row = self.row::<Records>(&RecordKey { kind: "format level".to_owned(), name: "cluster".to_owned() })?;
-        Ok(row.and_then(|row| serde_json::from_slice::<Levels>(&row.value).ok()).is_some_and(|it| it.level >= 2))
     }
 
     /// Deletes the records of ended logs, except the newest `kept`.

@@ -5,7 +5,9 @@
 mod lease;
 mod quota;
 
-pub use lease::{AllowanceRow, CooldownRow, HeldLeases, LeaseCounts, LeaseRow, QuotaShare, RecallRow, ReplayRow, SessionLeases};
+pub use lease::{
+    AllowanceRow, CooldownRow, HeldLeases, LeaseCounts, LeaseRow, QuotaShare, RecallRow, ReplayRow, SessionLeases,
+};
 pub use quota::{AccountUsage, Charge, GidTracking, QuotaCounts, QuotaRow, RecountRow, inodes_max, xattr_length};
 
 use std::time::Duration;
