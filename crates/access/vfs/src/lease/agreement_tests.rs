@@ -67,7 +67,14 @@ impl Cluster {
         change: Change,
     ) -> Result<Outcome, OperationError> {
         let position = self.store.view().unwrap().session(session).unwrap().unwrap().log;
-        self.run(Operation::Logged(Box::new(LoggedChange { session, position, time, subject, change })))
+        self.run(Operation::Logged(Box::new(LoggedChange {
+            precondition: None,
+            session,
+            position,
+            time,
+            subject,
+            change,
+        })))
     }
 }
 

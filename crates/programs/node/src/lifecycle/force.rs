@@ -128,7 +128,7 @@ impl Task for SiteFencer {
         let mut outcome = Ok(FENCE_INTERVAL);
         for site in sites {
             if let Err(error) = Box::pin(admin.fence_former_members(site.value)).await {
-                outcome = Err(wire::Failure::from(error).into());
+                outcome = Err(error.into());
             }
         }
         outcome

@@ -12,6 +12,7 @@ use crate::error::{Failure, StoreError};
 use crate::schema::keys::RecordKey;
 use crate::schema::tables::{Records, Sessions};
 use crate::schema::validate::check_times;
+use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
 /// How far the time of a logged change may be from the leader's clock, in seconds.

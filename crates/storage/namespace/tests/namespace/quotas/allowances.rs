@@ -39,7 +39,8 @@ fn resize(lin: Lin, size: u64) -> Change {
 
 fn log(fixture: &mut Fixture, session: SessionId, change: Change) -> OperationResult {
     let position = fixture.view().session(session).unwrap().unwrap().log;
-    let logged = LoggedChange { session, position, time: fixture.next_time(), subject: None, change };
+    let logged =
+        LoggedChange { precondition: None, session, position, time: fixture.next_time(), subject: None, change };
     fixture.run(Operation::Logged(Box::new(logged)))
 }
 
