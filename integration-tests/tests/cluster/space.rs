@@ -22,7 +22,7 @@ fn wait_until_stored(cli: &Cli, what: &str, is_reached: impl Fn(usize) -> bool) 
     let probe = || {
         let status = cli.try_json("cluster status").map_err(|error| error.to_string())?;
         let nodes = status["nodes"].as_array().unwrap().iter();
-        let stored: Vec<_> = nodes.map(|node| node["block_bytes"].as_u64().unwrap() as usize).collect();
+        let stored: Vec<_> = nodes.map(|node| node["block_bytes"].as_u64().unwrap_or(u64::MAX) as usize).collect();
         if stored.iter().copied().all(&is_reached) {
             return Ok(());
         }
@@ -35,7 +35,7 @@ fn wait_until_stored(cli: &Cli, what: &str, is_reached: impl Fn(usize) -> bool) 
 
 #[test]
 fn full_cluster_converts_its_way_out_and_never_fills_itself() {
-    let cluster = Cluster::formed_with(3, &small_volumes(CAPACITY_MIB)).unwrap();
+    let mut cluster = Cluster::formed_with(3, &small_volumes(CAPACITY_MIB)).unwrap();
     let cli = cluster.cli(1);
     let webhook = Webhook::subscribe(&cli, "hook");
     write_random(&cluster.path("too-large"), 32 * MIB);
@@ -62,6 +62,37 @@ fn full_cluster_converts_its_way_out_and_never_fills_itself() {
     assert!(cli.bytes("fs cat /large") == fs::read(cluster.path("large")).unwrap());
     cli.ok("fs rm /large");
     webhook.wait_for("resolved", "conversion_waiting default:2+1");
+
+    assert_conversion_waits_for_one_full_volume(&mut cluster, &webhook);
+}
+
+/// Expects a cluster that stores 3 MiB of files, and has no erasure coding.
+fn assert_conversion_waits_for_one_full_volume(cluster: &mut Cluster, webhook: &Webhook) {
+    let cli = cluster.cli(1);
+    let is_replicated = |bytes: usize| (11 * MIB..12 * MIB).contains(&bytes);
+    write_random(&cluster.path("waiting"), 8 * MIB);
+    wait_until_stored(&cli, "the deleted file to be freed", |bytes| bytes < 4 * MIB);
+    cli.ok("fs put DIR/waiting /waiting");
+    wait_until_stored(&cli, "all replicas", is_replicated);
+
+    // The volume is so far above its capacity that not even a shard which replaces a replica fits.
+    cluster.node(3).kill().unwrap();
+    cluster.node(3).reconfigure(&format!("capacity_mib = {CAPACITY_MIB}"), "capacity_mib = 4").unwrap();
+    cluster.node(3).start().unwrap();
+    cluster.wait_until_ready().unwrap();
+    wait_until_stored(&cli, "the node to return", is_replicated);
+    cli.ok("pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup");
+    let find = || {
+        let mut alerts = webhook.reports("firing", "conversion_waiting default");
+        alerts.retain(|alert| alert["subject"] == "default");
+        alerts.pop().ok_or_else(|| "no alert".to_owned())
+    };
+    let alert = wait_for("the conversion to wait", DEADLINE, find).unwrap();
+    assert!(alert["summary"].as_str().unwrap().contains("too little free space"), "{alert}");
+
+    cli.ok("fs put DIR/small /written-meanwhile");
+    wait_until_stored(&cli, "the other volumes to have no shards", |bytes| (11 * MIB..13 * MIB).contains(&bytes));
+    assert!(cli.bytes("fs cat /waiting") == fs::read(cluster.path("waiting")).unwrap());
 }
 
 #[test]

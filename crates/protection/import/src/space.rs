@@ -72,16 +72,17 @@ pub async fn check_recovery(
     repository: &Repository<Listed>,
     saved: &Configuration,
 ) -> Result<(), ImportError> {
+    // A rehearsal and an instant recovery leave the previous volumes their space.
+    let reusable = match context.host.previous_blocks().filter(|_| job.scope.adopts() && !job.scope.is_instant()) {
+        Some(previous) => previous.stored_bytes().await?,
+        None => 0,
+    };
     let demand = match Box::pin(measure(recovered_backups(job, repository, saved)?)).await {
         // The copy stage reports it, and recovers the other policies.
         Err(error) if error.is_damage() => return Ok(()),
         measured => measured?,
     };
     let mut topology = context.host.topology().await?;
-    let reusable = match context.host.previous_blocks().filter(|_| !job.scope.is_instant()) {
-        Some(previous) => previous.stored_bytes().await,
-        None => 0,
-    };
     let reusable_per_volume = reusable.checked_div(topology.volumes.len() as u64).unwrap_or(0);
     // The cluster has no files, so the blocks on its volumes are either reused or deleted.
     for space in topology.volumes.values_mut().filter_map(|volume| volume.space.as_mut()) {

@@ -55,10 +55,7 @@ impl PreviousBlocks {
             let mut found = vec![Vec::new(); page.len()];
             for (&node, response) in nodes.iter().zip(responses) {
                 let response = response.unwrap_or_default();
-                if response.indexing {
-                    let text = format!("node {node} is still indexing the blocks on its previous volumes");
-                    return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::VolumeNotOpen, text).into());
-                }
+                check_indexed(node, &response)?;
                 for (holders, has_block) in found.iter_mut().zip(response.found) {
                     holders.extend(has_block.then_some(node));
                 }
@@ -94,9 +91,13 @@ impl PreviousBlocks {
     }
 
     /// Returns the bytes on the previous volumes of the online nodes, which a recovery frees as it proceeds.
-    pub async fn stored_bytes(&self) -> u64 {
-        let responses = join_all(self.online_nodes().into_iter().map(|node| self.find_on(node, &[]))).await;
-        responses.into_iter().flatten().map(|response| response.stored_bytes).sum()
+    ///
+    /// # Errors
+    /// A node is still indexing its previous volumes, and cannot count them yet.
+    pub async fn stored_bytes(&self) -> Result<u64, ClusterError> {
+        let nodes = self.online_nodes();
+        let responses = join_all(nodes.iter().map(|node| self.find_on(*node, &[]))).await;
+        total_bytes(&nodes, responses)
     }
 
     fn online_nodes(&self) -> Vec<NodeId> {
@@ -175,6 +176,24 @@ impl PreviousBlocks {
     }
 }
 
+fn check_indexed(node: NodeId, response: &peer::FindPreviousResponse) -> Result<(), ClusterError> {
+    if response.indexing {
+        let text = format!("node {node} is still indexing the blocks on its previous volumes");
+        return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::VolumeNotOpen, text).into());
+    }
+    Ok(())
+}
+
+fn total_bytes(nodes: &[NodeId], responses: Vec<Option<peer::FindPreviousResponse>>) -> Result<u64, ClusterError> {
+    let mut bytes = 0;
+    for (&node, response) in nodes.iter().zip(responses) {
+        let response = response.unwrap_or_default();
+        check_indexed(node, &response)?;
+        bytes += response.stored_bytes;
+    }
+    Ok(bytes)
+}
+
 /// Returns the block if `copy` is it, or is the last shard that it needs. Any other intact shard joins `shards`.
 fn add_copy(digest: Digest, copy: StoredBlock, shards: &mut Vec<Shard>) -> Option<ReusedBlock> {
     let plain = block::decode_shared(&copy.stored, &copy.digest).ok()?;
@@ -211,6 +230,15 @@ mod tests {
 
     fn copy(encoded: &Encoded) -> StoredBlock {
         StoredBlock { id: BlockId::default(), digest: encoded.digest, stored: encoded.stored.clone() }
+    }
+
+    #[test]
+    fn stored_bytes_are_unknown_while_a_node_is_indexing() {
+        let response = |indexing| Some(peer::FindPreviousResponse { indexing, found: Vec::new(), stored_bytes: 7 });
+        let nodes = [1, 2, 3].map(NodeId);
+        assert_eq!(total_bytes(&nodes, vec![response(false), None, response(false)]).unwrap(), 14);
+        let error = total_bytes(&nodes, vec![response(false), None, response(true)]).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unavailable);
     }
 
     #[test]
