@@ -113,7 +113,8 @@ impl StoreError {
         let Self::Database { fault, cause, .. } = self else { return None };
         let message = cause.to_string();
         let is_unreadable = message.starts_with("IO error: While pread") && message.ends_with("Input/output error");
-        (*fault == DatabaseFault::Corruption || is_unreadable).then_some(message)
+        let is_missing = message.starts_with("IO error: No such file") && message.contains("for random read");
+        (*fault == DatabaseFault::Corruption || is_unreadable || is_missing).then_some(message)
     }
 
     /// Wraps and classifies a RocksDB error.

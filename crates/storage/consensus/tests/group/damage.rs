@@ -110,6 +110,25 @@ async fn repaired_members_elect_only_the_member_that_has_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn state_with_missing_tables_is_rebuilt() {
+    let net = Net::default();
+    let setup = Setup::default();
+    let node = Node::start(&net, 1, &setup).await;
+    node.handle.initialize().await.unwrap();
+    create_file(&node, "flushed").await;
+    node.handle.scrub().unwrap();
+    let dir = stop(node).await;
+    for path in names(&dir.path().join("raft/state/store-00000001")) {
+        if path.extension().is_some_and(|kind| kind == "sst") {
+            Files::real().remove(&path).unwrap();
+        }
+    }
+    assert!(heal(1, &dir, &setup).unwrap());
+    let node = Node::start_in(&net, 1, dir, &setup).await.unwrap();
+    assert!(has_file(&read(&node).await, "flushed"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_voter_heals_an_applied_entry_and_salvages_the_log_before_another() {
     let net = Net::default();
     let setup = Setup::default();
