@@ -38,7 +38,7 @@ fn round_of(path: &str) -> Option<Round> {
         | ["data", "raft", "vote" | "committed" | "marks" | "membership" | "incomplete"]
         | ["data", "identity.toml" | "raft.marker" | "tokens.toml" | "clock.toml" | "notified.json" | "console.pem"]
         | ["data", "keystore", _]
-        | ["volume", "volume" | "owner" | "scrub" | "gone"]
+        | ["volume", "volume" | "owner" | "scrub" | "gone" | "lock"]
         | ["volume", "index", _] => Round::Small,
         _ => panic!("no round damages {path}"),
     })
