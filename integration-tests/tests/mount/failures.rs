@@ -245,6 +245,26 @@ fn sigterm_commits_buffered_writes_and_unmounts() {
     rustix::process::kill_process(rustix::process::Pid::from_child(mount), rustix::process::Signal::TERM).unwrap();
     assert!(mount.wait().unwrap().success());
     fixture.shell("fails mountpoint a; test $(holdfast fs cat /file) = buffered");
+
+    // Not even a second signal ends a mount before it has written its rescue directory.
+    fixture.mount("b", &["--sync", "--timeout", "1s"]);
+    let node = fixture.cluster.node(1).pid().unwrap();
+    fixture.python(&format!(
+        "
+        write('b.rescue', b'not a directory')
+        file = os.open('b/other', os.O_WRONLY | os.O_CREAT)
+        os.write(file, b'accepted')
+        os.kill({node}, signal.SIGKILL)
+        fails(errno.EIO, os.close, file)
+        signal_mount('b', signal.SIGTERM)
+        signal_mount('b', signal.SIGINT)
+        eventually(lambda: (os.getcwd() + '/b ').encode() not in read('/proc/self/mounts'))
+        os.unlink('b.rescue')
+        saved = lambda: filter(os.path.isfile, glob.glob('b.rescue/**', recursive=True))
+        eventually(lambda: b'accepted' in map(read, saved()))
+        "
+    ));
+    assert!(!fixture.mounts[1].1.wait().unwrap().success());
 }
 
 #[test]

@@ -294,7 +294,8 @@ fn holder_whose_blocks_are_slow_to_store_is_revoked_and_loses_nothing() {
     let replica = fixture.cluster.node(2).pid().unwrap();
     fixture.python(&format!(
         "
-        data = random.randbytes(100_000)
+        # Small enough for the log at the smallest upload window. Otherwise `close` would wait for the replica.
+        data = random.randbytes(20_000)
         os.mkdir('a/d')
         eventually(lambda: json.loads(shell('holdfast --json cluster status'))['health'] == 'healthy')
         write('a/d/first', data)

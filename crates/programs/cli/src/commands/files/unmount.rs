@@ -48,6 +48,8 @@ impl Unmount<'_> {
             result = Box::pin(self.vfs.shutdown()) => result.map_err(|error| io::Error::from(error.0)),
             () = signals.repeated() => Err(io::ErrorKind::Interrupted.into()),
         };
+        // A signal may have cut the shutdown short while rescued changes were still only in memory.
+        Box::pin(self.vfs.rescue_uncommitted()).await;
         closed.map_err(|source| CliError::local("commit all changes and close the session of", self.path, source))
     }
 
