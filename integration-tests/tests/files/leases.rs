@@ -1,7 +1,5 @@
 //! Directory leases, as commands and backups see them.
 
-use std::time::Duration;
-
 use serde_json::Value;
 use testkit::cluster::Cluster;
 use types::{Change, Create, Outcome};
@@ -72,22 +70,18 @@ fn silent_holder_keeps_its_changes_and_is_named_by_the_commands_that_it_concerns
 }
 
 #[test]
-fn quota_waits_for_a_holder_that_is_still_sending_its_changes() {
+fn quota_neither_waits_for_a_slow_holder_nor_rejects_its_changes() {
     let mut cluster = Cluster::formed(1).unwrap();
     let cli = &cluster.cli(1);
     cli.ok("fs mkdir /slow");
     let mut holder = Holder::new(&mut cluster);
     let directory = holder.lin("/slow");
     holder.lease(directory);
+    holder.get_allowance();
 
-    std::thread::scope(|scope| {
-        let setting = scope.spawn(|| cli.ok("quota set /slow --inodes 1"));
-        // This takes longer than a node waits for a silent holder.
-        for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
-            holder.log(Change::Create(create(directory, name)));
-            std::thread::sleep(Duration::from_secs(1));
-        }
-        holder.while_buffering(Change::Create(create(directory, "last")), || setting.join().unwrap());
-    });
+    cli.ok("quota set /slow --inodes 1");
+    for name in ["first", "second", "last"] {
+        holder.log(Change::Create(create(directory, name)));
+    }
     assert_eq!(cli.ok("fs cat /slow/last"), "last");
 }

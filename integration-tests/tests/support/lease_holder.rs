@@ -36,6 +36,12 @@ impl Holder {
         assert_eq!(granted, Outcome::Leases(vec![directory]));
     }
 
+    /// Gets an allowance, as a mount does before it logs a change.
+    pub fn get_allowance(&self) {
+        let response = self.runtime.block_on(self.session.request_allowance(1, None)).unwrap();
+        assert!(response.grant.unwrap().open);
+    }
+
     /// Takes an exclusive `flock`.
     pub fn lock(&self, lin: Lin) {
         let lock = Lock { kind: LockKind::Whole, owner: 1, range: LockRange::ALL, mode: LockMode::Exclusive };
