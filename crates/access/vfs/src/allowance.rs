@@ -197,6 +197,11 @@ impl Allowance {
         state.phase = if state.is_open() { Phase::Open { confirmed_until: now } } else { Phase::Closed };
     }
 
+    /// Accepts no more changes before the next generation. The cluster drops the allowance whenever an epoch ends.
+    pub fn close(&self) {
+        self.state.lock().close();
+    }
+
     /// Forgets the place of a file that no lease covers, so that an open sees new quotas.
     pub fn forget_file(&self, lin: Lin, owner: FileOwner) {
         self.state.lock().places.remove(&(lin, owner));

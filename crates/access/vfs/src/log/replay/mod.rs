@@ -90,6 +90,7 @@ impl Replay {
         let originals: Vec<_> = steps.iter().map(|step| step.record.clone()).collect();
         vfs.remember_names(&local.tree, &originals, &open_files);
         local.forget_leases();
+        vfs.allowance.close();
         drop(local);
         let host =
             rustix::system::uname().nodename().to_string_lossy().replace(['/', char::REPLACEMENT_CHARACTER], "-");
@@ -157,6 +158,8 @@ impl Replay {
     }
 
     fn continue_in(&mut self, session: Session, resumed: ResumedLog) -> u64 {
+        // A write may have obtained another since the replay began.
+        self.vfs.allowance.close();
         if resumed.applied.is_none() {
             self.facts.is_hopeless = true;
             self.cause = Cause::new("the cluster no longer knows which changes it has applied");
