@@ -187,17 +187,20 @@ fn client_that_lost_its_lock_cannot_write() {
 
 #[test]
 fn expired_session_costs_only_its_locks() {
-    let Some(mut fixture) = Fixture::configured(1, "[sessions]\nlease_seconds = 3", &["a", "b"]) else { return };
+    let Some(mut fixture) = Fixture::configured(1, "[sessions]\nlease_seconds = 3", &[]) else { return };
+    // Nothing may recall the lease of the root, because paths must resolve while the node is stopped.
+    fixture.shell("holdfast fs mkdir /d /locks");
+    fixture.mount("a", &[]);
+    fixture.mount("b", &[]);
     let node = fixture.cluster.node(1).pid().unwrap();
     fixture.python(&format!(
         "
         data = random.randbytes(6000)
-        locked, waiting = os.open('a/lock', os.O_RDWR | os.O_CREAT), os.open('b/lock', os.O_RDWR)
+        locked, waiting = os.open('a/locks/f', os.O_RDWR | os.O_CREAT), os.open('b/locks/f', os.O_RDWR)
         fcntl.flock(locked, fcntl.LOCK_EX)
-        shell('holdfast fs mkdir /d')
         os.mkdir('a/d/own')
         write('a/d/own/part', data)
-        fsync('a')
+        refresh_allowances('a/d/own/part')
         def rest():
             os.mkdir('a/d/own/new')
             for name in 'xyz':
@@ -323,11 +326,11 @@ fn blocked_calls_can_be_interrupted() {
 #[test]
 fn file_that_lost_its_data_replaces_no_other() {
     let Some(mut fixture) = Fixture::new(1, &["a", "b"]) else { return };
-    fixture.shell("head -c 9500000 /dev/urandom > filler");
-    // The small write is lost with the change log, when the rename asks for a lease. The large one is lost at `close`.
-    fixture.python(
-        "
-        for mount, size in ('a', 1_040_000), ('b', 2_000_000):
+    fixture.shell("head -c 10470000 /dev/urandom > filler");
+    let node = fixture.cluster.node(1).pid().unwrap();
+    // The small write is rescued from the change log, which stops its mount. The large one fails at `close`.
+    let script = "
+        for mount, size in ('a', 30_000), ('b', 2_000_000):
             top = f'{mount}/{size}'
             shell(f'holdfast fs mkdir /{size} /{size}/stage /{size}/final /{size}/other')
             shell(f'holdfast quota set /{size} --bytes 10MiB; echo good | holdfast fs put - /{size}/final/file')
@@ -337,25 +340,27 @@ fn file_that_lost_its_data_replaces_no_other() {
             file = os.open(f'{top}/stage/file', os.O_WRONLY | os.O_CREAT)
             fsync(top)
             os.write(file, bytes(size))
-            signal_mount(mount, signal.SIGSTOP)
+            if mount == 'a':
+                leave_unsent(node, mount, lambda: os.close(file), lambda: None)
+            else:
+                signal_mount(mount, signal.SIGSTOP)
             try:
                 other.communicate(b'go')
             finally:
                 signal_mount(mount, signal.SIGCONT)
-            try:
-                os.close(file)
-            except OSError:
-                pass
+            if mount == 'b':
+                fails(errno.EDQUOT, os.close, file)
             # A lookup that precedes the first rename may be what finds the loss.
             for code in [(errno.EDQUOT, errno.EROFS), errno.EROFS] if mount == 'a' else [errno.EDQUOT]:
                 fails(code, os.rename, f'{top}/stage/file', f'{top}/final/file')
                 fails(errno.EDQUOT, fsync, top)
             assert read(f'{top}/final/file').strip() == b'good'
-        ",
-    );
+        assert read(rescued('a', '30000/stage/file')) == bytes(30_000)
+        ";
+    fixture.python(&format!("\n        node = {node}{script}"));
     fixture.shell("umount a b");
     assert!(fixture.mounts.iter_mut().all(|(_, mount)| !mount.wait().unwrap().success()));
-    fixture.shell("holdfast status > status || true; grep /1040000/stage/file status");
+    fixture.shell("holdfast status > status || true; grep /30000/stage/file status");
 }
 
 #[test]

@@ -137,8 +137,7 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         write(c + 'gone/ann', b'old')
         other = os.open(c + 'original', os.O_RDWR)
         still_open, patched = os.open(a + 'open', os.O_RDWR), os.open(a + 'patched', os.O_RDWR)
-        fsync('a')
-        fsync('c')
+        refresh_allowances(a + 'target', c + 'original', c + 'gone/ann')
         def first():
             os.mkdir(a + 'first')
             os.utime(c + 'original')

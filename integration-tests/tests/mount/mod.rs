@@ -48,6 +48,13 @@ def shell(script):
     return subprocess.run(['bash', '-euo', 'pipefail', '-c', script], check=True, stdout=subprocess.PIPE).stdout
 def signal_mount(name, number):
     os.kill(int(os.environ['PID_' + name]), number)
+def refresh_allowances(*paths):
+    # A mount asks the node about room once a second. This starts such a second, in which the node can be stopped.
+    time.sleep(1)
+    for path in paths:
+        write(path, read(path))
+    for path in paths:
+        fsync(path)
 def leave_unsent(node, mounts, first, rest):
     # With the node stopped, the first changes occupy each log's only request, and the rest stay behind them.
     os.kill(node, signal.SIGSTOP)
