@@ -65,9 +65,11 @@ impl Topology {
     }
 
     /// Returns whether a replica is moving from a working volume of its own node, which therefore still has the blocks.
+    /// A volume that has been taken back replaces itself, and lacks what was written while it was away.
     fn is_local_move(&self, usage: &GroupUsage, replica: &Replica) -> bool {
         let source = usage.backfills.get(&replica.node).and_then(|backfill| self.volumes.get(&backfill.replaces?));
-        source.is_some_and(|source| source.space.is_some() && source.node == replica.node)
+        source
+            .is_some_and(|source| source.space.is_some() && source.node == replica.node && source.id != replica.volume)
     }
 
     fn assess(&self, pool: &Pool, group: &PlacementGroup, total: &mut Redundancy) {
@@ -75,7 +77,8 @@ impl Topology {
         let wanted = usize::from(pool.replicas);
         let online: Vec<&Replica> = group.replicas.iter().filter(|replica| self.is_online(replica.volume)).collect();
         let source = |replica: &Replica| self.volumes.get(&usage.backfills.get(&replica.node)?.replaces?);
-        let online_source = |replica: &Replica| source(replica).filter(|source| source.space.is_some());
+        let online_source =
+            |replica: &Replica| source(replica).filter(|source| source.space.is_some() && source.id != replica.volume);
         let is_local_move = |replica: &Replica| self.is_local_move(usage, replica);
 
         let counted = online.iter().filter(|replica| replica.state.counts_towards_quorum()).count();

@@ -214,6 +214,24 @@ fn move_to_a_volume_that_has_filled_up_is_given_up_and_a_blocked_repair_is_repor
 }
 
 #[test]
+fn volume_that_was_taken_back_counts_only_once_it_is_verified() {
+    let mut cluster = Simulation::new(testkit::seed(), &[1000; 3]);
+    cluster.write(GIB / 4);
+    let topology = &mut cluster.topology;
+    let pool = topology.pools[0].clone();
+    assert_eq!(topology.survivable_losses(&pool), Some(2));
+    let group = &mut topology.groups[0];
+    let returned = &mut group.replicas[0];
+    returned.state = ReplicaState::Rebuilding;
+    let usage = topology.usage.get_mut(&group.id).unwrap();
+    usage.backfills.insert(returned.node, Backfill::new(Some(returned.volume)));
+    let bytes = usage.live.bytes;
+    assert_eq!(topology.survivable_losses(&pool), Some(1));
+    let found = topology.redundancy(&[pool]);
+    assert_eq!((found.degraded_groups, found.under_replicated_bytes, found.misplaced_bytes), (1, bytes, 0));
+}
+
+#[test]
 fn disks_are_filled_and_retired_within_a_node() {
     for mut cluster in simulations(&[1000; 3]) {
         let total = cluster.bytes_on(volume(1));
