@@ -139,7 +139,9 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     let tick = tick_period(member.config.sessions.lease_seconds);
     let locks = Arc::new(RemovalLocks::default());
 
-    let orphans = OrphanCollector::new(state(), member.survey.clone(), volumes(), Arc::clone(&locks), tick, metrics);
+    let passes = runner.tasks.reporter("gc orphan scan", runner.clock.clone());
+    let orphans =
+        OrphanCollector::new(state(), member.survey.clone(), volumes(), Arc::clone(&locks), tick, metrics, passes);
     runner.spawn("ticks", Ticker::new(state(), tick, orphans.quarantined()));
     runner.spawn("lock lease", LockLeaseMonitor::new(state()));
     runner.spawn("gc orphans", HeldByReport { report: DataDir::repair_report(&member.config.data_dir), task: orphans });

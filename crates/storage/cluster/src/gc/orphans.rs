@@ -28,8 +28,8 @@ use blockstore::{BlockRanges, Selection};
 use control::Task;
 use namespace::View;
 use parking_lot::Mutex;
-use runtime::Clock;
 use runtime::metrics::{Counter, Gauge, Metrics};
+use runtime::{Clock, TaskReporter};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use types::{BlockId, NodeId, PgId, PlacementGroup, Replica, ReplicaState, VolumeId};
@@ -91,6 +91,8 @@ pub struct OrphanCollector {
     reliable: Option<(Instant, Arc<BTreeSet<VolumeId>>)>,
     quarantined: Gauge,
     removed: Counter,
+    /// Passes have a report of their own, because the steps between two failed ones succeed.
+    passes: TaskReporter,
 }
 
 /// What the next pass checks on a volume.
@@ -121,11 +123,7 @@ impl Task for OrphanCollector {
         }
         let volumes = self.volumes.ids();
         self.pending.retain(|volume, _| volumes.contains(volume));
-        for volume in volumes {
-            if let Err(error) = self.check_volume(volume, clock).await {
-                tracing::info!(%volume, %error, "orphan scan failed");
-            }
-        }
+        self.check_volumes(volumes, clock).await;
         let has_strays = self.pending.values().any(|pending| pending.has_strays);
         self.quarantine.end_pass();
         self.quarantined.set(i64::try_from(self.quarantine.since.len()).unwrap_or(i64::MAX));
@@ -136,7 +134,8 @@ impl Task for OrphanCollector {
 }
 
 impl OrphanCollector {
-    /// Creates the task and registers its metrics. `tick` is the length of a lease tick.
+    /// Creates the task and registers its metrics. `tick` is the length of a lease tick. `passes` receives the outcome
+    /// of each pass.
     pub fn new(
         state: ReplicatedState,
         survey: Survey,
@@ -144,6 +143,7 @@ impl OrphanCollector {
         locks: Arc<RemovalLocks>,
         tick: Duration,
         metrics: &Metrics,
+        passes: TaskReporter,
     ) -> Self {
         Self {
             state,
@@ -161,6 +161,7 @@ impl OrphanCollector {
             reliable: None,
             quarantined: metrics.gauge("node_orphans_quarantined", "Orphaned blocks awaiting deletion"),
             removed: metrics.counter("node_orphans_removed", "Orphaned and stray replicas deleted"),
+            passes,
         }
     }
 
@@ -219,6 +220,22 @@ impl OrphanCollector {
             clock.sleep(pause).await;
         }
         Ok(())
+    }
+
+    /// Checks each volume, also after another has failed, and reports the outcome.
+    async fn check_volumes(&mut self, volumes: Vec<VolumeId>, clock: &Clock) {
+        let mut failure = None;
+        for volume in volumes {
+            if let Err(error) = self.check_volume(volume, clock).await {
+                tracing::info!(%volume, %error, "orphan scan failed");
+                failure = Some(format!("volume {volume}: {error}"));
+            }
+        }
+        if let Some(message) = failure {
+            self.passes.failed(&message);
+        } else {
+            self.passes.succeeded();
+        }
     }
 
     /// Checks the pending blocks of a volume. After an error, all of them stay pending.

@@ -50,6 +50,12 @@ async fn unpublished_blocks_are_collected_on_all_replicas() {
         }
     };
     daemons.until("the orphans are deleted", gone).await;
+    let is_reported = || async {
+        let tasks = client.status().await.map_err(|error| error.to_string())?.nodes.remove(0).tasks;
+        let has_passed = tasks.iter().any(|task| task.name == "gc orphan scan" && task.last_success_time.is_some());
+        if has_passed { Ok(()) } else { Err(format!("{tasks:?}")) }
+    };
+    daemons.until("the passes have their own report", is_reported).await;
 
     // The blocks are still publishable when they are first checked, and their session does not end.
     let mut writer = living.write_file(Create::new(Lin::ROOT, Name::new("abandoned").unwrap(), new_file()));
