@@ -256,7 +256,7 @@ impl Transaction<'_> {
     pub fn cancel_reservations(&mut self) -> Result<(), Failure> {
         let sessions = self.sessions_where(|leases| !leases.reserved.is_empty())?;
         sessions.into_iter().try_for_each(|session| self.end_epoch(session))?;
-        Ok(self.forget_logs(0)?)
+        Ok(self.forget_logs("", 0)?)
     }
 
     fn sessions_where(&mut self, wanted: impl Fn(&SessionLeases) -> bool) -> Result<Vec<SessionId>, StoreError> {

@@ -24,15 +24,16 @@ use crate::schema::tables::{Records, Sessions};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
-/// The most sessions whose ended logs are remembered. The oldest record makes room.
+/// The most sessions of one owner whose ended logs are remembered.
 const ENDED_LOGS_MAX: usize = 4096;
+/// How many of them remain when the oldest make room. Finding those takes a scan, so many go at once.
+const ENDED_LOGS_KEPT: usize = 3072;
 /// The most runs of revisions that a replay remembers as its own. A forgotten one looks like another client's change.
 const OWN_RUNS_MAX: usize = 4096;
 
-/// The latest epoch of a session that applied changes. The record is named after the session.
+/// The latest epoch of a session that applied changes. See [`log_name`] for the record's name.
 #[derive(Serialize, Deserialize)]
 struct EndedLog {
-    owner: Option<Principal>,
     /// The position after the last applied change.
     end: LogPosition,
     /// The reserved LINs, until a session takes them over.
@@ -42,6 +43,25 @@ struct EndedLog {
 
 impl Record for EndedLog {
     const KIND: &'static str = "ended log";
+}
+
+/// How many ended logs an owner has. It has their kind, so it is deleted with them.
+#[derive(Serialize, Deserialize)]
+struct LogCount {
+    count: usize,
+}
+
+impl Record for LogCount {
+    const KIND: &'static str = EndedLog::KIND;
+}
+
+/// Returns the name of an owner's [`LogCount`]. It is a hash, because a principal may be too long for a name.
+fn count_name(owner: Option<&Principal>) -> String {
+    blake3::hash(&serde_json::to_vec(&owner).unwrap_or_default()).to_string()
+}
+
+fn log_name(owner: Option<&Principal>, session: SessionId) -> String {
+    format!("{}/{}", count_name(owner), session.0)
 }
 
 impl EndedLog {
@@ -74,21 +94,32 @@ impl Transaction<'_> {
         if (leases.next.index == 0 && leases.replay.is_none()) || self.format_level()? < DURABLE_LOG_LEVEL {
             return Ok(());
         }
-        let name = session.0.to_string();
+        let name = log_name(row.owner.as_ref(), session);
         let earlier = record::get::<EndedLog>(self, &name)?;
         if earlier.is_none() {
-            self.forget_logs(ENDED_LOGS_MAX - 1)?;
+            self.make_room_for_log(row.owner.as_ref())?;
         }
         // The client may still be asking about the earlier epoch, if it never heard of this one.
         let end = earlier.filter(|_| leases.next.index == 0).map_or(leases.next, |earlier| earlier.end);
         let replay = leases.replay.clone().unwrap_or(ReplayRow { since: self.revision(), own: Vec::new() });
-        let ended = EndedLog { owner: row.owner.clone(), end, reserved: leases.reserved.clone(), replay };
+        let ended = EndedLog { end, reserved: leases.reserved.clone(), replay };
         record::put(self, &name, &ended)
     }
 
-    /// Deletes the records of ended logs, except the newest `kept`.
-    pub fn forget_logs(&mut self, kept: usize) -> Result<(), StoreError> {
-        let rows = self.rows::<Records>(RecordKey::range(EndedLog::KIND, ""));
+    /// Counts a new record. Only its owner's records make room, so nobody can cost another user a replay.
+    fn make_room_for_log(&mut self, owner: Option<&Principal>) -> Result<(), Failure> {
+        let name = count_name(owner);
+        let mut count = record::get::<LogCount>(self, &name)?.map_or(0, |logs| logs.count);
+        if count >= ENDED_LOGS_MAX {
+            self.forget_logs(&format!("{name}/"), ENDED_LOGS_KEPT)?;
+            count = ENDED_LOGS_KEPT;
+        }
+        record::put(self, &name, &LogCount { count: count + 1 })
+    }
+
+    /// Deletes the records of ended logs whose names start with `prefix`, except the newest `kept`.
+    pub fn forget_logs(&mut self, prefix: &str, kept: usize) -> Result<(), StoreError> {
+        let rows = self.rows::<Records>(RecordKey::range(EndedLog::KIND, prefix));
         let mut logs: Vec<_> = rows.map(|row| row.map(|(key, row)| (row.modified, key))).collect::<Result<_, _>>()?;
         self.budget.charge(logs.len());
         logs.sort_unstable();
@@ -105,8 +136,8 @@ impl Transaction<'_> {
             self.end_epoch(previous)?;
         }
         let mut row = self.session(session)?;
-        let name = previous.0.to_string();
-        let mut ended = record::get::<EndedLog>(self, &name)?.filter(|ended| ended.owner == owner);
+        let name = log_name(owner.as_ref(), previous);
+        let mut ended = record::get::<EndedLog>(self, &name)?;
         let applied = ended.as_ref().and_then(|ended| ended.applied_in(epoch));
         let is_unused = row.leases.next.index == 0 && row.leases.replay.is_none() && row.leases.reserved.is_empty();
         if let Some(ended) = ended.as_mut().filter(|_| applied.is_some() && is_unused) {

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use types::{
-    Change, Condition, Content, Create, FileKind, LeaseOperation, Lin, LoggedChange, NewInode, Operation,
-    OperationError, Outcome, Precondition, RecordUpdate, RecordWrite, Removal, RenameMode, ResumedLog, SessionId,
+    Author, Change, Condition, Content, Create, FileKind, LeaseOperation, Lin, LoggedChange, NewInode, NodeId,
+    Operation, OperationError, Outcome, Precondition, Principal, RecordUpdate, RecordWrite, Removal, RenameMode,
+    Request, ResumedLog, SessionId,
 };
 
 use crate::fixture::{Fixture, OperationResult, name, rename};
@@ -54,6 +55,34 @@ fn log_resumes_after_its_session_has_been_closed() {
         let mkdir = Change::Create(Create { lin: Some(lin), ..mkdir });
         assert_eq!(log(&mut fixture, new, mkdir, Some(Precondition::default())).is_ok(), level == 2);
         assert_eq!(fixture.view().lease_counts().held.all, 0);
+    }
+}
+
+#[test]
+fn ended_logs_displace_only_those_of_their_owner() {
+    let (mut fixture, other) = at_level(2);
+    let open = |fixture: &mut Fixture| {
+        let author = Some(Author { principal: Principal::Client("eve".into()), node: NodeId(1), request_id: None });
+        let request = Request { key: None, author, operation: Operation::OpenSession { label: String::new() } };
+        let Ok(Outcome::Session(session)) = fixture.apply(vec![request]).remove(0) else { panic!() };
+        session
+    };
+    let end = |fixture: &mut Fixture, session| {
+        reserve(fixture, session);
+        fixture.run(Operation::CloseSession { session }).unwrap();
+    };
+    end(&mut fixture, other);
+    let mut ended = Vec::new();
+    for _ in 0..=4096 {
+        let session = open(&mut fixture);
+        end(&mut fixture, session);
+        ended.push(session);
+    }
+    let new = fixture.open_session();
+    assert_eq!(resume(&mut fixture, new, other, 0).applied, Some(1));
+    let new = open(&mut fixture);
+    for (previous, applied) in [(other, None), (ended[1023], None), (ended[1024], Some(1)), (ended[4096], Some(1))] {
+        assert_eq!(resume(&mut fixture, new, previous, 0).applied, applied);
     }
 }
 
