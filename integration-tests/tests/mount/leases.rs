@@ -309,4 +309,33 @@ fn holder_whose_blocks_are_slow_to_store_is_revoked_and_loses_nothing() {
         assert shell('holdfast fs cat /d/second') == data
         "
     ));
+
+    // A replay that cannot finish still writes what it has rescued.
+    fixture.shell("holdfast fs mkdir /e");
+    fixture.mount("c", &["--timeout", "5s"]);
+    let node = fixture.cluster.node(1).pid().unwrap();
+    fixture.python(&format!(
+        "
+        os.mkdir('c/e/own')
+        os.mkdir('c/e/own/gone')
+        write('c/e/own/file', b'old')
+        write('c/e/own/gone/file', b'old')
+        refresh_allowances('c/e/own/file', 'c/e/own/gone/file')
+        def rest():
+            write('c/e/own/gone/lost', b'lost')
+            # These keep the write out of the replay's first request.
+            for number in range(32):
+                write('c/e/own/' + str(number), b'')
+            write('c/e/own/stuck', random.randbytes(20_000))
+        os.kill({replica}, signal.SIGSTOP)
+        try:
+            leave_unsent({node}, 'c', lambda: os.mkdir('c/e/own/first'), rest)
+            shell('holdfast --socket n1/admin.sock fs rm -r /e/own/gone')
+            signal_mount('c', signal.SIGCONT)
+            assert read(rescued('c', 'e/own/gone/lost')) == b'lost'
+        finally:
+            signal_mount('c', signal.SIGCONT)
+            os.kill({replica}, signal.SIGCONT)
+        "
+    ));
 }

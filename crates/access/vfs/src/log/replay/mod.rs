@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{ClientError, Parts, ReplayedChange, Session};
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::time::Instant;
 use types::{
@@ -33,6 +34,8 @@ const REQUEST_RECORDS_MAX: usize = 256;
 const REQUEST_BYTES_MAX: usize = 2 << 20;
 /// How long a replay waits for space, before it rescues what does not fit.
 const FULL_WAIT: Duration = Duration::from_secs(30);
+/// How often a replay hands its rescued records over. Each time makes a new rescue directory.
+const RESCUE_INTERVAL: Duration = Duration::from_secs(5);
 /// How many conflict names are tried for one record.
 const COLLISIONS_MAX: u32 = 64;
 
@@ -64,7 +67,8 @@ pub struct Replay {
     facts: Facts,
     /// The reason for the latest rescue, which is also that for the records that depend on it.
     cause: Cause,
-    unapplied: Vec<Unapplied>,
+    /// The rescued records that have not been handed over yet.
+    unapplied: Arc<Mutex<Vec<Unapplied>>>,
     /// The most records in the next request. It is 1 after a failure, to find the record at fault.
     limit: usize,
     full_since: Option<Instant>,
@@ -104,7 +108,7 @@ impl Replay {
             steps,
             facts: Facts::default(),
             cause: Cause::new("an earlier change was rescued"),
-            unapplied: Vec::new(),
+            unapplied: Arc::default(),
             limit: REQUEST_RECORDS_MAX / 8,
             full_since: None,
             collisions: 0,
@@ -113,7 +117,16 @@ impl Replay {
     }
 
     /// Deals with all records, and allows leases again. `has_expired` says that the session is known to have ended.
-    pub async fn run(&mut self, mut has_expired: bool) {
+    pub async fn run(&mut self, has_expired: bool) {
+        let (vfs, unapplied) = (Arc::clone(&self.vfs), Arc::clone(&self.unapplied));
+        let mut replay = Box::pin(self.replay(has_expired));
+        // An outage can hold up a request for any time, and rescued data must not stay in memory meanwhile.
+        while vfs.clock.timeout(RESCUE_INTERVAL, &mut replay).await.is_err() {
+            vfs.rescue(std::mem::take(&mut *unapplied.lock()));
+        }
+    }
+
+    async fn replay(&mut self, mut has_expired: bool) {
         let mut rejection: Option<ClientError> = None;
         loop {
             let applied = Box::pin(self.resume(has_expired)).await;
@@ -393,7 +406,7 @@ impl Replay {
         if matches!(Kind::of(&record), Kind::Create | Kind::Write | Kind::Truncate) && self.facts.rescued.insert(lin) {
             self.take_buffered(lin);
         }
-        self.unapplied.push(Unapplied { record, cause });
+        self.unapplied.lock().push(Unapplied { record, cause });
     }
 
     fn lose_lock(&mut self, lin: Lin) {
@@ -434,7 +447,7 @@ impl Replay {
     fn complete_before(&mut self, next: Option<u64>) {
         let vfs = &self.vfs;
         if next.is_none() {
-            vfs.rescue(std::mem::take(&mut self.unapplied));
+            vfs.rescue(std::mem::take(&mut *self.unapplied.lock()));
         }
         let mut local = vfs.local.lock();
         while let Some(record) = self.originals.pop_front_if(|record| next.is_none_or(|next| record.sequence < next)) {
