@@ -333,9 +333,16 @@ fn holder_whose_blocks_are_slow_to_store_is_revoked_and_loses_nothing() {
             shell('holdfast --socket n1/admin.sock fs rm -r /e/own/gone')
             signal_mount('c', signal.SIGCONT)
             assert read(rescued('c', 'e/own/gone/lost')) == b'lost'
+            eventually(lambda: b'stuck' in shell('holdfast --socket n1/admin.sock fs ls /e/own'))
+            signal_mount('c', signal.SIGTERM)
+            signal_mount('c', signal.SIGINT)
+            rescued('c', 'e/own/stuck')
         finally:
             signal_mount('c', signal.SIGCONT)
             os.kill({replica}, signal.SIGCONT)
         "
     ));
+    // An unmount that gives up reports its rescue.
+    assert!(!fixture.mounts[1].1.wait().unwrap().success());
+    fixture.shell("holdfast status > status || true; grep /e/own/stuck status");
 }

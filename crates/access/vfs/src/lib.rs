@@ -155,7 +155,7 @@ impl Vfs {
         self.sessions.begin_close();
         let flushed = self.flush_all().await;
         let discarded = self.local.lock().losses.first().map_or(Ok(()), Err);
-        self.finish_loss_reports().await;
+        self.rescue_and_report(fail_stop::FINAL_REPORT_WAIT).await;
         self.report_reads().await;
         flushed.and(discarded).and(self.sessions.close().await)
     }

@@ -39,7 +39,7 @@ use crate::{Error, Result, Vfs};
 const REPORTED_PATHS_MAX: usize = 8;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How long the end of a mount waits for its rescues to be reported.
-const FINAL_REPORT_WAIT: Duration = Duration::from_secs(15);
+pub const FINAL_REPORT_WAIT: Duration = Duration::from_secs(15);
 
 /// Why a change cannot be committed.
 #[derive(Clone, Debug)]
@@ -306,11 +306,11 @@ impl Vfs {
         }
     }
 
-    /// Rescues whatever the final flush has left, and waits a limited time for the cluster to hear of it.
-    pub(crate) async fn finish_loss_reports(&self) {
+    /// Like [`Self::rescue_uncommitted`], and then waits up to `limit` for the cluster to hear of all rescues and conflicts.
+    pub async fn rescue_and_report(&self, limit: Duration) {
         let Some(stop) = self.fail_stop.get() else { return };
         self.rescue_uncommitted().await;
-        let _ = self.clock.timeout(FINAL_REPORT_WAIT, stop.wait_for(|state| state.reported == state.version)).await;
+        let _ = self.clock.timeout(limit, stop.wait_for(|state| state.reported == state.version)).await;
     }
 }
 

@@ -20,6 +20,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKS_PER_NOTICE: u64 = 10;
 /// A shorter `--timeout` would give up during an election or the recall of a lease.
 const PATIENCE_MIN: Duration = Duration::from_secs(30);
+/// How long an unmount that gives up waits for the cluster to raise its alert.
+const REPORT_WAIT: Duration = Duration::from_secs(3);
 
 /// The final flush of the mount on `path`.
 pub struct Unmount<'a> {
@@ -40,7 +42,7 @@ impl Unmount<'_> {
             () = self.report_until_stalled() => Some((io::ErrorKind::TimedOut, "the cluster has stopped accepting them")),
         };
         if let Some((kind, reason)) = gave_up {
-            Box::pin(self.vfs.rescue_uncommitted()).await;
+            Box::pin(self.vfs.rescue_and_report(REPORT_WAIT)).await;
             let source = io::Error::new(kind, format!("{reason}; look for the rest in the rescue directory"));
             return Err(CliError::local("commit all changes of", self.path, source));
         }
@@ -49,7 +51,7 @@ impl Unmount<'_> {
             () = signals.repeated() => Err(io::ErrorKind::Interrupted.into()),
         };
         // A signal may have cut the shutdown short while rescued changes were still only in memory.
-        Box::pin(self.vfs.rescue_uncommitted()).await;
+        Box::pin(self.vfs.rescue_and_report(REPORT_WAIT)).await;
         closed.map_err(|source| CliError::local("commit all changes and close the session of", self.path, source))
     }
 
