@@ -131,12 +131,13 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         os.mkdir('c/e/own')
         os.mkdir('c/e/own/gone')
         a, c = 'a/d/own/', 'c/e/own/'
-        for path in [a + name for name in ['open', 'patched', 'changed', 'unwanted', 'target']] + [c + 'original', c + 'gone/ann']:
+        for path in [a + name for name in ['open', 'patched', 'buffered', 'changed', 'unwanted', 'target']] + [c + 'original', c + 'gone/ann']:
             write(path, b'old')
         os.chown(c + 'gone/ann', 1000, 1000)
         write(c + 'gone/ann', b'old')
         other = os.open(c + 'original', os.O_RDWR)
         still_open, patched = os.open(a + 'open', os.O_RDWR), os.open(a + 'patched', os.O_RDWR)
+        buffered = os.open(a + 'buffered', os.O_RDWR)
         refresh_allowances(a + 'target', c + 'original', c + 'gone/ann')
         def first():
             os.mkdir(a + 'first')
@@ -156,8 +157,9 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
             write(c + 'gone/ann', b'private')
             os.unlink(c + 'original')
             write(c + 'unaffected', b'arrives')
+            os.pwrite(buffered, b'B', 0)
         def interfere():
-            for name in ['open', 'patched', 'changed', 'target', 'both']:
+            for name in ['open', 'patched', 'buffered', 'changed', 'target', 'both']:
                 write('b/d/own/' + name, b'theirs')
         leave_unsent({node}, 'ac', first, rest)
         try:
@@ -167,6 +169,7 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
             signal_mount('a', signal.SIGCONT)
             signal_mount('c', signal.SIGCONT)
 
+        fails(errno.EIO, os.fsync, buffered)
         fsync('a')
         fails(errno.EIO, os.close, still_open)
         write(a + 'later', b'later')
@@ -174,7 +177,8 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         files = [name for name in os.listdir('b/d/own') if name != 'first']
         found = sorted((name.split('-')[0], read('b/d/own/' + name)) for name in files)
         assert found == [
-            ('both', b'theirs'), ('both.conflict', b'ours'), ('changed', b'theirs'), ('later', b'later'),
+            ('both', b'theirs'), ('both.conflict', b'ours'), ('buffered', b'theirs'), ('buffered.conflict', b'Bheirs'),
+            ('changed', b'theirs'), ('later', b'later'),
             ('open', b'theirs'), ('open.conflict', b'ours'), ('patched', b'theirs'), ('patched.conflict', b'Oheirs'),
             ('target', b'theirs'), ('target.conflict', b'ours'),
         ], found

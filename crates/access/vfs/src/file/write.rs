@@ -42,6 +42,8 @@ pub struct WriteState {
     pub(super) last_write: Option<Instant>,
     /// Whether the buffer holds appends, whose final offset the cluster decides.
     pub(super) appending: bool,
+    /// Whether an exclusive lease covered the file at the buffer's first write.
+    is_leased: bool,
     /// Whether the latest write was an [`WriteMode::AppendPart`].
     pub(super) expects_more: bool,
     /// The requester that made the buffered writes, and in whose name they are committed.
@@ -101,6 +103,12 @@ impl WriteState {
     /// Returns the error of a write-back that failed since the handle was opened.
     pub(super) fn check(&self, handle: &FileHandle) -> Result<()> {
         self.error.filter(|_| self.failures > handle.failures_at_open).map_or(Ok(()), Err)
+    }
+
+    /// Returns whether only a lease keeps the buffer from overwriting another client's changes. Appends overwrite nothing, and a
+    /// lock outlasts the lease.
+    pub(super) const fn relies_on_lease(&self) -> bool {
+        self.is_leased && !self.appending && self.locked_in.is_none()
     }
 
     /// Returns whether a write can follow the uncommitted ones.
@@ -275,6 +283,9 @@ impl Vfs {
         state.check(handle).and(self.ensure_writable()).and(self.sessions.ensure_open())?;
         state.locked_in = state.locked_in.or(self.locking_session(handle)?);
         let before = state.buffer.bytes();
+        if before == 0 {
+            state.is_leased = self.leases().is_some_and(|local| local.tree.owned(file.lin).is_some());
+        }
         state.buffer.write(offset, data);
         self.dirty_bytes.fetch_add(state.buffer.bytes() - before, Ordering::SeqCst);
         state.last_write = Some(self.clock.now());

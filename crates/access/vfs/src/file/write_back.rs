@@ -214,7 +214,9 @@ impl Vfs {
     fn log_write(&self, state: &WriteState, update: &mut FileUpdate, purpose: Purpose) -> Option<()> {
         let lin = update.lin;
         let is_lock_lost = state.locked_in.is_some_and(|session| session != self.sessions.id());
-        let mut local = self.leases().filter(|local| !local.log.is_full() && !is_lock_lost)?;
+        // Such a buffer goes to the log even if the lease has run out. If it was revoked, the replay then finds any conflict.
+        let local = if state.relies_on_lease() { Some(self.local.lock()) } else { self.leases() };
+        let mut local = local.filter(|local| !local.log.is_full() && !is_lock_lost)?;
         let file = local.tree.owned(lin).filter(|file| !may_lose_privileges(file))?;
         if let Some(writer) = &state.writer {
             // The export may have become read-only since. The allowance that covered the writes outlasts that.
@@ -412,6 +414,17 @@ impl Vfs {
         self.attributes.invalidate(lin);
         self.extents.write(lin, self.version(local.tree.attributes(lin)?), &published.extents);
         Some(())
+    }
+
+    /// Starts the write-back of the buffers that rely on a lease, while they can still join the log.
+    pub(crate) fn write_back_leased(self: &Arc<Self>) {
+        let files: Vec<_> = self.open_files.lock().values().cloned().collect();
+        for file in files {
+            let mut state = file.writes.lock();
+            if state.relies_on_lease() && state.in_flight.is_empty() {
+                self.start_write_back(&file, &mut state, Purpose::Flush);
+            }
+        }
     }
 
     /// Commits the buffers of all files, and the log.

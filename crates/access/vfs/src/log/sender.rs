@@ -212,6 +212,7 @@ impl Sender {
     /// Replays the rest of the log, and continues in a new epoch.
     async fn reintegrate(&mut self, error: ClientError) {
         tracing::warn!(%error, "the leases have ended; replaying the change log");
+        self.vfs.write_back_leased();
         let replay = self.begin_replay();
         let replay = self.replay.insert(replay);
         replay.run(error.code() == ErrorCode::NoSession).await;
