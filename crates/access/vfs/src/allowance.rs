@@ -27,7 +27,7 @@ const REFUSAL_TTL: Duration = Duration::from_secs(1);
 const IDLE_MAX: Duration = Duration::from_secs(1);
 const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
 const PLACES_MAX: usize = 4096;
-/// The client stops at half of an allowance. The rest is for synchronous writes and for the buffers that are yet to be logged.
+/// The client stops at half of an allowance. The rest is for the buffers that are yet to be logged.
 const BYTES_MAX: u64 = ALLOWANCE_BYTES / 2;
 const RECORDS_MAX: u64 = ALLOWANCE_CHANGES / 2;
 
@@ -42,6 +42,10 @@ pub fn charge_of(inode: &NewInode) -> Headroom {
 pub struct Ledger {
     bytes: u64,
     quotas: HashMap<String, Headroom>,
+    /// The bytes of synchronous writes. The cluster pays for them from shares too, and the client does not know from which.
+    written_through: u64,
+    /// The fewest bytes that accepted changes have left of any share.
+    least_left: Option<u64>,
 }
 
 impl Ledger {
@@ -49,7 +53,7 @@ impl Ledger {
     pub fn take(&mut self, wanted: Headroom, space: u64, reservations: &[v1::QuotaReservation]) -> bool {
         let fits = |reservation: &v1::QuotaReservation| {
             let used = self.quotas.get(&reservation.account).copied().unwrap_or_default();
-            wanted.bytes <= reservation.bytes.saturating_sub(used.bytes)
+            wanted.bytes <= reservation.bytes.saturating_sub(used.bytes + self.written_through)
                 && wanted.inodes <= reservation.inodes.saturating_sub(used.inodes)
         };
         if wanted.bytes > space.min(BYTES_MAX).saturating_sub(self.bytes) || !reservations.iter().all(fits) {
@@ -60,10 +64,25 @@ impl Ledger {
             let used = self.quotas.entry(reservation.account.clone()).or_default();
             used.bytes += wanted.bytes;
             used.inodes += wanted.inodes;
+            let left = reservation.bytes.saturating_sub(used.bytes);
+            self.least_left = Some(self.least_left.map_or(left, |least| least.min(left)));
         }
         true
     }
+
+    fn count_write_through(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        self.written_through += bytes;
+    }
+
+    /// Returns whether synchronous writes may spend what accepted changes need.
+    fn is_overdrawn(&self) -> bool {
+        self.bytes > BYTES_MAX || self.least_left.is_some_and(|left| self.written_through > left)
+    }
 }
+
+/// The bytes of a synchronous write. They count against each generation that begins before this is dropped.
+pub type WriteThrough = Arc<u64>;
 
 #[derive(Clone, Copy, Default)]
 enum Phase {
@@ -105,6 +124,7 @@ struct State {
     is_in_use: bool,
     /// When to return the allowance, if it keeps room from others or has outdated terms.
     release_at: Option<Instant>,
+    write_throughs: Vec<Weak<u64>>,
 }
 
 impl State {
@@ -120,6 +140,30 @@ impl State {
     fn close(&mut self) {
         self.phase = Phase::Closed;
         self.forget_places();
+    }
+
+    fn count_write_through(&mut self, bytes: u64) -> WriteThrough {
+        // The limit keeps the sums from overflowing.
+        let write = Arc::new(bytes.min(ALLOWANCE_BYTES));
+        self.ledger.count_write_through(*write);
+        self.write_throughs.retain(|write| write.strong_count() > 0);
+        self.write_throughs.push(Arc::downgrade(&write));
+        write
+    }
+
+    fn start_generation(&mut self, first_record: u64) {
+        let mut ledger = Ledger::default();
+        ledger.count_write_through(self.write_throughs.iter().filter_map(Weak::upgrade).map(|bytes| *bytes).sum());
+        *self = Self {
+            generation: self.generation + 1,
+            version: self.version + 1,
+            first_record,
+            ledger,
+            // The cluster keeps the old allowance if it refuses the next.
+            release_at: self.release_at,
+            write_throughs: std::mem::take(&mut self.write_throughs),
+            ..Self::default()
+        };
     }
 
     /// Decides whether a change may be accepted, and counts it. Returns `None` if the cluster must be asked.
@@ -217,6 +261,23 @@ impl Vfs {
     /// Like [`Self::try_reserve`], but asks the cluster if necessary.
     pub(crate) async fn reserve(&self, lin: Lin, owner: FileOwner, wanted: Headroom) -> bool {
         self.obtain(Some(Place { lin, owner, wanted })).await
+    }
+
+    /// Counts a synchronous write. If it does not fit beside the accepted changes, commits those and returns the allowance.
+    pub(crate) async fn prepare_write_through(&self, bytes: u64) -> WriteThrough {
+        let write = self.allowance.state.lock().count_write_through(bytes);
+        let is_overdrawn = || {
+            let state = self.allowance.state.lock();
+            state.is_in_use && state.ledger.is_overdrawn()
+        };
+        if is_overdrawn() {
+            let _renewal = self.allowance.renewal.lock().await;
+            // Another task may have ended the generation meanwhile.
+            if is_overdrawn() {
+                self.release_allowance().await;
+            }
+        }
+        write
     }
 
     /// Tries to get an allowance, without which no change may be logged. Returns whether the client has one.
@@ -326,10 +387,17 @@ impl Vfs {
         }
         let first_record = self.local.lock().log.appended();
         let mut state = self.allowance.state.lock();
-        let (generation, version) = (state.generation + 1, state.version + 1);
-        // `release_at` stays, because the cluster keeps the old allowance if it refuses the next.
-        *state = State { generation, version, first_record, release_at: state.release_at, ..State::default() };
-        Some(generation)
+        state.start_generation(first_record);
+        Some(state.generation)
+    }
+
+    /// Commits all that has been accepted, and returns the allowance. The caller holds `renewal`.
+    async fn release_allowance(&self) {
+        let Some(generation) = Box::pin(self.end_generation()).await else { return };
+        self.allowance.state.lock().release_at = None;
+        let session = self.sessions.current();
+        // If this fails, the cluster revokes the shares when another client needs them.
+        let _ = Box::pin(session.release_allowance(generation)).await;
     }
 
     /// Returns an allowance whose shares of quotas are idle, or whose terms are outdated.
@@ -339,11 +407,8 @@ impl Vfs {
                 self.clock.sleep(RELEASE_INTERVAL).await;
                 let _renewal = self.allowance.renewal.lock().await;
                 let is_due = self.allowance.state.lock().release_at.is_some_and(|due| due <= self.clock.now());
-                if is_due && let Some(generation) = Box::pin(self.end_generation()).await {
-                    self.allowance.state.lock().release_at = None;
-                    let session = self.sessions.current();
-                    // If this fails, the cluster revokes the shares when another client needs them.
-                    let _ = Box::pin(session.release_allowance(generation)).await;
+                if is_due {
+                    self.release_allowance().await;
                 }
             }
         };
@@ -383,5 +448,26 @@ mod tests {
         state.learn(None, v1::HeadroomResponse { bytes: 1000, inodes: 1000, grant: None }, now);
         assert_eq!((state.take(None, 0, now), state.take(Some(PLACE), 0, now)), (Some(false), Some(true)));
         assert!(!state.is_open());
+    }
+
+    #[test]
+    fn write_through_counts_against_the_shares_of_each_generation_that_it_overlaps() {
+        let now = runtime::Clock::real().now();
+        let accepts = |state: &mut State| {
+            state.learn(Some(PLACE), granted(), now);
+            state.take(Some(PLACE), 0, now) == Some(true)
+        };
+        let mut state = State::default();
+        assert!(accepts(&mut state));
+        drop(state.count_write_through(40));
+        assert!(!state.ledger.is_overdrawn());
+        let write = state.count_write_through(41);
+        assert!(state.ledger.is_overdrawn());
+        state.start_generation(0);
+        assert!(!accepts(&mut state));
+        drop(write);
+        assert!(!accepts(&mut state));
+        state.start_generation(0);
+        assert!(accepts(&mut state));
     }
 }

@@ -237,7 +237,7 @@ impl Vfs {
         }
         self.flush(handle).await?;
         let piece = Piece { offset: range.start, bytes: Bytes::copy_from_slice(data) };
-        Box::pin(self.write_through(handle, piece, !matches!(mode, WriteMode::At(_)))).await
+        Box::pin(self.write_through(handle, piece, !matches!(mode, WriteMode::At(_)), usage.bytes)).await
     }
 
     /// Returns the inode at which to ask for the room of a write. The new files of a directory that other clients use share its

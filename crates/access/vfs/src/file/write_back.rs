@@ -17,6 +17,7 @@ use types::{Change, FileExtent, Lin, SessionId, Tail};
 
 use super::write::WriteState;
 use super::{FileHandle, OpenFile};
+use crate::allowance::WriteThrough;
 use crate::cache::Stamp;
 use crate::fail_stop::Cause;
 use crate::lease::may_lose_privileges;
@@ -54,9 +55,16 @@ pub struct Batch {
     locked_in: Option<SessionId>,
     /// The number of the file's failures before this batch. After another, committing it would leave a gap.
     failures: u64,
+    /// Set for a single write whose caller waits for the result.
+    write_through: Option<WriteThrough>,
 }
 
 impl Batch {
+    /// Returns whether its writes have been acknowledged.
+    pub const fn is_accepted(&self) -> bool {
+        self.write_through.is_none()
+    }
+
     fn bytes(&self) -> usize {
         self.update.ranges.iter().map(|piece| piece.bytes.len()).sum()
     }
@@ -191,6 +199,7 @@ impl Vfs {
             writer: state.writer.clone(),
             locked_in,
             failures: state.failures,
+            write_through: None,
         };
         self.start_batch(file, state, batch, None);
     }
@@ -252,9 +261,11 @@ impl Vfs {
         handle: &FileHandle,
         piece: Piece,
         appending: bool,
+        charged_bytes: u64,
     ) -> Result<()> {
         let file = handle.writable()?;
         let locked_in = self.locking_session(handle)?;
+        let write_through = Some(self.prepare_write_through(charged_bytes).await);
         self.drain_log_before_change().await?;
         let (sender, result) = oneshot::channel();
         {
@@ -279,6 +290,7 @@ impl Vfs {
                 writer: Requester::current(),
                 locked_in,
                 failures: state.failures,
+                write_through,
             };
             self.start_batch(file, &mut state, batch, Some(sender));
         }
