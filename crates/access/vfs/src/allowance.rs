@@ -382,7 +382,7 @@ impl Vfs {
         if is_in_use {
             let vfs = self.allowance.vfs.get()?.upgrade()?;
             // A failed write is reported to its file. Only a log that is still pending needs the allowance.
-            let _ = Box::pin(vfs.flush_all()).await;
+            let _ = Box::pin(vfs.flush_accepted()).await;
             self.local.lock().log.is_clean().then_some(())?;
         }
         let first_record = self.local.lock().log.appended();

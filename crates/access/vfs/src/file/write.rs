@@ -111,10 +111,12 @@ impl WriteState {
         self.is_leased && !self.appending && self.locked_in.is_none()
     }
 
-    /// Returns whether a write can follow the uncommitted ones.
-    fn can_combine(&self, mode: WriteMode) -> bool {
+    /// Returns whether a write can follow the uncommitted ones. None follows a write-through, which may be waiting for the
+    /// return of the allowance.
+    pub(super) fn can_combine(&self, mode: WriteMode) -> bool {
         let appending = !matches!(mode, WriteMode::At(_));
-        self.end().is_none() || (self.appending == appending && self.writer == Requester::current())
+        self.in_flight.iter().all(|batch| batch.is_accepted())
+            && (self.end().is_none() || (self.appending == appending && self.writer == Requester::current()))
     }
 
     fn is_full(&self) -> bool {

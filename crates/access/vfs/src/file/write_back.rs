@@ -41,6 +41,8 @@ pub enum Purpose {
     Flush,
     /// A program waits for it to be durable.
     Sync,
+    /// The allowance ends. A write-through may be waiting for its shares, so only accepted writes are awaited.
+    EndAllowance,
 }
 
 /// Writes that commit together.
@@ -76,6 +78,14 @@ fn records_of(mut update: FileUpdate, requester: Option<Requester>) -> Vec<Recor
     let attributes = update.attributes.take().map(|changes| Body::Change(Change::SetAttributes { lin, changes }));
     let record = |body| Record { sequence: 0, body, time, requester: requester.clone(), affected: vec![lin] };
     std::iter::once(Body::Write(update)).chain(attributes).map(record).collect()
+}
+
+impl WriteState {
+    /// Returns the number of the last batch that a write-back waits for.
+    fn awaited_batch(&self, purpose: Purpose) -> Option<u64> {
+        let awaited = self.in_flight.iter().rfind(|batch| batch.is_accepted() || purpose != Purpose::EndAllowance);
+        awaited.map(|batch| batch.number)
+    }
 }
 
 impl OpenFile {
@@ -156,7 +166,7 @@ impl Vfs {
         let last = {
             let mut state = file.writes.lock();
             self.start_write_back(file, &mut state, purpose);
-            state.in_flight.back().map(|batch| batch.number)
+            state.awaited_batch(purpose)
         };
         if let Some(number) = last {
             file.wait_for_batch(number).await;
@@ -271,6 +281,8 @@ impl Vfs {
         {
             let mut state = file.writes.lock();
             self.sessions.ensure_open()?;
+            // Writes that were accepted meanwhile must not wait for this one.
+            self.start_write_back(file, &mut state, Purpose::Flush);
             self.dirty_bytes.fetch_add(piece.bytes.len(), Ordering::SeqCst);
             state.mtime = self.now();
             state.changed = state.mtime;
@@ -441,9 +453,19 @@ impl Vfs {
 
     /// Commits the buffers of all files, and the log.
     pub(crate) async fn flush_all(self: &Arc<Self>) -> Result<()> {
+        self.flush_all_for(Purpose::Flush).await
+    }
+
+    /// Like [`Self::flush_all`], but does not wait for write-throughs.
+    pub(crate) async fn flush_accepted(self: &Arc<Self>) -> Result<()> {
+        self.flush_all_for(Purpose::EndAllowance).await
+    }
+
+    async fn flush_all_for(self: &Arc<Self>, purpose: Purpose) -> Result<()> {
         let files: Vec<_> = self.open_files.lock().values().filter(|file| file.pending().is_some()).cloned().collect();
         let written =
-            futures::future::join_all(files.iter().map(|file| self.write_back(file)).collect::<Vec<_>>()).await;
+            futures::future::join_all(files.iter().map(|file| self.write_back_for(file, purpose)).collect::<Vec<_>>())
+                .await;
         let drained = self.drain_log().await;
         written.into_iter().collect::<Result<()>>().and(drained)
     }
@@ -463,5 +485,38 @@ impl Vfs {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Timestamp;
+
+    use super::*;
+    use crate::file::WriteMode;
+
+    fn batch(number: u64, write_through: Option<WriteThrough>) -> Arc<Batch> {
+        let ranges = vec![Piece { offset: 0, bytes: "data".into() }];
+        Arc::new(Batch {
+            number,
+            update: FileUpdate { lin: Lin(2), created_in: None, ranges, mtime: Timestamp::default(), attributes: None },
+            appending: false,
+            is_chunked: false,
+            writer: None,
+            locked_in: None,
+            failures: 0,
+            write_through,
+        })
+    }
+
+    #[test]
+    fn end_of_an_allowance_does_not_wait_for_a_write_through() {
+        let mut state = WriteState::default();
+        state.in_flight.push_back(batch(1, None));
+        assert!(state.can_combine(WriteMode::At(0)));
+        state.in_flight.push_back(batch(2, Some(Arc::new(4))));
+        assert_eq!(state.awaited_batch(Purpose::Flush), Some(2));
+        assert_eq!(state.awaited_batch(Purpose::EndAllowance), Some(1));
+        assert!(!state.can_combine(WriteMode::At(0)), "an accepted write would wait for it");
     }
 }
