@@ -32,6 +32,13 @@ fn limits_cost_no_accepted_change() {
         assert fill('a/q', lambda path: write(path, data), errno.EDQUOT) == 10
         assert sizes('a/q', 10) == {len(data)}
 
+        # A new file that is moved while it is open gets the quota of its new directory.
+        os.mkdir('a/from'); shell('holdfast fs ls /from')
+        moved = os.open('a/from/moved', os.O_WRONLY | os.O_CREAT)
+        os.rename('a/from/moved', 'a/q/moved')
+        fails(errno.EDQUOT, os.write, moved, data)
+        os.close(moved)
+
         # Clones do not take the room of logged writes, and get the room that those leave.
         os.mkdir('a/c'); os.mkdir('a/other'); write('a/source', os.urandom(2 << 20)); limit('/c', '7MiB')
         def clone(path):

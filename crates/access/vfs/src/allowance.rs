@@ -18,7 +18,7 @@ use wire::v1;
 use crate::Vfs;
 
 /// After this long, the client asks about a place again. That is how it learns of a recall, and of the pool's free space.
-const PLACE_TTL: Duration = Duration::from_secs(1);
+pub const PLACE_TTL: Duration = Duration::from_secs(1);
 /// The same for changes that take no room. Exclusive leases bring a flush request when their terms change.
 const OPEN_TTL: Duration = Duration::from_secs(10);
 /// How long the client does not ask again after it was refused an allowance.

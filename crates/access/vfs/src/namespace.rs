@@ -389,6 +389,9 @@ impl Vfs {
         if let Some(replaced) = target.filter(|_| mode == RenameMode::Replace && source != target && result.is_ok()) {
             self.forget_directory(replaced);
         }
+        if from_parent != to_parent {
+            source.into_iter().chain(target).for_each(|lin| self.forget_place_of(lin));
+        }
         // A directory that moves may get other quotas.
         let mut local = self.local.lock();
         if from_parent != to_parent && source.into_iter().chain(target).any(|lin| local.tree.directory(lin).is_some()) {

@@ -25,6 +25,7 @@ use client::StoredContent;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use types::{Attributes, Change, INLINE_LENGTH_MAX, LOCK_LEASE, Lin, Name, SessionId};
 
 pub use extents::ExtentCache;
@@ -228,12 +229,12 @@ impl Vfs {
             let file = self.add_handle(stat.node.lin, true);
             // The lease may have been recalled just now.
             self.register_unless_covered(&file);
-            return Ok(created(stat, parent, file));
+            return Ok(created(stat, parent, file, self.clock.now()));
         }
         let stat = Box::pin(self.commit_create(create)).await?;
         let file = self.add_handle(stat.node.lin, true);
         *file.registered_in.lock() = Some(self.sessions.id());
-        Ok(created(stat, parent, file))
+        Ok(created(stat, parent, file, self.clock.now()))
     }
 
     /// Releases a handle and its locks. Call [`Vfs::flush`] first to learn about write errors.
@@ -371,8 +372,8 @@ impl Vfs {
     }
 }
 
-fn created(stat: Stat, parent: Node, file: Arc<OpenFile>) -> (Stat, FileHandle) {
-    file.writes.lock().created_in = Some(parent.lin);
+fn created(stat: Stat, parent: Node, file: Arc<OpenFile>, now: Instant) -> (Stat, FileHandle) {
+    file.writes.lock().note_creation(parent.lin, now);
     let handle = FileHandle::new(stat.node, Some(file));
     (stat, handle)
 }

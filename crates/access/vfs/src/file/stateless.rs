@@ -9,7 +9,7 @@ impl Vfs {
     pub fn open_stateless(&self, node: Node, created_in: Option<Node>) -> FileHandle {
         let file = node.writable().ok().map(|lin| self.add_handle(lin, false));
         if let (Some(file), Some(directory)) = (&file, created_in) {
-            file.writes.lock().created_in = Some(directory.lin);
+            file.writes.lock().note_creation(directory.lin, self.clock.now());
         }
         FileHandle::new(node, file)
     }

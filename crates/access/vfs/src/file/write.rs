@@ -14,6 +14,7 @@ use types::{AttributeChanges, Attributes, Headroom, Lin, SessionId, Timestamp};
 use super::buffer::{BUFFER_BYTES_MAX, WriteBuffer};
 use super::write_back::{Batch, Purpose};
 use super::{FileHandle, OpenFile};
+use crate::allowance::PLACE_TTL;
 use crate::attributes::SET_ID;
 use crate::log::queue::combine;
 use crate::{Error, Requester, Result, Vfs};
@@ -62,6 +63,8 @@ pub struct WriteState {
     pub(super) attributes: Option<AttributeChanges>,
     /// The directory in which this client created the file, until the first write-back.
     pub(super) created_in: Option<Lin>,
+    /// When it did so, unless it has moved the file since.
+    pub(super) created_at: Option<Instant>,
     /// The number of failed write-backs, and the latest error.
     pub(super) failures: u64,
     pub(super) error: Option<Error>,
@@ -87,6 +90,11 @@ impl Pending {
 }
 
 impl WriteState {
+    pub(super) const fn note_creation(&mut self, directory: Lin, now: Instant) {
+        self.created_in = Some(directory);
+        self.created_at = Some(now);
+    }
+
     /// Returns the end of the last uncommitted byte.
     fn end(&self) -> Option<u64> {
         let in_flight = self.in_flight.iter().filter_map(|batch| batch.update.ranges.last().map(Piece::range));
@@ -243,9 +251,19 @@ impl Vfs {
     }
 
     /// Returns the inode at which to ask for the room of a write. The new files of a directory that other clients use share its
-    /// answer, which saves a request for each.
+    /// answer, which saves a request for each. Those clients may move a file, so that lasts no longer than any other answer.
     fn place_of(&self, file: &OpenFile, state: &WriteState) -> Lin {
-        state.created_in.filter(|directory| self.local.lock().is_refused(*directory)).unwrap_or(file.lin)
+        let is_new = state.created_at.is_some_and(|created| self.clock.now() < created + PLACE_TTL);
+        state.created_in.filter(|directory| is_new && self.local.lock().is_refused(*directory)).unwrap_or(file.lin)
+    }
+
+    /// Makes the next write to a file ask for room again, because the file may have moved to other quotas.
+    pub(crate) fn forget_place_of(&self, lin: Lin) {
+        let file = self.open_files.lock().get(&lin).cloned();
+        if let Some(file) = file {
+            file.writes.lock().created_at = None;
+            self.allowance.forget(self.clock.now());
+        }
     }
 
     fn must_wait(&self, state: &WriteState) -> bool {
