@@ -124,6 +124,8 @@ struct State {
     is_in_use: bool,
     /// When to return the allowance, if it keeps room from others or has outdated terms.
     release_at: Option<Instant>,
+    /// How long the cluster's confirmation of the allowance holds, if that is limited.
+    period: Option<Duration>,
     write_throughs: Vec<Weak<u64>>,
 }
 
@@ -196,7 +198,7 @@ impl State {
             self.forget_places();
             return false;
         }
-        self.phase = Phase::Open { confirmed_until: now + OPEN_TTL };
+        self.phase = Phase::Open { confirmed_until: now + self.period.unwrap_or(OPEN_TTL).min(OPEN_TTL) };
         self.is_in_use = true;
         let Some(Place { lin, owner, .. }) = place else { return false };
         if self.places.len() >= PLACES_MAX {
@@ -367,6 +369,7 @@ impl Vfs {
         }
         let is_refused = {
             let mut state = self.allowance.state.lock();
+            state.period = session.allowance_period();
             state.version == version && state.learn(origin, response, self.clock.now())
         };
         if is_refused { Some(false) } else { self.take(place) }
@@ -469,5 +472,14 @@ mod tests {
         assert!(!accepts(&mut state));
         state.start_generation(0);
         assert!(accepts(&mut state));
+    }
+
+    #[test]
+    fn confirmation_lasts_no_longer_than_a_session_lease() {
+        let now = runtime::Clock::real().now();
+        let lease = Duration::from_secs(2);
+        let mut state = State { period: Some(lease), ..State::default() };
+        state.learn(None, granted(), now);
+        assert_eq!((state.take(None, 0, now + lease / 2), state.take(None, 0, now + lease)), (Some(true), None));
     }
 }

@@ -3,6 +3,8 @@
 //! These requests bypass the session's sequence window and request limit. Those can be exhausted by changes that wait for
 //! another client's lease, while that client waits for this one's log.
 
+use std::time::Duration;
+
 use prost::Message as _;
 use types::{
     Change, FileOwner, Headroom, Lin, LogPosition, Place, Precondition, Recall, ResumedLog, SessionId, Timestamp,
@@ -156,6 +158,11 @@ impl Session {
         };
         let request = v1::HeadroomRequest { lin: lin.0, uid: owner.uid, gid: owner.gid, allowance: Some(allowance) };
         call!(self.client(), "request an allowance", leases.headroom(request)).await
+    }
+
+    /// Returns how long changes may be accepted after an allowance was confirmed: one session lease, or `None` for no limit.
+    pub fn allowance_period(&self) -> Option<Duration> {
+        self.shared.lease.length()
     }
 
     /// Returns the allowance that precedes `generation`, all of whose changes must have been committed.

@@ -36,6 +36,11 @@ impl Lease {
         Self { clock, length, last }
     }
 
+    /// Returns the length, or `None` if the lease does not expire.
+    pub fn length(&self) -> Option<Duration> {
+        Some(self.length).filter(|length| !length.is_zero())
+    }
+
     /// Reads the clocks. Call it before sending a request, since the cluster may renew the lease from that moment.
     pub fn now(&self) -> ClockReading {
         ClockReading { monotonic: self.clock.now(), wall: self.clock.wall() }
