@@ -4,8 +4,8 @@
 use cluster::{ClusterError, format_level};
 use namespace::{Coverage, Need, View};
 use types::{
-    ALLOWANCE_FORMAT_LEVEL, AllowanceRequest, Change, FileOwner, Headroom, LeaseMode, Lin, Operation, Place,
-    Reservation, SessionId,
+    ALLOWANCE_FORMAT_LEVEL, Account, AllowanceRequest, Change, Credentials, ExportTerms, FileKind, FileOwner, Headroom,
+    LeaseMode, Lin, Operation, Place, Reservation, SessionId,
 };
 use wire::v1;
 
@@ -38,17 +38,39 @@ pub async fn grant(
     }
     let terms = admission.terms();
     let mut space = 0;
+    let mut is_permitted = true;
     if reserve {
-        check_cached(member, move |view| admission.authorize(view, lin, Need::Attributes)).await?;
+        is_permitted = check_cached(member, move |view| may_reserve(view, &admission, lin, owner)).await?;
         space = cluster::balance::pool_space(&member.state, &member.survey, lin).await?.free_bytes / 2;
     }
-    let has_space = wanted_bytes <= space;
+    let is_grantable = is_permitted && wanted_bytes <= space;
     let wanted = Headroom { bytes: wanted_bytes, inodes: wanted_inodes };
-    let place = (reserve && has_space).then_some(Place { lin, owner, wanted });
+    let place = (reserve && is_grantable).then_some(Place { lin, owner, wanted });
     Ok(match member.state.grant_allowance(AllowanceRequest { session, generation, terms, place }).await? {
-        Coverage::Granted(_) if !has_space => response(Coverage::Refused, space),
+        Coverage::Granted(_) if !is_grantable => response(Coverage::Refused, space),
         coverage => response(coverage, space),
     })
+}
+
+/// Returns whether the caller could itself use the room that it asks for. A share delays the other users of its quota.
+fn may_reserve(view: &View, admission: &Admission, lin: Lin, owner: FileOwner) -> Result<bool, ClusterError> {
+    admission.authorize(view, lin, Need::Attributes)?;
+    let Some(terms) = admission.terms() else { return Ok(true) };
+    let is_foreign = |account| !may_act_as(&terms, account) && view.quota(account).is_ok();
+    if !is_foreign(Account::User(owner.uid)) && !is_foreign(Account::Group(owner.gid)) {
+        return Ok(true);
+    }
+    // A write is charged to the file's owner, whoever makes it.
+    let file = view.attributes(lin)?;
+    Ok(file.kind == FileKind::File && file.owner() == owner && admission.authorize(view, lin, Need::Write).is_ok())
+}
+
+/// Returns whether any credentials that a client can have under these terms include a user or a group.
+fn may_act_as(terms: &ExportTerms, account: Account) -> bool {
+    let (Account::User(id) | Account::Group(id)) = account else { return true };
+    let asserted = terms.run_as.clone().unwrap_or_else(|| Credentials::new(id, id));
+    let who = if terms.root_squash { asserted.squashed() } else { asserted };
+    who.is_root() || if matches!(account, Account::User(_)) { who.uid == id } else { who.is_in_group(id) }
 }
 
 fn response(coverage: Coverage, space: u64) -> v1::HeadroomResponse {
@@ -107,4 +129,24 @@ pub async fn check_covered(
 struct Cost {
     index: u64,
     bytes: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_acts_only_as_the_identities_that_its_terms_allow() {
+        let allowed = |root_squash, run_as| {
+            let terms = ExportTerms { export: "home".to_owned(), root: Lin::ROOT, root_squash, run_as };
+            let accounts = [Account::User(0), Account::User(1), Account::User(2), Account::Group(0), Account::Group(3)];
+            accounts.map(|account| may_act_as(&terms, account))
+        };
+        assert_eq!(allowed(false, None), [true; 5]);
+        assert_eq!(allowed(true, None), [false, true, true, false, true]);
+        let pinned = Credentials { uid: 1, gid: 2, groups: vec![3] };
+        assert_eq!(allowed(false, Some(pinned)), [false, true, false, false, true]);
+        assert_eq!(allowed(false, Some(Credentials::ROOT)), [true; 5]);
+        assert_eq!(allowed(true, Some(Credentials::ROOT)), [false; 5]);
+    }
 }

@@ -268,3 +268,30 @@ async fn allowance_outlasts_its_export_for_the_log_only() {
     assert!(holder.session.request_allowance(2, None).await.is_err());
     assert!(holder.session.execute_one("create", create(Lin::ROOT, "synchronous")).await.is_err());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_gets_no_share_of_the_quota_of_a_user_that_it_cannot_act_as() {
+    let daemons = Daemons::start(1);
+    daemons.form().await;
+    let admin = daemons.client(0).await;
+    let export = "squashed".to_owned();
+    let request = wire::v1::CreateExportRequest {
+        name: export.clone(),
+        root: Lin::ROOT.0,
+        path: "/".to_owned(),
+        ..Default::default()
+    };
+    admin.create_export(request).await.unwrap();
+    for uid in [0, 1] {
+        admin.set_quota(Account::User(uid), Limits { bytes: Some(1000), inodes: None }).await.unwrap();
+    }
+    let client = daemons.client(0).await;
+    client.attach(wire::Requester { export, credentials: types::Credentials::ROOT }).await.unwrap();
+    let session = client.open_session("squashed").await.unwrap();
+    for (uid, shares) in [(0, 0), (1, 1)] {
+        let place =
+            types::Place { lin: Lin::ROOT, owner: types::FileOwner { uid, gid: 0 }, wanted: Headroom::default() };
+        let grant = session.request_allowance(1, Some(place)).await.unwrap().grant.unwrap();
+        assert_eq!((grant.open, grant.reserved, grant.reservations.len()), (true, shares > 0, shares), "user {uid}");
+    }
+}
