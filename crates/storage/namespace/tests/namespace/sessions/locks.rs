@@ -188,6 +188,28 @@ fn expired_locks_do_not_exhaust_limit() {
     clients.fixture.check();
 }
 
+#[test]
+fn lock_beyond_the_limit_of_a_session_fails_with_enolck() {
+    let (mut clients, session) = Clients::new();
+    // 65 locks on each of 1,008 files, and 16 on one more. Each shared lock splits the exclusive one, adding two.
+    for number in 0..1008 {
+        let lin = clients.fixture.file(Lin::ROOT, &format!("{number}"));
+        clients.lock(session, lin, exclusive(1, range(0, 100))).unwrap();
+        for index in 0..32 {
+            clients.lock(session, lin, shared(1, range(2 * index + 1, 2 * index + 2))).unwrap();
+        }
+    }
+    let lin = clients.fixture.file(Lin::ROOT, "last");
+    for owner in 0..16 {
+        clients.lock(session, lin, shared(owner, range(0, 1))).unwrap();
+    }
+    let rejected = clients.lock(session, lin, shared(16, range(0, 1))).unwrap_err();
+    assert_eq!(rejected, OperationError::TooManyLocksOfSession { session, limit: 65_536 });
+    assert_eq!(rejected.errno(), Some(types::Errno::ENOLCK));
+    clients.unlock(session, lin, 0, LockRange::ALL);
+    clients.lock(session, lin, shared(16, range(0, 1))).unwrap();
+}
+
 const SEEDS: u64 = 4;
 const STEPS: u64 = 300;
 const BYTES: u64 = 16;
