@@ -251,6 +251,8 @@ fn block_lost_on_all_replicas_comes_back_from_the_repository() {
     let report = fixture.cli.exits(10, "repo heal --kit kit").text();
     assert_contains(&report, "/tree/file-1: healed");
     assert_contains(&report, "/unsaved: not healed");
+    fixture.cli.ok("fs damaged --accept-loss");
+    fixture.cli.exits(10, "repo heal --kit kit").assert_stdout("/unsaved: not healed");
     assert!(fixture.cli.exits(0, "fs cat /tree/file-1").stdout == fs::read(fixture.tree.join("file-1")).unwrap());
     fixture.assert_state("/tree/file-1", 0, "current");
 
@@ -274,6 +276,14 @@ fn block_that_only_a_snapshot_has_is_named_and_healed() {
     damaged.assert_stdout("snapshot kept").assert_stdout("an older backup at site cloud has the data");
     fixture.cli.exits(0, "repo heal --kit kit").assert_stdout("/tree/file-1: healed");
     assert!(fixture.cli.bytes("fs cat /tree/file-1 --at kept") == fs::read(fixture.tree.join("file-1")).unwrap());
+
+    fixture.corrupt_replica("tree/file-1");
+    fixture.cli.exits(10, "pool scrub default");
+    fixture.cli.exits(0, "fs damaged --accept-loss").assert_stdout("1 block given up");
+    fixture.cli.exits(0, "repo heal --kit kit").assert_stdout("/tree/file-1: healed");
+    assert!(fixture.cli.bytes("fs cat /tree/file-1 --at kept") == fs::read(fixture.tree.join("file-1")).unwrap());
+    fixture.cli.exits(0, "fs damaged").assert_stdout("no file is known to have lost blocks");
+    fixture.cli.ok("fsck");
 }
 
 #[test]

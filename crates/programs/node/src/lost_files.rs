@@ -16,8 +16,6 @@ use crate::daemon::Member;
 
 /// The snapshots that the description of a file names.
 const SNAPSHOTS_MAX: usize = 16;
-/// The most urgent repairs of each member of a group that tell whether any block is lost.
-const REPAIRS_CHECKED_MAX: usize = 100;
 /// A site that takes longer to look up the blocks of a page counts as unchecked.
 const SITE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -135,8 +133,8 @@ impl Entry {
     }
 }
 
-/// Sends the blocks at or below `root` that are known to be lost, which a walk of the current files does not reach: those
-/// that only snapshots use, or all of them if `with_current`. Blocks, until the receiver is dropped.
+/// Sends the blocks at or below `root` that are known to be lost or given up, which a walk of the current files does not
+/// reach: those that only snapshots use, or all of them if `with_current`. Blocks, until the receiver is dropped.
 pub fn send_known(
     view: &View,
     root: &[Name],
@@ -144,16 +142,13 @@ pub fn send_known(
     sender: &mpsc::Sender<Result<v1::LostBlock, Status>>,
 ) -> Result<(), ClusterError> {
     let losses = losses(view)?;
-    // Saves a scan of all extents.
-    let mut after = (losses.count(|_| true, REPAIRS_CHECKED_MAX)?.blocks > 0).then_some(Lin(0));
+    let mut after = Some(Lin(0));
     while after.is_some() && !sender.is_closed() {
         let page = losses.files(after)?;
         for file in page.files.into_iter().filter(|file| is_within(&file.path, root)) {
-            for lost in file.blocks.into_values().filter(|lost| !lost.is_given_up && (with_current || !lost.is_current))
-            {
-                // Saves a search when the block is restored.
-                view.cache_digest(&lost.extent)?;
-                let block = v1::LostBlock { path: file.path.clone(), extent: Some(lost.extent.into()) };
+            for lost in file.blocks.into_values().filter(|lost| with_current || !lost.is_current) {
+                let extent = backup::verify::extent_to_heal(view, file.lin, lost.extent)?;
+                let block = v1::LostBlock { path: file.path.clone(), extent: Some(extent.into()) };
                 if sender.blocking_send(Ok(block)).is_err() {
                     return Ok(());
                 }

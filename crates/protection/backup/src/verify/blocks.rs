@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use namespace::View;
+use namespace::{StoreError, View};
 use tokio::sync::mpsc;
-use types::{Digest, ErrorKind, Extent, FileKind, Lin, SiteId};
+use types::{BlockLocation, Digest, ErrorKind, Extent, FileKind, Lin, SiteId};
 use wire::v1;
 
 use crate::plan::{Descent, Item, Piece, Pieces, Visit, path_of, walk};
@@ -55,14 +55,37 @@ async fn lost_block(
     if !context.blocks.read(&extent).await.is_err_and(|error| error.kind != ErrorKind::NotFound) {
         return Ok(None);
     }
-    let lost = extent.clone();
-    let describe = move || {
-        // Saves a search when the block is restored.
-        view.cache_digest(&lost)?;
-        path_of(&view, lin)
+    let describe = move || -> Result<_, PlanError> {
+        let extent = extent_to_heal(&view, lin, extent)?;
+        Ok(Some(v1::LostBlock { path: path_of(&view, lin)?.into(), extent: Some(extent.into()) }))
     };
-    let path = runtime::blocking(describe).await?;
-    Ok(Some(v1::LostBlock { path: path.into(), extent: Some(extent.into()) }))
+    runtime::blocking(describe).await
+}
+
+/// Returns the extent with which a client restores a lost block of the file `lin`. A block that has been given up is in no
+/// placement group, so its extent names one of the pool that the placement rules demand. Blocks.
+///
+/// # Errors
+/// The state cannot be read.
+pub fn extent_to_heal(view: &View, lin: Lin, mut extent: Extent) -> Result<Extent, StoreError> {
+    // Saves a search when the block is restored.
+    view.cache_digest(&extent)?;
+    if view.block_location(extent.block)? == Some(BlockLocation::Lost) {
+        let pool = view.pool_for_block(lin, extent.block)?;
+        if let Some(group) = view.placement_groups()?.into_iter().find(|group| group.pool == pool) {
+            extent.pg = group.id;
+        }
+    }
+    Ok(extent)
+}
+
+/// Returns whether a block must be read to tell if it is lost. Blocks.
+fn may_be_lost(view: &View, extent: &Extent, quick: bool) -> Result<bool, StoreError> {
+    Ok(match view.block_location(extent.block)? {
+        Some(BlockLocation::Replicas { pg, id }) => !quick || !view.nodes_missing(pg, id)?.is_empty(),
+        Some(BlockLocation::Lost) => true,
+        Some(BlockLocation::Cloud(_)) | None => false,
+    })
 }
 
 fn send_extents(
@@ -80,8 +103,7 @@ fn send_extents(
     let mut pieces = Pieces::new(view, Item::whole(file.lin))?;
     while let Some(piece) = pieces.take()? {
         if let Piece::Block(extent) = piece
-            && let Some(types::BlockLocation::Replicas { pg, id }) = view.block_location(extent.block)?
-            && !(quick && view.nodes_missing(pg, id)?.is_empty())
+            && may_be_lost(view, &extent, quick)?
         {
             sender.blocking_send((file.lin, extent)).map_err(|_| PlanError::Stopped)?;
         }

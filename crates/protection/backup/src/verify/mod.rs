@@ -26,7 +26,7 @@ use repo::{CommitKind, Corrupt, DamagedFiles, Interval, Inventory, ObjectNumber}
 use types::{SiteId, TargetId};
 use wire::v1;
 
-pub use self::blocks::{encode_block, find_lost_blocks};
+pub use self::blocks::{encode_block, extent_to_heal, find_lost_blocks};
 pub use self::job::Verify;
 pub(crate) use self::job::job_error;
 pub use self::protection::{describe_path, resolve};

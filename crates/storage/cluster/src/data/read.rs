@@ -289,7 +289,7 @@ fn unreadable(id: BlockId, pg: PgId, failure: Option<ClusterError>) -> Failure {
 }
 
 fn given_up(id: BlockId) -> Failure {
-    let text = format!("block {id} is lost and was given up: delete the file, or restore it from a backup");
+    let text = format!("block {id} is lost and was given up: heal it with `holdfast repo heal`, or delete the file");
     Failure::new(ErrorKind::Corrupt, ErrorCode::LostBlock, text).with("block", id)
 }
 

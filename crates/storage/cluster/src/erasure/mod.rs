@@ -3,7 +3,7 @@
 //! - `settings` checks an administrator's request;
 //! - [`Converter`] moves blocks between a pool and its shard pools;
 //! - [`alerts`] reports a conversion that waits for space;
-//! - [`heal`] replaces a block that has lost too many shards.
+//! - [`heal`] replaces a block that has lost too many shards, or has been given up.
 //!
 //! Reads and repair of shards are in [`crate::data`]. Everything else treats a coded group like any other.
 
@@ -15,7 +15,7 @@ mod waiting;
 pub use converter::{BackedUp, Converter, ConverterContext};
 use placement::Topology;
 pub(crate) use settings::requested_policy;
-use types::{BlockLocation, ErrorKind, PlacementGroup, Pool, PoolId, WritePriority};
+use types::{BlockLocation, ErrorKind, PgId, PlacementGroup, Pool, PoolId, WritePriority};
 pub use waiting::alerts;
 use wire::{ErrorCode, Failure};
 
@@ -25,7 +25,8 @@ use crate::data::{BlockMover, StoredBlock};
 use crate::net::Survey;
 use crate::{ClusterError, ReplicatedState};
 
-/// Replaces the coded block at `from` with replicas of a verified copy. Unlike new shards, they need only a write quorum.
+/// Replaces the block at `from` with replicas of a verified copy, in the replicated pool that `pg` belongs to. Unlike new
+/// shards, they need only a write quorum.
 ///
 /// # Errors
 /// The pool accepts no writes, or the block has moved meanwhile.
@@ -34,10 +35,11 @@ pub async fn heal(
     survey: &Survey,
     mover: &BlockMover,
     from: BlockLocation,
+    pg: PgId,
     block: StoredBlock,
 ) -> Result<(), ClusterError> {
     let topology = observe(state, survey).await?;
-    let group = topology.groups.iter().find(|group| Some(group.id) == from.pg());
+    let group = topology.groups.iter().find(|group| group.id == pg);
     let pool = group.and_then(|group| find_pool(&topology, group.pool));
     let pool = pool.and_then(|pool| find_pool(&topology, pool.owner()));
     let moved = || Failure::new(ErrorKind::Unavailable, ErrorCode::BlockMoved, "the block moved while it was healed");

@@ -23,8 +23,10 @@ impl View {
 
     /// Caches the digest of an extent that was read from this view.
     pub fn cache_digest(&self, extent: &Extent) -> Result<(), StoreError> {
-        if let Some(BlockLocation::Replicas { id, .. }) = self.block_location(extent.block)? {
-            self.rows.digests().insert(id, extent.digest);
+        match self.block_location(extent.block)? {
+            Some(BlockLocation::Replicas { id, .. }) => self.rows.digests().insert(id, extent.digest),
+            Some(BlockLocation::Lost) => self.rows.digests().insert(extent.block, extent.digest),
+            Some(BlockLocation::Cloud(_)) | None => {}
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use crate::ui::text;
 /// Arguments of `fs damaged`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Give up all lost blocks for good, so that the cluster becomes healthy; reading them keeps failing
+    /// Give up all lost blocks, so that the cluster becomes healthy; only `repo heal` can then bring them back
     #[arg(long)]
     accept_loss: bool,
 }
@@ -83,7 +83,7 @@ impl Totals {
             (0, ..) => {
                 return "no file is known to have lost blocks; `holdfast pool scrub` checks all blocks".to_owned();
             }
-            (_, 0, _) => "their lost blocks have been given up: delete the files, or restore them from a backup",
+            (_, 0, _) => "their lost blocks have been given up: `holdfast repo heal` restores those that a backup has",
             (_, _, 0) => "heal them with `holdfast repo heal`, or give up their lost blocks with --accept-loss",
             _ => "some blocks were kept because a node has them after all: wait for their repair",
         };

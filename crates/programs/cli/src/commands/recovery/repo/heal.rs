@@ -1,7 +1,7 @@
 //! `holdfast repo heal`: restores blocks that the cluster has lost on all replicas from a repository.
 //!
 //! A node finds the lost blocks, and this process fetches and decrypts them, so the private key never reaches a node.
-//! Blocks return under their own IDs, which heals every file, clone and snapshot that shares them and changes no metadata.
+//! No extent changes, so a block heals every file, clone and snapshot that shares it, even after it has been given up.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -123,9 +123,11 @@ impl Verification for AdminService {
         let extent = Extent::try_from(extent.ok_or(InvalidMessage::Missing { field: "extent" })?)?;
         let block = extent.block;
         let (location, view) = member.state.read(move |view| view.block_location(block).map(|at| (at, view))).await?;
-        // A block that has been freed, tiered or given up meanwhile needs no healing.
-        let Some(from @ BlockLocation::Replicas { pg, id }) = location else {
-            return Ok(Response::new(v1::RestoreBlockResponse {}));
+        let (from, pg, id) = match location {
+            Some(BlockLocation::Replicas { pg, id }) => (BlockLocation::Replicas { pg, id }, pg, id),
+            Some(BlockLocation::Lost) => (BlockLocation::Lost, extent.pg, block),
+            // A block that has been freed or tiered meanwhile needs no healing.
+            Some(BlockLocation::Cloud(_)) | None => return Ok(Response::new(v1::RestoreBlockResponse {})),
         };
         search_digests(view.clone(), vec![id]).await?;
         let encode = move || {
@@ -141,8 +143,8 @@ impl Verification for AdminService {
             Ok::<_, ClusterError>((view.placement_group(pg)?, StoredBlock { id: block, digest, stored }))
         };
         let (group, block) = runtime::blocking(encode).await?;
-        if group.scheme.is_some() {
-            cluster::erasure::heal(&member.state, &member.survey, &member.mover(), from, block).await?;
+        if group.scheme.is_some() || from == BlockLocation::Lost {
+            cluster::erasure::heal(&member.state, &member.survey, &member.mover(), from, pg, block).await?;
         } else {
             member.writer.replicate(Put { group, blocks: vec![StoredBlock { id, ..block }] }).await?;
         }
