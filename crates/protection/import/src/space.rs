@@ -3,6 +3,7 @@
 //! A refusal cannot be overridden, so the estimates err on the low side. A job that runs out of space later waits.
 
 use backup::Configuration;
+use cluster::balance::assume_offline_room;
 use placement::Topology;
 use repo::{Backup, ExtentRecord, FileRows, InodeRecord, InodeRow, Listed, RepoError, Repository, RowStream};
 use types::{
@@ -51,7 +52,7 @@ pub async fn check_restore(context: &ImportContext, job: &Job, plan: &Plan) -> R
     if !matches!(job.scope, Scope::Path { .. }) || job.queue.plan.is_some() || plan.stored_bytes == 0 {
         return Ok(());
     }
-    let room = context.host.topology().await?.background_room().unwrap_or(u64::MAX);
+    let room = assume_offline_room(context.host.topology().await?).background_room().unwrap_or(u64::MAX);
     // If another node has begun meanwhile, the missing room may be what it has written.
     if plan.stored_bytes <= room || context.job(job.id).await?.queue.plan.is_some() {
         return Ok(());
@@ -88,6 +89,7 @@ pub async fn check_recovery(
     for space in topology.volumes.values_mut().filter_map(|volume| volume.space.as_mut()) {
         space.free_bytes = space.free_bytes.saturating_add(space.block_bytes).saturating_add(reusable_per_volume);
     }
+    let topology = assume_offline_room(topology);
     let level = context.state.read(|view| cluster::format_level::current(&view)).await?;
     let may_code = job.scope.is_instant() || level >= CODED_IMPORT_LEVEL;
     // Which files a rule governs is not known yet, so the most compact pool decides.
@@ -225,6 +227,17 @@ mod tests {
                 .insert(id, Volume { id, node: NodeId(number), labels, disposition, space, is_reconciled: true });
         }
         topology
+    }
+
+    #[test]
+    fn offline_volume_may_have_room() {
+        let mut topology = nodes(&[1000; 4]);
+        topology.volumes.values_mut().next().unwrap().space = None;
+        let topology = assume_offline_room(topology);
+        let layout = Layout { replicas: 3, scheme: None };
+        let shortage = |small| layout.shortage(Demand { small, large: 0 }, &topology, WritePriority::Background);
+        assert_eq!(shortage(1200), None);
+        assert!(shortage(1500).is_some(), "two replicas of each block are on the other nodes");
     }
 
     #[test]

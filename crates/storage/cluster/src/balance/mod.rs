@@ -13,7 +13,7 @@ mod pools;
 
 pub use backfiller::Backfiller;
 pub use balancer::Balancer;
-pub use observe::{observe, pool_space};
+pub use observe::{assume_offline_room, observe, pool_space};
 pub(crate) use observe::{read_topology, with_space};
 pub use placement::Topology;
 pub(crate) use pools::invalid_setting;

@@ -32,6 +32,14 @@ pub async fn observe(state: &ReplicatedState, survey: &Survey) -> Result<Topolog
     Ok(with_space(state.read(|view| read_topology(&view)).await?, &nodes))
 }
 
+/// Gives each offline volume unlimited space. It may return with any amount, so only this bound justifies refusing a job.
+pub fn assume_offline_room(mut topology: Topology) -> Topology {
+    for volume in topology.volumes.values_mut() {
+        volume.space.get_or_insert(Space { capacity_bytes: u64::MAX, free_bytes: u64::MAX, block_bytes: 0 });
+    }
+    topology
+}
+
 /// Returns the usable space of the pool for the blocks of a file, or of a directory's new files. It uses what the other nodes
 /// last reported, so it does not wait for one that is silent.
 pub async fn pool_space(state: &ReplicatedState, survey: &Survey, lin: Lin) -> Result<Space, ClusterError> {

@@ -17,7 +17,7 @@ use types::{
 use super::background::CodedBlock;
 use super::shards::invalid_block;
 use super::{BlockReader, BlockWriter, Put, StoredBlock};
-use crate::balance::observe;
+use crate::balance::{assume_offline_room, observe};
 use crate::net::Survey;
 use crate::{ClusterError, ReplicatedState};
 
@@ -80,7 +80,7 @@ impl BlockMover {
     /// # Errors
     /// There is no leader.
     pub async fn room(&self) -> Result<u64, ClusterError> {
-        Ok(observe(&self.state, &self.survey).await?.background_room().unwrap_or(u64::MAX))
+        Ok(assume_offline_room(observe(&self.state, &self.survey).await?).background_room().unwrap_or(u64::MAX))
     }
 
     /// Moves blocks from other placement groups to `pg`, and returns how many moved. Skips dead and tiered blocks.
