@@ -124,7 +124,8 @@ impl Runner {
         tracing::warn!(job = self.id, %error, "restore failed on this node");
         let node = self.context.node;
         let is_permanent = error.is_permanent();
-        let reason = error.to_string();
+        let advice = Box::pin(space::advice(&self.context, seen, error)).await.unwrap_or_default();
+        let reason = format!("{error}{advice}");
         let is_damage = error.is_damage();
         let record = |job: &mut Job| match job.stage == seen.stage {
             true if is_permanent => {

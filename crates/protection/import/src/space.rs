@@ -4,16 +4,23 @@
 
 use backup::Configuration;
 use cluster::balance::assume_offline_room;
+use cluster::data::PreviousBlocks;
 use placement::Topology;
 use repo::{Backup, ExtentRecord, FileRows, InodeRecord, InodeRow, Listed, RepoError, Repository, RowStream};
 use types::{
-    ErasurePolicy, ErasureScheme, ErrorKind, FileKind, INLINE_LENGTH_MAX, Pool, PoolId, WritePriority, rounded_bytes,
+    Digest, ErasurePolicy, ErasureScheme, ErrorKind, FileKind, INLINE_LENGTH_MAX, Pool, PoolId, WritePriority,
+    rounded_bytes,
 };
 
 use crate::copy::CODED_IMPORT_LEVEL;
 use crate::job::{Job, Scope};
-use crate::plan::Plan;
+use crate::plan::{Plan, UNIT_BYTES};
 use crate::{ImportContext, ImportError};
+
+/// Blocks that are looked up on the previous volumes at a time.
+const LOOKUP_BLOCKS: usize = 4096;
+const DELETE_PREVIOUS: &str = "stop one node at a time, delete `previous/` in its volume directories and start it again, \
+                               so that the blocks are downloaded instead";
 
 /// The stored bytes of one copy of some data.
 #[derive(Clone, Copy, Debug, Default)]
@@ -73,42 +80,122 @@ pub async fn check_recovery(
     repository: &Repository<Listed>,
     saved: &Configuration,
 ) -> Result<(), ImportError> {
-    // A rehearsal and an instant recovery leave the previous volumes their space.
-    let reusable = match context.host.previous_blocks().filter(|_| job.scope.adopts() && !job.scope.is_instant()) {
+    let previous = context.host.previous_blocks();
+    let previous_bytes = match previous {
         Some(previous) => previous.stored_bytes().await?,
         None => 0,
     };
-    let demand = match Box::pin(measure(recovered_backups(job, repository, saved)?)).await {
+    // A rehearsal and an instant recovery leave the previous volumes their space.
+    let released = previous.filter(|_| previous_bytes > 0 && job.scope.adopts() && !job.scope.is_instant());
+    let mut reuse = Reuse { previous: released, pending: Vec::new(), bytes: 0 };
+    let demand = match Box::pin(measure(recovered_backups(job, repository, saved)?, &mut reuse)).await {
         // The copy stage reports it, and recovers the other policies.
         Err(error) if error.is_damage() => return Ok(()),
         measured => measured?,
     };
-    let mut topology = context.host.topology().await?;
-    let reusable_per_volume = reusable.checked_div(topology.volumes.len() as u64).unwrap_or(0);
-    // The cluster has no files, so the blocks on its volumes are either reused or deleted.
-    for space in topology.volumes.values_mut().filter_map(|volume| volume.space.as_mut()) {
-        space.free_bytes = space.free_bytes.saturating_add(space.block_bytes).saturating_add(reusable_per_volume);
-    }
-    let topology = assume_offline_room(topology);
+    let topology = context.host.topology().await?;
     let level = context.state.read(|view| cluster::format_level::current(&view)).await?;
-    let may_code = job.scope.is_instant() || level >= CODED_IMPORT_LEVEL;
-    // Which files a rule governs is not known yet, so the most compact pool decides.
-    let shortages: Option<Vec<_>> = layouts(&topology, saved, may_code)
-        .into_iter()
-        .map(|layout| layout.shortage(demand, &topology, job.scope.priority()))
-        .collect();
-    let Some(Shortage { needed, available }) = shortages.into_iter().flatten().min_by_key(|found| found.needed) else {
+    let layouts = layouts(&topology, saved, job.scope.is_instant() || level >= CODED_IMPORT_LEVEL);
+    let room = Room { topology, layouts, priority: job.scope.priority() };
+    let message = if let Some(shortage) = room.shortage(demand, previous_bytes) {
+        let tiers = !job.scope.is_instant() && saved.policies.iter().any(|policy| policy.spec.tiers());
+        shortage.in_cluster(tiers)
+    } else if let Some(shortage) = room.shortage_while_reusing(demand, reuse.bytes.min(previous_bytes)) {
+        shortage.beside_previous(previous_bytes, &job.scope)
+    } else {
         return Ok(());
     };
-    let tiers = !job.scope.is_instant() && saved.policies.iter().any(|policy| policy.spec.tiers());
-    let message = format!(
-        "the data does not fit into this cluster: its replicas and shards need at least {}, and the volumes have room for \
-         {}; add nodes or disks, or choose fewer replicas or erasure coding with `holdfast pool set`, then repeat the command{}",
-        rounded_bytes(needed),
-        rounded_bytes(available),
-        if tiers { "; with --instant, the files of policies that tier stay at the site" } else { "" }
-    );
     Err(ImportError::rejected(ErrorKind::NoSpace, message))
+}
+
+/// Returns what to add to the error of a job that waits for space, if previous volumes hold some of it.
+pub async fn advice(context: &ImportContext, job: &Job, error: &ImportError) -> Option<String> {
+    let lacks_space = matches!(error, ImportError::Cluster(error) if error.kind() == ErrorKind::NoSpace);
+    let previous = context.host.previous_blocks().filter(|_| lacks_space && job.is_importing())?;
+    let bytes = rounded_bytes(previous.stored_bytes().await.ok().filter(|bytes| *bytes > 0)?);
+    Some(format!("; the blocks of the lost cluster still take {bytes}: to let the job continue, {DELETE_PREVIOUS}"))
+}
+
+impl Shortage {
+    fn in_cluster(&self, tiers: bool) -> String {
+        format!(
+            "the data does not fit into this cluster: its replicas and shards need at least {}, and the volumes have room for \
+             {}; add nodes or disks, or choose fewer replicas or erasure coding with `holdfast pool set`, then repeat the command{}",
+            rounded_bytes(self.needed),
+            rounded_bytes(self.available),
+            if tiers { "; with --instant, the files of policies that tier stay at the site" } else { "" }
+        )
+    }
+
+    fn beside_previous(&self, previous_bytes: u64, scope: &Scope) -> String {
+        format!(
+            "the data does not fit beside the blocks of the lost cluster, which take {}: the recovery needs at least {}, and \
+             the volumes have room for {}; {}add nodes or disks, or {DELETE_PREVIOUS}; then repeat the command",
+            rounded_bytes(previous_bytes),
+            rounded_bytes(self.needed),
+            rounded_bytes(self.available),
+            if scope.is_instant() && scope.adopts() { "omit --instant to reuse those blocks, " } else { "" }
+        )
+    }
+}
+
+/// What a recovery can write to.
+struct Room {
+    topology: Topology,
+    layouts: Vec<Layout>,
+    priority: WritePriority,
+}
+
+impl Room {
+    /// Returns what is missing even if the previous volumes give up `freed` bytes.
+    fn shortage(&self, demand: Demand, freed: u64) -> Option<Shortage> {
+        let mut topology = self.topology.clone();
+        let online: Vec<_> = topology.volumes.values_mut().filter_map(|volume| volume.space.as_mut()).collect();
+        let freed_per_volume = freed.checked_div(online.len() as u64).unwrap_or(0);
+        // The cluster has no files, so the blocks on its volumes will be deleted.
+        for space in online {
+            space.free_bytes = space.free_bytes.saturating_add(space.block_bytes).saturating_add(freed_per_volume);
+        }
+        let topology = assume_offline_room(topology);
+        // Which files a rule governs is not known yet, so the most compact pool decides.
+        let shortages: Option<Vec<_>> =
+            self.layouts.iter().map(|layout| layout.shortage(demand, &topology, self.priority)).collect();
+        shortages.into_iter().flatten().min_by_key(|found| found.needed)
+    }
+
+    /// Like [`Self::shortage`], but the `reused` bytes become free only after units have been stored.
+    fn shortage_while_reusing(&self, demand: Demand, reused: u64) -> Option<Shortage> {
+        let large = demand.large.min(UNIT_BYTES);
+        let first_unit = Demand { small: demand.small.min(UNIT_BYTES - large), large };
+        self.shortage(demand, reused).or_else(|| self.shortage(first_unit, 0))
+    }
+}
+
+/// Adds up what a recovery deletes from the previous volumes as it proceeds. Blocks that no backup uses stay until its end.
+struct Reuse<'a> {
+    /// `None` if it deletes nothing.
+    previous: Option<&'a PreviousBlocks>,
+    /// Blocks to look up, with their stored bytes.
+    pending: Vec<(Digest, u64)>,
+    /// A shard counts like a replica, so this errs on the high side.
+    bytes: u64,
+}
+
+impl Reuse<'_> {
+    async fn add(&mut self, digest: Digest, bytes: u64) -> Result<(), ImportError> {
+        self.pending.push((digest, bytes));
+        if self.pending.len() >= LOOKUP_BLOCKS { self.flush().await } else { Ok(()) }
+    }
+
+    async fn flush(&mut self) -> Result<(), ImportError> {
+        let (digests, lengths): (Vec<Digest>, Vec<u64>) = std::mem::take(&mut self.pending).into_iter().unzip();
+        let Some(previous) = self.previous else { return Ok(()) };
+        let located = Box::pin(previous.locate(&digests)).await?;
+        for (holders, length) in located.into_iter().zip(lengths) {
+            self.bytes = self.bytes.saturating_add(length.saturating_mul(holders.len() as u64));
+        }
+        Ok(())
+    }
 }
 
 /// Returns the sources whose data will be stored in the cluster, newest first.
@@ -160,32 +247,38 @@ impl Layout {
 }
 
 /// A scan of the files of one backup.
-struct Files {
+struct Files<'a> {
+    backup: &'a Backup,
     inodes: RowStream<InodeRow>,
     rows: FileRows,
     next: Option<InodeRow>,
 }
 
-impl Files {
-    async fn open(backup: &Backup) -> Result<Self, RepoError> {
+impl<'a> Files<'a> {
+    async fn open(backup: &'a Backup) -> Result<Self, RepoError> {
         let mut inodes = backup.inodes().await?;
         let next = inodes.next().await?;
-        Ok(Self { inodes, rows: FileRows::scan(backup).await?, next })
+        Ok(Self { backup, inodes, rows: FileRows::scan(backup).await?, next })
     }
 
-    async fn count(&mut self, row: InodeRow, demand: &mut Demand) -> Result<(), RepoError> {
+    async fn count(&mut self, row: InodeRow, demand: &mut Demand, reuse: &mut Reuse<'_>) -> Result<(), ImportError> {
         let Some(file) = row.inode.filter(|inode| inode.kind == FileKind::File) else { return Ok(()) };
         while let Some((_, extent)) = self.rows.extent(row.lin).await? {
             let is_large = extent.length >= ErasurePolicy::BLOCK_LENGTH_MIN;
             let total = if is_large { &mut demand.large } else { &mut demand.small };
-            *total = total.saturating_add(stored_bytes(&file, &extent));
+            let bytes = stored_bytes(&file, &extent);
+            *total = total.saturating_add(bytes);
+            if reuse.previous.is_some() {
+                let digest = self.backup.keys().unkeyed(&extent.digest);
+                reuse.add(digest, bytes).await?;
+            }
         }
         Ok(())
     }
 }
 
 /// Adds up the files of some backups. A file that several have counts as it is in the first.
-async fn measure(backups: Vec<Backup>) -> Result<Demand, RepoError> {
+async fn measure(backups: Vec<Backup>, reuse: &mut Reuse<'_>) -> Result<Demand, ImportError> {
     let mut scans = Vec::new();
     for backup in &backups {
         scans.push(Box::pin(Files::open(backup)).await?);
@@ -193,13 +286,13 @@ async fn measure(backups: Vec<Backup>) -> Result<Demand, RepoError> {
     let mut demand = Demand::default();
     loop {
         let lowest = scans.iter().filter_map(|scan| Some(scan.next.as_ref()?.lin)).min();
-        let Some(lin) = lowest else { return Ok(demand) };
+        let Some(lin) = lowest else { return reuse.flush().await.map(|()| demand) };
         let mut is_counted = false;
         for scan in &mut scans {
             let Some(row) = scan.next.take_if(|row| row.lin == lin) else { continue };
             scan.next = scan.inodes.next().await?;
             if !is_counted {
-                scan.count(row, &mut demand).await?;
+                scan.count(row, &mut demand, reuse).await?;
                 is_counted = true;
             }
         }
@@ -227,6 +320,24 @@ mod tests {
                 .insert(id, Volume { id, node: NodeId(number), labels, disposition, space, is_reconciled: true });
         }
         topology
+    }
+
+    #[test]
+    fn recovery_needs_room_to_start_and_for_what_it_does_not_reuse() {
+        let room = |free_bytes| {
+            let layouts = vec![Layout { replicas: 1, scheme: None }];
+            Room { topology: nodes(&[free_bytes]), layouts, priority: WritePriority::Client }
+        };
+        let demand = Demand { small: 0, large: 10 * UNIT_BYTES };
+        assert_eq!(room(UNIT_BYTES).shortage_while_reusing(demand, 9 * UNIT_BYTES), None);
+        let unused_blocks = Shortage { needed: 10 * UNIT_BYTES, available: 6 * UNIT_BYTES };
+        assert_eq!(room(UNIT_BYTES).shortage_while_reusing(demand, 5 * UNIT_BYTES), Some(unused_blocks));
+        let full = room(100).shortage_while_reusing(demand, 20 * UNIT_BYTES).unwrap();
+        assert_eq!(full, Shortage { needed: UNIT_BYTES, available: 100 });
+
+        let scope = |instant| Scope::Cluster { adopt: true, instant, at: None, new_authority: false, deleted: false };
+        assert!(full.beside_previous(1, &scope(true)).contains("omit --instant"));
+        assert!(!full.beside_previous(1, &scope(false)).contains("--instant"));
     }
 
     #[test]
