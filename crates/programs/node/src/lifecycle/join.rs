@@ -48,14 +48,13 @@ pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v
     // Bind first, so that a port conflict is found before anything is written.
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
     let authority = fetch_authority(token.cluster, &token.address, token.authority_pin).await?;
-    let claim = Claim { cluster: Some(token.cluster), reuses_others: daemon.reuse_volumes };
-    let mut claimed = daemon.volume_opener().claim(&daemon.config.volumes, claim).await?;
+    let mut claimed = daemon.volume_opener().claim(&daemon.config.volumes, claim(daemon, &token)).await?;
     let enrolling = async {
         if let Some(former) = former {
             label_volumes(&former, token.cluster, &mut claimed).await?;
             removal::set_aside(daemon).await?;
         }
-        enrol(daemon, &token, authority, previous_key, &claimed, labels).await
+        enrol(daemon, &token, authority, previous_key, &mut claimed, labels).await
     };
     let enrolled = Box::pin(enrolling).await;
     let volumes = claimed.volumes;
@@ -71,6 +70,10 @@ pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v
     member::start(daemon, &member, listener);
     catch_up(&member).await?;
     Ok(joined)
+}
+
+fn claim(daemon: &Daemon, token: &Token) -> Claim {
+    Claim { cluster: Some(token.cluster), reuses_others: daemon.reuse_volumes }
 }
 
 /// Labels the volumes that only the former identity proves to be of `cluster`: release 0.2.0 wrote no labels.
@@ -91,13 +94,25 @@ async fn enrol(
     token: &Token,
     authority: AuthorityCertificate,
     previous_key: Option<NodeKey>,
-    claimed: &Claimed,
+    claimed: &mut Claimed,
     labels: Labels,
 ) -> Result<Identity, NodeError> {
-    let volumes = claimed.volumes.ids();
-    let key = prepare(daemon, token.cluster, volumes.clone(), previous_key).await?;
-    let response = send_request(daemon, token, &authority, &key, claimed, labels).await?;
-    store(daemon, token, key, response, volumes).await
+    let key = prepare(daemon, token.cluster, claimed.volumes.ids(), previous_key).await?;
+    loop {
+        let error = match send_request(daemon, token, &authority, &key, claimed, labels.clone()).await {
+            Ok(response) => return store(daemon, token, key, response, claimed.volumes.ids()).await,
+            Err(error) => error,
+        };
+        let Some(volume) = foreign_volume(&error, claimed).filter(|_| daemon.reuse_volumes) else { return Err(error) };
+        Box::pin(daemon.volume_opener().set_aside(claimed, volume, claim(daemon, token))).await?;
+    }
+}
+
+/// Returns the volume that the cluster has rejected as not its own. It does so only after it has accepted the token.
+fn foreign_volume(error: &NodeError, claimed: &Claimed) -> Option<VolumeId> {
+    let NodeError::Cluster(ClusterError::Rpc(failure)) = error else { return None };
+    let volume = failure.fields.get("volume")?.parse::<VolumeId>().ok()?;
+    (failure.code == ErrorCode::UnexplainedData && claimed.unlabelled.contains(&volume)).then_some(volume)
 }
 
 /// Fails if the node is already a member, or has been removed.

@@ -16,7 +16,8 @@ use crate::{BlockStore, BlockStoreError};
 pub struct Claim {
     /// The cluster whose volumes are taken back; `None` for a new cluster.
     pub cluster: Option<ClusterId>,
-    /// Whether any other volume is set aside for a recovery, and replaced by an empty one.
+    /// Whether any other volume is accepted for a recovery. A new cluster sets it aside at once. For an existing one, it
+    /// counts as unlabelled, and stays as it is until [`Opener::set_aside`].
     pub reuses_others: bool,
 }
 
@@ -26,7 +27,7 @@ pub struct Claimed {
     pub volumes: Volumes,
     /// Whether some volume has blocks.
     pub has_blocks: bool,
-    /// The volumes that have blocks but name no cluster. The caller must prove that they are its cluster's.
+    /// The volumes that have blocks but do not name the cluster. The caller must prove that they are its cluster's.
     pub unlabelled: Vec<VolumeId>,
 }
 
@@ -63,14 +64,36 @@ impl Opener {
         match (content(store).await?, claim.cluster) {
             (Content::Nothing, _) => {}
             (Content::Of(owner), Some(cluster)) if owner == cluster => claimed.has_blocks = true,
-            _ if claim.reuses_others => self.replace(dir, id, &claimed.volumes).await?,
+            (_, None) if claim.reuses_others => self.replace(dir, id, &claimed.volumes).await?,
             (_, None) => return Err(VolumeError::NotEmpty { path: dir.to_owned() }),
-            (Content::Of(owner), Some(_)) => return Err(VolumeError::OtherCluster { path: dir.to_owned(), owner }),
-            (Content::Unlabelled, Some(_)) => {
+            (Content::Of(owner), Some(_)) if !claim.reuses_others => {
+                return Err(VolumeError::OtherCluster { path: dir.to_owned(), owner });
+            }
+            (_, Some(_)) => {
                 claimed.has_blocks = true;
                 claimed.unlabelled.push(id);
             }
         }
+        Ok(())
+    }
+
+    /// Sets one of the claimed volumes aside for a recovery, and replaces it by an empty one.
+    ///
+    /// # Errors
+    /// A disk failed. All volumes are closed then.
+    pub async fn set_aside(&self, claimed: &mut Claimed, volume: VolumeId, claim: Claim) -> Result<(), VolumeError> {
+        let all = claimed.volumes.dirs();
+        for (id, _) in &all {
+            claimed.volumes.detach(*id).await;
+        }
+        if let Some((_, dir)) = all.iter().find(|(id, _)| *id == volume) {
+            let (files, path) = (self.context.files.clone(), dir.clone());
+            blocking(move || previous::set_aside(&files, &path, volume)).await?;
+            tracing::warn!(%volume, path = %dir.display(), "set the volume aside for `holdfast cluster recover`");
+        }
+        // Claiming them all again keeps their order.
+        let dirs: Vec<PathBuf> = all.into_iter().map(|(_, dir)| dir).collect();
+        *claimed = self.claim(&dirs, claim).await?;
         Ok(())
     }
 
@@ -149,6 +172,22 @@ mod tests {
         let claimed = claim(Some(OURS)).await.unwrap();
         assert_eq!(claimed.volumes.ids(), [fixture.first, fixture.second]);
         assert!(claimed.has_blocks && claimed.unlabelled == [fixture.second]);
+        claimed.volumes.close().await;
+    }
+
+    #[tokio::test]
+    async fn joining_node_sets_aside_only_what_the_cluster_rejects() {
+        let fixture = abandoned().await;
+        let claim = Claim { cluster: Some(THEIRS), reuses_others: true };
+        let mut claimed = fixture.opener.claim(&fixture.dirs, claim).await.unwrap();
+        assert_eq!(claimed.unlabelled, [fixture.first, fixture.second]);
+        assert!(fixture.dirs.iter().all(|dir| !dir.join("previous").exists()));
+
+        fixture.opener.set_aside(&mut claimed, fixture.first, claim).await.unwrap();
+        assert_eq!(claimed.unlabelled, [fixture.second]);
+        let ids = claimed.volumes.ids();
+        assert!(ids[0] != fixture.first && ids[1] == fixture.second);
+        assert!(fixture.dirs[0].join("previous").exists() && !fixture.dirs[1].join("previous").exists());
         claimed.volumes.close().await;
     }
 

@@ -108,7 +108,7 @@ impl TakeBack<'_> {
             "volume {volume} has blocks, but names no cluster and is unknown to this one: use an empty directory. If \
              this cluster is to be recovered from a backup, join the node with `holdfastd --reuse-volumes`"
         );
-        Err(Failure::new(ErrorKind::Conflict, ErrorCode::UnexplainedData, text).into())
+        Err(Failure::new(ErrorKind::Conflict, ErrorCode::UnexplainedData, text).with("volume", volume).into())
     }
 
     /// A node that merely fails to answer this one may still be serving others from the original of a copied volume.
