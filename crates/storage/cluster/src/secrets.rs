@@ -243,21 +243,12 @@ impl Task for KeySync {
     type Error = ClusterError;
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
-        self.delay = match self.keyring.fetch_missing().await {
-            Ok(true) => INTERVAL,
-            Ok(false) => (self.delay * 2).min(INTERVAL),
-            Err(error) => {
-                tracing::info!(%error, "failed to fetch missing secrets");
-                INTERVAL
-            }
-        };
+        let fetched = self.keyring.fetch_missing().await;
+        self.delay = if matches!(fetched, Ok(false)) { (self.delay * 2).min(INTERVAL) } else { INTERVAL };
         let Keyring { state, sites, .. } = &self.keyring;
-        if let Err(error) = sites.sweep().await {
-            tracing::debug!(%error, "failed to delete unused secrets");
-        }
-        if let Err(error) = self.keyring.drop_authority_key().await {
-            tracing::debug!(%error, "failed to delete the CA key");
-        }
+        let swept = sites.sweep().await.map_err(ClusterError::from);
+        let dropped = self.keyring.drop_authority_key().await;
+        fetched.and(swept).and(dropped)?;
         let node = state.node;
         if self.keyring.is_voter(node) {
             return Ok(self.delay);

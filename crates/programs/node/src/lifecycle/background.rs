@@ -145,7 +145,8 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     runner.spawn("ticks", Ticker::new(state(), tick, orphans.quarantined()));
     runner.spawn("lock lease", LockLeaseMonitor::new(state()));
     runner.spawn("gc orphans", HeldByReport { report: DataDir::repair_report(&member.config.data_dir), task: orphans });
-    runner.spawn("gc freed", FreedCollector::new(state(), volumes()));
+    let deletions = runner.tasks.reporter("gc deletions", runner.clock.clone());
+    runner.spawn("gc freed", FreedCollector::new(state(), volumes(), deletions));
 
     let repair = RepairContext {
         state: state(),

@@ -16,7 +16,6 @@ use cluster::net::Registry;
 use control::Task;
 use control::secrets::SharedSecret;
 use runtime::{Clock, blocking};
-use tokio::time::Instant;
 use types::Node;
 use wire::{ClientTls, Endpoint, Failure, peer};
 use zeroize::Zeroizing;
@@ -34,29 +33,32 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The task that renews the certificate.
 pub struct CertificateRenewer {
     member: Arc<Member>,
-    retry_at: Option<Instant>,
 }
 
 impl Task for CertificateRenewer {
-    type Error = ClusterError;
+    type Error = NodeError;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
-        let lifetime = Duration::from_secs(self.member.config.network.certificate_seconds.into());
-        if self.retry_at.is_none_or(|time| time <= clock.now()) {
-            let followed = self.follow_rotation().await;
-            if let Err(error) = self.renew_if_due(lifetime).await.and(followed) {
-                tracing::warn!(%error, "failed to renew the node's certificate; retrying");
-                let delay = if self.is_under_current_root() { RETRY_DELAY_MAX } else { ROTATION_RETRY_DELAY };
-                self.retry_at = Some(clock.now() + delay.min(lifetime / 8));
-            }
-        }
+    async fn step(&mut self, _: &Clock) -> Result<Duration, NodeError> {
+        let lifetime = self.lifetime();
+        let followed = self.follow_rotation().await;
+        self.renew_if_due(lifetime).await.and(followed)?;
         Ok(INTERVAL.min(lifetime / 8))
+    }
+
+    fn on_error(&self, error: &NodeError) -> Duration {
+        tracing::warn!(%error, "failed to renew the node's certificate; retrying");
+        let delay = if self.is_under_current_root() { RETRY_DELAY_MAX } else { ROTATION_RETRY_DELAY };
+        delay.min(self.lifetime() / 8)
     }
 }
 
 impl CertificateRenewer {
     pub const fn new(member: Arc<Member>) -> Self {
-        Self { member, retry_at: None }
+        Self { member }
+    }
+
+    fn lifetime(&self) -> Duration {
+        Duration::from_secs(self.member.config.network.certificate_seconds.into())
     }
 
     fn is_under_current_root(&self) -> bool {

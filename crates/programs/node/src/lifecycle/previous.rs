@@ -8,7 +8,8 @@ use blockstore::volumes::Volumes;
 use cluster::{ClusterError, ReplicatedState};
 use control::Task;
 use runtime::Clock;
-use types::ClusterId;
+use types::{ClusterId, ErrorKind};
+use wire::{ErrorCode, Failure};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// A member gains no previous volumes.
@@ -26,16 +27,9 @@ impl PreviousVolumes {
     pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>, cluster: ClusterId) -> Self {
         Self { state, volumes, cluster, is_open: false }
     }
-}
 
-impl Task for PreviousVolumes {
-    type Error = ClusterError;
-
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        if !self.is_open {
-            self.volumes.open_previous().await;
-            self.is_open = true;
-        }
+    /// Returns the delay until the next step.
+    async fn reserve_or_delete(&self) -> Result<Duration, ClusterError> {
         if !self.volumes.has_previous() {
             return Ok(IDLE_INTERVAL);
         }
@@ -46,5 +40,21 @@ impl Task for PreviousVolumes {
             self.volumes.reserve_previous(self.cluster).await?;
         }
         Ok(INTERVAL)
+    }
+}
+
+impl Task for PreviousVolumes {
+    type Error = ClusterError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
+        if !self.is_open {
+            self.volumes.open_previous().await;
+            self.is_open = true;
+        }
+        let delay = self.reserve_or_delete().await?;
+        match self.volumes.previous_failure().await {
+            Some(message) => Err(Failure::new(ErrorKind::Unavailable, ErrorCode::VolumeNotOpen, message).into()),
+            None => Ok(delay),
+        }
     }
 }

@@ -203,7 +203,12 @@ mod tests {
         assert!(!volumes.ids().contains(&fixture.first) && !volumes.ids().contains(&fixture.second));
         assert_eq!(volumes.get(block(1).id).await.unwrap(), None, "the new cluster may use the same IDs");
 
+        let broken = fixture.dirs[1].join("previous").join(Uuid::from_u128(3).to_string());
+        Files::real().create_dirs(&broken).unwrap();
         volumes.open_previous().await;
+        assert!(volumes.previous_failure().await.unwrap().contains(broken.to_str().unwrap()));
+        Files::real().remove_dir_all(&broken).unwrap();
+        assert_eq!(volumes.previous_failure().await, None);
         let digests = [1, 2, 3].map(|sequence| block(sequence).digest);
         assert_eq!(volumes.find_previous(&digests).await, Some(vec![true, true, false]));
         assert_eq!(volumes.read_previous(digests[1]).await[0].stored, block(2).stored);

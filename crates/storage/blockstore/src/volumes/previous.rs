@@ -36,6 +36,8 @@ const COPIES_MAX: usize = 4;
 pub(super) struct PreviousVolumes {
     open: Vec<Arc<Previous>>,
     is_indexing: bool,
+    /// The directories that could not be opened, each with the reason.
+    failed: Vec<(PathBuf, String)>,
 }
 
 struct Previous {
@@ -168,20 +170,51 @@ fn rows_after(reader: &Reader, after: Option<BlockId>) -> Result<Vec<(BlockId, R
 }
 
 impl Volumes {
-    /// Opens and indexes the previous volumes, which can take hours. Skips those that fail. Call it once.
+    /// Opens and indexes the previous volumes, which can take hours. Skips those that fail, which
+    /// [`Self::previous_failure`] reports. Call it once.
     pub async fn open_previous(&self) {
         for (_, dir) in self.dirs() {
             let files = self.opener.context.files.clone();
+            let parent = dir.join(DIRECTORY);
             let listing = self.opener.clock.timeout(WRITE_TIMEOUT, blocking(move || list(&files, &dir))).await;
-            for (volume, path) in listing.ok().and_then(Result::ok).unwrap_or_default() {
+            let listing = match listing {
+                Ok(listed) => listed.map_err(|error| error.to_string()),
+                Err(_) => Err("timed out".to_owned()),
+            };
+            if let Err(reason) = &listing {
+                self.skip_previous(parent, reason);
+            }
+            for (volume, path) in listing.unwrap_or_default() {
                 self.previous.write().is_indexing = true;
                 match Previous::open(&self.opener, volume, &path).await {
                     Ok(previous) => self.previous.write().open.push(Arc::new(previous)),
-                    Err(error) => tracing::warn!(path = %path.display(), %error, "cannot reuse a previous volume"),
+                    Err(error) => self.skip_previous(path, &error.to_string()),
                 }
             }
         }
         self.previous.write().is_indexing = false;
+    }
+
+    fn skip_previous(&self, path: PathBuf, reason: &str) {
+        tracing::warn!(path = %path.display(), error = reason, "cannot reuse a previous volume");
+        self.previous.write().failed.push((path, reason.to_owned()));
+    }
+
+    /// Describes a previous volume that could not be opened, until its directory is gone or its disk fails.
+    pub async fn previous_failure(&self) -> Option<String> {
+        loop {
+            let (path, reason) = self.previous.read().failed.last().cloned()?;
+            let message = format!(
+                "cannot reuse the blocks in {}: {reason}; restart the node to try again, or delete the directory",
+                path.display()
+            );
+            let files = self.opener.context.files.clone();
+            let exists = self.opener.clock.timeout(READ_TIMEOUT, blocking(move || files.exists(&path))).await;
+            if matches!(exists, Ok(Ok(true))) {
+                return Some(message);
+            }
+            self.previous.write().failed.pop();
+        }
     }
 
     fn all_previous(&self) -> Vec<Arc<Previous>> {

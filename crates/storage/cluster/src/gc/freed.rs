@@ -14,7 +14,7 @@ use std::time::Duration;
 use blockstore::volumes::{Removal, Volumes};
 use control::Task;
 use namespace::View;
-use runtime::Clock;
+use runtime::{Clock, TaskReporter};
 use types::{BlockId, Change, FreedReplica, Operation};
 
 use crate::time::QUARANTINE_TICKS;
@@ -35,12 +35,26 @@ pub struct FreedCollector {
     after: Option<FreedReplica>,
     /// Pages of this pass that were searched for a full volume, or that a volume failed to delete.
     costly_pages: u32,
+    /// Why a deletion of this pass failed.
+    failure: Option<String>,
+    /// Passes have a report of their own, because the steps continue after a failed deletion.
+    passes: TaskReporter,
 }
 
 impl FreedCollector {
-    /// Creates the task.
-    pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>) -> Self {
-        Self { state, volumes, after: None, costly_pages: 0 }
+    /// Creates the task. `passes` receives the outcome of each pass.
+    pub const fn new(state: ReplicatedState, volumes: Arc<Volumes>, passes: TaskReporter) -> Self {
+        Self { state, volumes, after: None, costly_pages: 0, failure: None, passes }
+    }
+
+    /// Reports the outcome of a pass, and returns the delay until the next.
+    fn end_pass(&mut self) -> Duration {
+        if let Some(message) = self.failure.take() {
+            self.passes.failed(&message);
+        } else {
+            self.passes.succeeded();
+        }
+        pass_delay(self.costly_pages)
     }
 }
 
@@ -68,7 +82,7 @@ impl Task for FreedCollector {
         }
         self.after = last;
         if replicas.is_empty() {
-            return Ok(if last.is_some() { Duration::ZERO } else { pass_delay(self.costly_pages) });
+            return Ok(if last.is_some() { Duration::ZERO } else { self.end_pass() });
         }
         let Removal { removed, failure } = self.volumes.remove(blocks(&replicas)).await;
         let removed: BTreeSet<BlockId> = removed.into_iter().collect();
@@ -80,6 +94,7 @@ impl Task for FreedCollector {
         if let Some(error) = failure {
             // Continue with the next page: one failed volume must not delay the others.
             tracing::debug!(%error, "failed to delete freed replicas");
+            self.failure = Some(error.to_string());
             self.costly_pages += 1;
         }
         Ok(Duration::ZERO)

@@ -52,8 +52,8 @@ async fn unpublished_blocks_are_collected_on_all_replicas() {
     daemons.until("the orphans are deleted", gone).await;
     let is_reported = || async {
         let tasks = client.status().await.map_err(|error| error.to_string())?.nodes.remove(0).tasks;
-        let has_passed = tasks.iter().any(|task| task.name == "gc orphan scan" && task.last_success_time.is_some());
-        if has_passed { Ok(()) } else { Err(format!("{tasks:?}")) }
+        let has_passed = |name: &str| tasks.iter().any(|task| task.name == name && task.last_success_time.is_some());
+        if has_passed("gc orphan scan") && has_passed("gc deletions") { Ok(()) } else { Err(format!("{tasks:?}")) }
     };
     daemons.until("the passes have their own report", is_reported).await;
 
