@@ -45,7 +45,7 @@ pub fn exit_code(error: &NodeError) -> u8 {
     match error {
         // The service manager must not retry this until the other nodes happen to be unreachable.
         NodeError::CannotForce { .. } | NodeError::CannotBootstrap { .. } | NodeError::CannotJoin { .. } => EXIT_USAGE,
-        NodeError::CannotRepair { .. } => EXIT_USAGE,
+        NodeError::CannotRepair { .. } | NodeError::RepairPending { .. } => EXIT_USAGE,
         NodeError::Config(_) => EXIT_CONFIG,
         NodeError::Lock(runtime::LockError::Held { .. }) | NodeError::NoFreePorts => EXIT_IN_USE,
         NodeError::Net(error) if error.source.kind() == ErrorKind::AddrInUse => EXIT_IN_USE,

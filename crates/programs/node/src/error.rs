@@ -63,6 +63,8 @@ pub enum NodeError {
     CannotBootstrap { evidence: String, remedy: String },
     #[error("--repair was refused and nothing has changed: {reason}; see docs/runbooks.md")]
     CannotRepair { reason: String },
+    #[error("this node cannot start after --repair: {reason}; see docs/runbooks.md")]
+    RepairPending { reason: String },
     /// Ends this run of the program, which then executes itself again.
     #[error("the metadata is damaged: start the node again to repair it")]
     RestartForRepair,
@@ -119,6 +121,7 @@ impl From<NodeError> for Failure {
             NodeError::Lock(LockError::Held { .. })
             | NodeError::CannotBootstrap { .. }
             | NodeError::CannotRepair { .. }
+            | NodeError::RepairPending { .. }
             | NodeError::CannotJoin { .. }
             | NodeError::NoFreePorts => (ErrorKind::Conflict, ErrorCode::Node),
             NodeError::Net(_) | NodeError::Console(_) => (ErrorKind::Unavailable, ErrorCode::Node),

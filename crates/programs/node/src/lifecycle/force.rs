@@ -49,6 +49,8 @@ pub async fn apply(daemon: &Daemon, node: NodeId, raft: &mut Stopped, peers: &Pe
             }
             (true, false) => check(daemon, raft, peers).await?,
         }
+    } else if raft.is_incomplete() {
+        check_salvaged(daemon, raft.has_lost_state(), peers).await?;
     }
     raft.force_new_group(|view| {
         let mut operations = continue_alone(view, node)?;
@@ -64,7 +66,8 @@ pub async fn apply(daemon: &Daemon, node: NodeId, raft: &mut Stopped, peers: &Pe
 
 async fn check(daemon: &Daemon, raft: &mut Stopped, peers: &Peers) -> Result<(), NodeError> {
     if raft.has_lost_state() {
-        let reason = "this node's metadata was damaged, and it has not fetched it again; choose another survivor";
+        let reason = "this node's metadata was damaged, and it has not fetched it again; choose another survivor, \
+                      or run holdfastd with --repair if none is intact";
         return Err(NodeError::CannotForce { reason: reason.to_owned() });
     }
     if raft.is_only_voter().await? {
@@ -77,6 +80,26 @@ async fn check(daemon: &Daemon, raft: &mut Stopped, peers: &Peers) -> Result<(),
     let advice = "If `holdfast cluster status` shows no leader there and the other voters are lost for good, stop all \
                   nodes and try again";
     Err(NodeError::CannotForce { reason: format!("other nodes are running ({}). {advice}", running.join(", ")) })
+}
+
+/// Checks a node that `--repair` has prepared to leave the other voters, which that could not contact.
+async fn check_salvaged(daemon: &Daemon, has_lost_state: bool, peers: &Peers) -> Result<(), NodeError> {
+    let pending = |reason: &str| Err(NodeError::RepairPending { reason: reason.to_owned() });
+    if has_lost_state {
+        return pending("the repair was interrupted, so repeat it");
+    }
+    if !daemon.force_new_cluster {
+        return pending("it must continue without the other voters, so stop them and add --force-new-cluster");
+    }
+    let running = running_nodes(peers, &daemon.config.network.advertise, &daemon.platform.clock).await;
+    if running.is_empty() {
+        return Ok(());
+    }
+    pending(&format!(
+        "other nodes are running ({}). If they have a leader, move {} aside and join them again. Otherwise stop them",
+        running.join(", "),
+        daemon.dir.path().display()
+    ))
 }
 
 /// Locks the former members out of the repositories that can be reached. [`SiteFencer`] retries the others.

@@ -152,8 +152,13 @@ fn report(salvage: &Salvage, dir: &DataDir) -> String {
     if salvage.losses.is_empty() {
         return format!("{found}\nNothing was lost. Start the node as usual.");
     }
+    let start = if salvage.has_peers() {
+        "Stop all other nodes, and start this one with --force-new-cluster"
+    } else {
+        "Start the node as usual"
+    };
     format!(
-        "{found}\nLost:\n{}\nStart the node as usual. It ends all sessions, and any other node must join again.\n\
+        "{found}\nLost:\n{}\n{start}. It ends all sessions, and any other node must join again.\n\
          The blocks of lost files are kept until you delete {}.\n{RECOVERY_STEPS}",
         salvage.losses.join("\n"),
         DataDir::repair_report(dir.path()).display()

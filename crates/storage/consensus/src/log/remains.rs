@@ -2,6 +2,8 @@
 //!
 //! Unlike [`Journal::open`], this continues after a damaged record and changes no segment. It holds one segment in memory.
 
+use std::path::PathBuf;
+
 use bytes::Bytes;
 use runtime::Files;
 use types::NodeId;
@@ -27,6 +29,8 @@ pub(crate) struct Remains {
 struct Segments {
     files: Files,
     dir: LogDir,
+    /// The directory of the segments that are read.
+    source: PathBuf,
     node: NodeId,
     numbers: Vec<u64>,
 }
@@ -66,8 +70,13 @@ struct Contents {
 
 impl Remains {
     pub fn read(files: &Files, dir: LogDir, node: NodeId) -> Result<Self, LogError> {
-        let numbers = numbers_in(files, &dir.segments)?.into();
-        let segments = Segments { files: files.clone(), dir, node, numbers };
+        Self::read_from(files, dir.segments.clone(), dir, node)
+    }
+
+    /// Like [`Self::read`], but takes the segments from `source`.
+    pub fn read_from(files: &Files, source: PathBuf, dir: LogDir, node: NodeId) -> Result<Self, LogError> {
+        let numbers = numbers_in(files, &source)?.into();
+        let segments = Segments { files: files.clone(), dir, source, node, numbers };
         let mut entries = Entries::default();
         for &number in &segments.numbers {
             entries.add(&segments, number)?;
@@ -154,7 +163,7 @@ impl Entries {
         if matches!(header, Some((_, Origin::Reset))) {
             *self = Self::default();
         }
-        let path = path_of(&segments.dir.segments, number);
+        let path = path_of(&segments.source, number);
         if let Some(offset) = damaged_at {
             self.report(&LogError::Damaged { path, offset });
         } else if self.first_segment.is_some() && header.is_some_and(|(previous, _)| previous != self.last) {
@@ -192,7 +201,7 @@ impl Segments {
     }
 
     fn read(&self, number: u64) -> Result<Contents, LogError> {
-        let bytes = match self.files.read_from_disk(&path_of(&self.dir.segments, number)) {
+        let bytes = match self.files.read_from_disk(&path_of(&self.source, number)) {
             Err(error) if error.is_eio() => Vec::new(),
             other => other?,
         };

@@ -40,6 +40,11 @@ impl Stopped {
         self.incomplete.is_some_and(|incomplete| incomplete.has_lost_state)
     }
 
+    /// Returns whether a repair has discarded entries, and the member has neither caught up nor left its group since.
+    pub const fn is_incomplete(&self) -> bool {
+        self.incomplete.is_some()
+    }
+
     /// Returns the state after the last entry that is known to be committed.
     pub fn view(&self) -> Result<View, ConsensusError> {
         Ok(self.machine.store.view()?)

@@ -1,7 +1,7 @@
 //! Repairs the damaged log or state of a stopped member (docs/protocols/storage-cluster.md#damaged-metadata).
 //!
-//! [`heal`] does what loses nothing that the group has. [`Salvage`] is for the only voter, and may lose changes. Both move
-//! the damaged files to the directory `damaged`, which keeps only the latest of each kind.
+//! [`heal`] does what loses nothing that the group has. [`Salvage`] is for a member that has no one to ask, and may lose
+//! changes. Both move the damaged files to the directory `damaged`, which keeps only the latest of each kind.
 //!
 //! The durable steps of [`heal`] are: write [`Incomplete`] if entries will be missing, move the state aside, prepare the new
 //! log, move the old one aside, rename the new one. After a crash the next start finishes the last step, or finds the
@@ -23,6 +23,8 @@ use crate::member::start::check_log;
 use crate::raft::position::Position;
 use crate::state::{AppliedState, StateError, StateStore, StoreDirs, applied_state, verify_store};
 use crate::{ConsensusError, LogError, Options};
+
+const DAMAGED: &str = "damaged";
 
 /// Damage that a running member has found in its files.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
@@ -56,6 +58,9 @@ pub fn heal(options: &Options, files: &Files) -> Result<bool, ConsensusError> {
         error!(reason, "the metadata is damaged; rebuilding it from this node's intact files");
     } else {
         error!(reason, "the metadata is damaged; fetching it again from the other nodes");
+        if base.is_none() && !found.has_lost_state() {
+            found.remove_earlier_damage()?;
+        }
         let end = found.log.former_end(found.applied.position);
         Incomplete { former_end: end, has_lost_state: base.is_none() }
             .merged(found.incomplete)
@@ -96,6 +101,38 @@ impl Findings {
         Ok(Self { options, files, log, store, state_damage, applied, incomplete, has_peers })
     }
 
+    fn has_lost_state(&self) -> bool {
+        self.incomplete.is_some_and(|incomplete| incomplete.has_lost_state)
+    }
+
+    /// Examines the state and log that [`heal`] has moved aside, unless the current ones reach further.
+    fn of_discarded(&self) -> Result<Option<Self>, ConsensusError> {
+        let Self { options, files, .. } = self;
+        let [state, segments] = ["state", "log"].map(|name| options.dir.join(DAMAGED).join(name));
+        if !files.exists(&state).map_err(LogError::from)? {
+            return Ok(None);
+        }
+        let dir = LogDir::new(&options.dir);
+        let source = if files.exists(&segments).map_err(LogError::from)? { segments } else { dir.segments.clone() };
+        let log = Remains::read_from(files, source, dir, options.node)?;
+        let store = StoreDirs { current: StateStore::locate(files, &state)?.current, next: self.store.next.clone() };
+        let (applied, state_damage) = examine_state(files, &store.current)?;
+        let is_best = log.reach(applied.position) >= self.log.reach(self.base());
+        let (options, files) = (options.clone(), files.clone());
+        Ok(is_best.then_some(Self { options, files, log, store, state_damage, applied, ..*self }))
+    }
+
+    /// Frees the names under which [`Self::of_discarded`] looks for the files of this repair.
+    fn remove_earlier_damage(&self) -> Result<(), LogError> {
+        let dir = self.options.dir.join(DAMAGED);
+        if self.state_damage.is_some() {
+            self.files.remove_dir_all(&dir.join("state"))?;
+        }
+        self.files.remove_dir_all(&dir.join("log"))?;
+        self.files.create_dirs(&dir)?;
+        Ok(self.files.sync_dir(&dir)?)
+    }
+
     /// Returns the position of the state, unless that is damaged or empty.
     fn base(&self) -> Option<Position> {
         self.applied.position.filter(|_| self.state_damage.is_none())
@@ -117,6 +154,10 @@ impl Findings {
         if self.log.entries.damage.is_none() && self.log.completes(base) {
             return Ok(());
         }
+        self.replace_log(base)
+    }
+
+    fn replace_log(&self, base: Option<Position>) -> Result<(), LogError> {
         let dir = LogDir::new(&self.options.dir);
         self.log.prepare_replacement(base, self.options.segment_bytes)?;
         self.put_aside(&dir.segments, "log")?;
@@ -127,7 +168,7 @@ impl Findings {
     /// directory may have more, and is kept as well.
     fn put_aside(&self, path: &Path, name: &str) -> Result<(), LogError> {
         let files = &self.files;
-        let dir = self.options.dir.join("damaged");
+        let dir = self.options.dir.join(DAMAGED);
         files.create_dirs(&dir)?;
         let keeps_earlier = self.incomplete.is_some() && files.exists(&dir.join(name))?;
         let target = if keeps_earlier { dir.join(format!("{name}-partial")) } else { dir.join(name) };

@@ -1,16 +1,19 @@
-//! The repair of the only voter, which keeps what is intact and gives up the rest.
+//! Keeps what is intact and gives up the rest, on the only voter or on a member to which no one has sent a state since
+//! [`heal`](super::heal) discarded its own. The files that were discarded are then only read.
 //!
 //! If anything is lost, the first durable step is the vote that makes the next start [force a new
 //! group](crate::Stopped::force_new_group). Its caller then skips the IDs that the lost changes may have used. The state and
 //! the log are replaced afterwards, and an interrupted repair can be repeated.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use namespace::ClosedStore;
 use runtime::Files;
 use types::{Change, Operation};
 
-use super::Findings;
+use super::{Findings, Incomplete};
+use crate::log::LogDir;
 use crate::member::force::next_generation;
 use crate::raft::payload;
 use crate::raft::position::Position;
@@ -27,6 +30,10 @@ pub struct Salvage {
     base: Option<Position>,
     /// Whether a copy of the intact rows replaces the state.
     has_copy: bool,
+    /// The store that the member would open.
+    current: PathBuf,
+    /// Whether `found` describes the files that an earlier repair has moved aside.
+    is_discarded: bool,
     /// Describes the damage.
     pub damage: String,
     /// What the repair gives up, in lines for an administrator; empty if nothing.
@@ -37,29 +44,48 @@ impl Salvage {
     /// Verifies a stopped member's files, and finds out what can be saved. Blocks.
     ///
     /// # Errors
-    /// [`ConsensusError::RepairRefused`] if nothing is damaged or there are other voters, and
+    /// [`ConsensusError::RepairRefused`] if nothing is damaged or the member has yet to ask the other voters, and
     /// [`ConsensusError::BeyondRepair`] if no consistent state can be saved.
     pub fn prepare(options: &Options, files: &Files) -> Result<Self, ConsensusError> {
         let found = Findings::gather(options, files)?;
         let refused = |reason| ConsensusError::RepairRefused { reason };
-        let damage = found.damage().ok_or_else(|| refused("the metadata is not damaged"))?;
-        if found.has_peers {
+        let current = found.store.current.clone();
+        let has_lost_state = found.has_lost_state();
+        let discarded = if has_lost_state { found.of_discarded()? } else { None };
+        let is_discarded = discarded.is_some();
+        let found = discarded.unwrap_or(found);
+        let waiting = has_lost_state.then(|| "this node has not fetched its metadata again".to_owned());
+        let damage = found.damage().or(waiting).ok_or_else(|| refused("the metadata is not damaged"))?;
+        if found.has_peers && !has_lost_state {
             return Err(refused(
                 "this node has other voters, and repairs itself when it is started without the option",
             ));
         }
-        let has_copy = found.state_damage.is_some() && !found.log.completes(None);
-        let base = if has_copy { found.applied.position } else { found.base() };
-        let mut salvage = Self { found, base, has_copy, damage, losses: Vec::new() };
+        if is_discarded {
+            // Otherwise a start would take an unfinished copy for the state.
+            files.create_dirs(&current).map_err(LogError::from)?;
+        }
+        let has_copy = (is_discarded || found.state_damage.is_some()) && !found.log.completes(None);
+        let base = if has_copy { found.applied.position } else { found.base().filter(|_| !is_discarded) };
+        let mut salvage = Self { found, base, has_copy, current, is_discarded, damage, losses: Vec::new() };
         let is_complete = salvage.found.log.completes(base);
         let is_usable = !has_copy || salvage.copy_state()?;
-        if !is_usable || (!is_complete && salvage.found.log.reach(base).is_none()) {
+        let is_empty = salvage.found.log.reach(base).is_none();
+        if !is_usable || (is_empty && (!is_complete || has_lost_state)) {
             return Err(ConsensusError::BeyondRepair { reason: salvage.damage, losses: salvage.losses });
         }
         if !is_complete {
             salvage.describe_lost_entries()?;
         }
+        if has_lost_state {
+            salvage.losses.push("Any changes that only the other voters have.".to_owned());
+        }
         Ok(salvage)
+    }
+
+    /// Returns whether the repair makes this member leave other voters.
+    pub fn has_peers(&self) -> bool {
+        self.found.has_peers
     }
 
     /// Copies the intact rows, and returns whether they are a consistent state.
@@ -102,17 +128,29 @@ impl Salvage {
 
     /// Moves the damaged files aside, and puts what was saved in their place. Blocks.
     pub fn commit(self) -> Result<(), ConsensusError> {
-        let Self { found, base, has_copy, losses, .. } = self;
+        let Self { found, base, has_copy, current, is_discarded, losses, .. } = self;
         if !losses.is_empty() || found.log.term.is_none() {
             let last = found.log.entries.last.max(base).map(|last| last.term);
             found.log.write_vote(next_generation(found.log.term.max(last).unwrap_or(0)))?;
         }
         if has_copy {
-            found.put_aside(&found.store.current, "state")?;
+            found.put_aside(&current, "state")?;
+        } else if is_discarded {
+            found.put_aside(&found.options.dir.join("state"), "state")?;
         } else {
             found.discard_damaged_state()?;
         }
-        Ok(found.replace_damaged_log(base)?)
+        if is_discarded {
+            // The hint describes the log that is being replaced.
+            found.files.remove_if_exists(&LogDir::new(&found.options.dir).committed).map_err(LogError::from)?;
+            found.replace_log(base)?;
+        } else {
+            found.replace_damaged_log(base)?;
+        }
+        if let Some(incomplete) = found.incomplete {
+            Incomplete { has_lost_state: false, ..incomplete }.write(&found.files, &found.options.dir)?;
+        }
+        Ok(())
     }
 }
 

@@ -110,6 +110,40 @@ async fn repaired_members_elect_only_the_member_that_has_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_gets_no_state_salvages_the_one_that_it_discarded() {
+    let net = Net::default();
+    let (mut nodes, _third, setup) = group_with_lagging_member(&net).await;
+    let first = nodes.remove(0);
+    first.handle.scrub().unwrap();
+    let dir = stop(first).await;
+    drop(nodes);
+    // A table names its column family. The directory entries can be rebuilt from the links.
+    let files = Files::real();
+    for path in names(&dir.path().join("raft/state")) {
+        let bytes = files.read(&path).unwrap();
+        let has = |text: &str| bytes.windows(text.len()).any(|window| window == text.as_bytes());
+        if path.extension().is_some_and(|kind| kind == "sst") && has("dentry") && !has("dentry_history") {
+            files.open_update(&path).unwrap().write_all_at(10, &[bytes[10] ^ 1]).unwrap();
+        }
+    }
+    assert!(heal(1, &dir, &setup).unwrap());
+
+    let prepare = || Salvage::prepare(&options(NodeId(1), &dir, &setup), &setup.files).unwrap();
+    drop(prepare());
+    let salvage = prepare();
+    assert!(salvage.has_peers());
+    salvage.commit().unwrap();
+    let force = async |member: &mut Stopped| {
+        assert!(member.is_forcing() && member.is_incomplete() && !member.has_lost_state());
+        member.force_new_group(|_| Ok::<_, ConsensusError>(Vec::new())).await.unwrap();
+    };
+    let node = Node::start_prepared(&Net::default(), 1, dir, &setup, force).await.unwrap();
+    let view = read(&node).await;
+    assert!(has_file(&view, "first") && has_file(&view, "file 99"));
+    assert!(view.check().unwrap().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_with_missing_tables_is_rebuilt() {
     let net = Net::default();
     let setup = Setup::default();
