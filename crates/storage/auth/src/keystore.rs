@@ -25,6 +25,8 @@ const ROOTS: &str = "roots.toml";
 const ACQUAINTANCES: &str = "acquaintances.toml";
 const NODE_CHAIN: &str = "node.crt";
 const NODE_KEY: &str = "node.key";
+/// The files that a node never deletes.
+pub(crate) const OWN_FILES: [&str; 3] = [AUTHORITY_CERTIFICATE, NODE_CHAIN, NODE_KEY];
 const GEAR_SEED: &str = "gear.seed";
 const CREDENTIALS_PREFIX: &str = "credentials-";
 const GRANT_PREFIX: &str = "grant-";
@@ -304,7 +306,7 @@ impl Keystore {
     /// Deletes the secrets that the cluster has shared with this node, leaving its own key and the certificates.
     pub fn remove_shared_secrets(&self) -> Result<(), KeystoreError> {
         for entry in self.files.list(&self.dir)? {
-            if ![AUTHORITY_CERTIFICATE, NODE_CHAIN, NODE_KEY].iter().any(|own| entry.name == *own) {
+            if !OWN_FILES.iter().any(|own| entry.name == *own) {
                 mirror::remove(&self.files, &entry.path)?;
             }
         }

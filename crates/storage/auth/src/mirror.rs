@@ -1,13 +1,18 @@
 //! The second copies of the identity file, the keystore and the token store.
 //!
 //! These files have no checksum of their own, and release 0.2.0 changes them without updating the copy. All are text, and no
-//! valid change alters a single byte or only cuts off the end. That distinguishes damage from a newer version.
+//! valid change alters a single byte or only cuts off the end. That distinguishes most damage from a newer version. Where it
+//! cannot be told, the file stands, and the content of the copy is kept as `NAME.superseded`.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use runtime::{EntryKind, FileError, Files};
+
+use crate::keystore::OWN_FILES;
+
+const SUPERSEDED: &str = ".superseded";
 
 /// Keeps a scrub from restoring a file while that is being changed.
 static LOCK: Mutex<()> = Mutex::new(());
@@ -19,25 +24,66 @@ pub(crate) fn write(files: &Files, path: &Path, bytes: &[u8]) -> Result<(), File
 
 pub(crate) fn remove(files: &Files, path: &Path) -> Result<(), FileError> {
     let _lock = LOCK.lock();
+    files.remove_if_exists(&superseded_path(path))?;
     files.remove_mirrored(path)
 }
 
-/// Restores a damaged text file from its second copy, or else brings the copy up to date. Returns the bytes checked. Blocks.
+/// Restores a damaged text file from its second copy, or else brings the copy up to date. The copy of a missing file is
+/// left as it is. Returns the bytes checked. Blocks.
 pub fn heal_file(files: &Files, path: &Path) -> Result<u64, FileError> {
     let _lock = LOCK.lock();
-    files.heal_mirrored(path, is_damaged)
+    if files.exists(path)? { heal_existing(files, path) } else { Ok(0) }
 }
 
-/// Calls [`heal_file`] for each file in a directory, if that exists.
+/// Like [`heal_file`], but deletes the copies of a missing file, because release 0.2.0 deletes a secret without them.
+fn heal_secret(files: &Files, path: &Path) -> Result<u64, FileError> {
+    let _lock = LOCK.lock();
+    if files.exists(path)? {
+        return heal_existing(files, path);
+    }
+    files.remove_if_exists(&superseded_path(path))?;
+    files.remove_mirrored(path).map(|()| 0)
+}
+
+fn heal_existing(files: &Files, path: &Path) -> Result<u64, FileError> {
+    let mut kept = Ok(());
+    let length = files.heal_mirrored(path, |bytes, copy| {
+        let is_restored = is_damaged(bytes, copy) || is_malformed(path, bytes);
+        if !is_restored {
+            kept = files.write_atomic(&superseded_path(path), copy, 0o600);
+        }
+        is_restored
+    })?;
+    kept.map(|()| length)
+}
+
+fn superseded_path(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(SUPERSEDED);
+    name.into()
+}
+
+/// Heals each file in the directory of a keystore, if that exists. Returns the bytes checked. Blocks.
 pub fn heal_files_in(files: &Files, dir: &Path) -> Result<u64, FileError> {
     if !files.exists(dir)? {
         return Ok(0);
     }
     let entries = files.list(dir)?;
     let names = entries.iter().filter(|entry| entry.kind == EntryKind::File).filter_map(|entry| entry.name.to_str());
-    let names: BTreeSet<_> =
-        names.filter(|name| !name.ends_with(".new")).map(|name| name.trim_end_matches(".copy")).collect();
-    names.into_iter().map(|name| heal_file(files, &dir.join(name))).sum()
+    let names: BTreeSet<_> = names
+        .filter(|name| !name.ends_with(".new"))
+        .map(|name| name.trim_end_matches(".copy").trim_end_matches(SUPERSEDED))
+        .collect();
+    let heal = |name: &str| {
+        let path = dir.join(name);
+        if OWN_FILES.contains(&name) { heal_file(files, &path) } else { heal_secret(files, &path) }
+    };
+    names.into_iter().map(heal).sum()
+}
+
+fn is_malformed(path: &Path, bytes: &[u8]) -> bool {
+    path.extension().is_some_and(|kind| kind == "toml")
+        && toml::from_str::<toml::Table>(&String::from_utf8_lossy(bytes)).is_err()
 }
 
 fn is_damaged(bytes: &[u8], copy: &[u8]) -> bool {
@@ -73,6 +119,35 @@ mod tests {
                 assert_eq!(files.read(&target).unwrap(), intact);
             }
         }
+    }
+
+    #[test]
+    fn intact_copy_outlasts_any_change_of_the_first() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files::real();
+        let path = dir.path().join("identity.toml");
+        let heal_to = |bytes: &[u8]| {
+            files.write_atomic(&path, bytes, 0o600).unwrap();
+            heal_file(&files, &path).unwrap();
+            files.read(&path).unwrap()
+        };
+        write(&files, &path, TEXT).unwrap();
+        assert_eq!(heal_to(b"node ? 1\nstate ? \"member\"\n"), TEXT);
+
+        files.remove(&path).unwrap();
+        heal_file(&files, &path).unwrap();
+        assert!(!files.exists(&path).unwrap(), "it may have been moved aside");
+        assert_eq!(heal_to(b""), TEXT);
+
+        let plausible = b"node = 1\nstate = \"mXmbXr\"\n";
+        assert_eq!(heal_to(plausible), plausible);
+        assert_eq!(files.read(&superseded_path(&path)).unwrap(), TEXT);
+
+        let key = dir.path().join("node.key");
+        write(&files, &key, TEXT).unwrap();
+        files.remove(&key).unwrap();
+        heal_files_in(&files, dir.path()).unwrap();
+        assert!(files.exists(&dir.path().join("node.key.copy")).unwrap());
     }
 
     #[test]

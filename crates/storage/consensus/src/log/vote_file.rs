@@ -44,9 +44,12 @@ impl VoteFile {
     }
 
     /// Restores either copy from the other, and returns the bytes checked. Release 0.2.0 writes only the first copy, so a
-    /// second one from before the term of the log's `last` entry is not used.
+    /// second one from before the term of the log's `last` entry is not used. The second copy of a missing file is kept.
     pub fn heal(&self, last: Option<Position>) -> Result<u64, LogError> {
         let _lock = self.lock.lock();
+        if !self.files.exists(&self.path)? {
+            return Ok(0);
+        }
         let is_recent = |vote: Option<VoteRecord>| vote.map_or(0, |vote| vote.term) >= last.map_or(0, |last| last.term);
         let is_damaged =
             |bytes: &[u8], copy: &[u8]| self.decode(bytes).is_none() && self.decode(copy).is_some_and(is_recent);
@@ -106,6 +109,12 @@ mod tests {
         assert!(matches!(file.read(), Err(LogError::Foreign { .. })), "a flipped bit");
         file.heal(Some(Position { term: 9, leader: 2, index: 5 })).unwrap();
         assert_eq!(file.read().unwrap(), Some(vote));
+
+        files.remove(&file.path).unwrap();
+        file.heal(None).unwrap();
+        files.write_atomic(&file.path, &[], 0o600).unwrap();
+        file.heal(None).unwrap();
+        assert_eq!(file.read().unwrap(), Some(vote), "the second copy outlasts the first");
 
         files.write_atomic(&file.path, &bytes, 0o600).unwrap();
         file.heal(Some(Position { term: 10, leader: 2, index: 6 })).unwrap();
