@@ -26,7 +26,10 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// is too full to flush the state.
 pub async fn scrub_metadata(member: &Member) -> Result<u64, Failure> {
     let identity_bytes = heal_identity_files(member).await?;
-    member.metadata_space.check_growth()?;
+    member.metadata_space.check_growth().map_err(|error| {
+        let message = format!("not verified, because that needs free space: {error}");
+        Failure { message, ..Failure::from(error) }
+    })?;
     let consensus = member.state.consensus.clone();
     Ok(identity_bytes + blocking(move || consensus.scrub()).await.map_err(ClusterError::from)?)
 }
@@ -56,9 +59,16 @@ struct Scrubber {
 impl Task for Scrubber {
     type Error = Failure;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, Failure> {
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, Failure> {
+        // At startup the monitor may not have measured the space yet.
+        self.member.metadata_space.clone().step(clock).await?;
         if std::mem::take(&mut self.is_new) {
             heal_identity_files(&self.member).await?;
+        } else if self.member.metadata_space.check_growth().is_err() {
+            // `data_dir_full` reports the cause.
+            heal_identity_files(&self.member).await?;
+            tracing::info!("postponed the scrub of the metadata until the data directory has space");
+            return Ok(RETRY_DELAY);
         } else {
             let bytes = scrub_metadata(&self.member).await?;
             tracing::info!(bytes, "scrubbed the metadata");

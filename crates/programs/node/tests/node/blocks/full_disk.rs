@@ -103,6 +103,7 @@ async fn full_data_directory_rejects_changes_only_without_a_majority_with_space(
         daemons.reconfigure(number, ENOUGH, TOO_LITTLE);
         daemons.spawn(number);
         daemons.line(number, "free space for metadata crossed the reserve").await;
+        daemons.line(number, "postponed the scrub of the metadata").await;
         let session = daemons.client(0).await.open_session("test").await.unwrap();
         // Nodes learn of each other's space with the next heartbeat.
         let has_expected_result = || async {
