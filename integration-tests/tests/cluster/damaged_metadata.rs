@@ -69,6 +69,7 @@ fn lone_node_with_damaged_metadata_is_repaired_or_recovered() {
     assert_eq!(cluster.node(1).start_another().unwrap().code(), Some(70));
     assert!(cluster.node(1).log_tail().contains("with --repair"));
     repair_exits(70, option(recover[0]));
+    repair_exits(70, "data aside");
     fs::rename(cluster.path("n1/data"), cluster.path("n1/damaged")).unwrap();
     set_options(&mut cluster, 1, option(recover[0]));
     start(&mut cluster, &[1]);

@@ -89,21 +89,25 @@ pub enum ConsensusError {
     /// A member's log or vote is missing. It must not vote again under its old id
     /// (docs/protocols/storage-cluster.md#node-identity).
     #[error(
-        "{} is missing, but node {node} is a cluster member; a node that lost its Raft log must not vote. Move its \
-         data directory aside and join it as a new node with a new token",
-        missing.display()
+        "{} is missing, but node {node} is a cluster member; a node that lost its Raft log must not vote. Move \
+         {} aside and join it as a new node with a new token",
+        missing.display(),
+        data_dir.display()
     )]
     LogLost {
         node: NodeId,
         /// The missing path.
         missing: PathBuf,
+        /// The node's data directory.
+        data_dir: PathBuf,
     },
     /// The log ends before a committed entry that had been synced: the disk lost acknowledged writes.
     #[error(
         "Raft log ends at entry {last:?}, but {} shows that entry {committed} was synced: the disk lost acknowledged \
-         writes, so this node must not vote. Move its data directory aside and join it as a new node with \
+         writes, so this node must not vote. Move {} aside and join it as a new node with \
          a new token. If it is the only voter, remove that file to continue with the remaining entries",
-        hint.display()
+        hint.display(),
+        data_dir.display()
     )]
     EntriesLost {
         /// The last entry present.
@@ -112,6 +116,8 @@ pub enum ConsensusError {
         committed: u64,
         /// The commit hint file.
         hint: PathBuf,
+        /// The node's data directory.
+        data_dir: PathBuf,
     },
     /// A new member must start with an empty log, but one exists.
     #[error("{} already exists, but a new member must start with an empty log: move it aside", path.display())]
@@ -138,9 +144,10 @@ pub enum ConsensusError {
     /// The state store ends before the log begins: it was lost, or one of the two was restored from an older copy.
     #[error(
         "state store of node {node} {}, but its log begins after entry {purged}, so the state cannot be rebuilt \
-         locally. Move its data directory aside, join it as a new node with a new token, then run \
+         locally. Move {} aside, join it as a new node with a new token, then run \
          `holdfast node remove {node}`",
-        describe_applied(*applied)
+        describe_applied(*applied),
+        data_dir.display()
     )]
     StateBehindLog {
         node: NodeId,
@@ -148,6 +155,8 @@ pub enum ConsensusError {
         applied: Option<u64>,
         /// The last purged entry.
         purged: u64,
+        /// The node's data directory.
+        data_dir: PathBuf,
     },
     /// The log or state is damaged, and only a [`crate::Salvage`] can continue.
     #[error(
@@ -157,11 +166,12 @@ pub enum ConsensusError {
     NeedsRepair { reason: String },
     /// Both copies of the vote are damaged, so the member could vote twice in one term.
     #[error(
-        "{} and its second copy are damaged, so this node must not vote again. Move its data directory aside, and join \
+        "{} and its second copy are damaged, so this node must not vote again. Move {} aside, and join \
          it with a new token; see docs/runbooks.md",
-        path.display()
+        path.display(),
+        data_dir.display()
     )]
-    VoteLost { path: PathBuf },
+    VoteLost { path: PathBuf, data_dir: PathBuf },
     /// A [`crate::Salvage`] is not needed.
     #[error("the repair was refused: {reason}")]
     RepairRefused { reason: &'static str },

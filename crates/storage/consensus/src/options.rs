@@ -1,6 +1,6 @@
 //! Configuration of a Raft member.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use types::NodeId;
@@ -84,6 +84,11 @@ pub struct Retention {
 }
 
 impl Options {
+    /// Returns the node's data directory, which holds the marker.
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.marker.parent().map(Path::to_owned).unwrap_or_default()
+    }
+
     /// Returns the production defaults.
     pub fn new(node: NodeId, address: String, dir: PathBuf, marker: PathBuf) -> Self {
         Self {

@@ -30,9 +30,7 @@ const RESTARTED: &str = "HOLDFAST_METADATA_DAMAGED";
 /// How often a held task looks for the report.
 const HOLD_INTERVAL: Duration = Duration::from_secs(5);
 
-const RECOVERY_STEPS: &str = "\
-To recover from the backups, move the data directory aside, keep the volumes, and found a new cluster on them. The recovery
-reuses their blocks:
+const RECOVERY_COMMANDS: &str = "
   holdfastd --config node.toml --reuse-volumes    (or with --data-dir)
   holdfast cluster init --bootstrap-expect 1 --name recovered
   holdfast cluster recover --kit KIT";
@@ -124,7 +122,8 @@ pub fn salvage(files: &Files, config: &Config) -> Result<(), NodeError> {
     let identity = IdentityFile::new(files.clone(), path.clone()).read()?;
     let identity =
         identity.filter(|identity| identity.state == MembershipState::Member).ok_or_else(|| not_a_member(path))?;
-    let prepared = Salvage::prepare(&raft_options(config, &dir, identity.node), files).map_err(explain)?;
+    let prepared =
+        Salvage::prepare(&raft_options(config, &dir, identity.node), files).map_err(|error| explain(error, path))?;
     let report = report(&prepared, &dir);
     if !prepared.losses.is_empty() {
         files.write_atomic(&DataDir::repair_report(path), format!("{report}\n").as_bytes(), 0o600)?;
@@ -134,10 +133,19 @@ pub fn salvage(files: &Files, config: &Config) -> Result<(), NodeError> {
     Ok(())
 }
 
+fn recovery_steps(data_dir: &Path) -> String {
+    format!(
+        "To recover from the backups, move {} aside, keep the volumes, and found a new cluster on them.\n\
+         The recovery reuses their blocks:{RECOVERY_COMMANDS}",
+        data_dir.display()
+    )
+}
+
 /// Prints what remains to be done if the metadata is beyond repair.
-fn explain(error: ConsensusError) -> NodeError {
+fn explain(error: ConsensusError, data_dir: &Path) -> NodeError {
     if let ConsensusError::BeyondRepair { losses, .. } = &error {
-        let lines = losses.iter().map(String::as_str).chain([RECOVERY_STEPS]);
+        let steps = recovery_steps(data_dir);
+        let lines = losses.iter().chain([&steps]).map(String::as_str);
         lines.for_each(|line| crate::print_line(std::io::stdout(), line));
     }
     match error {
@@ -159,9 +167,10 @@ fn report(salvage: &Salvage, dir: &DataDir) -> String {
     };
     format!(
         "{found}\nLost:\n{}\n{start}. It ends all sessions, and any other node must join again.\n\
-         The blocks of lost files are kept until you delete {}.\n{RECOVERY_STEPS}",
+         The blocks of lost files are kept until you delete {}.\n{}",
         salvage.losses.join("\n"),
-        DataDir::repair_report(dir.path()).display()
+        DataDir::repair_report(dir.path()).display(),
+        recovery_steps(dir.path())
     )
 }
 

@@ -264,7 +264,7 @@ fn open(options: &Options, context: &Context) -> Result<(LogStore, StateStore), 
     check_committed(&log, applied, options)?;
     match log.purged().map(|purged| purged.index) {
         Some(purged) if applied.is_none_or(|applied| applied < purged) => {
-            Err(ConsensusError::StateBehindLog { node: options.node, applied, purged })
+            Err(ConsensusError::StateBehindLog { node: options.node, applied, purged, data_dir: options.data_dir() })
         }
         _ => Ok((log, store)),
     }
@@ -277,7 +277,7 @@ fn check_committed(log: &LogStore, applied: Option<u64>, options: &Options) -> R
     match log.committed() {
         Some(committed) if last.is_none_or(|last| last < committed.index) => {
             let hint = LogDir::new(&options.dir).committed;
-            Err(ConsensusError::EntriesLost { last, committed: committed.index, hint })
+            Err(ConsensusError::EntriesLost { last, committed: committed.index, hint, data_dir: options.data_dir() })
         }
         _ => Ok(()),
     }
@@ -297,11 +297,11 @@ pub(crate) fn check_log(options: &Options, files: &Files) -> Result<LogDir, Cons
             Err(ConsensusError::ForeignDir { node: options.node, found, marker: options.marker.clone() })
         }
         Some(node) => match missing {
-            Some(missing) => Err(ConsensusError::LogLost { node, missing }),
+            Some(missing) => Err(ConsensusError::LogLost { node, missing, data_dir: options.data_dir() }),
             None => Ok(dir),
         },
         None => Err(match missing {
-            Some(missing) => ConsensusError::LogLost { node: options.node, missing },
+            Some(missing) => ConsensusError::LogLost { node: options.node, missing, data_dir: options.data_dir() },
             None => ConsensusError::MarkerLost { marker: options.marker.clone() },
         }),
     }

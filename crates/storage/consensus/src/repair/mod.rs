@@ -49,7 +49,7 @@ pub fn heal(options: &Options, files: &Files) -> Result<bool, ConsensusError> {
     let base = found.base();
     let is_lossless = found.log.completes(base);
     if found.log.term.is_none() && found.has_peers {
-        return Err(ConsensusError::VoteLost { path: LogDir::new(&options.dir).vote });
+        return Err(ConsensusError::VoteLost { path: LogDir::new(&options.dir).vote, data_dir: options.data_dir() });
     }
     if found.log.term.is_none() || !(is_lossless || found.has_peers) {
         return Err(ConsensusError::NeedsRepair { reason });

@@ -370,10 +370,12 @@ async fn lost_state_is_rebuilt_from_log_unless_purged() {
     let dir = node.stop().await;
     Files::real().remove_dir_all(&store).unwrap();
 
+    let advice = format!("Move {} aside", dir.path().display());
     let rejected = Node::start_in(&net, 1, dir, &setup).await.err();
     assert!(matches!(rejected, Some(ConsensusError::StateBehindLog { applied: None, .. })), "{rejected:?}");
     let message = rejected.map(|error| error.to_string()).unwrap_or_default();
     assert!(message.contains("is empty") && message.contains("`holdfast node remove 1`"), "{message}");
+    assert!(message.contains(&advice), "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
