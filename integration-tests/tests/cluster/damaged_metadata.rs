@@ -28,6 +28,8 @@ fn flip_bits(cluster: &Cluster, dir: &str, offset: usize, is_selected: impl Fn(&
 #[test]
 fn lone_node_with_damaged_metadata_is_repaired_or_recovered() {
     let [repair, check, recover] = blocks("Damaged metadata");
+    let guide = include_str!("../../../docs/disaster-recovery.md");
+    assert!(recover.iter().all(|line| guide.contains(*line)), "the guide has other steps than {recover:?}");
     let option = |line: &'static str| line.strip_prefix("holdfastd --config node.toml ").unwrap();
     let mut cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
     let cli = cluster.cli(1);
