@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use testkit::cluster::{Cluster, Programs};
+use testkit::cluster::{Cluster, Programs, eventually};
 
 use super::runbooks::{assert_stored, blocks, put, set_options, shell, start, stop};
 use crate::support::{PROMPT_ALERTS, Webhook, files_under};
@@ -57,8 +57,8 @@ fn lone_node_with_damaged_metadata_is_repaired_or_recovered() {
     flip_bits(&cluster, "n1/data/raft/state", 10, |bytes| has(bytes, "dentry") && !has(bytes, "dentry_history"));
     start(&mut cluster, &[1]);
     webhook.wait_for("firing", "metadata_damaged n1");
-    let status = cli.run("status");
-    assert!(status.text().contains("--repair"), "{}{}", status.text(), status.stderr);
+    // The node restarts once if a compaction meets the damage, which may be before or after the alert.
+    eventually("the status names the repair", || cli.run("status").text().contains("--repair"));
     stop(&mut cluster, &[1]);
     repair_exits(0, "Nothing was lost");
     start(&mut cluster, &[1]);

@@ -163,7 +163,12 @@ pub enum ConsensusError {
         "the metadata is damaged, and this node knows of no other voter that has it ({reason}). Run holdfastd with its \
          usual --config or --data-dir and with --repair; see docs/runbooks.md"
     )]
-    NeedsRepair { reason: String },
+    NeedsRepair {
+        /// Describes the damage.
+        reason: String,
+        /// Whether the log and the vote are intact, so that a start with [`crate::Options::state_damage`] is safe.
+        is_log_intact: bool,
+    },
     /// Both copies of the vote are damaged, so the member could vote twice in one term.
     #[error(
         "{} and its second copy are damaged, so this node must not vote again. Move {} aside, and join \

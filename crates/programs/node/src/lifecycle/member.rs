@@ -139,7 +139,9 @@ async fn start_raft(daemon: &Daemon, node: NodeId, peers: &Peers) -> Result<Repl
     let Platform { tasks, clock, files, metrics, .. } = daemon.platform.clone();
     let transport = Arc::new(PeerTransport::new(node, clock.clone(), peers.clone()));
     let context = Context { tasks, clock: clock.clone(), files, metrics, transport };
-    let mut raft = Stopped::open(raft_options(&daemon.config, &daemon.dir, node), context).await?;
+    let state_damage = daemon.repair.state_damage();
+    let options = Options { state_damage, ..raft_options(&daemon.config, &daemon.dir, node) };
+    let mut raft = Stopped::open(options, context).await?;
     check_format_level(&raft.view()?)?;
     peers.registry.load(&raft.view()?)?;
     use_configured_addresses(daemon, peers);

@@ -9,6 +9,7 @@
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ pub struct RepairState {
     pub restart: Shutdown,
     is_resumed: AtomicBool,
     has_found_nothing: AtomicBool,
+    /// Damage to the state that only `--repair` can remove.
+    state_damage: OnceLock<String>,
 }
 
 impl RepairState {
@@ -50,9 +53,22 @@ impl RepairState {
         self.is_resumed.load(Ordering::Relaxed)
     }
 
-    /// Returns false if the last restart found no damage, because the next would probably not help either.
+    /// Returns false if the last restart repaired nothing, because the next would probably not help either.
     pub fn may_restart(&self) -> bool {
-        !self.has_found_nothing.load(Ordering::Relaxed)
+        !self.has_found_nothing.load(Ordering::Relaxed) && self.state_damage.get().is_none()
+    }
+
+    /// Describes the damage that the last restart has left in the state.
+    pub fn state_damage(&self) -> Option<String> {
+        self.state_damage.get().cloned()
+    }
+
+    /// Adds the instruction to the error of a start that this damage has prevented.
+    pub fn explain_start(&self, error: NodeError) -> NodeError {
+        match self.state_damage() {
+            Some(reason) if is_damage(&error) => ConsensusError::NeedsRepair { reason, is_log_intact: true }.into(),
+            _ => error,
+        }
     }
 }
 
@@ -70,8 +86,14 @@ pub async fn before_resuming(daemon: &Daemon, node: NodeId) -> Result<(), NodeEr
     if is_restarted() {
         let options = raft_options(&daemon.config, &daemon.dir, node);
         let files = daemon.platform.files.clone();
-        let has_found_damage = blocking(move || consensus::heal(&options, &files)).await?;
-        daemon.repair.has_found_nothing.store(!has_found_damage, Ordering::Relaxed);
+        match blocking(move || consensus::heal(&options, &files)).await {
+            Ok(has_found_damage) => daemon.repair.has_found_nothing.store(!has_found_damage, Ordering::Relaxed),
+            Err(ConsensusError::NeedsRepair { reason, is_log_intact: true }) => {
+                tracing::error!(reason, "the state needs `holdfastd --repair`; trying to serve what is readable");
+                daemon.repair.state_damage.get_or_init(|| reason);
+            }
+            Err(error) => return Err(error.into()),
+        }
     }
     Ok(())
 }
@@ -82,11 +104,17 @@ fn is_restarted() -> bool {
 
 /// Returns whether a repair may remove the cause of a fatal error. A start that fails directly after one is not repeated.
 pub fn needs_restart(daemon: &Daemon, error: &NodeError) -> bool {
-    match (daemon.started_member(), error) {
-        (Some(member), _) => member.state.consensus.damage().is_some() && daemon.repair.may_restart(),
-        (None, NodeError::Cluster(ClusterError::Consensus(error))) => error.is_damage() && !is_restarted(),
-        (None, NodeError::Cluster(ClusterError::State(error))) => error.damage().is_some() && !is_restarted(),
-        (None, _) => false,
+    match daemon.started_member() {
+        Some(member) => member.state.consensus.damage().is_some() && daemon.repair.may_restart(),
+        None => is_damage(error) && !is_restarted(),
+    }
+}
+
+fn is_damage(error: &NodeError) -> bool {
+    match error {
+        NodeError::Cluster(ClusterError::Consensus(error)) => error.is_damage(),
+        NodeError::Cluster(ClusterError::State(error)) => error.damage().is_some(),
+        _ => false,
     }
 }
 

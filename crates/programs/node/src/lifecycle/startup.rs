@@ -196,7 +196,8 @@ async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool, NodeError> {
             let listener = runtime::net::listen(daemon.config.network.listen).await?;
             let (dirs, expected) = identity.locate_volumes(&daemon.config.volumes);
             let volumes = daemon.volume_opener().open(&dirs, &expected).await?;
-            member::start(daemon, &member::open(daemon, identity, volumes).await?, listener);
+            let opened = member::open(daemon, identity, volumes).await;
+            member::start(daemon, &opened.map_err(|error| daemon.repair.explain_start(error))?, listener);
         }
     }
     Ok(true)

@@ -24,7 +24,7 @@ use crate::raft::BusyTimer;
 use crate::read::{Lease, ReadBatcher, leader_round};
 use crate::repair::{Incomplete, record_membership};
 use crate::snapshot::{LaggingMembers, SnapshotCache, SnapshotReceiver};
-use crate::state::StateStore;
+use crate::state::{StateError, StateStore};
 use crate::{ConsensusError, Handle, Options, Timing, Transport};
 
 /// Maximum entries per replication message; the log limits their bytes.
@@ -134,7 +134,12 @@ pub(crate) async fn start_with_flush(
     let marks_path = options.dir.join("marks");
     let marks_files = files.clone();
     let marks = Arc::new(blocking(move || Marks::open(marks_files, marks_path)).await);
-    let raft = Raft::new(node.get(), config, network, log.clone(), machine).await.map_err(|fatal| stopped(&fatal))?;
+    let raft = Raft::new(node.get(), config, network, log.clone(), machine).await;
+    // openraft takes a snapshot here, and keeps only the text of an error. A compaction may just have met damage.
+    let raft = raft.map_err(|fatal| match store.damage() {
+        Some(reason) => ConsensusError::State(StateError::Damaged { reason }),
+        None => stopped(&fatal),
+    })?;
 
     let leader = monitor_core(&tasks, &raft);
     record_membership(&tasks, &raft, files.clone(), options.dir.clone());
@@ -259,7 +264,10 @@ fn open(options: &Options, context: &Context) -> Result<(LogStore, StateStore), 
         metrics: LogMetrics::new(&metrics),
     };
     let log = LogStore::open(&check_log(options, &context.files)?, log_options)?;
-    let store = StateStore::open(&context.files, &state)?;
+    let store = match &options.state_damage {
+        Some(reason) => StateStore::open_damaged(&context.files, &state, reason)?,
+        None => StateStore::open(&context.files, &state)?,
+    };
     let applied = store.applied()?.position.map(|position| position.index);
     check_committed(&log, applied, options)?;
     match log.purged().map(|purged| purged.index) {

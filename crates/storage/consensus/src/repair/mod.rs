@@ -52,7 +52,10 @@ pub fn heal(options: &Options, files: &Files) -> Result<bool, ConsensusError> {
         return Err(ConsensusError::VoteLost { path: LogDir::new(&options.dir).vote, data_dir: options.data_dir() });
     }
     if found.log.term.is_none() || !(is_lossless || found.has_peers) {
-        return Err(ConsensusError::NeedsRepair { reason });
+        let is_log_intact = found.log.term.is_some()
+            && found.log.entries.damage.is_none()
+            && found.log.completes(found.applied.position);
+        return Err(ConsensusError::NeedsRepair { reason, is_log_intact });
     }
     if is_lossless {
         error!(reason, "the metadata is damaged; rebuilding it from this node's intact files");

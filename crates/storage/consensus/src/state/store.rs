@@ -62,11 +62,23 @@ impl AppliedState {
 impl StateStore {
     /// Opens the store named by `CURRENT`, or creates the first one, and removes all others. Blocks.
     pub fn open(files: &Files, dir: &Path) -> Result<Self, StateError> {
+        Self::open_with(files, dir, None)
+    }
+
+    /// Like [`Self::open`], for a store that is known to be damaged; see [`Store::open_damaged`]. Blocks.
+    pub fn open_damaged(files: &Files, dir: &Path, reason: &str) -> Result<Self, StateError> {
+        Self::open_with(files, dir, Some(reason))
+    }
+
+    fn open_with(files: &Files, dir: &Path, damage: Option<&str>) -> Result<Self, StateError> {
         let current = find_current(files, dir)?;
         remove_all_but(files, dir, current)?;
         // RocksDB would create the directory without syncing its entry, so a crash could lose all flushed data.
         files.create_dirs(&store_dir(dir, current))?;
-        let store = Store::open(store_dir(dir, current))?;
+        let store = match damage {
+            Some(reason) => Store::open_damaged(&store_dir(dir, current), reason)?,
+            None => Store::open(store_dir(dir, current))?,
+        };
         let dirs = Mutex::new(Directories { current, old: None, checkpoints: 0 });
         let current = RwLock::new(store);
         let shared = Shared { files: files.clone(), dir: dir.to_owned(), current, dirs, damage: Arc::default() };

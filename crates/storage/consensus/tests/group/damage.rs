@@ -187,7 +187,7 @@ async fn only_voter_heals_an_applied_entry_and_salvages_the_log_before_another()
     }
     let dir = node.kill().await;
     damage_entry(&dir, "rotten");
-    assert!(matches!(heal(1, &dir, &setup), Err(ConsensusError::NeedsRepair { .. })));
+    assert!(matches!(heal(1, &dir, &setup), Err(ConsensusError::NeedsRepair { is_log_intact: false, .. })));
     let salvage = prepare(&dir).unwrap();
     assert_eq!(salvage.losses[1..], ["  /later"]);
     salvage.commit().unwrap();

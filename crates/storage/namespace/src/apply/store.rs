@@ -82,7 +82,23 @@ impl Store {
     /// Fails if the directory cannot be opened, is already in use, or holds a store of another format.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
         meta::reject_other_format(dir.as_ref())?;
-        let database = Arc::new(Database::open(dir.as_ref())?);
+        Self::from_database(Database::open(dir.as_ref())?)
+    }
+
+    /// Opens a store that is known to be damaged, so that it stays writable. It is never compacted, and reports `reason` as
+    /// its [damage](Store::damage).
+    ///
+    /// # Errors
+    /// See [`Store::open`].
+    pub fn open_damaged(dir: &Path, reason: &str) -> Result<Self, StoreError> {
+        meta::reject_other_format(dir)?;
+        let database = Database::open_damaged(dir)?;
+        database.damage.get_or_init(|| reason.to_owned());
+        Self::from_database(database)
+    }
+
+    fn from_database(database: Database) -> Result<Self, StoreError> {
+        let database = Arc::new(database);
         if meta::format(&*database)?.is_none() {
             genesis::write(&database)?;
         }

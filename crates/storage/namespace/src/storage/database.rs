@@ -76,6 +76,17 @@ pub struct Database {
 impl Database {
     /// Opens or creates the database. The parent directory must exist.
     pub fn open(dir: &Path) -> Result<Self, StoreError> {
+        Self::open_with(dir, &family_options())
+    }
+
+    /// Like [`Self::open`], but never compacts. RocksDB refuses all writes once a compaction has read a damaged table.
+    pub fn open_damaged(dir: &Path) -> Result<Self, StoreError> {
+        let mut family_options = family_options();
+        family_options.set_disable_auto_compactions(true);
+        Self::open_with(dir, &family_options)
+    }
+
+    fn open_with(dir: &Path, family_options: &Options) -> Result<Self, StoreError> {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
@@ -84,7 +95,6 @@ impl Database {
         options.set_db_write_buffer_size(MEMTABLES_BYTES);
         options.set_max_open_files(OPEN_FILES_MAX);
         options.set_keep_log_file_num(4);
-        let family_options = family_options();
         let families = Family::ALL.map(|family| {
             let mut options = family_options.clone();
             // Every create first looks up a name that does not exist.
@@ -370,6 +380,23 @@ mod tests {
         let uncached =
             database.db.property_int_value_cf(family, "rocksdb.estimate-table-readers-mem").unwrap().unwrap();
         assert!(uncached < KEYS / 10, "{uncached} bytes");
+    }
+
+    #[test]
+    fn damaged_database_is_never_compacted() {
+        const FLUSHES: u8 = 8;
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open_damaged(&dir.path().join("state")).unwrap();
+        let family = database.family(Family::Inode);
+        for value in 0..FLUSHES {
+            let mut batch = WriteBatch::default();
+            batch.put_cf(family, [1], [value]);
+            database.write(batch).unwrap();
+            database.flush().unwrap();
+        }
+        database.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
+        let tables = database.db.property_int_value_cf(family, "rocksdb.num-files-at-level0").unwrap();
+        assert_eq!(tables, Some(u64::from(FLUSHES)));
     }
 
     #[test]
