@@ -138,7 +138,7 @@ fn take_back_volume(cluster: &mut Cluster) {
     cluster.node(3).kill().unwrap();
     fs::remove_dir_all(cluster.path("n3/data")).unwrap();
     start(cluster, &[3]);
-    cluster.cli(3).fails("cluster init --bootstrap-expect 1", "--reuse-volumes");
+    cluster.cli(3).fails("cluster init --bootstrap-expect 1 --name other", "--reuse-volumes");
     // The leader may have been killed.
     eventually("a leader", || cluster.cli(1).try_ok("fs ls /").is_ok());
     join_again(cluster, 3);
