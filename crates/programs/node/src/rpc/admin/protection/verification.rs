@@ -12,7 +12,10 @@ use runtime::OnError;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use types::{Action, BlockLocation, ErrorKind, Extent, Lin, Name, SiteId, SnapshotId};
+use types::{
+    Action, BlockLocation, ErrorKind, Extent, Lin, Name, Operation, PlacementGroup, Replica, ReplicaOperation,
+    ReplicaState, SiteId, SnapshotId,
+};
 use wire::v1::verification_server::Verification;
 use wire::{ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
 
@@ -146,7 +149,7 @@ impl Verification for AdminService {
         if group.scheme.is_some() || from == BlockLocation::Lost {
             cluster::erasure::heal(&member.state, &member.survey, &member.mover(), from, pg, block).await?;
         } else {
-            member.writer.replicate(Put { group, blocks: vec![StoredBlock { id, ..block }] }).await?;
+            restore_replicas(member, group, StoredBlock { id, ..block }).await?;
         }
         Ok(Response::new(v1::RestoreBlockResponse {}))
     }
@@ -174,6 +177,21 @@ impl Verification for AdminService {
             next_page_token: accepted.next.map(|lin| lin.0.to_string()).unwrap_or_default(),
         }))
     }
+}
+
+/// Stores a lost block in its placement group, and records the new replicas at once. The block would otherwise count as lost
+/// until the next pass of repair.
+async fn restore_replicas(member: &Member, group: PlacementGroup, block: StoredBlock) -> Result<(), ClusterError> {
+    let id = block.id;
+    let acknowledged = member.writer.replicate(Put { group: group.clone(), blocks: vec![block] }).await?;
+    for (index, &Replica { node, volume, state, .. }) in group.replicas.iter().enumerate() {
+        // A volume that has just joined the group may still be deleting a stray replica of the block.
+        if acknowledged.contains(index) && state == ReplicaState::Active {
+            let repaired = ReplicaOperation::Repaired { node, volume, blocks: vec![id] };
+            member.state.propose(Operation::Replicas(repaired)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Runs `work` until the client closes its stream or the node shuts down. The latter is an error, or the client would
