@@ -282,6 +282,15 @@ class RoutedCluster(Cluster):
         status = self.status()
         return status["health"] == "healthy" and status["recovery"]["moving_groups"] == 0
 
+    def wait_until_settled(self, seconds):
+        """On a timeout, says what the cluster is waiting for."""
+        try:
+            wait_until(self.is_settled, "the cluster to heal", seconds, interval=1)
+        except SystemExit as failure:
+            status = self.status()
+            alerts = "".join(f"\n  {json.dumps(alert)}" for alert in status["alerts"])
+            raise SystemExit(f"{failure}; it is {status['health']}, with recovery {status['recovery']}{alerts}") from None
+
     def stop(self):
         self.kill(*self.daemons)
 

@@ -19,7 +19,7 @@ use crate::luks::LuksCache;
 use crate::maintenance::{MetadataSpace, StateSamples};
 use crate::membership::NodeStates;
 use crate::net::{LocalStatus, Survey, node_id};
-use crate::repair::Activity;
+use crate::repair::{Activity, discount_unneeded_damage};
 use crate::secrets::Keyring;
 use crate::time::ClockTracker;
 use crate::{ClusterError, ReplicatedState, alerts};
@@ -204,9 +204,13 @@ pub async fn cluster_status(
     }
     // A node that has just finished a reconciliation has reported its losses, which the assessment must see.
     let is_current = is_current && confirm(state).await;
-    status.alerts = alerts::of_nodes(&status, is_current);
-    status.alerts.extend(alerts::of_divergence(&status.nodes, &records.divergent));
+    let divergent = records.divergent;
     let assess = move |view: View| {
+        for node in &mut status.nodes {
+            discount_unneeded_damage(&view, node)?;
+        }
+        status.alerts = alerts::of_nodes(&status, is_current);
+        status.alerts.extend(alerts::of_divergence(&status.nodes, &divergent));
         status.alerts.extend(crate::rules::alerts(&view)?);
         crate::health::assess(&mut status, &view)?;
         Ok::<_, ClusterError>(status)

@@ -109,6 +109,21 @@ pub(crate) fn doubtful_volumes(view: &View, nodes: &[v1::NodeStatus]) -> Result<
     Ok(doubtful)
 }
 
+/// Removes from a node's count of corrupt blocks those that nothing repairs, such as the blocks of deleted files. They stay
+/// on the volume until garbage collection, and endanger no data. Blocks that the status does not name remain counted.
+pub(crate) fn discount_unneeded_damage(view: &View, node: &mut v1::NodeStatus) -> Result<(), StoreError> {
+    let (mut named, mut unneeded) = (0, 0);
+    for status in &node.volumes {
+        let Ok(volume) = status.volume.parse::<VolumeId>() else { continue };
+        let corrupt: Vec<BlockId> = status.corrupt_blocks.iter().copied().map(BlockId::from).collect();
+        named += corrupt.len() as u64;
+        unneeded += view.unassigned_blocks(volume, &corrupt)?.len() as u64;
+    }
+    // The status also names unreadable blocks, which it does not count.
+    node.damaged_blocks = node.damaged_blocks.min(node.damaged_blocks.max(named) - unneeded);
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use std::future::ready;
@@ -116,6 +131,24 @@ mod tests {
     use blockstore::volumes::fixture::{Fixture, id};
 
     use super::*;
+
+    #[test]
+    fn corrupt_blocks_that_no_file_uses_are_not_counted() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = namespace::Store::open(dir.path().join("state")).unwrap();
+        let view = store.view().unwrap();
+        let remaining = |damaged_blocks| {
+            let volume = v1::VolumeStatus {
+                volume: VolumeId(uuid::Uuid::from_u128(1)).to_string(),
+                corrupt_blocks: vec![id(1).into(), id(2).into()],
+                ..Default::default()
+            };
+            let mut node = v1::NodeStatus { damaged_blocks, volumes: vec![volume], ..Default::default() };
+            discount_unneeded_damage(&view, &mut node).unwrap();
+            node.damaged_blocks
+        };
+        assert_eq!([1, 2, 5].map(remaining), [0, 0, 3]);
+    }
 
     #[tokio::test]
     async fn deferred_pages_are_retried_and_reported_once() {

@@ -21,7 +21,7 @@ mod repairer;
 pub use activity::Activity;
 pub(crate) use activity::ScrubState;
 pub use damage::DamageReporter;
-pub(crate) use damage::doubtful_volumes;
+pub(crate) use damage::{discount_unneeded_damage, doubtful_volumes};
 pub use losses::LossReporter;
 pub(crate) use losses::MISSING_MAX;
 pub(crate) use lost::losses_in;
