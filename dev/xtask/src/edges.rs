@@ -231,6 +231,15 @@ mod tests {
     }
 
     #[test]
+    fn path_follows_only_the_dev_dependencies_of_its_start() {
+        let metadata =
+            Metadata::parse(METADATA.replace(r#""deep", "kind": null"#, r#""deep", "kind": "dev""#).as_bytes())
+                .unwrap();
+        assert!(metadata.path_to("types", "openssl").is_some());
+        assert_eq!(metadata.path_to("fs", "openssl"), None);
+    }
+
+    #[test]
     fn finds_forbidden_crate_with_path() {
         let table = table("", "");
         let metadata = Metadata::parse(METADATA.as_bytes()).unwrap();

@@ -80,7 +80,8 @@ impl Metadata {
         members.map(|package| (short_name(&package.name), package.names())).collect()
     }
 
-    /// Returns the shortest dependency path from a workspace crate to `wanted`, including dev-dependencies.
+    /// Returns the shortest dependency path from a workspace crate to `wanted`. It follows only that crate's own
+    /// dev-dependencies, because Cargo never builds those of a dependency.
     pub(crate) fn path_to(&self, from: &str, wanted: &str) -> Option<Vec<&str>> {
         let names: BTreeMap<&str, &str> =
             self.packages.iter().map(|package| (package.id.as_str(), package.name.as_str())).collect();
@@ -99,7 +100,12 @@ impl Metadata {
                 if names.get(last) == Some(&wanted) {
                     return Some(path.iter().filter_map(|id| names.get(id).copied()).collect());
                 }
-                for id in next.get(last).copied().unwrap_or_default().iter().filter(|id| seen.insert(id)) {
+                let package = self.packages.iter().find(|package| package.id == last)?;
+                let is_built = |id: &&String| {
+                    last == start.id || !names.get(id.as_str()).is_some_and(|name| package.uses_only_in_tests(name))
+                };
+                let built = next.get(last).copied().unwrap_or_default().iter().filter(is_built);
+                for id in built.filter(|id| seen.insert(id)) {
                     longer.push([path.as_slice(), &[id.as_str()]].concat());
                 }
             }
@@ -110,6 +116,11 @@ impl Metadata {
 }
 
 impl Package {
+    fn uses_only_in_tests(&self, name: &str) -> bool {
+        let mut uses = self.dependencies.iter().filter(|dependency| dependency.name == name).peekable();
+        uses.peek().is_some() && uses.all(|dependency| dependency.kind.as_deref() == Some("dev"))
+    }
+
     fn names(&self) -> BTreeSet<&str> {
         self.dependencies.iter().map(|dependency| dependency.name.as_str()).collect()
     }
