@@ -7,9 +7,12 @@ fn limits_cost_no_accepted_change() {
     let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
     fixture.shell(
         "holdfast fs mkdir /home; holdfast export create home /home --no-root-squash
-        holdfast user create laptop --role client --export home",
+        holdfast user create laptop --role client --export home
+        holdfast fs mkdir /work; holdfast export create work /work --no-root-squash
+        holdfast user create desktop --role client --export work",
     );
     fixture.mount("nas", &["--context", "laptop", "--export", "home"]);
+    fixture.mount("work", &["--context", "desktop", "--export", "work"]);
     fixture.python(
         "
         def fill(top, make, code):
@@ -62,6 +65,16 @@ fn limits_cost_no_accepted_change() {
             count, _ = in_parallel(lambda: fill(f'{mount}/busy', lambda path: write(path, data[:2000]), code), restrict)
             fsync(mount)
             assert count >= 20 and sizes(f'a/{top}', count) == {2000}
+
+        # A buffer that is too large for the log. The child starts first, because closing its copy would flush the file.
+        admin = subprocess.Popen('read go; holdfast export update work --read-only', shell=True, stdin=subprocess.PIPE)
+        os.mkdir('work/own')
+        large = os.open('work/own/large', os.O_WRONLY | os.O_CREAT)
+        os.write(large, data * 20)
+        admin.communicate(b'go')
+        assert admin.returncode == 0
+        os.close(large)
+        assert read('a/work/own/large') == data * 20
 
         # Well below the session's limit, locks become synchronous, so that the caller gets a refusal.
         os.mkdir('a/locks')

@@ -93,6 +93,7 @@ fn write_back_error_reaches_fsync_and_close() {
         fails(errno.EDQUOT, os.close, file)
         assert len(read('a/limited/own/file')) == 1_000_000
         assert read('a/limited/own/good') == b'good'
+        assert len(read(rescued('a', 'limited/own/file'))) == 2_140_000
         # The program has been told, so the mount does not stop.
         write('a/elsewhere', b'unaffected')
         ",

@@ -133,6 +133,10 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         a, c = 'a/d/own/', 'c/e/own/'
         for path in [a + name for name in ['open', 'patched', 'buffered', 'changed', 'unwanted', 'target']] + [c + 'original', c + 'gone/ann']:
             write(path, b'old')
+        # Too large for the log. The last fills a buffer, whose write-back thus begins before the lease is lost.
+        os.mkdir(a + 'big')
+        contents = dict(alone=random.randbytes(1_100_000), held=random.randbytes(1_100_000), started=random.randbytes(8 << 20))
+        big = dict((name, os.open(a + 'big/' + name, os.O_RDWR | os.O_CREAT)) for name in contents)
         os.chown(c + 'gone/ann', 1000, 1000)
         write(c + 'gone/ann', b'old')
         other = os.open(c + 'original', os.O_RDWR)
@@ -158,8 +162,10 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
             os.unlink(c + 'original')
             write(c + 'unaffected', b'arrives')
             os.pwrite(buffered, b'B', 0)
+            for name, content in contents.items():
+                assert os.write(big[name], content) == len(content)
         def interfere():
-            for name in ['open', 'patched', 'buffered', 'changed', 'target', 'both']:
+            for name in ['open', 'patched', 'buffered', 'changed', 'target', 'both', 'big/held', 'big/started']:
                 write('b/d/own/' + name, b'theirs')
         leave_unsent({node}, 'ac', first, rest)
         try:
@@ -172,9 +178,16 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         fails(errno.EIO, os.fsync, buffered)
         fsync('a')
         fails(errno.EIO, os.close, still_open)
+        os.close(big['alone'])
+        assert read('b/d/own/big/alone') == contents['alone']
+        for name in 'held', 'started':
+            fails(errno.EIO, os.close, big[name])
+            [copy] = glob.glob('b/d/own/big/' + name + '.conflict-*')
+            assert read('b/d/own/big/' + name) == b'theirs' and read(copy) == contents[name], name
+        assert len(os.listdir('b/d/own/big')) == 5
         write(a + 'later', b'later')
         fsync('a')
-        files = [name for name in os.listdir('b/d/own') if name != 'first']
+        files = [name for name in os.listdir('b/d/own') if name not in ['first', 'big']]
         found = sorted((name.split('-')[0], read('b/d/own/' + name)) for name in files)
         assert found == [
             ('both', b'theirs'), ('both.conflict', b'ours'), ('buffered', b'theirs'), ('buffered.conflict', b'Bheirs'),
@@ -212,6 +225,24 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         for name in \"$PWD/c on \" $PWD/c.rescue /e/own/gone/copy; do grep -F \"$name\" log; grep -F \"$name\" status; done
         for name in \"$PWD/a on \" /d/own/both.conflict- /d/own/changed; do grep -F \"$name\" status; done
         holdfast status --dismiss changes_lost; holdfast status > status || true; fails grep /e/own status",
+    );
+}
+
+#[test]
+fn large_writes_to_one_file_are_no_conflict_if_the_lease_is_returned() {
+    let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
+    fixture.python(
+        "
+        os.mkdir('a/d')
+        first, second = random.randbytes(9 << 20), random.randbytes(2 << 20)
+        ours = os.open('a/d/file', os.O_RDWR | os.O_CREAT)
+        os.pwrite(ours, first, 0)
+        theirs = os.open('b/d/file', os.O_RDWR)
+        os.pwrite(theirs, second, len(first))
+        os.close(theirs)
+        os.close(ours)
+        assert os.listdir('b/d') == ['file'] and read('b/d/file') == first + second
+        ",
     );
 }
 

@@ -9,6 +9,7 @@
 mod buffer;
 mod extents;
 mod fragments;
+mod leased;
 mod lock;
 mod range;
 mod read;

@@ -43,8 +43,8 @@ pub struct WriteState {
     pub(super) last_write: Option<Instant>,
     /// Whether the buffer holds appends, whose final offset the cluster decides.
     pub(super) appending: bool,
-    /// Whether an exclusive lease covered the file at the buffer's first write.
-    is_leased: bool,
+    /// Whether any uncommitted write was accepted under an exclusive lease, after the last batch that bypassed the log.
+    pub(super) is_leased: bool,
     /// Whether the latest write was an [`WriteMode::AppendPart`].
     pub(super) expects_more: bool,
     /// The requester that made the buffered writes, and in whose name they are committed.
@@ -56,6 +56,9 @@ pub struct WriteState {
     /// The batches that are being committed, oldest first, and how many have been started.
     pub(super) in_flight: VecDeque<Arc<Batch>>,
     pub(super) batches_started: u64,
+    /// The numbers of the latest batch that has been appended to the log, and of the latest that has bypassed it.
+    pub(super) last_logged: u64,
+    pub(super) last_bypassing: u64,
     /// The time of the latest write or buffered attribute change.
     pub(super) changed: Timestamp,
     pub(super) mtime: Timestamp,
@@ -303,7 +306,11 @@ impl Vfs {
         state.check(handle).and(self.ensure_writable()).and(self.sessions.ensure_open())?;
         state.locked_in = state.locked_in.or(self.locking_session(handle)?);
         let before = state.buffer.bytes();
-        if before == 0 {
+        if before == 0 && state.in_flight.is_empty() {
+            state.is_leased = false;
+        }
+        // A replay must not overtake a batch that is being published outside the log.
+        if !state.is_leased && state.in_flight.front().is_none_or(|oldest| oldest.number != state.last_bypassing) {
             state.is_leased = self.leases().is_some_and(|local| local.tree.owned(file.lin).is_some());
         }
         state.buffer.write(offset, data);

@@ -2,7 +2,7 @@
 //!
 //! A small buffer of a file under an exclusive lease moves to the change log. Any other becomes a *batch*. A file's batches
 //! store their blocks concurrently, and each is published atomically and in order, so a crash or a snapshot always sees a prefix
-//! of the file's writes.
+//! of the file's writes. Under an exclusive lease, the log [publishes](super::leased) them.
 
 use std::mem;
 use std::sync::Arc;
@@ -53,10 +53,12 @@ pub struct Batch {
     pub appending: bool,
     /// Whether the ranges are content-defined chunks.
     is_chunked: bool,
-    writer: Option<Requester>,
-    locked_in: Option<SessionId>,
+    pub(super) writer: Option<Requester>,
+    pub(super) locked_in: Option<SessionId>,
+    /// The newest record of the log when it was started.
+    pub(super) follows: u64,
     /// The number of the file's failures before this batch. After another, committing it would leave a gap.
-    failures: u64,
+    pub(super) failures: u64,
     /// Set for a single write whose caller waits for the result.
     write_through: Option<WriteThrough>,
 }
@@ -73,7 +75,7 @@ impl Batch {
 }
 
 /// Returns the records that have the effect of an update.
-fn records_of(mut update: FileUpdate, requester: Option<Requester>) -> Vec<Record> {
+pub(super) fn records_of(mut update: FileUpdate, requester: Option<Requester>) -> Vec<Record> {
     let (lin, time) = (update.lin, update.mtime);
     let attributes = update.attributes.take().map(|changes| Body::Change(Change::SetAttributes { lin, changes }));
     let record = |body| Record { sequence: 0, body, time, requester: requester.clone(), affected: vec![lin] };
@@ -201,8 +203,10 @@ impl Vfs {
         let is_chunked = purpose == Purpose::MakeRoom && self.keep_unfinished_chunk(state, &mut update);
         let locked_in = if state.buffer.bytes() > 0 { state.locked_in } else { state.locked_in.take() };
         state.batches_started += 1;
+        let follows = self.local.lock().log.appended();
         let batch = Batch {
             number: state.batches_started,
+            follows,
             update,
             appending: state.appending,
             is_chunked,
@@ -288,8 +292,10 @@ impl Vfs {
             state.changed = state.mtime;
             state.batches_started += 1;
             let created_in = state.created_in.take();
+            let follows = self.local.lock().log.appended();
             let batch = Batch {
                 number: state.batches_started,
+                follows,
                 update: FileUpdate {
                     lin: file.lin,
                     created_in,
@@ -336,7 +342,7 @@ impl Vfs {
             vfs.dirty_bytes.fetch_sub(batch.bytes(), Ordering::SeqCst);
             match (result.map(drop), report) {
                 (result, Some(report)) => drop(report.send(result)),
-                (Err(error), None) if state.failures == batch.failures => {
+                (Err(error), None) if state.failures == batch.failures && !state.is_logged(&batch) => {
                     vfs.fail_batch(&file, &mut state, &batch, error)
                 }
                 _ => {}
@@ -347,7 +353,7 @@ impl Vfs {
 
     /// Deals with a batch that could not be committed, and with the file's later writes. A mount rescues them. A gateway drops
     /// them, as the Linux page cache does. The file's handles report the error.
-    fn fail_batch(&self, file: &OpenFile, state: &mut WriteState, batch: &Batch, error: Error) {
+    pub(super) fn fail_batch(&self, file: &OpenFile, state: &mut WriteState, batch: &Batch, error: Error) {
         tracing::error!(lin = %file.lin, bytes = batch.bytes(), %error, "write-back failed");
         let mut records = records_of(batch.update.clone(), batch.writer.clone());
         records.extend(self.take_uncommitted(file.lin, state, error));
@@ -365,10 +371,10 @@ impl Vfs {
         self.rescue_writes(records, &cause);
     }
 
-    /// Makes a file's handles and batches fail, and returns its uncommitted writes in order. Committing them would leave a gap
-    /// where earlier ones belong.
+    /// Makes a file's handles and batches fail, and returns its uncommitted writes that the log does not have, in order.
+    /// Committing them would leave a gap where earlier ones belong.
     pub(crate) fn take_uncommitted(&self, lin: Lin, state: &mut WriteState, error: Error) -> Vec<Record> {
-        let batches = state.in_flight.iter().filter(|batch| batch.failures == state.failures);
+        let batches = state.unsettled_batches();
         let mut records: Vec<_> =
             batches.flat_map(|batch| records_of(batch.update.clone(), batch.writer.clone())).collect();
         let buffer = mem::take(&mut state.buffer);
@@ -387,36 +393,12 @@ impl Vfs {
         records
     }
 
-    /// Returns `None` for an append, whose extents are unknown.
+    /// Returns `None` if the extents are unknown, as after an append or a replay.
     async fn commit_batch(&self, file: &OpenFile, batch: &Batch) -> Result<Option<Published>> {
-        // The log may create the file, or hold earlier writes to it.
-        self.drain_log().await?;
-        let commit = |session: Session| async move {
-            if batch.locked_in.is_some_and(|id| id != session.id()) {
-                return Ok(Err(Errno::IO.into()));
-            }
-            let update = batch.update.clone();
-            let staged = match (batch.appending, batch.is_chunked) {
-                (true, _) => None,
-                (false, true) => Some(session.stage_chunks(update).await?),
-                (false, false) => session.stage(vec![update]).await?.pop(),
-            };
-            file.wait_for_batch(batch.number - 1).await;
-            if file.writes.lock().failures > batch.failures {
-                return Ok(Err(Errno::IO.into()));
-            }
-            let Some(staged) = staged else {
-                for piece in &batch.update.ranges {
-                    session.append(file.lin, piece.bytes.clone()).await?;
-                }
-                return Ok(Ok(None));
-            };
-            let published = session.publish_update(staged).await?;
-            if !batch.is_chunked {
-                self.fragments.record(&batch.update, batch.writer.as_ref(), self.clock.now());
-            }
-            Ok::<_, ClientError>(Ok(Some(published)))
-        };
+        // The log may create the file. Its later records include the earlier batches, which must not hold up the upload.
+        let follows = file.writes.lock().in_flight.front().map(|oldest| oldest.follows);
+        self.wait_for_log(|_| follows).await?;
+        let commit = |session: Session| self.commit_batch_in(session, file, batch);
         let first_session = self.sessions.id();
         let result = self.sessions.run(commit).await;
         // It is unknown whether the expired session has committed the batch, but only an append would take effect twice.
@@ -424,6 +406,41 @@ impl Vfs {
             return self.sessions.run(commit).await.flatten();
         }
         result.flatten()
+    }
+
+    async fn commit_batch_in(
+        &self,
+        session: Session,
+        file: &OpenFile,
+        batch: &Batch,
+    ) -> Result<Result<Option<Published>>, ClientError> {
+        if batch.locked_in.is_some_and(|id| id != session.id()) {
+            return Ok(Err(Errno::IO.into()));
+        }
+        let is_replayed = file.writes.lock().is_logged(batch);
+        let mut staged = match (batch.appending || is_replayed, batch.is_chunked) {
+            (true, _) => None,
+            (false, true) => Some(session.stage_chunks(batch.update.clone()).await?),
+            (false, false) => session.stage(vec![batch.update.clone()]).await?.pop(),
+        };
+        file.wait_for_batch(batch.number - 1).await;
+        let logged = self.log_oldest_batch(file, batch, session.id(), &mut staged);
+        let may_bypass = if logged.is_some() { Ok(false) } else { self.bypass_log(file, batch).await };
+        let published = match (may_bypass, staged) {
+            (Err(error), _) => return Ok(Err(error)),
+            (Ok(false), _) => self.wait_for_logged_batch(file.lin, logged).await,
+            (Ok(true), Some(staged)) => Some(session.publish_update(staged).await?),
+            (Ok(true), None) => {
+                for piece in &batch.update.ranges {
+                    session.append(file.lin, piece.bytes.clone()).await?;
+                }
+                None
+            }
+        };
+        if published.is_some() && !batch.is_chunked {
+            self.fragments.record(&batch.update, batch.writer.as_ref(), self.clock.now());
+        }
+        Ok(Ok(published))
     }
 
     /// Updates the caches after a write, if a lease has kept other clients from changing the file since `started`.
@@ -438,17 +455,6 @@ impl Vfs {
         self.attributes.invalidate(lin);
         self.extents.write(lin, self.version(local.tree.attributes(lin)?), &published.extents);
         Some(())
-    }
-
-    /// Starts the write-back of the buffers that rely on a lease, while they can still join the log.
-    pub(crate) fn write_back_leased(self: &Arc<Self>) {
-        let files: Vec<_> = self.open_files.lock().values().cloned().collect();
-        for file in files {
-            let mut state = file.writes.lock();
-            if state.relies_on_lease() && state.in_flight.is_empty() {
-                self.start_write_back(&file, &mut state, Purpose::Flush);
-            }
-        }
     }
 
     /// Commits the buffers of all files, and the log.
@@ -499,6 +505,7 @@ mod tests {
         let ranges = vec![Piece { offset: 0, bytes: "data".into() }];
         Arc::new(Batch {
             number,
+            follows: 0,
             update: FileUpdate { lin: Lin(2), created_in: None, ranges, mtime: Timestamp::default(), attributes: None },
             appending: false,
             is_chunked: false,
@@ -507,6 +514,15 @@ mod tests {
             failures: 0,
             write_through,
         })
+    }
+
+    #[test]
+    fn batches_that_the_log_has_are_not_rescued_a_second_time() {
+        let in_flight = [batch(1, None), batch(2, None), batch(3, Some(Arc::new(4)))].into();
+        let mut state = WriteState { in_flight, last_logged: 1, ..WriteState::default() };
+        assert_eq!(state.unsettled_batches().map(|batch| batch.number).collect::<Vec<_>>(), [2, 3]);
+        state.failures += 1;
+        assert_eq!(state.unsettled_batches().count(), 0);
     }
 
     #[test]

@@ -16,7 +16,7 @@ mod recall;
 pub mod tests;
 pub mod tree;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -94,6 +94,8 @@ pub struct Local {
     valid_until: Instant,
     requests: HashMap<Lin, Request>,
     refusals: HashMap<Lin, Refusal>,
+    /// The open files that were under an exclusive lease when the client began to return leases, until that has been committed.
+    returning: HashSet<Lin>,
     /// The directories that have been recalled for a change, and until when that counts.
     contended: HashMap<Lin, Instant>,
     /// When the names expire that the front end has cached from directories that are no longer in the tree.
@@ -117,6 +119,7 @@ impl Local {
             valid_until: now + LEASE_VALIDITY,
             requests: HashMap::new(),
             refusals: HashMap::new(),
+            returning: HashSet::new(),
             contended: HashMap::new(),
             names_expire: now,
             lins: VecDeque::new(),
@@ -128,8 +131,14 @@ impl Local {
         self.epoch = None;
         self.tree = LeasedTree::default();
         self.requests.clear();
+        self.returning.clear();
         self.lins.clear();
         self.reserving = None;
+    }
+
+    /// Returns whether the end of the epoch takes an exclusive lease on an open file from the client.
+    pub fn may_lose_lease_on(&self, lin: Lin) -> bool {
+        self.tree.is_exclusive(lin) || self.returning.contains(&lin)
     }
 
     /// Allows leases again. The cluster had none for this client at `since`.

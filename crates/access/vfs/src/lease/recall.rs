@@ -91,8 +91,11 @@ impl Vfs {
         if recalls.is_empty() {
             return Ok(());
         }
+        let mut open_files: Vec<_> = self.open_files.lock().keys().copied().collect();
         let names_expire = {
             let mut local = self.local.lock();
+            open_files.retain(|lin| local.tree.is_exclusive(*lin));
+            local.returning.extend(open_files);
             for recall in &recalls {
                 self.stop_using(&mut local, recall);
             }
@@ -110,7 +113,9 @@ impl Vfs {
                 self.append_control(&mut local, Change::ReleaseLeases { recalls: recalls.to_vec() });
             }
         }
-        self.drain_log().await
+        self.drain_log().await?;
+        self.local.lock().returning.clear();
+        Ok(())
     }
 
     fn stop_using(&self, local: &mut Local, recall: &Recall) {

@@ -122,6 +122,11 @@ impl LeasedTree {
         self.directory(self.covered(lin)?.directory)
     }
 
+    /// Returns whether an exclusive lease covers an inode.
+    pub fn is_exclusive(&self, lin: Lin) -> bool {
+        self.covering(lin).is_some_and(|directory| directory.mode == LeaseMode::Exclusive)
+    }
+
     pub fn attributes(&self, lin: Lin) -> Option<&Attributes> {
         self.covered(lin)?.attributes.as_ref()
     }
@@ -324,7 +329,7 @@ impl LeasedTree {
     pub fn learn_no_foreign_locks(&mut self, lin: Lin, sent: Stamp) {
         let is_leased = self.covered(lin).is_some_and(|covered| self.accepts(covered.directory, sent));
         if is_leased
-            && self.covering(lin).is_some_and(|directory| directory.mode == LeaseMode::Exclusive)
+            && self.is_exclusive(lin)
             && let Some(covered) = self.inodes.get_mut(&lin)
         {
             covered.has_no_foreign_locks = true;

@@ -9,6 +9,7 @@
 //! If a change is rejected or the leases are revoked, the rest of the log is [replayed](replay). What the cluster will not
 //! apply is rescued, and the mount stops; see [`crate::fail_stop`].
 
+mod outgoing;
 pub mod queue;
 mod replay;
 mod sender;

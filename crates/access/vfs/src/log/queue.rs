@@ -2,7 +2,8 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use client::FileUpdate;
+use client::{FileUpdate, Published, StagedUpdate};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use types::{AttributeChanges, Change, Content, Create, INLINE_LENGTH_MAX, Lin, NewInode, Timestamp};
 use wire::Requester;
@@ -15,6 +16,9 @@ const RECORDS_MAX: u64 = 4096;
 const BYTES_MAX: usize = 16 << 20;
 /// About what a record takes in a request, apart from its data.
 const RECORD_OVERHEAD_BYTES: usize = 192;
+/// About what a write whose blocks are stored takes in a request: its extents or a patch, and more for each range.
+const STORED_BYTES: usize = 32 << 10;
+const STORED_RANGE_BYTES: usize = 256;
 
 /// The content of a record.
 #[derive(Clone, Debug)]
@@ -101,6 +105,14 @@ pub fn combine(earlier: &AttributeChanges, later: &AttributeChanges) -> Attribut
     }
 }
 
+/// The blocks of a write that were stored before it was logged.
+#[derive(Debug)]
+pub struct Stored {
+    pub staged: StagedUpdate,
+    /// Receives the result, unless the write is replayed or sent twice.
+    pub report: oneshot::Sender<Published>,
+}
+
 /// When the unsent records were added.
 #[derive(Clone, Copy, Debug)]
 pub struct Age {
@@ -118,8 +130,10 @@ pub struct Queue {
     completed: u64,
     /// Somebody waits for the records up to this one.
     awaited: u64,
-    /// The bytes of all uncommitted records.
+    /// The bytes of all uncommitted records, except those in `stored`.
     bytes: usize,
+    /// The uncommitted writes whose data needs no upload, by sequence number. `None` once the blocks have been taken.
+    stored: HashMap<u64, Option<Stored>>,
     /// How many bytes can be sent well within the deadline of a recall, once that is known.
     window: Option<usize>,
     /// The newest uncommitted record that affects each inode.
@@ -145,7 +159,7 @@ impl Queue {
         self.pending.is_empty()
     }
 
-    /// Returns the bytes of data in all uncommitted records.
+    /// Returns the bytes of data that the uncommitted records have yet to upload.
     pub const fn uncommitted_bytes(&self) -> usize {
         self.bytes
     }
@@ -176,8 +190,8 @@ impl Queue {
 
     /// Appends a record, ignoring its sequence number. Returns the record that now ends the log: only the newest record ever
     /// absorbs another, so every prefix of the log remains a state that programs have seen.
-    pub fn push(&mut self, mut record: Record, now: Instant) -> Option<&Record> {
-        self.age = Some(Age { first: self.age.map_or(now, |age| age.first), last: now });
+    pub fn push(&mut self, record: Record, now: Instant) -> Option<&Record> {
+        self.note_arrival(now);
         if let Some(last) = self.unsent.back_mut() {
             let before = last.bytes();
             if last.absorb(&record) {
@@ -185,12 +199,32 @@ impl Queue {
                 return self.unsent.back();
             }
         }
+        self.bytes += record.bytes();
+        self.enqueue(record);
+        self.unsent.back()
+    }
+
+    /// Appends a write whose blocks are stored. Its data adds nothing to the time to drain the log.
+    pub fn push_stored(&mut self, record: Record, stored: Stored, now: Instant) {
+        self.note_arrival(now);
+        self.enqueue(record);
+        self.stored.insert(self.appended, Some(stored));
+    }
+
+    fn note_arrival(&mut self, now: Instant) {
+        self.age = Some(Age { first: self.age.map_or(now, |age| age.first), last: now });
+    }
+
+    fn enqueue(&mut self, mut record: Record) {
         self.appended += 1;
         record.sequence = self.appended;
-        self.bytes += record.bytes();
         self.pending.extend(record.affected.iter().map(|lin| (*lin, record.sequence)));
         self.unsent.push_back(record);
-        self.unsent.back()
+    }
+
+    /// Takes the blocks that a record was appended with, if any.
+    pub fn take_stored(&mut self, record: &Record) -> Option<Stored> {
+        self.stored.get_mut(&record.sequence)?.take()
     }
 
     /// Removes the records for the next request, which all have the same requester.
@@ -202,7 +236,12 @@ impl Queue {
             && let Some(next) =
                 self.unsent.pop_front_if(|next| batch.front().is_none_or(|first| first.requester == next.requester))
         {
-            bytes += next.bytes();
+            bytes += match &next.body {
+                Body::Write(update) if self.stored.contains_key(&next.sequence) => {
+                    STORED_BYTES + update.ranges.len() * STORED_RANGE_BYTES
+                }
+                _ => next.bytes(),
+            };
             batch.push_back(next);
         }
         self.age = self.age.filter(|_| !self.unsent.is_empty());
@@ -212,7 +251,9 @@ impl Queue {
     /// Records that the oldest uncommitted record has been committed.
     pub fn complete(&mut self, record: &Record) {
         self.completed = record.sequence;
-        self.bytes -= record.bytes();
+        if self.stored.remove(&record.sequence).is_none() {
+            self.bytes -= record.bytes();
+        }
         for lin in &record.affected {
             if self.pending(*lin) == Some(record.sequence) {
                 self.pending.remove(lin);

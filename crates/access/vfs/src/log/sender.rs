@@ -8,11 +8,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{ClientError, Session, StagedUpdate};
+use client::{ClientError, Published, Session};
 use rustix::io::Errno;
 use types::{Change, ErrorKind, LogPosition, Outcome};
 use wire::{ErrorCode, Failure, Requester};
 
+use super::outgoing::{Outgoing, stage};
 use super::queue::{Body, Record};
 use super::replay::Replay;
 use super::{ABANDONED, NO_CHANGE};
@@ -24,24 +25,8 @@ use crate::{Error, Vfs};
 const QUIET_TIME: Duration = Duration::from_millis(20);
 /// No record waits longer than this for the log to become quiet.
 const DELAY_MAX: Duration = Duration::from_millis(500);
+pub const ACTION: &str = "commit changes";
 pub const RETRY_DELAY: Duration = Duration::from_millis(500);
-
-/// A record that is being sent.
-pub struct Outgoing {
-    pub record: Record,
-    /// The blocks of a write, once they are stored.
-    pub staged: Option<StagedUpdate>,
-}
-
-impl Outgoing {
-    /// Returns `None` for a write that has not been staged.
-    pub fn change(&self) -> Option<Change> {
-        match &self.record.body {
-            Body::Change(change) => Some(change.clone()),
-            Body::Write(_) => self.staged.as_ref().map(StagedUpdate::change),
-        }
-    }
-}
 
 struct Sender {
     vfs: Arc<Vfs>,
@@ -80,8 +65,7 @@ impl Sender {
         loop {
             if self.batch.is_empty() {
                 self.is_sent = false;
-                self.batch =
-                    self.next_batch().await.into_iter().map(|record| Outgoing { record, staged: None }).collect();
+                self.batch = self.next_batch().await;
             }
             let requester = self.batch.front().and_then(|first| first.record.requester.clone());
             match Requester::scope_of(requester, Box::pin(self.send())).await {
@@ -96,14 +80,15 @@ impl Sender {
         }
     }
 
-    async fn next_batch(&self) -> VecDeque<Record> {
+    async fn next_batch(&self) -> VecDeque<Outgoing> {
         let vfs = &self.vfs;
         loop {
             let due = {
                 let log = &mut vfs.local.lock().log;
                 let due = log.age().map(|age| (age.last + QUIET_TIME).min(age.first + DELAY_MAX));
                 if due.is_some_and(|due| log.is_urgent() || due <= vfs.clock.now()) {
-                    return log.take_batch();
+                    let records = log.take_batch();
+                    return Outgoing::all(log, records);
                 }
                 due
             };
@@ -119,7 +104,7 @@ impl Sender {
 
     /// Sends one request, which commits a prefix of the batch.
     async fn send(&mut self) -> Result<(), ClientError> {
-        let staged = self.stage().await;
+        let staged = stage(&self.session, &mut self.batch, usize::MAX).await;
         let changes: Vec<_> = self.batch.iter().map_while(|next| Some((next.record.time, next.change()?))).collect();
         // The records before a write that cannot be staged go first. They may create its file or directory.
         if changes.is_empty() {
@@ -142,47 +127,27 @@ impl Sender {
         }
     }
 
-    /// Stores the blocks of the batch's writes. If that fails, tries the first write alone, which may not be the cause.
-    async fn stage(&mut self) -> Result<(), ClientError> {
-        let starts_with_write = self.batch.front().is_some_and(|first| first.change().is_none());
-        match self.stage_first(usize::MAX).await {
-            Err(error) if starts_with_write && error.kind() != ErrorKind::Unavailable => self.stage_first(1).await,
-            result => result,
-        }
-    }
-
-    async fn stage_first(&mut self, count: usize) -> Result<(), ClientError> {
-        let mut updates = Vec::new();
-        let mut slots = Vec::new();
-        for Outgoing { record, staged } in self.batch.iter_mut().take(count) {
-            if let (Body::Write(update), None) = (&record.body, &staged) {
-                updates.push(update.clone());
-                slots.push(staged);
-            }
-        }
-        if updates.is_empty() {
-            return Ok(());
-        }
-        let staged = self.session.stage(updates).await?;
-        slots.into_iter().zip(staged).for_each(|(slot, staged)| *slot = Some(staged));
-        Ok(())
-    }
-
     /// Removes the committed records from the batch.
     fn complete(&mut self, outcomes: Vec<Outcome>) {
         let vfs = &self.vfs;
         let mut local = vfs.local.lock();
         for outcome in outcomes {
-            let Some(Outgoing { record, .. }) = self.batch.pop_front() else { break };
+            let Some(Outgoing { record, staged, report }) = self.batch.pop_front() else { break };
             self.position.index += 1;
             local.log.complete(&record);
             // A read that was sent while the record was pending may have missed it.
             record.affected.iter().for_each(|lin| vfs.attributes.invalidate(*lin));
-            match &record.body {
-                Body::Change(change) => {
+            match (&record.body, report) {
+                (Body::Change(change), _) => {
                     local.learn_outcome(record.sequence, change, &outcome, vfs.attributes.advance())
                 }
-                Body::Write(update) => vfs.fragments.record(update, record.requester.as_ref(), vfs.clock.now()),
+                (Body::Write(update), None) => vfs.fragments.record(update, record.requester.as_ref(), vfs.clock.now()),
+                (Body::Write(_), Some(report)) => {
+                    if let (Outcome::Inode(attributes), Some(staged)) = (outcome, staged) {
+                        // The batch stops waiting during an outage.
+                        let _ = report.send(Published { attributes, extents: staged.extents() });
+                    }
+                }
             }
         }
         let completed = local.log.completed();
@@ -206,13 +171,31 @@ impl Sender {
             }
             _ => false,
         };
-        if is_repaired { Ok(()) } else { Err(ClientError::Rejected { action: "commit changes", failure }) }
+        if is_repaired || self.skip_rejected_batch(&failure) {
+            return Ok(());
+        }
+        Err(ClientError::Rejected { action: ACTION, failure })
+    }
+
+    /// Leaves the rejection of the first record to the batch that waits for it, if any, and returns whether it did. No other
+    /// change builds on such a write, so the log continues.
+    fn skip_rejected_batch(&mut self, failure: &Failure) -> bool {
+        let Some(Outgoing { record, report: Some(report), .. }) = self.batch.front_mut() else { return false };
+        let Body::Write(update) = &record.body else { return false };
+        let error = ClientError::Rejected { action: ACTION, failure: failure.clone() };
+        let is_final = error.kind() != ErrorKind::Unavailable && failure.code != ErrorCode::LogFenced;
+        let is_skipped = is_final && self.vfs.fail_logged_batch(update.lin, report, error.into());
+        if is_skipped {
+            // The blocks stay reserved until this has taken the position, which a delayed copy of the request could take first.
+            record.body = Body::Change(NO_CHANGE);
+        }
+        is_skipped
     }
 
     /// Replays the rest of the log, and continues in a new epoch.
     async fn reintegrate(&mut self, error: ClientError) {
         tracing::warn!(%error, "the leases have ended; replaying the change log");
-        self.vfs.write_back_leased();
+        self.vfs.log_leased_writes();
         let replay = self.begin_replay();
         let replay = self.replay.insert(replay);
         replay.run(error.code() == ErrorCode::NoSession).await;

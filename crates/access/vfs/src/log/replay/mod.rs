@@ -17,18 +17,19 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::time::Instant;
 use types::{
-    Acl, Change, Create, ErrorKind, FileKind, Lin, LogPosition, Name, NewInode, OperationError, ResumedLog, SessionId,
+    Acl, Attributes, Change, Create, ErrorKind, FileKind, Lin, LogPosition, Name, NewInode, OperationError, ResumedLog,
+    SessionId, Timestamp,
 };
 use wire::{ErrorCode, Requester};
 
 use self::plan::{Action, Facts, Kind, added_name, conflict_name, follow_name, redirect};
+use super::outgoing::{Outgoing, stage};
 use super::queue::{Body, Record};
-use super::sender::{Outgoing, RETRY_DELAY};
+use super::sender::{ACTION, RETRY_DELAY};
 use crate::fail_stop::{Cause, Unapplied, utc_label};
 use crate::lease::Epoch;
 use crate::{Node, Vfs};
 
-const ACTION: &str = "commit changes";
 /// The most records and bytes in one request.
 const REQUEST_RECORDS_MAX: usize = 256;
 const REQUEST_BYTES_MAX: usize = 2 << 20;
@@ -74,6 +75,8 @@ pub struct Replay {
     full_since: Option<Instant>,
     /// The host and the time, for conflict names.
     tag: String,
+    /// When the replay began. A new conflict copy has this modification time, by which the replay recognizes it.
+    started: Timestamp,
     /// How many names the first step has found taken, and the name that it had at first.
     collisions: u32,
     wanted: Option<Name>,
@@ -90,7 +93,8 @@ impl Replay {
     ) -> Self {
         let open_files: Vec<Lin> = vfs.open_files.lock().keys().copied().collect();
         let mut local = vfs.local.lock();
-        steps.extend(local.log.take_unsent().into_iter().map(|record| Outgoing { record, staged: None }));
+        let unsent = local.log.take_unsent();
+        steps.extend(Outgoing::all(&mut local.log, unsent));
         let originals: Vec<_> = steps.iter().map(|step| step.record.clone()).collect();
         vfs.remember_names(&local.tree, &originals, &open_files);
         local.forget_leases();
@@ -98,8 +102,10 @@ impl Replay {
         drop(local);
         let host =
             rustix::system::uname().nodename().to_string_lossy().replace(['/', char::REPLACEMENT_CHARACTER], "-");
+        let started = vfs.now();
         Self {
-            tag: format!("{host}-{}", utc_label(vfs.now())),
+            tag: format!("{host}-{}", utc_label(started)),
+            started,
             vfs,
             session,
             position,
@@ -244,10 +250,7 @@ impl Replay {
     /// Sends one request, which commits some of the first steps.
     async fn send(&mut self) -> Result<(), Setback> {
         let count = self.request_length();
-        let mut staged = self.stage(count).await;
-        if count > 1 && staged.as_ref().is_err_and(|error| error.kind() != ErrorKind::Unavailable) {
-            staged = self.stage(1).await;
-        }
+        let staged = stage(&self.session, &mut self.steps, count).await;
         // The records before a write that cannot be staged go first. They may create its file or directory.
         let changes: Vec<_> = self.steps.iter().take(count).map_while(|step| self.change_of(step)).collect();
         if changes.is_empty() {
@@ -281,21 +284,6 @@ impl Replay {
             has_room && Some(&record.requester) == requester && matches!(self.facts.plan(record), Action::Send(_))
         };
         self.steps.iter().map(|step| &step.record).take(self.limit).take_while(fits).count()
-    }
-
-    /// Stores the blocks of the writes among the first `count` steps.
-    async fn stage(&mut self, count: usize) -> Result<(), ClientError> {
-        let mut updates = Vec::new();
-        let mut slots = Vec::new();
-        for Outgoing { record, staged } in self.steps.iter_mut().take(count) {
-            if let (Body::Write(update), None) = (&record.body, &staged) {
-                updates.push(update.clone());
-                slots.push(staged);
-            }
-        }
-        let staged = self.session.stage(updates).await?;
-        slots.into_iter().zip(staged).for_each(|(slot, staged)| *slot = Some(staged));
-        Ok(())
     }
 
     fn change_of(&self, step: &Outgoing) -> Option<ReplayedChange> {
@@ -375,10 +363,9 @@ impl Replay {
         let mut create = describe_copy(&self.session, lin).await?;
         let name = create.name.clone();
         create.name = conflict_name(&name, &self.tag, self.collisions);
-        let created = match Kind::of(&first) {
-            Kind::Truncate => self.session.execute_on_inode(ACTION, Change::Create(create.clone())).await?,
-            _ => Box::pin(self.session.clone_file(lin, None, create.clone())).await?,
-        };
+        create.inode.mtime = Some(self.started);
+        let source = (Kind::of(&first) != Kind::Truncate).then_some(lin);
+        let created = self.create_copy(source, &create).await?;
         self.take_buffered(lin);
         for step in &mut self.steps {
             if redirect(&mut step.record, lin, created.lin) {
@@ -394,6 +381,20 @@ impl Replay {
         first.body = Body::Change(Change::Create(create));
         self.vfs.report_conflict(&first);
         Ok(())
+    }
+
+    /// Creates a clone of `source`, or an empty file. Returns the file of an earlier attempt whose response was lost, if any.
+    async fn create_copy(&self, source: Option<Lin>, create: &Create) -> Result<Attributes, ClientError> {
+        let created = match source {
+            Some(source) => Box::pin(self.session.clone_file(source, None, create.clone())).await,
+            None => self.session.execute_on_inode(ACTION, Change::Create(create.clone())).await,
+        };
+        let taken = match created {
+            Err(error) if error.code() == ErrorCode::EntryExists => error,
+            result => return result,
+        };
+        let found = self.session.client().lookup(create.parent, std::slice::from_ref(&create.name), None).await?.pop();
+        found.filter(|file| file.mtime == self.started && !self.facts.copies.contains(&file.lin)).ok_or(taken)
     }
 
     fn rescue(&mut self, record: Record, lin: Lin) {
@@ -423,7 +424,7 @@ impl Replay {
         let Some(file) = self.vfs.open_file(Node::head(lin)) else { return };
         let records = self.vfs.take_uncommitted(lin, &mut file.writes.lock(), Errno::IO.into());
         let sequence = self.originals.back().map_or(0, |last| last.sequence);
-        let step = |record: Record| Outgoing { record: Record { sequence, ..record }, staged: None };
+        let step = |record: Record| Outgoing::new(Record { sequence, ..record });
         self.steps.extend(records.into_iter().map(step));
     }
 
