@@ -66,10 +66,13 @@ fn quorum(status: &v1::ClusterStatus, is_current: bool) -> Option<v1::Alert> {
     let summary = if 2 * online <= voters {
         format!("No quorum: {online} of {voters} voters are reachable, and {} must be.", voters / 2 + 1)
     } else if !is_current && !rolled_back.is_empty() {
-        let summary = format!("No leader: the data directory is an older copy on {}.", rolled_back.join(", "));
-        let remedy = "Start and connect every voter: a rolled-back node votes only when all respond. If there is still no \
-                      leader, put back the newer data directories, or start the node with the newest one with \
-                      `holdfastd --force-new-cluster`: see docs/runbooks.md.";
+        let summary = format!(
+            "No leader: the data directory is an older copy on {}, or a repair has discarded changes there.",
+            rolled_back.join(", ")
+        );
+        let remedy = "Start and connect every voter: such a node votes only for one that has every change. If there is \
+                      still no leader, put back any newer data directories, or stop all nodes and start the one with the \
+                      newest intact metadata with `holdfastd --force-new-cluster`: see docs/runbooks.md.";
         return Some(v1::Alert { remedy: remedy.to_owned(), ..AlertCode::NoQuorum.alert("", summary) });
     } else if status.leader.is_none() {
         "No leader: a majority of the voters must be up and connected.".to_owned()

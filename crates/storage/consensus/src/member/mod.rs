@@ -35,7 +35,7 @@ use crate::propose::{Batcher, Forwarder};
 use crate::raft::payload::EncodedRequests;
 use crate::raft::{Change, Rejection, RequestResult, Status, status_of};
 use crate::read::{Lease, ReadBatcher};
-use crate::repair::Incomplete;
+use crate::repair::{Incomplete, Partner};
 use crate::snapshot::SnapshotReceiver;
 use crate::state::StateStore;
 use crate::{ConsensusError, Options, Transport};
@@ -67,6 +67,8 @@ pub(crate) struct LocalMember {
     pub marks: Arc<rollback::Marks>,
     /// What a repair had discarded when the member started.
     pub incomplete: Option<Incomplete>,
+    /// The only other voter at that time.
+    pub partner: Option<Partner>,
     pub log_scrubber: LogScrubber,
     pub rollback: parking_lot::Mutex<Option<rollback::Rollback>>,
     /// The index after the last applied entry.

@@ -11,7 +11,8 @@
 //! rolled back would never have a leader. Reaching the mark is not enough: the member acknowledged later entries too.
 //!
 //! A member whose [repair](crate::repair) has discarded entries is in the same position, but knows where its log ended. It
-//! votes as it would have with that log.
+//! votes as it would have with that log. If it is one of two voters, the other has every committed entry, unless it is
+//! incomplete too. Any log that reaches the other's may then lead, including this member's own.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use runtime::{Files, OnError, blocking};
@@ -36,6 +37,8 @@ use crate::{ConsensusError, LogError, MessageKind};
 
 /// How often a member announces its mark. A copy that is younger may go unnoticed.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a repaired member that has not caught up says what to do.
+const ADVICE_INTERVAL: Duration = Duration::from_secs(60);
 /// Far more than the voters of a group. Beyond it, the lowest mark is forgotten.
 const MARKS_MAX: usize = 256;
 
@@ -137,7 +140,8 @@ impl LocalMember {
         }
         let candidate = request.last_log_id.map(Position::from);
         if let Some(incomplete) = self.incomplete {
-            return incomplete.admits(candidate);
+            let is_reached = |partner: MarkResponse| is_covered(&partner, candidate, &partner.voters);
+            return incomplete.admits(candidate) || self.ask_partner().await.is_some_and(is_reached);
         }
         if self.rollback.lock().is_none() {
             return false;
@@ -145,6 +149,12 @@ impl LocalMember {
         let voters = self.voter_ids();
         let responses = self.exchange_marks(0).await;
         responses.iter().all(|response| response.as_ref().is_some_and(|voter| is_covered(voter, candidate, &voters)))
+    }
+
+    /// Returns the response of the only other voter, if that has its whole log and names the same voters.
+    async fn ask_partner(&self) -> Option<MarkResponse> {
+        let partner = self.partner.as_ref()?;
+        self.send_mark(partner.node, &partner.address, 0).await.filter(|response| response.voters == partner.voters)
     }
 
     fn voter_ids(&self) -> Vec<u64> {
@@ -158,8 +168,10 @@ impl LocalMember {
             let marks = Arc::clone(&self.marks);
             blocking(move || marks.raise(node, mark)).await?;
         }
-        // Both are empty until the core has started, and the voters are published last.
-        let voters = self.voter_ids();
+        // Both are empty until the core has started, and the voters are published last. No one relies on the log of a member
+        // that names no voters.
+        let is_incomplete = self.incomplete.is_some() && *self.rollback.lock() == Some(Rollback::CatchingUp);
+        let voters = if is_incomplete { Vec::new() } else { self.voter_ids() };
         let last_log = self.raft.data_metrics().borrow_watched().last_log.map(Position::from);
         Ok(Response::Mark(MarkResponse { mark: known, last_log, voters }))
     }
@@ -210,7 +222,10 @@ impl LocalMember {
 
     /// Opens the election gate once this member durably has what a repair had discarded.
     async fn complete_repair(&self, files: Files) {
-        self.catch_up().await;
+        tokio::select! {
+            () = self.catch_up() => {}
+            _ = join(self.campaign_with_partner(), self.advise()) => {}
+        }
         let (store, dir) = (self.store.clone(), self.options.dir.clone());
         let record = move || {
             store.flush()?;
@@ -223,6 +238,35 @@ impl LocalMember {
         self.raft.runtime_config().elect(true);
         self.election_gate.set(true);
         *self.rollback.lock() = Some(Rollback::CaughtUp);
+    }
+
+    /// Lets this member campaign once it needs the vote of a partner that has every committed entry. What is left of its log
+    /// may be longer than the partner's, which could then not be elected.
+    async fn campaign_with_partner(&self) {
+        let Some(partner) = &self.partner else { return };
+        // An earlier membership may name this member as the only voter.
+        while self.membership_position() != partner.since || self.ask_partner().await.is_none() {
+            self.clock.sleep(self.options.timing.election_min).await;
+        }
+        self.raft.runtime_config().elect(true);
+        self.election_gate.set(true);
+    }
+
+    fn membership_position(&self) -> Option<Position> {
+        let stored = Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
+        (*stored.log_id()).map(Position::from)
+    }
+
+    /// Never returns. The log must say this, because a node without a state cannot report its status.
+    async fn advise(&self) {
+        loop {
+            self.clock.sleep(ADVICE_INTERVAL).await;
+            tracing::warn!(
+                "this node has not fetched its repaired metadata yet. If the cluster has no leader, start and connect every \
+                 voter. If it still has none, stop all nodes and start the most intact one with `holdfastd \
+                 --force-new-cluster`: see docs/runbooks.md"
+            );
+        }
     }
 
     /// Waits until this member has everything that the group has committed.
@@ -254,16 +298,17 @@ impl LocalMember {
     /// Sends a mark to each other voter, and returns their responses.
     async fn exchange_marks(&self, mark: u64) -> Vec<Option<MarkResponse>> {
         let node = self.options.node;
-        let send = async |to: NodeId, address: &str| {
-            let message = encode_message(to, &Message::Mark { node: node.get(), mark });
-            // A mark of 0 needs no write. The channel for heartbeats must not wait for one.
-            let kind = if mark == 0 { MessageKind::Heartbeat } else { MessageKind::Forward };
-            let response = self.transport.send(to, address, kind, message, self.options.timing.election_min).await;
-            if let Ok(Response::Mark(known)) = decode_response(&response.ok()?) { Some(known) } else { None }
-        };
         let members = self.status().members;
         let others = members.iter().filter(|member| member.node != node && member.vote == crate::Vote::Voter);
-        join_all(others.map(|member| send(member.node, &member.address))).await
+        join_all(others.map(|member| self.send_mark(member.node, &member.address, mark))).await
+    }
+
+    async fn send_mark(&self, to: NodeId, address: &str, mark: u64) -> Option<MarkResponse> {
+        let message = encode_message(to, &Message::Mark { node: self.options.node.get(), mark });
+        // A mark of 0 needs no write. The channel for heartbeats must not wait for one.
+        let kind = if mark == 0 { MessageKind::Heartbeat } else { MessageKind::Forward };
+        let response = self.transport.send(to, address, kind, message, self.options.timing.election_min).await;
+        if let Ok(Response::Mark(known)) = decode_response(&response.ok()?) { Some(known) } else { None }
     }
 }
 

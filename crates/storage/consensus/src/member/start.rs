@@ -22,7 +22,7 @@ use crate::propose;
 use crate::propose::ForwardSender;
 use crate::raft::BusyTimer;
 use crate::read::{Lease, ReadBatcher, leader_round};
-use crate::repair::{Incomplete, record_membership};
+use crate::repair::{Incomplete, Partner, record_membership};
 use crate::snapshot::{LaggingMembers, SnapshotCache, SnapshotReceiver};
 use crate::state::{StateError, StateStore};
 use crate::{ConsensusError, Handle, Options, Timing, Transport};
@@ -134,6 +134,8 @@ pub(crate) async fn start_with_flush(
     let marks_path = options.dir.join("marks");
     let marks_files = files.clone();
     let marks = Arc::new(blocking(move || Marks::open(marks_files, marks_path)).await);
+    let (partner_files, dir) = (files.clone(), options.dir.clone());
+    let partner = blocking(move || incomplete.and_then(|_| Partner::read(&partner_files, &dir, node))).await;
     let raft = Raft::new(node.get(), config, network, log.clone(), machine).await;
     // openraft takes a snapshot here, and keeps only the text of an error. A compaction may just have met damage.
     let raft = raft.map_err(|fatal| match store.damage() {
@@ -183,6 +185,7 @@ pub(crate) async fn start_with_flush(
         election_gate,
         marks,
         incomplete,
+        partner,
         log_scrubber: log.scrubber(),
         rollback: parking_lot::Mutex::new(incomplete.map(|_| Rollback::CatchingUp)),
         votes_from: clock.now() + timing.election_min,

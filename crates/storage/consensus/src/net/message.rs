@@ -107,7 +107,7 @@ pub(crate) struct MarkResponse {
     pub mark: u64,
     /// The end of the responder's log.
     pub last_log: Option<Position>,
-    /// The voters according to the responder, ordered by id.
+    /// The voters according to the responder, ordered by id. Empty while it lacks entries that a repair has discarded.
     pub voters: Vec<u64>,
 }
 

@@ -7,7 +7,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use runtime::{Files, OnError, Tasks, blocking};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use types::encoding;
+use types::{NodeId, encoding};
 
 use crate::LogError;
 use crate::apply::Raft;
@@ -54,6 +54,30 @@ impl Incomplete {
     /// Returns whether the former log would have allowed a vote for a candidate whose log ends at `candidate`.
     pub fn admits(self, candidate: Option<Position>) -> bool {
         self.former_end.is_some() && candidate >= self.former_end
+    }
+}
+
+/// The other voter of a group of two. Every committed entry has reached it.
+pub(crate) struct Partner {
+    pub node: NodeId,
+    pub address: String,
+    /// Both voters, ordered by id.
+    pub voters: Vec<u64>,
+    /// The position of the membership that names them.
+    pub since: Option<Position>,
+}
+
+impl Partner {
+    /// Returns the partner of `node` in the newest membership that it has recorded. Blocks.
+    pub fn read(files: &Files, dir: &Path, node: NodeId) -> Option<Self> {
+        let membership = read_membership(files, dir)?;
+        let [voters] = membership.voters.as_slice() else { return None };
+        if voters.len() != 2 || !voters.contains(&node.get()) {
+            return None;
+        }
+        let other = voters.iter().copied().find(|voter| *voter != node.get())?;
+        let address = membership.nodes.get(&other)?.clone();
+        Some(Self { node: NodeId(other), address, voters: voters.iter().copied().collect(), since: membership.at })
     }
 }
 

@@ -16,7 +16,7 @@ use namespace::ClosedStore;
 use runtime::Files;
 use tracing::error;
 
-pub(crate) use self::markers::{Incomplete, record_membership};
+pub(crate) use self::markers::{Incomplete, Partner, record_membership};
 pub use self::salvage::Salvage;
 use crate::log::{LogDir, Remains};
 use crate::member::start::check_log;

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use types::NodeId;
 
 use crate::fixture::{
-    Net, Node, Setup, TIMEOUT, assert_converged, create_file, group_with_lagging_member, has_file, image, names,
+    Net, Node, Setup, TIMEOUT, add_voter, assert_converged, create_file, group_with_lagging_member, has_file, image, names,
     options, read, start_three,
 };
 
@@ -107,6 +107,74 @@ async fn repaired_members_elect_only_the_member_that_has_everything() {
     for node in [&second, &first, &third] {
         assert!(has_file(&read(node).await, "on two"), "node {}", node.id);
     }
+}
+
+/// Copies of the directories of two voters.
+struct Pair {
+    first: TempDir,
+    second: TempDir,
+    /// The second voter before the entries "kept", "rotten" and "later", as if the first had never committed them.
+    lagging: TempDir,
+}
+
+async fn pair(setup: &Setup) -> Pair {
+    let net = Net::default();
+    let first = Node::start(&net, 1, setup).await;
+    let second = Node::start(&net, 2, setup).await;
+    first.handle.initialize().await.unwrap();
+    add_voter(&first.handle, &second).await;
+    create_file(&first, "on both").await;
+    first.handle.scrub().unwrap();
+    let lagging = image(second.dir.path());
+    for name in ["kept", "rotten", "later"] {
+        create_file(&first, name).await;
+    }
+    let pair = Pair { first: image(first.dir.path()), second: image(second.dir.path()), lagging };
+    // A mark could reveal that the entries were committed.
+    setup.files.remove_if_exists(&pair.first.path().join("raft/marks")).unwrap();
+    pair
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_two_voters_that_has_lost_uncommitted_entries_blocks_no_election() {
+    let setup = Setup::default();
+    // The first voter keeps either nothing, or a longer log than the second has.
+    for is_emptied in [true, false] {
+        let Pair { first, lagging, .. } = pair(&setup).await;
+        if is_emptied {
+            damage_tables(first.path());
+            let segment = names(&first.path().join("raft/log")).pop_first().unwrap();
+            let byte = setup.files.read(&segment).unwrap()[70];
+            setup.files.open_update(&segment).unwrap().write_all_at(70, &[byte ^ 1]).unwrap();
+        } else {
+            damage_entry(&first, "rotten");
+        }
+        assert!(heal(1, &first, &setup).unwrap());
+        assert!(first.path().join("raft/incomplete").exists());
+
+        let net = Net::default();
+        let first = Node::start_in(&net, 1, first, &setup).await.unwrap();
+        let second = Node::start_in(&net, 2, lagging, &setup).await.unwrap();
+        for node in [&second, &first] {
+            let view = read(node).await;
+            assert_eq!(["on both", "kept", "rotten"].map(|name| has_file(&view, name)), [true, !is_emptied, false]);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_voters_that_have_both_lost_an_entry_elect_no_leader() {
+    let setup = Setup::default();
+    let Pair { first, second, .. } = pair(&setup).await;
+    for (id, dir) in [(1, &first), (2, &second)] {
+        damage_entry(dir, "rotten");
+        assert!(heal(id, dir, &setup).unwrap());
+    }
+    let net = Net::default();
+    let impatient = Setup { request_deadline: Duration::from_secs(3), ..setup };
+    let _first = Node::start_in(&net, 1, first, &impatient).await.unwrap();
+    let second = Node::start_in(&net, 2, second, &impatient).await.unwrap();
+    assert!(second.handle.read().await.is_err(), "a leader was elected that lacks a committed entry");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
