@@ -10,7 +10,7 @@ use std::time::Duration;
 use cluster::{ClusterError, ReplicatedState};
 use control::Task;
 use gateway::{AddressLease, Gateway};
-use runtime::{Clock, blocking};
+use runtime::{Clock, TaskReporter, Tasks, blocking};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use types::{Condition, ErrorKind, FloatingAddress};
@@ -36,6 +36,9 @@ pub struct Holder {
     /// The addresses that this process has added.
     added: BTreeMap<FloatingAddress, Added>,
     failures: BTreeMap<FloatingAddress, (Instant, Obstacle)>,
+    tasks: Tasks,
+    /// The outcomes of adding each address. They are apart from the steps, which succeed between two failed attempts.
+    reporters: BTreeMap<FloatingAddress, TaskReporter>,
     /// When the last successful renewal was sent.
     renewed: Option<Instant>,
 }
@@ -50,14 +53,34 @@ struct Added {
 }
 
 impl Holder {
-    /// Creates the task. It releases all addresses while `is_serving` is false.
+    /// Creates the task. It releases all addresses while `is_serving` is false, and reports each address to `tasks`.
     pub const fn new(
         state: ReplicatedState,
         gateway: Arc<Gateway>,
         machine: Machine,
         is_serving: watch::Receiver<bool>,
+        tasks: Tasks,
     ) -> Self {
-        Self { state, gateway, machine, is_serving, added: BTreeMap::new(), failures: BTreeMap::new(), renewed: None }
+        Self { state, gateway, machine, is_serving, added: BTreeMap::new(), failures: BTreeMap::new(), tasks, reporters: BTreeMap::new(), renewed: None }
+    }
+
+    /// Records an attempt to add an address.
+    fn record(&mut self, address: FloatingAddress, result: io::Result<()>, clock: &Clock) {
+        let create = || self.tasks.reporter(&format!("address {address}"), clock.clone());
+        let reporter = self.reporters.entry(address.clone()).or_insert_with(create);
+        let Err(error) = result else { return reporter.succeeded() };
+        tracing::warn!(%address, %error, "cannot add a floating address");
+        reporter.failed(&format!("cannot add the address: {error}"));
+        self.failures.insert(address, (clock.now(), Obstacle::Failed(error.to_string())));
+    }
+
+    /// Ends the reports of the addresses that are deleted, or that another node serves and this one does not decline.
+    fn prune_reports(&mut self, table: &Table) {
+        self.reporters.retain(|address, _| {
+            let is_elsewhere = table.serving(address).is_some_and(|node| node != self.state.node);
+            table.addresses.iter().any(|stored| stored.value == *address)
+                && (!is_elsewhere || self.failures.contains_key(address))
+        });
     }
 
     /// Returns what this node's record should be.
@@ -166,6 +189,7 @@ impl Task for Holder {
         let node = self.state.node;
         let table = Table::read_local(&self.state).await?;
         let before = table.host(node);
+        self.prune_reports(&table);
         if table.addresses.is_empty() && before.reports.is_empty() && self.possibly_present(&before).is_empty() {
             return Ok(IDLE_INTERVAL);
         }
@@ -207,10 +231,8 @@ impl Task for Holder {
             self.added.entry(address).and_modify(|added| added.recorded = connections);
         }
         for Holding { address, .. } in host.held {
-            if let Err(error) = self.add(&address, sent + LEASE, &interfaces).await {
-                tracing::warn!(%address, %error, "cannot add a floating address");
-                self.failures.insert(address, (clock.now(), Obstacle::Failed(error.to_string())));
-            }
+            let result = self.add(&address, sent + LEASE, &interfaces).await;
+            self.record(address, result, clock);
         }
         Ok(POLL_INTERVAL)
     }

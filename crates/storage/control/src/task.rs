@@ -1,11 +1,14 @@
 //! Background loops: a [`Task`] runs until shutdown, and a [`Supervisor`] runs one future for each key that is wanted.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::{Clock, OnError, Shutdown, Tasks};
+use futures::FutureExt as _;
+use parking_lot::Mutex;
+use runtime::{Clock, OnError, Shutdown, TaskReporter, Tasks, error_chain};
 use tokio::time::Instant;
 
 const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -13,6 +16,8 @@ const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(1);
 const BACKOFF_DIVISOR: u32 = 30;
 /// The longest delay that the backoff adds to the recovery from a long outage.
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// A restarted child counts as successful once it has run for this long. A child that hangs times out sooner.
+const RECOVERED_AFTER: Duration = Duration::from_secs(90);
 
 /// Background work that proceeds in steps until shutdown.
 pub trait Task: Send + 'static {
@@ -80,8 +85,10 @@ struct Child {
     stop: CancelOnDrop,
     started: Instant,
     /// Shared with the child for as long as it runs.
-    running: Arc<()>,
+    reporter: Arc<Mutex<TaskReporter>>,
 }
+
+type ChildResult = Result<(), Box<dyn Error + Send + Sync>>;
 
 /// Cancels a signal when it is dropped, which stops a thread or task together with the future that waits for it.
 #[derive(Default)]
@@ -95,30 +102,30 @@ impl Drop for CancelOnDrop {
 
 impl<K: Ord> Supervisor<K> {
     /// Stops the children whose keys are not `wanted`, and starts those that are missing or have exited. `start` returns
-    /// a child's name and its future, whose error is logged.
+    /// a child's name and its future, whose outcome is logged and recorded in [`Tasks::reports`].
     pub fn reconcile<V, F, E>(&mut self, wanted: BTreeMap<K, V>, mut start: impl FnMut(&K, V) -> (String, F))
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
-        E: Into<Box<dyn std::error::Error + Send + Sync>>,
+        E: Into<Box<dyn Error + Send + Sync>>,
     {
         let TaskRunner { tasks, clock } = &self.runner;
         let now = clock.now();
         let is_due =
-            |child: &Child| Arc::strong_count(&child.running) == 1 && now - child.started >= self.restart_pause;
-        self.children.retain(|key, child| wanted.contains_key(key) && !is_due(child));
+            |child: &Child| Arc::strong_count(&child.reporter) == 1 && now - child.started >= self.restart_pause;
+        self.children.retain(|key, _| wanted.contains_key(key));
         for (key, value) in wanted {
-            if self.children.contains_key(&key) {
+            if self.children.get(&key).is_some_and(|child| !is_due(child)) {
                 continue;
             }
             let (name, future) = start(&key, value);
-            let future = Box::pin(future);
-            let child = Child { stop: CancelOnDrop(tasks.shutdown().child()), started: now, running: Arc::default() };
+            let future = Box::pin(future).map(|result| -> ChildResult { result.map_err(Into::into) });
+            let earlier = self.children.remove(&key).map(|child| child.reporter);
+            let trial = if earlier.is_some() { RECOVERED_AFTER } else { self.restart_pause };
+            let reporter = earlier.unwrap_or_else(|| Arc::new(Mutex::new(tasks.reporter(&name, clock.clone()))));
+            let running = run_child(future, Arc::clone(&reporter), clock.clone(), trial);
+            let child = Child { stop: CancelOnDrop(tasks.shutdown().child()), started: now, reporter };
             let stop = child.stop.0.clone();
-            let running = Arc::clone(&child.running);
-            tasks.spawn(&name, OnError::Log, async move {
-                let _running = running;
-                stop.unless_cancelled(future).await.unwrap_or(Ok(()))
-            });
+            tasks.spawn(&name, OnError::Log, async move { stop.unless_cancelled(running).await.unwrap_or(Ok(())) });
             self.children.insert(key, child);
         }
     }
@@ -127,6 +134,29 @@ impl<K: Ord> Supervisor<K> {
     pub fn keys(&self) -> impl Iterator<Item = &K> {
         self.children.keys()
     }
+}
+
+/// Reports a child's outcome, and also a success once it has run for the time `trial`.
+async fn run_child(
+    mut future: impl Future<Output = ChildResult> + Unpin,
+    reporter: Arc<Mutex<TaskReporter>>,
+    clock: Clock,
+    trial: Duration,
+) -> ChildResult {
+    let result = match clock.timeout(trial, &mut future).await {
+        Ok(result) => result,
+        Err(_) => {
+            reporter.lock().succeeded();
+            future.await
+        }
+    };
+    match &result {
+        Ok(()) => reporter.lock().succeeded(),
+        Err(error) => {
+            reporter.lock().failed(&error_chain(&**error));
+        }
+    }
+    result
 }
 
 #[cfg(test)]
@@ -193,5 +223,28 @@ mod tests {
         assert_eq!(runner.tasks.running(), ["test/runs"]);
         assert_eq!(reconcile(&mut supervisor, &["other"]).await, ["other"]);
         assert_eq!(runner.tasks.running(), ["test/other"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failures_of_a_child_are_reported_until_it_keeps_running() {
+        let runner = TaskRunner { tasks: Tasks::new("test"), clock: Clock::real() };
+        let TaskRunner { tasks, clock } = &runner;
+        let mut supervisor = runner.supervisor(PAUSE);
+        for _ in 0..2 {
+            assert_eq!(reconcile(&mut supervisor, &["exits"]).await, ["exits"]);
+            clock.sleep(PAUSE).await;
+        }
+        let failing = tasks.reports().remove(0);
+        assert_eq!((failing.name.as_str(), failing.consecutive_errors), ("exits", 2));
+        assert_eq!(failing.last_error.unwrap().message, "failed");
+        assert!(failing.failing_for >= PAUSE);
+
+        let runs = |_: &&'static str, (): ()| ("exits".to_owned(), std::future::pending::<Result<(), String>>());
+        supervisor.reconcile(BTreeMap::from([("exits", ())]), runs);
+        clock.sleep(RECOVERED_AFTER + PAUSE).await;
+        let recovered = tasks.reports().remove(0);
+        assert_eq!((recovered.errors, recovered.consecutive_errors), (2, 0));
+        reconcile(&mut supervisor, &[]).await;
+        assert_eq!(tasks.reports(), []);
     }
 }
