@@ -240,8 +240,17 @@ impl OrphanCollector {
 
     /// Checks the pending blocks of a volume. After an error, all of them stay pending.
     async fn check_volume(&mut self, volume: VolumeId, clock: &Clock) -> Result<(), ClusterError> {
-        let pending = self.pending.entry(volume).or_default();
-        pending.has_strays = false;
+        let mut checked = self.pending.remove(&volume).unwrap_or_default();
+        checked.has_strays = false;
+        let result = Box::pin(self.check_pending(volume, &mut checked, clock)).await;
+        // New blocks may have become pending meanwhile.
+        checked.blocks.merge(self.pending.remove(&volume).unwrap_or_default().blocks);
+        self.pending.insert(volume, checked);
+        result
+    }
+
+    /// Replaces `pending` by what is still undecided. That can take hours, so it keeps releasing the blocks of failed writes.
+    async fn check_pending(&mut self, volume: VolumeId, pending: &mut Pending, clock: &Clock) -> Result<(), ClusterError> {
         if !pending.groups.is_empty() {
             // The listing of a group omits them.
             pending.blocks.extend(self.volumes.bad_blocks(volume, None, QUARANTINE_MAX).await?.blocks);
@@ -249,6 +258,7 @@ impl OrphanCollector {
         let groups = pending.groups.iter().copied().map(Selection::Group);
         let selections: Vec<_> = groups.chain(pending.blocks.selections()).collect();
         let mut undecided = Pending::default();
+        let mut released = clock.now();
         for selection in selections {
             let mut after = None;
             loop {
@@ -257,12 +267,16 @@ impl OrphanCollector {
                 after = page.get(PAGE - 1).copied();
                 self.check_page(volume, page, &mut undecided, clock.now()).await?;
                 clock.sleep(pause).await;
+                if clock.now() - released >= POLL_INTERVAL {
+                    self.check_new_blocks(clock).await;
+                    released = clock.now();
+                }
                 if after.is_none() {
                     break;
                 }
             }
         }
-        self.pending.insert(volume, undecided);
+        *pending = undecided;
         Ok(())
     }
 
