@@ -168,6 +168,7 @@ fn recover_from_volumes(cluster: &mut Cluster) {
     let previous = [1, 2, 3].map(|node| cluster.path(&format!("n{node}/volume/previous")));
     assert!(previous.iter().all(|dir| dir.is_dir()));
 
+    cli.finds("cluster recover --kit DIR/kit --instant", "omit --instant");
     let fetched = cli.json("cluster recover --kit DIR/kit")["bytes_fetched"].as_u64().unwrap();
     assert!((100_000..2 * MIB).contains(&fetched), "only the damaged file needs the site, not {fetched} bytes");
     eventually("the remaining blocks to be released", || previous.iter().all(|dir| !dir.exists()));

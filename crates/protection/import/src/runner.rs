@@ -10,11 +10,11 @@ use backup::sites::SiteHead;
 use cluster::ClusterError;
 use control::secrets::SharedSecret;
 use control::{Supervisor, Task, TaskRunner};
-use futures::FutureExt as _;
-use futures::future::try_join_all;
+use futures::{FutureExt as _, TryFutureExt as _};
+use futures::future::{join_all, try_join_all};
 use namespace::{StoreError, View};
 use repo::{Backup, Fallback, Listed, Repository};
-use runtime::{Clock, blocking};
+use runtime::{Clock, Shutdown, blocking};
 use types::{ErrorKind, ImportLock};
 use wire::JobName;
 
@@ -24,7 +24,7 @@ use crate::plan::Plan;
 use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall, space};
 
 /// Units that a node copies at once: one can be downloaded while another is written.
-const WORKERS: u8 = 3;
+pub const WORKERS: u8 = 3;
 const POLL_IDLE: Duration = Duration::from_millis(200);
 const POLL_BUSY: Duration = Duration::from_millis(25);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -74,7 +74,7 @@ impl Task for ImportTask {
         }
         let running = self.context.state.read_local(running_jobs).await?;
         self.runners.reconcile(running.clone(), |&id, _| {
-            let runner = Runner { context: self.context.clone(), scratch: self.scratch.clone(), id, plan: None };
+            let runner = Runner { context: self.context.clone(), scratch: self.scratch.clone(), id, plan: None, failed: Shutdown::new() };
             (JobName::restore(id).to_string(), runner.run().map(Ok::<_, Infallible>))
         });
         self.delete_grants(&running).await?;
@@ -98,6 +98,8 @@ struct Runner {
     id: u64,
     /// The plan for a source, which is kept across retries.
     plan: Option<(usize, Arc<Plan>)>,
+    /// Stops the other workers when one has failed. If they were dropped, their blocks would stay until their sessions expire.
+    failed: Shutdown,
 }
 
 impl Runner {
@@ -258,10 +260,13 @@ impl Runner {
         let job = self.publish(job, &plan).await?;
         if job.stage == Stage::Copy(index) {
             let fallbacks = self.grant().await?.fallbacks(&self.context.clock);
+            let failed = Shutdown::new();
+            self.failed = failed.clone();
             let workers: Vec<_> = (0..WORKERS)
                 .map(|index| self.work(self.worker(index), &job, &plan, committed, &backup, &fallbacks))
+                .map(|worker| worker.inspect_err(|_| failed.cancel()))
                 .collect();
-            try_join_all(workers).await?;
+            join_all(workers).await.into_iter().collect::<Result<(), _>>()?;
         }
         Ok(())
     }
@@ -293,9 +298,10 @@ impl Runner {
         backup: &Backup,
         fallbacks: &[Fallback],
     ) -> Result<(), ImportError> {
-        while let Some(unit) = self.claim(job, worker).await? {
+        while let Some(unit) = self.failed.unless_cancelled(Box::pin(self.claim(job, worker))).await.unwrap_or(Ok(None))? {
             let items = plan.read(unit).await?;
-            let report = Box::pin(copy::run(&self.context, job, backup, fallbacks, unit, items)).await?;
+            let copied = Box::pin(copy::run(&self.context, job, backup, fallbacks, unit, items, &self.failed)).await?;
+            let Some(report) = copied else { break };
             if report.damaged > 0 {
                 self.check_not_pruned(job, plan.pruned).await?;
             }

@@ -2,6 +2,8 @@
 //!
 //! A refusal cannot be overridden, so the estimates err on the low side. A job that runs out of space later waits.
 
+use std::collections::BTreeSet;
+
 use backup::Configuration;
 use cluster::balance::assume_offline_room;
 use cluster::data::PreviousBlocks;
@@ -12,13 +14,16 @@ use types::{
     rounded_bytes,
 };
 
-use crate::copy::CODED_IMPORT_LEVEL;
+use crate::copy::{CODED_IMPORT_LEVEL, PARTS_IN_FLIGHT};
 use crate::job::{Job, Scope};
 use crate::plan::{Plan, UNIT_BYTES};
+use crate::runner::WORKERS;
 use crate::{ImportContext, ImportError};
 
 /// Blocks that are looked up on the previous volumes at a time.
 const LOOKUP_BLOCKS: usize = 4096;
+/// About the most that a node stores before it publishes anything, and so before it frees any previous block.
+const IN_FLIGHT_BYTES: u64 = WORKERS as u64 * PARTS_IN_FLIGHT as u64 * UNIT_BYTES;
 const DELETE_PREVIOUS: &str = "stop one node at a time, delete `previous/` in its volume directories and start it again, \
                                so that the blocks are downloaded instead";
 
@@ -85,8 +90,11 @@ pub async fn check_recovery(
         Some(previous) => previous.stored_bytes().await?,
         None => 0,
     };
-    // A rehearsal and an instant recovery leave the previous volumes their space.
-    let released = previous.filter(|_| previous_bytes > 0 && job.scope.adopts() && !job.scope.is_instant());
+    // A rehearsal leaves the previous volumes their space.
+    let released = previous.filter(|_| previous_bytes > 0 && job.scope.adopts());
+    if released.is_some() && job.scope.is_instant() {
+        return Err(cannot_reuse_instantly(previous_bytes));
+    }
     let mut reuse = Reuse { previous: released, pending: Vec::new(), bytes: 0 };
     let demand = match Box::pin(measure(recovered_backups(job, repository, saved)?, &mut reuse)).await {
         // The copy stage reports it, and recovers the other policies.
@@ -101,11 +109,20 @@ pub async fn check_recovery(
         let tiers = !job.scope.is_instant() && saved.policies.iter().any(|policy| policy.spec.tiers());
         shortage.in_cluster(tiers)
     } else if let Some(shortage) = room.shortage_while_reusing(demand, reuse.bytes.min(previous_bytes)) {
-        shortage.beside_previous(previous_bytes, &job.scope)
+        shortage.beside_previous(previous_bytes)
     } else {
         return Ok(());
     };
     Err(ImportError::rejected(ErrorKind::NoSpace, message))
+}
+
+/// A recall reads only from the sites, and the recovery would then delete the previous volumes unused.
+fn cannot_reuse_instantly(previous_bytes: u64) -> ImportError {
+    let message = format!(
+        "an instant recovery cannot reuse the {} that --reuse-volumes has kept: omit --instant, or {DELETE_PREVIOUS}",
+        rounded_bytes(previous_bytes)
+    );
+    ImportError::rejected(ErrorKind::InvalidRequest, message)
 }
 
 /// Returns what to add to the error of a job that waits for space, if previous volumes hold some of it.
@@ -127,14 +144,13 @@ impl Shortage {
         )
     }
 
-    fn beside_previous(&self, previous_bytes: u64, scope: &Scope) -> String {
+    fn beside_previous(&self, previous_bytes: u64) -> String {
         format!(
             "the data does not fit beside the blocks of the lost cluster, which take {}: the recovery needs at least {}, and \
-             the volumes have room for {}; {}add nodes or disks, or {DELETE_PREVIOUS}; then repeat the command",
+             the volumes have room for {}; add nodes or disks, or {DELETE_PREVIOUS}; then repeat the command",
             rounded_bytes(previous_bytes),
             rounded_bytes(self.needed),
-            rounded_bytes(self.available),
-            if scope.is_instant() && scope.adopts() { "omit --instant to reuse those blocks, " } else { "" }
+            rounded_bytes(self.available)
         )
     }
 }
@@ -163,11 +179,14 @@ impl Room {
         shortages.into_iter().flatten().min_by_key(|found| found.needed)
     }
 
-    /// Like [`Self::shortage`], but the `reused` bytes become free only after units have been stored.
+    /// Like [`Self::shortage`], but the `reused` bytes become free only after units have been stored. With room for less than
+    /// all nodes store at once, each could wait for the space that the others take.
     fn shortage_while_reusing(&self, demand: Demand, reused: u64) -> Option<Shortage> {
-        let large = demand.large.min(UNIT_BYTES);
-        let first_unit = Demand { small: demand.small.min(UNIT_BYTES - large), large };
-        self.shortage(demand, reused).or_else(|| self.shortage(first_unit, 0))
+        let nodes: BTreeSet<_> = self.topology.volumes.values().map(|volume| volume.node).collect();
+        let in_flight = IN_FLIGHT_BYTES * nodes.len() as u64;
+        let large = demand.large.min(in_flight);
+        let first_units = Demand { small: demand.small.min(in_flight - large), large };
+        self.shortage(demand, reused).or_else(|| self.shortage(first_units, 0))
     }
 }
 
@@ -175,25 +194,23 @@ impl Room {
 struct Reuse<'a> {
     /// `None` if it deletes nothing.
     previous: Option<&'a PreviousBlocks>,
-    /// Blocks to look up, with their stored bytes.
-    pending: Vec<(Digest, u64)>,
-    /// A shard counts like a replica, so this errs on the high side.
+    /// Blocks to look up.
+    pending: Vec<Digest>,
+    /// The size of their replicas and shards. A block that files share counts for each, so this errs on the high side.
     bytes: u64,
 }
 
 impl Reuse<'_> {
-    async fn add(&mut self, digest: Digest, bytes: u64) -> Result<(), ImportError> {
-        self.pending.push((digest, bytes));
+    async fn add(&mut self, digest: Digest) -> Result<(), ImportError> {
+        self.pending.push(digest);
         if self.pending.len() >= LOOKUP_BLOCKS { self.flush().await } else { Ok(()) }
     }
 
     async fn flush(&mut self) -> Result<(), ImportError> {
-        let (digests, lengths): (Vec<Digest>, Vec<u64>) = std::mem::take(&mut self.pending).into_iter().unzip();
+        let digests = std::mem::take(&mut self.pending);
         let Some(previous) = self.previous else { return Ok(()) };
-        let located = Box::pin(previous.locate(&digests)).await?;
-        for (holders, length) in located.into_iter().zip(lengths) {
-            self.bytes = self.bytes.saturating_add(length.saturating_mul(holders.len() as u64));
-        }
+        let removable = Box::pin(previous.removable_bytes(&digests)).await?;
+        self.bytes = self.bytes.saturating_add(removable);
         Ok(())
     }
 }
@@ -268,9 +285,10 @@ impl<'a> Files<'a> {
             let total = if is_large { &mut demand.large } else { &mut demand.small };
             let bytes = stored_bytes(&file, &extent);
             *total = total.saturating_add(bytes);
-            if reuse.previous.is_some() {
+            // A part of a block is stored under another digest, so the block stays until the end.
+            if reuse.previous.is_some() && extent.length == extent.location.plain_length {
                 let digest = self.backup.keys().unkeyed(&extent.digest);
-                reuse.add(digest, bytes).await?;
+                reuse.add(digest).await?;
             }
         }
         Ok(())
@@ -328,16 +346,12 @@ mod tests {
             let layouts = vec![Layout { replicas: 1, scheme: None }];
             Room { topology: nodes(&[free_bytes]), layouts, priority: WritePriority::Client }
         };
-        let demand = Demand { small: 0, large: 10 * UNIT_BYTES };
-        assert_eq!(room(UNIT_BYTES).shortage_while_reusing(demand, 9 * UNIT_BYTES), None);
-        let unused_blocks = Shortage { needed: 10 * UNIT_BYTES, available: 6 * UNIT_BYTES };
-        assert_eq!(room(UNIT_BYTES).shortage_while_reusing(demand, 5 * UNIT_BYTES), Some(unused_blocks));
-        let full = room(100).shortage_while_reusing(demand, 20 * UNIT_BYTES).unwrap();
-        assert_eq!(full, Shortage { needed: UNIT_BYTES, available: 100 });
-
-        let scope = |instant| Scope::Cluster { adopt: true, instant, at: None, new_authority: false, deleted: false };
-        assert!(full.beside_previous(1, &scope(true)).contains("omit --instant"));
-        assert!(!full.beside_previous(1, &scope(false)).contains("--instant"));
+        let demand = Demand { small: 0, large: 10 * IN_FLIGHT_BYTES };
+        assert_eq!(room(IN_FLIGHT_BYTES).shortage_while_reusing(demand, 9 * IN_FLIGHT_BYTES), None);
+        let unused_blocks = Shortage { needed: 10 * IN_FLIGHT_BYTES, available: 6 * IN_FLIGHT_BYTES };
+        assert_eq!(room(IN_FLIGHT_BYTES).shortage_while_reusing(demand, 5 * IN_FLIGHT_BYTES), Some(unused_blocks));
+        let one_unit = Shortage { needed: IN_FLIGHT_BYTES, available: UNIT_BYTES };
+        assert_eq!(room(UNIT_BYTES).shortage_while_reusing(demand, 20 * IN_FLIGHT_BYTES), Some(one_unit));
     }
 
     #[test]

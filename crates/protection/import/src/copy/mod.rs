@@ -15,6 +15,7 @@ use namespace::View;
 use parking_lot::Mutex;
 use placement::PlacementKey;
 use repo::{Backup, BlockReader, ExtentRecord, ExtentRow, Fallback, InodeRecord, RowStream};
+use runtime::Shutdown;
 use types::{
     Anchor, AttributeChanges, Change, Content, ErrorKind, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, NewInode,
     Operation,
@@ -32,12 +33,12 @@ const SMALL_FILE_LENGTH: u64 = 1 << 20;
 /// Extended attributes per operation: at most 1 MiB.
 pub const XATTRS_PER_STEP: usize = 16;
 /// Parts of a large file in flight.
-const PARTS_IN_FLIGHT: usize = 2;
+pub const PARTS_IN_FLIGHT: usize = 2;
 
 /// Some extents of an item, by file offset.
 type Part<'a> = (&'a Item, &'a [(u64, ExtentRecord)]);
 
-/// Restores the items of a unit. Running it again does no harm.
+/// Restores the items of a unit. Running it again does no harm. Returns `None` if `stop` has interrupted it.
 pub async fn run(
     context: &ImportContext,
     job: &Job,
@@ -45,18 +46,20 @@ pub async fn run(
     fallbacks: &[Fallback],
     unit: u64,
     items: Vec<Item>,
-) -> Result<Report, ImportError> {
+    stop: &Shutdown,
+) -> Result<Option<Report>, ImportError> {
     let reader = BlockReader::new(backup.clone(), fallbacks.to_vec(), read_options());
     let session = Publisher::open(context, job).await?;
     let copier = Copier { context, job, backup, reader, costs: Mutex::default(), unit, session };
-    let result = copier.restore(&items).await;
+    let result = stop.unless_cancelled(Box::pin(copier.restore(&items))).await;
     // After an error, the session keeps a large file for the next attempt until its lease expires.
-    if result.is_ok() || !items.iter().any(|item| matches!(item.data, Data::Large(_))) {
+    if matches!(result, Some(Ok(_))) || !items.iter().any(|item| matches!(item.data, Data::Large(_))) {
         copier.session.close().await;
     } else {
         copier.session.abandon_blocks().await;
     }
-    copier.report(&items, result?).await
+    let Some(failures) = result.transpose()? else { return Ok(None) };
+    copier.report(&items, failures).await.map(Some)
 }
 
 struct Copier<'a> {

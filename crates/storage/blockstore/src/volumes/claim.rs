@@ -210,10 +210,13 @@ mod tests {
         Files::real().remove_dir_all(&broken).unwrap();
         assert_eq!(volumes.previous_failure().await, None);
         let digests = [1, 2, 3].map(|sequence| block(sequence).digest);
-        assert_eq!(volumes.find_previous(&digests).await, Some(vec![true, true, false]));
+        let found = volumes.find_previous(&digests).await.unwrap();
+        assert!(found[0] > 0 && found[1] > 0 && found[2] == 0, "{found:?}");
+        let stored = volumes.previous_bytes().await;
         assert_eq!(volumes.read_previous(digests[1]).await[0].stored, block(2).stored);
         volumes.remove_previous(&digests[..1]).await;
-        assert_eq!(volumes.find_previous(&digests).await, Some(vec![false, true, false]));
+        assert_eq!(volumes.find_previous(&digests).await, Some(vec![0, found[1], 0]));
+        assert_eq!(volumes.previous_bytes().await, stored - found[0]);
 
         volumes.delete_previous(THEIRS).await.unwrap();
         assert!(volumes.has_previous(), "they were not reserved for this cluster");

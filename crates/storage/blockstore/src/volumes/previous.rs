@@ -132,9 +132,17 @@ impl Previous {
         blocking(move || work(&index)).await
     }
 
-    async fn find(&self, digests: Vec<Digest>) -> Vec<bool> {
-        let has = |index: &DigestIndex, digest| index.find(digest, 1).is_ok_and(|ids| !ids.is_empty());
-        self.with_digests(move |index| digests.into_iter().map(|digest| has(index, digest)).collect()).await
+    /// Returns for each digest the bytes that [`Self::remove`] would free.
+    async fn find(&self, digests: Vec<Digest>) -> Vec<u64> {
+        let index = Arc::clone(&self.digests);
+        let find = move |reader: &Reader| -> Result<Vec<u64>, BlockStoreError> {
+            let length = |digest: Digest| -> Option<u64> {
+                let id = index.find(digest, 1).ok()?.pop()?;
+                Some(reader.index.row(id).ok()??.record_length())
+            };
+            Ok(digests.into_iter().map(|digest| length(digest).unwrap_or(0)).collect())
+        };
+        self.store.read(find).await.unwrap_or_default()
     }
 
     /// Returns shards of a block, up to the first whole copy of it.
@@ -226,15 +234,16 @@ impl Volumes {
         !self.previous.read().open.is_empty()
     }
 
-    /// Returns for each digest whether a previous volume has the block or a shard of it; `None` while they are indexed.
-    pub async fn find_previous(&self, digests: &[Digest]) -> Option<Vec<bool>> {
+    /// Returns for each digest the bytes that [`Self::remove_previous`] would free, which are 0 unless a previous volume has
+    /// the block or a shard of it; `None` while they are indexed.
+    pub async fn find_previous(&self, digests: &[Digest]) -> Option<Vec<u64>> {
         if self.previous.read().is_indexing {
             return None;
         }
-        let mut found = vec![false; digests.len()];
+        let mut found = vec![0_u64; digests.len()];
         for previous in self.all_previous() {
             let here = self.opener.clock.timeout(READ_TIMEOUT, previous.find(digests.to_vec())).await;
-            found.iter_mut().zip(here.unwrap_or_default()).for_each(|(found, here)| *found |= here);
+            found.iter_mut().zip(here.unwrap_or_default()).for_each(|(found, here)| *found += here);
         }
         Some(found)
     }

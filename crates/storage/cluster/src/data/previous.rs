@@ -97,7 +97,21 @@ impl PreviousBlocks {
     pub async fn stored_bytes(&self) -> Result<u64, ClusterError> {
         let nodes = self.online_nodes();
         let responses = join_all(nodes.iter().map(|node| self.find_on(*node, &[]))).await;
-        total_bytes(&nodes, responses)
+        total_bytes(&nodes, responses, |response| response.stored_bytes)
+    }
+
+    /// Returns the bytes that [`Self::remove`] would free on all online nodes.
+    ///
+    /// # Errors
+    /// A node is still indexing its previous volumes.
+    pub async fn removable_bytes(&self, digests: &[Digest]) -> Result<u64, ClusterError> {
+        let nodes = self.online_nodes();
+        let mut bytes = 0;
+        for page in digests.chunks(DIGESTS_MAX) {
+            let responses = join_all(nodes.iter().map(|node| self.find_on(*node, page))).await;
+            bytes += total_bytes(&nodes, responses, |response| response.found_bytes)?;
+        }
+        Ok(bytes)
     }
 
     fn online_nodes(&self) -> Vec<NodeId> {
@@ -143,9 +157,14 @@ impl PreviousBlocks {
         request: peer::FindPreviousRequest,
     ) -> Result<peer::FindPreviousResponse, InvalidMessage> {
         let digests = parse_all(&request.digests)?;
-        let found = self.volumes.find_previous(&digests).await;
+        let lengths = self.volumes.find_previous(&digests).await;
         let stored_bytes = self.volumes.previous_bytes().await;
-        Ok(peer::FindPreviousResponse { indexing: found.is_none(), found: found.unwrap_or_default(), stored_bytes })
+        Ok(peer::FindPreviousResponse {
+            indexing: lengths.is_none(),
+            found: lengths.iter().flatten().map(|bytes| *bytes > 0).collect(),
+            stored_bytes,
+            found_bytes: lengths.iter().flatten().sum(),
+        })
     }
 
     /// Answers a read from this node's previous volumes.
@@ -184,12 +203,12 @@ fn check_indexed(node: NodeId, response: &peer::FindPreviousResponse) -> Result<
     Ok(())
 }
 
-fn total_bytes(nodes: &[NodeId], responses: Vec<Option<peer::FindPreviousResponse>>) -> Result<u64, ClusterError> {
+fn total_bytes(nodes: &[NodeId], responses: Vec<Option<peer::FindPreviousResponse>>, bytes_of: fn(&peer::FindPreviousResponse) -> u64) -> Result<u64, ClusterError> {
     let mut bytes = 0;
     for (&node, response) in nodes.iter().zip(responses) {
         let response = response.unwrap_or_default();
         check_indexed(node, &response)?;
-        bytes += response.stored_bytes;
+        bytes += bytes_of(&response);
     }
     Ok(bytes)
 }
@@ -234,10 +253,11 @@ mod tests {
 
     #[test]
     fn stored_bytes_are_unknown_while_a_node_is_indexing() {
-        let response = |indexing| Some(peer::FindPreviousResponse { indexing, found: Vec::new(), stored_bytes: 7 });
+        let response = |indexing| Some(peer::FindPreviousResponse { indexing, stored_bytes: 7, ..Default::default() });
         let nodes = [1, 2, 3].map(NodeId);
-        assert_eq!(total_bytes(&nodes, vec![response(false), None, response(false)]).unwrap(), 14);
-        let error = total_bytes(&nodes, vec![response(false), None, response(true)]).unwrap_err();
+        let total = |responses| total_bytes(&nodes, responses, |response| response.stored_bytes);
+        assert_eq!(total(vec![response(false), None, response(false)]).unwrap(), 14);
+        let error = total(vec![response(false), None, response(true)]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unavailable);
     }
 
