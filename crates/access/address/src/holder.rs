@@ -61,7 +61,17 @@ impl Holder {
         is_serving: watch::Receiver<bool>,
         tasks: Tasks,
     ) -> Self {
-        Self { state, gateway, machine, is_serving, added: BTreeMap::new(), failures: BTreeMap::new(), tasks, reporters: BTreeMap::new(), renewed: None }
+        Self {
+            state,
+            gateway,
+            machine,
+            is_serving,
+            added: BTreeMap::new(),
+            failures: BTreeMap::new(),
+            tasks,
+            reporters: BTreeMap::new(),
+            renewed: None,
+        }
     }
 
     /// Records an attempt to add an address.

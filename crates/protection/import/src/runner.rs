@@ -10,7 +10,7 @@ use backup::sites::SiteHead;
 use cluster::ClusterError;
 use control::secrets::SharedSecret;
 use control::{Supervisor, Task, TaskRunner};
-use futures::{FutureExt as _, TryFutureExt as _};
+use futures::FutureExt as _;
 use futures::future::{join_all, try_join_all};
 use namespace::{StoreError, View};
 use repo::{Backup, Fallback, Listed, Repository};
@@ -74,7 +74,13 @@ impl Task for ImportTask {
         }
         let running = self.context.state.read_local(running_jobs).await?;
         self.runners.reconcile(running.clone(), |&id, _| {
-            let runner = Runner { context: self.context.clone(), scratch: self.scratch.clone(), id, plan: None, failed: Shutdown::new() };
+            let runner = Runner {
+                context: self.context.clone(),
+                scratch: self.scratch.clone(),
+                id,
+                plan: None,
+                failed: Shutdown::new(),
+            };
             (JobName::restore(id).to_string(), runner.run().map(Ok::<_, Infallible>))
         });
         self.delete_grants(&running).await?;
@@ -260,11 +266,11 @@ impl Runner {
         let job = self.publish(job, &plan).await?;
         if job.stage == Stage::Copy(index) {
             let fallbacks = self.grant().await?.fallbacks(&self.context.clock);
-            let failed = Shutdown::new();
-            self.failed = failed.clone();
+            self.failed = Shutdown::new();
             let workers: Vec<_> = (0..WORKERS)
-                .map(|index| self.work(self.worker(index), &job, &plan, committed, &backup, &fallbacks))
-                .map(|worker| worker.inspect_err(|_| failed.cancel()))
+                .map(|index| {
+                    self.stop_on_error(self.work(self.worker(index), &job, &plan, committed, &backup, &fallbacks))
+                })
                 .collect();
             join_all(workers).await.into_iter().collect::<Result<(), _>>()?;
         }
@@ -289,6 +295,10 @@ impl Runner {
         Ok(self.context.update(self.id, publish).await?.0)
     }
 
+    async fn stop_on_error(&self, work: impl Future<Output = Result<(), ImportError>>) -> Result<(), ImportError> {
+        work.await.inspect_err(|_| self.failed.cancel())
+    }
+
     async fn work(
         &self,
         worker: Worker,
@@ -298,7 +308,8 @@ impl Runner {
         backup: &Backup,
         fallbacks: &[Fallback],
     ) -> Result<(), ImportError> {
-        while let Some(unit) = self.failed.unless_cancelled(Box::pin(self.claim(job, worker))).await.unwrap_or(Ok(None))? {
+        while let Some(claimed) = self.failed.unless_cancelled(Box::pin(self.claim(job, worker))).await {
+            let Some(unit) = claimed? else { break };
             let items = plan.read(unit).await?;
             let copied = Box::pin(copy::run(&self.context, job, backup, fallbacks, unit, items, &self.failed)).await?;
             let Some(report) = copied else { break };

@@ -6,7 +6,6 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use parking_lot::Mutex;
 use runtime::{Clock, OnError, Shutdown, TaskReporter, Tasks, error_chain};
 use tokio::time::Instant;
@@ -88,8 +87,6 @@ struct Child {
     reporter: Arc<Mutex<TaskReporter>>,
 }
 
-type ChildResult = Result<(), Box<dyn Error + Send + Sync>>;
-
 /// Cancels a signal when it is dropped, which stops a thread or task together with the future that waits for it.
 #[derive(Default)]
 pub struct CancelOnDrop(pub Shutdown);
@@ -106,7 +103,7 @@ impl<K: Ord> Supervisor<K> {
     pub fn reconcile<V, F, E>(&mut self, wanted: BTreeMap<K, V>, mut start: impl FnMut(&K, V) -> (String, F))
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
-        E: Into<Box<dyn Error + Send + Sync>>,
+        E: Into<Box<dyn Error + Send + Sync>> + 'static,
     {
         let TaskRunner { tasks, clock } = &self.runner;
         let now = clock.now();
@@ -118,11 +115,10 @@ impl<K: Ord> Supervisor<K> {
                 continue;
             }
             let (name, future) = start(&key, value);
-            let future = Box::pin(future).map(|result| -> ChildResult { result.map_err(Into::into) });
             let earlier = self.children.remove(&key).map(|child| child.reporter);
             let trial = if earlier.is_some() { RECOVERED_AFTER } else { self.restart_pause };
             let reporter = earlier.unwrap_or_else(|| Arc::new(Mutex::new(tasks.reporter(&name, clock.clone()))));
-            let running = run_child(future, Arc::clone(&reporter), clock.clone(), trial);
+            let running = run_child(Box::pin(future), Arc::clone(&reporter), clock.clone(), trial);
             let child = Child { stop: CancelOnDrop(tasks.shutdown().child()), started: now, reporter };
             let stop = child.stop.0.clone();
             tasks.spawn(&name, OnError::Log, async move { stop.unless_cancelled(running).await.unwrap_or(Ok(())) });
@@ -137,12 +133,13 @@ impl<K: Ord> Supervisor<K> {
 }
 
 /// Reports a child's outcome, and also a success once it has run for the time `trial`.
-async fn run_child(
-    mut future: impl Future<Output = ChildResult> + Unpin,
+async fn run_child<E: Into<Box<dyn Error + Send + Sync>>>(
+    future: impl Future<Output = Result<(), E>>,
     reporter: Arc<Mutex<TaskReporter>>,
     clock: Clock,
     trial: Duration,
-) -> ChildResult {
+) -> Result<(), String> {
+    let mut future = Box::pin(async move { future.await.map_err(describe) });
     let result = match clock.timeout(trial, &mut future).await {
         Ok(result) => result,
         Err(_) => {
@@ -152,11 +149,16 @@ async fn run_child(
     };
     match &result {
         Ok(()) => reporter.lock().succeeded(),
-        Err(error) => {
-            reporter.lock().failed(&error_chain(&**error));
+        Err(message) => {
+            reporter.lock().failed(message);
         }
     }
     result
+}
+
+fn describe<E: Into<Box<dyn Error + Send + Sync>>>(error: E) -> String {
+    let error: Box<dyn Error + Send + Sync> = error.into();
+    error_chain(error.as_ref())
 }
 
 #[cfg(test)]

@@ -116,7 +116,8 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
 pub fn spawn_addresses(member: &Member, is_serving: tokio::sync::watch::Receiver<bool>) {
     let Member { state, gateway, machine, .. } = member;
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
-    let holder = address::Holder::new(state.clone(), Arc::clone(gateway), machine.clone(), is_serving, runner.tasks.clone());
+    let holder =
+        address::Holder::new(state.clone(), Arc::clone(gateway), machine.clone(), is_serving, runner.tasks.clone());
     runner.spawn("address holder", holder);
     runner.spawn("address controller", address::Controller::new(state.clone()));
     let secrets = member.secrets.clone();

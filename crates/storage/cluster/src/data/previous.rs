@@ -203,7 +203,11 @@ fn check_indexed(node: NodeId, response: &peer::FindPreviousResponse) -> Result<
     Ok(())
 }
 
-fn total_bytes(nodes: &[NodeId], responses: Vec<Option<peer::FindPreviousResponse>>, bytes_of: fn(&peer::FindPreviousResponse) -> u64) -> Result<u64, ClusterError> {
+fn total_bytes(
+    nodes: &[NodeId],
+    responses: Vec<Option<peer::FindPreviousResponse>>,
+    bytes_of: fn(&peer::FindPreviousResponse) -> u64,
+) -> Result<u64, ClusterError> {
     let mut bytes = 0;
     for (&node, response) in nodes.iter().zip(responses) {
         let response = response.unwrap_or_default();

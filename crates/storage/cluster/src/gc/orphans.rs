@@ -250,7 +250,12 @@ impl OrphanCollector {
     }
 
     /// Replaces `pending` by what is still undecided. That can take hours, so it keeps releasing the blocks of failed writes.
-    async fn check_pending(&mut self, volume: VolumeId, pending: &mut Pending, clock: &Clock) -> Result<(), ClusterError> {
+    async fn check_pending(
+        &mut self,
+        volume: VolumeId,
+        pending: &mut Pending,
+        clock: &Clock,
+    ) -> Result<(), ClusterError> {
         if !pending.groups.is_empty() {
             // The listing of a group omits them.
             pending.blocks.extend(self.volumes.bad_blocks(volume, None, QUARANTINE_MAX).await?.blocks);

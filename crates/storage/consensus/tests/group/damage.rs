@@ -9,8 +9,8 @@ use tempfile::TempDir;
 use types::NodeId;
 
 use crate::fixture::{
-    Net, Node, Setup, TIMEOUT, add_voter, assert_converged, create_file, group_with_lagging_member, has_file, image, names,
-    options, read, start_three,
+    Net, Node, Setup, TIMEOUT, add_voter, assert_converged, create_file, group_with_lagging_member, has_file, image,
+    names, options, read, start_three,
 };
 
 /// Overwrites part of the first block of each table, in place. A running member may delete files meanwhile.
