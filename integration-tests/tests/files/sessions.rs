@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::Write;
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use namespace::{SessionState, Store};
@@ -13,7 +13,10 @@ use testkit::cluster::{Cli, Cluster, wait_for};
 
 /// Starts an upload from standard input that holds a session open indefinitely.
 fn start_endless_put(cli: &Cli) -> Child {
-    let mut put = cli.command("fs put - /stream");
+    feed(cli.command("fs put - /stream"))
+}
+
+fn feed(mut put: Command) -> Child {
     let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     // A pipe holds 64 KiB, so the session is open by the time this returns.
     put.stdin.as_mut().unwrap().write_all(&vec![7; 4 << 20]).unwrap();
@@ -46,6 +49,13 @@ fn session_is_closed_on_failure_or_interrupt_but_not_on_kill() {
     let mut interrupted = start_endless_put(&cli);
     kill_process(Pid::from_child(&interrupted), Signal::INT).unwrap();
     assert_eq!(interrupted.wait().unwrap().code(), Some(130));
+    // The tests may run under `nohup`, and a child inherits that.
+    let mut detached = cli.other_program("env");
+    let put = cli.command("fs put - /stream");
+    detached.arg("--default-signal=HUP").arg(put.get_program()).args(put.get_args());
+    let mut hung_up = feed(detached);
+    kill_process(Pid::from_child(&hung_up), Signal::HUP).unwrap();
+    assert_eq!(hung_up.wait().unwrap().code(), Some(143));
     let mut killed = start_endless_put(&cli);
     killed.kill().unwrap();
     killed.wait().unwrap();

@@ -44,7 +44,7 @@ pub const TABLE: &str = "Exit codes:
   12  quota exceeded
   13  partial backup: some files were unreadable
  130  interrupted (SIGINT)
- 143  terminated (SIGTERM)";
+ 143  terminated (SIGTERM or SIGHUP)";
 
 /// A signal that requests termination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,11 +1,12 @@
-//! Graceful shutdown on SIGINT and SIGTERM, so that no partly written files remain.
+//! Graceful shutdown on SIGINT, SIGTERM and SIGHUP, so that no partly written files remain.
 //!
 //! A dedicated task receives signals and forwards them to the command. A command that is blocked writing to a stalled
 //! reader cannot respond; in that case the task exits the process itself.
 
+use std::path::Path;
 use std::time::Duration;
 
-use runtime::{Clock, OnError, Tasks};
+use runtime::{Clock, Files, OnError, Tasks};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc;
 
@@ -29,8 +30,11 @@ impl Signals {
     /// in time.
     pub fn watch(force_exit: impl FnOnce(Signal) + Send + 'static) -> Result<Self, CliError> {
         let watch = |kind| unix::signal(kind).map_err(|source| CliError::Start { source });
-        let signals =
-            OsSignals { interrupt: watch(SignalKind::interrupt())?, terminate: watch(SignalKind::terminate())? };
+        let signals = OsSignals {
+            interrupt: watch(SignalKind::interrupt())?,
+            terminate: watch(SignalKind::terminate())?,
+            hangup: if dies_on_hangup() { Some(watch(SignalKind::hangup())?) } else { None },
+        };
         // Capacity 1: a free slot shows that the previous signal was received.
         let (sender, receiver) = mpsc::channel(1);
         // Separate from the command's tasks, which are awaited on shutdown.
@@ -60,14 +64,27 @@ impl Signals {
     }
 }
 
+/// Returns false if SIGHUP is ignored, as under `nohup`, or if that is unknown. A handler would undo that.
+fn dies_on_hangup() -> bool {
+    let status = Files::real().read(Path::new("/proc/self/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    // The lowest bit stands for signal 1.
+    ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 0)
+}
+
 struct OsSignals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
+    /// Counts as SIGTERM, but only as the first signal: a terminal that closes sends several.
+    hangup: Option<unix::Signal>,
 }
 
 impl OsSignals {
     async fn next(&mut self) -> Signal {
+        let hangup = self.hangup.take();
         tokio::select! {
+            Some(()) = async move { hangup?.recv().await } => Signal::Terminate,
             _ = self.interrupt.recv() => Signal::Interrupt,
             _ = self.terminate.recv() => Signal::Terminate,
         }
