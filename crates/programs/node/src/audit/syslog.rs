@@ -4,7 +4,7 @@
 //! that batch, and a receiver that was down gets what it has missed, unless UDP hides that it was down.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster::ReplicatedState;
@@ -27,7 +27,6 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Facility 13, log audit, with the severities informational and warning.
 const PRIORITY_ALLOWED: u8 = 13 * 8 + 6;
 const PRIORITY_REJECTED: u8 = 13 * 8 + 4;
-const POSITION_MODE: u32 = 0o600;
 
 /// A syslog receiver: `unix:///path`, `udp://host:port` or `tcp://host:port`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -128,7 +127,7 @@ impl Forwarder {
         }
         let files = self.files.clone();
         let path = self.position_file.clone();
-        let stored = blocking(move || String::from_utf8(files.read(&path).ok()?).ok()?.parse().ok()).await;
+        let stored = blocking(move || read_position(&files, &path)).await;
         *self.position.insert(Revision(stored.unwrap_or(0)))
     }
 
@@ -136,7 +135,7 @@ impl Forwarder {
         self.position = Some(position);
         let files = self.files.clone();
         let path = self.position_file.clone();
-        let write = move || files.write_atomic(&path, position.0.to_string().as_bytes(), POSITION_MODE);
+        let write = move || files.write_mirrored(&path, position.0.to_string().as_bytes());
         blocking(write).await.map_err(io::Error::other)
     }
 
@@ -177,6 +176,13 @@ impl Task for Forwarder {
     }
 }
 
+/// Prefers the second copy, which has a checksum: a changed digit would skip records, whereas an older position repeats them.
+/// Blocks.
+fn read_position(files: &Files, path: &Path) -> Option<u64> {
+    files.heal_mirrored(path, |_, _| true).ok()?;
+    String::from_utf8(files.read(path).ok()?).ok()?.parse().ok()
+}
+
 /// Formats a record as `name="value"` pairs in ASCII. Escaping keeps a peer's text from forging a field or a line.
 fn message(host: &str, record: &v1::AuditRecord) -> String {
     let v1::AuditRecord { revision, node, action, resource, error, count, .. } = record;
@@ -198,6 +204,17 @@ fn message(host: &str, record: &v1::AuditRecord) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn flipped_bit_in_the_position_skips_no_record() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("syslog.position");
+        let files = Files::real();
+        assert_eq!(read_position(&files, &path), None);
+        files.write_mirrored(&path, b"120").unwrap();
+        files.write_atomic(&path, b"920", 0o600).unwrap();
+        assert_eq!(read_position(&files, &path), Some(120));
+    }
 
     #[test]
     fn peer_cannot_forge_a_field_or_a_line() {
