@@ -160,6 +160,8 @@ impl Cli {
     fn set_environment(&self, command: &mut Command) {
         crate::cloud::isolate(command).envs(self.variables.clone());
         command.env("HOME", &self.home).env("XDG_CONFIG_HOME", self.home.join("config"));
+        // Deriving a key at the real cost takes as much CPU time as twenty other commands.
+        command.env("HOLDFAST_TEST_WEAK_PASSPHRASES", "1");
         command.current_dir(&self.dir).stdin(Stdio::null());
     }
 

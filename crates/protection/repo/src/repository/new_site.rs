@@ -32,7 +32,8 @@ impl NewSite {
         seed: &Seed,
     ) -> Result<Self, RepoError> {
         let repository = RepositoryId(seed.uuid());
-        let NewKeys { keys, object } = KeyObject::create(repository, passphrase, PassphraseCost::RECOMMENDED, seed)?;
+        let cost = PassphraseCost::for_new_passphrase();
+        let NewKeys { keys, object } = KeyObject::create(repository, passphrase, cost, seed)?;
         let mut record = Site::proposed(name, url, repository, FIRST_GENERATION);
         record.data_key_public = keys.writer.data_public;
         record.keys_fingerprint = keys.writer.fingerprint();

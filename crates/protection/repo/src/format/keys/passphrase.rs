@@ -27,6 +27,15 @@ impl PassphraseCost {
     /// Upper bound, because the parameters in a repository are untrusted.
     const MAX: Self = Self { memory_kib: 4 << 20, passes: 64, lanes: 64 };
 
+    /// Returns the cost of a new passphrase: [`Self::RECOMMENDED`].
+    ///
+    /// Tests create hundreds of repositories, so a debug build returns [`Self::MIN`] if `HOLDFAST_TEST_WEAK_PASSPHRASES`
+    /// is set. A release build ignores that variable.
+    pub fn for_new_passphrase() -> Self {
+        let is_weak = cfg!(debug_assertions) && std::env::var_os("HOLDFAST_TEST_WEAK_PASSPHRASES").is_some();
+        if is_weak { Self::MIN } else { Self::RECOMMENDED }
+    }
+
     /// Derives a key from a passphrase; `None` if the cost is out of bounds.
     pub(super) fn derive(self, passphrase: &str, salt: &[u8; 16]) -> Option<Secret> {
         let max = Self::MAX;

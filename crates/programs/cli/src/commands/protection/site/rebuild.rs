@@ -113,7 +113,7 @@ impl Rebuild {
             ));
         };
         let passphrase = self.passphrase.read(Prompt::Confirm).await?;
-        let cost = PassphraseCost::RECOMMENDED;
+        let cost = PassphraseCost::for_new_passphrase();
         let key = blocking(move || KeyObject::wrap(&private, repository, &passphrase, cost, &Seed::from_os())).await?;
         Ok(v1::RebuildRequest { key_object: Some(key.encode()), ..request })
     }

@@ -105,7 +105,7 @@ impl NewKey {
         let passphrase = read_new(self.new_passphrase_file.as_deref()).await?;
         let now = Clock::real().wall();
         let created = Timestamp { seconds: now.seconds, nanoseconds: 0 };
-        let new = NewPassphrase { passphrase, label: self.label, created, cost: PassphraseCost::RECOMMENDED };
+        let new = NewPassphrase { passphrase, label: self.label, created, cost: PassphraseCost::for_new_passphrase() };
         Ok(repository.add_passphrase(new, &Seed::from_os()).await?)
     }
 }
