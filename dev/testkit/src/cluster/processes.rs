@@ -12,6 +12,8 @@ use super::{Cli, ClusterError, Daemon, Programs, wait_for};
 
 /// Time allowed for elections, catch-up and pool creation on a loaded machine.
 const FORM_DEADLINE: Duration = Duration::from_secs(120);
+/// Each request for the status starts a process and queries all nodes, which takes CPU time from the forming cluster.
+const STATUS_PAUSE: Duration = Duration::from_millis(100);
 
 /// Nodes on loopback, with a temporary directory.
 #[derive(Debug)]
@@ -91,7 +93,11 @@ impl Cluster {
     pub fn wait_until_ready(&self) -> Result<(), ClusterError> {
         wait_for("the cluster to be ready", FORM_DEADLINE, || {
             let status = self.cli(1).try_json("cluster status").map_err(|error| error.to_string())?;
-            if status.get("ready") == Some(&Value::Bool(true)) { Ok(()) } else { Err(status.to_string()) }
+            if status.get("ready") == Some(&Value::Bool(true)) {
+                return Ok(());
+            }
+            std::thread::sleep(STATUS_PAUSE);
+            Err(status.to_string())
         })
     }
 

@@ -127,11 +127,15 @@ impl Daemons {
     /// Retries `attempt` until it succeeds, or panics at the deadline.
     pub async fn until<T, F: Future<Output = Result<T, String>>>(&self, what: &str, attempt: impl Fn() -> F) -> T {
         let clock = Clock::real();
-        let end = clock.now() + DEADLINE;
+        let start = clock.now();
         loop {
-            match attempt().await {
+            let result = attempt().await;
+            let waited = clock.now() - start;
+            // An attempt often queries all nodes, so attempts become rarer as the wait goes on.
+            let pause = (waited / 16).clamp(Duration::from_millis(100), Duration::from_millis(500));
+            match result {
                 Ok(value) => return value,
-                Err(_) if clock.now() < end => clock.sleep(Duration::from_millis(100)).await,
+                Err(_) if waited < DEADLINE => clock.sleep(pause).await,
                 Err(last) => panic!("{what}: {last}"),
             }
         }
