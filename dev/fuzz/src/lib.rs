@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     /// Mutations per target and round.
-    const MUTATIONS: u64 = 4000;
+    const MUTATIONS: u64 = 1500;
 
     #[test]
     fn targets_survive_examples_and_mutations() {

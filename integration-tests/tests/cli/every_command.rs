@@ -121,8 +121,10 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "snapshot schedule delete yearly", &[]),
     (1, "policy list", &["name", "paths", "site"]),
     (1, "policy show daily", &["name", "paths", "site"]),
+    (1, "policy update daily --bandwidth-limit 16KiB", &["name"]),
     (1, "backup run daily --detach", &["job", "phase"]),
     (1, "job cancel JOB", &["job", "phase"]),
+    (1, "policy update daily --bandwidth-limit 1GiB", &["name"]),
     (1, "backup run daily", &["commit", "job", "phase"]),
     (1, "job wait", &["commit", "job", "phase"]),
     (1, "job show JOB", &["commit", "job", "kind", "state"]),
@@ -236,8 +238,8 @@ fn every_command_succeeds_and_prints_json() {
     fs::create_dir(cluster.path("disk")).unwrap();
     fs::write(cluster.path("passphrase"), "correct horse battery staple\n").unwrap();
     fs::write(cluster.path("tree/file"), b"content").unwrap();
-    // Make the first backup slow enough to be cancelled.
-    let mut big = vec![0; 64 << 20];
+    // With the bandwidth limit, this makes the first backup slow enough to be cancelled.
+    let mut big = vec![0; 4 << 20];
     testkit::seed().fill(&mut big);
     fs::write(cluster.path("tree/big"), big).unwrap();
 

@@ -15,19 +15,20 @@ use testkit::cluster::{Cluster, wait_for};
 use testkit::compare::{CompareOptions, compare};
 use testkit::noise;
 
+/// A transfer of this many bytes lasts long enough to show progress, and to be interrupted.
+const BIG: usize = 150 << 20;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn arg(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// Returns a single-node cluster with a large file `/big`, and the path of a local copy.
-fn cluster_with_big_file() -> (Cluster, PathBuf) {
+/// Returns a single-node cluster with the file `/big`.
+fn cluster_with_file(length: usize) -> Cluster {
     let cluster = Cluster::formed(1).unwrap();
-    let big = cluster.path("big");
-    fs::write(&big, noise(0, 150 << 20)).unwrap();
-    cluster.cli(1).ok(&["fs", "put", &arg(&big), "/big"]);
-    (cluster, big)
+    fs::write(cluster.path("big"), noise(0, length)).unwrap();
+    cluster.cli(1).ok("fs put DIR/big /big");
+    cluster
 }
 
 /// Returns every line that a terminal transcript displayed, without escape sequences.
@@ -46,7 +47,9 @@ fn displayed_lines(transcript: &[u8]) -> Vec<String> {
 
 #[test]
 fn progress_is_one_line_and_only_on_a_terminal() {
-    let (cluster, big) = cluster_with_big_file();
+    let cluster = Cluster::formed(1).unwrap();
+    let big = cluster.path("big");
+    fs::write(&big, noise(0, BIG)).unwrap();
     let put = ["fs", "put", &arg(&big), "/again"];
 
     let on_terminal = cluster.cli(1).on_terminal(70, &put).output().unwrap();
@@ -81,7 +84,7 @@ fn interrupt(process: &Child) {
 
 #[test]
 fn interrupted_get_leaves_the_destination_unchanged() {
-    let (cluster, _) = cluster_with_big_file();
+    let cluster = cluster_with_file(BIG);
     let dir = cluster.path("back");
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("big"), b"old").unwrap();
@@ -121,7 +124,7 @@ fn wait_until_full(reader: &PipeReader) {
 
 #[test]
 fn signal_terminates_cat_blocked_on_output() {
-    let (cluster, _) = cluster_with_big_file();
+    let cluster = cluster_with_file(24 << 20);
     let (reader, writer) = std::io::pipe().unwrap();
     let mut cat = cluster.cli(1).command("fs cat /big").stdout(writer).spawn().unwrap();
     wait_until_full(&reader);
@@ -420,7 +423,7 @@ fn exit_code_survives_closed_stderr() {
 
 #[test]
 fn interrupted_restore_leaves_no_partial_or_temporary_files() {
-    let (cluster, _) = cluster_with_big_file();
+    let cluster = cluster_with_file(BIG);
     let cli = cluster.cli(1);
     let path = |name: &str| arg(&cluster.path(name));
     for dir in ["repository", "temporary"] {

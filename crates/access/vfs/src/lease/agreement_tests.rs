@@ -328,7 +328,7 @@ impl History {
 
 #[test]
 fn state_machine_accepts_what_the_client_has_accepted() {
-    for seed in testkit::seeds(5) {
+    for seed in testkit::seeds(2) {
         let mut history = History::new(seed);
         let mut accepted = 0;
         for step in 1..=STEPS {

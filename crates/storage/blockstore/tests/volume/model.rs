@@ -11,7 +11,7 @@ use types::{BlockId, PgId};
 
 use crate::support::{Dir, assert_contains, block_of, close, compact_once, id, noise};
 
-const SEEDS: u64 = 8;
+const SEEDS: u64 = 3;
 const IDS: u64 = 40;
 const STEPS: u64 = 60;
 

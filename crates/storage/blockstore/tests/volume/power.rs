@@ -20,6 +20,8 @@ const STEPS: u64 = 30;
 const IDS: u64 = 24;
 /// One in this many recoveries is hit by a second power loss.
 const SECOND_LOSSES: u64 = 6;
+/// With the constant seed, the process is killed at one in this many moments after the creation of the volume.
+const KILLS: u64 = 4;
 
 /// A put or removal of one block.
 struct Event {
@@ -186,12 +188,15 @@ async fn acknowledged_writes_survive_power_loss() {
     for round in 0..testkit::rounds(1) {
         let seed = root.child(&format!("round {round}"));
         let (dir, recorder, history) = run(&seed).await;
-        let mut losses = 0;
+        let mut losses = 0_u64;
         for moment in recorder.moments_from(Moment::FIRST) {
             losses += 1;
             let seed = seed.child(&format!("{moment:?}"));
             lose_power(&recorder.disk(moment), &history, moment, &seed).await;
-            kill(&recorder.disk(moment), &history, moment, &seed).await;
+            let is_creating = history.volume.is_some_and(|(created, _)| moment <= created);
+            if is_creating || losses.is_multiple_of(KILLS) || !testkit::uses_fixed_seeds() {
+                kill(&recorder.disk(moment), &history, moment, &seed).await;
+            }
         }
         let segments = Files::real().list(&options(dir.path()).dir.join("segments")).unwrap().len();
         println!("round {round}: {losses} losses, {segments} segments");

@@ -36,7 +36,7 @@ async fn large_fetch_is_paginated() {
     let daemons = Daemons::start(1);
     daemons.form().await;
     let client = daemons.client(0).await;
-    let bytes = content(1, 100 << 20);
+    let bytes = content(1, 40 << 20);
     put(&client.open_session("test").await.unwrap(), "file", &bytes).await;
 
     let mut request = request_for(&client, "file").await;

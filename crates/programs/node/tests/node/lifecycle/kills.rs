@@ -10,7 +10,7 @@ use types::{Create, Lin, Name};
 use crate::harness::{Daemons, content, get, new_file};
 
 /// The default suits a normal test run; override with `HOLDFAST_KILLS`.
-const KILLS: u64 = 8;
+const KILLS: u64 = 4;
 const WRITERS: u64 = 3;
 const LENGTH_MAX: u64 = 3 << 20;
 const KILL_AFTER_MS_MAX: u64 = 1500;

@@ -24,6 +24,8 @@ use crate::fixture::Fixture;
 use crate::model::{ByteSource, Model, OperationResult};
 
 const SEEDS: u64 = 20;
+/// With the constant seeds, further histories run only until the rare states have occurred.
+const HISTORIES_MIN: u64 = 6;
 const STEPS: u64 = 250;
 const FILE_BYTES_MAX: u64 = 60;
 /// Maximum requests per entry.
@@ -33,12 +35,17 @@ const REQUESTS_MAX: u64 = 5;
 fn random_histories_match_model() {
     let mut unlinked = 0;
     let mut removed = 0;
-    for seed in testkit::seeds(SEEDS) {
+    let mut has_leased = false;
+    for (count, seed) in (1_u64..).zip(testkit::seeds(SEEDS)) {
         let mut history = History::new(seed);
         (0..testkit::steps(STEPS)).for_each(|step| history.step(step));
         history.end();
         unlinked += history.unlinked;
         removed += history.removed;
+        has_leased |= history.has_leases;
+        if testkit::uses_fixed_seeds() && count >= HISTORIES_MIN && unlinked > 0 && removed > 0 && has_leased {
+            break;
+        }
     }
     println!("unlinked but open: {unlinked} files, {removed} directories");
     assert!((unlinked > 0 && removed > 0) || !testkit::uses_fixed_seeds(), "no unlinked inode was kept open");

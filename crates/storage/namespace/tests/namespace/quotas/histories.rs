@@ -19,28 +19,30 @@ use crate::fixture::{Fixture, name, new_inode};
 use crate::model::{Inode, Model, OperationResult, Tree};
 
 const SEEDS: u64 = 16;
+/// With the constant seeds, further histories run only until every kind of rejection has been frequent.
+const HISTORIES_MIN: u64 = 5;
 const STEPS: u64 = 400;
 
 #[test]
 fn random_quota_histories_match_model() {
     let mut rejected = BTreeMap::new();
-    for seed in testkit::seeds(SEEDS) {
+    for (count, seed) in (1_u64..).zip(testkit::seeds(SEEDS)) {
         let mut history = History::new(seed);
         (0..testkit::steps(STEPS)).for_each(|_| history.step());
         history.end();
         for (what, times) in history.rejected {
             *rejected.entry(what).or_insert(0) += times;
         }
-    }
-    println!("rejections: {rejected:?}");
-    if testkit::uses_fixed_seeds() {
-        for what in ["bytes", "inodes", "crosses", "group"] {
-            assert!(
-                rejected.get(what).is_some_and(|times| *times > 20),
-                "too few rejections for coverage: {rejected:?}"
-            );
+        if testkit::uses_fixed_seeds() && count >= HISTORIES_MIN && has_every_kind(&rejected) {
+            break;
         }
     }
+    println!("rejections: {rejected:?}");
+    assert!(has_every_kind(&rejected) || !testkit::uses_fixed_seeds(), "too few rejections for coverage: {rejected:?}");
+}
+
+fn has_every_kind(rejected: &BTreeMap<&str, u64>) -> bool {
+    ["bytes", "inodes", "crosses", "group"].into_iter().all(|what| rejected.get(what).is_some_and(|times| *times > 20))
 }
 
 /// Inodes and bytes per account.

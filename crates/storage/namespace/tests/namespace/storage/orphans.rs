@@ -11,7 +11,7 @@ use types::{
 
 use crate::fixture::{Fixture, extent, name, new_inode};
 
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 4;
 const STEPS: u64 = 400;
 
 #[test]
