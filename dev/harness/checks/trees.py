@@ -3,23 +3,31 @@
 Meanwhile an admin takes snapshots and changes quotas and exports, and a third mount visits the same directories. Every file
 whose `close` succeeded must end in the cluster, perhaps under a conflict name, or in a rescue directory.
 
+The third mount also changes, replaces and removes what a paused mount has in its log, and both versions must be kept. A mount may
+stop only after a rescue whose cause this experiment has brought about.
+
 Only child processes use the mounts, because this process would block on one that it has paused. Nobody removes or
 overwrites data that has no other copy, so a missing file is always a loss.
 """
 
 import hashlib
+import json
+import math
 import os
 import random
 import re
 import shutil
+import signal
 import subprocess
+import sys
 import threading
 import time
-from collections import Counter
+from collections import Counter, deque
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from harness.checks import conflicts
 from harness.checks.sharing import Client
 from harness.workload import log, payload
 
@@ -30,6 +38,9 @@ WRITERS = 2
 # The limit on any command.
 PATIENCE_SECONDS = 300
 CONFLICT_SUFFIX = re.compile(r"\.conflict-[^/]*")
+# The log line of a mount that stops.
+STOP = re.compile(r"the mount is read-only until it is mounted again.*?cause(.*)")
+GONE = re.compile(r"does not exist|no such file|has been removed|stale file", re.IGNORECASE)
 
 
 @dataclass(frozen=True)
@@ -124,8 +135,12 @@ def locate(trees, stored, rescues):
     return found
 
 
-def start(*command):
-    return subprocess.Popen(command, env=dict(os.environ, LC_ALL="C"), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
+def start(*command, stdin=None, stdout=subprocess.DEVNULL):
+    return subprocess.Popen(command, env=dict(os.environ, LC_ALL="C"), stdin=stdin, stdout=stdout, stderr=subprocess.PIPE, text=True)
+
+
+def start_side(*arguments):
+    return start(sys.executable, conflicts.__file__, *arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
 
 def errors_of(process):
@@ -165,6 +180,19 @@ class Admin(Actor):
     def __init__(self, cluster, directories, seed):
         super().__init__("admin", seed)
         self.cli, self.directories = cluster.query, directories
+        # When the latest restriction ended: that of the export, and the low quota of each directory.
+        self.restricted_until = {}
+        # Held while the export is read-only, and by those who need it to be writable.
+        self.export_lock = threading.Lock()
+
+    @contextmanager
+    def restricting(self, subject):
+        self.restricted_until[subject] = math.inf
+        yield
+        self.restricted_until[subject] = time.monotonic()
+
+    def has_restricted(self, subject, since):
+        return self.restricted_until.get(subject, -math.inf) >= since
 
     def work(self):
         while not self.is_due.is_set():
@@ -187,14 +215,16 @@ class Admin(Actor):
 
     def low_quota(self):
         directory = self.rng.choice(self.directories)
-        self.cli("quota", "set", directory, *self.rng.choice([("--bytes", "1MiB"), ("--inodes", "100")]))
-        time.sleep(self.rng.uniform(1, 3))
-        self.cli("quota", "delete", directory)
+        with self.restricting(directory):
+            self.cli("quota", "set", directory, *self.rng.choice([("--bytes", "1MiB"), ("--inodes", "100")]))
+            time.sleep(self.rng.uniform(1, 3))
+            self.cli("quota", "delete", directory)
 
     def read_only_export(self):
-        self.cli("export", "update", EXPORT, "--read-only")
-        time.sleep(self.rng.uniform(1, 3))
-        self.cli("export", "update", EXPORT, "--read-write")
+        with self.export_lock, self.restricting(EXPORT):
+            self.cli("export", "update", EXPORT, "--read-only")
+            time.sleep(self.rng.uniform(1, 3))
+            self.cli("export", "update", EXPORT, "--read-write")
 
 
 class Visitor(Actor):
@@ -207,6 +237,8 @@ class Visitor(Actor):
         self.client = client
         # The directory that each writer fills, relative to the export.
         self.busy = {}
+        # The directories that it has removed.
+        self.removed = []
 
     def work(self):
         while not self.is_due.wait(self.rng.uniform(3, 10)):
@@ -217,7 +249,8 @@ class Visitor(Actor):
         directory = self.client.root / place
         if rng.random() < 0.3:
             # This succeeds only if none of the writer's files has arrived, which then have no parent.
-            self.attempt("removal", "rmdir", directory)
+            if self.attempt("removal", "rmdir", directory):
+                self.removed.append(place)
         self.attempt("listing", "ls", "-lR", directory)
         # An exclusive creation of an empty file takes one of the writer's names, and cannot replace its data.
         self.attempt("taken name", "dd", "if=/dev/null", f"of={directory}/f{rng.randrange(0, 30, 3)}", "conv=excl")
@@ -226,21 +259,39 @@ class Visitor(Actor):
     def attempt(self, kind, *command):
         is_done = not errors_of(start(*command))
         self.counts[kind] += is_done
+        return is_done
+
+    def contest(self, place, names):
+        """Changes the files that a paused mount has changed too. Returns those of `names` that now conflict."""
+        rival = start_side("rival", self.client.root / place, *names)
+        output, errors = rival.communicate(timeout=PATIENCE_SECONDS)
+        if rival.returncode != 0:
+            raise SystemExit(f"the visitor cannot change {place}: {errors}")
+        return json.loads(output)
 
 
 class Writer(Actor):
     """A mount that receives trees. It causes its own faults, so that each begins around the start of a command."""
 
-    def __init__(self, client, visitor, seed):
+    def __init__(self, client, visitor, admin, seed):
         super().__init__(client.name, seed)
-        self.client, self.visitor = client, visitor
+        self.client, self.visitor, self.admin = client, visitor, admin
+        self.log = client.path.with_suffix(".log")
         self.source = client.path.with_suffix(".source")
         self.trees = []
+        # This mount's and the visitor's versions of the files that both have changed.
+        self.ours, self.theirs = [], []
         self.saw_read_only = False
+        # When the last two steps began. What a step leaves in the log can fail during the next.
+        self.starts = deque([time.monotonic()], maxlen=2)
 
     def work(self):
-        self.client.mount()
+        self.mount()
+        self.provoke(conflicts.CONFLICTS)
+        self.provoke(conflicts.RESCUES)
         for fault in self.faults():
+            if self.rng.random() < 0.25:
+                self.conflict(conflicts.CONFLICTS + self.rng.sample(conflicts.RESCUES, self.rng.randint(0, 2)))
             for _ in range(self.rng.randint(1, 3)):
                 self.step(None)
             # The admin's restrictions can end a step before its fault.
@@ -254,21 +305,70 @@ class Writer(Actor):
         while not self.is_due.is_set():
             yield self.rng.choice(FAULTS)
 
+    def provoke(self, names):
+        """Causes conflicts until each of the files has had one.
+
+        A mount may send its log before it is paused. It also gets no lease for a minute after it has kept another waiting.
+        """
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while (missing := [name for name in names if not self.counts[f"conflict: {name}"]]) and time.monotonic() < deadline:
+            self.conflict(missing)
+
+    def conflict(self, names):
+        """Changes files and pauses the mount, while the visitor changes them too. No quota applies to them."""
+        place = f"{self.name}-conflicts/{self.counts['conflict attempts']}"
+        self.counts["conflict attempts"] += 1
+        with self.checked_step():
+            with self.admin.export_lock:
+                holder = start_side("holder", self.client.root / place, str(self.client.process.pid), *names)
+                is_paused = holder.stdout.readline()
+            try:
+                if is_paused:
+                    self.record_conflicts(place, names, self.visitor.contest(place, names))
+            finally:
+                # A read-only export would turn the conflict copies into rescues.
+                with self.admin.export_lock:
+                    self.client.process.send_signal(signal.SIGCONT)
+                    self.wait(holder)
+
+    def record_conflicts(self, place, names, contested):
+        def version(side, names):
+            return Tree([place], {name: digest(conflicts.content(Path(place), name, side)) for name in names})
+
+        log(f"{self.name} is paused with conflicts in {place}: {contested}")
+        self.ours.append(version("holder", set(names) - {"removed"}))
+        self.theirs.append(version("rival", set(contested) - set(conflicts.RESCUES)))
+        self.counts.update(f"conflict: {name}" for name in contested)
+        if set(contested) & set(conflicts.RESCUES):
+            self.visitor.removed.append(place)
+
+    @contextmanager
+    def checked_step(self):
+        """On exit, mounts again if the mount has stopped. Otherwise only a read-only export explains `EROFS`."""
+        self.starts.append(time.monotonic())
+        self.saw_read_only = False
+        yield
+        if self.stop_cause() is not None:
+            self.unmount()
+            self.mount()
+            self.counts["mounted again"] += 1
+        elif self.saw_read_only and not self.admin.has_restricted(EXPORT, self.starts[0]):
+            self.report("returned EROFS, but has not stopped, and the export was writable")
+        time.sleep(self.rng.uniform(0.2, 1.5))
+
     def step(self, fault):
         """Brings in a tree, and perhaps moves it on. Returns whether the fault occurred."""
         tree, before = Tree([f"{self.name}/{len(self.trees)}"]), self.counts.copy()
         self.trees.append(tree)
         is_copied_again = self.rng.random() < 0.4
         is_fault_late = is_copied_again and self.rng.random() < 0.7
-        if self.bring_in(tree, None if is_fault_late else fault):
-            if is_copied_again:
-                self.copy_and_remove(tree, fault if is_fault_late else None)
-            elif self.rng.random() < 0.5:
-                tree.places.append(f"{tree.places[0]}-moved")
-                self.wait(start("mv", "-T", *(self.client.root / place for place in tree.places)))
-        if self.saw_read_only:
-            self.mount_again()
-        time.sleep(self.rng.uniform(0.2, 1.5))
+        with self.checked_step():
+            if self.bring_in(tree, None if is_fault_late else fault):
+                if is_copied_again:
+                    self.copy_and_remove(tree, fault if is_fault_late else None)
+                elif self.rng.random() < 0.5:
+                    tree.places.append(f"{tree.places[0]}-moved")
+                    self.wait(start("mv", "-T", *(self.client.root / place for place in tree.places)))
         return fault is not None and self.counts[fault.name] > before[fault.name]
 
     def bring_in(self, tree, fault):
@@ -322,21 +422,42 @@ class Writer(Actor):
         errors = errors_of(process)
         self.saw_read_only |= "Read-only file system" in errors
         if errors:
-            log(f"{self.name}: {len(errors.splitlines())} errors, first: {errors.splitlines()[0]}")
+            log(f"{self.name}: {len(errors.splitlines())} errors, last: {errors.splitlines()[-1]}")
         return errors
 
-    def mount_again(self):
-        """Programs cannot tell a mount that has stopped after a rescue from a read-only export, so this follows both."""
-        self.unmount()
+    def report(self, problem):
+        self.problems.append(f"{self.name} at {time.strftime('%T')}: {problem}")
+        log(self.problems[-1])
+
+    def rescues(self):
+        return set(self.client.rescue.glob("*/CHANGES.txt"))
+
+    def mount(self):
+        self.earlier_log_bytes = self.log.stat().st_size if self.log.exists() else 0
+        self.earlier_rescues, self.earlier_removals = self.rescues(), len(self.visitor.removed)
         self.client.mount()
-        self.saw_read_only = False
-        self.counts["mounted again"] += 1
+
+    def stop_cause(self):
+        """Returns why the mount has stopped, according to its log, or `None`. Programs see the same as on a read-only export."""
+        stop = STOP.search(self.log.read_bytes()[self.earlier_log_bytes :].decode(errors="replace"))
+        return stop and stop[1]
+
+    def has_occurred(self, cause):
+        """Returns whether the admin or the visitor has done what the mount gives as the cause of its stop."""
+        if GONE.search(cause):
+            return any(re.match(f"{self.name}[/-]", place) for place in self.visitor.removed[self.earlier_removals :])
+        subjects = {"quota": f"/{EXPORT}/{self.name}", "read-only": EXPORT}
+        return any(word in cause.lower() and self.admin.has_restricted(subject, self.starts[0]) for word, subject in subjects.items())
 
     def unmount(self):
         self.client.unmount()
-        status = self.client.process.returncode
-        if status < 0 or (status > 0 and not any(path.is_file() for path in self.client.rescue.rglob("*"))):
-            self.problems.append(f"{self.name} exited with {status} at {time.strftime('%T')}, and not because of a rescue")
+        status, cause, has_rescued = self.client.process.returncode, self.stop_cause(), self.rescues() != self.earlier_rescues
+        if status < 0 or (status > 0 and not has_rescued):
+            self.report(f"exited with {status}, and not because of a rescue")
+        if cause is not None:
+            log(f"{self.name} has stopped: cause{cause}")
+            if not (has_rescued and self.has_occurred(cause)):
+                self.report(f"stopped without a rescue, or for a cause that has not occurred: cause{cause}")
 
 
 def check_trees(cluster, seed, minutes):
@@ -347,10 +468,11 @@ def check_trees(cluster, seed, minutes):
     cluster.cli("user", "create", "writer", "--role", "client", "--export", EXPORT, "--output", user)
     visitor_host, *writer_hosts = cluster.client_hosts
     visitor = Visitor(Client(cluster, visitor_host, EXPORT), seed)
-    writers = [Writer(Client(cluster, host, "", ["--config", user / "config.toml"]), visitor, seed) for host in writer_hosts]
-    admin = Admin(cluster, [f"/{EXPORT}/{writer.name}" for writer in writers], seed)
+    clients = [Client(cluster, host, "", ["--config", user / "config.toml"]) for host in writer_hosts]
+    admin = Admin(cluster, [f"/{EXPORT}/{client.name}" for client in clients], seed)
+    writers = [Writer(client, visitor, admin, seed) for client in clients]
     for directory in admin.directories:
-        cluster.cli("fs", "mkdir", directory)
+        cluster.cli("fs", "mkdir", directory, f"{directory}-conflicts")
     actors = [*writers, visitor, admin]
     visitor.client.mount()
     for actor in actors:
@@ -363,15 +485,27 @@ def check_trees(cluster, seed, minutes):
     visitor.client.unmount()
     counts = sum((actor.counts for actor in actors), Counter())
     log(", ".join(f"{kind}: {count}" for kind, count in sorted(counts.items())))
-    required = [*(fault.name for fault in FAULTS), *Admin.KINDS, *Visitor.KINDS]
+    required = [*(fault.name for fault in FAULTS), *Admin.KINDS, *Visitor.KINDS, "mounted again"]
+    required += [f"conflict: {name}" for name in conflicts.CONFLICTS + conflicts.RESCUES]
     problems = [problem for actor in actors for problem in actor.problems]
     problems += [f"never occurred: {kind}" for kind in required if not counts[kind]]
-    return problems + check_closed_files(cluster, writers, counts["refused"])
-
-
-def check_closed_files(cluster, writers, refused):
     copy = cluster.directory / "stored"
     cluster.cli("fs", "get", "-r", f"/{EXPORT}", copy)
+    return problems + check_closed_files(copy, writers, counts["refused"]) + check_conflicts(copy, writers)
+
+
+def check_conflicts(copy, writers):
+    """The visitor's version must have the name, and the writer's must be anywhere."""
+    ours = locate([tree for writer in writers for tree in writer.ours], copy, [writer.client.rescue for writer in writers])
+    theirs = locate([tree for writer in writers for tree in writer.theirs], copy, [])
+    log("files of paused mounts: " + ", ".join(f"{where}: {len(paths)}" for where, paths in ours.items()))
+    wrong = {"a paused mount's version is lost": ours["lost"], "the visitor's version is lost": theirs["lost"]}
+    wrong["the visitor's version has lost its name"] = theirs["conflict copies"]
+    problems = [f"{problem}: {paths[:10]}" for problem, paths in wrong.items() if paths]
+    return problems + [f"never occurred: {where}" for where in ("conflict copies", "rescued") if not ours[where]]
+
+
+def check_closed_files(copy, writers, refused):
     found = locate([tree for writer in writers for tree in writer.trees], copy, [writer.client.rescue for writer in writers])
     closed = sum(map(len, found.values()))
     log(f"files: closed: {closed}, " + "".join(f"{where}: {len(paths)}, " for where, paths in found.items()) + f"refused: {refused}")
