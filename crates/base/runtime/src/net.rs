@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::Duration;
 
+use rustix::net::sockopt;
 use thiserror::Error;
 use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixDatagram, UnixListener, UnixStream};
 
@@ -53,6 +55,15 @@ pub async fn connect(address: &str) -> Result<TcpStream, NetError> {
     let stream = connected.map_err(|source| error(address, NetOperation::Connect, source))?;
     stream.set_nodelay(true).map_err(|source| error(address, NetOperation::Connect, source))?;
     Ok(stream)
+}
+
+/// Makes a connection fail once the peer's kernel has acknowledged nothing for `limit`, whether or not data is in flight. A peer
+/// that has restarted is noticed within a third of that. `limit` must be at least three seconds.
+pub fn limit_silence(stream: &TcpStream, limit: Duration) -> io::Result<()> {
+    sockopt::set_tcp_keepidle(stream, limit / 3)?;
+    sockopt::set_tcp_keepintvl(stream, limit / 3)?;
+    sockopt::set_socket_keepalive(stream, true)?;
+    Ok(sockopt::set_tcp_user_timeout(stream, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX))?)
 }
 
 /// Returns a UDP socket that sends to `host:port`.
@@ -207,6 +218,16 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+
+    #[tokio::test]
+    async fn limit_on_silence_covers_idle_and_busy_connections() {
+        let listener = listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let stream = connect(&listener.local_addr().unwrap().to_string()).await.unwrap();
+        limit_silence(&stream, Duration::from_secs(30)).unwrap();
+        assert!(sockopt::socket_keepalive(&stream).unwrap());
+        assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), Duration::from_secs(10));
+        assert_eq!(sockopt::tcp_user_timeout(&stream).unwrap(), 30_000);
+    }
 
     #[tokio::test]
     async fn tcp_round_trip() {

@@ -33,8 +33,10 @@ const LONG_REQUEST: usize = 256 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A peer that does not accept data connections delays one call in this time.
 const RECONNECT_DELAY: Duration = Duration::from_secs(10);
-/// Idle connections are not pinged, so an older one may lead to a peer that has lost power.
+/// An older idle connection may lead to a peer that has lost power, which takes a while to notice.
 const IDLE_MAX: Duration = Duration::from_secs(10);
+/// As long as the pings of the gRPC channel take to find a dead peer. A caller's timeout may allow minutes for a slow link.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 type Stream = Box<TlsStream<BufferedStream>>;
 
@@ -108,6 +110,7 @@ impl Pool {
         let handshake = async {
             let name = ServerName::try_from(self.tls.server_name.clone()).map_err(io::Error::other)?;
             let socket = net::connect(&self.address).await.map_err(|error| error.source)?;
+            net::limit_silence(&socket, SILENCE_MAX)?;
             connector.connect(name, net::buffered(socket)).await
         };
         let stream = self.clock.timeout(CONNECT_TIMEOUT, handshake).await.map_err(io::Error::other).flatten();
