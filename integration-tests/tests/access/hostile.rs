@@ -247,6 +247,19 @@ impl Attack {
         assert_eq!(self.reads(unlinked, None).await, ["no_inode"; 5]);
     }
 
+    /// A share of a directory's quota would delay those who may write there.
+    async fn reserve_room(&self) {
+        let opened = self.to.namespace().open_session(v1::OpenSessionRequest::default()).await.unwrap();
+        let session = opened.into_inner().session;
+        for (path, is_reserved) in [("/home", true), ("/home/private", false)] {
+            let allowance = Some(v1::AllowanceRequest { session, generation: 1, reserve: true, ..Default::default() });
+            let request = v1::HeadroomRequest { lin: self.lin(path).await.0, uid: 1000, gid: 1000, allowance };
+            let grant = self.to.leases().headroom(request).await.unwrap().into_inner().grant.unwrap();
+            assert_eq!((grant.open, grant.reserved), (true, is_reserved), "{path}");
+        }
+        self.to.namespace().close_session(v1::CloseSessionRequest { session }).await.unwrap();
+    }
+
     async fn steal_sessions_and_blocks(&mut self) {
         let victim = self.admin.open_session("victim").await.unwrap();
         let mut to = self.to.namespace();
@@ -403,6 +416,7 @@ async fn client_reaches_nothing_outside_its_export() {
     let mut attack = Box::pin(Attack::prepare(&tasks)).await;
     Box::pin(attack.read_outside()).await;
     Box::pin(attack.change_outside()).await;
+    Box::pin(attack.reserve_room()).await;
     Box::pin(attack.steal_sessions_and_blocks()).await;
     Box::pin(attack.forge_blocks_as_admin()).await;
     Box::pin(attack.lose_access()).await;

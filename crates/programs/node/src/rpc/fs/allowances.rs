@@ -56,6 +56,10 @@ pub async fn grant(
 fn may_reserve(view: &View, admission: &Admission, lin: Lin, owner: FileOwner) -> Result<bool, ClusterError> {
     admission.authorize(view, lin, Need::Attributes)?;
     let Some(terms) = admission.terms() else { return Ok(true) };
+    // The quotas of directories apply too. A client that chooses its credentials could claim to be the owner anyway.
+    if terms.run_as.is_some() && admission.authorize(view, lin, Need::Write).is_err() {
+        return Ok(false);
+    }
     let is_foreign = |account| !may_act_as(&terms, account) && view.quota(account).is_ok();
     if !is_foreign(Account::User(owner.uid)) && !is_foreign(Account::Group(owner.gid)) {
         return Ok(true);
