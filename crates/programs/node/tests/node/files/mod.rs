@@ -6,6 +6,7 @@ mod kinds;
 mod leases;
 mod overwriting;
 mod quotas;
+mod replay;
 mod rescue;
 mod sessions;
 mod snapshots;
