@@ -188,24 +188,23 @@ fn client_that_lost_its_lock_cannot_write() {
 #[test]
 fn expired_session_costs_only_its_locks() {
     let Some(mut fixture) = Fixture::configured(1, "[sessions]\nlease_seconds = 3", &[]) else { return };
-    // Nothing may recall the lease of the root, because paths must resolve while the node is stopped.
+    // Nothing may recall the lease of the root, because its release would wait for the log.
     fixture.shell("holdfast fs mkdir /d /locks");
     fixture.mount("a", &[]);
     fixture.mount("b", &[]);
-    let node = fixture.cluster.node(1).pid().unwrap();
-    fixture.python(&format!(
+    fixture.python(
         "
         data = random.randbytes(6000)
         locked, waiting = os.open('a/locks/f', os.O_RDWR | os.O_CREAT), os.open('b/locks/f', os.O_RDWR)
         fcntl.flock(locked, fcntl.LOCK_EX)
         os.mkdir('a/d/own')
         write('a/d/own/part', data)
-        refresh_allowances('a/d/own/part')
+        fsync('a/d/own')
         def rest():
             os.mkdir('a/d/own/new')
             for name in 'xyz':
                 write('a/d/own/new/' + name, data)
-        leave_unsent({node}, 'a', lambda: os.rename('a/d/own/part', 'a/d/own/whole'), rest)
+        leave_unsent('a', lambda: os.rename('a/d/own/part', 'a/d/own/whole'), rest)
         try:
             fcntl.flock(waiting, fcntl.LOCK_EX)
         finally:
@@ -217,8 +216,8 @@ fn expired_session_costs_only_its_locks() {
         assert sorted(os.listdir('b/d/own')) == ['later', 'new', 'whole']
         assert all(read('b/d/own/' + name) == data for name in ['later', 'whole', 'new/x', 'new/y', 'new/z'])
         assert not os.path.exists('a.rescue')
-        "
-    ));
+        ",
+    );
 }
 
 #[test]
@@ -327,7 +326,6 @@ fn blocked_calls_can_be_interrupted() {
 fn file_that_lost_its_data_replaces_no_other() {
     let Some(mut fixture) = Fixture::new(1, &["a", "b"]) else { return };
     fixture.shell("head -c 10470000 /dev/urandom > filler");
-    let node = fixture.cluster.node(1).pid().unwrap();
     // The small write is rescued from the change log, which stops its mount. The large one fails at `close`.
     let script = "
         for mount, size in ('a', 30_000), ('b', 2_000_000):
@@ -341,7 +339,7 @@ fn file_that_lost_its_data_replaces_no_other() {
             fsync(top)
             os.write(file, bytes(size))
             if mount == 'a':
-                leave_unsent(node, mount, lambda: os.close(file), lambda: None)
+                leave_unsent(mount, lambda: os.close(file), lambda: None)
             else:
                 signal_mount(mount, signal.SIGSTOP)
             try:
@@ -357,7 +355,7 @@ fn file_that_lost_its_data_replaces_no_other() {
             assert read(f'{top}/final/file').strip() == b'good'
         assert read(rescued('a', '30000/stage/file')) == bytes(30_000)
         ";
-    fixture.python(&format!("\n        node = {node}{script}"));
+    fixture.python(script);
     fixture.shell("umount a b");
     assert!(fixture.mounts.iter_mut().all(|(_, mount)| !mount.wait().unwrap().success()));
     fixture.shell("holdfast status > status || true; grep /30000/stage/file status");

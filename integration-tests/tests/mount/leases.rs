@@ -123,8 +123,7 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
     fixture.shell("holdfast fs mkdir /d /e");
     fixture.mount("a", &[]);
     fixture.mount("b", &[]);
-    let node = fixture.cluster.node(1).pid().unwrap();
-    fixture.python(&format!(
+    fixture.python(
         "
         data = random.randbytes(6000)
         os.mkdir('a/d/own')
@@ -138,7 +137,8 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         other = os.open(c + 'original', os.O_RDWR)
         still_open, patched = os.open(a + 'open', os.O_RDWR), os.open(a + 'patched', os.O_RDWR)
         buffered = os.open(a + 'buffered', os.O_RDWR)
-        refresh_allowances(a + 'target', c + 'original', c + 'gone/ann')
+        fsync(a)
+        fsync(c)
         def first():
             os.mkdir(a + 'first')
             os.utime(c + 'original')
@@ -161,7 +161,7 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         def interfere():
             for name in ['open', 'patched', 'buffered', 'changed', 'target', 'both']:
                 write('b/d/own/' + name, b'theirs')
-        leave_unsent({node}, 'ac', first, rest)
+        leave_unsent('ac', first, rest)
         try:
             in_parallel(interfere, lambda: (os.unlink('b/e/own/gone/ann'), os.rmdir('b/e/own/gone')))
             fsync('b')
@@ -199,8 +199,8 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         assert read(rescued('c', 'e/own/gone/copy')) == b'old'
         private = rescued('c', 'e/own/gone/ann')
         assert (read(private), os.stat(private).st_uid, os.stat(private).st_mode & 0o77) == (b'private', 1000, 0)
-        "
-    ));
+        ",
+    );
     for (index, name, succeeds) in [(0, "c", false), (1, "a", true)] {
         unmount(fixture.cluster.path(name), UnmountFlags::empty()).unwrap();
         assert_eq!(fixture.mounts[index].1.wait().unwrap().success(), succeeds, "{name}");
@@ -317,14 +317,13 @@ fn holder_whose_blocks_are_slow_to_store_is_revoked_and_loses_nothing() {
     // A replay that cannot finish still writes what it has rescued.
     fixture.shell("holdfast fs mkdir /e");
     fixture.mount("c", &["--timeout", "5s"]);
-    let node = fixture.cluster.node(1).pid().unwrap();
     fixture.python(&format!(
         "
         os.mkdir('c/e/own')
         os.mkdir('c/e/own/gone')
         write('c/e/own/file', b'old')
         write('c/e/own/gone/file', b'old')
-        refresh_allowances('c/e/own/file', 'c/e/own/gone/file')
+        fsync('c/e/own')
         def rest():
             write('c/e/own/gone/lost', b'lost')
             # These keep the write out of the replay's first request.
@@ -333,7 +332,7 @@ fn holder_whose_blocks_are_slow_to_store_is_revoked_and_loses_nothing() {
             write('c/e/own/stuck', random.randbytes(20_000))
         os.kill({replica}, signal.SIGSTOP)
         try:
-            leave_unsent({node}, 'c', lambda: os.mkdir('c/e/own/first'), rest)
+            leave_unsent('c', lambda: os.mkdir('c/e/own/first'), rest)
             shell('holdfast --socket n1/admin.sock fs rm -r /e/own/gone')
             signal_mount('c', signal.SIGCONT)
             assert read(rescued('c', 'e/own/gone/lost')) == b'lost'

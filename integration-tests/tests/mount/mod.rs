@@ -48,24 +48,18 @@ def shell(script):
     return subprocess.run(['bash', '-euo', 'pipefail', '-c', script], check=True, stdout=subprocess.PIPE).stdout
 def signal_mount(name, number):
     os.kill(int(os.environ['PID_' + name]), number)
-def refresh_allowances(*paths):
-    # A mount asks the node about room once a second. This starts such a second, in which the node can be stopped.
-    time.sleep(1)
-    for path in paths:
-        write(path, read(path))
-    for path in paths:
-        fsync(path)
-def leave_unsent(node, mounts, first, rest):
-    # With the node stopped, the first changes occupy each log's only request, and the rest stay behind them.
-    os.kill(node, signal.SIGSTOP)
-    try:
-        first()
-        time.sleep(0.1)
-        rest()
-        for name in mounts:
-            signal_mount(name, signal.SIGSTOP)
-    finally:
-        os.kill(node, signal.SIGCONT)
+def leave_unsent(mounts, first, rest):
+    # The first changes occupy each log's only request, which waits at a FIFO, and the rest stay behind them.
+    for name in mounts:
+        os.mkfifo(name + '.gate')
+    first()
+    gates = [os.open(name + '.gate', os.O_WRONLY) for name in mounts]
+    rest()
+    for name, gate in zip(mounts, gates):
+        signal_mount(name, signal.SIGSTOP)
+        eventually(lambda: b'(stopped)' in read('/proc/' + os.environ['PID_' + name] + '/status'))
+        os.unlink(name + '.gate')
+        os.close(gate)
 def rescued(mount, path):
     eventually(lambda: any(os.path.exists(f'{top}/files/{path}') and os.path.exists(f'{top}/CHANGES.txt') for top in glob.glob(f'{mount}.rescue/*')))
     return glob.glob(f'{mount}.rescue/*/files/{path}')[0]
@@ -135,6 +129,7 @@ impl Fixture {
         fs::create_dir_all(self.cluster.path(name)).unwrap();
         let mut command = self.cluster.cli_without_cluster().command("mount");
         command.arg("--rescue-dir").arg(self.cluster.path(&format!("{name}.rescue")));
+        command.env("HOLDFAST_TEST_LOG_GATE", self.cluster.path(&format!("{name}.gate")));
         command.args(options).arg(self.cluster.path(name));
         let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
         let mut line = String::new();

@@ -9,6 +9,8 @@
 //! If a change is rejected or the leases are revoked, the rest of the log is [replayed](replay). What the cluster will not
 //! apply is rescued, and the mount stops; see [`crate::fail_stop`].
 
+#[cfg(debug_assertions)]
+mod gate;
 pub mod queue;
 mod replay;
 mod sender;

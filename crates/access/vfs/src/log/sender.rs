@@ -119,6 +119,8 @@ impl Sender {
 
     /// Sends one request, which commits a prefix of the batch.
     async fn send(&mut self) -> Result<(), ClientError> {
+        #[cfg(debug_assertions)]
+        super::gate::pass().await;
         let staged = self.stage().await;
         let changes: Vec<_> = self.batch.iter().map_while(|next| Some((next.record.time, next.change()?))).collect();
         // The records before a write that cannot be staged go first. They may create its file or directory.
