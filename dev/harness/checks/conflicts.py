@@ -79,6 +79,9 @@ def has_arrived(path):
 def rival(directory, *names):
     """Prints the names for which it has caused a conflict."""
     contested = [name for name in names if not has_arrived(directory / name)]
+    # Only an unsent record shows that the holder had a lease. Without one, a buffered write may overwrite ours.
+    if set(contested) <= set(OPEN):
+        contested = []
     for name in contested:
         path, data = directory / name, content(directory, name, "rival")
         if name == "deleted":

@@ -311,8 +311,8 @@ class Writer(Actor):
         A mount may send its log before it is paused. It also gets no lease for a minute after it has kept another waiting.
         """
         deadline = time.monotonic() + PATIENCE_SECONDS
-        while (missing := [name for name in names if not self.counts[f"conflict: {name}"]]) and time.monotonic() < deadline:
-            self.conflict(missing)
+        while not all(self.counts[f"conflict: {name}"] for name in names) and time.monotonic() < deadline:
+            self.conflict(names)
 
     def conflict(self, names):
         """Changes files and pauses the mount, while the visitor changes them too. No quota applies to them."""
