@@ -115,7 +115,7 @@ impl Session {
             plain: blocks.iter().map(|block: &EncodedBlock| u64::from(block.length)).sum(),
             sent: blocks.iter().map(|block| block.stored.len() as u64).sum(),
         };
-        // Before the retry timeout starts.
+        // Wait for the upload window first, so that the wait does not count against the retry timeout.
         let mut upload = self.client().router().uploads.admit(size).await;
         let mut batch = PutBatch { session: self, blocks, to: None };
         let mut refusals = 0;

@@ -373,8 +373,8 @@ impl Router {
         })
     }
 
-    /// Completes when an attempt has timed out, and returns after how long. On a slow link, any request may be queued behind
-    /// the uploads in flight, so it gets their time too.
+    /// Waits until an attempt has timed out, and returns the time waited. On a slow link, any request may be queued
+    /// behind the uploads in flight, so their expected duration is added to `limit`.
     async fn time_out(&self, limit: Duration) -> Duration {
         self.clock.sleep(limit).await;
         let grace = self.uploads.grace();

@@ -28,7 +28,7 @@ const SMALL_BYTES_MAX: u64 = 256 << 10;
 const IN_FLIGHT_MIN: u64 = 2 << 20;
 /// The slowest link that timeouts allow for, in bytes per second.
 const RATE_MIN: u64 = 32 << 10;
-/// With the timeout of a transfer, this is as long as a node serves one request.
+/// The longest extension of a timeout. Added to the timeout of a transfer, it equals a node's limit for one request.
 const GRACE_MAX: Duration = Duration::from_secs(240);
 
 /// A completed upload. Bytes are counted before compression.
@@ -67,7 +67,7 @@ struct State {
     window: Window,
     /// The sent bytes of the uploads in flight.
     in_flight: u64,
-    /// How many of those have had a failed attempt.
+    /// The number of uploads in flight that have had a failed attempt.
     failing: usize,
     /// The plain bytes of all completed uploads.
     delivered: u64,
@@ -75,7 +75,8 @@ struct State {
 }
 
 impl State {
-    /// During an outage nothing waits, or each upload would use up its retry timeout only after the one before it.
+    /// Returns whether another upload may start. All may during an outage, so that their retry timeouts run
+    /// concurrently.
     fn has_room(&self) -> bool {
         self.in_flight < self.window.0.max(IN_FLIGHT_MIN) || self.failing > 0
     }

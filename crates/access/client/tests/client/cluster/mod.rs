@@ -10,6 +10,7 @@ use std::time::Duration;
 use client::{Client, Options, Piece, Session, SmallFile};
 use parking_lot::{Mutex, MutexGuard};
 use runtime::{Clock, OnError, Tasks};
+pub use testkit::noise as content;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use types::{Create, FileKind, Lin, Name, NewInode};
@@ -94,13 +95,6 @@ pub fn small(name: &str, bytes: Vec<u8>) -> SmallFile {
     let inode = NewInode { size: bytes.len() as u64, ..NewInode::new(FileKind::File, 0o644) };
     let pieces = vec![Piece { offset: 0, bytes: bytes.into() }];
     SmallFile { parent: Lin::ROOT, name: Name::new(name.to_owned()).unwrap(), inode, pieces, replace: false }
-}
-
-/// Returns deterministic pseudorandom bytes.
-pub fn content(seed: u64, length: usize) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    runtime::Seed::fixed(seed).fill(&mut bytes);
-    bytes
 }
 
 /// Reads a whole file, with holes as zeros.
