@@ -115,7 +115,7 @@ pub fn encode(value: &impl Pack) -> Bytes {
 /// Reads XDR (RFC 4506). `nfs3_types` allocates whatever length the input claims, so it decodes only types without one.
 pub struct Decoder {
     rest: Bytes,
-    /// Of the whole input, in bytes.
+    /// The length of the whole input, in bytes.
     length: usize,
 }
 

@@ -140,8 +140,8 @@ impl Client {
 
     /// Makes sure that the locks are still held, if the cluster has not confirmed them for a while.
     pub async fn confirm_locks(&self) -> Result<()> {
-        let is_in_doubt = self.files.lock().may_have_locks() && self.was_renewed_before(LOCK_LEASE / 2);
-        if is_in_doubt { self.lock().await?.renew().await } else { Ok(()) }
+        let may_have_expired = self.files.lock().may_have_locks() && self.was_renewed_before(LOCK_LEASE / 2);
+        if may_have_expired { self.lock().await?.renew().await } else { Ok(()) }
     }
 
     /// Marks the client as lost if it has had state on another node since it was last here.
