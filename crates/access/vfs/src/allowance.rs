@@ -19,7 +19,8 @@ use crate::Vfs;
 
 /// After this long, the client asks about a place again. That is how it learns of a recall, and of the pool's free space.
 pub const PLACE_TTL: Duration = Duration::from_secs(1);
-/// The same for changes that take no room. Exclusive leases bring a flush request when their terms change.
+/// Like [`PLACE_TTL`], for changes that take no room. It is longer because a holder of exclusive leases gets a flush
+/// request when its terms change.
 const OPEN_TTL: Duration = Duration::from_secs(10);
 /// How long the client does not ask again after it was refused an allowance.
 const REFUSAL_TTL: Duration = Duration::from_secs(1);
@@ -116,9 +117,9 @@ struct State {
     ledger: Ledger,
     /// The length of the log when the generation began.
     first_record: u64,
-    /// By the inode whose quotas and pool apply, and the owner.
+    /// The cluster's answers, keyed by the inode whose quotas and pool apply and by the owner.
     places: HashMap<(Lin, FileOwner), Cover>,
-    /// Incremented to void the responses to requests in flight.
+    /// Incremented to invalidate the responses to requests in flight.
     version: u64,
     /// Whether changes may have been accepted that are not known to be committed.
     is_in_use: bool,
@@ -217,7 +218,7 @@ pub struct Allowance {
     state: Mutex<State>,
     /// Held from the end of one generation to the start of the next.
     renewal: tokio::sync::Mutex<()>,
-    /// Write-back needs the client's `Arc`, which not every change has.
+    /// The client. Write-back needs its `Arc`, and some callers have only a reference.
     vfs: OnceLock<Weak<Vfs>>,
 }
 
@@ -346,7 +347,8 @@ impl Vfs {
         self.end_generation().await.is_some() && self.ask(place, true).await == Some(true)
     }
 
-    /// Asks the cluster about the current generation, which `is_new` or else open. Returns `None` if that is of no use.
+    /// Asks the cluster about the current generation, which must be open unless `is_new`. Returns `None` if there is no
+    /// usable answer.
     async fn ask(&self, place: Option<Place>, is_new: bool) -> Option<bool> {
         let origin = place.map(|place| self.origin_of(place));
         let (generation, version) = {

@@ -75,7 +75,7 @@ pub struct Vfs {
     local: Mutex<Local>,
     signals: Signals,
     allowance: Allowance,
-    /// An upper bound of half the number of locks in the session; see `file::lock`.
+    /// An upper bound of the session's locks, in pairs; see `file::lock`.
     lock_weight: AtomicU64,
     attributes: AttributeCache,
     details: DetailsCache,

@@ -87,7 +87,7 @@ impl Sessions {
     }
 
     pub async fn close(&self) -> Result<()> {
-        // Not earlier, because the final flush may need a new session.
+        // The session stays replaceable until now, because the final flush may need a new one.
         self.is_replaceable.store(false, Ordering::SeqCst);
         Ok(self.current().close().await?)
     }

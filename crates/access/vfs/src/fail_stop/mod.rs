@@ -277,7 +277,9 @@ impl Vfs {
         let path = stop.directory.join(&name);
         let entries = Arc::new(entries);
         loop {
-            let (base, name, entries) = (stop.directory.clone(), name.clone(), Arc::clone(&entries));
+            let base = stop.directory.clone();
+            let name = name.clone();
+            let entries = Arc::clone(&entries);
             let Err(error) = blocking(move || rescue::save(&base, &name, owner, &entries)).await else { break };
             tracing::error!(path = %path.display(), %error, "cannot rescue changes, which exist only in memory; retrying");
             self.stop(&Cause::new("the rescue directory cannot be written"));

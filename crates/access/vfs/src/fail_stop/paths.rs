@@ -1,4 +1,4 @@
-//! The paths of changes that the cluster has not applied. Records name inodes, some of which it has never heard of.
+//! The paths of changes that the cluster has not applied. Some of their inodes exist only in the client.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -66,7 +66,7 @@ impl Names {
         match change {
             Change::Create(create) => self.owners.extend([(lin, create.inode.uid)]),
             Change::SetAttributes { changes, .. } => self.owners.extend(changes.uid.map(|uid| (lin, uid))),
-            // Another name may remain.
+            // Keep the known name, because it may be another link than the removed one.
             Change::Remove { .. } if self.links.contains_key(&lin) => return,
             _ => {}
         }
@@ -105,7 +105,7 @@ fn entry_of(record: &Record) -> Option<(Lin, &Name)> {
     }
 }
 
-/// Asks the cluster for the rest of paths, for as long as it answers.
+/// Completes partial paths by asking the cluster, for as long as it answers.
 pub struct Resolver<'a> {
     vfs: &'a Vfs,
     /// The directory and name of each inode that has been looked up, unless the cluster would not tell.

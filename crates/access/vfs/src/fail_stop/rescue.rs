@@ -95,7 +95,7 @@ impl Writer {
             Body::Change(Change::Create(create)) => match (create.inode.kind, &create.inode.content) {
                 (FileKind::File, Content::Inline(bytes)) => (true, vec![Piece { offset: 0, bytes: bytes.clone() }]),
                 (FileKind::File, _) => (true, Vec::new()),
-                // The list has it even if a file is in the way.
+                // If a file is in the way, the directory appears only in the list of changes.
                 (FileKind::Directory, _) => {
                     let place = Path::new(FILES).join(&entry.path);
                     return Ok(self.directory(&place).is_ok().then_some(place));

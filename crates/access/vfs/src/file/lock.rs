@@ -35,7 +35,8 @@ pub struct LockOwner {
 }
 
 impl LockOwner {
-    /// Returns an upper bound of half the number of its locks. Each change adds at most two, and a file has at most 4,096.
+    /// Returns an upper bound of the owner's locks, in pairs. Each change adds at most two locks, and a file has at
+    /// most 4,096.
     fn weight(self) -> u64 {
         self.count.min(2048).into()
     }

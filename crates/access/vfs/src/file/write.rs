@@ -63,7 +63,7 @@ pub struct WriteState {
     pub(super) attributes: Option<AttributeChanges>,
     /// The directory in which this client created the file, until the first write-back.
     pub(super) created_in: Option<Lin>,
-    /// When it did so, unless it has moved the file since.
+    /// When this client created the file, unless it has moved the file since.
     pub(super) created_at: Option<Instant>,
     /// The number of failed write-backs, and the latest error.
     pub(super) failures: u64,
@@ -250,8 +250,9 @@ impl Vfs {
         Box::pin(self.write_through(handle, piece, !matches!(mode, WriteMode::At(_)), usage.bytes)).await
     }
 
-    /// Returns the inode at which to ask for the room of a write. The new files of a directory that other clients use share its
-    /// answer, which saves a request for each. Those clients may move a file, so that lasts no longer than any other answer.
+    /// Returns the inode at which to ask for the room of a write. A new file in a directory that other clients use
+    /// takes the answer for that directory, which saves a request. Those clients may move the file, so this applies
+    /// only for `PLACE_TTL` after its creation.
     fn place_of(&self, file: &OpenFile, state: &WriteState) -> Lin {
         let is_new = state.created_at.is_some_and(|created| self.clock.now() < created + PLACE_TTL);
         state.created_in.filter(|directory| is_new && self.local.lock().is_refused(*directory)).unwrap_or(file.lin)

@@ -352,7 +352,7 @@ impl Vfs {
         let mut records = records_of(batch.update.clone(), batch.writer.clone());
         records.extend(self.take_uncommitted(file.lin, state, error));
         self.discard_cached_data();
-        // A stateless server has its clients write the data again. Nobody misses the data of a file that they have deleted.
+        // A stateless server has its clients write the data again. The data of a deleted file is not needed.
         let is_deleted = error.0 == Errno::STALE && (file.unlinked_here.load(Ordering::SeqCst) || !self.can_rescue());
         if file.is_stateless() || is_deleted {
             return;

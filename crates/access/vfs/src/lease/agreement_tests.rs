@@ -116,7 +116,8 @@ impl History {
         tree.grant(top, LeaseMode::Exclusive, stamps.advance()).listed = Listed::Everything;
         assert!(tree.learn_attributes(&cluster.store.view().unwrap().attributes(top).unwrap(), stamps.stamp()));
         let skew = if seed.below(2) == 0 { 0 } else { 10_000 };
-        let (acls, ledger) = (HashMap::new(), Ledger::default());
+        let acls = HashMap::new();
+        let ledger = Ledger::default();
         Self { seed, cluster, session, limited, top, filler, tree, acls, next_lin, generation: 1, ledger, skew }
     }
 

@@ -34,13 +34,14 @@ use crate::{CACHE_TTL, Node, Vfs, View};
 /// How long the front end may cache a name in a leased directory. A recall waits for that, because invalidating the kernel's
 /// entries needs locks that a blocked system call may hold.
 const NAME_TTL: Duration = Duration::from_millis(250);
-/// The same in a directory that another client has changed recently, and will probably change again.
+/// Like [`NAME_TTL`], in a directory that another client has changed recently and will probably change again.
 const CONTENDED_NAME_TTL: Duration = Duration::from_millis(10);
 /// How long a directory counts as contended after a recall for a change.
 const CONTENTION_TTL: Duration = Duration::from_secs(60);
 /// How long a directory is not requested again after a refusal or recall.
 const REFUSAL_TTL: Duration = Duration::from_secs(5);
-/// The same after the recall of a directory that was not contended. It outlasts the cluster's cooldown for shared leases.
+/// Like [`REFUSAL_TTL`], after the recall of a directory that was not contended. It outlasts the cluster's cooldown for
+/// shared leases.
 const FIRST_RECALL_TTL: Duration = Duration::from_secs(1);
 /// After this long, an operation proceeds without the lease that it has requested.
 const GRANT_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -330,7 +331,7 @@ impl Vfs {
         self.wait_for_room().await.ok()?;
         self.current_attributes(Node::head(lin)).await.ok()?;
         if self.credentials().is_some() {
-            // Caches it for the permission check.
+            // Cache the ACL for the permission check.
             self.access_acl(Node::head(lin)).await.ok()?;
         }
         self.leases()?.tree.owned(lin).cloned()

@@ -118,7 +118,8 @@ impl Replay {
 
     /// Deals with all records, and allows leases again. `has_expired` says that the session is known to have ended.
     pub async fn run(&mut self, has_expired: bool) {
-        let (vfs, unapplied) = (Arc::clone(&self.vfs), Arc::clone(&self.unapplied));
+        let vfs = Arc::clone(&self.vfs);
+        let unapplied = Arc::clone(&self.unapplied);
         let mut replay = Box::pin(self.replay(has_expired));
         // An outage can hold up a request for any time, and rescued data must not stay in memory meanwhile.
         while vfs.clock.timeout(RESCUE_INTERVAL, &mut replay).await.is_err() {

@@ -50,7 +50,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Send(Precondition),
-    /// Leave it out. Nobody can miss it.
+    /// Leave it out without a report, because no data is lost.
     Omit,
     /// Leave it out, and report a conflict.
     Skip,
