@@ -98,7 +98,7 @@ impl Record for ErasureCheck {
 /// only while there are blocks that need one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParityBackup {
-    /// What lacks a backup, if anything does.
+    /// Describes the data that lacks a backup; `None` if there is none.
     pub problem: Option<String>,
 }
 

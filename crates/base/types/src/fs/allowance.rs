@@ -39,9 +39,9 @@ pub struct ExportTerms {
 pub struct Place {
     /// A file, or the directory of new inodes.
     pub lin: Lin,
-    /// Whom they are charged to.
+    /// The owner who is charged for the data and inodes.
     pub owner: FileOwner,
-    /// The least that is of use.
+    /// The minimum room that the session needs.
     pub wanted: Headroom,
 }
 
