@@ -178,7 +178,7 @@ alert_codes! {
         "Schedules, time stamps and certificate checks may be wrong.",
         "Synchronize the clocks of all nodes with NTP.";
     TaskFailing = "task_failing", Warning,
-        "The work of these tasks is not done.",
+        "These tasks make no progress.",
         "Run `holdfast node tasks SUBJECT`, and remove the causes of the errors.";
     SecretsMissing = "secrets_missing", Warning,
         "The node cannot do the work that needs them.",

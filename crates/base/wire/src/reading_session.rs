@@ -1,7 +1,7 @@
 //! The session on whose behalf a client reads, so that its own leases are not recalled. It travels as gRPC metadata.
 //!
 //! Nodes need not verify it: a client that names another's session only deprives itself of that session's buffered changes.
-//! Where it selects an allowance, the node checks that the session is the caller's.
+//! If the session decides which allowance applies, the node does check that it is the caller's.
 
 use std::future::Future;
 

@@ -140,7 +140,7 @@ impl FrameHead {
     /// Discards the body without buffering it.
     pub async fn skip_body(self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
         let Self { head, body_length } = self;
-        // The sender may stall, and nothing is charged for the head.
+        // Free the head first: no budget accounts for it, and the sender may stall.
         drop(head);
         tokio::io::copy(&mut stream.take(body_length as u64), &mut tokio::io::sink()).await.map(drop)
     }
