@@ -199,7 +199,8 @@ pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
-    /// How many signals have arrived. Hangups do not count: a terminal that closes sends several, and nobody is asking to hurry.
+    /// How many signals have arrived. Hangups do not count: a terminal that closes sends several, which must not abort
+    /// the final flush.
     requests: u32,
 }
 

@@ -96,7 +96,8 @@ async fn ensure_kit(
 ) -> Result<(), CliError> {
     if !file.exists() && site.state.kit_exported {
         // The kit should have been moved to a safe place, and another run must not leave a second copy of the key here.
-        let (file, name) = (file.display(), &site.name);
+        let file = file.display();
+        let name = &site.name;
         return invocation.output.line(format!(
             "= kit {file}: NOT written, because the site has one; if that is lost, run `holdfast repo kit {name} --output {file}`"
         ));
