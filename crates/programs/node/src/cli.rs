@@ -77,7 +77,7 @@ pub struct Arguments {
     /// itself. The damaged files are kept. See docs/runbooks.md.
     #[arg(long, conflicts_with = "force_new_cluster")]
     pub repair: bool,
-    /// Keep the blocks of a lost cluster on the volumes for `holdfast cluster recover`, when founding or joining a new one
+    /// Keep the blocks of a lost cluster on the volumes for `holdfast cluster recover`, when creating or joining a new one
     ///
     /// The recovery then reuses them instead of downloading them, and deletes the rest when it has succeeded. A member
     /// ignores the option. See docs/disaster-recovery.md.

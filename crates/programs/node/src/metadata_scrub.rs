@@ -22,8 +22,8 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// A file with an intact second copy is restored from that.
 ///
 /// # Errors
-/// The log or state is damaged. The node then raises the alert `metadata_damaged`, and repairs itself if it can. Or the disk
-/// is too full to flush the state.
+/// The disk is too full to flush the state, or the log or state is damaged. After damage, the node raises the alert
+/// `metadata_damaged`, and repairs itself if it can.
 pub async fn scrub_metadata(member: &Member) -> Result<u64, Failure> {
     let identity_bytes = heal_identity_files(member).await?;
     member.metadata_space.check_growth().map_err(|error| {
@@ -35,7 +35,8 @@ pub async fn scrub_metadata(member: &Member) -> Result<u64, Failure> {
 }
 
 async fn heal_identity_files(member: &Member) -> Result<u64, ClusterError> {
-    let (files, path) = (member.platform.files.clone(), member.config.data_dir.clone());
+    let files = member.platform.files.clone();
+    let path = member.config.data_dir.clone();
     Ok(blocking(move || DataDir::heal_identity_files(&files, &path)).await?)
 }
 
@@ -49,7 +50,7 @@ pub fn spawn(daemon: &Daemon, member: &Arc<Member>) {
     }
 }
 
-/// Scrubs after each restart, and then as often as the blocks are scrubbed.
+/// Scrubs after each restart, and then twice in `blocks.scrub_days`.
 struct Scrubber {
     member: Arc<Member>,
     /// Whether the node has only just written its log and state.

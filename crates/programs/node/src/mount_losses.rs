@@ -32,7 +32,7 @@ pub struct Loss {
     path_count: u64,
     /// When the mount's first report arrived.
     time: Timestamp,
-    /// Empty for a mount of a release that had none, and so has lost the changes.
+    /// Empty if the mount's release has no rescue directory. The changes are lost in that case.
     #[serde(default)]
     rescue_directory: String,
     #[serde(default)]

@@ -1,7 +1,7 @@
 //! The nodes that a user has started on this host, recorded outside their data directories.
 //!
 //! The CLI finds their admin sockets here. A record also outlives a lost data directory, which keeps that node from
-//! founding a second cluster (docs/protocols/programs.md#founding-a-cluster).
+//! creating a second cluster (docs/protocols/programs.md#creating-a-cluster).
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
 //! `--bootstrap` and `--join`: makes an empty node a member while it starts
-//! (docs/protocols/programs.md#founding-a-cluster).
+//! (docs/protocols/programs.md#creating-a-cluster).
 //!
 //! The node's record outside its data directory gets the cluster's ID after the identity file does. If a crash
 //! separates the two, the next start completes the record.
@@ -131,7 +131,7 @@ async fn refuse_if_member_at(daemon: &Daemon, address: &str) -> Result<(), NodeE
 }
 
 async fn refuse_if_called(daemon: &Daemon) -> Result<(), NodeError> {
-    tracing::info!("listening for the nodes of an existing cluster before founding a new one");
+    tracing::info!("listening for the nodes of an existing cluster before creating a new one");
     let clock = &daemon.platform.clock;
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
     let Ok(caller) = clock.timeout(LISTEN_PERIOD, auth::next_calling_node(&listener, clock)).await else {

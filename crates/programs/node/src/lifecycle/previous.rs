@@ -12,7 +12,7 @@ use types::{ClusterId, ErrorKind};
 use wire::{ErrorCode, Failure};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// A member gains no previous volumes.
+/// The interval once no previous volume is left. It is long because a member never gets new ones.
 const IDLE_INTERVAL: Duration = Duration::from_hours(24);
 
 /// The task that keeps the previous volumes for as long as a recovery may need them.
@@ -33,7 +33,8 @@ impl PreviousVolumes {
         if !self.volumes.has_previous() {
             return Ok(IDLE_INTERVAL);
         }
-        // A recovery that ended before the volumes arrived says nothing about their blocks, so only reserved ones go.
+        // Only reserved volumes are deleted, because a recovery that ended before a volume arrived has not used its
+        // blocks.
         if self.state.read(|view| import::is_recovered(&view)).await? {
             self.volumes.delete_previous(self.cluster).await?;
         } else {

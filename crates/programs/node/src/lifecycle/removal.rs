@@ -51,7 +51,8 @@ pub async fn former_identity(daemon: &Daemon) -> Result<Option<Identity>, NodeEr
 pub async fn set_aside(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
     let daemon = Arc::clone(daemon);
     blocking(move || {
-        let (files, dir) = (&daemon.platform.files, &daemon.dir);
+        let files = &daemon.platform.files;
+        let dir = &daemon.dir;
         let former = dir.former();
         files.create_dirs(&former)?;
         let identity = dir.path().join(IDENTITY_FILE);

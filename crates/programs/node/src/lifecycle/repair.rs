@@ -28,7 +28,7 @@ use crate::daemon::{Daemon, DataDir};
 
 /// Set in a process that has been executed again in order to repair its metadata.
 const RESTARTED: &str = "HOLDFAST_METADATA_DAMAGED";
-/// How often a held task looks for the report.
+/// How often a suspended task checks whether the report of a repair still exists.
 const HOLD_INTERVAL: Duration = Duration::from_secs(5);
 
 const RECOVERY_COMMANDS: &str = "
@@ -74,7 +74,8 @@ impl RepairState {
 
 /// Restores damaged identity files before they are read. A failure is left to those reads to report.
 pub async fn heal_identity_files(daemon: &Daemon) {
-    let (files, path) = (daemon.platform.files.clone(), daemon.dir.path().to_owned());
+    let files = daemon.platform.files.clone();
+    let path = daemon.dir.path().to_owned();
     if let Err(error) = blocking(move || DataDir::heal_identity_files(&files, &path)).await {
         tracing::warn!(%error, "cannot compare the identity files with their second copies");
     }
@@ -163,7 +164,7 @@ pub fn salvage(files: &Files, config: &Config) -> Result<(), NodeError> {
 
 fn recovery_steps(data_dir: &Path) -> String {
     format!(
-        "To recover from the backups, move {} aside, keep the volumes, and found a new cluster on them.\n\
+        "To recover from the backups, move {} aside, keep the volumes, and create a new cluster on them.\n\
          The recovery reuses their blocks:{RECOVERY_COMMANDS}",
         data_dir.display()
     )

@@ -9,6 +9,7 @@ use client::{Client, ClientError, Options, Session, SmallFile};
 use runtime::{Clock, Files, Tasks};
 use rustix::process::Signal;
 use testkit::cluster::{Cluster, Daemon, Programs};
+pub use testkit::noise as content;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use types::{Change, Create, FileKind, Lin, Name, NewInode, Removal, SnapshotId};
 use wire::{Endpoint, v1};
@@ -220,13 +221,6 @@ impl Daemons {
 /// Returns the inode of an empty regular file.
 pub fn new_file() -> NewInode {
     NewInode::new(FileKind::File, 0o644)
-}
-
-/// Returns incompressible bytes determined by `seed`.
-pub fn content(seed: u64, length: usize) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    runtime::Seed::fixed(seed).fill(&mut bytes);
-    bytes
 }
 
 /// Writes a file in the root directory.

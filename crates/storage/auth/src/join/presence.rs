@@ -1,5 +1,5 @@
 //! Signs of a running cluster that a node without credentials can observe
-//! (docs/protocols/programs.md#founding-a-cluster).
+//! (docs/protocols/programs.md#creating-a-cluster).
 //!
 //! Nothing here is authenticated, so it may only be a reason to refuse something.
 

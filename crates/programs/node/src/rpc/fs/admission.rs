@@ -154,7 +154,8 @@ impl Claim {
         Ok(Admission { subject: Some(subject), client, has_former_terms: true, ..Admission::default() })
     }
 
-    /// A node's sessions serve the clients of all exports, so their handles vouch for nobody.
+    /// Returns the principal whose open handles grant access. A node has none, because its sessions serve the clients
+    /// of all exports.
     fn handle_owner(&self) -> Option<Principal> {
         Some(self.principal.clone()).filter(|principal| !matches!(principal, Principal::Node(_)))
     }

@@ -1,4 +1,4 @@
-//! The node's part in allowances: granting them, and sparing the changes that they cover its own checks
+//! The node's part in allowances: granting them, and exempting the changes that they cover from the node's checks
 //! (docs/protocols/access.md#allowances).
 
 use cluster::{ClusterError, format_level};
@@ -90,7 +90,7 @@ fn response(coverage: Coverage, space: u64) -> v1::HeadroomResponse {
     v1::HeadroomResponse { bytes: space, inodes: 0, grant: Some(grant) }
 }
 
-/// Makes requests for exclusive leases ask for nothing, which their senders take as a refusal.
+/// Removes all directories from requests for exclusive leases. The clients treat the empty result as a refusal.
 pub fn withhold_exclusive_leases(requests: &mut [types::Request]) {
     for change in client_changes(requests) {
         if let Change::AcquireLeases { directories, mode: LeaseMode::Exclusive } = change {
