@@ -1,8 +1,8 @@
 //! The second copies of the identity file, the keystore and the token store.
 //!
 //! These files have no checksum of their own, and release 0.2.0 changes them without updating the copy. All are text, and no
-//! valid change alters a single byte or only cuts off the end. That distinguishes most damage from a newer version. Where it
-//! cannot be told, the file stands, and the content of the copy is kept as `NAME.superseded`.
+//! valid change alters a single byte or only cuts off the end. That distinguishes most damage from a newer version. If
+//! the difference may be either, the file is kept, and the content of the copy is kept as `NAME.superseded`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
