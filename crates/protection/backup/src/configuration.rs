@@ -34,7 +34,7 @@ pub const SHARE_FIGURES: &str = "share figures";
 enum Recovery {
     /// They are saved in [`Configuration::records`], so their JSON is part of the repository format.
     Copied,
-    /// They refer to nodes, pools or secrets, and are created anew from other fields of the configuration.
+    /// They refer to nodes, pools or secrets, and are recreated from other fields of the configuration.
     Rebuilt,
     /// They describe the lost cluster's nodes or work in progress, or must not reach a site.
     Dropped,

@@ -84,7 +84,8 @@ pub struct Verification {
     pub first_seen: Option<Timestamp>,
     /// The last completed verification.
     pub verified: Option<Checkpoint>,
-    /// The last one that read some data, as release 0.2.0 recorded it. Unused, since it vouches for no particular block.
+    /// The last verification that read some data, as release 0.2.0 recorded it. Unused, because it does not say which
+    /// blocks were read.
     pub sampled: Option<Checkpoint>,
     /// The start of the last completed pass.
     pub data_read: Option<Checkpoint>,

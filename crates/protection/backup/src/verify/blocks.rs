@@ -68,7 +68,7 @@ async fn lost_block(
 /// # Errors
 /// The state cannot be read.
 pub fn extent_to_heal(view: &View, lin: Lin, mut extent: Extent) -> Result<Extent, StoreError> {
-    // Saves a search when the block is restored.
+    // Caching the digest saves a search when the block is restored.
     view.cache_digest(&extent)?;
     if view.block_location(extent.block)? == Some(BlockLocation::Lost) {
         let pool = view.pool_for_block(lin, extent.block)?;

@@ -123,7 +123,8 @@ async fn lost_head_is_not_rewritten_below_an_unknown_commit() {
     let (cluster, policy) = backed_up_once().await;
     let repository = cluster.repository().await;
     let head = repository.head_state().unwrap();
-    let (site, lost) = (repository.site(), head.commit.name().to_string());
+    let site = repository.site();
+    let lost = head.commit.name().to_string();
     let writer = head.commit.writer.with_sequence(u64::MAX);
     let unknown = NewCommit::after(Some(head), repository.id(), writer, CommitKind::Catalog, head.commit.time);
     let ticket = unknown.prepare(site, repository.keys(), &cluster.seed).await.unwrap();

@@ -191,7 +191,7 @@ async fn job_fails_over_when_coordinator_loses_mount() {
     cluster.wait(&job, |job| job.is_finished() || gate.rejected() > 0).await;
     Files::real().remove(&mount).unwrap();
     symlink(&below, &mount).unwrap();
-    // A node opens the site anew for each worker, so only the running coordinator and worker keep the old directory.
+    // A node reopens the site for each worker, so only the running coordinator and worker keep the old directory.
     cluster.replace_site_of(coordinator, Site::open(site.url()).unwrap());
     gate.open();
     let done = cluster.succeed(&job).await;
