@@ -25,9 +25,9 @@ const DELETE_PREVIOUS: &str = "stop one node at a time, delete `previous/` in it
 /// The stored bytes of one copy of some data.
 #[derive(Clone, Copy, Debug, Default)]
 struct Demand {
-    /// In blocks that always stay replicated.
+    /// The bytes in blocks that always stay replicated.
     small: u64,
-    /// In blocks that may be coded.
+    /// The bytes in blocks that may be coded.
     large: u64,
 }
 
@@ -45,7 +45,7 @@ struct Shortage {
     available: u64,
 }
 
-/// Returns about what one replica of an extent of a file takes.
+/// Estimates the stored bytes of one replica of a file's extent.
 pub fn stored_bytes(file: &InodeRecord, extent: &ExtentRecord) -> u64 {
     if file.size <= INLINE_LENGTH_MAX as u64 {
         return 0;
@@ -89,7 +89,7 @@ pub async fn check_recovery(
     let released = previous.filter(|_| previous_bytes > 0 && job.scope.adopts() && !job.scope.is_instant());
     let mut reuse = Reuse { previous: released, pending: Vec::new(), bytes: 0 };
     let demand = match Box::pin(measure(recovered_backups(job, repository, saved)?, &mut reuse)).await {
-        // The copy stage reports it, and recovers the other policies.
+        // The copy stage reports the damage, and recovers the other policies.
         Err(error) if error.is_damage() => return Ok(()),
         measured => measured?,
     };

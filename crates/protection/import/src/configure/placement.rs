@@ -32,7 +32,7 @@ impl Configurer<'_> {
         let additions: Vec<_> = coded.filter_map(|pool| topology.new_groups(pool)).collect();
         for addition in additions {
             match self.context.state.propose(Operation::Pool(addition)).await {
-                // The balancer may have come first.
+                // The balancer may have added the groups already.
                 Ok(_) | Err(StateError::Rejected(_)) => {}
                 Err(error) => return Err(error.into()),
             }

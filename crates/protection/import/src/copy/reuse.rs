@@ -1,7 +1,7 @@
 //! Takes the blocks of a recovery from the volumes of the lost cluster instead of the repository
 //! (docs/protocols/storage-cluster.md#returning-volumes).
 //!
-//! A block is stored anew, like a downloaded one. Its previous copies are deleted only after it has been published, so a
+//! A block gets a new ID, like a downloaded one. Its previous copies are deleted only after it has been published, so a
 //! crash leaves them until the recovery ends.
 
 use std::collections::BTreeMap;

@@ -67,7 +67,7 @@ pub struct Publisher<'a> {
     next_coded: AtomicU64,
     /// The tiered blocks that no step has imported yet.
     tiered: Mutex<BTreeMap<BlockId, CloudCopy>>,
-    /// The same for coded blocks, with their shards.
+    /// Like `tiered`, for coded blocks and their shards.
     coded: Mutex<BTreeMap<BlockId, NewReplicas>>,
 }
 
@@ -207,7 +207,8 @@ impl<'a> Publisher<'a> {
         (0..count).map(|index| BlockId { session: self.id, sequence: first + index * stride }).collect()
     }
 
-    /// Returns how extents name a coded block: like one that has moved, by an ID that no volume has, and with no group.
+    /// Records a coded block, and returns the reference that its extents use. As for a block that has moved, that has
+    /// an ID which no volume stores, and no group.
     fn add_coded(&self, shards: NewReplicas) -> NewReplicas {
         let id = BlockId { sequence: shards.id.sequence + BlockId::CODED_STRIDE - 1, ..shards.id };
         self.coded.lock().insert(id, shards);

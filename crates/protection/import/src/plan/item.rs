@@ -21,7 +21,7 @@ pub struct Item {
     pub data: Data,
     /// Uncompressed data, without holes.
     pub bytes: u64,
-    /// About what one replica of its blocks takes.
+    /// The estimated size of one replica of its blocks.
     pub stored_bytes: u64,
 }
 

@@ -42,7 +42,7 @@ pub struct Plan {
     pub pruned: Option<u64>,
     /// Of an overwrite: what it changes.
     pub changes: Option<(Differences, Growth)>,
-    /// About what one replica of its blocks takes.
+    /// The estimated size of one replica of its blocks.
     pub stored_bytes: u64,
     file: File,
     units: Vec<Range<u64>>,
