@@ -185,9 +185,7 @@ async fn truncated_object_fails_only_lost_files() {
 
 /// Returns incompressible bytes.
 fn random(number: u64) -> Vec<u8> {
-    let mut bytes = vec![0; 200_000];
-    runtime::Seed::fixed(number).fill(&mut bytes);
-    bytes
+    testkit::noise(number, 200_000)
 }
 
 #[tokio::test(flavor = "multi_thread")]
