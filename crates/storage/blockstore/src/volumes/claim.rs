@@ -55,7 +55,8 @@ impl Opener {
     }
 
     async fn claim_one(&self, dir: &Path, claim: Claim, claimed: &mut Claimed) -> Result<(), VolumeError> {
-        let (files, path) = (self.context.files.clone(), dir.to_owned());
+        let files = self.context.files.clone();
+        let path = dir.to_owned();
         blocking(move || previous::resume_setting_aside(&files, &path)).await?;
         let store = self.open_store(dir, None).await?;
         let id = store.volume();
@@ -87,9 +88,7 @@ impl Opener {
             claimed.volumes.detach(*id).await;
         }
         if let Some((_, dir)) = all.iter().find(|(id, _)| *id == volume) {
-            let (files, path) = (self.context.files.clone(), dir.clone());
-            blocking(move || previous::set_aside(&files, &path, volume)).await?;
-            tracing::warn!(%volume, path = %dir.display(), "set the volume aside for `holdfast cluster recover`");
+            self.move_to_previous(dir, volume).await?;
         }
         // Claiming them all again keeps their order.
         let dirs: Vec<PathBuf> = all.into_iter().map(|(_, dir)| dir).collect();
@@ -100,11 +99,18 @@ impl Opener {
     /// Sets an open volume aside, and creates an empty one in its directory.
     async fn replace(&self, dir: &Path, id: VolumeId, volumes: &Volumes) -> Result<(), BlockStoreError> {
         volumes.detach(id).await;
-        let (files, path) = (self.context.files.clone(), dir.to_owned());
-        blocking(move || previous::set_aside(&files, &path, id)).await?;
-        tracing::warn!(volume = %id, path = %dir.display(), "set the volume aside for `holdfast cluster recover`");
+        self.move_to_previous(dir, id).await?;
         let store = self.open_store(dir, None).await?;
         volumes.add(Volume::new(store.volume(), dir.to_owned(), Ok(store)));
+        Ok(())
+    }
+
+    /// Makes the closed volume in `dir` a previous volume.
+    async fn move_to_previous(&self, dir: &Path, volume: VolumeId) -> Result<(), BlockStoreError> {
+        let files = self.context.files.clone();
+        let path = dir.to_owned();
+        blocking(move || previous::set_aside(&files, &path, volume)).await?;
+        tracing::warn!(%volume, path = %dir.display(), "set the volume aside for `holdfast cluster recover`");
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! *Previous volumes*: those of a lost cluster, whose blocks a recovery reuses
+//! *Previous volumes*: the volumes of a lost cluster, whose blocks a recovery reuses
 //! (docs/protocols/storage-cluster.md#returning-volumes).
 //!
 //! The files of such a volume move to `previous/<UUID>` in its directory, where neither garbage collection nor a read by
@@ -92,7 +92,8 @@ fn delete(files: &Files, path: &Path) -> Result<(), FileError> {
 
 impl Previous {
     async fn open(opener: &Opener, volume: VolumeId, path: &Path) -> Result<Self, BlockStoreError> {
-        let (files, index_path) = (opener.context.files.clone(), path.join("digests"));
+        let files = opener.context.files.clone();
+        let index_path = path.join("digests");
         let digests = Arc::new(blocking(move || DigestIndex::create(&files, &index_path)).await?);
         let previous = Self { store: opener.open_store(path, Some(volume)).await?, digests };
         if let Err(error) = previous.index().await {

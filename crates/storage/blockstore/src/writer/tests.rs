@@ -48,8 +48,7 @@ fn writer(dir: &Path, files: &Files, queue: mpsc::Receiver<Command>) -> Writer {
 }
 
 fn record(sequence: u64, length: usize) -> NewRecord {
-    let mut plain = vec![0; length];
-    runtime::Seed::fixed(sequence).fill(&mut plain);
+    let plain = testkit::noise(sequence, length);
     let block::Encoded { stored: payload, digest, plain_length } = block::encode(&plain).unwrap();
     let header = RecordHeader {
         kind: RecordKind::Block,

@@ -2,9 +2,10 @@ use blockstore::{BlockStore, BlockStoreError, FoundVolume, NewBlock, Options, Re
 use runtime::{Files, LockError};
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
+use testkit::noise;
 use types::{Digest, ErrorKind, PgId, VolumeId};
 
-use crate::support::{Dir, assert_contains, block_of, close, context, id, noise, noisy_block, read_range};
+use crate::support::{Dir, assert_contains, block_of, close, context, id, noisy_block, read_range};
 
 #[tokio::test]
 async fn blocks_survive_reopen() {

@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use blockstore::{BlockStore, BlockStoreError, Damage, NewBlock, ScrubCursor, ScrubDepth, ScrubProgress};
 use runtime::{FileHook, FileOperation, Files};
+use testkit::noise;
 use types::{Digest, ErrorKind, PgId};
 
 use crate::support::{
-    Dir, RECORD_HEADER_LENGTH, SEGMENT_HEADER_LENGTH, assert_contains, block_of, close, flip, id, noise, noisy_block,
+    Dir, RECORD_HEADER_LENGTH, SEGMENT_HEADER_LENGTH, assert_contains, block_of, close, flip, id, noisy_block,
     read_range,
 };
 

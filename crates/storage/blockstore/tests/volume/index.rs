@@ -9,11 +9,12 @@ use blockstore::{BlockStore, BlockStoreError, NewBlock, Options};
 use lossyfs::Mount;
 use parking_lot::Mutex;
 use runtime::{FileHook, FileOperation, Files, Seed};
+use testkit::noise;
 use testkit::power::{Disk, Recorder};
 use types::BlockId;
 
 use crate::support::{
-    Dir, EIO, Failing, SEGMENT_BYTES, assert_contains, block_of, close, compact, context, flip, id, noise, noisy_block,
+    Dir, EIO, Failing, SEGMENT_BYTES, assert_contains, block_of, close, compact, context, flip, id, noisy_block,
 };
 
 const DISK_BYTES: u64 = 1 << 30;

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use blockstore::{BlockStore, NewBlock, ScrubDepth};
 use runtime::Seed;
+use testkit::noise;
 use types::{BlockId, PgId};
 
-use crate::support::{Dir, assert_contains, block_of, close, compact_once, id, noise};
+use crate::support::{Dir, assert_contains, block_of, close, compact_once, id};
 
 const SEEDS: u64 = 8;
 const IDS: u64 = 40;

@@ -11,10 +11,11 @@ use std::sync::Arc;
 use blockstore::{BlockStore, NewBlock, Options};
 use futures::future::join_all;
 use runtime::{Files, Seed};
+use testkit::noise;
 use testkit::power::{Disk, Moment, Recorder, dir};
 use types::{BlockId, VolumeId};
 
-use crate::support::{SEGMENT_BYTES, block_of, close, context, id, noise};
+use crate::support::{SEGMENT_BYTES, block_of, close, context, id};
 
 const STEPS: u64 = 30;
 const IDS: u64 = 24;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use runtime::{EntryKind, FileError, FileHook, FileOperation, Files, Metrics, Seed, Tasks};
 use tempfile::TempDir;
+use testkit::noise;
 use types::{BlockId, BlockPart, BlockRange, PgId, SessionId};
 
 /// Small, so that tests span several segments.
@@ -150,13 +151,6 @@ pub async fn compact(store: &BlockStore) -> u64 {
             more => removed += more,
         }
     }
-}
-
-/// Returns deterministic incompressible bytes.
-pub fn noise(seed: u64, length: usize) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    Seed::fixed(seed).fill(&mut bytes);
-    bytes
 }
 
 /// Returns an incompressible block of `length` plain bytes.
