@@ -26,7 +26,7 @@ pub struct ReplicatedState {
     pub(crate) clock: Clock,
     /// Notifies when a recall has been applied or cleared; fed by [`crate::leases::RecallWatcher`].
     pub(crate) lease_counts: watch::Sender<LeaseCounts>,
-    /// Fed by [`crate::leases::DelayLimiter`].
+    /// The delays that lease holders have caused, as [`crate::leases::DelayLimiter`] measures them.
     pub(crate) lease_delays: Arc<Mutex<Delays>>,
     action_rate: Option<Arc<ActionRate>>,
 }

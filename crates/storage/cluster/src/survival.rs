@@ -33,7 +33,7 @@ pub(crate) fn assess(
     let checked = view.record::<ParityBackup>(ParityBackup::NAME)?.map(|stored| stored.value);
     let backup = single_parity_backup(topology, checked.as_ref());
     status.survival = Some(v1::Survival {
-        // While each member lacks other blocks, the count of complete members understates what is left.
+        // If the members lack different blocks, the data may be readable although too few members are complete.
         nodes: u32::try_from(nodes.unwrap_or_default()).ok().filter(|_| is_readable),
         locations: locations.and_then(|locations| locations.try_into().ok()),
         single_parity_backup: backup.into(),

@@ -49,7 +49,7 @@ pub async fn pool_space(state: &ReplicatedState, survey: &Survey, lin: Lin) -> R
         let id = view.pool_for(lin)?;
         let Some(pool) = topology.pools.iter().find(|pool| pool.id == id) else { return Ok(Space::default()) };
         let space = topology.effective_space(pool);
-        // Without room, a mount keeps writes out of its change log.
+        // Reporting no free space makes mounts keep writes out of their change logs.
         let free_bytes = if refuses_writes(&topology, pool) { 0 } else { space.free_bytes };
         Ok::<_, ClusterError>(Space { free_bytes, ..space })
     };

@@ -1,7 +1,8 @@
 //! The writes of background work, which ask for room first (docs/protocols/storage-data.md#room).
 //!
-//! Each member that counts is asked whether its part fits, and nothing is written unless all parts do. The answer reserves
-//! nothing: the volume checks again when it writes. What a failed attempt has written is released with its session.
+//! Each member that counts for the write quorum is asked whether its part fits, and nothing is written unless all parts
+//! do. The answer reserves nothing: the volume checks again when it writes. What a failed attempt has written is
+//! released with its session.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +21,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A block that has been split.
 pub(super) struct CodedBlock {
-    /// The ID from which those of the shards follow.
+    /// The ID from which the IDs of the shards are derived.
     pub id: BlockId,
     pub shards: Vec<Encoded>,
 }

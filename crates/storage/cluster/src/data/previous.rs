@@ -82,7 +82,8 @@ impl PreviousBlocks {
         None
     }
 
-    /// Deletes blocks that the cluster has stored again. What a node misses stays until its previous volumes are deleted.
+    /// Deletes blocks that the cluster has stored again. A node that misses the request keeps them until its previous
+    /// volumes are deleted.
     pub async fn remove(&self, digests: &[Digest]) {
         let nodes = self.online_nodes();
         for page in digests.chunks(DIGESTS_MAX) {
@@ -194,7 +195,8 @@ fn total_bytes(nodes: &[NodeId], responses: Vec<Option<peer::FindPreviousRespons
     Ok(bytes)
 }
 
-/// Returns the block if `copy` is it, or is the last shard that it needs. Any other intact shard joins `shards`.
+/// Returns the block if `copy` is a whole copy of it, or the last missing shard. Any other intact shard is added to
+/// `shards`.
 fn add_copy(digest: Digest, copy: StoredBlock, shards: &mut Vec<Shard>) -> Option<ReusedBlock> {
     let plain = block::decode_shared(&copy.stored, &copy.digest).ok()?;
     if copy.digest == digest {

@@ -78,9 +78,9 @@ pub struct Converter {
     moving: Duration,
     /// The pools for which this pass has found no destination.
     stalled: BTreeSet<PoolId>,
-    /// By the name of the pool, the batches that this pass has found no room for since its last success.
+    /// For each pool name, the number of consecutive batches for which this pass has found no room.
     refusals: BTreeMap<String, u32>,
-    /// By the name of the pool, why its last batch found no room.
+    /// For each pool name, why the last batch found no room.
     waiting: BTreeMap<String, String>,
     /// The last error of this pass, other than a lack of space.
     failure: Option<ClusterError>,

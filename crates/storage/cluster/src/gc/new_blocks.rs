@@ -13,13 +13,13 @@ const FREED_MAX: usize = 16_384;
 /// The new blocks of a volume that are not assigned to it.
 #[derive(Default)]
 pub struct NewBlocks {
-    /// They can no longer be published, and no reader needs them.
+    /// Blocks that can no longer be published, and that no reader needs.
     pub abandoned: Vec<BlockId>,
-    /// They are unused, but a reader may have listed them before they were freed.
+    /// Unused blocks that a reader may have listed before they were freed.
     pub maybe_freed: Vec<BlockId>,
-    /// They may still be published.
+    /// Blocks that may still be published.
     pub unpublished: Vec<BlockId>,
-    /// They are live, but belong on other volumes.
+    /// Live blocks that belong on other volumes.
     pub elsewhere: Vec<BlockId>,
 }
 

@@ -15,8 +15,8 @@ use types::{LEASE_VALIDITY, LeaseOperation, Operation, Revision, SessionId};
 
 use crate::{ClusterError, ReplicatedState};
 
-/// How long a holder has to answer a recall. Progress earns no more: a mount bounds its log by the time to drain it, and
-/// replays what a revocation has left.
+/// How long a holder has to answer a recall. Progress does not extend it: a mount bounds its log by the time to drain
+/// it, and replays what a revocation has left.
 const TIMEOUT: Duration = LEASE_VALIDITY.saturating_mul(2);
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// A longer time between two linearizable reads counts as a loss of the quorum.

@@ -33,7 +33,7 @@ pub struct RequestedScrub {
     pub volumes: Arc<Volumes>,
     /// Queues the repairs.
     pub losses: LossReporter,
-    /// Learns that a volume has been scrubbed.
+    /// Records when each volume was scrubbed.
     pub activity: Activity,
     /// The rate limit, and the period after which the next scrub is overdue.
     pub pace: ScrubPace,

@@ -112,7 +112,8 @@ pub(crate) fn doubtful_volumes(view: &View, nodes: &[v1::NodeStatus]) -> Result<
 /// Removes from a node's count of corrupt blocks those that nothing repairs, such as the blocks of deleted files. They stay
 /// on the volume until garbage collection, and endanger no data. Blocks that the status does not name remain counted.
 pub(crate) fn discount_unneeded_damage(view: &View, node: &mut v1::NodeStatus) -> Result<(), StoreError> {
-    let (mut named, mut unneeded) = (0, 0);
+    let mut named = 0;
+    let mut unneeded = 0;
     for status in &node.volumes {
         let Ok(volume) = status.volume.parse::<VolumeId>() else { continue };
         let corrupt: Vec<BlockId> = status.corrupt_blocks.iter().copied().map(BlockId::from).collect();
