@@ -75,7 +75,8 @@ impl Stopped {
         let vote = Vote { leader_id: LeaderId { term, node_id: node.get() }, committed: true };
         self.log.save_vote(&vote).await.map_err(failed)?;
         if self.incomplete.take().is_some() {
-            let (files, dir) = (self.context.files.clone(), self.options.dir.clone());
+            let files = self.context.files.clone();
+            let dir = self.options.dir.clone();
             blocking(move || Incomplete::remove(&files, &dir)).await.map_err(ConsensusError::from)?;
         }
 

@@ -211,7 +211,8 @@ impl LocalMember {
     /// Opens the election gate once this member durably has what a repair had discarded.
     async fn complete_repair(&self, files: Files) {
         self.catch_up().await;
-        let (store, dir) = (self.store.clone(), self.options.dir.clone());
+        let store = self.store.clone();
+        let dir = self.options.dir.clone();
         let record = move || {
             store.flush()?;
             Ok::<_, ConsensusError>(Incomplete::remove(&files, &dir)?)

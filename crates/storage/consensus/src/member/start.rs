@@ -97,7 +97,8 @@ impl Stopped {
         let log_config = options.clone();
         let log_context = context.clone();
         let (log, store) = blocking(move || open(&log_config, &log_context)).await?;
-        let (files, dir) = (context.files.clone(), options.dir.clone());
+        let files = context.files.clone();
+        let dir = options.dir.clone();
         let incomplete = blocking(move || Incomplete::read(&files, &dir)).await?;
         let metrics = Metrics::new(&context.metrics);
         let cache = SnapshotCache::new(context.clock.clone());
@@ -119,7 +120,7 @@ pub(crate) async fn start_with_flush(
     flush: impl FnOnce(StateStore) -> Flush,
 ) -> Result<Handle, ConsensusError> {
     let Stopped { options, log, machine, incomplete, config, context, cache, applying } = member;
-    // A log that is being replayed may name this member as the only voter, who needs no one's vote.
+    // A log that is being replayed may name this member as the only voter, which could then elect itself.
     let config = Arc::new(Config { enable_elect: incomplete.is_none(), ..config });
     let Context { tasks, clock, files, transport, .. } = context;
     let store = machine.store.clone();

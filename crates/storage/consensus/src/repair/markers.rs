@@ -26,14 +26,14 @@ pub(crate) struct Incomplete {
 }
 
 impl Incomplete {
-    /// Reads the record in a member's directory. A damaged one stands for the worst case. Blocks.
+    /// Reads the record in a member's directory. A damaged record is treated as the worst case. Blocks.
     pub fn read(files: &Files, dir: &Path) -> Result<Option<Self>, LogError> {
         let path = dir.join(INCOMPLETE);
         let worst = Self { former_end: None, has_lost_state: true };
         Ok(files.exists(&path)?.then(|| read(files, &path).unwrap_or(worst)))
     }
 
-    /// Blocks.
+    /// Durably writes the record. Blocks.
     pub fn write(self, files: &Files, dir: &Path) -> Result<(), LogError> {
         write(files, &dir.join(INCOMPLETE), &self)
     }
@@ -70,7 +70,8 @@ pub(crate) fn record_membership(tasks: &Tasks, raft: &Raft, files: Files, dir: P
         loop {
             let stored = Arc::clone(&updates.borrow_and_update().membership_config);
             let current = MembershipRecord::new((*stored.log_id()).map(Position::from), stored.membership());
-            let (files, dir) = (files.clone(), dir.clone());
+            let files = files.clone();
+            let dir = dir.clone();
             if let Err(error) = blocking(move || store_if_newer(&files, &dir, &current)).await {
                 tracing::warn!(%error, "cannot record the Raft membership");
             }
@@ -81,7 +82,7 @@ pub(crate) fn record_membership(tasks: &Tasks, raft: &Raft, files: Files, dir: P
     });
 }
 
-/// A member that replays the log passes through earlier memberships.
+/// Stores a membership if it is newer than the stored one. A member that replays the log passes through earlier ones.
 fn store_if_newer(files: &Files, dir: &Path, current: &MembershipRecord) -> Result<(), LogError> {
     let known = read_membership(files, dir).and_then(|known| known.at);
     if current.at > known { write(files, &dir.join(MEMBERSHIP), current) } else { Ok(()) }

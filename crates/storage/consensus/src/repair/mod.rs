@@ -1,7 +1,8 @@
 //! Repairs the damaged log or state of a stopped member (docs/protocols/storage-cluster.md#damaged-metadata).
 //!
-//! [`heal`] does what loses nothing that the group has. [`Salvage`] is for a member that has no one to ask, and may lose
-//! changes. Both move the damaged files to the directory `damaged`, which keeps only the latest of each kind.
+//! [`heal`] makes only repairs that lose no committed entry of the group. [`Salvage`] is for a member that cannot
+//! get the data from another voter, and may lose changes. Both move the damaged files to the directory `damaged`, which
+//! keeps only the latest of each kind.
 //!
 //! The durable steps of [`heal`] are: write [`Incomplete`] if entries will be missing, move the state aside, prepare the new
 //! log, move the old one aside, rename the new one. After a crash the next start finishes the last step, or finds the
@@ -100,7 +101,8 @@ impl Findings {
         let latest = known.into_iter().flatten().max_by_key(|membership| membership.at);
         let voters = latest.map(|membership| membership.voters).unwrap_or_default();
         let has_peers = incomplete.is_some() || voters.iter().flatten().any(|voter| *voter != options.node.get());
-        let (options, files) = (options.clone(), files.clone());
+        let options = options.clone();
+        let files = files.clone();
         Ok(Self { options, files, log, store, state_damage, applied, incomplete, has_peers })
     }
 
@@ -121,7 +123,8 @@ impl Findings {
         let store = StoreDirs { current: StateStore::locate(files, &state)?.current, next: self.store.next.clone() };
         let (applied, state_damage) = examine_state(files, &store.current)?;
         let is_best = log.reach(applied.position) >= self.log.reach(self.base());
-        let (options, files) = (options.clone(), files.clone());
+        let options = options.clone();
+        let files = files.clone();
         Ok(is_best.then_some(Self { options, files, log, store, state_damage, applied, ..*self }))
     }
 

@@ -1,5 +1,6 @@
-//! Keeps what is intact and gives up the rest, on the only voter or on a member to which no one has sent a state since
-//! [`heal`](super::heal) discarded its own. The files that were discarded are then only read.
+//! Keeps the intact part of damaged metadata, and gives up the rest. This applies to the only voter, and to a member
+//! that has not received a state since [`heal`](super::heal) discarded its own. In the second case, the discarded files
+//! are read but not changed.
 //!
 //! If anything is lost, the first durable step is the vote that makes the next start [force a new
 //! group](crate::Stopped::force_new_group). Its caller then skips the IDs that the lost changes may have used. The state and
@@ -62,7 +63,7 @@ impl Salvage {
             ));
         }
         if is_discarded {
-            // Otherwise a start would take an unfinished copy for the state.
+            // Without this directory, a start would mistake an unfinished copy for the state.
             files.create_dirs(&current).map_err(LogError::from)?;
         }
         let has_copy = (is_discarded || found.state_damage.is_some()) && !found.log.completes(None);
