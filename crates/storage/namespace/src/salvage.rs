@@ -22,7 +22,8 @@ use crate::{Applied, View};
 const BATCH_BYTES: usize = 4 << 20;
 /// The paths that are listed for one family.
 const PATHS_MAX: usize = 100;
-/// The families that can lose rows without making others wrong. The check alone would not miss a user or a setting.
+/// The families that can lose rows without making others wrong. The consistency check cannot replace this list, because
+/// it would not notice a missing user or setting.
 const EXPENDABLE: [Family; 3] = [Family::Accessed, Family::Cooldown, Family::CachedResult];
 /// The families that describe files, with keys that begin with a LIN.
 const BY_FILE: [Family; 3] = [Family::Inode, Family::Extent, Family::Xattr];

@@ -194,7 +194,7 @@ impl<R: Rows> Planner<'_, R> {
         Ok(accounts)
     }
 
-    /// Returns half of the room that other sessions have not reserved, if that is of use.
+    /// Returns half of the room that other sessions have not reserved, if that covers the request.
     fn new_share(
         &self,
         account: Account,

@@ -26,7 +26,7 @@ use crate::storage::transaction::Transaction;
 
 /// The most sessions of one owner whose ended logs are remembered.
 const ENDED_LOGS_MAX: usize = 4096;
-/// How many of them remain when the oldest make room. Finding those takes a scan, so many go at once.
+/// How many ended logs remain after an eviction. Finding the oldest takes a scan, so many are evicted at once.
 const ENDED_LOGS_KEPT: usize = 3072;
 /// The most runs of revisions that a replay remembers as its own. A forgotten one looks like another client's change.
 const OWN_RUNS_MAX: usize = 4096;
@@ -45,7 +45,7 @@ impl Record for EndedLog {
     const KIND: &'static str = "ended log";
 }
 
-/// How many ended logs an owner has. It has their kind, so it is deleted with them.
+/// The number of an owner's ended logs. This record has the same kind as theirs, so it is deleted with them.
 #[derive(Serialize, Deserialize)]
 struct LogCount {
     count: usize,
@@ -106,7 +106,7 @@ impl Transaction<'_> {
         record::put(self, &name, &ended)
     }
 
-    /// Counts a new record. Only its owner's records make room, so nobody can cost another user a replay.
+    /// Counts a new record. Only records of the same owner are evicted, so no user can prevent another's replay.
     fn make_room_for_log(&mut self, owner: Option<&Principal>) -> Result<(), Failure> {
         let name = count_name(owner);
         let mut count = record::get::<LogCount>(self, &name)?.map_or(0, |logs| logs.count);

@@ -74,7 +74,8 @@ pub struct SessionLeases {
 /// What a session has been promised. The default is no allowance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AllowanceRow {
-    /// Outlasts the allowance, so that a delayed request cannot bring it back.
+    /// The allowance's number. It stays when the allowance ends, so that a delayed request cannot restore the
+    /// allowance.
     pub generation: u64,
     /// The revision that granted it.
     pub issued: Revision,

@@ -54,7 +54,8 @@ fn reserved_room_is_kept_until_it_is_returned() {
     let top = fixture.directory(Lin::ROOT, "top");
     let account = Account::Directory(top);
     limit(&mut fixture, account, 1000);
-    let (logged, cloned) = (fixture.file(top, "logged"), fixture.file(top, "cloned"));
+    let logged = fixture.file(top, "logged");
+    let cloned = fixture.file(top, "cloned");
     for _ in 0..2 {
         assert_eq!(granted_bytes(grant(&mut fixture, holder, 1, top)), [500]);
     }
@@ -84,10 +85,12 @@ fn reserved_room_is_kept_until_it_is_returned() {
 #[test]
 fn later_limits_spare_what_was_granted_and_no_more() {
     let (mut fixture, holder) = Fixture::with_pool();
-    let (top, other) = (fixture.directory(Lin::ROOT, "top"), fixture.directory(Lin::ROOT, "other"));
+    let top = fixture.directory(Lin::ROOT, "top");
+    let other = fixture.directory(Lin::ROOT, "other");
     limit(&mut fixture, Account::Directory(top), 1000);
     limit(&mut fixture, Account::Directory(other), 10);
-    let (file, elsewhere) = (fixture.file(top, "file"), fixture.file(other, "file"));
+    let file = fixture.file(top, "file");
+    let elsewhere = fixture.file(other, "file");
     assert_eq!(granted_bytes(grant(&mut fixture, holder, 1, top)), [500]);
     assert!(is_over_quota(&log(&mut fixture, holder, resize(elsewhere, 11))), "this quota was never reserved");
 
