@@ -178,16 +178,16 @@ fn clients_may_do_what_the_permissions_show() {
     // The defaults of the guide and of the console let colleagues work together. Eve is not in their group.
     for name in ["office", "team"] {
         let [ann, carl, eve] = [ann, carl, eve].map(|user| Share { name, ..user });
-        ann.ok("put old file; mkdir folder; put old folder/file");
-        carl.ok("put new file; put new folder/file; put new folder/added; utimes file -1 -1 2020:01:02-03:04:05 -1");
-        let acl = eve.run("smbcacls", &["folder/file", "--numeric"]).unwrap();
+        ann.ok("put old file; mkdir subdir; put old subdir/file");
+        carl.ok("put new file; put new subdir/file; put new subdir/added; utimes file -1 -1 2020:01:02-03:04:05 -1");
+        let acl = eve.run("smbcacls", &["subdir/file", "--numeric"]).unwrap();
         assert!(acl.contains("-513:0/0x0/0x001f01ff") && acl.contains("S-1-1-0:0/0x0/0x001200a9"), "{acl}");
-        assert_eq!(eve.read("folder/file"), b"new");
-        for change in ["put old folder/file", "mkdir folder/new", "rename folder/file folder/new", "del folder/file"] {
+        assert_eq!(eve.read("subdir/file"), b"new");
+        for change in ["put old subdir/file", "mkdir subdir/new", "rename subdir/file subdir/new", "del subdir/file"] {
             eve.fails(change, DENIED);
         }
-        ann.ok("put old folder/added");
-        carl.ok("rename file renamed; rename folder moved; del renamed; del moved/file; del moved/added; rmdir moved");
+        ann.ok("put old subdir/added");
+        carl.ok("rename file renamed; rename subdir moved; del renamed; del moved/file; del moved/added; rmdir moved");
     }
 
     // Files keep the primary group of their creator, and its members get what the ACL shows.
@@ -207,9 +207,9 @@ fn clients_may_do_what_the_permissions_show() {
 
     // Samba repeats a refused removal as root, which must not succeed even where admins act as root.
     cli.all_ok(&["fs mkdir -m 1777 /office/sticky", "export update office --no-root-squash"]);
-    ann.ok("put old sticky/file; mkdir sticky/folder; mkdir final; put old final/file");
+    ann.ok("put old sticky/file; mkdir sticky/subdir; mkdir final; put old final/file");
     ann.run("smbcacls", &["final", "--set", "ACL:HOLDFAST\\ann:ALLOWED/3/FULL,ACL:Everyone:ALLOWED/3/READ"]).unwrap();
-    for (command, path) in [("del", "sticky/file"), ("rmdir", "sticky/folder"), ("del", "final/file")] {
+    for (command, path) in [("del", "sticky/file"), ("rmdir", "sticky/subdir"), ("del", "final/file")] {
         // The refusal comes when the file is closed, and not every command reports that.
         let _ = carl.run("smbclient", &["-c", &format!("{command} {path}")]);
         cli.ok(&format!("fs stat /office/{path}"));

@@ -318,7 +318,7 @@ fn account_ends_although_its_user_keeps_renewing() {
         &as_user("brief", "cluster status"),
         "user create temp --role admin --valid-for 1h --output DIR/temp",
     ]);
-    for escape in ["user update temp --valid-for 2h", "user update temp --no-expires", "user create heir --role admin"]
+    for escape in ["user update temp --valid-for 2h", "user update temp --no-expires", "user create next --role admin"]
     {
         cli.exits(DENIED, &as_user("temp", escape)).assert_stderr("your account ends");
     }
