@@ -226,7 +226,8 @@ impl LocalMember {
             () = self.catch_up() => {}
             _ = join(self.campaign_with_partner(), self.advise()) => {}
         }
-        let (store, dir) = (self.store.clone(), self.options.dir.clone());
+        let store = self.store.clone();
+        let dir = self.options.dir.clone();
         let record = move || {
             store.flush()?;
             Ok::<_, ConsensusError>(Incomplete::remove(&files, &dir)?)
