@@ -2,19 +2,8 @@
 
 use super::Fixture;
 
-#[test]
-fn limits_cost_no_accepted_change() {
-    let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
-    fixture.shell(
-        "holdfast fs mkdir /home; holdfast export create home /home --no-root-squash
-        holdfast user create laptop --role client --export home
-        holdfast fs mkdir /work; holdfast export create work /work --no-root-squash
-        holdfast user create desktop --role client --export work",
-    );
-    fixture.mount("nas", &["--context", "laptop", "--export", "home"]);
-    fixture.mount("work", &["--context", "desktop", "--export", "work"]);
-    fixture.python(
-        "
+/// Definitions that the other scripts use.
+const DEFINITIONS: &str = "
         def fill(top, make, code):
             # Returns the number of files that were made before the limit was reported.
             for number in range(1_000_000):
@@ -29,7 +18,10 @@ fn limits_cost_no_accepted_change() {
             shell(f'holdfast quota set {path} --bytes {size}')
             eventually(lambda: b'counting' not in shell('holdfast quota list'))
         data = os.urandom(100_000)
+        ";
 
+/// Fills quotas with writes, a moved file and clones.
+const FILL_QUOTAS: &str = "
         # A quota on a directory that another client has listed is exact.
         os.mkdir('a/q'); shell('holdfast fs ls /q'); limit('/q', '1MiB')
         assert fill('a/q', lambda path: write(path, data), errno.EDQUOT) == 10
@@ -52,7 +44,10 @@ fn limits_cost_no_accepted_change() {
                     pass
         assert fill('a/c', clone, errno.EDQUOT) == 3
         assert sizes('a/c', 3) == {2 << 20} and sizes('a/other', 4) == {len(data)}
+        ";
 
+/// Sets a quota, and makes exports read-only, while mounts are writing.
+const RESTRICT_BUSY_MOUNTS: &str = "
         # Restrictions under a busy mount.
         for mount, top, command, code in [
             ('a', 'busy', 'quota set /busy --bytes 1KiB', errno.EDQUOT),
@@ -75,7 +70,10 @@ fn limits_cost_no_accepted_change() {
         assert admin.returncode == 0
         os.close(large)
         assert read('a/work/own/large') == data * 20
+        ";
 
+/// Takes so many locks that they are no longer logged.
+const TAKE_MANY_LOCKS: &str = "
         # Well below the session's limit, locks become synchronous, so that the caller gets a refusal.
         os.mkdir('a/locks')
         files = [os.open(f'a/locks/{number}', os.O_RDWR | os.O_CREAT) for number in range(513)]
@@ -88,6 +86,18 @@ fn limits_cost_no_accepted_change() {
         before = metric('raft_proposed_entries_total')
         lock(files[0])
         assert metric('raft_proposed_entries_total') - before >= 32
-        ",
+        ";
+
+#[test]
+fn limits_cost_no_accepted_change() {
+    let Some(mut fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.shell(
+        "holdfast fs mkdir /home; holdfast export create home /home --no-root-squash
+        holdfast user create laptop --role client --export home
+        holdfast fs mkdir /work; holdfast export create work /work --no-root-squash
+        holdfast user create desktop --role client --export work",
     );
+    fixture.mount("nas", &["--context", "laptop", "--export", "home"]);
+    fixture.mount("work", &["--context", "desktop", "--export", "work"]);
+    fixture.python(&[DEFINITIONS, FILL_QUOTAS, RESTRICT_BUSY_MOUNTS, TAKE_MANY_LOCKS].concat());
 }

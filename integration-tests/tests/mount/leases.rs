@@ -113,18 +113,8 @@ fn lock_from_before_the_lease_is_respected() {
     );
 }
 
-/// `a` has only conflicts and continues. `c` has changes that cannot be applied, and stops.
-#[test]
-fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
-    let Some(mut fixture) = Fixture::configured(1, PROMPT_ALERTS, &[]) else { return };
-    let webhook = Webhook::subscribe(&fixture.cluster.cli(1), "hook");
-    let log = std::fs::File::create(fixture.cluster.path("log")).unwrap();
-    fixture.mount_logging_to("c", &[], log.into());
-    fixture.shell("holdfast fs mkdir /d /e");
-    fixture.mount("a", &[]);
-    fixture.mount("b", &[]);
-    fixture.python(
-        "
+/// Stops the mounts `a` and `c` with unsent changes, while `b` changes the same files.
+const INTERFERE: &str = "
         data = random.randbytes(6000)
         os.mkdir('a/d/own')
         os.mkdir('c/e/own')
@@ -174,7 +164,10 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         finally:
             signal_mount('a', signal.SIGCONT)
             signal_mount('c', signal.SIGCONT)
+        ";
 
+/// Checks that `a` has kept both versions of each file, and still accepts changes.
+const CHECK_CONFLICTS: &str = "
         fails(errno.EIO, os.fsync, buffered)
         fsync('a')
         fails(errno.EIO, os.close, still_open)
@@ -196,7 +189,10 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
             ('target', b'theirs'), ('target.conflict', b'ours'),
         ], found
         assert read('b/d/own/first/large') == data
+        ";
 
+/// Checks that `c` has rescued its changes, and refuses further ones.
+const CHECK_RESCUE: &str = "
         for path in ['c', c, c + 'unaffected'] * 2:
             fails(errno.EIO, fsync, path)
         for change in [
@@ -212,8 +208,19 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         assert read(rescued('c', 'e/own/gone/copy')) == b'old'
         private = rescued('c', 'e/own/gone/ann')
         assert (read(private), os.stat(private).st_uid, os.stat(private).st_mode & 0o77) == (b'private', 1000, 0)
-        ",
-    );
+        ";
+
+/// `a` has only conflicts and continues. `c` has changes that cannot be applied, and stops.
+#[test]
+fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
+    let Some(mut fixture) = Fixture::configured(1, PROMPT_ALERTS, &[]) else { return };
+    let webhook = Webhook::subscribe(&fixture.cluster.cli(1), "hook");
+    let log = std::fs::File::create(fixture.cluster.path("log")).unwrap();
+    fixture.mount_logging_to("c", &[], log.into());
+    fixture.shell("holdfast fs mkdir /d /e");
+    fixture.mount("a", &[]);
+    fixture.mount("b", &[]);
+    fixture.python(&[INTERFERE, CHECK_CONFLICTS, CHECK_RESCUE].concat());
     for (index, name, succeeds) in [(0, "c", false), (1, "a", true)] {
         unmount(fixture.cluster.path(name), UnmountFlags::empty()).unwrap();
         assert_eq!(fixture.mounts[index].1.wait().unwrap().success(), succeeds, "{name}");

@@ -76,7 +76,8 @@ impl Batch {
 
 /// Returns the records that have the effect of an update.
 pub(super) fn records_of(mut update: FileUpdate, requester: Option<Requester>) -> Vec<Record> {
-    let (lin, time) = (update.lin, update.mtime);
+    let lin = update.lin;
+    let time = update.mtime;
     let attributes = update.attributes.take().map(|changes| Body::Change(Change::SetAttributes { lin, changes }));
     let record = |body| Record { sequence: 0, body, time, requester: requester.clone(), affected: vec![lin] };
     std::iter::once(Body::Write(update)).chain(attributes).map(record).collect()
