@@ -271,6 +271,32 @@ fn sigterm_commits_buffered_writes_and_unmounts() {
 }
 
 #[test]
+fn signals_keep_mapped_pages_and_spare_the_next_mount_and_one_under_nohup() {
+    let Some(fixture) = Fixture::new(1, &["a"]) else { return };
+    fixture.python(
+        "
+        write('a/mapped', b'old')
+        fsync('a/mapped')
+        mapping = mmap.mmap(os.open('a/mapped', os.O_RDWR), 0)
+        shell('umount --internal-only --lazy a')
+        second = subprocess.Popen(['nohup', 'holdfast', 'mount', '--rescue-dir', 'a.rescue', 'a'], stdout=subprocess.PIPE)
+        try:
+            assert second.stdout.readline().startswith(b'mounted ')
+            second.send_signal(signal.SIGHUP)
+            # A child would write the page back when it closes the file, so none starts after this.
+            mapping[:] = b'new'
+            signal_mount('a', signal.SIGTERM)
+            eventually(lambda: b'(zombie)' in read('/proc/' + os.environ['PID_a'] + '/status'))
+            assert os.path.ismount('a')
+            assert read('a/mapped') == b'new'
+        finally:
+            second.terminate()
+            second.wait()
+        ",
+    );
+}
+
+#[test]
 fn a_site_on_the_clusters_own_mount_refuses_backups() {
     let Some(fixture) = Fixture::new(1, &["m"]) else { return };
     fixture.shell(

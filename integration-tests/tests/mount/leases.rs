@@ -165,6 +165,7 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         try:
             in_parallel(interfere, lambda: (os.unlink('b/e/own/gone/ann'), os.rmdir('b/e/own/gone')))
             fsync('b')
+            write('c.rescue', b'not a directory')
         finally:
             signal_mount('a', signal.SIGCONT)
             signal_mount('c', signal.SIGCONT)
@@ -196,6 +197,10 @@ fn revoked_holders_replay_their_logs_and_rescue_the_rest() {
         fcntl.flock(other, fcntl.LOCK_EX)
         fcntl.flock(other, fcntl.LOCK_UN)
         assert (read('b/e/own/original'), read('b/e/own/unaffected')) == (b'old', b'arrives')
+        is_unsaved = lambda: b'do not kill it' in shell('holdfast status || true')
+        eventually(is_unsaved)
+        os.unlink('c.rescue')
+        eventually(lambda: not is_unsaved())
         assert read(rescued('c', 'e/own/gone/copy')) == b'old'
         private = rescued('c', 'e/own/gone/ann')
         assert (read(private), os.stat(private).st_uid, os.stat(private).st_mode & 0o77) == (b'private', 1000, 0)

@@ -64,8 +64,26 @@ fn hint(path: &Path, error: &io::Error) -> &'static str {
 /// A mounted file system.
 pub struct Mount {
     path: PathBuf,
+    /// Tells this file system from a later one at the same path.
+    device: Option<Device>,
+    /// `None` for backups, which cannot be written.
+    filesystem: Option<Filesystem>,
     unmounter: SessionUnmounter,
     ended: oneshot::Receiver<io::Result<()>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Device {
+    major: u32,
+    minor: u32,
+}
+
+impl Device {
+    /// Sends no request to the file system, which may not be served yet, or may be waiting for the cluster.
+    fn of(path: &Path) -> Option<Self> {
+        let status = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()).ok()?;
+        Some(Self { major: status.stx_dev_major, minor: status.stx_dev_minor })
+    }
 }
 
 impl Mount {
@@ -117,16 +135,17 @@ impl Mount {
             let session = fuser::Session::new(filesystem.clone(), &path, &config(options))?;
             filesystem.set_notifier(session.notifier());
             raise_read_ahead(&path);
-            Self::serve(session, path, tasks)
+            Self::serve(session, path, tasks).map(|mount| Self { filesystem: Some(filesystem), ..mount })
         });
         mounted.map_err(|source| MountError { path: path.to_owned(), source })
     }
 
     fn serve<F: fuser::Filesystem>(mut session: fuser::Session<F>, path: PathBuf, tasks: &Tasks) -> io::Result<Self> {
         let unmounter = session.unmount_callable();
+        let device = Device::of(&path);
         let (sender, ended) = oneshot::channel();
         tasks.spawn_thread("fuse", OnError::Log, move || drop(sender.send(session.run())))?;
-        Ok(Self { path, unmounter, ended })
+        Ok(Self { path, device, filesystem: None, unmounter, ended })
     }
 
     /// Waits until the file system has been unmounted and its last file closed. Cancel-safe.
@@ -138,8 +157,19 @@ impl Mount {
         result.map_err(|source| MountError { path: self.path.clone(), source })
     }
 
-    /// Detaches the file system, like `umount -l`. Files that are still open keep working.
-    pub fn detach(&mut self) {
+    /// Detaches the file system, like `umount -l`, and takes over what programs have written to shared mappings. The kernel
+    /// would drop that when this process exits. A long outage or `interruption` ends the wait for it. Not cancel-safe.
+    pub async fn detach(&mut self, interruption: impl Future<Output = ()> + Send) {
+        // After `umount -l`, the path may belong to the next mount.
+        if Device::of(&self.path) == self.device {
+            self.unmount_lazily();
+        }
+        if let Some(filesystem) = &self.filesystem {
+            Box::pin(filesystem.write_back_mappings(interruption)).await;
+        }
+    }
+
+    fn unmount_lazily(&mut self) {
         // Only root may call `umount2`; for other users the library runs `fusermount3 -u -z`.
         if rustix::mount::unmount(&self.path, UnmountFlags::DETACH).is_err()
             && let Err(error) = self.unmounter.unmount()
@@ -153,9 +183,8 @@ impl Mount {
 /// raise it.
 #[expect(clippy::disallowed_methods, reason = "this sets a kernel parameter, which no test simulates")]
 fn raise_read_ahead(mount_point: &Path) {
-    // The file system is not being served yet, so this must not ask it for attributes.
-    if let Ok(root) = rustix::fs::statx(CWD, mount_point, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()) {
-        let parameter = format!("/sys/class/bdi/{}:{}/read_ahead_kb", root.stx_dev_major, root.stx_dev_minor);
+    if let Some(Device { major, minor }) = Device::of(mount_point) {
+        let parameter = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
         let _ = std::fs::write(parameter, "1024");
     }
 }

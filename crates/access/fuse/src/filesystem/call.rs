@@ -113,7 +113,7 @@ impl Call {
         let request = async move {
             let interruption = async {
                 state.waiting.lock().insert(id, signal.clone());
-                give_up(&signal, || state.vfs.is_connected()).await;
+                state.abandoned.unless_cancelled(give_up(&signal, || state.vfs.is_connected())).await;
             };
             let result = tokio::select! {
                 biased;

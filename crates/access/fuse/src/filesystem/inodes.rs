@@ -116,6 +116,10 @@ impl KernelInodes {
         });
     }
 
+    pub fn open_for_writing(&self) -> Vec<INodeNo> {
+        self.0.lock().iter().filter(|(_, inode)| inode.writers > 0).map(|(ino, _)| *ino).collect()
+    }
+
     pub fn is_open_for_writing(&self, ino: INodeNo) -> bool {
         self.with(ino, |inode| inode.writers > 0).unwrap_or(false)
     }

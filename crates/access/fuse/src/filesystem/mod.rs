@@ -5,6 +5,7 @@ mod directory;
 mod init;
 mod inodes;
 mod locks;
+mod mappings;
 mod open;
 mod reply;
 mod requests;
@@ -61,6 +62,8 @@ struct State {
     directories: Handles<tokio::sync::Mutex<DirectoryReader>>,
     /// The requests that are running as tasks, each with the token that tells it of a signal.
     waiting: Mutex<HashMap<RequestId, Shutdown>>,
+    /// Interrupts every request that has to wait, from then on.
+    abandoned: Shutdown,
 }
 
 /// Open files or directories by their FUSE handle number.
@@ -149,6 +152,7 @@ impl Filesystem {
             releasing: Mutex::default(),
             directories: Handles::new(),
             waiting: Mutex::default(),
+            abandoned: Shutdown::new(),
         }))
     }
 

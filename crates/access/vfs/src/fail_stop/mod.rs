@@ -96,6 +96,8 @@ struct State {
     /// The mount stops if these cannot be saved, so the size of the log and of the write buffers bounds them.
     incidents: Vec<Incident>,
     is_saving: bool,
+    /// Why the rescue directory cannot be written, for as long as that lasts.
+    obstacle: Option<String>,
     report: v1::ReportLossRequest,
     /// How often the report has changed, and which of these versions the cluster has.
     version: u64,
@@ -281,8 +283,10 @@ impl Vfs {
             let Err(error) = blocking(move || rescue::save(&base, &name, owner, &entries)).await else { break };
             tracing::error!(path = %path.display(), %error, "cannot rescue changes, which exist only in memory; retrying");
             self.stop(&Cause::new("the rescue directory cannot be written"));
+            stop.set_obstacle(Some(error.to_string()));
             self.clock.sleep(RETRY_DELAY).await;
         }
+        stop.set_obstacle(None);
         tracing::error!(path = %path.display(), "changes have been rescued");
     }
 
@@ -292,6 +296,12 @@ impl Vfs {
             stop.wait_for(|state| state.reported < state.version).await;
             let version = stop.state.borrow().version;
             let mut report = stop.state.borrow().report.clone();
+            let obstacle = stop.state.borrow().obstacle.clone();
+            if let Some(obstacle) = obstacle {
+                report.cause = format!(
+                    "they are still only in the mount's memory, so do not kill it, and make that directory writable: {obstacle}"
+                );
+            }
             report.mount.clone_from(&stop.mount);
             report.rescue_directory = stop.directory.display().to_string();
             match self.client.report_loss(report).await {
@@ -315,6 +325,13 @@ impl Vfs {
 }
 
 impl FailStop {
+    fn set_obstacle(&self, obstacle: Option<String>) {
+        self.state.send_modify(|state| {
+            state.version += u64::from(state.obstacle != obstacle);
+            state.obstacle = obstacle;
+        });
+    }
+
     async fn wait_for(&self, condition: fn(&State) -> bool) {
         // The sender is a field, so it cannot have been dropped.
         let _ = self.state.subscribe().wait_for(condition).await;

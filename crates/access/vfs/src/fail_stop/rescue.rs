@@ -6,9 +6,9 @@
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, fchown};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use client::Piece;
@@ -25,6 +25,7 @@ const HEADER: &str = "\
 These changes to a Holdfast mount did not reach the cluster. Paths start at the root of the mount.
 A rescued file holds only the byte ranges that are listed for it, at their offsets. The rest of it reads as zeros.
 ";
+const BASE_MODE: Mode = Mode::from_bits_retain(0o755);
 const NO_LINKS: OFlags = OFlags::NOFOLLOW.union(OFlags::CLOEXEC);
 
 /// A change with its path from the root of the mount.
@@ -44,6 +45,18 @@ pub fn check_rescue_directory(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Creates a directory and its ancestors. Root rescues the files of all users, so its umask must not keep them out.
+fn create_base(path: &Path) -> io::Result<()> {
+    if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
+        create_base(parent)?;
+    }
+    match rustix::fs::mkdir(path, BASE_MODE) {
+        Ok(()) if rustix::process::geteuid().is_root() => Ok(rustix::fs::fchmod(open_base(path)?, BASE_MODE)?),
+        Ok(()) | Err(Errno::EXIST) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
 fn open_base(path: &Path) -> io::Result<File> {
     let base = File::from(rustix::fs::open(path, OFlags::DIRECTORY | NO_LINKS, Mode::empty())?);
     let status = base.metadata()?;
@@ -56,7 +69,7 @@ fn open_base(path: &Path) -> io::Result<File> {
 
 /// Writes the changes of one owner to the directory `name` in `base`. After a failure, the same call can be repeated.
 pub fn save(base: &Path, name: &str, owner: u32, entries: &[Entry]) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o755).create(base)?;
+    create_base(base)?;
     let top = subdirectory(&open_base(base)?, OsStr::new(name))?;
     let mut writer = Writer { top, owner, places: HashMap::new(), taken: HashSet::new() };
     let mut lines = vec![HEADER.to_owned()];
@@ -206,6 +219,19 @@ mod tests {
         let body = Body::Write(update);
         let record = Record { sequence: 0, body, time: NOW, requester: None, affected: vec![Lin(lin)] };
         Entry { path: path.into(), change: Unapplied { record, cause: Cause::new("a reason") } }
+    }
+
+    #[test]
+    fn umask_of_root_does_not_hide_a_rescue_from_its_owner() {
+        let home = tempfile::tempdir().unwrap();
+        let user = rustix::process::geteuid();
+        let umask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
+        let saved = save(&home.path().join("new/rescue"), "one", user.as_raw(), &[write(5, "f", 0)]);
+        rustix::process::umask(umask);
+        saved.unwrap();
+        let mode = |path: &str| Files::real().mode(&home.path().join(path)).unwrap() & 0o777;
+        let shared = if user.is_root() { 0o755 } else { 0o700 };
+        assert_eq!(["new", "new/rescue", "new/rescue/one"].map(mode), [shared, shared, 0o700]);
     }
 
     #[test]

@@ -188,9 +188,10 @@ pub async fn serve(
     let _ = output.summary(text, &value);
     let _ = output.flush();
     tokio::select! {
-        result = mount.unmounted() => result?,
-        () = signals.recv() => mount.detach(),
+        result = mount.unmounted() => return result.map_err(CliError::from),
+        () = signals.recv() => {}
     }
+    mount.detach(signals.repeated()).await;
     Ok(())
 }
 
@@ -199,6 +200,7 @@ pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
+    ignores_hangup: bool,
     /// How many signals have arrived. Hangups do not count: a terminal that closes sends several, and nobody is asking to hurry.
     requests: u32,
 }
@@ -206,10 +208,13 @@ pub struct StopSignals {
 impl StopSignals {
     pub fn watch() -> Result<Self, CliError> {
         let watch = |kind| signal(kind).map_err(|source| CliError::Start { source });
+        // Read first, because watching a signal replaces its disposition.
+        let ignores_hangup = is_hangup_ignored();
         Ok(Self {
             interrupt: watch(SignalKind::interrupt())?,
             terminate: watch(SignalKind::terminate())?,
             hangup: watch(SignalKind::hangup())?,
+            ignores_hangup,
             requests: 0,
         })
     }
@@ -218,7 +223,7 @@ impl StopSignals {
         let is_request = tokio::select! {
             _ = self.interrupt.recv() => true,
             _ = self.terminate.recv() => true,
-            _ = self.hangup.recv() => false,
+            _ = self.hangup.recv(), if !self.ignores_hangup => false,
         };
         self.requests += u32::from(is_request);
     }
@@ -229,6 +234,15 @@ impl StopSignals {
             self.recv().await;
         }
     }
+}
+
+/// Returns whether this process ignores `SIGHUP`, as it does under `nohup`.
+fn is_hangup_ignored() -> bool {
+    let status = Files::real().read(Path::new("/proc/self/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let mask = status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    // The lowest bit is that of signal 1.
+    mask.is_some_and(|mask| mask & 1 == 1)
 }
 
 fn timeout(input: &str) -> Result<Duration, String> {
