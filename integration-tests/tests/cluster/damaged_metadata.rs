@@ -66,6 +66,22 @@ fn lone_node_with_damaged_metadata_is_repaired_or_recovered() {
     shell(&cli, &check);
     assert_stored(&cli, "file");
 
+    // Nothing else has a file's extents. An inline file has none.
+    fs::write(cli.dir().join("inline"), "intact").unwrap();
+    cli.ok("fs put inline /inline");
+    stop(&mut cluster, &[1]);
+    flip_bits(&cluster, "n1/data/raft/state", 10, |bytes| has(bytes, "extent") && !has(bytes, "extent_history"));
+    repair_exits(0, "snapshots:\n  /file\n");
+    start(&mut cluster, &[1]);
+    cluster.wait_until_ready().unwrap();
+    shell(&cli, &check);
+    assert_stored(&cli, "inline");
+    cli.fails("fs cat /file", "file");
+    eventually("the repository to be adopted", || cli.ok("audit").contains("site.adopt"));
+    // The recovery below must find the new content.
+    put(&cli, "file");
+    cli.ok("backup run daily");
+
     stop(&mut cluster, &[1]);
     flip_bits(&cluster, "n1/data/raft/state", 10, |bytes| !bytes.is_empty());
     assert_eq!(cluster.node(1).start_another().unwrap().code(), Some(70));

@@ -97,6 +97,11 @@ impl Remains {
         run.map(|run| run.last).max(base)
     }
 
+    /// Treats all entries as lost, so that a state reaches none beyond its own position.
+    pub fn give_up_entries(&mut self) {
+        self.entries.runs.clear();
+    }
+
     /// Returns where the log ended before the damage, if that is known. `applied` is the position of the state.
     pub fn former_end(&self, applied: Option<Position>) -> Option<Position> {
         self.entries.last.max(applied).filter(|_| self.is_end_known(applied))

@@ -68,8 +68,8 @@ impl Salvage {
         let has_copy = (is_discarded || found.state_damage.is_some()) && !found.log.completes(None);
         let base = if has_copy { found.applied.position } else { found.base().filter(|_| !is_discarded) };
         let mut salvage = Self { found, base, has_copy, current, is_discarded, damage, losses: Vec::new() };
-        let is_complete = salvage.found.log.completes(base);
         let is_usable = !has_copy || salvage.copy_state()?;
+        let is_complete = salvage.found.log.completes(base);
         let is_empty = salvage.found.log.reach(base).is_none();
         if !is_usable || (is_empty && (!is_complete || has_lost_state)) {
             return Err(ConsensusError::BeyondRepair { reason: salvage.damage, losses: salvage.losses });
@@ -99,6 +99,9 @@ impl Salvage {
         }
         match salvaged {
             Ok(salvaged) => {
+                if salvaged.has_diverged {
+                    self.found.log.give_up_entries();
+                }
                 self.losses = salvaged.losses;
                 Ok(salvaged.is_usable)
             }
@@ -133,18 +136,17 @@ impl Salvage {
             let last = found.log.entries.last.max(base).map(|last| last.term);
             found.log.write_vote(next_generation(found.log.term.max(last).unwrap_or(0)))?;
         }
-        if has_copy {
-            found.put_aside(&current, "state")?;
-        } else if is_discarded {
-            found.put_aside(&found.options.dir.join("state"), "state")?;
-        } else {
-            found.discard_damaged_state()?;
-        }
         if is_discarded {
+            found.put_aside(&if has_copy { current } else { found.options.dir.join("state") }, "state")?;
             // The hint describes the log that is being replaced.
             found.files.remove_if_exists(&LogDir::new(&found.options.dir).committed).map_err(LogError::from)?;
             found.replace_log(base)?;
+        } else if has_copy {
+            // A start after a crash must not apply the entries that were given up to the copy.
+            found.replace_damaged_log(base)?;
+            found.put_aside(&current, "state")?;
         } else {
+            found.discard_damaged_state()?;
             found.replace_damaged_log(base)?;
         }
         if let Some(incomplete) = found.incomplete {

@@ -27,6 +27,18 @@ fn damage_tables(dir: &Path) {
     }
 }
 
+/// Flips a bit in each table of a versioned column family. A table names its family.
+fn damage_family(dir: &TempDir, family: &str) {
+    let files = Files::real();
+    for path in names(&dir.path().join("raft/state")) {
+        let bytes = files.read(&path).unwrap();
+        let has = |text: &str| bytes.windows(text.len()).any(|window| window == text.as_bytes());
+        if path.extension().is_some_and(|kind| kind == "sst") && has(family) && !has(&format!("{family}_history")) {
+            files.open_update(&path).unwrap().write_all_at(10, &[bytes[10] ^ 1]).unwrap();
+        }
+    }
+}
+
 /// Flips a bit in the log entry that creates the file `name`, which must be in the newest segment.
 fn damage_entry(dir: &TempDir, name: &str) {
     let files = Files::real();
@@ -117,15 +129,8 @@ async fn member_that_gets_no_state_salvages_the_one_that_it_discarded() {
     first.handle.scrub().unwrap();
     let dir = stop(first).await;
     drop(nodes);
-    // A table names its column family. The directory entries can be rebuilt from the links.
-    let files = Files::real();
-    for path in names(&dir.path().join("raft/state")) {
-        let bytes = files.read(&path).unwrap();
-        let has = |text: &str| bytes.windows(text.len()).any(|window| window == text.as_bytes());
-        if path.extension().is_some_and(|kind| kind == "sst") && has("dentry") && !has("dentry_history") {
-            files.open_update(&path).unwrap().write_all_at(10, &[bytes[10] ^ 1]).unwrap();
-        }
-    }
+    // The directory entries can be rebuilt from the links.
+    damage_family(&dir, "dentry");
     assert!(heal(1, &dir, &setup).unwrap());
 
     let prepare = || Salvage::prepare(&options(NodeId(1), &dir, &setup), &setup.files).unwrap();
@@ -200,4 +205,21 @@ async fn only_voter_heals_an_applied_entry_and_salvages_the_log_before_another()
     let view = read(&node).await;
     assert_eq!(["applied", "kept", "rotten", "later"].map(|name| has_file(&view, name)), [true, true, false, false]);
     assert!(view.check().unwrap().is_empty());
+    drop(view);
+
+    // An intact entry could have another result in a state that has lost files.
+    node.handle.scrub().unwrap();
+    create_file(&node, "unflushed").await;
+    let dir = node.kill().await;
+    damage_family(&dir, "inode");
+    let salvage = prepare(&dir).unwrap();
+    let paths: Vec<_> = salvage.losses.iter().filter_map(|line| line.strip_prefix("  ")).collect();
+    assert_eq!(paths, ["/applied", "/flushed", "/kept", "/", "/unflushed"]);
+    salvage.commit().unwrap();
+    let force = async |member: &mut Stopped| {
+        member.force_new_group(|_| Ok::<_, ConsensusError>(Vec::new())).await.unwrap();
+    };
+    let node = Node::start_prepared(&net, 1, dir, &setup, force).await.unwrap();
+    let view = read(&node).await;
+    assert!(!has_file(&view, "unflushed") && view.check().unwrap().is_empty());
 }

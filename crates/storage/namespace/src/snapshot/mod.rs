@@ -232,7 +232,8 @@ pub fn live(tx: &Transaction<'_>, id: SnapshotId) -> Result<Snapshot, Failure> {
     if snapshot.state == SnapshotState::Live { Ok(snapshot) } else { Err(no_record(RecordKind::Snapshot, id).into()) }
 }
 
-fn mark_deleting(tx: &mut Transaction<'_>, mut row: SnapshotRow) {
+/// Starts the deletion of a snapshot that nothing references or pins.
+pub fn mark_deleting(tx: &mut Transaction<'_>, mut row: SnapshotRow) {
     // Free the name immediately, but only once: another snapshot may have reused it.
     if row.snapshot.state == SnapshotState::Live {
         tx.delete::<Names>(&name_key(&row.snapshot.name));

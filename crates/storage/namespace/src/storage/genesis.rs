@@ -36,7 +36,8 @@ pub fn write(database: &Database) -> Result<(), StoreError> {
     database.flush()
 }
 
-const fn root() -> InodeRow {
+/// Returns an empty directory that belongs to the superuser.
+pub const fn root() -> InodeRow {
     let epoch = Timestamp { seconds: 0, nanoseconds: 0 };
     InodeRow {
         kind: FileKind::Directory,

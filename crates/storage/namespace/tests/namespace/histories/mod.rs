@@ -10,6 +10,7 @@
 mod compare;
 mod leases;
 mod requests;
+mod salvage;
 
 use std::collections::{BTreeMap, VecDeque};
 

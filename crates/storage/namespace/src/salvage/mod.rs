@@ -1,7 +1,12 @@
 //! Verifies a store that no one writes, and copies what is intact in a damaged one.
 //!
 //! `dentry` and `link` hold the same facts, so either is rebuilt from the other. Any other family keeps the rows before its
-//! first damaged block and after its last. The copy is usable only if no other row depends on those in between.
+//! first damaged block and after its last. What depends on the rows in between is removed from the copy if they
+//! described files, and otherwise makes it unusable.
+
+mod affected;
+mod repair;
+mod report;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,6 +15,7 @@ use std::sync::atomic::AtomicBool;
 use rocksdb::WriteBatch;
 use types::{Change, Lin, Name};
 
+use self::affected::{Affected, Stores, Unreadable};
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{EntryKey, Key as _, KeyRange, LinkKey};
@@ -20,12 +26,19 @@ use crate::storage::read::{decode_key, decode_row};
 use crate::{Applied, View};
 
 const BATCH_BYTES: usize = 4 << 20;
-/// The paths that are listed for one family.
-const PATHS_MAX: usize = 100;
 /// The families that can lose rows without making others wrong. The check alone would not miss a user or a setting.
 const EXPENDABLE: [Family; 3] = [Family::Accessed, Family::Cooldown, Family::CachedResult];
-/// The families that describe files, with keys that begin with a LIN.
-const BY_FILE: [Family; 3] = [Family::Inode, Family::Extent, Family::Xattr];
+/// The families whose lost rows can be traced to files or snapshots.
+const REPAIRABLE: [Family; 8] = [
+    Family::Inode,
+    Family::Extent,
+    Family::Xattr,
+    Family::InodeHistory,
+    Family::DentryHistory,
+    Family::LinkHistory,
+    Family::ExtentHistory,
+    Family::XattrHistory,
+];
 
 /// A read-only handle to a checkpoint, or to the store of a stopped node. All methods block.
 pub struct ClosedStore {
@@ -37,6 +50,9 @@ pub struct ClosedStore {
 pub struct Salvaged {
     /// Whether the copy satisfies all invariants and can replace the store.
     pub is_usable: bool,
+    /// Whether files or snapshots were removed or changed. Later log entries may then have other results, and must not be
+    /// applied to the copy.
+    pub has_diverged: bool,
     /// What is missing from the copy, in lines for an administrator.
     pub losses: Vec<String>,
 }
@@ -69,26 +85,40 @@ impl ClosedStore {
         Ok(Applied { index, position, membership })
     }
 
-    /// Durably copies the intact rows into a new store in `dir`, and checks that.
+    /// Durably copies the intact rows into a new store in `dir`, removes what has lost rows, and checks the result.
     ///
     /// # Errors
     /// The copy cannot be written, or the damage includes the rows from which others are rebuilt.
     pub fn salvage(&self, dir: &Path) -> Result<Salvaged, StoreError> {
         let mut output = Output { database: Database::open(dir)?, batch: WriteBatch::default() };
-        let mut salvaged = Salvaged { is_usable: true, losses: Vec::new() };
+        let unreadable = self.copy_families(&mut output)?;
+        let copy = &output.database;
+        let is_usable = unreadable.keys().all(|family| EXPENDABLE.contains(family) || REPAIRABLE.contains(family));
+        let lost = unreadable.keys().filter(|family| !is_usable || EXPENDABLE.contains(family));
+        let mut losses: Vec<_> = lost.map(|family| format!("Some rows of the table `{}`.", family.name())).collect();
+        if !is_usable {
+            return Ok(Salvaged { is_usable, has_diverged: false, losses });
+        }
+        let affected = Stores { damaged: &self.database, copy }.find_affected(&unreadable)?;
+        let has_diverged = affected != Affected::default();
+        if has_diverged {
+            losses.extend(repair::run(copy, &affected)?);
+        }
+        copy.flush()?;
+        Ok(Salvaged { is_usable: crate::check::fsck(copy, &AtomicBool::new(false))?.total == 0, has_diverged, losses })
+    }
+
+    fn copy_families(&self, output: &mut Output) -> Result<Unreadable, StoreError> {
+        let mut unreadable = Unreadable::new();
         for family in Family::ALL {
             if matches!(family, Family::Dentry | Family::Link) && self.verify_family(family).is_err() {
-                self.rebuild(family, &mut output)?;
-            } else if let Some(gap) = self.copy_family(family, &mut output)? {
-                salvaged.is_usable &= EXPENDABLE.contains(&family);
-                salvaged.losses.extend(self.describe_gap(family, &gap));
+                self.rebuild(family, output)?;
+            } else if let Some(gap) = self.copy_family(family, output)? {
+                unreadable.insert(family, gap);
             }
         }
         output.write()?;
-        output.database.flush()?;
-        salvaged.is_usable =
-            salvaged.is_usable && crate::check::fsck(&output.database, &AtomicBool::new(false))?.total == 0;
-        Ok(salvaged)
+        Ok(unreadable)
     }
 
     /// Copies a family from both ends, and returns the range that could not be read.
@@ -135,19 +165,6 @@ impl ClosedStore {
         Ok((EntryKey { parent, name }.encode(), rows::encode(&entry)))
     }
 
-    fn describe_gap(&self, family: Family, gap: &KeyRange) -> Vec<String> {
-        let table = family.name();
-        if !BY_FILE.contains(&family) {
-            return vec![format!("Some rows of the table `{table}`.")];
-        }
-        let lin = |key: &[u8]| key.iter().copied().take(size_of::<u64>()).collect::<Vec<_>>();
-        let end = gap.end.as_deref().map(|end| [lin(end), vec![u8::MAX]].concat());
-        let links = self.database.scan(Family::Link, KeyRange { start: lin(&gap.start), end });
-        let links = links.map_while(Result::ok).filter_map(|(key, _)| LinkKey::decode(&key)).take(PATHS_MAX);
-        let heading = format!("Some rows of the table `{table}`. Up to {PATHS_MAX} files that may be affected:");
-        std::iter::once(heading).chain(links.map(|link| format!("  {}", self.path(link.parent, &link.name)))).collect()
-    }
-
     /// Returns the path that a change affects, as far as this store knows it.
     pub fn path_of(&self, change: &Change) -> Option<String> {
         let lin = match change {
@@ -187,6 +204,18 @@ fn link_of(key: &[u8], value: &[u8]) -> Result<Pair, StoreError> {
     let entry: Stamped<EntryRow> = decode_row(Family::Dentry, key, value)?;
     let link = Stamped { revision: entry.revision, row: Present };
     Ok((LinkKey { lin: entry.row.lin, parent, name }.encode(), rows::encode(&link)))
+}
+
+fn put(store: &Database, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+    let mut batch = WriteBatch::default();
+    batch.put_cf(store.family(family), key, value);
+    store.write(batch)
+}
+
+fn delete(store: &Database, family: Family, key: &[u8]) -> Result<(), StoreError> {
+    let mut batch = WriteBatch::default();
+    batch.delete_cf(store.family(family), key);
+    store.write(batch)
 }
 
 /// The store that receives the copy.

@@ -1,0 +1,316 @@
+//! Makes a copy consistent again after files and snapshots have lost rows.
+//!
+//! An affected file is removed as if it had never existed, so that no snapshot shows a part of it. A directory gets a new
+//! inode with its old LIN, so that everything below it keeps its path. The change index cannot express either, so all backup
+//! sets start again. The copy is not in use, and an interrupted repair begins with a new one.
+
+use std::collections::BTreeSet;
+
+use types::{
+    Account, BlockId, BlockLocation, FileKind, FreedReplica, Lin, Revision, SiteId, SnapshotId, SnapshotState,
+};
+
+use super::affected::Affected;
+use super::{delete, put, report};
+use crate::backup::{job, policy};
+use crate::blocks::mappings::{first_use, uses};
+use crate::error::{Failure, StoreError};
+use crate::schema::change_flags::ChangeFlags;
+use crate::schema::family::Family;
+use crate::schema::keys::{Key as _, KeyRange};
+use crate::schema::rows::{Body, ChangedRow, InodeRow, Stamped, Usage, encode, xattr_length};
+use crate::schema::tables::{
+    Blocks, Changes, Deadlist, Entries, Inodes, Jobs, Locations, Opens, Orphans, Pgs, Pins, References, Scopes,
+    Searches, SessionHandle, Sessions, Sites, Snapshots, Usages,
+};
+use crate::snapshot;
+use crate::storage::database::{Database, Rows as _};
+use crate::storage::history::{ReadPoint, Version, history_key, split_history_key, versions};
+use crate::storage::read::{Read as _, decode_row};
+use crate::storage::transaction::{ApplyState, Transaction};
+use crate::storage::{genesis, meta, tree};
+
+/// The families with keys that begin with a LIN, whose rows need no more than to be deleted with a file.
+const BY_FILE: [Family; 10] = [
+    Family::Inode,
+    Family::Link,
+    Family::Extent,
+    Family::Xattr,
+    Family::InodeHistory,
+    Family::LinkHistory,
+    Family::ExtentHistory,
+    Family::XattrHistory,
+    Family::TailLength,
+    Family::Accessed,
+];
+/// The prefix of the temporary `meta` rows that mark the blocks in use, which may be too many for memory.
+const MARK: &[u8] = b"used";
+
+/// Repairs the store, and returns what is lost in lines for an administrator.
+pub fn run(store: &Database, affected: &Affected) -> Result<Vec<String>, StoreError> {
+    transact(store, restart_backups)?;
+    let losses = report::describe(store, affected)?;
+    for &id in &affected.snapshots {
+        transact(store, |tx| delete_snapshot(store, tx, id))?;
+    }
+    let mut miscounted = affected.xattrs.clone();
+    for (&lin, &changed) in &affected.directories {
+        replace_directory(store, lin, changed)?;
+        miscounted.insert(lin);
+    }
+    for &lin in &affected.files {
+        transact(store, |tx| release_file(store, tx, lin))?;
+        remove_file(store, lin, &mut miscounted)?;
+    }
+    miscounted.iter().try_for_each(|&lin| recount_versions(store, lin))?;
+    update_change_index(store, &affected.files, &miscounted)?;
+    prune_deadlists(store)?;
+    mark_used_blocks(store)?;
+    forget_unused_blocks(store)?;
+    clear(store, Family::Usage, KeyRange::all())?;
+    transact(store, |tx| recompute_usage(store, tx))?;
+    prune_scopes(store)?;
+    Ok(losses)
+}
+
+/// Applies an operation at the next revision.
+fn transact(
+    store: &Database,
+    operation: impl FnOnce(&mut Transaction<'_>) -> Result<(), Failure>,
+) -> Result<(), StoreError> {
+    let mut tx = Transaction::new(store, ApplyState::new(meta::progress(store)?));
+    tx.begin(None);
+    operation(&mut tx).map_err(|failure| match failure {
+        Failure::Store(error) => error,
+        Failure::Rejected(rejection) => {
+            StoreError::corrupt(Family::Meta.name(), meta::PROGRESS_KEY, rejection.to_string())
+        }
+    })?;
+    tx.commit();
+    store.write(tx.finish().1)
+}
+
+fn clear(store: &Database, family: Family, range: KeyRange) -> Result<(), StoreError> {
+    store.scan(family, range).try_for_each(|pair| delete(store, family, &pair?.0))
+}
+
+fn restart_backups(tx: &mut Transaction<'_>) -> Result<(), Failure> {
+    // A job that fails may be replaced by one at a site that its run has not tried.
+    while let Some(site) = site_with_open_job(tx)? {
+        job::abandon_all(tx, site, "a repair of the metadata has changed its snapshot")?;
+    }
+    let sites = tx.rows::<Sites>(KeyRange::all()).collect::<Result<Vec<_>, _>>()?;
+    sites.into_iter().try_for_each(|(site, _)| policy::drop_bases(tx, site))
+}
+
+fn site_with_open_job(tx: &Transaction<'_>) -> Result<Option<SiteId>, StoreError> {
+    let open = tx.rows::<Jobs>(KeyRange::all()).find(|row| !row.as_ref().is_ok_and(|(_, job)| job.is_finished()));
+    Ok(open.transpose()?.map(|(_, job)| job.site))
+}
+
+/// Deletes a snapshot even if it is locked or pinned by a session.
+fn delete_snapshot(store: &Database, tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
+    for row in store.rows::<Pins>(KeyRange::prefix(id.encode())) {
+        let (pin, _) = row?;
+        tx.delete::<Pins>(&pin);
+        if let Some(mut session) = store.row::<Sessions>(&pin.session)? {
+            session.pins.retain(|pinned| *pinned != id);
+            tx.put::<Sessions>(&pin.session, &session);
+        }
+    }
+    if let Some(row) = store.row::<Snapshots>(&id)? {
+        snapshot::mark_deleting(tx, row);
+    }
+    Ok(())
+}
+
+/// Writes a directory's inode, without its counts. The snapshots that saw the lost one are those after `changed`.
+fn replace_directory(store: &Database, lin: Lin, changed: Revision) -> Result<(), StoreError> {
+    let progress = meta::progress(store)?;
+    let first_live = store
+        .rows::<Snapshots>(KeyRange::all().from(&changed))
+        .find(|row| !row.as_ref().is_ok_and(|(_, row)| row.snapshot.state != SnapshotState::Live));
+    let revision = first_live.transpose()?.map_or(progress.revision, |(id, _)| Revision(id.0));
+    let is_linked = lin == Lin::ROOT || tree::parent(store, ReadPoint::Head, lin)?.is_some();
+    let nlink = if is_linked { 2 } else { 0 };
+    let now = progress.time.now;
+    let row = InodeRow { mode: 0o700, nlink, atime: now, mtime: now, ctime: now, changed, ..genesis::root() };
+    put(store, Family::Inode, &lin.encode(), &encode(&Stamped { revision, row }))
+}
+
+/// Deletes the handles, locks and pending truncations of a file, which are counted elsewhere.
+fn release_file(store: &Database, tx: &mut Transaction<'_>, lin: Lin) -> Result<(), Failure> {
+    for row in store.rows::<Opens>(KeyRange::prefix(lin.encode())) {
+        let (open, _) = row?;
+        tx.delete::<Opens>(&open);
+        tx.delete::<SessionHandle>(&open.reversed());
+        if let Some(mut session) = store.row::<Sessions>(&open.session)? {
+            session.handles = session.handles.saturating_sub(1);
+            tx.put::<Sessions>(&open.session, &session);
+        }
+    }
+    for row in store.rows::<Orphans>(KeyRange::prefix(lin.encode())) {
+        tx.delete::<Orphans>(&row?.0);
+        tx.progress.orphans = tx.progress.orphans.saturating_sub(1);
+    }
+    Ok(tx.delete_locks_on(lin)?)
+}
+
+/// Deletes all versions of a file and of its entries, and adds their directories to `parents`.
+fn remove_file(store: &Database, lin: Lin, parents: &mut BTreeSet<Lin>) -> Result<(), StoreError> {
+    let rows = KeyRange::prefix(lin.encode());
+    for (links, entries) in [(Family::Link, Family::Dentry), (Family::LinkHistory, Family::DentryHistory)] {
+        for pair in store.scan(links, rows.clone()) {
+            let (link, _) = pair?;
+            // The key of a link is a LIN followed by the key of its entry, which has the same birth.
+            let entry = link.get(size_of::<u64>()..).unwrap_or_default();
+            parents.extend(entry.get(..size_of::<u64>()).and_then(Lin::decode));
+            delete(store, entries, entry)?;
+        }
+    }
+    BY_FILE.into_iter().try_for_each(|family| clear(store, family, rows.clone()))
+}
+
+fn recount_versions(store: &Database, lin: Lin) -> Result<(), StoreError> {
+    for family in [Family::Inode, Family::InodeHistory] {
+        for pair in store.scan(family, KeyRange::prefix(lin.encode())) {
+            let (key, value) = pair?;
+            let mut inode: Version<Inodes> = decode_row(family, &key, &value)?;
+            let birth = if family == Family::Inode { inode.revision } else { split_history_key::<Inodes>(&key)?.1 };
+            recount(store, lin, ReadPoint::At(birth), &mut inode.row)?;
+            put(store, family, &key, &encode(&inode))?;
+        }
+    }
+    Ok(())
+}
+
+/// Corrects an inode's counts of extended attributes, entries and subdirectories.
+fn recount(store: &Database, lin: Lin, point: ReadPoint, inode: &mut InodeRow) -> Result<(), StoreError> {
+    let recorded = std::mem::take(&mut inode.xattrs);
+    inode.xattrs_length = 0;
+    for xattr in tree::xattrs(store, point, lin) {
+        let (name, value) = xattr?;
+        inode.xattrs += 1;
+        inode.xattrs_length += xattr_length(&name, &value);
+    }
+    if inode.xattrs < recorded {
+        // A lost ACL may have denied what the mode allows.
+        inode.mode &= !0o077;
+    }
+    if inode.body == Body::Directory && inode.nlink > 0 {
+        inode.size = 0;
+        inode.nlink = 2;
+        for entry in versions::<Entries>(store, point, KeyRange::prefix(lin.encode())) {
+            inode.size += 1;
+            inode.nlink += u32::from(entry?.1.row.kind == FileKind::Directory);
+        }
+    }
+    Ok(())
+}
+
+fn update_change_index(store: &Database, removed: &BTreeSet<Lin>, changed: &BTreeSet<Lin>) -> Result<(), StoreError> {
+    let any_change = ChangeFlags::ALL.without(ChangeFlags::CREATED | ChangeFlags::REMOVED).bits();
+    for row in store.rows::<Changes>(KeyRange::all()) {
+        let (key, row) = row?;
+        if removed.contains(&key.lin) {
+            delete(store, Family::Changed, &key.encode())?;
+        } else if changed.contains(&key.lin) {
+            put(store, Family::Changed, &key.encode(), &encode(&ChangedRow { flags: row.flags | any_change, ..row }))?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the deadlist entries whose rows are gone.
+fn prune_deadlists(store: &Database) -> Result<(), StoreError> {
+    for row in store.rows::<Deadlist>(KeyRange::all()) {
+        let (dead, _) = row?;
+        let key = if dead.family == Family::Changed { dead.key.clone() } else { history_key(&dead.key, dead.birth) };
+        if store.get(dead.family, &key)?.is_none() {
+            delete(store, Family::Deadlist, &dead.encode())?;
+        }
+    }
+    Ok(())
+}
+
+fn mark_key(block: BlockId) -> Vec<u8> {
+    [MARK, block.encode().as_slice()].concat()
+}
+
+/// Marks the blocks that an extent or a pending search names, and deletes the references that neither does.
+fn mark_used_blocks(store: &Database) -> Result<(), StoreError> {
+    for found in uses(store, KeyRange::all()) {
+        put(store, Family::Meta, &mark_key(found?.row.block), &[])?;
+    }
+    for row in store.rows::<Searches>(KeyRange::all()) {
+        put(store, Family::Meta, &mark_key(row?.0.block), &[])?;
+    }
+    for row in store.rows::<References>(KeyRange::all()) {
+        let (mapping, _) = row?;
+        if store.row::<Searches>(&mapping)?.is_none() && first_use(store, mapping, types::BLOCK_LENGTH_MAX)?.is_none() {
+            delete(store, Family::Reference, &mapping.encode())?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes orphans of the unmarked blocks. Unlike freed blocks, those stay on the volumes while the node holds back their
+/// collection, so that a recovery can reuse them. Their sessions cannot publish their IDs again.
+fn forget_unused_blocks(store: &Database) -> Result<(), StoreError> {
+    let is_used = |block| store.get(Family::Meta, &mark_key(block)).map(|mark| mark.is_some());
+    for row in store.rows::<Locations>(KeyRange::all()) {
+        let (block, location) = row?;
+        match (&location, is_used(block)?) {
+            (BlockLocation::Replicas { id, .. }, true) => put(store, Family::Meta, &mark_key(*id), &[])?,
+            (BlockLocation::Replicas { .. }, false) => delete(store, Family::Location, &block.encode())?,
+            (_, false) => transact(store, |tx| {
+                tx.release_location(block, &location, FreedReplica::NO_QUARANTINE).map_err(Failure::Store)
+            })?,
+            (_, true) => {}
+        }
+    }
+    for row in store.rows::<Blocks>(KeyRange::all()) {
+        let (block, pg) = row?;
+        if !is_used(block)?
+            && let Some(group) = store.row::<Pgs>(&pg)?
+        {
+            transact(store, |tx| tx.leave_group(block, &group).map(drop).map_err(Failure::Store))?;
+            delete(store, Family::Block, &block.encode())?;
+        }
+    }
+    clear(store, Family::Meta, KeyRange::prefix(MARK))
+}
+
+/// Charges every inode again, because the charges of the lost ones are unknown. There must be no `usage` rows.
+fn recompute_usage(store: &Database, tx: &mut Transaction<'_>) -> Result<(), Failure> {
+    let mut usage = Usage::default();
+    let mut unlinked = 0;
+    for row in versions::<Inodes>(store, ReadPoint::Head, KeyRange::all()) {
+        let (lin, inode) = row?;
+        let charge = inode.row.charge();
+        let above = tx.scope_chain(tx.scope(lin)?)?;
+        tx.charge_owner(lin, charge)?;
+        tx.charge_directories(&above, charge.used())?;
+        usage = Usage { inodes: usage.inodes + 1, bytes: usage.bytes.wrapping_add(charge.bytes) };
+        unlinked += u64::from(inode.row.nlink == 0 && !above.is_empty());
+    }
+    for (account, pending) in std::mem::take(&mut tx.accounts) {
+        tx.put::<Usages>(&account, &pending.now);
+    }
+    tx.progress.usage = usage;
+    tx.progress.quotas.unlinked = unlinked;
+    tx.progress.last_change = tx.revision();
+    Ok(())
+}
+
+/// Deletes the scopes of missing inodes, except those of removed directories that still have usage.
+fn prune_scopes(store: &Database) -> Result<(), StoreError> {
+    for row in store.rows::<Scopes>(KeyRange::all()) {
+        let (lin, _) = row?;
+        let has_usage = store.row::<Usages>(&Account::Directory(lin))?.is_some();
+        if !has_usage && store.get(Family::Inode, &lin.encode())?.is_none() {
+            delete(store, Family::Scope, &lin.encode())?;
+        }
+    }
+    Ok(())
+}
