@@ -250,7 +250,7 @@ fn is_quick(entry: &StoreEntry) -> bool {
 }
 
 /// Converts log entries to store entries.
-fn store_entries(entries: &[Entry], store: &StateStore) -> Result<Vec<StoreEntry>, StateError> {
+pub(crate) fn store_entries(entries: &[Entry], store: &StateStore) -> Result<Vec<StoreEntry>, StateError> {
     let is_change = |entry: &Entry| matches!(entry.payload, EntryPayload::Membership(_));
     let mut membership = if entries.iter().any(is_change) { store.applied()?.membership } else { None };
     entries.iter().map(|entry| store_entry(entry, &mut membership)).collect()

@@ -9,11 +9,13 @@ use runtime::Files;
 use types::NodeId;
 
 use super::committed_file::CommittedFile;
+use super::entry::from_record;
 use super::journal::{Journal, numbers_in};
 use super::record::{Header, Kind, Location, Record};
 use super::segment::{Origin, SEGMENT_HEADER_LENGTH, decode_header, path_of, record_at, was_durable};
 use super::vote_file::{VoteFile, VoteRecord};
 use super::{LogDir, LogError};
+use crate::raft::Entry;
 use crate::raft::position::{self, MembershipRecord, Position};
 
 /// What is left of a log. All methods block.
@@ -122,6 +124,23 @@ impl Remains {
             let records = self.segments.read(number)?.records;
             let later = records.iter().filter(|record| record.position.index >= after(position));
             later.filter(|record| record.kind == Kind::Batch).for_each(|record| visit(&record.body));
+        }
+        Ok(())
+    }
+
+    /// Passes the entries that a state at `base` reaches to `visit`, until that fails.
+    pub fn visit_reachable<E: From<LogError>>(
+        &self,
+        base: Option<Position>,
+        mut visit: impl FnMut(Entry) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let reachable = after(base)..after(self.reach(base));
+        for number in self.numbers() {
+            let records = self.segments.read(number)?.records;
+            for record in records.into_iter().filter(|record| reachable.contains(&record.position.index)) {
+                let Some(entry) = from_record(record) else { return Ok(()) };
+                visit(entry)?;
+            }
         }
         Ok(())
     }

@@ -13,17 +13,18 @@ use runtime::Files;
 use types::{Change, Operation};
 
 use super::{Findings, Incomplete};
+use crate::apply::store_entries;
 use crate::log::LogDir;
 use crate::member::force::next_generation;
 use crate::raft::payload;
 use crate::raft::position::Position;
-use crate::state::StateError;
+use crate::state::{StateError, StateStore, applied_state};
 use crate::{ConsensusError, LogError, Options};
 
 /// The paths that are listed for lost entries.
 const PATHS_MAX: usize = 100;
 
-/// A repair that is prepared, but has changed nothing yet.
+/// A repair that is prepared. So far it has at most applied log entries to the state, as a start does.
 pub struct Salvage {
     found: Findings,
     /// The position of the state that is kept.
@@ -53,7 +54,7 @@ impl Salvage {
         let has_lost_state = found.has_lost_state();
         let discarded = if has_lost_state { found.of_discarded()? } else { None };
         let is_discarded = discarded.is_some();
-        let found = discarded.unwrap_or(found);
+        let mut found = discarded.unwrap_or(found);
         let waiting = has_lost_state.then(|| "this node has not fetched its metadata again".to_owned());
         let damage = found.damage().or(waiting).ok_or_else(|| refused("the metadata is not damaged"))?;
         if found.has_peers && !has_lost_state {
@@ -66,6 +67,9 @@ impl Salvage {
             files.create_dirs(&current).map_err(LogError::from)?;
         }
         let has_copy = (is_discarded || found.state_damage.is_some()) && !found.log.completes(None);
+        if has_copy && !is_discarded {
+            found.catch_up(&damage)?;
+        }
         let base = if has_copy { found.applied.position } else { found.base().filter(|_| !is_discarded) };
         let mut salvage = Self { found, base, has_copy, current, is_discarded, damage, losses: Vec::new() };
         let is_usable = !has_copy || salvage.copy_state()?;
@@ -153,6 +157,33 @@ impl Salvage {
             Incomplete { has_lost_state: false, ..incomplete }.write(&found.files, &found.options.dir)?;
         }
         Ok(())
+    }
+}
+
+impl Findings {
+    /// Applies the entries that a crash or a failed flush has kept from a damaged state, up to the first that meets the
+    /// damage. They were acknowledged, and a copy that has lost files cannot apply them.
+    fn catch_up(&mut self, damage: &str) -> Result<(), StateError> {
+        let base = self.applied.position;
+        if base.is_none() || self.log.reach(base) == base {
+            return Ok(());
+        }
+        if let Err(error) = self.apply_reachable(damage) {
+            tracing::warn!(%error, "cannot apply the whole Raft log to the damaged state");
+        }
+        self.applied = applied_state(&ClosedStore::open(&self.store.current)?.applied()?)?;
+        Ok(())
+    }
+
+    fn apply_reachable(&self, damage: &str) -> Result<(), ConsensusError> {
+        let store = StateStore::open_damaged(&self.files, &self.options.dir.join("state"), damage)?;
+        // One at a time, because an error discards the whole write batch.
+        let applied = self.log.visit_reachable(self.applied.position, |entry| -> Result<(), ConsensusError> {
+            store.apply(&store_entries(&[entry], &store)?)?;
+            Ok(())
+        });
+        store.flush()?;
+        applied
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use consensus::{ConsensusError, Damage, Salvage, Stopped};
 use runtime::{Clock, Files};
 use tempfile::TempDir;
-use types::NodeId;
+use types::{Change, NodeId, Operation, Request};
 
 use crate::fixture::{
     Net, Node, Setup, TIMEOUT, assert_converged, create_file, group_with_lagging_member, has_file, image, names,
@@ -209,12 +209,17 @@ async fn only_voter_heals_an_applied_entry_and_salvages_the_log_before_another()
 
     // An intact entry could have another result in a state that has lost files.
     node.handle.scrub().unwrap();
+    // This one does not meet the damage, and is applied before the repair.
+    let operation = Operation::Change(Change::CreateSnapshot { name: "s".into() });
+    node.handle.propose(vec![Request { key: None, author: None, operation }]).await.unwrap();
     create_file(&node, "unflushed").await;
     let dir = node.kill().await;
     damage_family(&dir, "inode");
     let salvage = prepare(&dir).unwrap();
     let paths: Vec<_> = salvage.losses.iter().filter_map(|line| line.strip_prefix("  ")).collect();
-    assert_eq!(paths, ["/applied", "/flushed", "/kept", "/", "/unflushed"]);
+    let files = ["/applied", "/flushed", "/kept"].map(|path| format!("{path} (also in the snapshot s)"));
+    assert_eq!(paths[..3], files);
+    assert_eq!(paths[3..], ["/", "/unflushed"]);
     salvage.commit().unwrap();
     let force = async |member: &mut Stopped| {
         member.force_new_group(|_| Ok::<_, ConsensusError>(Vec::new())).await.unwrap();
