@@ -141,7 +141,7 @@ fn not_a_member(data_dir: &Path) -> NodeError {
 /// Runs `holdfastd --repair`, and prints its report. Blocks.
 ///
 /// # Errors
-/// The node is running, needs no such repair, or cannot be repaired. Its log and state have not changed then.
+/// The node is running, needs no such repair, or cannot be repaired. Nothing has been removed then.
 pub fn salvage(files: &Files, config: &Config) -> Result<(), NodeError> {
     let path = &config.data_dir;
     require_node(path)?;

@@ -137,7 +137,8 @@ impl Transaction<'_> {
         counts.records = counts.records.saturating_sub(1);
         counts.bytes = counts.bytes.saturating_sub(length(revision, record));
         counts.forgotten.records += 1;
-        counts.forgotten.until = revision;
+        // A repair may have lost later records.
+        counts.forgotten.until = counts.forgotten.until.max(revision);
         Ok(())
     }
 }

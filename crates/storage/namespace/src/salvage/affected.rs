@@ -62,7 +62,7 @@ impl Stores<'_> {
     }
 
     /// Returns whether the copy has a row, after looking it up if necessary.
-    fn recover(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {
+    pub fn recover(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {
         if self.copy.get(family, key)?.is_some() {
             return Ok(true);
         }
@@ -78,7 +78,9 @@ impl Stores<'_> {
         let snapshots = self.copy.rows::<Snapshots>(KeyRange::all()).collect::<Result<BTreeMap<_, _>, _>>()?;
         for row in self.copy.rows::<Deadlist>(KeyRange::all()) {
             let (dead, _) = row?;
-            if unreadable.contains_key(&dead.family)
+            // Tombstones are rebuilt.
+            if dead.family != Family::Changed
+                && unreadable.contains_key(&dead.family)
                 && !self.recover(dead.family, &history_key(&dead.key, dead.birth))?
             {
                 let later = snapshots.range(SnapshotId(dead.birth.0)..).map(|(id, _)| *id);

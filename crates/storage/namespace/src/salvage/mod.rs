@@ -1,10 +1,10 @@
 //! Verifies a store that no one writes, and copies what is intact in a damaged one.
 //!
-//! `dentry` and `link` hold the same facts, so either is rebuilt from the other. Any other family keeps the rows before its
-//! first damaged block and after its last. What depends on the rows in between is removed from the copy if they
-//! described files, and otherwise makes it unusable.
+//! A family keeps the rows before its first damaged block and after its last. The rows in between are recomputed if other
+//! rows imply them. If they described files, what depends on them is removed from the copy. Otherwise the copy is unusable.
 
 mod affected;
+mod derived;
 mod repair;
 mod report;
 
@@ -18,27 +18,32 @@ use types::{Change, Lin, Name};
 use self::affected::{Affected, Stores, Unreadable};
 use crate::error::StoreError;
 use crate::schema::family::Family;
-use crate::schema::keys::{EntryKey, Key as _, KeyRange, LinkKey};
-use crate::schema::rows::{self, EntryRow, InodeRow, Present, ProgressRow, Stamped};
-use crate::storage::database::{Database, Direction, Pair, Rows as _};
+use crate::schema::keys::KeyRange;
+use crate::schema::rows::ProgressRow;
+use crate::storage::database::{Database, Direction, Rows as _};
 use crate::storage::meta;
-use crate::storage::read::{decode_key, decode_row};
 use crate::{Applied, View};
 
 const BATCH_BYTES: usize = 4 << 20;
 /// The families that can lose rows without making others wrong. The check alone would not miss a user or a setting.
 const EXPENDABLE: [Family; 3] = [Family::Accessed, Family::Cooldown, Family::CachedResult];
-/// The families whose lost rows can be traced to files or snapshots.
-const REPAIRABLE: [Family; 8] = [
-    Family::Inode,
+/// The families besides `inode` whose lost rows can be traced to files, or recomputed. Lost audit records can be counted.
+const REPAIRABLE: [Family; 11] = [
     Family::Extent,
     Family::Xattr,
-    Family::InodeHistory,
-    Family::DentryHistory,
-    Family::LinkHistory,
-    Family::ExtentHistory,
-    Family::XattrHistory,
+    Family::Dentry,
+    Family::Link,
+    Family::Changed,
+    Family::Deadlist,
+    Family::Block,
+    Family::GroupBlock,
+    Family::Scope,
+    Family::Usage,
+    Family::Audit,
 ];
+/// The families whose lost rows can be traced to snapshots.
+const HISTORIES: [Family; 5] =
+    [Family::InodeHistory, Family::DentryHistory, Family::LinkHistory, Family::ExtentHistory, Family::XattrHistory];
 
 /// A read-only handle to a checkpoint, or to the store of a stopped node. All methods block.
 pub struct ClosedStore {
@@ -50,8 +55,8 @@ pub struct ClosedStore {
 pub struct Salvaged {
     /// Whether the copy satisfies all invariants and can replace the store.
     pub is_usable: bool,
-    /// Whether files or snapshots were removed or changed. Later log entries may then have other results, and must not be
-    /// applied to the copy.
+    /// Whether files, snapshots or quota scopes were removed or changed. Later log entries may then have other results, and
+    /// must not be applied to the copy.
     pub has_diverged: bool,
     /// What is missing from the copy, in lines for an administrator.
     pub losses: Vec<String>,
@@ -88,22 +93,28 @@ impl ClosedStore {
     /// Durably copies the intact rows into a new store in `dir`, removes what has lost rows, and checks the result.
     ///
     /// # Errors
-    /// The copy cannot be written, or the damage includes the rows from which others are rebuilt.
+    /// The copy cannot be written.
     pub fn salvage(&self, dir: &Path) -> Result<Salvaged, StoreError> {
         let mut output = Output { database: Database::open(dir)?, batch: WriteBatch::default() };
         let unreadable = self.copy_families(&mut output)?;
         let copy = &output.database;
-        let is_usable = unreadable.keys().all(|family| EXPENDABLE.contains(family) || REPAIRABLE.contains(family));
+        let is_usable = unreadable.keys().all(|&family| is_repairable(family, &unreadable));
         let lost = unreadable.keys().filter(|family| !is_usable || EXPENDABLE.contains(family));
         let mut losses: Vec<_> = lost.map(|family| format!("Some rows of the table `{}`.", family.name())).collect();
         if !is_usable {
             return Ok(Salvaged { is_usable, has_diverged: false, losses });
         }
-        let affected = Stores { damaged: &self.database, copy }.find_affected(&unreadable)?;
-        let has_diverged = affected != Affected::default();
-        if has_diverged {
+        let stores = Stores { damaged: &self.database, copy };
+        if unreadable.contains_key(&Family::Dentry) || unreadable.contains_key(&Family::Link) {
+            derived::complete_names(&stores)?;
+        }
+        let affected = stores.find_affected(&unreadable)?;
+        losses.extend(derived::rebuild(copy, &unreadable)?);
+        let is_affected = affected != Affected::default();
+        if is_affected {
             losses.extend(repair::run(copy, &affected)?);
         }
+        let has_diverged = is_affected || unreadable.contains_key(&Family::Scope);
         copy.flush()?;
         Ok(Salvaged { is_usable: crate::check::fsck(copy, &AtomicBool::new(false))?.total == 0, has_diverged, losses })
     }
@@ -111,9 +122,7 @@ impl ClosedStore {
     fn copy_families(&self, output: &mut Output) -> Result<Unreadable, StoreError> {
         let mut unreadable = Unreadable::new();
         for family in Family::ALL {
-            if matches!(family, Family::Dentry | Family::Link) && self.verify_family(family).is_err() {
-                self.rebuild(family, output)?;
-            } else if let Some(gap) = self.copy_family(family, output)? {
+            if let Some(gap) = self.copy_family(family, output)? {
                 unreadable.insert(family, gap);
             }
         }
@@ -141,28 +150,6 @@ impl ClosedStore {
             }
         }
         Ok(Some(gap))
-    }
-
-    /// Rebuilds `dentry` or `link` from the other. One operation writes both rows, so they have the same revision.
-    fn rebuild(&self, family: Family, output: &mut Output) -> Result<(), StoreError> {
-        let source = if family == Family::Dentry { Family::Link } else { Family::Dentry };
-        for pair in self.database.scan(source, KeyRange::all()) {
-            let (key, value) = pair?;
-            let (key, value) =
-                if source == Family::Link { self.entry_of(&key, &value)? } else { link_of(&key, &value)? };
-            output.put(family, &key, &value)?;
-        }
-        Ok(())
-    }
-
-    fn entry_of(&self, key: &[u8], value: &[u8]) -> Result<Pair, StoreError> {
-        let LinkKey { lin, parent, name } = decode_key(Family::Link, key)?;
-        let link: Stamped<Present> = decode_row(Family::Link, key, value)?;
-        let inode_key = lin.encode();
-        let inode = self.database.get(Family::Inode, &inode_key)?.unwrap_or_default();
-        let inode: Stamped<InodeRow> = decode_row(Family::Inode, &inode_key, &inode)?;
-        let entry = Stamped { revision: link.revision, row: EntryRow { lin, kind: inode.row.kind } };
-        Ok((EntryKey { parent, name }.encode(), rows::encode(&entry)))
     }
 
     /// Returns the path that a change affects, as far as this store knows it.
@@ -199,11 +186,19 @@ impl ClosedStore {
     }
 }
 
-fn link_of(key: &[u8], value: &[u8]) -> Result<Pair, StoreError> {
-    let EntryKey { parent, name } = decode_key(Family::Dentry, key)?;
-    let entry: Stamped<EntryRow> = decode_row(Family::Dentry, key, value)?;
-    let link = Stamped { revision: entry.revision, row: Present };
-    Ok((LinkKey { lin: entry.row.lin, parent, name }.encode(), rows::encode(&link)))
+/// The change index and the deadlists tell which inodes and history rows are lost, and are rebuilt from those.
+fn is_repairable(family: Family, unreadable: &Unreadable) -> bool {
+    if family == Family::Inode {
+        !unreadable.contains_key(&Family::Changed)
+    } else if HISTORIES.contains(&family) {
+        !unreadable.contains_key(&Family::Deadlist)
+    } else {
+        EXPENDABLE.contains(&family) || REPAIRABLE.contains(&family)
+    }
+}
+
+fn clear(store: &Database, family: Family, range: KeyRange) -> Result<(), StoreError> {
+    store.scan(family, range).try_for_each(|pair| delete(store, family, &pair?.0))
 }
 
 fn put(store: &Database, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {

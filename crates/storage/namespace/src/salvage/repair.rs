@@ -11,14 +11,14 @@ use types::{
 };
 
 use super::affected::Affected;
-use super::{delete, put, report};
+use super::{clear, delete, derived, put, report};
 use crate::backup::{job, policy};
 use crate::blocks::mappings::{first_use, uses};
 use crate::error::{Failure, StoreError};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange};
-use crate::schema::rows::{Body, ChangedRow, InodeRow, Stamped, Usage, encode, xattr_length};
+use crate::schema::rows::{Body, ChangedRow, InodeRow, Stamped, encode, xattr_length};
 use crate::schema::tables::{
     Blocks, Changes, Deadlist, Entries, Inodes, Jobs, Locations, Opens, Orphans, Pgs, Pins, References, Scopes,
     Searches, SessionHandle, Sessions, Sites, Snapshots, Usages,
@@ -67,9 +67,12 @@ pub fn run(store: &Database, affected: &Affected) -> Result<Vec<String>, StoreEr
     prune_deadlists(store)?;
     mark_used_blocks(store)?;
     forget_unused_blocks(store)?;
-    clear(store, Family::Usage, KeyRange::all())?;
-    transact(store, |tx| recompute_usage(store, tx))?;
+    derived::recount_usage(store)?;
     prune_scopes(store)?;
+    transact(store, |tx| {
+        tx.progress.last_change = tx.revision();
+        Ok(())
+    })?;
     Ok(losses)
 }
 
@@ -88,10 +91,6 @@ fn transact(
     })?;
     tx.commit();
     store.write(tx.finish().1)
-}
-
-fn clear(store: &Database, family: Family, range: KeyRange) -> Result<(), StoreError> {
-    store.scan(family, range).try_for_each(|pair| delete(store, family, &pair?.0))
 }
 
 fn restart_backups(tx: &mut Transaction<'_>) -> Result<(), Failure> {
@@ -279,28 +278,6 @@ fn forget_unused_blocks(store: &Database) -> Result<(), StoreError> {
         }
     }
     clear(store, Family::Meta, KeyRange::prefix(MARK))
-}
-
-/// Charges every inode again, because the charges of the lost ones are unknown. There must be no `usage` rows.
-fn recompute_usage(store: &Database, tx: &mut Transaction<'_>) -> Result<(), Failure> {
-    let mut usage = Usage::default();
-    let mut unlinked = 0;
-    for row in versions::<Inodes>(store, ReadPoint::Head, KeyRange::all()) {
-        let (lin, inode) = row?;
-        let charge = inode.row.charge();
-        let above = tx.scope_chain(tx.scope(lin)?)?;
-        tx.charge_owner(lin, charge)?;
-        tx.charge_directories(&above, charge.used())?;
-        usage = Usage { inodes: usage.inodes + 1, bytes: usage.bytes.wrapping_add(charge.bytes) };
-        unlinked += u64::from(inode.row.nlink == 0 && !above.is_empty());
-    }
-    for (account, pending) in std::mem::take(&mut tx.accounts) {
-        tx.put::<Usages>(&account, &pending.now);
-    }
-    tx.progress.usage = usage;
-    tx.progress.quotas.unlinked = unlinked;
-    tx.progress.last_change = tx.revision();
-    Ok(())
 }
 
 /// Deletes the scopes of missing inodes, except those of removed directories that still have usage.

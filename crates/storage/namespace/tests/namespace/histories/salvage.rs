@@ -1,6 +1,7 @@
-//! Flips bits in the file tables of a random history, and compares what is salvaged with what was there.
+//! Flips bits in the tables of a random history, and compares what is salvaged with what was there.
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use namespace::{Family, StoredContent, View};
@@ -15,6 +16,9 @@ const SEEDS: u64 = 3;
 const STEPS: u64 = 150;
 /// Enough for tables of several blocks.
 const FILES_PER_ROUND: u64 = 100;
+/// The families whose damage costs no file and no snapshot.
+const DERIVED: [Family; 7] =
+    [Family::Changed, Family::Deadlist, Family::Block, Family::GroupBlock, Family::Scope, Family::Usage, Family::Audit];
 const HISTORIES: [Family; 5] =
     [Family::InodeHistory, Family::DentryHistory, Family::LinkHistory, Family::ExtentHistory, Family::XattrHistory];
 
@@ -38,10 +42,13 @@ fn salvage_keeps_each_file_whole_or_reports_it() {
         history.has_leases = false;
         (0..STEPS).for_each(|step| history.step(step));
         let History { seed, mut fixture, .. } = history;
-        let rounds: [&[Family]; 6] = [
+        let rounds: [&[Family]; 9] = [
+            &[Family::Changed, Family::Block, Family::Usage],
+            &[Family::Deadlist, Family::GroupBlock, Family::Scope, Family::Audit],
+            &DERIVED,
             &[Family::Xattr],
             &[Family::Inode],
-            &[Family::Extent],
+            &[Family::Extent, Family::Block, Family::GroupBlock],
             &[Family::Dentry, Family::Extent],
             &[Family::Inode, Family::Link, Family::Extent, Family::Xattr],
             &HISTORIES,
@@ -54,6 +61,10 @@ fn salvage_keeps_each_file_whole_or_reports_it() {
             let [old, new] = [&before, &after].map(list);
             compare_head(&old, &new, &losses);
             compare_snapshots(&before, &after, &losses);
+            if families.iter().all(|family| DERIVED.contains(family)) {
+                assert!(old == new, "{families:?}: {losses:#?}");
+                compare_derived(&before, &after, &losses);
+            }
             lost += old.len() - new.len();
             kept += new.values().filter(|inode| !inode.extents.is_empty()).count();
         }
@@ -65,6 +76,20 @@ fn salvage_keeps_each_file_whole_or_reports_it() {
         fixture.check();
     }
     assert!((lost > 0 && kept > lost) || !testkit::uses_fixed_seeds(), "{lost} files were lost and {kept} kept");
+}
+
+#[test]
+fn entries_and_links_that_are_damaged_in_different_places_complete_each_other() {
+    let mut fixture = Fixture::new();
+    for number in 0..1000 {
+        fixture.file(Lin::ROOT, &format!("{number:03}"));
+    }
+    let before = list(&fixture.view());
+    // The first block of the entries, and one in the middle of the links.
+    let calls = Cell::new(0);
+    let below = |bound: u64| if calls.replace(calls.get() + 1) == 3 { bound - 1 } else { 0 };
+    let salvaged = fixture.damage_and_salvage(&[Family::Dentry, Family::Link], below);
+    assert!(salvaged.losses.is_empty() && list(&fixture.view()) == before, "{salvaged:?}");
 }
 
 /// Adds a directory with a quota, and files of which a snapshot sees some. Flushes in between, so that tables overlap.
@@ -127,6 +152,20 @@ fn compare_head(old: &Listing, new: &Listing, losses: &[String]) {
         assert!(new.get(path) == Some(inode) || is_reported, "{path} is not in {losses:#?}");
         assert!(new.contains_key(path) || inode.attributes.kind != FileKind::Directory, "{path}");
     }
+}
+
+/// Compares what `fsck` cannot verify: tombstones, and the report of lost audit records.
+fn compare_derived(before: &View, after: &View, losses: &[String]) {
+    for snapshot in before.snapshots().unwrap().iter().filter(|snapshot| snapshot.state == SnapshotState::Live) {
+        let [old, new] = [before, after].map(|view| {
+            let changes = view.changed_after(snapshot.id, None, usize::MAX).unwrap().changes;
+            changes.iter().map(|change| change.lin).collect::<BTreeSet<_>>()
+        });
+        assert_eq!(old, new, "the changes since {}", snapshot.name);
+    }
+    let [old, new] = [before, after].map(|view| view.audit_log(None, usize::MAX).unwrap().len());
+    let report = format!("{} records of the audit log", old - new);
+    assert!(old == new || losses.iter().any(|line| line.starts_with(&report)), "{report}: {losses:#?}");
 }
 
 fn compare_snapshots(before: &View, after: &View, losses: &[String]) {
