@@ -14,17 +14,18 @@ use runtime::Files;
 use types::{Change, Operation};
 
 use super::{Findings, Incomplete};
+use crate::apply::store_entries;
 use crate::log::LogDir;
 use crate::member::force::next_generation;
 use crate::raft::payload;
 use crate::raft::position::Position;
-use crate::state::StateError;
+use crate::state::{StateError, StateStore, applied_state};
 use crate::{ConsensusError, LogError, Options};
 
 /// The paths that are listed for lost entries.
 const PATHS_MAX: usize = 100;
 
-/// A repair that is prepared, but has changed nothing yet.
+/// A repair that is prepared. So far it has at most applied log entries to the state, as a start does.
 pub struct Salvage {
     found: Findings,
     /// The position of the state that is kept.
@@ -54,7 +55,7 @@ impl Salvage {
         let has_lost_state = found.has_lost_state();
         let discarded = if has_lost_state { found.of_discarded()? } else { None };
         let is_discarded = discarded.is_some();
-        let found = discarded.unwrap_or(found);
+        let mut found = discarded.unwrap_or(found);
         let waiting = has_lost_state.then(|| "this node has not fetched its metadata again".to_owned());
         let damage = found.damage().or(waiting).ok_or_else(|| refused("the metadata is not damaged"))?;
         if found.has_peers && !has_lost_state {
@@ -67,10 +68,13 @@ impl Salvage {
             files.create_dirs(&current).map_err(LogError::from)?;
         }
         let has_copy = (is_discarded || found.state_damage.is_some()) && !found.log.completes(None);
+        if has_copy && !is_discarded {
+            found.catch_up(&damage)?;
+        }
         let base = if has_copy { found.applied.position } else { found.base().filter(|_| !is_discarded) };
         let mut salvage = Self { found, base, has_copy, current, is_discarded, damage, losses: Vec::new() };
-        let is_complete = salvage.found.log.completes(base);
         let is_usable = !has_copy || salvage.copy_state()?;
+        let is_complete = salvage.found.log.completes(base);
         let is_empty = salvage.found.log.reach(base).is_none();
         if !is_usable || (is_empty && (!is_complete || has_lost_state)) {
             return Err(ConsensusError::BeyondRepair { reason: salvage.damage, losses: salvage.losses });
@@ -100,6 +104,9 @@ impl Salvage {
         }
         match salvaged {
             Ok(salvaged) => {
+                if salvaged.has_diverged {
+                    self.found.log.give_up_entries();
+                }
                 self.losses = salvaged.losses;
                 Ok(salvaged.is_usable)
             }
@@ -134,24 +141,50 @@ impl Salvage {
             let last = found.log.entries.last.max(base).map(|last| last.term);
             found.log.write_vote(next_generation(found.log.term.max(last).unwrap_or(0)))?;
         }
-        if has_copy {
-            found.put_aside(&current, "state")?;
-        } else if is_discarded {
-            found.put_aside(&found.options.dir.join("state"), "state")?;
-        } else {
-            found.discard_damaged_state()?;
-        }
         if is_discarded {
+            found.put_aside(&if has_copy { current } else { found.options.dir.join("state") }, "state")?;
             // The hint describes the log that is being replaced.
             found.files.remove_if_exists(&LogDir::new(&found.options.dir).committed).map_err(LogError::from)?;
             found.replace_log(base)?;
+        } else if has_copy {
+            // A start after a crash must not apply the entries that were given up to the copy.
+            found.replace_damaged_log(base)?;
+            found.put_aside(&current, "state")?;
         } else {
+            found.discard_damaged_state()?;
             found.replace_damaged_log(base)?;
         }
         if let Some(incomplete) = found.incomplete {
             Incomplete { has_lost_state: false, ..incomplete }.write(&found.files, &found.options.dir)?;
         }
         Ok(())
+    }
+}
+
+impl Findings {
+    /// Applies the entries that a crash or a failed flush has kept from a damaged state, up to the first that meets the
+    /// damage. They were acknowledged, and a copy that has lost files cannot apply them.
+    fn catch_up(&mut self, damage: &str) -> Result<(), StateError> {
+        let base = self.applied.position;
+        if base.is_none() || self.log.reach(base) == base {
+            return Ok(());
+        }
+        if let Err(error) = self.apply_reachable(damage) {
+            tracing::warn!(%error, "cannot apply the whole Raft log to the damaged state");
+        }
+        self.applied = applied_state(&ClosedStore::open(&self.store.current)?.applied()?)?;
+        Ok(())
+    }
+
+    fn apply_reachable(&self, damage: &str) -> Result<(), ConsensusError> {
+        let store = StateStore::open_damaged(&self.files, &self.options.dir.join("state"), damage)?;
+        // One at a time, because an error discards the whole write batch.
+        let applied = self.log.visit_reachable(self.applied.position, |entry| -> Result<(), ConsensusError> {
+            store.apply(&store_entries(&[entry], &store)?)?;
+            Ok(())
+        });
+        store.flush()?;
+        applied
     }
 }
 
