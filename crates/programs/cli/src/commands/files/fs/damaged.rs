@@ -84,7 +84,10 @@ impl Totals {
                 return "no file is known to have lost blocks; `holdfast pool scrub` checks all blocks".to_owned();
             }
             (_, 0, _) => "their lost blocks have been given up: `holdfast repo heal` restores those that a backup has",
-            (_, _, 0) => "heal them with `holdfast repo heal`, or give up their lost blocks with --accept-loss",
+            (_, _, 0) => {
+                "first bring back any node or disk that may have their blocks, or heal them with `holdfast repo heal`; \
+                 --accept-loss gives up the rest, and a disk that returns later does not bring them back"
+            }
             _ => "some blocks were kept because a node has them after all: wait for their repair",
         };
         format!("{}; {advice}", text::count(self.files, "damaged file", "damaged files"))
@@ -133,4 +136,17 @@ fn value(file: &v1::LostFile) -> Value {
         "backups": file.copies.iter().map(copy).collect::<Vec<_>>(),
         "unchecked_sites": file.unchecked_sites,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_puts_returning_disks_before_giving_up() {
+        let summary = Totals { files: 2, unresolved_files: 2, ..Totals::default() }.summary();
+        let (before, after) = summary.split_once("--accept-loss").unwrap();
+        assert!(before.contains("bring back any node or disk"), "{summary}");
+        assert!(after.contains("does not bring them back"), "{summary}");
+    }
 }
