@@ -25,7 +25,8 @@ RAW_BYTES_PER_BYTE_MAX = 10
 PATTERNS = {
     "segment": ["volume/segments/*.segment"],
     "log": ["data/raft/log/*.log"],
-    "table": ["data/raft/state/*/*.sst"],
+    # A cached checkpoint also has tables that the store has dropped, which no scrub reads.
+    "table": ["data/raft/state/store-*/*.sst"],
     "vote": ["data/raft/vote"],
     "identity": ["data/identity.toml", "data/keystore/node.key", "data/keystore/node.crt", "data/keystore/authority.crt"],
 }
@@ -139,13 +140,16 @@ def stopped(cluster, host, is_killed):
 
 def rot(cluster, host, kind, rng):
     """Flips bits in one node's files of a kind in `PATTERNS`, scrubs the pool, and waits for the repair."""
+    if kind == "table":
+        # A new node has no table until its state is flushed, which a scrub does.
+        wait_for_scrub(cluster, host)
     with stopped(cluster, host, is_killed=rng.random() < 0.5):
         paths = sorted(path for pattern in PATTERNS[kind] for path in cluster.node(host).glob(pattern) if path.stat().st_size)
         if not paths:
             raise SystemExit(f"{cluster.names[host]} has no file that matches {PATTERNS[kind]}")
         for _ in range(SEGMENT_FLIPS if kind == "segment" else 1):
             damage = flip_bit(rng.choice(paths), rng)
-    wait_until(lambda: scrub(cluster, host), "a scrub that succeeds", PATIENCE_SECONDS, interval=1)
+    wait_for_scrub(cluster, host)
     # A repaired block is written elsewhere, and an applied log entry is needed no more.
     if kind not in ("segment", "log"):
         wait_until(damage.is_gone, f"the repair of {damage.path}", PATIENCE_SECONDS, interval=1)
@@ -161,11 +165,16 @@ def require_running(cluster, host):
         raise SystemExit(f"{cluster.names[host]} exited with {status} instead of repairing itself")
 
 
+def wait_for_scrub(cluster, host):
+    wait_until(lambda: scrub(cluster, host), "a scrub that succeeds", PATIENCE_SECONDS, interval=1)
+
+
 def scrub(cluster, host):
     """Returns whether it succeeded. It fails while the damaged node is fetching its metadata."""
     require_running(cluster, host)
-    result = holdfast(cluster, "--json", "pool", "scrub", "default")
-    log(f"pool scrub exited with {result.returncode}: {(result.stdout + result.stderr).decode().strip()[-400:]}")
+    result = holdfast(cluster, "pool", "scrub", "default")
+    findings = [line for line in (result.stdout + result.stderr).decode().splitlines() if "0 damaged, 0 missing" not in line]
+    log(f"pool scrub exited with {result.returncode}: " + "; ".join(findings))
     return result.returncode == 0
 
 
