@@ -44,9 +44,9 @@ async fn heal_identity_files(member: &Member) -> Result<u64, ClusterError> {
 pub fn spawn(daemon: &Daemon, member: &Arc<Member>) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     runner.spawn("metadata scrub", Scrubber { member: Arc::clone(member), is_new: !daemon.repair.is_resumed() });
-    if daemon.repair.may_restart() {
-        runner
-            .spawn("metadata repair", Restarter { member: Arc::clone(member), restart: daemon.repair.restart.clone() });
+    if let Some(delay) = daemon.repair.restart_delay() {
+        let restart = daemon.repair.restart.clone();
+        runner.spawn("metadata repair", Restarter { member: Arc::clone(member), restart, delay });
     }
 }
 
@@ -87,12 +87,17 @@ impl Task for Scrubber {
 struct Restarter {
     member: Arc<Member>,
     restart: runtime::Shutdown,
+    /// The pause before the first check.
+    delay: Duration,
 }
 
 impl Task for Restarter {
     type Error = Failure;
 
     async fn step(&mut self, _: &Clock) -> Result<Duration, Failure> {
+        if !self.delay.is_zero() {
+            return Ok(std::mem::take(&mut self.delay));
+        }
         if let Some(damage) = self.member.state.consensus.damage()
             && has_source(&self.member, &damage).await
         {

@@ -30,6 +30,8 @@ use crate::daemon::{Daemon, DataDir};
 const RESTARTED: &str = "HOLDFAST_METADATA_DAMAGED";
 /// How often a suspended task checks whether the report of a repair still exists.
 const HOLD_INTERVAL: Duration = Duration::from_secs(5);
+/// The time between a restart that found no damage and the next. It keeps a transient read error from causing a loop.
+const RESTART_BACKOFF: Duration = Duration::from_secs(3600);
 
 const RECOVERY_COMMANDS: &str = "
   holdfastd --config node.toml --reuse-volumes    (or with --data-dir)
@@ -53,9 +55,10 @@ impl RepairState {
         self.is_resumed.load(Ordering::Relaxed)
     }
 
-    /// Returns false if the last restart repaired nothing, because the next would probably not help either.
-    pub fn may_restart(&self) -> bool {
-        !self.has_found_nothing.load(Ordering::Relaxed) && self.state_damage.get().is_none()
+    /// Returns how long after its start this process may restart for a repair, or `None` if only `--repair` can help.
+    pub fn restart_delay(&self) -> Option<Duration> {
+        let delay = if self.has_found_nothing.load(Ordering::Relaxed) { RESTART_BACKOFF } else { Duration::ZERO };
+        self.state_damage.get().is_none().then_some(delay)
     }
 
     /// Describes the damage that the last restart has left in the state.
@@ -106,7 +109,9 @@ fn is_restarted() -> bool {
 /// Returns whether a repair may remove the cause of a fatal error. A start that fails directly after one is not repeated.
 pub fn needs_restart(daemon: &Daemon, error: &NodeError) -> bool {
     match daemon.started_member() {
-        Some(member) => member.state.consensus.damage().is_some() && daemon.repair.may_restart(),
+        Some(member) => {
+            member.state.consensus.damage().is_some() && daemon.repair.restart_delay() == Some(Duration::ZERO)
+        }
         None => is_damage(error) && !is_restarted(),
     }
 }
@@ -248,6 +253,16 @@ mod tests {
             self.0 += 1;
             Ok(Duration::ZERO)
         }
+    }
+
+    #[test]
+    fn restart_that_found_nothing_only_delays_the_next() {
+        let state = RepairState::default();
+        assert_eq!(state.restart_delay(), Some(Duration::ZERO));
+        state.has_found_nothing.store(true, Ordering::Relaxed);
+        assert_eq!(state.restart_delay(), Some(RESTART_BACKOFF));
+        state.state_damage.get_or_init(|| "a damaged table".to_owned());
+        assert_eq!(state.restart_delay(), None);
     }
 
     #[tokio::test]

@@ -255,27 +255,29 @@ impl Converter {
         }
         let started = clock.now();
         let least = transfer_time(batch.bytes, self.context.bytes_per_second);
-        if let Err(error) = Box::pin(self.move_batch(pool, batch, clock)).await {
+        let reclaim = Box::pin(self.move_batch(pool, batch)).await.unwrap_or_else(|error| {
             tracing::info!(%pool, %error, "failed to convert blocks; retrying later");
             self.failure = Some(error);
-        }
+            Duration::ZERO
+        });
         let worked = clock.now() - started;
         let settings = self.context.state.read_local(|view| recovery_settings(&view)).await.unwrap_or_default();
         let pause = self.context.activity.pause(worked, settings.share_percent).min(INTERVAL_MAX);
-        clock.sleep(pause.max(least.saturating_sub(worked))).await;
+        clock.sleep(pause.max(reclaim).max(least.saturating_sub(worked))).await;
         self.moving += clock.now() - started;
     }
 
-    /// The destination follows from the current settings, which may have changed since the batch was begun.
-    async fn move_batch(&mut self, pool: PoolId, batch: Batch, clock: &Clock) -> Result<(), ClusterError> {
+    /// The destination follows from the current settings, which may have changed since the batch was begun. Returns
+    /// the time that the volumes need to reclaim space before the next batch.
+    async fn move_batch(&mut self, pool: PoolId, batch: Batch) -> Result<Duration, ClusterError> {
         let topology = observe(&self.context.state, &self.context.survey).await?;
-        let Some(source) = find_pool(&topology, pool) else { return Ok(()) };
-        let Some(target) = destination(&topology.pools, source, batch.is_backed_up) else { return Ok(()) };
+        let Some(source) = find_pool(&topology, pool) else { return Ok(Duration::ZERO) };
+        let Some(target) = destination(&topology.pools, source, batch.is_backed_up) else { return Ok(Duration::ZERO) };
         self.turn += 1;
         // The pool is new or nodes are down, which other alerts report.
         let Ok(group) = choose_group(&topology, target, self.turn) else {
             self.stalled.insert(pool);
-            return Ok(());
+            return Ok(Duration::ZERO);
         };
         let is_saving = saves_space(source, target);
         let priority = if is_saving { WritePriority::Repair } else { WritePriority::Background };
@@ -288,16 +290,13 @@ impl Converter {
             && error.kind() == ErrorKind::NoSpace
         {
             self.record_refusal(source, error, if is_saving { REFUSALS_MAX } else { 1 });
-            return Ok(());
+            return Ok(Duration::ZERO);
         }
         moved?;
         self.refusals.remove(&source.name());
         self.waiting.remove(&source.name());
         self.report_waiting().await?;
-        if bytes_max < LOW_SPACE_BYTES {
-            clock.sleep(RECLAIM_PAUSE).await;
-        }
-        Ok(())
+        Ok(if bytes_max < LOW_SPACE_BYTES { RECLAIM_PAUSE } else { Duration::ZERO })
     }
 
     fn record_refusal(&mut self, source: &Pool, error: &ClusterError, refusals_max: u32) {
