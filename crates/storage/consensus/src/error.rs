@@ -181,7 +181,9 @@ pub enum ConsensusError {
     #[error("the repair was refused: {reason}")]
     RepairRefused { reason: &'static str },
     /// No consistent state can be saved.
-    #[error("too little of the metadata is intact for a repair, and nothing has changed ({reason})")]
+    #[error(
+        "too little of the metadata is intact for a repair; log entries may have been applied, but nothing was discarded ({reason})"
+    )]
     BeyondRepair {
         reason: String,
         /// What is unreadable, in lines for an administrator.

@@ -6,16 +6,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{FileKind, Lin, Revision, SnapshotId};
+use types::{BlockId, FileKind, Lin, Revision, SnapshotId};
 
 use super::put;
+use crate::blocks::mappings::uses;
 use crate::error::StoreError;
 use crate::fs::truncate::XATTRS;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{ContentKey, EntryKey, ExtentKey, Key as _, KeyRange};
 use crate::schema::rows::{Body, end_of};
-use crate::schema::tables::{Changes, Deadlist, Extents, Inodes, Orphans, Snapshots};
+use crate::schema::tables::{Changes, Deadlist, Extents, Inodes, Orphans, Searches, Snapshots};
 use crate::storage::database::{Database, Rows as _};
 use crate::storage::history::{ReadPoint, history_key, version, versions};
 use crate::storage::read::Read as _;
@@ -27,7 +28,7 @@ pub type Unreadable = BTreeMap<Family, KeyRange>;
 /// What has lost rows. Its size is proportional to the damage.
 #[derive(Default, PartialEq, Eq)]
 pub struct Affected {
-    /// The files that have lost their inode or may have lost extents.
+    /// The files that have lost their inode or the location of a block, or may have lost extents.
     pub files: BTreeSet<Lin>,
     /// The directories that have lost their inode, with the revision of their change index row.
     pub directories: BTreeMap<Lin, Revision>,
@@ -56,6 +57,9 @@ impl Stores<'_> {
         }
         if let Some(gap) = unreadable.get(&Family::Xattr) {
             self.count_xattrs(gap, &mut affected)?;
+        }
+        if unreadable.contains_key(&Family::Location) {
+            self.recover_locations(&mut affected)?;
         }
         affected.xattrs.retain(|lin| !affected.files.contains(lin));
         Ok(affected)
@@ -142,6 +146,21 @@ impl Stores<'_> {
             key.offset = end_of(key.offset, &extent.row);
         }
         Ok(true)
+    }
+
+    /// A block that is in use has a location unless it is live under its own ID.
+    fn recover_locations(&self, affected: &mut Affected) -> Result<(), StoreError> {
+        let locate = |block: BlockId| -> Result<bool, StoreError> {
+            let key = block.encode();
+            Ok(self.copy.get(Family::Block, &key)?.is_some() || self.recover(Family::Location, &key)?)
+        };
+        for found in uses(self.copy, KeyRange::all()) {
+            let mapping = found?.mapping;
+            if !locate(mapping.block)? {
+                affected.files.insert(mapping.content.lin);
+            }
+        }
+        self.copy.rows::<Searches>(KeyRange::all()).try_for_each(|row| locate(row?.0.block).map(drop))
     }
 
     /// No other row has the names of extended attributes, so they cannot be looked up.

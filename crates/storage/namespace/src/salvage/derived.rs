@@ -14,18 +14,24 @@ use crate::error::StoreError;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{
-    ChangedKey, DeadKey, EntryKey, GroupBlockKey, Key as _, KeyRange, LinkKey, Named, UnderReplicatedKey,
+    ChangedKey, DeadKey, EntryKey, GroupBlockKey, Key as _, KeyRange, LinkKey, MappingKey, Named, UnderReplicatedKey,
 };
-use crate::schema::rows::{AuditCounts, ChangedRow, EntryRow, Present, Stamped, Usage, encode, revision_and_rest};
+use crate::schema::rows::{
+    AuditCounts, ChangedRow, EntryRow, ExtentRow, Present, Stamped, Usage, encode, revision_and_rest,
+};
 use crate::schema::tables::{
-    AuditClasses, AuditLog, Blocks, Changes, Deadlist, Entries, GroupBlocks, GroupUsages, Inodes, Links, Locations,
-    Names, Pgs, Quotas, Scopes, Searches, Snapshots, Table, UnderReplicated, Usages,
+    AuditClasses, AuditLog, Blocks, Changes, Deadlist, Entries, Extents, GroupBlocks, GroupUsages, Inodes, Links,
+    Locations, Names, Pgs, Quotas, References, Scopes, Searches, Snapshots, Table, TailLengths, Tiered,
+    UnderReplicated, Usages,
 };
 use crate::storage::database::{Database, Direction, Rows as _};
 use crate::storage::history::{ReadPoint, Version, split_history_key, version, versions};
 use crate::storage::read::{Read as _, decode_key, decode_row};
 use crate::storage::transaction::{ApplyState, Transaction};
 use crate::storage::{meta, tree};
+
+/// The prefix of the temporary `meta` rows that hold one mapping of each block, which may be too many for memory.
+const FIRST_MAPPING: &[u8] = b"mapping";
 
 /// Completes `dentry` and `link` from each other. One operation writes both rows, so they have the same revision.
 pub fn complete_names(stores: &Stores<'_>) -> Result<(), StoreError> {
@@ -55,6 +61,16 @@ pub fn rebuild(store: &Database, unreadable: &Unreadable) -> Result<Vec<String>,
     if lacks(Family::Block) || lacks(Family::GroupBlock) {
         complete_blocks(store)?;
         recount_groups(store)?;
+    }
+    if lacks(Family::Location) {
+        recount_tiered(store)?;
+    }
+    if lacks(Family::TailLength) {
+        recount_tails(store)?;
+    }
+    if lacks(Family::Reference) {
+        complete_references(store)?;
+        losses.push("The lists of the files that share blocks. They were rebuilt.".to_owned());
     }
     if lacks(Family::Changed) {
         complete_change_index(store)?;
@@ -138,6 +154,50 @@ fn recount_groups(store: &Database) -> Result<(), StoreError> {
         }
     }
     Ok(())
+}
+
+fn recount_tiered(store: &Database) -> Result<(), StoreError> {
+    clear(store, Family::Tiered, KeyRange::all())?;
+    for row in store.rows::<Locations>(KeyRange::all()) {
+        if let BlockLocation::Cloud(copy) = row?.1 {
+            let mut usage = store.row::<Tiered>(&copy.site)?.unwrap_or_default();
+            usage.blocks += 1;
+            usage.bytes += u64::from(copy.length);
+            put_row::<Tiered>(store, &copy.site, &usage)?;
+        }
+    }
+    Ok(())
+}
+
+fn recount_tails(store: &Database) -> Result<(), StoreError> {
+    clear(store, Family::TailLength, KeyRange::all())?;
+    for row in versions::<Extents>(store, ReadPoint::Head, KeyRange::all()) {
+        let (key, extent) = row?;
+        if matches!(extent.row, ExtentRow::Tail(_)) {
+            let length = store.row::<TailLengths>(&key.content)?.unwrap_or(0) + extent.row.length();
+            put_row::<TailLengths>(store, &key.content, &length)?;
+        }
+    }
+    Ok(())
+}
+
+/// Lists the mappings of each block that has several. One with a pending search counts, even if no extent uses it.
+fn complete_references(store: &Database) -> Result<(), StoreError> {
+    let used = uses(store, KeyRange::all()).map(|found| found.map(|found| found.mapping));
+    let searched = store.rows::<Searches>(KeyRange::all()).map(|row| row.map(|(mapping, _)| mapping));
+    for mapping in used.chain(searched) {
+        let mapping = mapping?;
+        let key = [FIRST_MAPPING, mapping.block.encode().as_slice()].concat();
+        match store.get(Family::Meta, &key)?.and_then(|first| MappingKey::decode(&first)) {
+            None => put(store, Family::Meta, &key, &mapping.encode())?,
+            Some(first) if first != mapping => {
+                put_row::<References>(store, &first, &Present)?;
+                put_row::<References>(store, &mapping, &Present)?;
+            }
+            Some(_) => {}
+        }
+    }
+    clear(store, Family::Meta, KeyRange::prefix(FIRST_MAPPING))
 }
 
 /// Gives each inode that has lost its row one that says that anything may have changed.

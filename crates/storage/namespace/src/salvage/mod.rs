@@ -7,6 +7,7 @@ mod affected;
 mod derived;
 mod repair;
 mod report;
+mod sessions;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,10 +27,13 @@ use crate::{Applied, View};
 
 const BATCH_BYTES: usize = 4 << 20;
 /// The families that can lose rows without making others wrong. The consistency check cannot replace this list, because
-/// it would not notice a missing user or setting.
-const EXPENDABLE: [Family; 3] = [Family::Accessed, Family::Cooldown, Family::CachedResult];
+/// it would not notice a missing user or setting. A replica that has lost its `freed` row is collected as an orphan.
+const EXPENDABLE: [Family; 4] = [Family::Accessed, Family::Cooldown, Family::CachedResult, Family::Freed];
+/// The families of deferred work, which mostly hold only tombstones. None of their rows may be lost, or truncated data could
+/// reappear. The consistency check compares them with their counters.
+const COUNTED: [Family; 2] = [Family::Orphan, Family::Search];
 /// The families besides `inode` whose lost rows can be traced to files, or recomputed. Lost audit records can be counted.
-const REPAIRABLE: [Family; 11] = [
+const REPAIRABLE: [Family; 13] = [
     Family::Extent,
     Family::Xattr,
     Family::Dentry,
@@ -38,6 +42,8 @@ const REPAIRABLE: [Family; 11] = [
     Family::Deadlist,
     Family::Block,
     Family::GroupBlock,
+    Family::Reference,
+    Family::TailLength,
     Family::Scope,
     Family::Usage,
     Family::Audit,
@@ -56,7 +62,7 @@ pub struct ClosedStore {
 pub struct Salvaged {
     /// Whether the copy satisfies all invariants and can replace the store.
     pub is_usable: bool,
-    /// Whether files, snapshots or quota scopes were removed or changed. Later log entries may then have other results, and
+    /// Whether files, snapshots, sessions or quota scopes were removed or changed. Later log entries may then have other results, and
     /// must not be applied to the copy.
     pub has_diverged: bool,
     /// What is missing from the copy, in lines for an administrator.
@@ -99,12 +105,13 @@ impl ClosedStore {
         let mut output = Output { database: Database::open(dir)?, batch: WriteBatch::default() };
         let unreadable = self.copy_families(&mut output)?;
         let copy = &output.database;
-        let is_usable = unreadable.keys().all(|&family| is_repairable(family, &unreadable));
-        let lost = unreadable.keys().filter(|family| !is_usable || EXPENDABLE.contains(family));
-        let mut losses: Vec<_> = lost.map(|family| format!("Some rows of the table `{}`.", family.name())).collect();
-        if !is_usable {
-            return Ok(Salvaged { is_usable, has_diverged: false, losses });
+        let describe = |family: &Family| format!("Some rows of the table `{}`.", family.name());
+        let unusable =
+            Salvaged { is_usable: false, has_diverged: false, losses: unreadable.keys().map(describe).collect() };
+        if !unreadable.keys().all(|&family| is_repairable(family, &unreadable)) {
+            return Ok(unusable);
         }
+        let mut losses: Vec<_> = unreadable.keys().filter(|family| EXPENDABLE.contains(family)).map(describe).collect();
         let stores = Stores { damaged: &self.database, copy };
         if unreadable.contains_key(&Family::Dentry) || unreadable.contains_key(&Family::Link) {
             derived::complete_names(&stores)?;
@@ -115,9 +122,14 @@ impl ClosedStore {
         if is_affected {
             losses.extend(repair::run(copy, &affected)?);
         }
-        let has_diverged = is_affected || unreadable.contains_key(&Family::Scope);
+        let ends_sessions = sessions::FAMILIES.iter().any(|family| unreadable.contains_key(family));
+        if ends_sessions {
+            losses.push(sessions::end_all(copy)?);
+        }
+        let has_diverged = is_affected || ends_sessions || unreadable.contains_key(&Family::Scope);
         copy.flush()?;
-        Ok(Salvaged { is_usable: crate::check::fsck(copy, &AtomicBool::new(false))?.total == 0, has_diverged, losses })
+        let is_usable = crate::check::fsck(copy, &AtomicBool::new(false))?.total == 0;
+        Ok(if is_usable { Salvaged { is_usable, has_diverged, losses } } else { unusable })
     }
 
     fn copy_families(&self, output: &mut Output) -> Result<Unreadable, StoreError> {
@@ -187,14 +199,17 @@ impl ClosedStore {
     }
 }
 
-/// The change index and the deadlists tell which inodes and history rows are lost, and are rebuilt from those.
+/// The change index and the deadlists tell which inodes and history rows are lost, and are rebuilt from those. Likewise,
+/// the live blocks tell which locations are lost.
 fn is_repairable(family: Family, unreadable: &Unreadable) -> bool {
     if family == Family::Inode {
         !unreadable.contains_key(&Family::Changed)
     } else if HISTORIES.contains(&family) {
         !unreadable.contains_key(&Family::Deadlist)
+    } else if family == Family::Location {
+        !unreadable.contains_key(&Family::Block) && !unreadable.contains_key(&Family::GroupBlock)
     } else {
-        EXPENDABLE.contains(&family) || REPAIRABLE.contains(&family)
+        EXPENDABLE.iter().chain(&COUNTED).chain(&REPAIRABLE).chain(&sessions::FAMILIES).any(|known| *known == family)
     }
 }
 

@@ -77,7 +77,7 @@ pub fn run(store: &Database, affected: &Affected) -> Result<Vec<String>, StoreEr
 }
 
 /// Applies an operation at the next revision.
-fn transact(
+pub fn transact(
     store: &Database,
     operation: impl FnOnce(&mut Transaction<'_>) -> Result<(), Failure>,
 ) -> Result<(), StoreError> {

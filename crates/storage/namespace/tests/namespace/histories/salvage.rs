@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use namespace::{Family, StoredContent, View};
 use types::{
-    Account, Attributes, Change, Content, FileExtent, FileKind, Limits, Lin, Operation, QuotaOperation, SnapshotState,
+    Account, Attributes, BlockId, Change, CloneRange, Content, FileExtent, FileKind, Limits, Lin, NewLocation,
+    NewReplicas, Operation, PgId, PgVersion, QuotaOperation, Relocation, ReplicaSet, RequestKey, SnapshotState,
 };
 
 use super::History;
@@ -19,6 +20,18 @@ const FILES_PER_ROUND: u64 = 100;
 /// The families whose damage costs no file and no snapshot.
 const DERIVED: [Family; 7] =
     [Family::Changed, Family::Deadlist, Family::Block, Family::GroupBlock, Family::Scope, Family::Usage, Family::Audit];
+/// Their damage costs no file either, but ends the sessions.
+const BOOKKEEPING: [Family; 9] = [
+    Family::Reference,
+    Family::TailLength,
+    Family::Freed,
+    Family::Session,
+    Family::Open,
+    Family::SessionHandle,
+    Family::Lock,
+    Family::Locked,
+    Family::Pin,
+];
 const HISTORIES: [Family; 5] =
     [Family::InodeHistory, Family::DentryHistory, Family::LinkHistory, Family::ExtentHistory, Family::XattrHistory];
 
@@ -42,7 +55,7 @@ fn salvage_keeps_each_file_whole_or_reports_it() {
         history.has_leases = false;
         (0..STEPS).for_each(|step| history.step(step));
         let History { seed, mut fixture, .. } = history;
-        let rounds: [&[Family]; 9] = [
+        let rounds: [&[Family]; 11] = [
             &[Family::Changed, Family::Block, Family::Usage],
             &[Family::Deadlist, Family::GroupBlock, Family::Scope, Family::Audit],
             &DERIVED,
@@ -52,9 +65,15 @@ fn salvage_keeps_each_file_whole_or_reports_it() {
             &[Family::Dentry, Family::Extent],
             &[Family::Inode, Family::Link, Family::Extent, Family::Xattr],
             &HISTORIES,
+            &BOOKKEEPING,
+            &[Family::Location],
         ];
         for (round, families) in rounds.into_iter().enumerate() {
-            add_files(&mut fixture, &format!("round {round}"));
+            if families == BOOKKEEPING || families == [Family::Location] {
+                add_special_files(&mut fixture, &format!("round {round}"));
+            } else {
+                add_files(&mut fixture, &format!("round {round}"));
+            }
             let before = fixture.view();
             let losses = fixture.damage_and_salvage(families, |bound| seed.below(bound)).losses;
             let after = fixture.view();
@@ -64,6 +83,12 @@ fn salvage_keeps_each_file_whole_or_reports_it() {
             if families.iter().all(|family| DERIVED.contains(family)) {
                 assert!(old == new, "{families:?}: {losses:#?}");
                 compare_derived(&before, &after, &losses);
+            }
+            if families == BOOKKEEPING {
+                assert!(old == new && after.sessions(None, 1).unwrap().is_empty(), "{losses:#?}");
+            } else if families == [Family::Location] {
+                let mut gone = old.keys().filter(|path| !new.contains_key(*path));
+                assert!(gone.all(|path| path.ends_with("/moved") || path.ends_with("/clone")), "{losses:#?}");
             }
             lost += old.len() - new.len();
             kept += new.values().filter(|inode| !inode.extents.is_empty()).count();
@@ -108,6 +133,26 @@ fn add_files(fixture: &mut Fixture, name: &str) {
             fixture.store.flush().unwrap();
         }
     }
+}
+
+/// Adds a file with a moved block, its clone, a file with a tail, and a removed file that is open.
+fn add_special_files(fixture: &mut Fixture, name: &str) {
+    let session = fixture.open_session();
+    let directory = fixture.directory(Lin::ROOT, name);
+    let [moved, to, tail, open] = ["moved", "clone", "tail", "open"].map(|name| fixture.file(directory, name));
+    for (sequence, lin) in (0..).zip([moved, tail, open]) {
+        fixture.write(lin, Content::Extents(vec![extent(session, sequence, 0, 100)])).unwrap();
+    }
+    let clone = CloneRange { from: moved, snapshot: None, from_offset: 0, to, to_offset: 0, length: 100, mtime: None };
+    fixture.change(Change::Clone(clone)).unwrap();
+    fixture.append(tail, Content::Inline(Bytes::from_static(b"tail"))).unwrap();
+    let key = RequestKey { session, sequence: 1, low_water: 1 };
+    fixture.run_in(key, Operation::Change(Change::OpenHandle { lin: open })).unwrap();
+    fixture.remove(directory, "open").unwrap();
+    let [block, id] = [0, 3].map(|sequence| BlockId { session, sequence });
+    let from = fixture.view().block_location(block).unwrap().unwrap();
+    let new = NewReplicas { id, length: 100, pg: PgId(2), pg_version: PgVersion(1), acknowledged: ReplicaSet(0b111) };
+    fixture.run(Operation::Relocate(vec![Relocation { block, from, to: NewLocation::Replicas(new) }])).unwrap();
 }
 
 fn list(view: &View) -> Listing {
