@@ -126,6 +126,11 @@ const INTERFERE: &str = "
         os.mkdir(a + 'big')
         contents = dict(alone=random.randbytes(1_100_000), held=random.randbytes(1_100_000), started=random.randbytes(8 << 20))
         big = dict((name, os.open(a + 'big/' + name, os.O_RDWR | os.O_CREAT)) for name in contents)
+        os.mkdir(a + 'logs')
+        logs = dict(empty=(b'', b'ours'), short=(b'old', b'ours'), long=(data, b'ours'))
+        for name, (old, _) in logs.items():
+            write(a + 'logs/' + name, old)
+        appenders = dict((name, os.open(a + 'logs/' + name, os.O_WRONLY | os.O_APPEND)) for name in logs)
         os.chown(c + 'gone/ann', 1000, 1000)
         write(c + 'gone/ann', b'old')
         other = os.open(c + 'original', os.O_RDWR)
@@ -151,12 +156,19 @@ const INTERFERE: &str = "
             write(c + 'gone/ann', b'private')
             os.unlink(c + 'original')
             write(c + 'unaffected', b'arrives')
+            for name, (_, ours) in logs.items():
+                os.write(appenders[name], ours)
+                # Closing moves the buffer to the log.
+                os.close(os.dup(appenders[name]))
             os.pwrite(buffered, b'B', 0)
             for name, content in contents.items():
                 assert os.write(big[name], content) == len(content)
         def interfere():
             for name in ['open', 'patched', 'buffered', 'changed', 'target', 'both', 'big/held', 'big/started']:
                 write('b/d/own/' + name, b'theirs')
+            for name in logs:
+                with open('b/d/own/logs/' + name, 'ab') as log:
+                    log.write(b'theirs')
         leave_unsent('ac', first, rest)
         try:
             in_parallel(interfere, lambda: (os.unlink('b/e/own/gone/ann'), os.rmdir('b/e/own/gone')))
@@ -179,9 +191,13 @@ const CHECK_CONFLICTS: &str = "
             [copy] = glob.glob('b/d/own/big/' + name + '.conflict-*')
             assert read('b/d/own/big/' + name) == b'theirs' and read(copy) == contents[name], name
         assert len(os.listdir('b/d/own/big')) == 5
+        for name, (old, ours) in logs.items():
+            os.close(appenders[name])
+            assert read(a + 'logs/' + name) == read('b/d/own/logs/' + name) == old + b'theirs' + ours, name
+        assert len(os.listdir('b/d/own/logs')) == 3
         write(a + 'later', b'later')
         fsync('a')
-        files = [name for name in os.listdir('b/d/own') if name not in ['first', 'big']]
+        files = [name for name in os.listdir('b/d/own') if name not in ['first', 'big', 'logs']]
         found = sorted((name.split('-')[0], read('b/d/own/' + name)) for name in files)
         assert found == [
             ('both', b'theirs'), ('both.conflict', b'ours'), ('buffered', b'theirs'), ('buffered.conflict', b'Bheirs'),

@@ -173,6 +173,7 @@ mod tests {
         .map(|(lin, change)| Record {
             sequence: 0,
             body: Body::Change(change),
+            is_append: false,
             time: NOW,
             requester: None,
             affected: vec![lin],

@@ -79,7 +79,8 @@ pub(super) fn records_of(mut update: FileUpdate, requester: Option<Requester>) -
     let lin = update.lin;
     let time = update.mtime;
     let attributes = update.attributes.take().map(|changes| Body::Change(Change::SetAttributes { lin, changes }));
-    let record = |body| Record { sequence: 0, body, time, requester: requester.clone(), affected: vec![lin] };
+    let record =
+        |body| Record { sequence: 0, body, time, requester: requester.clone(), affected: vec![lin], is_append: false };
     std::iter::once(Body::Write(update)).chain(attributes).map(record).collect()
 }
 
@@ -260,8 +261,10 @@ impl Vfs {
         local.tree.write(lin, &written, update.mtime, time)?;
         let tail = |piece: &Piece| FileExtent::Tail(Tail { offset: piece.offset, bytes: piece.bytes.clone() });
         self.extents.write(lin, version, &update.ranges.iter().map(tail).collect::<Vec<_>>());
-        let write = Body::Write(FileUpdate { attributes: None, ..update.clone() });
-        self.append_for(&mut local, state.writer.clone(), write, time, vec![lin]);
+        let body = Body::Write(FileUpdate { attributes: None, ..update.clone() });
+        let requester = state.writer.clone();
+        let write = Record { sequence: 0, body, time, requester, affected: vec![lin], is_append: state.appending };
+        self.append_record(&mut local, write);
         if let Some(changes) = update.attributes.take() {
             let change = Change::SetAttributes { lin, changes };
             local.tree.apply(&change, time);

@@ -124,10 +124,15 @@ impl Vfs {
         time: Timestamp,
         affected: Vec<Lin>,
     ) {
-        affected.iter().for_each(|lin| self.attributes.invalidate(*lin));
+        self.append_record(local, Record { sequence: 0, body, time, requester, affected, is_append: false });
+    }
+
+    /// Appends a record, ignoring its sequence number.
+    pub(crate) fn append_record(&self, local: &mut Local, record: Record) {
+        record.affected.iter().for_each(|lin| self.attributes.invalidate(*lin));
         local.log.set_window(self.client.upload_window());
         let was_idle = local.log.age().is_none();
-        let record = Record { sequence: 0, body, time, requester, affected };
+        let time = record.time;
         // A create that absorbs a later change happens at the time of that change.
         if let Some(Record { body: Body::Change(Change::Create(create)), .. }) =
             local.log.push(record, self.clock.now())

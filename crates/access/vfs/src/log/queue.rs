@@ -38,6 +38,8 @@ pub struct Record {
     pub requester: Option<Requester>,
     /// The inodes that it changes. Empty for leases, reservations and handles, whose loss costs no data.
     pub affected: Vec<Lin>,
+    /// Whether it is a write with `O_APPEND`, whose offset is right only while no other client has changed the file.
+    pub is_append: bool,
 }
 
 impl Record {

@@ -22,7 +22,7 @@ use types::{
 };
 use wire::{ErrorCode, Requester};
 
-use self::plan::{Action, Facts, Kind, added_name, conflict_name, follow_name, redirect};
+use self::plan::{Action, Facts, Kind, added_name, conflict_name, follow_name, into_append, redirect};
 use super::outgoing::{Outgoing, stage};
 use super::queue::{Body, Record};
 use super::sender::{ACTION, RETRY_DELAY};
@@ -291,7 +291,9 @@ impl Replay {
         let Action::Send(expected) = self.facts.plan(&step.record) else { return None };
         // Only handles remain then, and the cluster may be at a format level that has no preconditions.
         let precondition = (!self.facts.is_hopeless).then_some(expected);
-        Some(ReplayedChange { time: step.record.time, change: step.change()?, precondition })
+        let has_moved = step.record.is_append && !expected.is_unchanged;
+        let change = if has_moved { into_append(step.change()?) } else { step.change()? };
+        Some(ReplayedChange { time: step.record.time, change, precondition })
     }
 
     /// Removes steps that the cluster has applied.
@@ -330,7 +332,7 @@ impl Replay {
     fn settle(&mut self, action: Action) {
         let lin = self.steps.front().and_then(|step| step.record.affected.first().copied());
         match action {
-            Action::Contest => self.facts.contested.extend(lin),
+            Action::Contest => lin.into_iter().for_each(|lin| self.contest(lin)),
             Action::Rename => self.rename_first(),
             _ => match (action, self.pop(), lin) {
                 (Action::Skip, Some(record), _) => self.vfs.report_conflict(&record),
@@ -341,6 +343,19 @@ impl Replay {
         }
         // Nothing that is cached may show the change as it was made.
         self.vfs.discard_cached_data();
+    }
+
+    /// Notes that another client has changed a file. An append to it can no longer be staged as its whole content.
+    fn contest(&mut self, lin: Lin) {
+        self.facts.contested.insert(lin);
+        for step in self.steps.iter_mut().filter(|step| step.record.is_append) {
+            if let Body::Write(update) = &mut step.record.body
+                && update.lin == lin
+                && update.created_in.take().is_some()
+            {
+                step.staged = None;
+            }
+        }
     }
 
     /// Gives the name that the first step adds a conflict suffix. If the step needs a conflict copy, that gets the next name.

@@ -4,7 +4,7 @@
 
 use std::collections::HashSet;
 
-use types::{Change, Lin, NAME_LENGTH_MAX, Name, Precondition};
+use types::{Append, Change, Content, Lin, NAME_LENGTH_MAX, Name, Precondition};
 use wire::ErrorCode;
 
 use crate::log::queue::{Body, Record};
@@ -94,6 +94,7 @@ impl Facts {
             _ if lacks_basis => Action::Rescue,
             Kind::Write | Kind::Truncate if is_in(&self.lost_locks) => Action::Rescue,
             Kind::Write | Kind::Truncate if is_in(&self.copies) => Action::Send(expected),
+            Kind::Write if record.is_append => Action::Send(expected),
             Kind::Write | Kind::Truncate if is_contested => Action::Copy,
             // What a program destroys after a rescued change may be the original of a rescued copy.
             Kind::Truncate if self.has_rescued => Action::Copy,
@@ -171,6 +172,22 @@ pub fn follow_name<'a>(later: impl Iterator<Item = &'a mut Record>, mut lin: Lin
     }
 }
 
+/// Turns a write of consecutive bytes into an append of them.
+pub fn into_append(write: Change) -> Change {
+    match write {
+        Change::Patch { lin, pieces, mtime } => {
+            let bytes: Vec<u8> = pieces.into_iter().flat_map(|piece| piece.bytes).collect();
+            Change::Append(Append { lin, content: Content::Inline(bytes.into()), mtime })
+        }
+        Change::Write { lin, content: Content::Extents(mut extents), mtime } => {
+            let start = extents.iter().map(|new| new.extent.offset).min().unwrap_or(0);
+            extents.iter_mut().for_each(|new| new.extent.offset -= start);
+            Change::Append(Append { lin, content: Content::Extents(extents), mtime })
+        }
+        other => other,
+    }
+}
+
 /// Makes a record change `copy` instead of `original`. Returns whether it concerns that file.
 pub fn redirect(record: &mut Record, original: Lin, copy: Lin) -> bool {
     if matches!(Kind::of(record), Kind::Lock | Kind::Handle) || !record.affected.contains(&original) {
@@ -181,6 +198,8 @@ pub fn redirect(record: &mut Record, original: Lin, copy: Lin) -> bool {
         Body::Write(update) => {
             update.lin = copy;
             update.created_in = None;
+            // The copy has the mount's writes at the offsets that the mount saw.
+            record.is_append = false;
         }
         Body::Change(Change::SetAttributes { lin, .. } | Change::Link { lin, .. }) => *lin = copy,
         Body::Change(_) => {}
@@ -199,7 +218,7 @@ mod tests {
     const OTHER: Lin = Lin(12);
 
     fn record(body: Body, affected: &[Lin]) -> Record {
-        Record { sequence: 0, body, time: NOW, requester: None, affected: affected.to_vec() }
+        Record { sequence: 0, body, time: NOW, requester: None, affected: affected.to_vec(), is_append: false }
     }
 
     fn write() -> Record {
