@@ -13,11 +13,11 @@ use vfs::{FileHandle, Result, Vfs};
 const POLL_MIN: Duration = Duration::from_millis(2);
 const POLL_MAX: Duration = Duration::from_millis(100);
 
-/// Acquires a lock. Returns `EINTR` if `signal` is cancelled while another owner holds it.
-pub async fn acquire(vfs: &Arc<Vfs>, handle: &FileHandle, lock: Lock, signal: &Shutdown) -> Result<()> {
+/// Acquires a lock for a local user. Returns `EINTR` if `signal` is cancelled while another owner holds it.
+pub async fn acquire(vfs: &Arc<Vfs>, handle: &FileHandle, lock: Lock, user: u32, signal: &Shutdown) -> Result<()> {
     let mut pause = POLL_MIN;
     loop {
-        match vfs.try_lock(handle, lock).await {
+        match vfs.try_lock(handle, lock, user).await {
             Err(error) if error.0 == Errno::AGAIN => {}
             result => return result,
         }

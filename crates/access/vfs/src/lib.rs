@@ -58,7 +58,7 @@ use crate::allowance::Allowance;
 use crate::attributes::{DetailsCache, details_cache};
 use crate::cache::AttributeCache;
 use crate::fail_stop::FailStop;
-use crate::file::{BlockCache, ExtentCache, Fragments, OpenFile};
+use crate::file::{BlockCache, ExtentCache, Fragments, LockShares, OpenFile};
 use crate::lease::Local;
 use crate::log::Signals;
 use crate::session::Sessions;
@@ -77,6 +77,7 @@ pub struct Vfs {
     allowance: Allowance,
     /// An upper bound of the session's locks, in pairs; see `file::lock`.
     lock_weight: AtomicU64,
+    lock_shares: Mutex<LockShares>,
     attributes: AttributeCache,
     details: DetailsCache,
     extents: ExtentCache,
@@ -116,6 +117,7 @@ impl Vfs {
             signals: Signals::new(),
             allowance: Allowance::default(),
             lock_weight: AtomicU64::new(0),
+            lock_shares: Mutex::default(),
             attributes: AttributeCache::new(&clock),
             details: details_cache(),
             extents: ExtentCache::new(&clock),

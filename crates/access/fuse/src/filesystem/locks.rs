@@ -41,12 +41,13 @@ impl Filesystem {
     ) {
         let call = self.opener(request, fh);
         let signal = call.signal();
+        let user = request.uid().unwrap_or(u32::MAX);
         serve!(call, reply, |fs| {
             let file = fs.files.get(fh)?;
             match change {
                 LockChange::Release(lock) => fs.vfs.unlock(&file.handle, lock.kind, lock.owner, lock.range).await,
-                LockChange::Try(lock) => fs.lock(ino, &file, lock, None).await,
-                LockChange::Wait(lock) => fs.lock(ino, &file, lock, Some(signal)).await,
+                LockChange::Try(lock) => fs.lock(ino, &file, lock, user, None).await,
+                LockChange::Wait(lock) => fs.lock(ino, &file, lock, user, Some(signal)).await,
             }
         });
     }
@@ -73,11 +74,18 @@ impl State {
     }
 
     /// Acquires a lock, waiting until `signal` if that is given.
-    async fn lock(self: &Arc<Self>, ino: INodeNo, file: &OpenFile, lock: Lock, signal: Option<Shutdown>) -> Result<()> {
+    async fn lock(
+        self: &Arc<Self>,
+        ino: INodeNo,
+        file: &OpenFile,
+        lock: Lock,
+        user: u32,
+        signal: Option<Shutdown>,
+    ) -> Result<()> {
         self.wait_for_releases(ino).await;
         match signal {
-            Some(signal) => lock_wait::acquire(&self.vfs, &file.handle, lock, &signal).await?,
-            None => self.vfs.try_lock(&file.handle, lock).await?,
+            Some(signal) => lock_wait::acquire(&self.vfs, &file.handle, lock, user, &signal).await?,
+            None => self.vfs.try_lock(&file.handle, lock, user).await?,
         }
         match self.stat(ino).await {
             Ok(stat) if stat.attributes.nlink > 0 => self.revalidate(ino, &stat).await,

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use rustix::io::Errno;
 use types::{Change, Lock, LockKind, LockRange, SessionId};
 
+use super::lock_shares::{Claim, Holder};
 use super::{FileHandle, OpenFile};
 use crate::{Result, Vfs};
 
@@ -62,11 +63,28 @@ impl Vfs {
     /// Acquires or converts a lock without waiting (`F_SETLK`). Snapshots are immutable, so locks in them always succeed.
     ///
     /// # Errors
-    /// `EAGAIN` if another owner holds a conflicting lock; `ENOLCK` if there are too many.
-    pub async fn try_lock(self: &Arc<Self>, handle: &FileHandle, lock: Lock) -> Result<()> {
+    /// `EAGAIN` if another owner holds a conflicting lock; `ENOLCK` if the file or the local `user` has too many.
+    pub async fn try_lock(self: &Arc<Self>, handle: &FileHandle, lock: Lock, user: u32) -> Result<()> {
         let Some(file) = &handle.file else { return Ok(()) };
         let _turn = file.locking.lock().await;
         self.check_locks(handle)?;
+        let holder = Holder { lin: file.lin, kind: lock.kind, owner: lock.owner };
+        let claim = Some(Claim { user, mode: lock.mode });
+        self.check_lock_share(holder, lock.range, claim)?;
+        self.acquire_lock(handle, file, lock).await?;
+        // Only a recorded owner is ever unlocked.
+        if file.lock_owners.lock().contains_key(&(lock.kind, lock.owner)) {
+            self.lock_shares.lock().record(holder, lock.range, claim);
+        }
+        Ok(())
+    }
+
+    fn check_lock_share(&self, holder: Holder, range: LockRange, claim: Option<Claim>) -> Result<()> {
+        if self.lock_shares.lock().admits(holder, range, claim) { Ok(()) } else { Err(Errno::NOLCK.into()) }
+    }
+
+    /// The caller holds the file's `locking`.
+    async fn acquire_lock(self: &Arc<Self>, handle: &FileHandle, file: &OpenFile, lock: Lock) -> Result<()> {
         self.write_back_node(handle.node).await;
         let key = (lock.kind, lock.owner);
         let held = file.lock_owners.lock().get(&key).copied();
@@ -167,7 +185,7 @@ impl Vfs {
     /// Releases an owner's locks in a range. An owner that has never locked the file costs no request.
     ///
     /// # Errors
-    /// `EIO` if the cluster is unreachable.
+    /// `EIO` if the cluster is unreachable; `ENOLCK` if splitting a lock would make too many.
     pub async fn unlock(
         self: &Arc<Self>,
         handle: &FileHandle,
@@ -180,6 +198,8 @@ impl Vfs {
             return Ok(());
         };
         let _turn = file.locking.lock().await;
+        let holder = Holder { lin: file.lin, kind, owner };
+        self.check_lock_share(holder, range, None)?;
         self.write_back_node(handle.node).await;
         let change = Change::Unlock { lin: file.lin, kind, owner, range };
         // Unlocking the middle of a range adds a lock.
@@ -193,6 +213,7 @@ impl Vfs {
                 |session: client::Session| async move { session.execute_one("unlock the file", change.clone()).await };
             self.lock_after_log(unlock).await?;
         }
+        self.lock_shares.lock().record(holder, range, None);
         if range == LockRange::ALL {
             self.set_lock_owner(file, key, None);
         }

@@ -11,6 +11,7 @@ mod extents;
 mod fragments;
 mod leased;
 mod lock;
+mod lock_shares;
 mod range;
 mod read;
 mod stateless;
@@ -31,6 +32,7 @@ use types::{Attributes, Change, INLINE_LENGTH_MAX, LOCK_LEASE, Lin, Name, Sessio
 
 pub use extents::ExtentCache;
 pub use fragments::Fragments;
+pub use lock_shares::LockShares;
 pub use range::Fallocate;
 pub use read::BlockCache;
 pub use write::WriteMode;

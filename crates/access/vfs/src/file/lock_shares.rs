@@ -1,0 +1,125 @@
+//! Dividing the session's locks among local users, whom the cluster cannot tell apart. This module does no I/O.
+//!
+//! A user may hold no more locks than remain free, which leaves room for the next user.
+
+use std::collections::{BTreeMap, HashMap};
+
+use types::{Lin, LockKind, LockMode, LockRange};
+
+/// The cluster's limit for a session.
+const LOCKS_MAX: usize = 65_536;
+
+/// A lock owner on one file.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Holder {
+    pub lin: Lin,
+    pub kind: LockKind,
+    pub owner: u64,
+}
+
+/// A user's request for a lock.
+#[derive(Clone, Copy)]
+pub struct Claim {
+    pub user: u32,
+    pub mode: LockMode,
+}
+
+#[derive(Clone)]
+struct Held {
+    /// The user who took the holder's first lock. All its locks count for that user.
+    user: u32,
+    /// The offsets at which the mode changes. Adjacent locks of one mode are one lock, as in the cluster.
+    modes: BTreeMap<u64, Option<LockMode>>,
+}
+
+impl Held {
+    fn count(&self) -> usize {
+        self.modes.values().flatten().count()
+    }
+
+    fn set(&mut self, range: LockRange, mode: Option<LockMode>) {
+        let before = self.modes.range(..range.start).next_back().and_then(|(_, mode)| *mode);
+        let after = self.modes.range(..=range.end).next_back().and_then(|(_, mode)| *mode);
+        self.modes.retain(|offset, _| !(range.start..=range.end).contains(offset));
+        self.modes.extend((before != mode).then_some((range.start, mode)));
+        self.modes.extend((after != mode).then_some((range.end, after)));
+    }
+}
+
+/// The locks of each user. A change without a [`Claim`] unlocks its range.
+#[derive(Default)]
+pub struct LockShares {
+    holders: HashMap<Holder, Held>,
+    users: HashMap<u32, usize>,
+    total: usize,
+}
+
+impl LockShares {
+    /// Returns whether a change stays within its user's share.
+    pub fn admits(&self, holder: Holder, range: LockRange, claim: Option<Claim>) -> bool {
+        let Some(held) = self.after(holder, range, claim) else { return true };
+        let added = held.count().saturating_sub(self.holders.get(&holder).map_or(0, Held::count));
+        let own = self.users.get(&held.user).copied().unwrap_or(0) + added;
+        added == 0 || own <= LOCKS_MAX.saturating_sub(self.total + added)
+    }
+
+    /// Counts a change that has been made.
+    pub fn record(&mut self, holder: Holder, range: LockRange, claim: Option<Claim>) {
+        let Some(held) = self.after(holder, range, claim) else { return };
+        let before = self.holders.remove(&holder).map_or(0, |former| former.count());
+        let now = held.count();
+        self.total = self.total + now - before;
+        let own = self.users.remove(&held.user).unwrap_or(0) + now - before;
+        self.users.extend((own > 0).then_some((held.user, own)));
+        self.holders.extend((now > 0).then_some((holder, held)));
+    }
+
+    /// Returns a holder's locks after a change, or `None` if it unlocks without having any.
+    fn after(&self, holder: Holder, range: LockRange, claim: Option<Claim>) -> Option<Held> {
+        let first = claim.map(|claim| Held { user: claim.user, modes: BTreeMap::new() });
+        let mut held = self.holders.get(&holder).cloned().or(first)?;
+        held.set(range, claim.map(|claim| claim.mode));
+        Some(held)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ANN: Option<Claim> = Some(Claim { user: 1000, mode: LockMode::Exclusive });
+    const ROOT: Option<Claim> = Some(Claim { user: 0, mode: LockMode::Exclusive });
+
+    fn holder(owner: u64) -> Holder {
+        Holder { lin: Lin(2), kind: LockKind::Range, owner }
+    }
+
+    #[test]
+    fn user_at_the_limit_leaves_room_for_others() {
+        let mut shares = LockShares::default();
+        for owner in 0..32_768 {
+            assert!(shares.admits(holder(owner), LockRange::ALL, ANN));
+            shares.record(holder(owner), LockRange::ALL, ANN);
+        }
+        let next = holder(32_768);
+        assert!(!shares.admits(next, LockRange::ALL, ANN));
+        assert!(!shares.admits(holder(0), LockRange { start: 1, end: 2 }, None), "a split adds a lock");
+        assert!(shares.admits(holder(0), LockRange::ALL, ANN));
+        assert!(shares.admits(next, LockRange::ALL, ROOT));
+        shares.record(holder(0), LockRange::ALL, None);
+        assert!(shares.admits(next, LockRange::ALL, ANN));
+    }
+
+    #[test]
+    fn locks_merge_and_split_as_in_the_cluster() {
+        let shared = Some(Claim { user: 1000, mode: LockMode::Shared });
+        let mut shares = LockShares::default();
+        for (start, end, claim, total) in
+            [(0, 2, ANN, 1), (4, 6, ANN, 2), (2, 4, ANN, 1), (2, 3, shared, 3), (1, 4, None, 2), (0, u64::MAX, None, 0)]
+        {
+            shares.record(holder(0), LockRange { start, end }, claim);
+            assert_eq!(shares.total, total, "{start}..{end}");
+        }
+        assert!(shares.holders.is_empty() && shares.users.is_empty());
+    }
+}
