@@ -74,4 +74,8 @@ fn changes_below_a_directory_that_became_unsearchable_are_not_discarded() {
         as 1000:1000 'rm two; sync .'
         cd $top; test -z $(holdfast fs ls /home/private/shared)"#
     ));
+
+    // The mount can no longer close its session, but it has committed everything.
+    fixture.shell("holdfast export delete home; umount nas");
+    assert!(fixture.mounts[1].1.wait().unwrap().success());
 }

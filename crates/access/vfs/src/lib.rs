@@ -39,6 +39,7 @@ use std::sync::{Arc, OnceLock};
 use client::Client;
 use parking_lot::Mutex;
 use runtime::{Clock, OnError, Tasks};
+use rustix::io::Errno;
 use types::{FileKind, LeaseMode, Lin, Snapshot, Timestamp};
 
 pub use attributes::{Stat, Version};
@@ -155,11 +156,16 @@ impl Vfs {
     /// Changes could not be committed, now or earlier, or the cluster is unreachable.
     pub async fn shutdown(self: &Arc<Self>) -> Result<()> {
         self.sessions.begin_close();
+        let is_committed = !self.has_uncommitted();
         let flushed = self.flush_all().await;
         let discarded = self.local.lock().losses.first().map_or(Ok(()), Err);
         self.rescue_and_report(fail_stop::FINAL_REPORT_WAIT).await;
         self.report_reads().await;
-        flushed.and(discarded).and(self.sessions.close().await)
+        let closed = self.sessions.close().await;
+        // A client whose export or user is gone cannot return its handles or its session. Those expire, which costs no data.
+        let is_harmless = |error: Error| is_committed && error.0 == Errno::ACCESS;
+        let excuse = |result: Result<()>| result.or_else(|error| if is_harmless(error) { Ok(()) } else { Err(error) });
+        excuse(flushed).and(discarded).and(excuse(closed))
     }
 
     /// Returns the capacity and usage of the file system, or of the tightest quota that applies to a directory.

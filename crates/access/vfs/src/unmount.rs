@@ -33,7 +33,7 @@ impl Vfs {
         }
     }
 
-    fn has_uncommitted(&self) -> bool {
+    pub(crate) fn has_uncommitted(&self) -> bool {
         // Buffers move to the log, so they are checked first.
         let has_buffers = self.open_files.lock().values().any(|file| file.pending().is_some());
         has_buffers || !self.local.lock().log.is_clean()
