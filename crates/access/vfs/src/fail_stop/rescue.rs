@@ -34,14 +34,31 @@ pub struct Entry {
     pub change: Unapplied,
 }
 
-/// Checks that nobody else can tamper with a rescue directory, if it exists.
+/// Checks that a rescue directory can be written or created, and that nobody else can tamper with it.
 ///
 /// # Errors
-/// It is not a directory, is a symbolic link, belongs to another user, or is writable by others.
+/// It is not a directory, is a symbolic link, belongs to another user, is writable by others, or cannot be written.
 pub fn check_rescue_directory(path: &Path) -> io::Result<()> {
     match open_base(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
+        _ => check_writable(path.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(path)),
+    }
+}
+
+/// Creates and removes a subdirectory, because the permissions do not tell what root can do.
+fn check_writable(directory: &Path) -> io::Result<()> {
+    let probe = directory.join(format!(".holdfast-probe-{}", std::process::id()));
+    match rustix::fs::mkdir(&probe, Mode::RWXU) {
+        // A process in another PID namespace may use the same name.
+        Ok(()) | Err(Errno::EXIST) => {
+            let _ = rustix::fs::rmdir(&probe);
+            Ok(())
+        }
+        Err(error) => {
+            let message =
+                format!("cannot write in {}: {error}; specify another with --rescue-dir", directory.display());
+            Err(io::Error::new(error.kind(), message))
+        }
     }
 }
 
@@ -220,6 +237,15 @@ mod tests {
         let record =
             Record { sequence: 0, body, time: NOW, requester: None, affected: vec![Lin(lin)], is_append: false };
         Entry { path: path.into(), change: Unapplied { record, cause: Cause::new("a reason") } }
+    }
+
+    #[test]
+    fn check_refuses_a_directory_that_cannot_be_created_and_leaves_nothing_behind() {
+        let error = check_rescue_directory(Path::new("/proc/holdfast/rescue")).unwrap_err();
+        assert!(error.to_string().starts_with("cannot write in /proc:"), "{error}");
+        let home = tempfile::tempdir().unwrap();
+        check_rescue_directory(&home.path().join("new/rescue")).unwrap();
+        rustix::fs::rmdir(home.path()).unwrap();
     }
 
     #[test]

@@ -65,6 +65,10 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let Arguments { path, export, read_only, allow_other, suid, dev, sync, timeout, rescue_dir } = arguments;
     check_mount_point(&path)?;
     let rescue_dir = rescue_directory(rescue_dir, &path)?;
+    if !read_only {
+        vfs::check_rescue_directory(&rescue_dir)
+            .map_err(|source| CliError::local("use the rescue directory", &rescue_dir, source))?;
+    }
     let strongest_lease = if sync || read_only { LeaseMode::Shared } else { LeaseMode::Exclusive };
     invocation.select_export(export)?;
     let mut signals = StopSignals::watch()?;
@@ -112,8 +116,6 @@ fn rescue_directory(chosen: Option<PathBuf>, mount_point: &Path) -> Result<PathB
     if std::path::absolute(mount_point).is_ok_and(|mount_point| directory.starts_with(mount_point)) {
         return Err(CliError::usage("the rescue directory must be outside the mount: specify --rescue-dir"));
     }
-    vfs::check_rescue_directory(&directory)
-        .map_err(|source| CliError::local("use the rescue directory", &directory, source))?;
     Ok(directory)
 }
 
