@@ -35,7 +35,7 @@ impl WriteState {
 }
 
 impl Vfs {
-    /// Appends a file's oldest batch to the log, if it relies on a lease that the client still uses. Takes `staged`, which
+    /// Appends a file's oldest batch to the log, if it relies on a lease that has not been released. Takes `staged`, which
     /// `session` has stored, and returns a receiver of the result if it does.
     pub(super) fn log_oldest_batch(
         &self,
@@ -48,7 +48,7 @@ impl Vfs {
         let mut local = self.local.lock();
         let is_unsettled = batch.failures == state.failures && !state.is_logged(batch);
         // The lease may have run out. If it was revoked, the replay finds any conflict.
-        if !is_unsettled || !state.must_log(batch) || !local.tree.is_exclusive(file.lin) {
+        if !is_unsettled || !state.must_log(batch) || !local.is_unreleased(file.lin) {
             return None;
         }
         let (report, published) = oneshot::channel();

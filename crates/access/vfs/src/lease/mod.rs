@@ -95,7 +95,9 @@ pub struct Local {
     valid_until: Instant,
     requests: HashMap<Lin, Request>,
     refusals: HashMap<Lin, Refusal>,
-    /// The open files that were under an exclusive lease when the client began to return leases, until that has been committed.
+    /// The open files that were under an exclusive lease when the client began to return leases, until the release is in the log.
+    recalled: HashSet<Lin>,
+    /// The same files from then on, until the release has been committed.
     returning: HashSet<Lin>,
     /// The directories that have been recalled for a change, and until when that counts.
     contended: HashMap<Lin, Instant>,
@@ -120,6 +122,7 @@ impl Local {
             valid_until: now + LEASE_VALIDITY,
             requests: HashMap::new(),
             refusals: HashMap::new(),
+            recalled: HashSet::new(),
             returning: HashSet::new(),
             contended: HashMap::new(),
             names_expire: now,
@@ -132,14 +135,20 @@ impl Local {
         self.epoch = None;
         self.tree = LeasedTree::default();
         self.requests.clear();
+        self.recalled.clear();
         self.returning.clear();
         self.lins.clear();
         self.reserving = None;
     }
 
+    /// Returns whether an open file has an exclusive lease whose release is not in the log, so that a new record precedes it.
+    pub fn is_unreleased(&self, lin: Lin) -> bool {
+        self.tree.is_exclusive(lin) || self.recalled.contains(&lin)
+    }
+
     /// Returns whether the end of the epoch takes an exclusive lease on an open file from the client.
     pub fn may_lose_lease_on(&self, lin: Lin) -> bool {
-        self.tree.is_exclusive(lin) || self.returning.contains(&lin)
+        self.is_unreleased(lin) || self.returning.contains(&lin)
     }
 
     /// Allows leases again. The cluster had none for this client at `since`.

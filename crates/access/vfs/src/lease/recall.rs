@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{ClientError, Recalls};
-use types::{Change, LEASE_VALIDITY, LeaseMode, Recall};
+use types::{Change, LEASE_VALIDITY, LeaseMode, Lin, Recall};
 use wire::ErrorCode;
 
 use super::{DIRECTORIES_PER_REQUEST, DIRECTORIES_TARGET, ENTRIES_TARGET, Epoch, Local};
@@ -91,11 +91,10 @@ impl Vfs {
         if recalls.is_empty() {
             return Ok(());
         }
-        let mut open_files: Vec<_> = self.open_files.lock().keys().copied().collect();
+        let open_files: Vec<_> = self.open_files.lock().keys().copied().collect();
         let names_expire = {
             let mut local = self.local.lock();
-            open_files.retain(|lin| local.tree.is_exclusive(*lin));
-            local.returning.extend(open_files);
+            local.begin_return(open_files);
             for recall in &recalls {
                 self.stop_using(&mut local, recall);
             }
@@ -112,6 +111,7 @@ impl Vfs {
                 recalls.iter().for_each(|recall| self.stop_using(&mut local, recall));
                 self.append_control(&mut local, Change::ReleaseLeases { recalls: recalls.to_vec() });
             }
+            local.note_release();
         }
         self.drain_log().await?;
         self.local.lock().returning.clear();
@@ -140,6 +140,16 @@ impl Vfs {
 }
 
 impl Local {
+    /// Remembers the open files that are under exclusive leases, before the client stops using some of those.
+    fn begin_return(&mut self, open_files: Vec<Lin>) {
+        self.recalled = open_files.into_iter().filter(|lin| self.tree.is_exclusive(*lin)).collect();
+    }
+
+    /// Records that the release has been appended to the log.
+    fn note_release(&mut self) {
+        self.returning.extend(self.recalled.drain());
+    }
+
     /// Returns the least recently used leases, if the cache has outgrown its target.
     fn choose_evictions(&self) -> Vec<Recall> {
         let mut directories = self.tree.directory_count();
@@ -157,5 +167,31 @@ impl Local {
             evicted.push(Recall { directory: Some(lin), keep_shared: false });
         }
         evicted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::Clock;
+    use types::{FileKind, SessionId};
+
+    use super::*;
+    use crate::cache::Invalidations;
+    use crate::lease::tests::{DIRECTORY, FILE, NOW, attributes, create};
+    use crate::lease::tree::Listed;
+
+    #[test]
+    fn recalled_file_uses_the_log_until_the_release_is_in_it() {
+        let stamps = Invalidations::new(&Clock::real());
+        let mut local = Local::new(SessionId(1), None, Clock::real().now());
+        local.tree.grant(DIRECTORY, LeaseMode::Exclusive, stamps.advance()).listed = Listed::Everything;
+        assert!(local.tree.learn_attributes(&attributes(DIRECTORY, FileKind::Directory), stamps.stamp()));
+        local.tree.apply(&create(FILE, DIRECTORY, "f", FileKind::File), NOW).unwrap();
+
+        local.begin_return(vec![FILE]);
+        local.forget_lease(DIRECTORY);
+        assert!(local.is_unreleased(FILE));
+        local.note_release();
+        assert!(!local.is_unreleased(FILE) && local.may_lose_lease_on(FILE));
     }
 }
