@@ -65,7 +65,7 @@ impl Signals {
 }
 
 /// Returns false if SIGHUP is ignored, as under `nohup`, or if that is unknown. A handler would undo that.
-fn dies_on_hangup() -> bool {
+pub fn dies_on_hangup() -> bool {
     let status = Files::real().read(Path::new("/proc/self/status")).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -17,6 +17,7 @@ use super::unmount::Unmount;
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::signals::dies_on_hangup;
 use crate::ui::output::Output;
 
 /// How often a mount asks for the addresses of the nodes and the roots of the CA.
@@ -212,7 +213,7 @@ impl StopSignals {
     pub fn watch() -> Result<Self, CliError> {
         let watch = |kind| signal(kind).map_err(|source| CliError::Start { source });
         // Read first, because watching a signal replaces its disposition.
-        let ignores_hangup = is_hangup_ignored();
+        let ignores_hangup = !dies_on_hangup();
         Ok(Self {
             interrupt: watch(SignalKind::interrupt())?,
             terminate: watch(SignalKind::terminate())?,
@@ -237,15 +238,6 @@ impl StopSignals {
             self.recv().await;
         }
     }
-}
-
-/// Returns whether this process ignores `SIGHUP`, as it does under `nohup`.
-fn is_hangup_ignored() -> bool {
-    let status = Files::real().read(Path::new("/proc/self/status")).unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    let mask = status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    // The lowest bit is that of signal 1.
-    mask.is_some_and(|mask| mask & 1 == 1)
 }
 
 fn timeout(input: &str) -> Result<Duration, String> {
