@@ -17,6 +17,7 @@ use super::unmount::Unmount;
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::signals::dies_on_hangup;
 use crate::ui::output::Output;
 
 /// How often a mount asks for the addresses of the nodes and the roots of the CA.
@@ -65,6 +66,10 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let Arguments { path, export, read_only, allow_other, suid, dev, sync, timeout, rescue_dir } = arguments;
     check_mount_point(&path)?;
     let rescue_dir = rescue_directory(rescue_dir, &path)?;
+    if !read_only {
+        vfs::check_rescue_directory(&rescue_dir)
+            .map_err(|source| CliError::local("use the rescue directory", &rescue_dir, source))?;
+    }
     let strongest_lease = if sync || read_only { LeaseMode::Shared } else { LeaseMode::Exclusive };
     invocation.select_export(export)?;
     let mut signals = StopSignals::watch()?;
@@ -112,8 +117,6 @@ fn rescue_directory(chosen: Option<PathBuf>, mount_point: &Path) -> Result<PathB
     if std::path::absolute(mount_point).is_ok_and(|mount_point| directory.starts_with(mount_point)) {
         return Err(CliError::usage("the rescue directory must be outside the mount: specify --rescue-dir"));
     }
-    vfs::check_rescue_directory(&directory)
-        .map_err(|source| CliError::local("use the rescue directory", &directory, source))?;
     Ok(directory)
 }
 
@@ -210,7 +213,7 @@ impl StopSignals {
     pub fn watch() -> Result<Self, CliError> {
         let watch = |kind| signal(kind).map_err(|source| CliError::Start { source });
         // Read first, because watching a signal replaces its disposition.
-        let ignores_hangup = is_hangup_ignored();
+        let ignores_hangup = !dies_on_hangup();
         Ok(Self {
             interrupt: watch(SignalKind::interrupt())?,
             terminate: watch(SignalKind::terminate())?,
@@ -235,15 +238,6 @@ impl StopSignals {
             self.recv().await;
         }
     }
-}
-
-/// Returns whether this process ignores `SIGHUP`, as it does under `nohup`.
-fn is_hangup_ignored() -> bool {
-    let status = Files::real().read(Path::new("/proc/self/status")).unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    let mask = status.lines().find_map(|line| u128::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    // The lowest bit is that of signal 1.
-    mask.is_some_and(|mask| mask & 1 == 1)
 }
 
 fn timeout(input: &str) -> Result<Duration, String> {
