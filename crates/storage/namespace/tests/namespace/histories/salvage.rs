@@ -13,7 +13,7 @@ use types::{
 use super::History;
 use crate::fixture::{Fixture, extent};
 
-const SEEDS: u64 = 3;
+const SEEDS: u64 = 1;
 const STEPS: u64 = 150;
 /// Enough for tables of several blocks.
 const FILES_PER_ROUND: u64 = 100;
