@@ -11,6 +11,7 @@ use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescri
 const PUBLIC: &[&str] = &[
     "types",
     "error",
+    "accounts",
     "activity",
     "addresses",
     "alerts",
@@ -29,6 +30,7 @@ const PUBLIC: &[&str] = &[
     "leases",
     "namespace",
     "nodes",
+    "permissions",
     "placement",
     "policies",
     "pools",

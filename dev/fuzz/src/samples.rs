@@ -110,7 +110,7 @@ fn leases() -> [Operation; 5] {
 
 fn subject() -> types::Subject {
     let credentials = types::Credentials { uid: 7, gid: 7, groups: vec![8] };
-    types::Subject { root: Lin::ROOT, read_only: false, credentials, principal: None }
+    types::Subject { root: Lin::ROOT, read_only: false, credentials, principal: None, skips_ancestors: false }
 }
 
 /// Returns [`batch`] followed by rejected operations, whose errors the state records.

@@ -14,7 +14,7 @@ SUITES = ["create", "read", "rename", "lock", "streams", "dir", "acls"]
 ADDRESS = "192.0.2.51"
 CONTROLLER = "192.0.2.10"
 REALM = "AD.EXAMPLE.ORG"
-PASSWORD = "Pass word%1"
+PASSWORD = "Long pass word%1"
 FIRST_DOMAIN_ID = 100_000_000
 
 

@@ -10,7 +10,8 @@ use tonic::Code;
 use super::{Certificate, DENIED};
 
 /// The methods of each role, stated independently of the server's table. `Service/*` stands for all of a service.
-const EVERYONE: &str = "Cluster/ListAddresses Users/Renew Shares/ListSlots Health/* ServerReflection/* Enrolment/*";
+const EVERYONE: &str = "Cluster/ListAddresses Users/Renew Shares/ListSlots Health/* ServerReflection/* Enrolment/* \
+    Accounts/Resolve";
 const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Describe Exports/VisibleSnapshots \
     Placement/ChoosePools Shares/Create Shares/List Shares/Get Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot \
     Leases/ApplyLog Leases/PollRecalls Leases/Reset Leases/Headroom Leases/ReportLoss";
@@ -18,6 +19,7 @@ const VIEWER: &str = "Cluster/Status Alerts/List Notifications/List Pools/List E
     Policies/Get Policies/List Schedules/Get Schedules/List Schedules/Status Snapshots/GetSpace \
     Exports/Get Sites/Get Snapshots/Get Quotas/Get Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \
     Jobs/Get Jobs/List Jobs/Watch Backups/List Audit/List Console/CreateLink Catalog/ListRetained \
+    Accounts/ListAccounts Accounts/ListGroups Accounts/GetSignInPolicy \
     Smb/ListUsers Smb/GetDomain Activity/Get Users/ChangeConsolePassword \
     Addresses/List Tiering/Status Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";
 const OPERATOR: &str = "Cluster/Fsck Snapshots/Create Snapshots/Diff Snapshots/Lock Schedules/* Backups/Run \

@@ -20,7 +20,7 @@ use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 const ADDRESS: &str = "192.0.2.51";
 const CREATE_SHARE: &str = "export create office /office --smb --address 192.0.2.51";
 const CREATE_OTHER: &str = "export create other /other --smb --address 192.0.2.51";
-const ANN: &str = "ann%sécret one";
+const ANN: &str = "ann%sécret number one";
 const LOGON_FAILURE: &str = "NT_STATUS_LOGON_FAILURE";
 const DENIED: &str = "NT_STATUS_ACCESS_DENIED";
 
@@ -133,11 +133,11 @@ fn single_node() -> Cluster {
     }
     let cluster = Cluster::formed_with(1, &format!("{PROMPT_ALERTS}\n{NFS}")).unwrap();
     cluster.cli(1).all_ok(&["fs mkdir -m 777 /office", CREATE_V4]);
-    with_password(&cluster.cli(1), "sécret one").ok("smb user create ann");
+    with_password(&cluster.cli(1), "sécret number one").ok("smb user create ann");
     cluster
 }
 
-/// Returns a node that runs as packaged and serves `office`, and its CLI. The users `bob` and `boss` have the password `two`.
+/// Returns a node that runs as packaged and serves `office`, and its CLI. The users `bob` and `boss` share a password.
 fn serving_node() -> (Cluster, Cli) {
     let mut cluster = single_node();
     cluster.node(1).terminate(Duration::from_mins(1)).unwrap();
@@ -145,7 +145,7 @@ fn serving_node() -> (Cluster, Cli) {
     cluster.node(1).run_through(&as_packaged());
     cluster.node(1).start().unwrap();
     cluster.wait_until_ready().unwrap();
-    let cli = with_password(&cluster.cli(1), "two");
+    let cli = with_password(&cluster.cli(1), "secret number two");
     cli.all_ok(&["smb user create bob --run-as 1001:100:2000", "smb user create boss --admin", CREATE_SHARE]);
     wait_until_served(&cli, "office");
     (cluster, cli)
@@ -157,7 +157,12 @@ fn wait_until_served(cli: &Cli, share: &str) {
 
 /// Returns `office` as ann, bob and boss see it.
 fn users(dir: &Path) -> [Share<'_>; 3] {
-    [ANN, "bob%two", "boss%two"].map(|login| Share { dir, address: ADDRESS, name: "office", login })
+    [ANN, "bob%secret number two", "boss%secret number two"].map(|login| Share {
+        dir,
+        address: ADDRESS,
+        name: "office",
+        login,
+    })
 }
 
 #[test]
@@ -168,7 +173,7 @@ fn clients_may_do_what_the_permissions_show() {
     let (cluster, cli) = serving_node();
     let [ann, bob, _] = users(cluster.dir());
     cli.all_ok(&["smb user create carl", "smb user create eve --run-as 1002:2000"]);
-    let [carl, eve] = ["carl%two", "eve%two"].map(|login| Share { login, ..ann });
+    let [carl, eve] = ["carl%secret number two", "eve%secret number two"].map(|login| Share { login, ..ann });
     fs::write(cluster.path("old"), "old").unwrap();
     fs::write(cluster.path("new"), "new").unwrap();
     let console = Session::open(cli.ok("console").trim());
@@ -379,7 +384,7 @@ fn logins_follow_users() {
     }
     let (cluster, cli) = serving_node();
     let [ann, bob, boss] = users(cluster.dir());
-    Share { login: "ann%two", ..ann }.fails("ls", LOGON_FAILURE);
+    Share { login: "ann%secret number two", ..ann }.fails("ls", LOGON_FAILURE);
     Share { login: "%", ..ann }.fails("ls", DENIED);
     let connected = bob.connect();
     let unaffected = ann.connect();
@@ -389,7 +394,7 @@ fn logins_follow_users() {
     cli.exits(3, "fs stat /office/late");
     finish(unaffected, "mkdir kept");
     cli.all_ok(&["fs stat /office/kept", "smb user passwd ann"]);
-    Share { login: "ann%two", ..ann }.ok("ls");
+    Share { login: "ann%secret number two", ..ann }.ok("ls");
     ann.fails("ls", LOGON_FAILURE);
 
     for (command, message) in [
@@ -472,9 +477,9 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
         return;
     }
     let mut lost = single_node();
-    let cli = with_password(&lost.cli(1), "password");
+    let cli = with_password(&lost.cli(1), "a long password");
     cli.ok("user create ada --role admin --output DIR/ada");
-    let remote = with_password(lost.cli_without_cluster(), "password");
+    let remote = with_password(lost.cli_without_cluster(), "a long password");
     remote.fails("--config DIR/ada/config.toml smb join example.org --user me", "may not join a domain");
     let webhook = Webhook::subscribe(&cli, "hook");
     let other_smbd = std::net::TcpListener::bind("0.0.0.0:445").unwrap();
@@ -505,7 +510,7 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     lost.node(1).terminate(Duration::from_mins(1)).unwrap();
 
     let recovered = Cluster::formed_with(1, NFS).unwrap();
-    let cli = with_password(&recovered.cli(1).in_dir(lost.dir()), "password");
+    let cli = with_password(&recovered.cli(1).in_dir(lost.dir()), "a long password");
     cli.ok("cluster recover --kit DIR/kit");
     ann.wait();
     assert_eq!(ann.read("file"), b"data");
@@ -526,7 +531,7 @@ fn share_fails_over_with_its_address() {
     lan.cluster.node(3).run_through(&wrapper);
     lan.cluster.node(3).start().unwrap();
     lan.cluster.wait_until_ready().unwrap();
-    let cli = with_password(&lan.cluster.cli(1), "sécret one");
+    let cli = with_password(&lan.cluster.cli(1), "sécret number one");
     cli.all_ok(&["fs mkdir -m 777 /office", "smb user create ann", CREATE_V6]);
     cli.ok(&format!("export create office /office --smb --address {V6} --clients 2001:db8::100"));
     let ann = Share { dir: &dir, address: V6, name: "office", login: ANN };

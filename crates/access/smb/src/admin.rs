@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::accounts::changed;
 use cluster::{ClusterError, ReplicatedState};
 use control::secrets::{Distributor, SharedSecret};
 use control::{By, State};
@@ -13,12 +14,11 @@ use namespace::View;
 use runtime::{Clock, Seed, blocking};
 use serde::{Deserialize, Serialize};
 use types::{
-    Action, Condition, ConditionFault, Credentials, ErrorKind, Export, FloatingAddress, OperationError, Principal,
-    Record, RecordUpdate, SmbDomain, SmbUser,
+    Action, Condition, ConditionFault, Credentials, ErrorKind, Export, FloatingAddress, LocalUser, OperationError,
+    Principal, Record, RecordUpdate, SmbDomain, USERS_GID,
 };
 use wire::{ErrorCode, Failure, v1};
 
-use crate::groups::USERS_GID;
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites};
 use crate::status::{self, DOMAIN, Host, Progress};
 use crate::{POLL_INTERVAL, Problem, settings};
@@ -157,7 +157,7 @@ impl Smb {
         let run_as: Option<Credentials> = run_as.map(|text| text.parse()).transpose().map_err(invalid)?;
         run_as.iter().try_for_each(settings::check_ids).map_err(invalid)?;
         let secret = self.distribute_password(&password).await?;
-        let read = |view: &View| Ok::<_, ClusterError>((view.records::<SmbUser>()?, view.record::<NextUid>("next")?));
+        let read = |view: &View| Ok::<_, ClusterError>((view.records::<LocalUser>()?, view.record::<NextUid>("next")?));
         let state: &dyn State = &self.state;
         let creating = state.transact(By::principal(principal.clone()), read, |(users, next)| {
             if users.len() >= USERS_MAX {
@@ -176,8 +176,8 @@ impl Smb {
             }
             let event = format!("{name} as {run_as}{}", if admin { ", admin" } else { "" });
             let following = NextUid(free + u32::from(run_as.uid == free));
-            let update = RecordUpdate::default()
-                .put(&name, &SmbUser { run_as, is_admin: admin, secret }, Condition::Absent)
+            let update = changed(RecordUpdate::default())
+                .put(&name, &LocalUser { run_as, is_admin: admin, secret: Some(secret) }, Condition::Absent)
                 .put("next", &following, Condition::as_read(next.as_ref()))
                 .audited(Action::CreateSmbUser, event);
             let exists = users.iter().any(|user| user.name == name);
@@ -199,7 +199,7 @@ impl Smb {
         password: &str,
     ) -> Result<v1::SmbUser, ClusterError> {
         let stored = self.user(name).await?;
-        let user = SmbUser { secret: self.distribute_password(password).await?, ..stored.value };
+        let user = LocalUser { secret: Some(self.distribute_password(password).await?), ..stored.value };
         let update = RecordUpdate::default().put(&stored.name, &user, Condition::Unchanged(stored.modified));
         self.commit(principal, update.audited(Action::SetSmbPassword, &stored.name)).await?;
         Ok(message(stored.name, &user))
@@ -207,14 +207,14 @@ impl Smb {
 
     /// Lists the local accounts by name.
     pub async fn users(&self) -> Result<Vec<v1::SmbUser>, ClusterError> {
-        let users = self.state.read(|view| view.records::<SmbUser>()).await?;
+        let users = self.state.read(|view| view.records::<LocalUser>()).await?;
         Ok(users.into_iter().map(|stored| message(stored.name, &stored.value)).collect())
     }
 
     /// Deletes a local account.
     pub async fn delete_user(&self, principal: Principal, name: String) -> Result<(), ClusterError> {
         settings::check_user_name(&name).map_err(invalid)?;
-        let update = RecordUpdate::default().delete::<SmbUser>(&name, Condition::Present);
+        let update = RecordUpdate::default().delete::<LocalUser>(&name, Condition::Present);
         self.commit(principal, update.audited(Action::DeleteSmbUser, name)).await
     }
 
@@ -256,7 +256,7 @@ impl Smb {
         let update =
             RecordUpdate::default().put(DOMAIN, &*domain, Condition::Absent).put(DOMAIN, &last, Condition::Any);
         let update = update.audited(Action::JoinDomain, format!("{} as {}", domain.realm, domain.computer));
-        self.state.propose_for(principal, update.into()).await?;
+        self.state.propose_for(principal, changed(update).into()).await?;
         // A slow server is no error here: joining takes nobody's rights away, and a retry would find the cluster joined.
         self.wait_for_servers().await?;
         self.domain().await
@@ -280,10 +280,10 @@ impl Smb {
         self.commit(principal, update.audited(Action::LeaveDomain, self.domain().await?.realm)).await
     }
 
-    async fn user(&self, name: String) -> Result<types::Stored<SmbUser>, ClusterError> {
+    async fn user(&self, name: String) -> Result<types::Stored<LocalUser>, ClusterError> {
         settings::check_user_name(&name).map_err(invalid)?;
         let missing = OperationError::ConditionFailed {
-            kind: SmbUser::KIND.to_owned(),
+            kind: LocalUser::KIND.to_owned(),
             name: name.clone(),
             fault: ConditionFault::Missing,
         };
@@ -298,7 +298,7 @@ impl Smb {
     }
 
     async fn commit(&self, principal: Principal, update: RecordUpdate) -> Result<(), ClusterError> {
-        self.state.propose_for(principal, update.into()).await?;
+        self.state.propose_for(principal, changed(update).into()).await?;
         self.settle().await
     }
 }
@@ -320,7 +320,7 @@ fn obstacles(view: &View) -> Result<Vec<Option<Result<(), Problem>>>, ClusterErr
     view.nodes()?.iter().map(of_node).collect()
 }
 
-fn message(name: String, user: &SmbUser) -> v1::SmbUser {
+fn message(name: String, user: &LocalUser) -> v1::SmbUser {
     v1::SmbUser { name, run_as: user.run_as.to_string(), admin: user.is_admin }
 }
 

@@ -5,14 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::settings::{DOMAIN_IDS, LOCAL_SID, Settings};
+use types::{AUTHENTICATED_GID, DOMAIN_IDS, USERS_GID};
 
-/// The group `users`, which is the default for local users.
-pub const USERS_GID: u32 = 100;
+use crate::settings::{LOCAL_SID, Settings};
+
 /// The RID of `users`. Samba makes it the primary group of a user whose own has no SID.
 const USERS_RID: u32 = 513;
-/// The GID of everybody who has logged in. It lies in the range that `smb.conf` reserves for accounts outside the domain.
-const AUTHENTICATED_GID: u32 = 99_999_545;
 const AUTHENTICATED_USERS_SID: &str = "S-1-5-11";
 const BUILTIN_USERS_SID: &str = "S-1-5-32-545";
 

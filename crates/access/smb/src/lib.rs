@@ -15,19 +15,24 @@
 //! | `server`, `sandbox` | the child | the mounts and Samba's processes; its private `/etc` and `/run/samba` |
 
 mod admin;
+mod connections;
+mod domain;
 mod groups;
+mod logins;
 mod process;
 mod sandbox;
 mod server;
 mod settings;
 mod status;
 mod supervisor;
+mod windows_acl;
 
 use std::time::Duration;
 
 pub use admin::Smb;
 pub use process::SERVER_COMMAND;
 pub use server::run_server;
+pub use settings::{check_ids, check_user_name, password_hash};
 pub use status::{ShareStatus, alerts};
 pub use supervisor::Servers;
 

@@ -5,11 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::ops::RangeInclusive;
 
 use md4::{Digest as _, Md4};
 use serde::{Deserialize, Serialize};
-use types::{Credentials, Export, FloatingAddress, Network, SmbDomain, SmbUser, Snapshot};
+use types::{Credentials, DOMAIN_IDS, Export, FloatingAddress, LocalUser, Network, SmbDomain, Snapshot};
 
 use crate::{PORT, Problem};
 
@@ -19,8 +18,6 @@ pub const CONFIGURATION: &str = "/run/samba/smb.conf";
 /// Local users have the RID `2 * UID + 1000` in this domain. Like the UIDs, the SIDs in ACLs then mean the same on every node, and in
 /// every cluster that the files are restored to.
 pub const LOCAL_SID: &str = "S-1-5-21-1752132708-1717662580-1936548352";
-/// A domain account has the first of these IDs plus its RID.
-pub const DOMAIN_IDS: RangeInclusive<u32> = 100_000_000..=199_999_999;
 /// The RID of a larger one would overflow.
 const UID_MAX: u32 = 2_000_000_000;
 const DOMAIN_ADMINS_RID: u32 = 512;
@@ -31,7 +28,9 @@ pub struct Settings {
     pub address: FloatingAddress,
     pub shares: Vec<Export>,
     /// By name, each with the hash of its password.
-    pub users: BTreeMap<String, (SmbUser, String)>,
+    pub users: BTreeMap<String, (LocalUser, String)>,
+    /// The GIDs of the cluster's local groups, by name.
+    pub groups: BTreeMap<String, u32>,
     /// With the dump of `secrets.tdb`.
     pub domain: Option<(SmbDomain, String)>,
 }
@@ -53,6 +52,10 @@ pub fn check_share_name(name: &str) -> Result<(), Problem> {
     require(is_word(name, 80, "._-@"), "the name of an SMB share has at most 80 letters, digits or `._-@`")
 }
 
+/// Checks the name of a local account.
+///
+/// # Errors
+/// The rule that it breaks.
 pub fn check_user_name(name: &str) -> Result<(), Problem> {
     let is_lower_case = name.starts_with(char::is_alphabetic) && name == name.to_ascii_lowercase();
     let rule = "the name of an SMB user has 1 to 20 lower-case letters, digits or `._-`, and starts with a letter";
@@ -60,6 +63,10 @@ pub fn check_user_name(name: &str) -> Result<(), Problem> {
     require(!["root", "nobody"].contains(&name), "the names root and nobody are reserved: choose another")
 }
 
+/// Checks the IDs of a local account.
+///
+/// # Errors
+/// The reason why one of them is reserved.
 pub fn check_ids(Credentials { uid, gid, groups }: &Credentials) -> Result<(), Problem> {
     let is_root = *uid == 0 || *gid == 0 || groups.contains(&0);
     require(!is_root, "an SMB user cannot have the UID or GID 0: see `--admin`")?;
@@ -243,7 +250,7 @@ shadow:sort = desc
 
     pub fn smbpasswd(&self) -> String {
         let no_lanman_hash = "X".repeat(32);
-        let line = |(name, (user, hash)): (&String, &(SmbUser, String))| {
+        let line = |(name, (user, hash)): (&String, &(LocalUser, String))| {
             format!("{name}:{}:{no_lanman_hash}:{hash}:[UX         ]:LCT-60000000:\n", user.run_as.uid)
         };
         self.users.iter().map(line).collect()

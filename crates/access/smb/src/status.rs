@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use cluster::ClusterError;
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::{Export, FloatingAddress, Node, NodeId, Record, SmbDomain, SmbUser};
+use types::{Export, FloatingAddress, LocalGroup, LocalUser, Node, NodeId, Record, SmbDomain};
 use wire::{AlertCode, v1};
 
 use crate::Problem;
@@ -44,7 +44,10 @@ pub struct Report {
 #[derive(Serialize)]
 pub struct Plan {
     pub shares: Vec<Export>,
-    pub users: BTreeMap<String, SmbUser>,
+    pub users: BTreeMap<String, LocalUser>,
+    /// Omitted while empty, so that nodes of release 0.2.0 compute the same digest.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub groups: BTreeMap<String, u32>,
     pub domain: Option<SmbDomain>,
 }
 
@@ -53,6 +56,7 @@ impl Plan {
         Ok(Self {
             shares: shares(view)?.into_iter().filter(|share| share.smb_address == Some(ip)).collect(),
             users: view.records()?.into_iter().map(|stored| (stored.name, stored.value)).collect(),
+            groups: view.records::<LocalGroup>()?.into_iter().map(|stored| (stored.name, stored.value.gid)).collect(),
             domain: view.record(DOMAIN)?.map(|stored| stored.value),
         })
     }

@@ -223,7 +223,8 @@ impl Context {
         let secrets = Arc::clone(&self.secrets);
         blocking(move || {
             let secret = |id| String::from_utf8(secrets.export(SharedSecret::Smb(id)).ok()??).ok();
-            let mut settings = Settings { address, shares: plan.shares, users: BTreeMap::new(), domain: None };
+            let mut settings =
+                Settings { address, shares: plan.shares, users: BTreeMap::new(), groups: plan.groups, domain: None };
             if let Some(domain) = plan.domain {
                 let missing =
                     "the computer account has not arrived: if that persists, leave the domain and join it again";
@@ -232,7 +233,8 @@ impl Context {
             }
             let mut problem = None;
             for (name, user) in plan.users {
-                match secret(user.secret) {
+                let Some(id) = user.secret else { continue };
+                match secret(id) {
                     Some(hash) => drop(settings.users.insert(name, (user, hash))),
                     None => {
                         problem =

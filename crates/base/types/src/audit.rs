@@ -271,6 +271,24 @@ actions! {
     ScrubPool = "pool.scrub",
     /// Lost blocks were given up.
     AcceptLoss = "block.accept_loss",
+    /// An account was created.
+    CreateAccount = "account.create",
+    /// An account's groups or rights were changed, or its one-time code was reset.
+    UpdateAccount = "account.update",
+    /// An account was deleted.
+    DeleteAccount = "account.delete",
+    /// An account's password was set, changed or removed.
+    SetAccountPassword = "account.passwd",
+    /// A group was created.
+    CreateGroup = "group.create",
+    /// A group was deleted.
+    DeleteGroup = "group.delete",
+    /// The sign-in policy was changed.
+    SetSignInPolicy = "sign_in.policy",
+    /// The ACL of a file or directory was changed.
+    SetAcl = "fs.acl",
+    /// An SMB client failed to log in.
+    SmbLogIn = "smb.login",
 }
 
 /// An action and the resource that it targets.

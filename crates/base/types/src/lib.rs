@@ -18,12 +18,17 @@ mod record;
 mod size;
 mod time;
 
-pub use access::acl::Acl;
+pub use access::account::{
+    ADMINISTRATORS_GID, AUTHENTICATED_GID, AccountsVersion, BUILT_IN_GROUPS, DOMAIN_IDS, DomainAccount, FormerId,
+    LocalGroup, LocalUser, Login, SYSTEM_GID, SignInPolicy, USERS_GID,
+};
+pub use access::acl::{Acl, Grant, Trustee};
 pub use access::credentials::{Credentials, ParseCredentialsError};
+pub use access::directory::{Directory, DirectoryRecords, UnknownAccount};
 pub use access::export::{Export, FIRST_UNPRIVILEGED_PORT, NfsRefusal, Subject};
 pub use access::network::{Network, ParseNetworkError};
-pub use access::permission::Permissions;
-pub use access::smb::{SmbDomain, SmbUser};
+pub use access::permission::{ParsePermissionsError, Permissions};
+pub use access::smb::SmbDomain;
 pub use access::user::{Issuance, ParseRoleError, User, UserKey, UserRole};
 pub use audit::{
     Action, AuditEvent, AuditRecord, AuditTruncation, Auditor, Author, Observation, Occurrences, Principal,

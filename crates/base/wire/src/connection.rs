@@ -51,6 +51,8 @@ clients! {
     exports: v1::exports_client::ExportsClient,
     shares: v1::shares_client::SharesClient,
     users: v1::users_client::UsersClient,
+    accounts: v1::accounts_client::AccountsClient,
+    permissions: v1::permissions_client::PermissionsClient,
     sites: v1::sites_client::SitesClient,
     restores: v1::restores_client::RestoresClient,
     policies: v1::policies_client::PoliciesClient,

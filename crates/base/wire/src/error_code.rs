@@ -71,6 +71,9 @@ error_codes! {
     Revoked = "revoked", "The user or certificate has been revoked.";
     AccountEnded = "account_ended", "The user's account has ended.";
     WrongPassword = "wrong_password", "The user name or password is wrong.";
+    CodeRequired = "code_required", "The sign-in needs a one-time code.";
+    UnknownAccount = "unknown_account", "No user or group has that name.";
+    FormerAccount = "former_account", "A deleted user or group had that name, so the request must choose its ID or a new one.";
     BadToken = "bad_token", "The join token is malformed.";
     TokenRejected = "token_rejected", "The cluster does not accept the join token.";
     UnknownKey = "unknown_key", "No node of the cluster has the key.";

@@ -118,7 +118,7 @@ mod tests {
         assert!(is_refused(&execute(Some(Change::AcquireLeases { directories, mode: LeaseMode::Shared }), 5)));
         assert!(is_refused(&v1::LookupRequest { names: vec![Bytes::new(); 100_000], ..Default::default() }));
         let update_mask = Some(crate::mask(&vec![""; 100_000]));
-        assert!(is_refused(&v1::UpdateExportRequest { export: None, update_mask }));
+        assert!(is_refused(&v1::UpdateExportRequest { export: None, update_mask, validate_only: false }));
     }
 
     #[test]

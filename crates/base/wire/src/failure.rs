@@ -64,6 +64,16 @@ impl Failure {
     }
 }
 
+impl From<types::UnknownAccount> for Failure {
+    fn from(error: types::UnknownAccount) -> Self {
+        let (kind, code) = match error {
+            types::UnknownAccount::Name { .. } => (ErrorKind::NotFound, ErrorCode::UnknownAccount),
+            types::UnknownAccount::Malformed(_) => (ErrorKind::InvalidRequest, ErrorCode::InvalidSetting),
+        };
+        Self::new(kind, code, error.to_string())
+    }
+}
+
 impl From<&OperationError> for Failure {
     fn from(error: &OperationError) -> Self {
         let (code, fields) = details(error);

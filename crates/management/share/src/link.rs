@@ -98,7 +98,13 @@ impl Link {
 
 /// Returns an administrator's authority.
 pub const fn unconfined() -> Subject {
-    Subject { root: Lin::ROOT, read_only: true, credentials: Credentials::ROOT, principal: None }
+    Subject {
+        root: Lin::ROOT,
+        read_only: true,
+        credentials: Credentials::ROOT,
+        principal: None,
+        skips_ancestors: false,
+    }
 }
 
 /// Returns the time. A node whose clock is slow must not serve links that the cluster has seen expire.

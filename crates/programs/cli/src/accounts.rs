@@ -1,15 +1,21 @@
-//! The names of users and groups, from this host's NSS. The cluster stores only IDs.
+//! The names of users and groups, from the cluster's accounts, or else from this host's NSS.
 //!
 //! A number is always an ID, and needs no account. Each answer is kept until the command ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CString;
 
+use client::{Client, ClientError};
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 use parking_lot::Mutex;
-use types::Credentials;
+use types::{Credentials, ErrorKind};
+use wire::v1;
+
+use crate::error::CliError;
 
 const CACHED_MAX: usize = 65_536;
+/// The most IDs of each kind in one request.
+const RESOLVED_MAX: usize = 1000;
 
 static USER_NAMES: Cache<u32, String> = Cache::new();
 static GROUP_NAMES: Cache<u32, String> = Cache::new();
@@ -30,6 +36,94 @@ impl<K: Ord, V: Clone> Cache<K, V> {
         }
         entries.entry(key).or_insert_with(lookup).clone()
     }
+}
+
+impl Cache<u32, String> {
+    /// Returns the distinct IDs that have no name yet.
+    fn missing(&self, ids: &[u32]) -> Vec<u32> {
+        let entries = self.0.lock();
+        Vec::from_iter(ids.iter().copied().filter(|id| !entries.contains_key(id)).collect::<BTreeSet<_>>())
+    }
+
+    /// Stores the cluster's names. `fallback` caches another for each remaining ID, so that none is asked for twice.
+    fn fill(&self, asked: &[u32], found: Vec<v1::NamedId>, fallback: fn(u32) -> String) {
+        for v1::NamedId { id, name } in found {
+            self.get(id, || name_or_id(Some(name), id));
+        }
+        for id in asked {
+            fallback(*id);
+        }
+    }
+}
+
+/// Asks the cluster for the names that [`user_name`] and [`group_name`] will be called for. A failure leaves this host's names.
+pub async fn prefetch(client: &Client, uids: &[u32], gids: &[u32]) {
+    let (uids, gids) = (USER_NAMES.missing(uids), GROUP_NAMES.missing(gids));
+    let (mut uids, mut gids) = (uids.chunks(RESOLVED_MAX), gids.chunks(RESOLVED_MAX));
+    while uids.len() + gids.len() > 0 {
+        let (users, groups) = (uids.next().unwrap_or_default(), gids.next().unwrap_or_default());
+        let request = v1::ResolveRequest { uids: users.to_vec(), gids: groups.to_vec(), ..Default::default() };
+        let found = Box::pin(client.resolve_accounts(request)).await.unwrap_or_default();
+        USER_NAMES.fill(users, found.users, user_name);
+        GROUP_NAMES.fill(groups, found.groups, group_name);
+    }
+}
+
+/// Returns the UID for a number, or for the name of a user of the cluster or else of this host.
+pub async fn resolve_user(client: &Client, text: &str) -> Result<u32, CliError> {
+    if let Ok(uid) = text.parse() {
+        return Ok(uid);
+    }
+    let request = v1::ResolveRequest { users: vec![text.to_owned()], ..Default::default() };
+    match or_unknown(Box::pin(client.resolve_accounts(request)).await)?.users.first() {
+        Some(user) => Ok(user.id),
+        None => parse_user(text).map_err(|reason| unknown("user", &reason)),
+    }
+}
+
+/// Like [`resolve_user`], for a group.
+pub async fn resolve_group(client: &Client, text: &str) -> Result<u32, CliError> {
+    if let Ok(gid) = text.parse() {
+        return Ok(gid);
+    }
+    let request = v1::ResolveRequest { groups: vec![text.to_owned()], ..Default::default() };
+    match or_unknown(Box::pin(client.resolve_accounts(request)).await)?.groups.first() {
+        Some(group) => Ok(group.id),
+        None => parse_group(text).map_err(|reason| unknown("group", &reason)),
+    }
+}
+
+/// Like [`parse_credentials`], with the cluster's names first. An account of the cluster alone gets only its primary group,
+/// because the nodes add its current memberships to each request.
+pub async fn resolve_credentials(client: &Client, text: &str) -> Result<Credentials, CliError> {
+    let Some((user, rest)) = text.split_once(':') else {
+        let request = v1::AccountName { name: text.to_owned() };
+        let account = or_unknown(Box::pin(client.get_account(request)).await)?;
+        return match account.uid.zip(account.groups.first()) {
+            Some((uid, primary)) => Ok(Credentials::new(uid, primary.id)),
+            None => parse_credentials(text).map_err(|reason| unknown("user", &reason)),
+        };
+    };
+    let (group, others) = rest.split_once(':').unwrap_or((rest, ""));
+    let mut credentials = Credentials::new(resolve_user(client, user).await?, resolve_group(client, group).await?);
+    for other in others.split_terminator(',') {
+        credentials.groups.push(resolve_group(client, other).await?);
+    }
+    within_limit(credentials).map_err(CliError::usage)
+}
+
+/// Returns an empty response if the account is unknown. A node of release 0.2.0 knows none, and denies the method.
+fn or_unknown<T: Default>(response: Result<T, ClientError>) -> Result<T, ClientError> {
+    response.or_else(|error| match error.kind() {
+        ErrorKind::NotFound | ErrorKind::Unsupported | ErrorKind::Denied => Ok(T::default()),
+        _ => Err(error),
+    })
+}
+
+fn unknown(kind: &str, reason: &str) -> CliError {
+    CliError::usage(format!(
+        "{reason}. The cluster has no such {kind}: see `holdfast {kind} list`, or in a domain run `holdfast smb refresh`"
+    ))
 }
 
 /// Returns a user's name for display, or else the UID.
@@ -81,6 +175,10 @@ pub fn parse_credentials(text: &str) -> Result<Credentials, String> {
             }
         }
     };
+    within_limit(credentials)
+}
+
+fn within_limit(credentials: Credentials) -> Result<Credentials, String> {
     if credentials.groups.len() > Credentials::GROUPS_MAX {
         let limit = Credentials::GROUPS_MAX;
         return Err(format!("more than {limit} groups: list those that are needed, as in USER:GROUP:GROUP,GROUP"));
@@ -134,6 +232,14 @@ mod tests {
         let cache = Cache::new();
         let answers = [(1, 'a'), (2, 'b'), (1, 'c')].map(|(key, answer)| cache.get(key, || answer));
         assert_eq!(answers, ['a', 'b', 'a']);
+    }
+
+    #[test]
+    fn only_ids_without_a_name_are_asked_for() {
+        let cache = Cache::<u32, String>::new();
+        cache.fill(&[], vec![v1::NamedId { id: 7, name: "ann".to_owned() }], user_name);
+        assert_eq!(cache.missing(&[9, 7, 9, 8]), [8, 9]);
+        assert_eq!(cache.get(7, String::new), "ann");
     }
 
     #[test]

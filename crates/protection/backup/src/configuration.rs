@@ -12,8 +12,9 @@ use runtime::Seed;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use types::{
-    Account, ClusterId, Export, FloatingAddress, Job, Labels, Limits, Lin, PlacementRule, Policy, Pool, Quota,
-    Record as _, RecoverySettings, RepositoryId, Revision, SmbDomain, SmbUser, SnapshotSchedule, Target, User,
+    Account, AccountsVersion, ClusterId, DomainAccount, Export, FloatingAddress, FormerId, Job, Labels, Limits, Lin,
+    LocalGroup, LocalUser, Login, PlacementRule, Policy, Pool, Quota, Record as _, RecoverySettings, RepositoryId,
+    Revision, SignInPolicy, SmbDomain, SnapshotSchedule, Target, User,
 };
 
 use crate::BackupContext;
@@ -45,7 +46,11 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (User::KIND, Recovery::Copied),
     (Export::KIND, Recovery::Copied),
     (FloatingAddress::KIND, Recovery::Copied),
-    (SmbUser::KIND, Recovery::Copied),
+    (LocalUser::KIND, Recovery::Copied),
+    (LocalGroup::KIND, Recovery::Copied),
+    (FormerId::KIND, Recovery::Copied),
+    (Login::KIND, Recovery::Copied),
+    (SignInPolicy::KIND, Recovery::Copied),
     (SmbDomain::KIND, Recovery::Copied),
     ("SMB next UID", Recovery::Copied),
     ("SMB last domain", Recovery::Copied),
@@ -62,9 +67,11 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (SHARE_LINK, Recovery::Copied),
     ("billing month", Recovery::Copied),
     (SHARE_FIGURES, Recovery::Copied),
+    (DomainAccount::KIND, Recovery::Copied),
     (Labels::KIND, Recovery::Rebuilt),
     (PlacementRule::KIND, Recovery::Rebuilt),
     ("former cluster", Recovery::Rebuilt),
+    (AccountsVersion::KIND, Recovery::Dropped),
     ("address connections", Recovery::Dropped),
     ("address host", Recovery::Dropped),
     ("authority", Recovery::Dropped),

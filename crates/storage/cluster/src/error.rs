@@ -130,6 +130,12 @@ impl From<wire::ConnectError> for ClusterError {
     }
 }
 
+impl From<types::UnknownAccount> for ClusterError {
+    fn from(error: types::UnknownAccount) -> Self {
+        Self::Rpc(error.into())
+    }
+}
+
 impl From<wire::InvalidMessage> for ClusterError {
     fn from(error: wire::InvalidMessage) -> Self {
         Self::Rpc(error.into())

@@ -3,6 +3,7 @@
 //! | module | responsibility |
 //! | --- | --- |
 //! | [`net`] | connections, addresses, failure detection, the Raft transport |
+//! | [`accounts`] | the cached directory of users and groups |
 //! | [`data`] | quorum writes and reads of blocks |
 //! | [`repair`] | detection of lost replicas, and replica repair |
 //! | [`balance`] | pools, and the moves of replicas between volumes |
@@ -21,6 +22,7 @@
 //! Background work is written as [`control::Task`]s. Each holds only the handles that it needs, such as [`net::Peers`] or
 //! [`ReplicatedState`], the implementation of [`control::State`] on Raft. The `node` crate constructs and starts them.
 
+pub mod accounts;
 mod action_rate;
 mod alerts;
 pub mod balance;

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use types::{Author, NodeId, Operation, OperationError, Outcome, Principal, Request};
 use wire::RequestId;
 
+use crate::accounts::DirectoryCache;
 use crate::leases::Delays;
 use crate::{ActionRate, ClusterError};
 
@@ -28,6 +29,7 @@ pub struct ReplicatedState {
     pub(crate) lease_counts: watch::Sender<LeaseCounts>,
     /// The delays that lease holders have caused, as [`crate::leases::DelayLimiter`] measures them.
     pub(crate) lease_delays: Arc<Mutex<Delays>>,
+    pub(crate) directory_cache: Arc<DirectoryCache>,
     action_rate: Option<Arc<ActionRate>>,
 }
 
@@ -40,6 +42,7 @@ impl ReplicatedState {
             clock,
             lease_counts: watch::Sender::default(),
             lease_delays: Arc::default(),
+            directory_cache: Arc::default(),
             action_rate: None,
         }
     }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use futures::future::BoxFuture;
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::{ClusterId, ErrorKind, Record, RepositoryId, SmbDomain, SmbUser};
+use types::{ClusterId, ErrorKind, LocalUser, Login, Record, RepositoryId, SmbDomain};
 use wire::{ErrorCode, Failure};
 
 /// The name of a secret shared between nodes.
@@ -36,9 +36,12 @@ pub enum SharedSecret {
     /// The URL and login of a notification, in the encoding of the `notify` crate.
     #[display("notification/{_0}")]
     Notification(u64),
-    /// One version of the password hash of an [`SmbUser`], or of the computer account of the [`SmbDomain`], as text.
+    /// One version of the password hash of a [`LocalUser`], or of the computer account of the [`SmbDomain`], as text.
     #[display("smb/{_0}")]
     Smb(u64),
+    /// One version of the password hash and the key for one-time codes of a [`Login`], as text.
+    #[display("login/{_0}")]
+    Login(u64),
     /// A certificate and key with which a node answers to the name of a cluster, in PEM. Nodes keep those of each
     /// [`FormerCluster`]. Voters issue one for their own cluster on request, for backups.
     #[display("server/{_0}")]
@@ -76,6 +79,7 @@ impl FromStr for SharedSecret {
             Some(("credentials", id)) => id.parse().map(Self::Credentials).map_err(|_| unknown()),
             Some(("notification", id)) => id.parse().map(Self::Notification).map_err(|_| unknown()),
             Some(("smb", id)) => id.parse().map(Self::Smb).map_err(|_| unknown()),
+            Some(("login", id)) => id.parse().map(Self::Login).map_err(|_| unknown()),
             Some(("tiering-key", id)) => id.parse().map(Self::TieringKey).map_err(|_| unknown()),
             Some(("server", cluster)) => cluster.parse().map(Self::Server).map_err(|_| unknown()),
             Some(("grant", job)) => job.parse().map(Self::Grant).map_err(|_| unknown()),
@@ -93,10 +97,11 @@ impl SharedSecret {
     pub fn configured(view: &View) -> Result<Vec<Self>, StoreError> {
         let notifications = view.records::<NotificationSecret>()?.into_iter().map(|record| record.value.id);
         let clusters = view.records::<FormerCluster>()?.into_iter().filter_map(|record| record.name.parse().ok());
-        let users = view.records::<SmbUser>()?.into_iter().map(|record| record.value.secret);
+        let users = view.records::<LocalUser>()?.into_iter().filter_map(|record| record.value.secret);
         let domains = view.records::<SmbDomain>()?.into_iter().map(|record| record.value.secret);
         let smb = users.chain(domains).map(Self::Smb);
-        Ok(notifications.map(Self::Notification).chain(clusters.map(Self::Server)).chain(smb).collect())
+        let logins = view.records::<Login>()?.into_iter().map(|record| Self::Login(record.value.secret));
+        Ok(notifications.map(Self::Notification).chain(clusters.map(Self::Server)).chain(smb).chain(logins).collect())
     }
 
     /// Returns the error for a value that is not this secret.

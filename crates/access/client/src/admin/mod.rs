@@ -1,6 +1,7 @@
 //! Administrative RPCs: membership, snapshots, sites, policies, jobs, schedules, quotas and the audit log.
 
 pub(crate) mod access;
+mod accounts;
 mod addresses;
 mod alerts;
 pub(crate) mod audit;
@@ -8,6 +9,7 @@ mod billing;
 mod jobs;
 pub(crate) mod mount_commands;
 mod nodes;
+mod permissions;
 mod placement;
 mod policies;
 mod pools;

@@ -10,6 +10,11 @@ impl Client {
         call_or_locally!(self, "join the domain", smb.join_domain(request), Long).await
     }
 
+    /// Copies the domain's users and groups now.
+    pub async fn refresh_domain(&self, request: v1::GetDomainRequest) -> Result<v1::SmbDomain, ClientError> {
+        call!(self, "refresh the domain's accounts", smb.refresh_domain(request), Long).await
+    }
+
     rpcs! {
         /// Creates a local account.
         create_smb_user(CreateSmbUserRequest) -> SmbUser = smb.create_user, "create the SMB user";

@@ -298,7 +298,13 @@ impl History {
             self.acls.extend(inode.xattrs.first().map(|(_, value)| (*lin, Acl::decode(value).unwrap())));
         }
         self.interfere();
-        let subject = Subject { root: self.limited, read_only: false, credentials: who.clone(), principal: None };
+        let subject = Subject {
+            root: self.limited,
+            read_only: false,
+            credentials: who.clone(),
+            principal: None,
+            skips_ancestors: false,
+        };
         let result = self.cluster.log(self.session, Some(subject), now, change.clone());
         assert!(result.is_ok(), "{who} made {change:?}: {result:?}");
         affected.into_iter().for_each(|lin| self.compare(lin, &change));

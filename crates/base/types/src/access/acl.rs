@@ -2,7 +2,10 @@
 //!
 //! The owner, group (or mask) and other entries of an access ACL mirror the file's permission bits; see `acl(5)`.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::{Attributes, Credentials, Permissions};
 
@@ -13,6 +16,39 @@ const GROUP_OBJ: u16 = 0x04;
 const GROUP: u16 = 0x08;
 const MASK: u16 = 0x10;
 const OTHER: u16 = 0x20;
+/// The ID of an entry that names nobody: `ACL_UNDEFINED_ID`.
+const NO_ID: u32 = u32::MAX;
+
+/// Whom an ACL entry applies to. The order is that of the entries in an ACL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Trustee {
+    /// The file's owner.
+    Owner,
+    /// The user with this UID.
+    User(u32),
+    /// The file's group.
+    OwningGroup,
+    /// The group with this GID.
+    Group(u32),
+    /// Whoever matches no other entry.
+    Everyone,
+}
+
+impl Trustee {
+    /// Returns whether the ACL's mask limits the entry.
+    const fn is_masked(self) -> bool {
+        !matches!(self, Self::Owner | Self::Everyone)
+    }
+}
+
+/// An entry of an ACL, other than the mask.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// Whom it applies to.
+    pub trustee: Trustee,
+    /// What it allows.
+    pub permissions: Permissions,
+}
 
 /// An access or default ACL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,11 +61,73 @@ struct Entry {
     id: [u8; 4],
 }
 
+impl Entry {
+    const fn new(tag: u16, id: u32, permissions: Permissions) -> Self {
+        Self { tag, permissions: permissions.bits() as u16, id: id.to_le_bytes() }
+    }
+
+    const fn of(trustee: Trustee, permissions: Permissions) -> Self {
+        match trustee {
+            Trustee::Owner => Self::new(USER_OBJ, NO_ID, permissions),
+            Trustee::User(uid) => Self::new(USER, uid, permissions),
+            Trustee::OwningGroup => Self::new(GROUP_OBJ, NO_ID, permissions),
+            Trustee::Group(gid) => Self::new(GROUP, gid, permissions),
+            Trustee::Everyone => Self::new(OTHER, NO_ID, permissions),
+        }
+    }
+
+    const fn trustee(&self) -> Option<Trustee> {
+        match self.tag {
+            USER_OBJ => Some(Trustee::Owner),
+            USER => Some(Trustee::User(u32::from_le_bytes(self.id))),
+            GROUP_OBJ => Some(Trustee::OwningGroup),
+            GROUP => Some(Trustee::Group(u32::from_le_bytes(self.id))),
+            OTHER => Some(Trustee::Everyone),
+            _ => None,
+        }
+    }
+}
+
 impl Acl {
     /// The attribute that holds a file's ACL.
     pub const ACCESS: &[u8] = b"system.posix_acl_access";
     /// The attribute that holds the ACL which a directory's new entries inherit.
     pub const DEFAULT: &[u8] = b"system.posix_acl_default";
+
+    /// Returns the ACL that the permission bits of a mode express.
+    pub fn of_mode(mode: u32) -> Self {
+        Self::from_grants(&[]).with_mode(mode)
+    }
+
+    /// Returns the ACL with these effective entries, in the order that Linux demands. The last grant to a trustee counts. The
+    /// owner, the owning group and everyone get no permissions unless they are listed. There is a mask if an ID is named.
+    pub fn from_grants(grants: &[Grant]) -> Self {
+        let required = [Trustee::Owner, Trustee::OwningGroup, Trustee::Everyone];
+        let mut sorted = BTreeMap::from(required.map(|trustee| (trustee, Permissions::NONE)));
+        sorted.extend(grants.iter().map(|grant| (grant.trustee, grant.permissions)));
+        let mut entries: Vec<_> = sorted.iter().map(|(trustee, granted)| Entry::of(*trustee, *granted)).collect();
+        if entries.len() > required.len() {
+            let masked = sorted.iter().filter(|(trustee, _)| trustee.is_masked());
+            let mut mask = masked.fold(Permissions::NONE, |mask, (_, granted)| mask | *granted);
+            // Linux ignores an ACL whose mask is empty, and would treat the named users like everyone else.
+            if mask == Permissions::NONE {
+                mask = sorted.get(&Trustee::Everyone).copied().unwrap_or(mask);
+            }
+            entries.insert(entries.len() - 1, Entry::new(MASK, NO_ID, mask));
+        }
+        Self(entries)
+    }
+
+    /// Returns the effective entries for a file with this mode, whose group bits are the mask. For a default ACL, pass its own
+    /// [`Self::mode`].
+    pub fn grants(&self, mode: u32) -> Vec<Grant> {
+        let grant = |entry: Entry| {
+            let trustee = entry.trustee()?;
+            let mask = if trustee.is_masked() { Permissions::of_bits(mode >> 3) } else { Permissions::ALL };
+            Some(Grant { trustee, permissions: Permissions::of_bits(u32::from(entry.permissions)) & mask })
+        };
+        self.clone().with_mode(mode).0.into_iter().filter_map(grant).collect()
+    }
 
     /// Parses an attribute value. Returns `None` if it is malformed or lacks a required entry.
     pub fn decode(value: &[u8]) -> Option<Self> {
@@ -119,6 +217,48 @@ mod tests {
         let before = acl(&[(USER_OBJ, 6), (USER, 7), (GROUP_OBJ, 4), (MASK, 7), (OTHER, 0)]);
         assert_eq!(before.mode(), 0o670);
         assert_eq!(before.with_mode(0o4715), acl(&[(USER_OBJ, 7), (USER, 7), (GROUP_OBJ, 4), (MASK, 1), (OTHER, 5)]));
+    }
+
+    fn grant(trustee: Trustee, letters: &str) -> Grant {
+        Grant { trustee, permissions: letters.parse().unwrap() }
+    }
+
+    #[test]
+    fn grants_are_sorted_and_get_a_mask() {
+        let built = Acl::from_grants(&[
+            grant(Trustee::Group(256), "rwx"),
+            grant(Trustee::Group(1), "r-x"),
+            grant(Trustee::User(9), "-w-"),
+            grant(Trustee::Owner, "rw-"),
+            grant(Trustee::Group(256), "r--"),
+        ]);
+        let tags: Vec<_> = built.0.iter().map(|entry| entry.tag).collect();
+        assert_eq!(tags, [USER_OBJ, USER, GROUP_OBJ, GROUP, GROUP, MASK, OTHER]);
+        assert_eq!(built.mode(), 0o670);
+        assert_eq!(Acl::from_grants(&built.grants(built.mode())), built);
+        let after_chmod = [
+            grant(Trustee::Owner, "rwx"),
+            grant(Trustee::User(9), "---"),
+            grant(Trustee::OwningGroup, "---"),
+            grant(Trustee::Group(1), "r-x"),
+            grant(Trustee::Group(256), "r--"),
+            grant(Trustee::Everyone, "--x"),
+        ];
+        assert_eq!(built.grants(0o751), after_chmod);
+    }
+
+    #[test]
+    fn mask_is_not_empty_while_an_entry_denies_what_everyone_may() {
+        let built = Acl::from_grants(&[grant(Trustee::User(9), "---"), grant(Trustee::Everyone, "r--")]);
+        assert_eq!(built.mode(), 0o044);
+        assert!(built.grants(0o044).contains(&grant(Trustee::OwningGroup, "---")));
+    }
+
+    #[test]
+    fn mode_needs_no_mask() {
+        let minimal = Acl::of_mode(0o2750);
+        assert!(minimal.is_minimal());
+        assert_eq!(minimal.mode(), 0o750);
     }
 
     #[test]

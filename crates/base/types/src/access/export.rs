@@ -35,6 +35,9 @@ pub struct Export {
     /// The floating address at which it is an SMB share, if it is one.
     #[serde(default)]
     pub smb_address: Option<IpAddr>,
+    /// Whether SMB clients must encrypt. Needs format level 2.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub smb_encrypt: bool,
 }
 
 /// Why an export does not admit an NFS client.
@@ -77,7 +80,7 @@ impl Export {
     /// Returns the subject for a request that asserts `credentials`.
     pub fn subject(&self, credentials: Credentials) -> Subject {
         let credentials = if self.root_squash { credentials.squashed() } else { credentials };
-        Subject { root: self.root, read_only: self.read_only, credentials, principal: None }
+        Subject { root: self.root, read_only: self.read_only, credentials, principal: None, skips_ancestors: false }
     }
 }
 
@@ -92,4 +95,8 @@ pub struct Subject {
     pub credentials: Credentials,
     /// The authenticated caller, if any. Unlinked inodes remain accessible while one of its sessions has them open.
     pub principal: Option<Principal>,
+    /// Whether an inode only has to be beneath the root, without search permission on the directories between them, as for
+    /// an NFS file handle. Needs format level 2.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub skips_ancestors: bool,
 }

@@ -1,10 +1,16 @@
 //! POSIX permission rules, as Linux applies them, with the two relaxations that its NFS server makes for a protocol without
 //! `open`: see [`Credentials::may_access_data`] and [`TOUCH_TOLERANCE_SECONDS`].
 
-use std::ops::BitOr;
+use std::fmt;
+use std::ops::{BitAnd, BitOr};
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
 
 use crate::{
-    Acl, AttributeChanges, Attributes, Credentials, FileKind, NewInode, OperationError, Timestamp, XATTR_CAPABILITY,
+    Acl, AttributeChanges, Attributes, Credentials, FileKind, Grant, NewInode, OperationError, Timestamp, Trustee,
+    XATTR_CAPABILITY,
 };
 
 const SET_UID: u32 = 0o4000;
@@ -15,8 +21,8 @@ const STICKY: u32 = 0o1000;
 /// this close to the server's count as the present.
 const TOUCH_TOLERANCE_SECONDS: u64 = 30 * 60;
 
-/// A set of read, write and execute (or search) permissions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A set of read, write and execute (or search) permissions. The text form is that of `ls`: `r-x`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permissions(u32);
 
 impl Permissions {
@@ -28,10 +34,19 @@ impl Permissions {
     pub const WRITE: Self = Self(2);
     /// Execute a file, or search a directory.
     pub const EXECUTE: Self = Self(1);
+    /// Read, write and execute.
+    pub const ALL: Self = Self(7);
+
+    const LETTERS: [(char, Self); 3] = [('r', Self::READ), ('w', Self::WRITE), ('x', Self::EXECUTE)];
 
     /// Returns the permissions in the three lowest bits.
-    pub(super) const fn of_bits(bits: u32) -> Self {
+    pub const fn of_bits(bits: u32) -> Self {
         Self(bits & 7)
+    }
+
+    /// Returns the three permission bits.
+    pub const fn bits(self) -> u32 {
+        self.0 & 7
     }
 
     /// Returns whether all of `other` are included.
@@ -52,6 +67,38 @@ impl BitOr for Permissions {
         Self(self.0 | other.0)
     }
 }
+
+impl BitAnd for Permissions {
+    type Output = Self;
+
+    fn bitand(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+}
+
+impl fmt::Display for Permissions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&String::from_iter(Self::LETTERS.map(|(letter, one)| if self.contains(one) { letter } else { '-' })))
+    }
+}
+
+impl FromStr for Permissions {
+    type Err = ParsePermissionsError;
+
+    /// Accepts the letters in their usual order. The hyphens may be left out.
+    fn from_str(text: &str) -> std::result::Result<Self, ParsePermissionsError> {
+        let is_spelling = |candidate: &Self| {
+            let full = candidate.to_string();
+            !text.is_empty() && (text == full || text == full.replace('-', ""))
+        };
+        (0..8).map(Self).find(is_spelling).ok_or(ParsePermissionsError)
+    }
+}
+
+/// The error returned when parsing [`Permissions`] fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("invalid permissions: expected letters such as rwx or r-x")]
+pub struct ParsePermissionsError;
 
 type Result<T = ()> = std::result::Result<T, OperationError>;
 
@@ -78,6 +125,27 @@ impl Credentials {
             Some(acl) => acl.allows(self, file, wanted),
             None => class(if self.is_in_group(file.gid) { 3 } else { 0 }),
         }
+    }
+
+    /// Returns the entry by which [`Self::may`] decides, with its effective permissions. Of the caller's groups, that is the
+    /// first that grants `wanted`, or else the first. Root needs no entry, and gets one for UID 0.
+    pub fn deciding_grant(&self, file: &Attributes, acl: Option<&Acl>, wanted: Permissions) -> Grant {
+        if self.is_root() {
+            return Grant { trustee: Trustee::User(0), permissions: self.permissions(file, acl) };
+        }
+        let grants = acl.cloned().unwrap_or_else(|| Acl::of_mode(file.mode)).grants(file.mode);
+        let of = |trustee: Trustee| grants.iter().copied().find(|grant| grant.trustee == trustee);
+        let groups = || {
+            grants.iter().copied().filter(|grant| match grant.trustee {
+                Trustee::OwningGroup => self.is_in_group(file.gid),
+                Trustee::Group(gid) => self.is_in_group(gid),
+                _ => false,
+            })
+        };
+        of(if self.uid == file.uid { Trustee::Owner } else { Trustee::User(self.uid) })
+            .or_else(|| groups().find(|grant| grant.permissions.contains(wanted)))
+            .or_else(|| groups().next())
+            .unwrap_or(Grant { trustee: Trustee::Everyone, permissions: Permissions::of_bits(file.mode) })
     }
 
     /// Like [`Self::may`], for reading or writing a file's data. The owner always may, so that an open file keeps working
@@ -311,6 +379,38 @@ mod tests {
         assert_eq!(["4:10", MEMBER, "5:20:21", OTHER].map(|caller| bits(caller, 0o664)), [6, 0, 6, 4]);
         assert!(!who("5:20:21").may(&file(0o664), acl.as_ref(), Permissions::READ | Permissions::WRITE));
         assert_eq!(["4:4", OTHER].map(|caller| bits(caller, 0o640)), [4, 0], "the mode overrides the stored entries");
+    }
+
+    #[test]
+    fn permissions_round_trip_through_text() {
+        for (text, bits) in [("---", 0), ("r-x", 5), ("-w-", 2), ("rwx", 7)] {
+            assert_eq!(text.parse::<Permissions>(), Ok(Permissions(bits)));
+            assert_eq!(Permissions(bits).to_string(), text);
+        }
+        assert_eq!("rw".parse::<Permissions>(), Ok(Permissions(6)));
+        assert!(["", "xr", "rwxx", "read"].iter().all(|text| text.parse::<Permissions>().is_err()));
+    }
+
+    #[test]
+    fn deciding_grant_agrees_with_the_access_check() {
+        let entries = [(Trustee::User(4), 1), (Trustee::Group(20), 4), (Trustee::Group(21), 3)];
+        let acl = Acl::from_grants(&entries.map(|(trustee, bits)| Grant { trustee, permissions: Permissions(bits) }));
+        let callers = [OWNER, MEMBER, OTHER, "0:0", "4:20", "5:20:21"].map(who);
+        for (mode, wanted) in (0..0o1000).flat_map(|mode| (0..8).map(move |bits| (mode, Permissions(bits)))) {
+            for (caller, acl) in callers.iter().flat_map(|caller| [(caller, None), (caller, Some(&acl))]) {
+                let grant = caller.deciding_grant(&file(mode), acl, wanted);
+                assert_eq!(
+                    grant.permissions.contains(wanted),
+                    caller.may(&file(mode), acl, wanted),
+                    "{caller} {mode:o}"
+                );
+            }
+        }
+        let trustees =
+            callers.map(|caller| caller.deciding_grant(&file(0o770), Some(&acl), Permissions::WRITE).trustee);
+        let named = [Trustee::User(0), Trustee::User(4), Trustee::Group(21)];
+        assert_eq!(trustees[..3], [Trustee::Owner, Trustee::OwningGroup, Trustee::Everyone]);
+        assert_eq!(trustees[3..], named);
     }
 
     #[test]

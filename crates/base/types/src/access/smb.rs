@@ -1,23 +1,8 @@
-//! The accounts that SMB clients log in with. Their secrets are in the nodes' keystores.
+//! The domain whose accounts SMB clients log in with. Its secrets are in the nodes' keystores.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Credentials, Record};
-
-/// A local account. Its record has the login name.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SmbUser {
-    /// The IDs with which it accesses files. Its SID follows from the UID.
-    pub run_as: Credentials,
-    /// Whether it acts as root in exports that do not squash root.
-    pub is_admin: bool,
-    /// The random ID of its password's hash.
-    pub secret: u64,
-}
-
-impl Record for SmbUser {
-    const KIND: &'static str = "SMB user";
-}
+use crate::Record;
 
 /// The cluster's membership of an Active Directory domain. There is at most one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

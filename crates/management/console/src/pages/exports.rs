@@ -60,6 +60,7 @@ async fn submit(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
         nfs: fields.is_checked("nfs"),
         insecure: false,
         smb_address: fields.text("smb_address").to_owned(),
+        ..Default::default()
     };
     let created = client.create_export(request).await;
     // After these errors, the export may exist.

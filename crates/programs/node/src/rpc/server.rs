@@ -237,6 +237,8 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::exports_server::ExportsServer(AdminService::new(daemon())),
         v1::shares_server::SharesServer(AdminService::new(daemon())),
         v1::users_server::UsersServer(AdminService::new(daemon())),
+        v1::accounts_server::AccountsServer(AdminService::new(daemon())),
+        v1::permissions_server::PermissionsServer(AdminService::new(daemon())),
         v1::files_server::FilesServer(FilesService::new(daemon())),
         v1::snapshots_server::SnapshotsServer(AdminService::new(daemon())),
         v1::sites_server::SitesServer(AdminService::new(daemon())),

@@ -101,7 +101,7 @@ impl SiteSecrets for Secrets {
         Ok(match name {
             SharedSecret::Authority | SharedSecret::NextAuthority => None,
             SharedSecret::Credentials(id) => stored(keystore, id).map(|stored| stored.encode()),
-            SharedSecret::Notification(id) | SharedSecret::Smb(id) => {
+            SharedSecret::Notification(id) | SharedSecret::Smb(id) | SharedSecret::Login(id) => {
                 keystore.site_credentials(id).map_err(failure)?.map(|json| json.expose().as_bytes().to_vec())
             }
             SharedSecret::TieringKey(id) => self.tiering_key(id).as_ref().map(TieringKey::encode_secret),
@@ -132,7 +132,7 @@ impl SiteSecrets for Secrets {
                 }
                 keystore.put_site_credentials(id, &offered.encode())
             }
-            SharedSecret::Notification(id) | SharedSecret::Smb(id) => {
+            SharedSecret::Notification(id) | SharedSecret::Smb(id) | SharedSecret::Login(id) => {
                 if self.export(name).ok().flatten().is_some_and(|stored| stored != bytes) {
                     return Err(name.mismatch());
                 }
@@ -241,10 +241,10 @@ fn stored(keystore: &Keystore, id: u64) -> Option<Credentials> {
     Credentials::decode(json.expose().as_bytes())
 }
 
-/// Returns the IDs of the secrets of notifications and of SMB. They are stored and deleted like credentials.
+/// Returns the IDs of the secrets of notifications, SMB and logins. They are stored and deleted like credentials.
 fn configured_secrets(view: &View) -> Result<Vec<u64>, StateError> {
     let id = |secret| match secret {
-        SharedSecret::Notification(id) | SharedSecret::Smb(id) => Some(id),
+        SharedSecret::Notification(id) | SharedSecret::Smb(id) | SharedSecret::Login(id) => Some(id),
         _ => None,
     };
     Ok(SharedSecret::configured(view)?.into_iter().filter_map(id).collect())

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use backup::{BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedRecord};
 use control::optional;
 use control::secrets::{NotificationSecret, SharedSecret};
-use types::{Condition, Export, FloatingAddress, Record, RecordUpdate, RecordWrite, SmbDomain, SmbUser, User};
+use types::{Condition, Export, FloatingAddress, LocalUser, Record, RecordUpdate, RecordWrite, SmbDomain, User};
 
 use super::Configurer;
 use crate::ImportError;
@@ -43,7 +43,7 @@ impl Configurer<'_> {
             User::KIND => false,
             FloatingAddress::KIND => addresses.contains(record.name.as_str()),
             NOTIFICATION | NotificationSecret::KIND => notifications.contains(record.name.as_str()),
-            kind @ (SmbUser::KIND | SmbDomain::KIND) => smb.contains(&(kind, record.name.as_str())),
+            kind @ (LocalUser::KIND | SmbDomain::KIND) => smb.contains(&(kind, record.name.as_str())),
             SHARE_LINK | SHARE_FIGURES => keeps_links,
             _ => true,
         };
@@ -96,11 +96,16 @@ impl Configurer<'_> {
         saved: &'a Configuration,
         secrets: &BTreeMap<SharedSecret, String>,
     ) -> Result<BTreeSet<(&'a str, &'a str)>, ImportError> {
-        let users = saved_records::<SmbUser>(saved).map(|(name, user)| (SmbUser::KIND, name, user.secret));
-        let domains = saved_records::<SmbDomain>(saved).map(|(name, domain)| (SmbDomain::KIND, name, domain.secret));
+        let users = saved_records::<LocalUser>(saved).map(|(name, user)| (LocalUser::KIND, name, user.secret));
+        let domains =
+            saved_records::<SmbDomain>(saved).map(|(name, domain)| (SmbDomain::KIND, name, Some(domain.secret)));
         let wanted = Vec::from_iter(users.chain(domains));
         let mut restored = BTreeSet::new();
         for (kind, name, id) in wanted {
+            let Some(id) = id else {
+                restored.insert((kind, name));
+                continue;
+            };
             let secret = SharedSecret::Smb(id);
             let reason = match secrets.get(&secret) {
                 _ if kind == SmbDomain::KIND && !self.job.scope.adopts() => {

@@ -287,7 +287,13 @@ fn write_and_chown_clear_setid_and_capabilities() {
             // Only the superuser may give a file away; only it keeps the bits when it writes.
             let is_chown = matches!(&change, Change::SetAttributes { changes, .. } if changes.size.is_none());
             let credentials = types::Credentials { uid: u32::from(!is_chown), gid: 2, groups: Vec::new() };
-            let subject = Box::new(types::Subject { root: Lin::ROOT, read_only: false, credentials, principal: None });
+            let subject = Box::new(types::Subject {
+                root: Lin::ROOT,
+                read_only: false,
+                credentials,
+                principal: None,
+                skips_ancestors: false,
+            });
             fixture.run(types::Operation::ChangeAs { subject, change: change.clone() }).unwrap();
             assert_eq!(fixture.view().attributes(lin).unwrap().mode, after, "{change:?}");
             let kept = [(Bytes::from_static(b"user.kept"), Bytes::from_static(b"v"))];

@@ -198,6 +198,7 @@ async fn create(arguments: Create, client: &Client) -> Result<v1::Export, CliErr
         nfs,
         insecure,
         smb_address: smb.address(),
+        ..Default::default()
     };
     client.create_export(request).await.map_err(CliError::at(&path))
 }
@@ -233,7 +234,7 @@ impl From<Update> for v1::UpdateExportRequest {
             smb_address: smb.address(),
             ..v1::Export::default()
         };
-        Self { export: Some(export), update_mask: Some(wire::mask(&paths)) }
+        Self { export: Some(export), update_mask: Some(wire::mask(&paths)), validate_only: false }
     }
 }
 

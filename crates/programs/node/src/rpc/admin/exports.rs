@@ -35,6 +35,7 @@ impl Exports for AdminService {
             nfs,
             insecure,
             smb_address,
+            ..
         } = request.into_inner();
         check_name("export", &name).and(check_path(&path))?;
         let id = member.platform.seed.u64();
@@ -52,6 +53,7 @@ impl Exports for AdminService {
             nfs,
             insecure,
             smb_address,
+            smb_encrypt: false,
         };
         check_nfs_settings(&export)?;
         member.smb().check_share(&export).await?;
@@ -68,7 +70,7 @@ impl Exports for AdminService {
     async fn update(&self, request: Request<v1::UpdateExportRequest>) -> RpcResult<v1::Export> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::UpdateExportRequest { export, update_mask } = request.into_inner();
+        let v1::UpdateExportRequest { export, update_mask, .. } = request.into_inner();
         let update = export.unwrap_or_default();
         let name = update.name.clone();
         let read = move |view: View| {
@@ -165,7 +167,8 @@ async fn show(member: &Member, name: String) -> RpcResult<v1::Export> {
 
 fn message(view: &View, export: Stored<Export>) -> Result<v1::Export, ClusterError> {
     let smb = smb::ShareStatus::read(view, &export.value)?;
-    let Export { name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address } = export.value;
+    let Export { name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt } =
+        export.value;
     let current_path = match view.directory_path(root) {
         Err(namespace::Failure::Rejected(_)) => None,
         found => found?,
@@ -186,7 +189,9 @@ fn message(view: &View, export: Stored<Export>) -> Result<v1::Export, ClusterErr
         smb_address: smb_address.map(|ip| ip.to_string()).unwrap_or_default(),
         smb_node: smb.node.unwrap_or_default(),
         smb_problem: smb.problem.unwrap_or_default(),
+        smb_encrypt,
         etag: export.modified.to_string(),
+        ..Default::default()
     })
 }
 

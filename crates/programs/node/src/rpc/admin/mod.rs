@@ -1,5 +1,6 @@
 //! Services for administrators. One type implements them all.
 
+mod accounts;
 mod activity;
 mod addresses;
 mod alerts;
@@ -11,6 +12,7 @@ mod exports;
 mod fsck;
 mod jobs;
 mod nodes;
+mod permissions;
 mod placement;
 mod pools;
 mod protection;

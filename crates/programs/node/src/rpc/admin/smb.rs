@@ -44,6 +44,12 @@ impl Smb for AdminService {
         Ok(Response::new(self.daemon.member()?.smb().domain().await?))
     }
 
+    async fn refresh_domain(&self, _: Request<v1::GetDomainRequest>) -> RpcResult<v1::SmbDomain> {
+        let smb = self.daemon.member()?.smb();
+        Box::pin(smb.refresh_domain()).await?;
+        Ok(Response::new(smb.domain().await?))
+    }
+
     async fn leave_domain(&self, request: Request<v1::LeaveDomainRequest>) -> RpcResult<v1::LeaveDomainResponse> {
         self.daemon.member()?.smb().leave(principal(&request)?).await?;
         Ok(Response::new(v1::LeaveDomainResponse {}))

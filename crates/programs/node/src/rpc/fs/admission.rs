@@ -150,7 +150,13 @@ impl Claim {
         };
         let asserted = terms.run_as.unwrap_or_else(|| self.credentials.clone());
         let credentials = if terms.root_squash { asserted.squashed() } else { asserted };
-        let subject = Subject { root: terms.root, read_only: false, credentials, principal: self.handle_owner() };
+        let subject = Subject {
+            root: terms.root,
+            read_only: false,
+            credentials,
+            principal: self.handle_owner(),
+            skips_ancestors: false,
+        };
         Ok(Admission { subject: Some(subject), client, has_former_terms: true, ..Admission::default() })
     }
 

@@ -115,7 +115,13 @@ impl Replay {
         let chmod = Change::SetAttributes { lin: Lin::ROOT, changes: chmod };
         let create = Change::Create(Create::new(Lin::ROOT, name("denied"), NewInode::new(FileKind::File, 0o644)));
         for (read_only, change) in [(false, create), (false, chmod.clone()), (true, chmod)] {
-            let subject = Subject { root: Lin::ROOT, read_only, credentials: Credentials::NOBODY, principal: None };
+            let subject = Subject {
+                root: Lin::ROOT,
+                read_only,
+                credentials: Credentials::NOBODY,
+                principal: None,
+                skips_ancestors: false,
+            };
             self.reject(Operation::ChangeAs { subject: Box::new(subject), change });
         }
     }

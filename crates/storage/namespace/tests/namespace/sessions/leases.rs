@@ -58,7 +58,7 @@ fn chmod(lin: Lin, mode: u32) -> Change {
 }
 
 fn subject(root: Lin, credentials: Credentials) -> Subject {
-    Subject { root, read_only: false, credentials, principal: None }
+    Subject { root, read_only: false, credentials, principal: None, skips_ancestors: false }
 }
 
 const fn is_leased(result: &OperationResult) -> bool {

@@ -65,7 +65,11 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
             Some(_) => {
                 let update_mask =
                     Some(wire::mask(&["clients", "read_only", "root_squash", "nfs", "insecure", "smb_address"]));
-                Desired::UpdateExport(v1::UpdateExportRequest { export: Some(wanted), update_mask })
+                Desired::UpdateExport(v1::UpdateExportRequest {
+                    export: Some(wanted),
+                    update_mask,
+                    validate_only: false,
+                })
             }
             None => {
                 let root = export::directory(client, path).await.map_err(|error| invalid(error.to_string()))?.0;
@@ -81,6 +85,7 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
                     nfs,
                     insecure,
                     smb_address,
+                    ..Default::default()
                 })
             }
         };

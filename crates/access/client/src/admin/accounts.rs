@@ -1,0 +1,48 @@
+//! Accounts and groups.
+
+use wire::v1;
+
+use crate::{Client, ClientError};
+
+impl Client {
+    /// Lists all accounts whose names contain `filter`.
+    pub async fn all_accounts(&self, filter: &str) -> Result<Vec<v1::UserAccount>, ClientError> {
+        let filter = v1::ListAccountsRequest { filter: filter.to_owned(), ..Default::default() };
+        let action = "list the accounts";
+        Ok(all_pages!(self, action, accounts.list_accounts(ListAccountsRequest { ..filter }).accounts).accounts)
+    }
+
+    /// Lists all groups whose names contain `filter`.
+    pub async fn all_groups(&self, filter: &str) -> Result<Vec<v1::Group>, ClientError> {
+        let filter = v1::ListAccountsRequest { filter: filter.to_owned(), ..Default::default() };
+        let action = "list the groups";
+        Ok(all_pages!(self, action, accounts.list_groups(ListAccountsRequest { ..filter }).groups).groups)
+    }
+
+    rpcs! {
+        /// Creates a local account.
+        create_account(CreateAccountRequest) -> UserAccount = accounts.create_account, "create the account";
+        /// Changes the groups or rights of a local account, or resets its one-time code.
+        update_account(UpdateAccountRequest) -> UserAccount = accounts.update_account, "update the account";
+        /// Returns an account.
+        get_account(AccountName) -> UserAccount = accounts.get_account, "get the account";
+        /// Lists one page of accounts.
+        list_accounts(ListAccountsRequest) -> ListAccountsResponse = accounts.list_accounts, "list the accounts";
+        /// Deletes a local account, and revokes its certificates.
+        delete_account(AccountName) -> AccountDeleted = accounts.delete_account, "delete the account";
+        /// Sets or removes the password of a local account.
+        set_password(SetPasswordRequest) -> UserAccount = accounts.set_password, "set the password";
+        /// Creates a local group.
+        create_group(CreateGroupRequest) -> Group = accounts.create_group, "create the group";
+        /// Lists one page of groups.
+        list_groups(ListAccountsRequest) -> ListGroupsResponse = accounts.list_groups, "list the groups";
+        /// Deletes a local group that has no members.
+        delete_group(AccountName) -> AccountDeleted = accounts.delete_group, "delete the group";
+        /// Translates IDs to names, and names to IDs.
+        resolve_accounts(ResolveRequest) -> ResolveResponse = accounts.resolve, "look up the accounts";
+        /// Returns what the console demands at a sign-in.
+        get_sign_in_policy(GetSignInPolicyRequest) -> SignInPolicy = accounts.get_sign_in_policy, "get the sign-in policy";
+        /// Sets what the console demands at a sign-in.
+        set_sign_in_policy(SignInPolicy) -> SignInPolicy = accounts.set_sign_in_policy, "set the sign-in policy";
+    }
+}

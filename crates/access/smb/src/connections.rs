@@ -1,0 +1,1 @@
+//! The limit on connections per host.

@@ -1,0 +1,1 @@
+//! Copies the domain's users and groups into records.

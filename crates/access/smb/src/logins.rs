@@ -1,0 +1,1 @@
+//! The limits on wrong passwords.

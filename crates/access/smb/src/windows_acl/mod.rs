@@ -1,0 +1,1 @@
+//! Translates between Windows and POSIX ACLs.

@@ -1,0 +1,166 @@
+//! The records of accounts and groups. Their secrets are in the nodes' keystores.
+//!
+//! An account consists of a [`LocalUser`], which is its identity in the file system, and of the [`crate::User`] of the same
+//! name, which has its role and certificates. Either may exist alone. All kinds but [`LocalUser`] and [`AccountsVersion`] need
+//! format level 2.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Credentials, Record, UserRole};
+
+/// The built-in group `users`, which is the default primary group.
+pub const USERS_GID: u32 = 100;
+/// The built-in group `authenticated`, of which every account is a member.
+pub const AUTHENTICATED_GID: u32 = 99_999_545;
+/// The built-in group `administrators`, whose members are the file admins.
+pub const ADMINISTRATORS_GID: u32 = 99_999_544;
+/// The built-in group `system`, which has no members. Windows ACLs name it.
+pub const SYSTEM_GID: u32 = 99_999_018;
+/// The names and GIDs of the groups that exist without a record.
+pub const BUILT_IN_GROUPS: [(&str, u32); 4] = [
+    ("administrators", ADMINISTRATORS_GID),
+    ("authenticated", AUTHENTICATED_GID),
+    ("system", SYSTEM_GID),
+    ("users", USERS_GID),
+];
+/// A domain account has the first of these IDs plus its RID.
+pub const DOMAIN_IDS: RangeInclusive<u32> = 100_000_000..=199_999_999;
+
+/// The identity of a local account in the file system. Its record has the login name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalUser {
+    /// Its UID, primary group and memberships. Its SID follows from the UID.
+    pub run_as: Credentials,
+    /// Whether it is a file admin, which acts as root in SMB shares that do not squash root.
+    pub is_admin: bool,
+    /// The random ID of its password's NT hash. An account without a password needs format level 2.
+    pub secret: Option<u64>,
+}
+
+impl Record for LocalUser {
+    const KIND: &'static str = "SMB user";
+}
+
+/// A local group. Its record has its name, and each [`LocalUser`] lists its own memberships.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalGroup {
+    /// Its ID.
+    pub gid: u32,
+}
+
+impl Record for LocalGroup {
+    const KIND: &'static str = "group";
+}
+
+/// The copy of a user or group of the domain. The name of its record is its UID or GID, in decimal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DomainAccount {
+    /// Its `sAMAccountName`, without the domain.
+    pub name: String,
+    /// Whether it is a group.
+    pub is_group: bool,
+    /// The primary group of a user, or the ID of a group.
+    pub gid: u32,
+    /// The other groups of a user, including those reached through nested groups.
+    pub groups: Vec<u32>,
+}
+
+impl Record for DomainAccount {
+    const KIND: &'static str = "domain account";
+}
+
+/// The ID of a deleted user or group, which files may still have.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerId {
+    /// The name that it had: `DOMAIN\name` for an account of the domain.
+    pub name: String,
+}
+
+impl Record for FormerId {
+    const KIND: &'static str = "former ID";
+}
+
+impl FormerId {
+    /// Returns the name of the record of a user, such as `u70000`.
+    pub fn user_key(uid: u32) -> String {
+        format!("u{uid}")
+    }
+
+    /// Returns the name of the record of a group, such as `g70000`.
+    pub fn group_key(gid: u32) -> String {
+        format!("g{gid}")
+    }
+
+    /// Returns the UID in the name of a record, unless it is that of a group.
+    pub fn uid(key: &str) -> Option<u32> {
+        key.strip_prefix('u')?.parse().ok()
+    }
+
+    /// Returns the GID in the name of a record, unless it is that of a user.
+    pub fn gid(key: &str) -> Option<u32> {
+        key.strip_prefix('g')?.parse().ok()
+    }
+}
+
+/// Rewritten with every change of the records that a [`crate::Directory`] is built from, so its revision validates a cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountsVersion;
+
+impl Record for AccountsVersion {
+    const KIND: &'static str = "accounts version";
+}
+
+impl AccountsVersion {
+    /// The name of the only record.
+    pub const NAME: &'static str = "cluster";
+}
+
+/// The means with which a user signs in to the console. Its record has the user's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Login {
+    /// The random ID of the secret with the password's hash and the key for one-time codes.
+    pub secret: u64,
+    /// The user's generation. The login is void for a later user of the same name.
+    pub generation: u64,
+    /// The user's role. A recovery may bring back another user of the same name and generation.
+    pub role: UserRole,
+    /// Whether the user has enrolled for one-time codes.
+    pub has_code: bool,
+    /// The time step of the last accepted code. Codes up to that step are rejected.
+    pub last_step: u64,
+}
+
+impl Record for Login {
+    const KIND: &'static str = "login";
+}
+
+/// What the console demands at a sign-in.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignInPolicy {
+    /// Whether a user with a role needs a one-time code besides the password.
+    pub requires_code: bool,
+}
+
+impl Record for SignInPolicy {
+    const KIND: &'static str = "sign-in policy";
+}
+
+impl SignInPolicy {
+    /// The name of the only record.
+    pub const NAME: &'static str = "cluster";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_with_a_password_has_the_json_of_format_level_1() {
+        let json = r#"{"run_as":{"uid":70000,"gid":100,"groups":[7]},"is_admin":false,"secret":18446744073709551615}"#;
+        let user: LocalUser = serde_json::from_str(json).unwrap();
+        assert_eq!(user.secret, Some(u64::MAX));
+        assert_eq!(serde_json::to_string(&user).unwrap(), json);
+    }
+}

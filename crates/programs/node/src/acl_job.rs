@@ -1,0 +1,1 @@
+//! The job that applies a change of permissions to a directory tree.

@@ -1,0 +1,124 @@
+//! Reads the [`Directory`] of users and groups from the replicated state, and caches it.
+
+use std::sync::Arc;
+
+use namespace::{StoreError, View};
+use parking_lot::Mutex;
+use types::{
+    AccountsVersion, Condition, Credentials, Directory, DirectoryRecords, ErrorKind, RecordUpdate, Revision, SmbDomain,
+};
+use wire::{ErrorCode, Failure};
+
+use crate::{ClusterError, ReplicatedState, format_level};
+
+/// The format level that adds groups, and all account records other than users with passwords.
+const FORMAT_LEVEL: u32 = 2;
+
+/// The directory that was read last.
+#[derive(Default)]
+pub(crate) struct DirectoryCache(Mutex<Option<Cached>>);
+
+struct Cached {
+    /// The revision of the [`AccountsVersion`], if there is one.
+    version: Option<Revision>,
+    directory: Arc<Directory>,
+}
+
+impl DirectoryCache {
+    fn get(&self, view: &View) -> Result<Arc<Directory>, StoreError> {
+        let level = format_level::current(view)?;
+        // Release 0.2.0 changes accounts without rewriting the version.
+        if level < FORMAT_LEVEL {
+            return read(view, level);
+        }
+        let version = view.record::<AccountsVersion>(AccountsVersion::NAME)?.map(|stored| stored.modified);
+        // The lock is held while reading, so that concurrent requests do not each read every record.
+        let mut cached = self.0.lock();
+        if let Some(current) = cached.as_ref().filter(|cached| cached.version == version) {
+            return Ok(Arc::clone(&current.directory));
+        }
+        let directory = read(view, level)?;
+        *cached = Some(Cached { version, directory: Arc::clone(&directory) });
+        Ok(directory)
+    }
+}
+
+fn read(view: &View, format_level: u32) -> Result<Arc<Directory>, StoreError> {
+    Ok(Arc::new(Directory::new(DirectoryRecords {
+        format_level,
+        users: view.records()?,
+        groups: view.records()?,
+        domain: view.records::<SmbDomain>()?.pop().map(|stored| stored.value),
+        domain_accounts: view.records()?,
+        former_ids: view.records()?,
+    })))
+}
+
+impl ReplicatedState {
+    /// Returns the users and groups as of `view`. It reads all their records after a change, and always at format level 1.
+    pub fn directory(&self, view: &View) -> Result<Arc<Directory>, StoreError> {
+        self.directory_cache.get(view)
+    }
+
+    /// Runs [`Directory::complete`] for a file request. At format level 1, where that adds nothing, no account is read.
+    pub fn complete_credentials(&self, view: &View, asserted: Credentials) -> Result<Credentials, StoreError> {
+        if format_level::current(view)? < FORMAT_LEVEL {
+            return Ok(asserted);
+        }
+        Ok(self.directory(view)?.complete(asserted))
+    }
+}
+
+/// Adds the write that invalidates every node's cached [`Directory`]. Each update of [`DirectoryRecords`] needs it.
+///
+/// That includes format level 1, because the level may be raised before the update commits. Older releases ignore the record.
+pub fn changed(update: RecordUpdate) -> RecordUpdate {
+    update.put(AccountsVersion::NAME, &AccountsVersion, Condition::Any)
+}
+
+/// Checks that the cluster may use a feature, which is a singular noun phrase such as `creating a group`.
+///
+/// # Errors
+/// `Conflict` at format level 1.
+pub fn require_level_2(view: &View, feature: &str) -> Result<(), ClusterError> {
+    if format_level::current(view)? >= FORMAT_LEVEL {
+        return Ok(());
+    }
+    let message =
+        format!("{feature} needs format level {FORMAT_LEVEL}: upgrade every node, and run `holdfast cluster upgrade`");
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use control::LocalCluster;
+    use types::{LocalUser, NodeId};
+
+    use super::*;
+
+    fn creation(name: &str, uid: u32) -> RecordUpdate {
+        let user = LocalUser { run_as: Credentials::new(uid, 100), is_admin: false, secret: Some(1) };
+        RecordUpdate::default().put(name, &user, Condition::Absent)
+    }
+
+    #[test]
+    fn directory_is_cached_from_level_2_until_an_account_changes() {
+        let cluster = LocalCluster::default();
+        let apply = |update: RecordUpdate| drop(cluster.apply(None, update.into()).unwrap());
+        let cache = DirectoryCache::default();
+        let directory = || cache.get(&cluster.view()).unwrap();
+        assert_eq!(directory().uid("ann"), None);
+        apply(creation("ann", 70_000));
+        assert_eq!(directory().uid("ann"), Some(70_000));
+        let refusal = require_level_2(&cluster.view(), "creating a group").unwrap_err();
+        assert!(refusal.to_string().contains("holdfast cluster upgrade"), "{refusal}");
+
+        apply(format_level::initial(NodeId(1), 2));
+        require_level_2(&cluster.view(), "creating a group").unwrap();
+        assert!(Arc::ptr_eq(&directory(), &directory()));
+        for (name, uid) in [("bob", 70_001), ("carl", 70_002)] {
+            apply(changed(creation(name, uid)));
+            assert_eq!(directory().uid(name), Some(uid));
+        }
+    }
+}
