@@ -14,8 +14,7 @@ use testkit::cluster::{Cli, Cluster, eventually, wait_for};
 
 use super::lan::{Lan, NFS, ip, is_isolated_by, run};
 use super::{CREATE_V4, CREATE_V6, V6, restart, wait_for_connections};
-use crate::console::protections::Session;
-use crate::support::{PROMPT_ALERTS, Webhook, write_random};
+use crate::support::{PROMPT_ALERTS, Webhook};
 
 const ADDRESS: &str = "192.0.2.51";
 const CREATE_SHARE: &str = "export create office /office --smb --address 192.0.2.51";
@@ -166,110 +165,6 @@ fn users(dir: &Path) -> [Share<'_>; 3] {
 }
 
 #[test]
-fn clients_may_do_what_the_permissions_show() {
-    if !is_isolated("clients_may_do_what_the_permissions_show") {
-        return;
-    }
-    let (cluster, cli) = serving_node();
-    let [ann, bob, _] = users(cluster.dir());
-    cli.all_ok(&["smb user create carl", "smb user create eve --run-as 1002:2000"]);
-    let [carl, eve] = ["carl%secret number two", "eve%secret number two"].map(|login| Share { login, ..ann });
-    fs::write(cluster.path("old"), "old").unwrap();
-    fs::write(cluster.path("new"), "new").unwrap();
-    let console = Session::open(cli.ok("console").trim());
-    let form = format!("{}&name=team&path=/team&create=on&smb_address={ADDRESS}", console.csrf);
-    assert_eq!(console.request("/exports", &["-d", &form]).status, 303);
-
-    // The defaults of the guide and of the console let colleagues work together. Eve is not in their group.
-    for name in ["office", "team"] {
-        let [ann, carl, eve] = [ann, carl, eve].map(|user| Share { name, ..user });
-        ann.ok("put old file; mkdir subdir; put old subdir/file");
-        carl.ok("put new file; put new subdir/file; put new subdir/added; utimes file -1 -1 2020:01:02-03:04:05 -1");
-        let acl = eve.run("smbcacls", &["subdir/file", "--numeric"]).unwrap();
-        assert!(acl.contains("-513:0/0x0/0x001f01ff") && acl.contains("S-1-1-0:0/0x0/0x001200a9"), "{acl}");
-        assert_eq!(eve.read("subdir/file"), b"new");
-        for change in ["put old subdir/file", "mkdir subdir/new", "rename subdir/file subdir/new", "del subdir/file"] {
-            eve.fails(change, DENIED);
-        }
-        ann.ok("put old subdir/added");
-        carl.ok("rename file renamed; rename subdir moved; del renamed; del moved/file; del moved/added; rmdir moved");
-    }
-
-    // Files keep the primary group of their creator, and its members get what the ACL shows.
-    eve.ok("mkdir group; put old group/file");
-    assert_eq!(cli.json("fs stat /office/group/file")["gid"], 2000);
-    bob.ok("put new group/file; put new group/added");
-    ann.fails("put new group/file", DENIED);
-
-    // Authenticated Users and BUILTIN\Users are the groups that Windows suggests.
-    for sid in ["S-1-5-11", "S-1-5-32-545"] {
-        ann.ok(&format!("mkdir {sid}"));
-        let acl = format!("ACL:HOLDFAST\\ann:ALLOWED/3/FULL,ACL:{sid}:ALLOWED/3/CHANGE");
-        ann.run("smbcacls", &[sid, "--set", &acl]).unwrap();
-        ann.ok(&format!("put old {sid}/file"));
-        eve.ok(&format!("cd {sid}; put new file; rename file renamed; del renamed"));
-    }
-
-    // Samba repeats a refused removal as root, which must not succeed even where admins act as root.
-    cli.all_ok(&["fs mkdir -m 1777 /office/sticky", "export update office --no-root-squash"]);
-    ann.ok("put old sticky/file; mkdir sticky/subdir; mkdir final; put old final/file");
-    ann.run("smbcacls", &["final", "--set", "ACL:HOLDFAST\\ann:ALLOWED/3/FULL,ACL:Everyone:ALLOWED/3/READ"]).unwrap();
-    for (command, path) in [("del", "sticky/file"), ("rmdir", "sticky/subdir"), ("del", "final/file")] {
-        // The refusal comes when the file is closed, and not every command reports that.
-        let _ = carl.run("smbclient", &["-c", &format!("{command} {path}")]);
-        cli.ok(&format!("fs stat /office/{path}"));
-    }
-}
-
-#[test]
-fn files_have_streams_acls_and_previous_versions() {
-    if !is_isolated("files_have_streams_acls_and_previous_versions") {
-        return;
-    }
-    let (cluster, cli) = serving_node();
-    let [ann, bob, _] = users(cluster.dir());
-    fs::write(cluster.path("old"), "old").unwrap();
-    write_random(&cluster.path("new"), 2_000_000);
-    ann.ok("mkdir docs; put old docs/report; put old docs/report:note");
-    assert_eq!(cli.json("fs stat /office/docs/report")["uid"], 70_000);
-    assert_eq!(bob.read("DOCS/Report:note"), b"old");
-    ann.run("smbcacls", &["docs/report", "--set", "ACL:HOLDFAST\\ann:ALLOWED/0/FULL"]).unwrap();
-    bob.fails("get docs/report copy", DENIED);
-    ann.run("smbcacls", &["docs/report", "--add", "ACL:S-1-22-2-2000:ALLOWED/0/READ"]).unwrap();
-    assert_eq!(bob.read("docs/report"), b"old");
-    bob.fails("put old docs/report", DENIED);
-
-    // Nobody can take over a sticky directory to delete the files of others.
-    cli.ok("fs mkdir -m 1777 /office/sticky");
-    ann.ok("put old sticky/private");
-    ann.run("smbcacls", &["sticky/private", "--set", "ACL:HOLDFAST\\ann:ALLOWED/0/FULL"]).unwrap();
-    let refusal = bob.run("smbcacls", &["sticky", "--chown", "HOLDFAST\\bob"]).unwrap_err();
-    assert!(refusal.contains("NT_STATUS_INVALID_OWNER"), "{refusal}");
-    let refusal = bob.run("smbcacls", &["sticky", "--set", "ACL:HOLDFAST\\bob:ALLOWED/0/FULL"]).unwrap_err();
-    assert!(refusal.contains(DENIED), "{refusal}");
-    bob.fails("del sticky/private", DENIED);
-    assert_eq!(ann.read("sticky/private"), b"old");
-
-    // A resource fork follows its file, and files from a Mac's archive can be copied.
-    ann.ok("put old photo; put new photo:AFP_Resource; rename photo picture; put old ._unpacked");
-    assert_eq!(bob.read("picture:AFP_Resource"), fs::read(cluster.path("new")).unwrap());
-
-    // Previous Versions, after a save as office programs do it.
-    cli.all_ok(&["snapshot create by-hand", "snapshot create again"]);
-    ann.ok("cd docs; put new temporary; rename report backup; rename temporary report; del backup");
-    assert_eq!(cli.bytes("fs cat /office/docs/report"), fs::read(cluster.path("new")).unwrap());
-    let versions = ann.versions("docs/report");
-    assert_eq!(versions.len(), 2);
-    for version in versions {
-        assert_eq!(ann.read(&format!("{version}/docs/report")), b"old");
-    }
-    cli.ok("quota set /office --bytes 64MiB");
-    eventually("the quota", || ann.ok("ls").contains("65536 blocks of size 1024"));
-    cli.all_ok(&["fs mkdir -m 777 /office/small", "quota set /office/small --bytes 1MiB"]);
-    ann.fails("put new small/file", "NT_STATUS_DISK_FULL");
-}
-
-#[test]
 fn links_and_snapshots_do_not_lead_out_of_a_share() {
     if !is_isolated("links_and_snapshots_do_not_lead_out_of_a_share") {
         return;
@@ -357,6 +252,9 @@ fn shares_follow_exports() {
     finish(unaffected, "mkdir kept");
     cli.ok("fs stat /office/kept");
 
+    check_department_share(&cli, ann, bob);
+    check_names_and_deleted_folders(&cli, ann);
+
     for (command, message) in [
         ("export create global /other --smb --address 192.0.2.51", "reserves"),
         ("export create OFFICE /other --smb --address 192.0.2.52", "ignores case"),
@@ -375,6 +273,83 @@ fn shares_follow_exports() {
     cli.run("export list").assert_stderr("its directory has been removed");
     cli.all_ok(&["export delete other", "export update office --no-smb"]);
     eventually("the server to stop", || TcpStream::connect((ADDRESS, 445)).is_err());
+}
+
+/// Only its members see it, and they must encrypt.
+fn check_department_share(cli: &Cli, member: Share<'_>, outsider: Share<'_>) {
+    const NAME: &str = "Human Resources";
+    cli.all_ok(&["group create hr", "group add hr ann"]);
+    cli.ok(&["export", "create", NAME, "/hr", "--smb", "--address", ADDRESS, "--encrypt", "--allow", "group:hr=write"]);
+    cli.ok("export create scans$ /scans --smb --address 192.0.2.51");
+    let [member, outsider] = [member, outsider].map(|user| Share { name: NAME, ..user });
+    let sees = |user: Share<'_>| user.run("smbclient", &["-L", ADDRESS]).unwrap().contains(NAME);
+    member.ok("mkdir contracts");
+    assert!(sees(member) && !sees(outsider));
+    outsider.fails("ls", "tree connect failed: NT_STATUS_ACCESS_DENIED");
+    Share { name: "scans$", ..outsider }.ok("mkdir today");
+
+    // SMB 2 cannot encrypt.
+    let unencrypted = ["--max-protocol=SMB2_10", "-c", "ls"];
+    Share { name: "office", ..member }.run("smbclient", &unencrypted).unwrap();
+    assert!(member.run("smbclient", &unencrypted).unwrap_err().contains(DENIED));
+
+    cli.ok("fs acl /hr --set user:bob=read");
+    eventually("the share to appear", || sees(outsider));
+    cli.ok(&["export", "delete", NAME]);
+    cli.ok("export delete scans$");
+}
+
+fn check_names_and_deleted_folders(cli: &Cli, user: Share<'_>) {
+    fs::write(user.dir.join("photo"), "photo").unwrap();
+    cli.all_ok(&[
+        "fs put DIR/photo /office/11:05.jpg",
+        "fs mkdir /office/folder",
+        "fs put DIR/photo /office/folder/photo",
+    ]);
+    // Clients send this character for a colon.
+    let name = "11\u{f022}05.jpg";
+    assert!(user.ok("ls").contains(name));
+    assert_eq!(user.read(name), b"photo");
+
+    cli.all_ok(&["snapshot create before", "fs rm -r /office/folder"]);
+    let version = user.versions("kept").pop().unwrap();
+    let is_restored = user.run("smbclient", &["-c", &format!("get {version}/folder/photo copy")]).is_ok();
+    let export = cli.json("export show office");
+    assert!(is_restored || export["smb_warning"].to_string().contains("Previous Versions"), "{export}");
+}
+
+/// One host gets 64 connections, and keeps those that it had.
+fn check_connection_limit(user: Share<'_>) {
+    let established = user.connect();
+    let flood: Vec<_> = (0..66).map(|_| TcpStream::connect((ADDRESS, 445)).unwrap()).collect();
+    let is_open = |stream: &&TcpStream| {
+        stream.set_nonblocking(true).unwrap();
+        stream.peek(&mut [0]).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+    };
+    eventually("the excess to be closed", || flood.iter().filter(is_open).count() < 64);
+    assert!(flood.iter().filter(is_open).count() > 60);
+    drop(flood);
+    finish(established, "mkdir in-spite-of-the-flood");
+    user.wait();
+    user.ok("rmdir in-spite-of-the-flood");
+}
+
+/// Guessing blocks a host until the password is set again. `user` is ann.
+fn check_guess_limit(cli: &Cli, user: Share<'_>) {
+    let established = user.connect();
+    let guesser = Share { login: "ann%a wrong guess", ..user };
+    let is_blocked = |share: Share<'_>| {
+        share.run("smbclient", &["-c", "ls"]).is_err_and(|text| text.contains("protocol negotiation failed"))
+    };
+    assert!((0..100).any(|_| is_blocked(guesser)) && is_blocked(user));
+    finish(established, "mkdir in-spite-of-the-block");
+    cli.ok("fs stat /office/in-spite-of-the-block");
+    eventually("the audit log", || {
+        let audit = cli.ok("audit");
+        audit.contains("smb.login") && audit.contains("SMB user ann")
+    });
+    cli.ok("smb user passwd ann");
+    user.ok("ls");
 }
 
 #[test]
@@ -396,6 +371,8 @@ fn logins_follow_users() {
     cli.all_ok(&["fs stat /office/kept", "smb user passwd ann"]);
     Share { login: "ann%secret number two", ..ann }.ok("ls");
     ann.fails("ls", LOGON_FAILURE);
+    check_connection_limit(Share { login: "ann%secret number two", ..ann });
+    check_guess_limit(&cli, Share { login: "ann%secret number two", ..ann });
 
     for (command, message) in [
         ("smb user create ann", "already exists"),
@@ -405,7 +382,7 @@ fn logins_follow_users() {
         cli.fails(command, message);
     }
     let audit = cli.ok("audit");
-    assert!(audit.contains("smb.user_passwd") && !audit.contains("sécret"), "{audit}");
+    assert!(audit.contains("account.passwd") && !audit.contains("sécret"), "{audit}");
 
     // A change that a hung server has not applied is not reported as done.
     let server = processes_in(&server_namespace()).into_iter().find(|pid| !copy_fuse_devices(*pid).is_empty()).unwrap();

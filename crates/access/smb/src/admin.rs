@@ -1,4 +1,4 @@
-//! The administration of users and of the domain, and the checks of exports.
+//! The administration of the domain, and the checks of exports.
 //!
 //! A secret is distributed before its record is committed. A crash in between leaves a secret that nothing refers to, which the
 //! nodes delete.
@@ -6,44 +6,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::accounts::changed;
+use cluster::accounts::{changed, require_level_2};
 use cluster::{ClusterError, ReplicatedState};
-use control::secrets::{Distributor, SharedSecret};
-use control::{By, State};
+use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use namespace::View;
 use runtime::{Clock, Seed, blocking};
 use serde::{Deserialize, Serialize};
-use types::{
-    Action, Condition, ConditionFault, Credentials, ErrorKind, Export, FloatingAddress, LocalUser, OperationError,
-    Principal, Record, RecordUpdate, SmbDomain, USERS_GID,
-};
+use types::{Action, Condition, ErrorKind, Export, FloatingAddress, Principal, Record, RecordUpdate, SmbDomain};
 use wire::{ErrorCode, Failure, v1};
 
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites};
 use crate::status::{self, DOMAIN, Host, Progress};
 use crate::{POLL_INTERVAL, Problem, settings};
 
-/// Each is a file in every keystore, and a line that Samba searches at every login.
-const USERS_MAX: usize = 1000;
 /// Each is a mount with a thread.
 const SHARES_MAX: usize = 256;
 /// In UTF-16 code units, as in Windows.
 const PASSWORD_LENGTH_MAX: usize = 256;
-/// Above the IDs of Debian's accounts.
-const FIRST_UID: u32 = 70_000;
 /// How long a request waits for the nodes' reports.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a request waits for its effect on the servers.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(8);
-const JOIN_TIMEOUT: Duration = Duration::from_secs(50);
-
-/// Keeps a new user from inheriting the files of a deleted one. Every creation rewrites it, so two cannot choose the same UID.
-#[derive(Serialize, Deserialize)]
-struct NextUid(u32);
-
-impl Record for NextUid {
-    const KIND: &'static str = "SMB next UID";
-}
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// The domain that the cluster has joined last. It keeps the users of another from inheriting files, since an ID follows from the
 /// RID alone.
@@ -76,6 +60,8 @@ pub struct Smb {
     pub state: ReplicatedState,
     /// Sends secrets to the nodes.
     pub distributor: Arc<dyn Distributor>,
+    /// This node's secrets.
+    pub secrets: Arc<dyn SiteSecrets>,
     /// For timeouts.
     pub clock: Clock,
     /// For the IDs of secrets.
@@ -87,7 +73,11 @@ impl Smb {
     pub async fn check_share(&self, export: &Export) -> Result<(), ClusterError> {
         let Some(ip) = export.smb_address else { return Ok(()) };
         settings::check_share_name(&export.name).map_err(invalid)?;
+        let has_new_characters = export.name.contains([' ', '$']);
         let read = move |view: View| {
+            if has_new_characters {
+                require_level_2(&view, "a share name with a blank or `$`")?;
+            }
             Ok::<_, ClusterError>((view.record::<FloatingAddress>(&ip.to_string())?, status::shares(&view)?))
         };
         let (address, mut others) = self.state.read(read).await?;
@@ -95,9 +85,10 @@ impl Smb {
             return Err(invalid(format!("{ip} is not a floating address: see `holdfast address create`")));
         }
         others.retain(|other| other.name != export.name);
-        if let Some(other) = others.iter().find(|other| other.name.eq_ignore_ascii_case(&export.name)) {
+        if let Some(other) = others.iter().find(|other| settings::folded(&other.name) == settings::folded(&export.name))
+        {
             return Err(invalid(format!(
-                "SMB ignores case, and the share {:?} exists: choose another name",
+                "SMB ignores case and blanks, and the share {:?} exists: choose another name",
                 other.name
             )));
         }
@@ -146,78 +137,6 @@ impl Smb {
         }
     }
 
-    /// Creates a local account.
-    pub async fn create_user(
-        &self,
-        principal: Principal,
-        request: v1::CreateSmbUserRequest,
-    ) -> Result<v1::SmbUser, ClusterError> {
-        let v1::CreateSmbUserRequest { name, password, run_as, admin } = request;
-        settings::check_user_name(&name).map_err(invalid)?;
-        let run_as: Option<Credentials> = run_as.map(|text| text.parse()).transpose().map_err(invalid)?;
-        run_as.iter().try_for_each(settings::check_ids).map_err(invalid)?;
-        let secret = self.distribute_password(&password).await?;
-        let read = |view: &View| Ok::<_, ClusterError>((view.records::<LocalUser>()?, view.record::<NextUid>("next")?));
-        let state: &dyn State = &self.state;
-        let creating = state.transact(By::principal(principal.clone()), read, |(users, next)| {
-            if users.len() >= USERS_MAX {
-                return Err(invalid(format!(
-                    "a cluster has at most {USERS_MAX} SMB users: delete one, or join a domain"
-                )));
-            }
-            let owner = |uid| users.iter().find(|user| user.value.run_as.uid == uid && user.name != name);
-            let mut free = next.as_ref().map_or(FIRST_UID, |next| next.value.0);
-            while owner(free).is_some() {
-                free += 1;
-            }
-            let run_as = run_as.clone().unwrap_or_else(|| Credentials::new(free, USERS_GID));
-            if let Some(other) = owner(run_as.uid) {
-                return Err(invalid(format!("the SMB user {} has the UID {}: choose another", other.name, run_as.uid)));
-            }
-            let event = format!("{name} as {run_as}{}", if admin { ", admin" } else { "" });
-            let following = NextUid(free + u32::from(run_as.uid == free));
-            let update = changed(RecordUpdate::default())
-                .put(&name, &LocalUser { run_as, is_admin: admin, secret: Some(secret) }, Condition::Absent)
-                .put("next", &following, Condition::as_read(next.as_ref()))
-                .audited(Action::CreateSmbUser, event);
-            let exists = users.iter().any(|user| user.name == name);
-            Ok(if exists { (RecordUpdate::default(), Some(update)) } else { (update, None) })
-        });
-        if let Some(repeated) = creating.await? {
-            // The state machine tells a retry of this request from a duplicate.
-            self.state.propose_for(principal, repeated.into()).await?;
-        }
-        self.settle().await?;
-        Ok(message(name.clone(), &self.user(name).await?.value))
-    }
-
-    /// Replaces the password of a local account.
-    pub async fn set_password(
-        &self,
-        principal: Principal,
-        name: String,
-        password: &str,
-    ) -> Result<v1::SmbUser, ClusterError> {
-        let stored = self.user(name).await?;
-        let user = LocalUser { secret: Some(self.distribute_password(password).await?), ..stored.value };
-        let update = RecordUpdate::default().put(&stored.name, &user, Condition::Unchanged(stored.modified));
-        self.commit(principal, update.audited(Action::SetSmbPassword, &stored.name)).await?;
-        Ok(message(stored.name, &user))
-    }
-
-    /// Lists the local accounts by name.
-    pub async fn users(&self) -> Result<Vec<v1::SmbUser>, ClusterError> {
-        let users = self.state.read(|view| view.records::<LocalUser>()).await?;
-        Ok(users.into_iter().map(|stored| message(stored.name, &stored.value)).collect())
-    }
-
-    /// Deletes a local account.
-    pub async fn delete_user(&self, principal: Principal, name: String) -> Result<(), ClusterError> {
-        settings::check_user_name(&name).map_err(invalid)?;
-        let update = RecordUpdate::default().delete::<LocalUser>(&name, Condition::Present);
-        self.commit(principal, update.audited(Action::DeleteSmbUser, name)).await
-    }
-
     /// Creates a computer account from this node, and makes the servers use it.
     pub async fn join(
         &self,
@@ -233,7 +152,6 @@ impl Smb {
             let message = format!("the cluster is a member of {current}: run `holdfast smb leave` first");
             return Err(Failure::new(ErrorKind::AlreadyExists, ErrorCode::RecordExists, message).into());
         }
-        blocking(|| check_prerequisites(true)).await.map_err(invalid)?;
         let domain = Box::new(SmbDomain {
             realm: realm.to_ascii_uppercase(),
             workgroup: "WORKGROUP".to_owned(),
@@ -242,22 +160,23 @@ impl Smb {
             server,
             secret: self.seed.u64(),
         });
-        let order = Order::Join { domain, user, password };
-        let joining = async { Process::spawn()?.call(&order).await };
-        let reply = self.clock.timeout(JOIN_TIMEOUT, Box::pin(joining)).await;
-        let reply = reply.unwrap_or_else(|_| Err("the domain controller does not respond".to_owned()));
+        let reply = self.ask_controller(Order::Join { domain, user, password }).await;
         let Reply::Joined(domain, secrets) = reply.map_err(invalid)? else { return Err(invalid(UNEXPECTED)) };
         let last = self.state.read(|view| view.record::<LastDomain>(DOMAIN)).await?;
         if let Some(last) = last.filter(|_| !replace_domain) {
             last.value.check_successor(&domain.sid).map_err(invalid)?;
         }
+        self.forget_accounts().await?;
         self.distributor.distribute(SharedSecret::Smb(domain.secret), secrets.into_bytes()).await?;
         let last = LastDomain { realm: domain.realm.clone(), sid: domain.sid.clone() };
         let update =
             RecordUpdate::default().put(DOMAIN, &*domain, Condition::Absent).put(DOMAIN, &last, Condition::Any);
         let update = update.audited(Action::JoinDomain, format!("{} as {}", domain.realm, domain.computer));
         self.state.propose_for(principal, changed(update).into()).await?;
-        // A slow server is no error here: joining takes nobody's rights away, and a retry would find the cluster joined.
+        // Neither a failed copy nor a slow server is an error here: a retry would find the cluster joined. A task repeats the copy.
+        if let Err(error) = Box::pin(self.refresh_domain()).await {
+            tracing::warn!(%error, "cannot copy the domain's accounts");
+        }
         self.wait_for_servers().await?;
         self.domain().await
     }
@@ -277,29 +196,17 @@ impl Smb {
     /// Forgets the computer account.
     pub async fn leave(&self, principal: Principal) -> Result<(), ClusterError> {
         let update = RecordUpdate::default().delete::<SmbDomain>(DOMAIN, Condition::Present);
-        self.commit(principal, update.audited(Action::LeaveDomain, self.domain().await?.realm)).await
-    }
-
-    async fn user(&self, name: String) -> Result<types::Stored<LocalUser>, ClusterError> {
-        settings::check_user_name(&name).map_err(invalid)?;
-        let missing = OperationError::ConditionFailed {
-            kind: LocalUser::KIND.to_owned(),
-            name: name.clone(),
-            fault: ConditionFault::Missing,
-        };
-        Ok(self.state.read(move |view| view.record(&name)).await?.ok_or(missing)?)
-    }
-
-    async fn distribute_password(&self, password: &str) -> Result<u64, ClusterError> {
-        check_password(password).map_err(invalid)?;
-        let id = self.seed.u64();
-        self.distributor.distribute(SharedSecret::Smb(id), settings::password_hash(password).into_bytes()).await?;
-        Ok(id)
-    }
-
-    async fn commit(&self, principal: Principal, update: RecordUpdate) -> Result<(), ClusterError> {
+        let update = update.audited(Action::LeaveDomain, self.domain().await?.realm);
         self.state.propose_for(principal, changed(update).into()).await?;
         self.settle().await
+    }
+
+    /// Gives one order to a new child.
+    pub(crate) async fn ask_controller(&self, order: Order) -> Result<Reply, Problem> {
+        blocking(|| check_prerequisites(true)).await?;
+        let asking = async { Process::spawn()?.call(&order).await };
+        let reply = self.clock.timeout(CONTROLLER_TIMEOUT, Box::pin(asking)).await;
+        reply.unwrap_or_else(|_| Err("the domain controller does not respond".to_owned()))
     }
 }
 
@@ -320,11 +227,7 @@ fn obstacles(view: &View) -> Result<Vec<Option<Result<(), Problem>>>, ClusterErr
     view.nodes()?.iter().map(of_node).collect()
 }
 
-fn message(name: String, user: &LocalUser) -> v1::SmbUser {
-    v1::SmbUser { name, run_as: user.run_as.to_string(), admin: user.is_admin }
-}
-
-fn invalid(reason: impl ToString) -> ClusterError {
+pub fn invalid(reason: impl ToString) -> ClusterError {
     Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.to_string()).into()
 }
 

@@ -1,11 +1,11 @@
 //! The groups that Samba knows, and their SIDs.
 //!
-//! Samba displays a Windows ACL, and derives from it the POSIX ACL that is enforced. It leaves out every entry whose SID has no ID, so
-//! each group that a client is a member of needs both a SID and a GID. Neither is allocated, so all nodes agree.
+//! Samba checks a client's SIDs against the Windows ACL, and shows the names of SIDs. So each group needs a name, a SID and a GID. None
+//! is allocated here, so all nodes agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{AUTHENTICATED_GID, DOMAIN_IDS, USERS_GID};
+use types::{ADMINISTRATORS_GID, AUTHENTICATED_GID, BUILT_IN_GROUPS, DOMAIN_IDS, SYSTEM_GID, USERS_GID};
 
 use crate::settings::{LOCAL_SID, Settings};
 
@@ -13,6 +13,7 @@ use crate::settings::{LOCAL_SID, Settings};
 const USERS_RID: u32 = 513;
 const AUTHENTICATED_USERS_SID: &str = "S-1-5-11";
 const BUILTIN_USERS_SID: &str = "S-1-5-32-545";
+const BUILTIN_ADMINISTRATORS_SID: &str = "S-1-5-32-544";
 
 /// `SID_NAME_USE` of MS-SAMR.
 #[derive(Clone, Copy)]
@@ -21,30 +22,44 @@ enum SidType {
     Alias = 4,
 }
 
-/// The groups of the host and of the local users, by GID.
+/// The keys and values of Samba's `group_mapping.tdb`.
+pub type Mapping = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// The groups of the cluster, of the host and of the local users, by GID.
 pub struct Groups<'a>(BTreeMap<u32, Group<'a>>);
 
 struct Group<'a> {
     name: String,
     members: BTreeSet<&'a str>,
+    /// Whether clients can name it even if it has no members.
+    is_of_cluster: bool,
 }
 
 impl Group<'_> {
     const fn empty(name: String) -> Self {
-        Self { name, members: BTreeSet::new() }
+        Self { name, members: BTreeSet::new(), is_of_cluster: false }
     }
 }
 
 impl<'a> Groups<'a> {
-    /// Takes only the names of groups from `host`, which is the text of the host's `/etc/group`.
+    /// Takes only the names of groups from `host`, which is the text of the host's `/etc/group`. The cluster's names and IDs prevail.
     pub fn new(settings: &'a Settings, host: &str) -> Self {
         let parse = |line: &str| match line.split(':').collect::<Vec<_>>()[..] {
             [name, _, gid, _] => Some((gid.parse::<u32>().ok()?, Group::empty(name.to_owned()))),
             _ => None,
         };
         let mut groups: BTreeMap<_, _> = host.lines().filter_map(parse).collect();
+        // A record may come from a backup, and must not add fields or lines.
+        let is_safe = |name: &str| !name.contains(|letter: char| letter.is_control() || ":,".contains(letter));
+        let stored = settings.groups.iter().map(|(name, gid)| (name.as_str(), *gid));
+        let own: BTreeMap<&str, u32> = stored.filter(|(name, _)| is_safe(name)).chain(BUILT_IN_GROUPS).collect();
+        groups.retain(|_, group| !own.contains_key(group.name.to_lowercase().as_str()));
+        for (name, gid) in own {
+            groups.insert(gid, Group { is_of_cluster: true, ..Group::empty(name.to_owned()) });
+        }
         for (name, (user, _)) in &settings.users {
-            for gid in user.run_as.groups.iter().chain([&user.run_as.gid]) {
+            let administrators = user.is_admin.then_some(&ADMINISTRATORS_GID);
+            for gid in user.run_as.groups.iter().chain([&user.run_as.gid]).chain(administrators) {
                 groups.entry(*gid).or_insert_with(|| Group::empty(format!("group{gid}"))).members.insert(name);
             }
         }
@@ -59,17 +74,20 @@ impl<'a> Groups<'a> {
         self.0.iter().map(line).collect()
     }
 
-    /// Returns the keys and values of Samba's `group_mapping.tdb`.
-    pub fn mapping(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let local = self.0.iter().filter(|(_, group)| !group.members.is_empty()).filter_map(|(gid, group)| {
+    pub fn mapping(&self) -> Mapping {
+        let has_well_known_sid = |gid: u32| [ADMINISTRATORS_GID, AUTHENTICATED_GID, SYSTEM_GID].contains(&gid);
+        let known = self.0.iter().filter(|(_, group)| group.is_of_cluster || !group.members.is_empty());
+        let local = known.filter(|(gid, _)| !has_well_known_sid(**gid)).filter_map(|(gid, group)| {
             Some(mapping_record(&format!("{LOCAL_SID}-{}", rid(*gid)?), *gid, SidType::Group, &group.name))
         });
         let builtin_users = mapping_record(BUILTIN_USERS_SID, AUTHENTICATED_GID, SidType::Alias, "Users");
+        let administrators =
+            mapping_record(BUILTIN_ADMINISTRATORS_SID, ADMINISTRATORS_GID, SidType::Alias, "Administrators");
         let membership = (
             format!("MEMBEROF/{AUTHENTICATED_USERS_SID}\0").into_bytes(),
             format!("{BUILTIN_USERS_SID}\0").into_bytes(),
         );
-        local.chain([builtin_users, membership]).collect()
+        local.chain([builtin_users, administrators, membership]).collect()
     }
 }
 
@@ -97,6 +115,18 @@ pub fn authenticated_users_entry() -> [String; 3] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn groups_of_the_cluster_replace_those_of_the_host() {
+        let mut settings = crate::settings::tests::example();
+        settings.groups = BTreeMap::from([("finance".to_owned(), 70_000), ("a:x:0:boss\nb".to_owned(), 2000)]);
+        let groups = Groups::new(&settings, "finance:x:1005:eve\nstaff:x:50:\n");
+        let expected = "staff:x:50:\nusers:x:100:boss\ngroup2000:x:2000:boss\nfinance:x:70000:\nsystem:x:99999018:\n\
+                        administrators:x:99999544:boss\nauthenticated:x:99999545:\n";
+        assert_eq!(groups.file(), expected);
+        let is_mapped = |rid: u32| groups.mapping().contains_key(format!("UNIXGROUP/{LOCAL_SID}-{rid}\0").as_bytes());
+        assert_eq!([513, 5001, 141_001, 1101].map(is_mapped), [true, true, true, false]);
+    }
 
     /// Stored ACLs contain these.
     #[test]

@@ -6,15 +6,20 @@
 //!
 //! | module | runs in | responsibility |
 //! | --- | --- | --- |
-//! | `admin` | the daemon | users, the domain, and the checks of exports |
+//! | `admin` | the daemon | joining the domain, and the checks of exports |
+//! | `domain` | both | the copy of the domain's users and groups |
 //! | `status` | the daemon | what each address should serve, what the nodes report, and the alert |
 //! | `supervisor` | the daemon | starts, updates and stops the servers |
 //! | `process` | the daemon | the prerequisites of a child, and the messages to and from it |
 //! | `settings` | both | validation, and the text of Samba's files |
-//! | `groups` | the child | the groups of local users, and their SIDs |
+//! | `audience` | both | who sees a share |
+//! | `logins`, `connections` | both | the limits on wrong passwords and on connections |
+//! | `groups` | the child | the local groups, and their SIDs |
+//! | `windows_acl` | the child | the translation between Windows and POSIX ACLs |
 //! | `server`, `sandbox` | the child | the mounts and Samba's processes; its private `/etc` and `/run/samba` |
 
 mod admin;
+mod audience;
 mod connections;
 mod domain;
 mod groups;
@@ -30,9 +35,10 @@ mod windows_acl;
 use std::time::Duration;
 
 pub use admin::Smb;
+pub use domain::DomainCopier;
 pub use process::SERVER_COMMAND;
 pub use server::run_server;
-pub use settings::{check_ids, check_user_name, password_hash};
+pub use settings::{check_ids, check_share_name, check_user_name, password_hash};
 pub use status::{ShareStatus, alerts};
 pub use supervisor::Servers;
 
@@ -43,6 +49,9 @@ pub const PORT: u16 = 445;
 
 /// A sentence for the admin about what went wrong, without a final period.
 type Problem = String;
+
+const NO_COMPUTER_ACCOUNT: &str =
+    "the computer account has not arrived: if that persists, leave the domain and join it again";
 
 /// Returns a function that describes the failure of an action.
 fn cannot<E: std::fmt::Display>(action: &str) -> impl FnOnce(E) -> Problem {

@@ -1,5 +1,6 @@
 //! The child process as the daemon sees it: what it needs, how it starts, and the lines of JSON on its standard streams.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -10,6 +11,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Split};
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use types::{SessionId, SmbDomain};
 
+use crate::domain::Accounts;
+use crate::logins::FailedLogin;
 use crate::settings::Settings;
 use crate::{Problem, cannot};
 
@@ -30,8 +33,10 @@ exec 2>/dev/null
 kill -KILL -1
 umount --force --no-canonicalize --no-mtab /run/samba/shares/*
 "#;
+/// More than Samba can refuse while an order is pending, except in a flood.
+const FAILURES_MAX: usize = 10_000;
 /// With their numbers from capabilities(7).
-const CAPABILITIES: [(&str, u32); 9] = [
+const CAPABILITIES: [(&str, u32); 10] = [
     ("CAP_CHOWN", 0),
     ("CAP_DAC_OVERRIDE", 1),
     ("CAP_FOWNER", 3),
@@ -41,6 +46,7 @@ const CAPABILITIES: [(&str, u32); 9] = [
     ("CAP_SETUID", 7),
     ("CAP_NET_BIND_SERVICE", 10),
     ("CAP_SYS_ADMIN", 21),
+    ("CAP_SYS_PTRACE", 19),
 ];
 
 /// A message to the child, which answers each with one [`Reply`].
@@ -50,8 +56,12 @@ pub enum Order {
     Open { socket: PathBuf, label: String },
     /// Starts Samba, or updates it. The address and the domain must stay the same.
     Apply(Box<Settings>),
+    /// Closes the connections whose sockets have these inodes.
+    Disconnect(BTreeSet<u64>),
     /// Creates a computer account. The domain's workgroup and SID are not known yet.
     Join { domain: Box<SmbDomain>, user: String, password: String },
+    /// Lists the domain's accounts. `secrets` is the dump of `secrets.tdb`.
+    Search { domain: Box<SmbDomain>, secrets: String },
 }
 
 /// A message from the child.
@@ -61,6 +71,7 @@ pub enum Reply {
     Applied,
     /// With the dump of `secrets.tdb`.
     Joined(Box<SmbDomain>, String),
+    Found(Accounts),
     /// The last message, at any time.
     Failed(Problem),
 }
@@ -90,6 +101,12 @@ pub fn check_prerequisites(is_member: bool) -> Result<(), Problem> {
     })
 }
 
+/// Returns the version of the installed Samba, such as `4.17.12-Debian`.
+pub async fn samba_version() -> Option<String> {
+    let output = Command::new("smbd").arg("--version").env("PATH", PATH).kill_on_drop(true).output().await.ok()?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().strip_prefix("Version ")?.to_owned())
+}
+
 /// A running child. Dropping it kills all processes of its PID namespace, which removes its mounts. The child also exits when
 /// its input is closed, as by the daemon's death.
 pub struct Process {
@@ -98,6 +115,8 @@ pub struct Process {
     replies: Split<BufReader<ChildStdout>>,
     log: Option<Split<BufReader<ChildStderr>>>,
     last_line: String,
+    /// The failed logins in the log, until the owner takes them.
+    pub failures: Vec<FailedLogin>,
 }
 
 impl Process {
@@ -125,6 +144,7 @@ impl Process {
             replies: BufReader::new(replies).split(b'\n'),
             log: Some(BufReader::new(log).split(b'\n')),
             last_line: String::new(),
+            failures: Vec::new(),
         })
     }
 
@@ -143,10 +163,7 @@ impl Process {
             let Some(log) = &mut self.log else { break self.replies.next_segment().await.ok().flatten() };
             tokio::select! {
                 line = log.next_segment() => match line {
-                    Ok(Some(line)) => {
-                        self.last_line = String::from_utf8_lossy(&line).trim().replace(char::is_control, " ");
-                        tracing::info!("Samba: {}", self.last_line);
-                    }
+                    Ok(Some(line)) => self.note(&String::from_utf8_lossy(&line)),
                     _ => self.log = None,
                 },
                 reply = self.replies.next_segment(), if !has_exited => match reply {
@@ -161,6 +178,17 @@ impl Process {
             Reply::Failed(problem) => Err(problem),
             reply => Ok(reply),
         }
+    }
+
+    /// Failed logins go to the audit log instead of the node's, which has no rate limit.
+    fn note(&mut self, line: &str) {
+        let failures = FailedLogin::parse_all(line);
+        if failures.is_empty() {
+            self.last_line = line.trim().replace(char::is_control, " ");
+            tracing::info!("Samba: {}", self.last_line);
+        }
+        self.failures.extend(failures);
+        self.failures.truncate(FAILURES_MAX);
     }
 }
 

@@ -12,7 +12,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, mount, mount_bind_recursive};
 use tokio::process::Command;
 
-use crate::groups::Groups;
+use crate::groups::{Groups, Mapping};
 use crate::settings::{CONFIGURATION, DIRECTORY, Settings};
 use crate::{Problem, cannot};
 
@@ -59,8 +59,9 @@ pub fn write(path: &str, text: &str, mode: u32) -> Result<(), Problem> {
     replace().map_err(cannot(&format!("write {path}")))
 }
 
-/// Writes the accounts and `smb.conf`. Groups come first, because a user can log in as soon as it is written.
-pub async fn write_settings(settings: &Settings) -> Result<(), Problem> {
+/// Writes the accounts and `smb.conf`. Groups come first, because a user can log in as soon as it is written. `mapped` is what
+/// Samba's table of groups holds.
+pub async fn write_settings(settings: &Settings, mapped: &mut Mapping) -> Result<(), Problem> {
     let of_host = |name| fs::read_to_string(format!("{HOST_ETC}/{name}")).unwrap_or_default();
     let sources = if settings.domain.is_some() { "files winbind" } else { "files" };
     let switch = of_host("nsswitch.conf");
@@ -68,21 +69,28 @@ pub async fn write_settings(settings: &Settings) -> Result<(), Problem> {
     write("/etc/nsswitch.conf", &format!("passwd: {sources}\ngroup: {sources}\n{hosts}\n"), 0o644)?;
     let groups = Groups::new(settings, &of_host("group"));
     write("/etc/group", &groups.file(), 0o644)?;
-    store_group_mapping(&groups.mapping()).await?;
+    let mapping = groups.mapping();
+    if mapping != *mapped {
+        store_group_mapping(mapped, &mapping).await?;
+        *mapped = mapping;
+    }
     write("/etc/passwd", &settings.passwd(), 0o644)?;
     write(&format!("{DIRECTORY}/private/smbpasswd"), &settings.smbpasswd(), 0o600)?;
     write(CONFIGURATION, &settings.smb_conf(), 0o644)
 }
 
-/// Adds records to Samba's table of groups, which a running Samba has open. `net groupmap` would take a process for each, which
+/// Updates Samba's table of groups, which a running Samba has open. `net groupmap` would take a process for each, which
 /// would delay a failover by minutes with a thousand groups.
-async fn store_group_mapping(records: &[(Vec<u8>, Vec<u8>)]) -> Result<(), Problem> {
+async fn store_group_mapping(former: &Mapping, records: &Mapping) -> Result<(), Problem> {
     const ACTION: &str = "map the groups";
     let open = if Path::new(GROUP_MAPPING).exists() { "open" } else { "create" };
     let escape = |bytes: &[u8]| bytes.iter().map(|byte| format!("\\{byte:02X}")).collect::<Vec<_>>().concat();
-    let store = |(key, value): &(Vec<u8>, Vec<u8>)| format!("store {} {}\n", escape(key), escape(value));
+    let store = |(key, value): (&Vec<u8>, &Vec<u8>)| format!("store {} {}\n", escape(key), escape(value));
     let stores: String = records.iter().map(store).collect();
-    let script = format!("{open} {GROUP_MAPPING}\n{stores}");
+    // A deleted group's name may come back with another GID.
+    let deleted = former.keys().filter(|key| !records.contains_key(*key));
+    let deletions: String = deleted.map(|key| format!("delete {}\n", escape(key))).collect();
+    let script = format!("{open} {GROUP_MAPPING}\n{deletions}{stores}");
     let output = run_with_input(ACTION, &mut Command::new("tdbtool"), &script).await?;
     // Its exit status is always 0.
     let stored = output.matches("Storing key").count();

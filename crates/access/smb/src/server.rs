@@ -19,11 +19,11 @@ use types::{LeaseMode, SmbDomain};
 use vfs::Vfs;
 use wire::Endpoint;
 
-use crate::groups;
+use crate::groups::{self, Mapping};
 use crate::process::{Order, Reply, UNEXPECTED};
 use crate::sandbox::{self, run, samba};
 use crate::settings::{self, CONFIGURATION, DIRECTORY, LOCAL_SID, Settings};
-use crate::{PORT, Problem, cannot};
+use crate::{PORT, Problem, cannot, connections, domain, windows_acl};
 
 const SECRETS: &str = "/run/samba/private/secrets.tdb";
 /// Longer than an SMB client waits.
@@ -78,6 +78,12 @@ async fn follow_orders() -> Result<(), Problem> {
                     Box::pin(server.apply(*settings)).await?;
                     Reply::Applied
                 }
+                (Order::Disconnect(sockets), Some(server)) => {
+                    let listener = server.listener;
+                    blocking(move || connections::close(&sockets, listener)).await;
+                    Reply::Applied
+                }
+                (Order::Search { domain, secrets }, None) => Box::pin(search(&domain, &secrets)).await?,
                 (Order::Join { domain, user, password }, None) => Box::pin(join(*domain, &user, &password)).await?,
                 _ => return Err(UNEXPECTED.to_owned()),
             });
@@ -99,6 +105,9 @@ struct Server {
     /// By mount point.
     mounts: BTreeMap<String, Mount>,
     applied: Option<Settings>,
+    mapped: Mapping,
+    /// The PID of the `smbd` that accepts connections.
+    listener: Option<u32>,
 }
 
 impl Server {
@@ -115,11 +124,14 @@ impl Server {
         vfs.reserve_snapshot_name();
         // `acl_xattr` forces `dos filemode`, which lets every writer take a directory over and then delete all of its files.
         vfs.protect_sticky_directories();
-        Ok(Self { vfs, tasks, exits, mounts: BTreeMap::new(), applied: None })
+        Ok(Self { vfs, tasks, exits, mounts: BTreeMap::new(), applied: None, mapped: Mapping::new(), listener: None })
     }
 
     async fn apply(&mut self, settings: Settings) -> Result<(), Problem> {
         settings.check()?;
+        if self.applied.is_none() {
+            windows_acl::install(&self.vfs, settings.domain_sid());
+        }
         for share in &settings.shares {
             let path = settings::mount_point(share);
             if !self.mounts.contains_key(&path) {
@@ -130,7 +142,7 @@ impl Server {
                 self.mounts.insert(path, mount.map_err(|error| error.to_string())?);
             }
         }
-        sandbox::write_settings(&settings).await?;
+        sandbox::write_settings(&settings, &mut self.mapped).await?;
         match self.applied.take() {
             None => self.start(&settings).await?,
             Some(old) => self.reload(&old, &settings).await?,
@@ -159,7 +171,7 @@ impl Server {
         Ok(())
     }
 
-    async fn start(&self, settings: &Settings) -> Result<(), Problem> {
+    async fn start(&mut self, settings: &Settings) -> Result<(), Problem> {
         let clock = Clock::real();
         let address = SocketAddr::new(settings.address.ip, PORT);
         // Samba would share the port with another smbd.
@@ -174,8 +186,7 @@ impl Server {
             clock.sleep(START_INTERVAL).await;
         }
         if let Some((_, secrets)) = &settings.domain {
-            sandbox::run_with_input("restore the computer account", Command::new("tdbrestore").arg(SECRETS), secrets)
-                .await?;
+            restore_computer_account(secrets).await?;
         }
         run("set the server's SID", &mut samba("net", &["setlocalsid", LOCAL_SID])).await?;
         run("map Authenticated Users", samba("net", &["cache", "add"]).args(groups::authenticated_users_entry()))
@@ -186,23 +197,25 @@ impl Server {
                 clock.sleep(START_INTERVAL).await;
             }
         }
-        self.spawn("smbd")?;
+        self.listener = self.spawn("smbd")?;
         while runtime::net::connect(&address.to_string()).await.is_err() {
             clock.sleep(START_INTERVAL).await;
         }
         Ok(())
     }
 
-    fn spawn(&self, program: &'static str) -> Result<(), Problem> {
+    /// Returns the daemon's PID.
+    fn spawn(&self, program: &'static str) -> Result<Option<u32>, Problem> {
         let mut command = samba(program, &["--foreground", "--debug-stdout"]);
         // Samba would exit at the end of a pipe on its standard input, but ignores /dev/null.
         let mut child = command.stdout(io::stderr()).spawn().map_err(cannot(&format!("run {program}")))?;
+        let pid = child.id();
         let exits = self.exits.clone();
         self.tasks.spawn(program, OnError::Log, async move {
             let status = child.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());
             let _ = exits.send(format!("{program} has ended with {status}: see the node's log")).await;
         });
-        Ok(())
+        Ok(pid)
     }
 
     /// Samba checks a client only when it connects, so those whose rights may have changed are disconnected.
@@ -211,7 +224,7 @@ impl Server {
         control(&["smbd", "reload-config"]).await?;
         for share in &old.shares {
             let current = new.shares.iter().find(|current| current.id == share.id);
-            let rights = |of: &types::Export| (of.read_only, of.clients.clone(), of.root_squash);
+            let rights = |of: &types::Export| (of.read_only, of.clients.clone(), of.root_squash, of.smb_encrypt);
             if current.map(rights) != Some(rights(share)) {
                 control(&["smbd", "close-share", &share.name]).await?;
             }
@@ -233,6 +246,22 @@ impl Server {
         // Messages are handled in order.
         control(&["smbd", "ping"]).await.map(drop)
     }
+}
+
+async fn restore_computer_account(secrets: &str) -> Result<(), Problem> {
+    sandbox::run_with_input("restore the computer account", Command::new("tdbrestore").arg(SECRETS), secrets)
+        .await
+        .map(drop)
+}
+
+async fn search(membership: &SmbDomain, secrets: &str) -> Result<Reply, Problem> {
+    settings::check_domain(membership)?;
+    sandbox::write(CONFIGURATION, &settings::global_section(Some(membership)), 0o644)?;
+    restore_computer_account(secrets).await?;
+    let mut command = samba("net", &["ads", "search", "--machine-pass", domain::FILTER]);
+    command.args(domain::ATTRIBUTES).args(membership.server.iter().map(|server| format!("--server={server}")));
+    let output = run(&format!("list the accounts of {}", membership.realm), &mut command).await?;
+    domain::parse(&output, &membership.sid).map(Reply::Found)
 }
 
 async fn join(mut domain: SmbDomain, user: &str, password: &str) -> Result<Reply, Problem> {

@@ -8,8 +8,10 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use md4::{Digest as _, Md4};
 use serde::{Deserialize, Serialize};
-use types::{Credentials, DOMAIN_IDS, Export, FloatingAddress, LocalUser, Network, SmbDomain, Snapshot};
+use types::{Credentials, DOMAIN_IDS, Export, FloatingAddress, LocalUser, Network, SmbDomain, Snapshot, Trustee};
 
+use crate::audience::Audience;
+use crate::logins::Lockouts;
 use crate::{PORT, Problem};
 
 /// A tmpfs. It is Samba's default, because `libnss_winbind` looks for its socket there.
@@ -20,7 +22,7 @@ pub const CONFIGURATION: &str = "/run/samba/smb.conf";
 pub const LOCAL_SID: &str = "S-1-5-21-1752132708-1717662580-1936548352";
 /// The RID of a larger one would overflow.
 const UID_MAX: u32 = 2_000_000_000;
-const DOMAIN_ADMINS_RID: u32 = 512;
+pub const DOMAIN_ADMINS_RID: u32 = 512;
 
 /// Everything that a server needs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +35,9 @@ pub struct Settings {
     pub groups: BTreeMap<String, u32>,
     /// With the dump of `secrets.tdb`.
     pub domain: Option<(SmbDomain, String)>,
+    /// By the name of the share. A share without one is open to every user.
+    pub audiences: BTreeMap<String, Audience>,
+    pub lockouts: Lockouts,
 }
 
 fn is_word(text: &str, length_max: usize, punctuation: &str) -> bool {
@@ -46,10 +51,22 @@ fn require(is_valid: bool, problem: &str) -> Result<(), Problem> {
     if is_valid { Ok(()) } else { Err(problem.to_owned()) }
 }
 
+/// Returns a share's name as Samba's parser compares it.
+pub fn folded(name: &str) -> String {
+    name.to_ascii_lowercase().replace(' ', "")
+}
+
+/// Checks the name of a share. It may have single blanks between its words, and a final `$`.
+///
+/// # Errors
+/// The rule that it breaks.
 pub fn check_share_name(name: &str) -> Result<(), Problem> {
-    let is_reserved = ["global", "globals", "homes", "printers"].contains(&name.to_ascii_lowercase().as_str());
+    let is_reserved = ["global", "globals", "homes", "printers", "ipc$"].contains(&folded(name).as_str());
     require(!is_reserved, &format!("Samba reserves the share name {name:?}: choose another"))?;
-    require(is_word(name, 80, "._-@"), "the name of an SMB share has at most 80 letters, digits or `._-@`")
+    let words = name.strip_suffix('$').unwrap_or(name);
+    let is_valid = name.len() <= 80 && is_word(words, 80, "._-@ ") && !words.split(' ').any(str::is_empty);
+    let rule = "the name of an SMB share has at most 80 letters, digits, single blanks or `._-@`, and may end with `$`";
+    require(is_valid, rule)
 }
 
 /// Checks the name of a local account.
@@ -182,7 +199,8 @@ impl Settings {
         let address = &self.address;
         let shares: String = self.shares.iter().map(|share| self.share_section(share)).collect();
         let hosts: Vec<_> = self.shares.iter().map(allowed_hosts).collect();
-        let hosts = hosts.join(" ");
+        let blocked: String = self.lockouts.hosts.iter().map(|host| format!(" {host}")).collect();
+        let hosts = format!("{}{}{blocked}", hosts.join(" "), if blocked.is_empty() { "" } else { " EXCEPT" });
         format!(
             "{global}server string = Holdfast
 interfaces = {address}
@@ -190,7 +208,11 @@ bind interfaces only = yes
 smb ports = {PORT}
 server min protocol = SMB2_10
 server multi channel support = no
+server signing = mandatory
 restrict anonymous = 2
+# The daemon counts the failed logins in the log.
+log level = 0 auth_json_audit:2
+access based share enum = yes
 max smbd processes = 1024
 # A host that no share admits must not be able to occupy those.
 hosts allow = {hosts}
@@ -211,9 +233,15 @@ smb2 leases = no
 durable handles = no
 kernel change notify = no
 map archive = no
-create mask = 0664
-directory mask = 0775
-vfs objects = fruit streams_xattr acl_xattr shadow_copy2
+vfs objects = catia fruit streams_xattr acl_xattr shadow_copy2
+# The mounts translate Windows ACLs, so Samba must not. It then forces these masks.
+acl_xattr:ignore system acls = yes
+create mask = 0666
+directory mask = 0777
+# Windows has no mode bit that marks a program.
+acl allow execute always = yes
+# Characters that Windows forbids, such as `:`, are stored as Linux and macOS show them.
+fruit:encoding = native
 fruit:metadata = stream
 fruit:nfs_aces = no
 # Archives and disks from Macs contain `._` files, which could otherwise not be copied to a share.
@@ -236,22 +264,55 @@ shadow:sort = desc
         local.chain(self.domain.iter().map(|(domain, _)| format!("{}-{DOMAIN_ADMINS_RID}", domain.sid))).collect()
     }
 
+    pub fn domain_sid(&self) -> Option<&str> {
+        self.domain.as_ref().map(|(domain, _)| domain.sid.as_str())
+    }
+
+    /// Returns whether a user, or a member of a group, may be among the admins of a share.
+    fn may_be_root(&self, share: &Export, trustee: Trustee) -> bool {
+        let mut admins = self.users.values().filter(|(user, _)| user.is_admin).map(|(user, _)| &user.run_as);
+        let is_admin = match trustee {
+            Trustee::User(id) | Trustee::Group(id) if DOMAIN_IDS.contains(&id) => true,
+            Trustee::User(uid) => admins.any(|admin| admin.uid == uid),
+            _ => true,
+        };
+        is_admin && !share.root_squash
+    }
+
     /// Names every option, because a reload keeps those that are left out.
     fn share_section(&self, share: &Export) -> String {
+        let admins = self.admins(share);
+        let audience = self.audiences.get(&share.name);
+        let valid = audience.map(|audience| audience.valid_users(&admins, self.domain_sid()));
+        let invalid = audience.map(|audience| audience.invalid_users(|trustee| self.may_be_root(share, trustee)));
         format!(
-            "\n[{}]\npath = {}\nread only = {}\nhosts allow = {}\nhosts deny = ALL\nadmin users = {}\n",
+            "
+[{}]
+path = {}
+read only = {}
+server smb encrypt = {}
+hosts allow = {}
+hosts deny = ALL
+admin users = {}
+valid users = {}
+invalid users = {}
+",
             share.name,
             mount_point(share),
             share.read_only,
+            if share.smb_encrypt { "required" } else { "default" },
             allowed_hosts(share),
-            self.admins(share).join(" "),
+            admins.join(" "),
+            valid.unwrap_or_default(),
+            invalid.unwrap_or_default(),
         )
     }
 
     pub fn smbpasswd(&self) -> String {
         let no_lanman_hash = "X".repeat(32);
         let line = |(name, (user, hash)): (&String, &(LocalUser, String))| {
-            format!("{name}:{}:{no_lanman_hash}:{hash}:[UX         ]:LCT-60000000:\n", user.run_as.uid)
+            let flags = if self.lockouts.users.contains(name) { "ULX" } else { "UX" };
+            format!("{name}:{}:{no_lanman_hash}:{hash}:[{flags:<11}]:LCT-60000000:\n", user.run_as.uid)
         };
         self.users.iter().map(line).collect()
     }
@@ -277,10 +338,41 @@ pub fn name_by_time(snapshots: &mut [Snapshot]) {
 }
 
 #[cfg(test)]
-mod tests {
-    use types::{Revision, SnapshotId, SnapshotState, Timestamp};
+pub mod tests {
+    use types::{Acl, Lin, Revision, SnapshotId, SnapshotState, Timestamp};
 
     use super::*;
+
+    /// Returns one share, and a file admin who is in the group 2000.
+    pub fn example() -> Settings {
+        let share = Export {
+            name: "Human Resources".to_owned(),
+            id: 1,
+            root: Lin(2),
+            path: "/hr".to_owned(),
+            clients: Vec::new(),
+            read_only: false,
+            root_squash: true,
+            nfs: false,
+            insecure: false,
+            smb_address: None,
+            smb_encrypt: false,
+        };
+        let boss = LocalUser { run_as: "70000:100:2000".parse().unwrap(), is_admin: true, secret: Some(1) };
+        Settings {
+            address: FloatingAddress {
+                ip: IpAddr::from([192, 0, 2, 51]),
+                prefix_length: 24,
+                interface: "eth0".to_owned(),
+            },
+            shares: vec![share],
+            users: BTreeMap::from([("boss".to_owned(), (boss, password_hash("a long password")))]),
+            groups: BTreeMap::new(),
+            domain: None,
+            audiences: BTreeMap::new(),
+            lockouts: Lockouts::default(),
+        }
+    }
 
     #[test]
     fn password_hash_matches_the_example_of_ms_nlmp() {
@@ -289,7 +381,9 @@ mod tests {
 
     #[test]
     fn names_cannot_carry_directives_or_substitutions() {
-        for name in ["", "a\nroot preexec = id", "a]", "a%U", "a:0", "a\\", "a b", "-a", "a,b", "a/b"] {
+        for name in
+            ["", "a\nroot preexec = id", "a]", "a%U", "a:0", "a\\", "a  b", "a ", "a$b", "$", "-a", "a,b", "a/b"]
+        {
             assert!(check_share_name(name).is_err(), "{name}");
             assert!(check_user_name(name).is_err(), "{name}");
             assert!(check_domain_user(name).is_err(), "{name}");
@@ -298,7 +392,43 @@ mod tests {
             assert!(check_join("example.org", name, None).is_err(), "{name}");
         }
         assert!(check_join("example.org", "nas", Some("dc\ninclude = /x")).is_err());
-        assert!(check_share_name("Global").is_err());
+        for name in ["Global", "glo bal", "IPC$", "a $", "a$$", " a", "a\tb"] {
+            assert!(check_share_name(name).is_err(), "{name}");
+        }
+        for name in ["Human Resources", "scans$"] {
+            assert_eq!(check_share_name(name), Ok(()));
+            assert!(check_user_name(name).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn files_show_lockouts_encryption_and_who_may_connect() {
+        let mut settings = example();
+        let has_line = |settings: &Settings, wanted: &str| settings.smb_conf().lines().any(|line| line == wanted);
+        for line in
+            ["[Human Resources]", "server smb encrypt = default", "valid users = ", "server signing = mandatory"]
+        {
+            assert!(has_line(&settings, line), "{line}");
+        }
+        assert!(!settings.smb_conf().contains("EXCEPT") && settings.smbpasswd().contains(":[UX         ]:"));
+
+        settings.lockouts.hosts.insert(IpAddr::from([192, 0, 2, 7]));
+        settings.lockouts.users.insert("boss".to_owned());
+        settings.shares[0].smb_encrypt = true;
+        settings.audiences.insert("Human Resources".to_owned(), Audience::new(70_000, 0, &Acl::of_mode(0).grants(0)));
+        for line in [
+            "hosts allow = ALL EXCEPT 192.0.2.7",
+            "server smb encrypt = required",
+            "invalid users = S-1-0-0 S-1-22-1-70000",
+        ] {
+            assert!(has_line(&settings, line), "{line}");
+        }
+        assert!(settings.smbpasswd().contains(":[ULX        ]:"));
+
+        // No ACL keeps out an admin who acts as root.
+        settings.shares[0].root_squash = false;
+        assert!(has_line(&settings, &format!("valid users = S-1-0-0 {LOCAL_SID}-141000")));
+        assert!(has_line(&settings, "invalid users = S-1-0-0"));
     }
 
     #[test]

@@ -3,16 +3,20 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use cluster::ClusterError;
+use cluster::{ClusterError, format_level};
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{Export, FloatingAddress, LocalGroup, LocalUser, Node, NodeId, Record, SmbDomain};
 use wire::{AlertCode, v1};
 
 use crate::Problem;
+use crate::audience::Audience;
 
 /// The name of the only [`SmbDomain`] record.
 pub const DOMAIN: &str = "membership";
+
+/// From this version on, Previous Versions can bring back a deleted folder.
+const RECOMMENDED_SAMBA: (u32, u32) = (4, 22);
 
 /// A node's report. Only that node writes it, and only when it changes.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,11 +37,14 @@ impl Host {
 }
 
 /// The state of one server.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The [`Plan::digest`] that it has applied last; `None` if it has failed.
     pub applied: Option<String>,
     pub problem: Option<Problem>,
+    /// The version of Samba that it runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub samba: Option<String>,
 }
 
 /// The records that a server follows.
@@ -49,12 +56,23 @@ pub struct Plan {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<String, u32>,
     pub domain: Option<SmbDomain>,
+    /// By the name of the share. Empty at format level 1, for the same reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub audiences: BTreeMap<String, Audience>,
 }
 
 impl Plan {
     pub fn read(view: &View, ip: IpAddr) -> Result<Self, ClusterError> {
+        let shares: Vec<_> = shares(view)?.into_iter().filter(|share| share.smb_address == Some(ip)).collect();
+        let mut audiences = BTreeMap::new();
+        if format_level::current(view)? >= 2 {
+            for share in &shares {
+                audiences.extend(Audience::read(view, share.root)?.map(|audience| (share.name.clone(), audience)));
+            }
+        }
         Ok(Self {
-            shares: shares(view)?.into_iter().filter(|share| share.smb_address == Some(ip)).collect(),
+            shares,
+            audiences,
             users: view.records()?.into_iter().map(|stored| (stored.name, stored.value)).collect(),
             groups: view.records::<LocalGroup>()?.into_iter().map(|stored| (stored.name, stored.value.gid)).collect(),
             domain: view.record(DOMAIN)?.map(|stored| stored.value),
@@ -109,13 +127,15 @@ impl Progress {
     }
 }
 
-/// Whether an export is served over SMB. Both fields are empty while its server starts or applies a change, and if it is no share.
+/// Whether an export is served over SMB. The node and the problem are empty while its server starts or applies a change, and if it is no share.
 #[derive(Default)]
 pub struct ShareStatus {
     /// The name of the node that serves it.
     pub node: Option<String>,
     /// Why it is not served, or not to all users.
     pub problem: Option<String>,
+    /// What does not work with the server's version of Samba.
+    pub warning: Option<String>,
 }
 
 impl ShareStatus {
@@ -131,19 +151,31 @@ impl ShareStatus {
     /// Like [`Self::read`], but the server may still follow earlier records. This does not read the users.
     fn reported(view: &View, export: &Export) -> Result<Self, ClusterError> {
         let Some(ip) = export.smb_address else { return Ok(Self::default()) };
-        let failed = |problem| Ok(Self { node: None, problem: Some(problem) });
+        let failed = |problem| Ok(Self { problem: Some(problem), ..Self::default() });
         if control::optional(view.attributes(export.root))?.is_none_or(|root| root.nlink == 0) {
             return failed("its directory has been removed: delete the export".to_owned());
         }
         match server(view, ip)? {
             None => failed(format!("no node has the address {ip}: see `holdfast address list`")),
             Some((_, None)) => Ok(Self::default()),
-            Some((node, Some(Report { applied, problem }))) => Ok(Self {
+            Some((node, Some(Report { applied, problem, samba }))) => Ok(Self {
+                warning: samba.and_then(|version| warning(&node.name, &version)),
                 problem: problem.map(|problem| format!("on node {}, {problem}", node.name)),
                 node: applied.map(|_| node.name),
             }),
         }
     }
+}
+
+fn warning(node: &str, version: &str) -> Option<String> {
+    let mut numbers = version.split('.').map(|number| number.parse::<u32>().ok());
+    let (major, minor) = RECOMMENDED_SAMBA;
+    ((numbers.next()??, numbers.next()??) < RECOMMENDED_SAMBA).then(|| {
+        format!(
+            "node {node} runs Samba {version}, with which Previous Versions cannot bring back a deleted folder: install Samba \
+             {major}.{minor} from Debian's backports, and restart holdfastd"
+        )
+    })
 }
 
 /// Returns an alert for each share that has a problem.
@@ -156,4 +188,15 @@ pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
         }
     }
     Ok(alerts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_old_samba_gets_a_warning() {
+        let versions = ["4.9.5", "4.17.12-Debian", "4.22.6-Debian-4.22.6+dfsg", "5.0.0", "unknown"];
+        assert_eq!(versions.map(|version| warning("n1", version).is_some()), [true, true, false, false, false]);
+    }
 }

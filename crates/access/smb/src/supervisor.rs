@@ -1,31 +1,38 @@
 //! The task on every node that runs a server for each of its addresses that has shares.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::membership::{Health, Mode, NodeStates};
-use cluster::{ClusterError, ReplicatedState};
+use cluster::{ClusterError, ReplicatedState, format_level};
 use control::secrets::{SharedSecret, SiteSecrets};
 use control::{Supervisor, Task, TaskRunner};
 use gateway::{AddressLease, Gateway};
 use namespace::View;
-use runtime::{Clock, Files, blocking};
+use runtime::{Clock, blocking};
 use tokio::sync::watch;
-use types::{Condition, FloatingAddress, NodeId, Operation, RecordUpdate, SessionId, SmbDomain};
+use types::{
+    Action, AuditEvent, Auditor, Condition, FloatingAddress, NodeId, Observation, Operation, Principal, RecordUpdate,
+    SessionId, SmbDomain,
+};
 
-use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites};
+use crate::connections::{self, Admitted, Connection};
+use crate::logins::{Guesses, Lockouts};
+use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites, samba_version};
 use crate::settings::Settings;
 use crate::status::{self, DOMAIN, Host, Plan, Report};
-use crate::{POLL_INTERVAL, PORT, Problem, cannot};
+use crate::{NO_COMPUTER_ACCOUNT, POLL_INTERVAL, PORT, Problem, cannot};
 
 const RESTART_PAUSE: Duration = Duration::from_secs(3);
 /// For a server's start, and for each update.
 const ORDER_TIMEOUT: Duration = Duration::from_mins(1);
 /// Between the checks of a running server. Each reads all users and the kernel's table of connections.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A failed login ends that wait after this fraction of it, so that few guesses pass before a lockout applies.
+const CHECK_STEPS: u32 = 10;
 /// While the cluster has no floating addresses.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -41,9 +48,18 @@ struct Context {
     state: ReplicatedState,
     gateway: Arc<Gateway>,
     secrets: Arc<dyn SiteSecrets>,
+    auditor: Arc<dyn Auditor>,
     socket: PathBuf,
     clock: Clock,
     reports: watch::Sender<BTreeMap<IpAddr, Report>>,
+}
+
+/// What a server's clients have used of their limits.
+#[derive(Default)]
+struct Limits {
+    guesses: Guesses,
+    admitted: Admitted,
+    lockouts: Lockouts,
 }
 
 /// What a step needs from the replicated state.
@@ -93,10 +109,11 @@ impl Servers {
         gateway: Arc<Gateway>,
         machine: address::Machine,
         secrets: Arc<dyn SiteSecrets>,
+        auditor: Arc<dyn Auditor>,
         socket: PathBuf,
     ) -> Self {
         let clock = runner.clock.clone();
-        let context = Context { state, gateway, secrets, socket, clock, reports: watch::Sender::default() };
+        let context = Context { state, gateway, secrets, auditor, socket, clock, reports: watch::Sender::default() };
         Self { context, machine, children: runner.supervisor(RESTART_PAUSE) }
     }
 }
@@ -151,7 +168,7 @@ impl Context {
             this.reports.send_modify(|reports| match &result {
                 Ok(()) => drop(reports.remove(&address.ip)),
                 Err(problem) => {
-                    drop(reports.insert(address.ip, Report { applied: None, problem: Some(problem.clone()) }))
+                    drop(reports.insert(address.ip, Report { problem: Some(problem.clone()), ..Report::default() }))
                 }
             });
             result
@@ -185,28 +202,94 @@ impl Context {
         }
         self.close(former).await.map_err(cannot("close the former server's session"))?;
 
-        let mut applied = None;
-        let mut report = Report { applied: None, problem: None };
+        let mut applied: Option<Settings> = None;
+        let mut report = Report { samba: samba_version().await, ..Report::default() };
+        let mut limits = Limits::default();
         let mut _connections = Vec::new();
         while plan.domain == domain && !self.state.peek(|view| gateway::is_unusable(&view, session)).unwrap_or(false) {
+            let clients = blocking(move || connections::list(ip)).await;
+            _connections = clients.iter().map(|connection| lease.for_connection((PORT, connection.client))).collect();
+            let unwanted = self.enforce(&mut limits, &mut process, &plan, &clients);
+            if !unwanted.is_empty() {
+                self.call(&mut process, Order::Disconnect(unwanted)).await?;
+            }
             let digest = Some(plan.digest());
-            if digest != report.applied || report.problem.is_some() {
-                let (settings, problem) = self.settings(address.clone(), plan).await?;
+            let has_other_lockouts = applied.as_ref().is_some_and(|settings| settings.lockouts != limits.lockouts);
+            if digest != report.applied || report.problem.is_some() || has_other_lockouts {
+                let (settings, problem) = self.settings(address.clone(), plan, limits.lockouts.clone()).await?;
                 if applied.as_ref() != Some(&settings) {
                     self.call(&mut process, Order::Apply(Box::new(settings.clone()))).await?;
                     applied = Some(settings);
                 }
-                report = Report { applied: digest, problem };
+                report = Report { applied: digest, problem, ..report };
                 self.reports.send_modify(|reports| drop(reports.insert(ip, report.clone())));
             }
-            let clients = blocking(move || clients_of(ip)).await;
-            _connections = clients.into_iter().map(|client| lease.for_connection((PORT, client))).collect();
-            if let Ok(unasked) = self.clock.timeout(CHECK_INTERVAL, process.receive()).await {
-                return unasked.and(Err(UNEXPECTED.to_owned()));
-            }
+            self.watch(&mut process).await?;
             plan = self.plan(ip).await?;
         }
         Ok(())
+    }
+
+    /// Follows the server's log until the next check is due.
+    async fn watch(&self, process: &mut Process) -> Result<(), Problem> {
+        for _ in 0..CHECK_STEPS {
+            if let Ok(unasked) = self.clock.timeout(CHECK_INTERVAL / CHECK_STEPS, process.receive()).await {
+                return unasked.and(Err(UNEXPECTED.to_owned()));
+            }
+            if !process.failures.is_empty() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts and audits the failed logins, updates the lockouts, and returns the sockets to close. A blocked host keeps the
+    /// connections on which no login fails, since they may have open files.
+    fn enforce(
+        &self,
+        limits: &mut Limits,
+        process: &mut Process,
+        plan: &Plan,
+        clients: &[Connection],
+    ) -> BTreeSet<u64> {
+        let now = self.clock.now();
+        let failures = std::mem::take(&mut process.failures);
+        for failure in &failures {
+            let name = failure.name(plan.domain.as_ref());
+            limits.guesses.count(failure, plan.users.get(&name), now);
+            self.audit(failure.client.ip(), &format!("SMB user {name}"), failure.reason());
+        }
+        let lockouts = limits.guesses.lockouts(&plan.users, now);
+        for host in lockouts.hosts.difference(&limits.lockouts.hosts) {
+            self.audit(*host, "SMB", "the host is blocked after too many wrong passwords");
+        }
+        let mut unwanted = limits.admitted.excess(clients);
+        for connection in &unwanted {
+            let reason = "the host has too many connections";
+            self.auditor.observe(Observation::denial(
+                Principal::Anonymous,
+                Some(connection.client.ip()),
+                "SMB",
+                reason,
+            ));
+        }
+        let failing: BTreeSet<_> = failures.iter().map(|failure| failure.client).collect();
+        let blocked = clients.iter().filter(|connection| lockouts.hosts.contains(&connection.client.ip()));
+        unwanted.extend(blocked.filter(|connection| failing.contains(&connection.client)));
+        limits.lockouts = lockouts;
+        unwanted.iter().map(|connection| connection.socket).collect()
+    }
+
+    fn audit(&self, host: IpAddr, resource: &str, reason: &str) {
+        // Release 0.2.0 cannot decode the specific action.
+        let is_known = self.state.peek(|view| format_level::current(&view)).is_ok_and(|level| level >= 2);
+        let action = if is_known { Action::SmbLogIn } else { Action::DenyAccess };
+        self.auditor.observe(Observation {
+            principal: Principal::Anonymous,
+            address: Some(host),
+            event: AuditEvent { action, resource: resource.to_owned() },
+            denial: Some(reason.to_owned()),
+        });
     }
 
     async fn plan(&self, ip: IpAddr) -> Result<Plan, Problem> {
@@ -219,20 +302,24 @@ impl Context {
     }
 
     /// Adds the secrets to a plan. A user whose password has not reached this node is left out, and is the problem returned.
-    async fn settings(&self, address: FloatingAddress, plan: Plan) -> Result<(Settings, Option<Problem>), Problem> {
+    async fn settings(
+        &self,
+        address: FloatingAddress,
+        plan: Plan,
+        lockouts: Lockouts,
+    ) -> Result<(Settings, Option<Problem>), Problem> {
         let secrets = Arc::clone(&self.secrets);
         blocking(move || {
             let secret = |id| String::from_utf8(secrets.export(SharedSecret::Smb(id)).ok()??).ok();
+            let Plan { shares, users, groups, domain, audiences } = plan;
             let mut settings =
-                Settings { address, shares: plan.shares, users: BTreeMap::new(), groups: plan.groups, domain: None };
-            if let Some(domain) = plan.domain {
-                let missing =
-                    "the computer account has not arrived: if that persists, leave the domain and join it again";
-                let dump = secret(domain.secret).ok_or(missing)?;
+                Settings { address, shares, users: BTreeMap::new(), groups, domain: None, audiences, lockouts };
+            if let Some(domain) = domain {
+                let dump = secret(domain.secret).ok_or(NO_COMPUTER_ACCOUNT)?;
                 settings.domain = Some((domain, dump));
             }
             let mut problem = None;
-            for (name, user) in plan.users {
+            for (name, user) in users {
                 let Some(id) = user.secret else { continue };
                 match secret(id) {
                     Some(hash) => drop(settings.users.insert(name, (user, hash))),
@@ -259,26 +346,4 @@ fn sessions_at(view: &View, ip: IpAddr, nodes: &[NodeId]) -> Result<Vec<SessionI
     let labels: BTreeSet<_> = nodes.iter().map(|node| gateway::address_session_label(*node, ip)).collect();
     let found = view.find_sessions(|session| labels.contains(&session.label))?;
     Ok(found.iter().map(|session| session.id).collect())
-}
-
-/// Returns the clients that are connected to the SMB port of an address. Blocks.
-fn clients_of(ip: IpAddr) -> Vec<SocketAddr> {
-    const ESTABLISHED: &str = "01";
-    let path = if ip.is_ipv4() { "/proc/self/net/tcp" } else { "/proc/self/net/tcp6" };
-    let table = Files::real().read(Path::new(path)).unwrap_or_default();
-    let client = |line: &str| match line.split_whitespace().take(4).collect::<Vec<_>>()[..] {
-        [_, local, remote, ESTABLISHED] if parse_socket(local)? == SocketAddr::new(ip, PORT) => parse_socket(remote),
-        _ => None,
-    };
-    String::from_utf8_lossy(&table).lines().filter_map(client).collect()
-}
-
-/// Parses an address of proc_net(5): words of 32 bits in the machine's byte order, and a port.
-fn parse_socket(text: &str) -> Option<SocketAddr> {
-    let (words, port) = text.split_once(':')?;
-    let words = hex::decode(words).ok()?;
-    let octets: Vec<_> = words.as_chunks().0.iter().flat_map(|word| u32::from_be_bytes(*word).to_ne_bytes()).collect();
-    let v4 = <[u8; 4]>::try_from(octets.as_slice()).map(IpAddr::from);
-    let ip = v4.or_else(|_| <[u8; 16]>::try_from(octets.as_slice()).map(IpAddr::from)).ok()?;
-    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }

@@ -141,10 +141,11 @@ impl Member {
         }
     }
 
-    /// Returns a handle to the SMB users and the domain.
+    /// Returns a handle to the SMB servers and the domain.
     pub fn smb(&self) -> smb::Smb {
         smb::Smb {
             state: self.state.clone(),
+            secrets: self.secrets.clone(),
             distributor: Arc::new(self.keyring.clone()),
             clock: self.platform.clock.clone(),
             seed: self.platform.seed.clone(),

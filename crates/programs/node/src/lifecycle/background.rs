@@ -113,7 +113,11 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
 }
 
 /// Starts the tasks that move floating addresses and serve SMB at them. The node hosts them while `is_serving` is true.
-pub fn spawn_addresses(member: &Member, is_serving: tokio::sync::watch::Receiver<bool>) {
+pub fn spawn_addresses(
+    member: &Member,
+    is_serving: tokio::sync::watch::Receiver<bool>,
+    auditor: Arc<dyn types::Auditor>,
+) {
     let Member { state, gateway, machine, .. } = member;
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     let holder =
@@ -122,8 +126,10 @@ pub fn spawn_addresses(member: &Member, is_serving: tokio::sync::watch::Receiver
     runner.spawn("address controller", address::Controller::new(state.clone()));
     let secrets = member.secrets.clone();
     let socket = member.config.admin.socket.clone();
-    runner
-        .spawn("smb", smb::Servers::new(&runner, state.clone(), Arc::clone(gateway), machine.clone(), secrets, socket));
+    let servers =
+        smb::Servers::new(&runner, state.clone(), Arc::clone(gateway), machine.clone(), secrets, auditor, socket);
+    runner.spawn("smb", servers);
+    runner.spawn("domain accounts", smb::DomainCopier(member.smb()));
 }
 
 fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {

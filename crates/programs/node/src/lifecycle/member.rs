@@ -174,7 +174,7 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
     let serving = rpc::serve_network(Arc::clone(daemon), Arc::clone(member), listener);
     daemon.listeners.spawn("network", OnError::Exit, serving);
     background::spawn(member, &daemon.dir, daemon.work.clone());
-    background::spawn_addresses(member, daemon.serving.subscribe());
+    background::spawn_addresses(member, daemon.serving.subscribe(), Arc::clone(&daemon.observations) as _);
     crate::audit::spawn(daemon, member);
     crate::metadata_scrub::spawn(daemon, member);
     let cluster = member.identity.cluster;
