@@ -107,6 +107,9 @@ def serve_domain_user(cluster, work):
         assert wrong.returncode != 0
         print(cluster.cli(*join), end="", flush=True)
 
+        cluster.cli("smb", "refresh")
+        assert "carol" in cluster.cli("user", "list"), "the domain's accounts have not been copied"
+
         def creates(name, login, uid, *options, **keywords):
             wait_until(lambda: smbclient(login, "office", "ls", *options, **keywords), f"the login for {name}", 40, interval=1)
             assert smbclient(login, "office", f"mkdir {name}", *options, **keywords), name

@@ -9,11 +9,11 @@ use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{ADMINISTRATORS_GID, AUTHENTICATED_GID, Acl, Grant, Lin, Permissions, Trustee};
 
+use crate::groups::AUTHENTICATED_USERS_SID;
 use crate::settings::DOMAIN_ADMINS_RID;
 
 /// No token has it. An empty list would admit everybody.
 const NULL_SID: &str = "S-1-0-0";
-const AUTHENTICATED_USERS_SID: &str = "S-1-5-11";
 
 /// The entries of a root's ACL, with IDs in place of the owner and the owning group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

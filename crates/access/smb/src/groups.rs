@@ -11,7 +11,8 @@ use crate::settings::{LOCAL_SID, Settings};
 
 /// The RID of `users`. Samba makes it the primary group of a user whose own has no SID.
 const USERS_RID: u32 = 513;
-const AUTHENTICATED_USERS_SID: &str = "S-1-5-11";
+pub const AUTHENTICATED_USERS_SID: &str = "S-1-5-11";
+const SYSTEM_SID: &str = "S-1-5-18";
 const BUILTIN_USERS_SID: &str = "S-1-5-32-545";
 const BUILTIN_ADMINISTRATORS_SID: &str = "S-1-5-32-544";
 
@@ -106,10 +107,11 @@ fn mapping_record(sid: &str, gid: u32, kind: SidType, name: &str) -> (Vec<u8>, V
     (format!("UNIXGROUP/{sid}\0").into_bytes(), value)
 }
 
-/// Returns the key, value and lifetime of the entry in Samba's cache that gives Authenticated Users a GID. Samba does not look for
-/// that SID in its table of groups.
-pub fn authenticated_users_entry() -> [String; 3] {
-    [format!("IDMAP/SID2XID/{AUTHENTICATED_USERS_SID}"), format!("{AUTHENTICATED_GID}:G"), "1000w".to_owned()]
+/// Returns the key, value and lifetime of the entries in Samba's cache that give Authenticated Users and SYSTEM their GIDs. Samba does
+/// not look for those SIDs in its table of groups.
+pub fn cache_entries() -> [[String; 3]; 2] {
+    [(AUTHENTICATED_USERS_SID, AUTHENTICATED_GID), (SYSTEM_SID, SYSTEM_GID)]
+        .map(|(sid, gid)| [format!("IDMAP/SID2XID/{sid}"), format!("{gid}:G"), "1000w".to_owned()])
 }
 
 #[cfg(test)]

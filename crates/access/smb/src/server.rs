@@ -122,8 +122,6 @@ impl Server {
         vfs.rename_snapshots(settings::name_by_time);
         // Samba takes a snapshot's directory for a part of the share, even if a symbolic link has led it there.
         vfs.reserve_snapshot_name();
-        // `acl_xattr` forces `dos filemode`, which lets every writer take a directory over and then delete all of its files.
-        vfs.protect_sticky_directories();
         Ok(Self { vfs, tasks, exits, mounts: BTreeMap::new(), applied: None, mapped: Mapping::new(), listener: None })
     }
 
@@ -189,8 +187,9 @@ impl Server {
             restore_computer_account(secrets).await?;
         }
         run("set the server's SID", &mut samba("net", &["setlocalsid", LOCAL_SID])).await?;
-        run("map Authenticated Users", samba("net", &["cache", "add"]).args(groups::authenticated_users_entry()))
-            .await?;
+        for entry in groups::cache_entries() {
+            run("map a well-known group", samba("net", &["cache", "add"]).args(entry)).await?;
+        }
         if settings.domain.is_some() {
             self.spawn("winbindd")?;
             while !Path::new(DIRECTORY).join("winbindd/pipe").exists() {
