@@ -382,7 +382,7 @@ fn logins_follow_users() {
         cli.fails(command, message);
     }
     let audit = cli.ok("audit");
-    assert!(audit.contains("account.passwd") && !audit.contains("sécret"), "{audit}");
+    assert!(audit.contains("smb.user_passwd") && !audit.contains("sécret"), "{audit}");
 
     // A change that a hung server has not applied is not reported as done.
     let server = processes_in(&server_namespace()).into_iter().find(|pid| !copy_fuse_devices(*pid).is_empty()).unwrap();

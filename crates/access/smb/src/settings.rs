@@ -238,6 +238,8 @@ vfs objects = catia fruit streams_xattr acl_xattr shadow_copy2
 acl_xattr:ignore system acls = yes
 create mask = 0666
 directory mask = 0777
+# Only a user can own a file here. One that a group owned on Windows goes to whoever copies it.
+force unknown acl user = yes
 # Windows has no mode bit that marks a program.
 acl allow execute always = yes
 # Characters that Windows forbids, such as `:`, are stored as Linux and macOS show them.
