@@ -1,5 +1,8 @@
 //! SMB shares, through Samba's own clients.
 
+#[path = "smb_acls.rs"]
+mod acls;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;

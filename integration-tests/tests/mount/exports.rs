@@ -56,6 +56,30 @@ fn client_works_inside_its_export() {
 }
 
 #[test]
+fn pinned_client_has_the_permissions_of_its_account() {
+    let Some(mut fixture) = Fixture::new(1, &["all"]) else { return };
+    fixture.shell(
+        "holdfast group create finance --gid 4000; mkdir -p all/home/team; chgrp 4000 all/home/team; chmod 2770 all/home/team
+        setfacl -d -m u::rwx,g::rwx,o::- all/home/team; echo one > all/home/team/file
+        echo secret > all/home/private; chown 1000 all/home/private; chmod 600 all/home/private
+        holdfast export create home /home --clients 127.0.0.0/8
+        holdfast user create ann --uid 3000 --group finance --role client --export home",
+    );
+    fixture.mount("nas", &["--context", "ann", "--export", "home"]);
+    fixture.shell(&format!(
+        r#"{AS}
+        # The host knows neither the account nor its group.
+        as 1000:1000 'umask 022; echo two >> nas/team/file; cd nas/team; mkdir new; echo x > new/file; test -w file'
+        test "$(holdfast fs cat /home/team/file | xargs)" = "one two"
+        test $(stat -c %u:%g:%a all/home/team/new/file) = 3000:4000:660
+        # A local owner and root gain nothing.
+        fails as 1000:1000 'cat nas/private'; fails cat nas/private; fails test -r nas/private
+        fails chmod 666 nas/team/file; fails touch nas/new
+        chmod 400 nas/team/new/file; fails bash -c 'echo >> nas/team/new/file'; rm -rf nas/team/new"#
+    ));
+}
+
+#[test]
 fn changes_below_a_directory_that_became_unsearchable_are_not_discarded() {
     let Some(mut fixture) = Fixture::new(1, &["setup"]) else { return };
     fixture.shell(

@@ -1,7 +1,7 @@
 //! Mounts a [`Vfs`], or the backups of a repository, through FUSE.
 //!
-//! The kernel checks permissions (`default_permissions`, POSIX ACLs) and caches names, attributes and pages. This crate
-//! translates its requests. One that has to wait runs as a task, so that it does not delay others.
+//! The kernel caches names, attributes and pages. It checks permissions (`default_permissions`, POSIX ACLs), unless the client is
+//! pinned to an account. This crate translates its requests. One that has to wait runs as a task, so that it does not delay others.
 
 mod convert;
 mod filesystem;
@@ -132,7 +132,9 @@ impl Mount {
 
     fn start(filesystem: Filesystem, path: &Path, options: &MountOptions, tasks: &Tasks) -> Result<Self, MountError> {
         let mounted = mount_point(path).and_then(move |path| {
-            let session = fuser::Session::new(filesystem.clone(), &path, &config(options))?;
+            let mut config = config(options);
+            config.mount_options.retain(|option| !filesystem.is_pinned() || *option != MountOption::DefaultPermissions);
+            let session = fuser::Session::new(filesystem.clone(), &path, &config)?;
             filesystem.set_notifier(session.notifier());
             raise_read_ahead(&path);
             Self::serve(session, path, tasks).map(|mount| Self { filesystem: Some(filesystem), ..mount })

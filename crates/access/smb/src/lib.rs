@@ -35,6 +35,8 @@ pub use server::run_server;
 pub use settings::{check_ids, check_user_name, password_hash};
 pub use status::{ShareStatus, alerts};
 pub use supervisor::Servers;
+#[cfg(feature = "fuzzing")]
+pub use windows_acl::fuzzing;
 
 /// How often the local state is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -18,7 +18,6 @@ use crate::{FileHandle, Node, Result, Vfs, View};
 
 pub const SET_GID: u32 = 0o2000;
 pub const SET_ID: u32 = 0o6000;
-const STICKY: u32 = 0o1000;
 
 const DETAILS_CACHE_BYTES: u64 = 16 << 20;
 
@@ -233,9 +232,6 @@ impl Vfs {
         changes: AttributeChanges,
     ) -> Result<Stat> {
         let lin = node.writable()?;
-        if changes.mode.is_some() || changes.uid.is_some() || changes.gid.is_some() {
-            self.check_not_protected(node).await?;
-        }
         // A later write-back would otherwise undo a truncation or overwrite the new mtime.
         self.write_back_node(node).await;
         if let Some(mode) = changes.mode
@@ -255,20 +251,6 @@ impl Vfs {
             Some(attributes) => self.stat_of(node, attributes).await,
             None => self.stat(node).await,
         }
-    }
-
-    /// Makes changes to the owner, mode and ACLs of a directory with the sticky bit fail with `EPERM`, for a program that
-    /// would make them as root for anyone who may write to the directory.
-    pub fn protect_sticky_directories(&self) {
-        self.are_sticky_directories_protected.store(true, Ordering::SeqCst);
-    }
-
-    pub(crate) async fn check_not_protected(&self, node: Node) -> Result<()> {
-        if !self.are_sticky_directories_protected.load(Ordering::SeqCst) {
-            return Ok(());
-        }
-        let Attributes { kind, mode, .. } = self.current_attributes(node).await?;
-        if kind == FileKind::Directory && mode & STICKY != 0 { Err(Errno::PERM.into()) } else { Ok(()) }
     }
 
     async fn log_attributes(

@@ -1,5 +1,6 @@
 //! Working inside an export, where the cluster checks every request against the current [`Requester`].
 
+use client::Attachment;
 use rustix::io::Errno;
 use types::{Acl, Attributes, Credentials, Lin, Permissions};
 use wire::Requester;
@@ -15,6 +16,37 @@ impl Vfs {
     /// Returns the name of the export that the client is attached to.
     pub fn export(&self) -> Option<&str> {
         self.client.attachment().map(|attached| attached.name.as_str())
+    }
+
+    /// Returns whether the cluster takes all requests for those of one account. The host knows nothing of that account, so the
+    /// front end must leave permission checks to [`Self::check_open`], [`Self::check_access`] and the cluster.
+    pub fn is_pinned(&self) -> bool {
+        self.client.attachment().is_some_and(Attachment::is_pinned)
+    }
+
+    /// Answers `access(2)` for the current task.
+    ///
+    /// # Errors
+    /// `EACCES`.
+    pub async fn check_access(&self, node: Node, wanted: Permissions) -> Result<()> {
+        let Some(who) = self.credentials() else { return Ok(()) };
+        Box::pin(self.check_pinned(node, &who, wanted)).await
+    }
+
+    async fn check_pinned(&self, node: Node, who: &Credentials, wanted: Permissions) -> Result<()> {
+        if self.allows(node, who, wanted).await? {
+            return Ok(());
+        }
+        // The account may have just joined a group, or the file's permissions may have changed.
+        let export = Box::pin(self.client.current_attachment()).await?;
+        let who = export.map_or_else(|| who.clone(), |export| export.effective(who.clone()));
+        self.current_attributes(node).await?;
+        if self.allows(node, &who, wanted).await? { Ok(()) } else { Err(Errno::ACCESS.into()) }
+    }
+
+    async fn allows(&self, node: Node, who: &Credentials, wanted: Permissions) -> Result<bool> {
+        let file = self.stat(node).await?.attributes;
+        Ok(who.may(&file, self.access_acl(node).await?.as_ref(), wanted))
     }
 
     /// Predicts whether the cluster will allow reads or writes of a file, so that `open(2)` can fail instead. The front end's
@@ -38,6 +70,9 @@ impl Vfs {
             return Err(Errno::ROFS.into());
         }
         let effective = export.effective(credentials.clone());
+        if self.is_pinned() {
+            return Box::pin(self.check_pinned(node, &effective, wanted)).await;
+        }
         if effective == credentials {
             return Ok(());
         }

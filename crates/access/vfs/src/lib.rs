@@ -12,6 +12,7 @@
 //!   [`Vfs::stop_after_loss`].
 //! - **Permissions are not checked here.** The front end (for FUSE, the kernel) checks mode bits and ACLs. In an export
 //!   the cluster checks them too, for the [`Requester`] of the calling task; write-back and read-ahead keep that requester.
+//!   The exception is a client that is pinned to an account; see [`Vfs::is_pinned`].
 //!
 //! `docs/semantics.md` states these guarantees for users.
 
@@ -30,6 +31,7 @@ mod namespace;
 mod node;
 mod session;
 mod unmount;
+mod windows_acl;
 mod xattr;
 
 use std::collections::HashMap;
@@ -52,6 +54,7 @@ pub use file::{Fallocate, FileHandle, OpenMode, WriteMode};
 pub use namespace::{Creator, NewFile, Renamed};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};
 pub use unmount::Backlog;
+pub use windows_acl::{AclUpdate, FileAcls, WINDOWS_ACL, WindowsAcls};
 pub use wire::Requester;
 
 use crate::access::AccessTracker;
@@ -93,7 +96,7 @@ pub struct Vfs {
     fail_stop: OnceLock<FailStop>,
     rename_snapshots: OnceLock<fn(&mut [Snapshot])>,
     is_snapshot_name_reserved: AtomicBool,
-    are_sticky_directories_protected: AtomicBool,
+    windows_acls: Mutex<Option<Arc<dyn WindowsAcls>>>,
 }
 
 impl Vfs {
@@ -131,7 +134,7 @@ impl Vfs {
             fail_stop: OnceLock::new(),
             rename_snapshots: OnceLock::new(),
             is_snapshot_name_reserved: AtomicBool::new(false),
-            are_sticky_directories_protected: AtomicBool::new(false),
+            windows_acls: Mutex::default(),
             client,
             clock,
             tasks,

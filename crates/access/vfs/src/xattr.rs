@@ -9,9 +9,6 @@ use types::{Acl, AttributeChanges, Attributes, Change, Credentials, Lin, XattrMo
 use crate::attributes::{Details, SET_GID};
 use crate::{Node, Result, Vfs};
 
-/// The attributes that hold POSIX ACLs, and Samba's Windows ACL.
-const ACLS: [&[u8]; 3] = [Acl::ACCESS, Acl::DEFAULT, b"security.NTACL"];
-
 impl Vfs {
     /// Returns the names and values of all extended attributes.
     ///
@@ -23,7 +20,7 @@ impl Vfs {
     }
 
     /// Returns `None` if there are none. `is_public` says that the caller needs only those that everybody may read.
-    async fn xattrs_of(&self, node: Node, is_public: bool) -> Result<Option<Arc<Details>>> {
+    pub(crate) async fn xattrs_of(&self, node: Node, is_public: bool) -> Result<Option<Arc<Details>>> {
         let attributes = self.attributes(node).await?;
         if attributes.xattrs == 0 {
             return Ok(None);
@@ -75,9 +72,6 @@ impl Vfs {
         by: &Credentials,
     ) -> Result<()> {
         let lin = node.writable()?;
-        if ACLS.contains(&&*name) {
-            self.check_not_protected(node).await?;
-        }
         // A write drops `security.capability`, so earlier writes must commit first.
         self.write_back_node(node).await;
         if name == Acl::ACCESS {
@@ -92,9 +86,6 @@ impl Vfs {
     /// `ENODATA` if it does not exist, unless it is an ACL.
     pub async fn remove_xattr(&self, node: Node, name: Bytes) -> Result<()> {
         let lin = node.writable()?;
-        if ACLS.contains(&&*name) {
-            self.check_not_protected(node).await?;
-        }
         if name == Acl::ACCESS || name == Acl::DEFAULT {
             return self.store_xattr(lin, &name, None).await;
         }
@@ -106,6 +97,7 @@ impl Vfs {
         let current = self.current_attributes(node).await?;
         let mut mode = current.mode & !0o777 | acl.mode();
         // As in `chmod(2)`.
+        let by = self.credentials().filter(|_| self.is_pinned()).unwrap_or_else(|| by.clone());
         if !by.is_root() && !by.is_in_group(current.gid) {
             mode &= !SET_GID;
         }

@@ -29,6 +29,11 @@ impl Attachment {
         if self.root_squash { credentials.squashed() } else { credentials }
     }
 
+    /// Returns whether the cluster ignores the asserted credentials.
+    pub const fn is_pinned(&self) -> bool {
+        self.run_as.is_some()
+    }
+
     /// Returns whether the cluster authorizes requests in the same way under both descriptions.
     pub fn has_same_terms(&self, other: &Self) -> bool {
         self.root == other.root

@@ -43,7 +43,7 @@ impl Filesystem {
     }
 
     /// Like [`Self::caller`], for a request that concerns only the attributes of an inode. A file server itself is unrestricted here: it
-    /// keeps Windows ACLs where only root can, and lets others than the owner set times and permissions. It reaches no inode but
+    /// sets Windows ACLs as root once it has checked them, and lets others than the owner set times. It reaches no inode but
     /// those that a confined request has found.
     pub(super) fn caller_or_server(&self, request: &fuser::Request) -> Call {
         if self.is_server_itself(request) { self.call(request, None) } else { self.caller(request) }
@@ -149,7 +149,7 @@ async fn give_up(signal: &Shutdown, is_connected: impl Fn() -> bool) {
 #[derive(Clone, Copy)]
 pub(super) struct Process {
     pub uid: u32,
-    gid: u32,
+    pub gid: u32,
     /// 0 if it is outside the mount's PID namespace.
     pub thread: u32,
 }

@@ -26,8 +26,10 @@ const BACKGROUND_REQUESTS_MAX: u16 = 64;
 
 impl Filesystem {
     pub(super) fn negotiate(&self, config: &mut KernelConfig) {
+        // With this capability the kernel would check permissions in spite of the mount options.
+        let unwanted = if self.is_pinned() { InitFlags::FUSE_POSIX_ACL } else { InitFlags::empty() };
         // Each call fails only for a value that the kernel or the library does not support.
-        let _ = config.add_capabilities(CAPABILITIES & config.capabilities());
+        let _ = config.add_capabilities(CAPABILITIES.difference(unwanted) & config.capabilities());
         let _ = config.set_max_write(WRITE_BYTES_MAX);
         let _ = config.set_max_background(BACKGROUND_REQUESTS_MAX);
         let is_coherent = config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);

@@ -9,6 +9,7 @@ mod mappings;
 mod open;
 mod reply;
 mod requests;
+mod server;
 
 pub use reply::{xattr, xattr_names};
 
@@ -156,6 +157,11 @@ impl Filesystem {
         }))
     }
 
+    /// See [`Vfs::is_pinned`].
+    pub fn is_pinned(&self) -> bool {
+        self.0.vfs.is_pinned()
+    }
+
     pub fn set_notifier(&self, notifier: Notifier) {
         self.0.notifier.get_or_init(|| notifier);
     }
@@ -209,6 +215,10 @@ impl State {
                         self.drop_former_entry(&stat, parent).await;
                         self.found(parent, &name, stat).map(Ok)
                     }
+                    // The kernel would not notice that another spelling is created.
+                    Err(error) if error.0 == Errno::NOENT && !self.other_spellings(&name).is_empty() => {
+                        Ok(Err(Duration::ZERO))
+                    }
                     Err(error) if error.0 == Errno::NOENT => Ok(Err(self.vfs.name_ttl(parent, &name, None))),
                     Err(error) => Err(error),
                 };
@@ -234,6 +244,7 @@ impl State {
 
     async fn create(&self, parent: INodeNo, name: Name, new: NewFile) -> Result<Found> {
         let parent = self.node(parent)?;
+        let new = self.with_umask(new);
         self.found(parent, &name, self.vfs.create(parent, name.clone(), new).await.map_err(in_removed_directory)?)
     }
 
@@ -243,11 +254,14 @@ impl State {
     }
 
     async fn rename(&self, from: Location, to: Location, mode: RenameMode) -> Result<()> {
-        let renamed = self.vfs.rename((from.parent, from.name.clone()), (to.parent, to.name.clone()), mode).await?;
+        let source = (from.parent, self.stored_name(from.parent, &from.name).await?);
+        let target = (to.parent, self.stored_name(to.parent, &to.name).await?);
+        let is_respelled = target.1 != to.name;
+        let renamed = self.vfs.rename(source, target, mode).await?;
         let is_move = from.parent != to.parent;
         let exchanged = (mode == RenameMode::Exchange).then_some((renamed.target, from));
         for (lin, location) in std::iter::once((renamed.source, to)).chain(exchanged) {
-            if is_move && !self.vfs.keep_moved_name(location.parent) {
+            if is_respelled || (is_move && !self.vfs.keep_moved_name(location.parent)) {
                 self.expire_name(self.numbers.number(location.parent)?, location.name.clone());
             }
             if let Some(lin) = lin {
@@ -318,8 +332,8 @@ impl State {
         }
     }
 
-    async fn get_xattr(&self, ino: INodeNo, name: &[u8]) -> Result<Bytes> {
-        match self.vfs.find_xattr(self.node(ino)?, name).await {
+    async fn get_xattr(&self, ino: INodeNo, name: Bytes) -> Result<Bytes> {
+        match self.find_xattr(self.node(ino)?, name).await {
             Err(error) if error.0 == Errno::STALE && self.inodes.deleted(ino).is_some() => Err(Errno::NODATA.into()),
             value => Ok(value?.ok_or(Errno::NODATA)?),
         }
@@ -343,11 +357,16 @@ impl State {
         &self,
         ino: INodeNo,
         handle: Option<fuser::FileHandle>,
-        changes: AttributeChanges,
+        mut changes: AttributeChanges,
         caller: Process,
         clears_set_id: bool,
     ) -> Result<FileAttr> {
         let node = self.node(ino)?;
+        if self.keep_group(node, &mut changes, caller).await? {
+            let stat = self.stat(ino).await?;
+            self.inodes.report(ino, &stat);
+            return self.attr(&stat);
+        }
         // The kernel announces `fallocate` and `copy_file_range` on a privileged file with an empty request, for which it has
         // checked no permission: `chown(file, -1, -1)` looks the same.
         let is_empty = changes == AttributeChanges::default();

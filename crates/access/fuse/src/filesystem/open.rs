@@ -79,7 +79,7 @@ impl State {
     /// Looks up a name. For a second attempt to open it, keeps the file from being deleted until the open arrives.
     pub(super) async fn lookup_for(self: &Arc<Self>, thread: u32, parent: Node, name: &Name) -> Result<Stat> {
         for _ in 0..RACES_MAX {
-            let stat = self.vfs.lookup(parent, name).await?;
+            let stat = self.vfs.lookup(parent, &self.stored_name(parent, name).await?).await?;
             if stat.attributes.kind != FileKind::File || !self.retries.contains(thread) {
                 return Ok(stat);
             }
@@ -130,6 +130,7 @@ impl State {
         flags: OFlags,
     ) -> Result<(Found, Opened)> {
         let parent = self.node(parent)?;
+        let new = self.with_umask(new);
         for _ in 0..RACES_MAX {
             let opened = match self.vfs.create_and_open(parent, name.clone(), new.clone()).await {
                 Ok((stat, handle)) => self.opened(stat, handle, flags),
@@ -168,7 +169,7 @@ impl State {
         let is_plain = attributes.kind == FileKind::File
             && types::without_set_id(attributes.mode) == attributes.mode
             && (who.uid == attributes.uid || self.vfs.stat(parent).await?.attributes.mode & STICKY == 0)
-            && who.may(attributes, self.vfs.access_acl(file.node).await?.as_ref(), wanted);
+            && (self.vfs.is_pinned() || who.may(attributes, self.vfs.access_acl(file.node).await?.as_ref(), wanted));
         if !is_plain {
             return Ok(None);
         }

@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, FileHandle, FopenFlags, INodeNo, KernelConfig, LockOwner, OpenFlags, Owner,
-    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, FopenFlags, INodeNo, KernelConfig, LockOwner, OpenFlags,
+    Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
     ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use types::{AttributeChanges, FileKind, Lock, LockKind, LockRange, Removal};
+use types::{AttributeChanges, FileKind, Lock, LockKind, LockRange, Permissions, Removal};
 use vfs::{CACHE_TTL, DirectoryReader, NewFile, Result};
 
 use super::call::Process;
@@ -33,7 +33,11 @@ impl Filesystem {
 
     fn remove_entry(&self, request: &Request, parent: INodeNo, name: &OsStr, expect: Removal, reply: ReplyEmpty) {
         let name = convert::name(name);
-        serve!(self.caller(request).changing(), reply, |fs| fs.vfs.remove(fs.node(parent)?, name?, expect).await);
+        serve!(self.caller(request).changing(), reply, |fs| {
+            let parent = fs.node(parent)?;
+            let name = fs.stored_name(parent, &name?).await?;
+            fs.vfs.remove(parent, name, expect).await
+        });
     }
 }
 
@@ -97,6 +101,12 @@ impl fuser::Filesystem for Filesystem {
         serve!(call.changing(), reply, |fs| fs.set_attributes(ino, fh, changes, caller, clears_set_id).await, |attr| {
             reply.attr(&CACHE_TTL, &attr);
         });
+    }
+
+    /// The kernel sends this only if it does not check permissions itself.
+    fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        let wanted = Permissions::of_bits(mask.bits().cast_unsigned());
+        serve!(self.caller(request), reply, |fs| fs.vfs.check_access(fs.node(ino)?, wanted).await);
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
@@ -339,13 +349,13 @@ impl fuser::Filesystem for Filesystem {
         let mode = convert::xattr_mode(flags);
         let caller = Process::of(request).credentials();
         let call = self.caller_or_server(request).changing();
-        serve!(call, reply, |fs| fs.vfs.set_xattr(fs.node(ino)?, name?, value, mode, &caller).await);
+        serve!(call, reply, |fs| fs.set_xattr(ino, name?, value, mode, &caller).await);
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let name = convert::xattr_name(name);
         let call = self.caller_or_server(request);
-        serve!(call, reply, |fs| fs.get_xattr(ino, &name?).await, |value| xattr(reply, &value, size));
+        serve!(call, reply, |fs| fs.get_xattr(ino, name?).await, |value| xattr(reply, &value, size));
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
@@ -358,7 +368,11 @@ impl fuser::Filesystem for Filesystem {
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = convert::xattr_name(name);
         let call = self.caller_or_server(request).changing();
-        serve!(call, reply, |fs| fs.vfs.remove_xattr(fs.node(ino)?, name?).await);
+        serve!(call, reply, |fs| {
+            let node = fs.node(ino)?;
+            let name = fs.stored_xattr_name(node, name?).await?;
+            fs.vfs.remove_xattr(node, name).await
+        });
     }
 
     fn getlk(

@@ -1,1 +1,63 @@
-//! Translates between Windows and POSIX ACLs.
+//! Windows ACLs, as a view of the POSIX ACLs that the cluster enforces (docs/protocols/access.md#smb).
+//!
+//! Samba keeps a file's Windows ACL in `security.NTACL`, and with `ignore system acls` relies on nothing else. The server's mounts
+//! answer for that attribute. Reading it gives the stored value while that agrees with the POSIX ACLs, and otherwise one derived
+//! from them. Writing it sets the POSIX ACLs too, or fails if they cannot express it.
+
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod ndr;
+mod rights;
+mod show;
+mod sid;
+#[cfg(test)]
+mod tests;
+mod translate;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use types::Trustee;
+use vfs::{AclUpdate, FileAcls, Vfs, WindowsAcls};
+
+use self::ndr::Descriptor;
+use self::rights::Scope;
+use self::show::View;
+use self::sid::{Identity, Sids};
+use self::translate::{Refusal, Translator, trustees_of};
+
+/// Makes the mounts of `vfs` translate Windows ACLs. A later call replaces the domain.
+pub fn install(vfs: &Vfs, domain_sid: Option<&str>) {
+    vfs.translate_windows_acls(Arc::new(Sids::new(domain_sid)));
+}
+
+impl WindowsAcls for Sids {
+    fn show(&self, file: &FileAcls) -> Option<Vec<u8>> {
+        let [owner, group] = [Identity::User(file.uid), Identity::Group(file.gid)].map(|identity| self.sid(identity));
+        View { sids: self, file }.descriptor().encode(&owner, &group)
+    }
+
+    fn ambiguous_ids(&self, file: &FileAcls, value: &[u8]) -> Vec<u32> {
+        let known: BTreeSet<_> = trustees_of(file).collect();
+        let is_known = |id| known.contains(&Trustee::User(id)) || known.contains(&Trustee::Group(id));
+        let aces = Descriptor::decode(value).and_then(|new| new.dacl).map(|dacl| dacl.aces).unwrap_or_default();
+        let ids = aces.iter().filter_map(|ace| match self.identity(&ace.sid) {
+            Some(Identity::Domain(id)) if !is_known(id) => Some(id),
+            _ => None,
+        });
+        ids.collect()
+    }
+
+    fn translate(&self, file: &FileAcls, value: &[u8], users: &[u32]) -> Result<Option<AclUpdate>, String> {
+        let new = Descriptor::decode(value).ok_or_else(|| Refusal::Unsupported.to_string())?;
+        let view = View { sids: self, file };
+        if view.is_implied(&new) {
+            return Ok(None);
+        }
+        let rights = Translator::new(self, file, users).translate(&new).map_err(|refusal| refusal.to_string())?;
+        Ok(Some(AclUpdate {
+            access: Scope::Access.acl(file, &rights.access),
+            default: rights.default.map(|default| Scope::Default.acl(file, &default)),
+        }))
+    }
+}

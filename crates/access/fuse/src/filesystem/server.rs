@@ -1,0 +1,130 @@
+//! What only the mounts of a file server do: Windows ACLs, the group and mode of new files, and other spellings of names.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use fuser::INodeNo;
+use icu_normalizer::{ComposingNormalizerBorrowed, DecomposingNormalizerBorrowed};
+use rustix::io::Errno;
+use types::{AttributeChanges, Credentials, Name, XattrMode};
+use vfs::{NewFile, Node, Result, WINDOWS_ACL};
+
+use super::State;
+use super::call::Process;
+use super::inodes::Stale;
+
+/// Samba creates everything writable for all, and relies on the Windows ACL. A default ACL overrides this umask.
+const UMASK: u32 = 0o002;
+/// Macs send these characters, which Windows forbids, as U+F020 and its successors.
+const RESERVED: &str = "\"*:<>?\\|";
+/// How the extended attribute of a named stream ends.
+const STREAM_SUFFIX: &str = ":$DATA";
+
+impl State {
+    pub(super) fn with_umask(&self, new: NewFile) -> NewFile {
+        let is_masked = self.is_for_server && new.target.is_empty();
+        if is_masked { NewFile { umask: new.umask | UMASK, ..new } } else { new }
+    }
+
+    /// Samba gives each new file its creator's primary group, which would undo a set-group-ID directory and evade the group's
+    /// quota. Drops that part of a `chown`, and returns whether nothing else is left.
+    pub(super) async fn keep_group(&self, node: Node, changes: &mut AttributeChanges, caller: Process) -> Result<bool> {
+        if !self.is_for_server || changes.gid != Some(caller.gid) {
+            return Ok(false);
+        }
+        let owner = self.vfs.stat(node).await?.attributes.uid;
+        changes.gid = None;
+        changes.uid = changes.uid.filter(|uid| *uid != owner);
+        Ok(*changes == AttributeChanges::default())
+    }
+
+    pub(super) async fn find_xattr(&self, node: Node, name: Bytes) -> Result<Option<Bytes>> {
+        if self.is_for_server && name == WINDOWS_ACL {
+            return Box::pin(self.vfs.windows_acl(node)).await.map(Some);
+        }
+        let name = self.stored_xattr_name(node, name).await?;
+        self.vfs.find_xattr(node, &name).await
+    }
+
+    pub(super) async fn set_xattr(
+        &self,
+        ino: INodeNo,
+        name: Bytes,
+        value: Bytes,
+        mode: XattrMode,
+        by: &Credentials,
+    ) -> Result<()> {
+        let node = self.node(ino)?;
+        if self.is_for_server && name == WINDOWS_ACL {
+            let result = Box::pin(self.vfs.set_windows_acl(node, value)).await;
+            // The kernel caches the mode and the POSIX ACLs.
+            self.invalidate(ino, Stale::Attributes).await;
+            return result;
+        }
+        let name = self.stored_xattr_name(node, name).await?;
+        Box::pin(self.vfs.set_xattr(node, name, value, mode, by)).await
+    }
+
+    /// Returns the attribute that holds a named stream, which may have been stored as a Mac spells it.
+    pub(super) async fn stored_xattr_name(&self, node: Node, name: Bytes) -> Result<Bytes> {
+        let stream = str::from_utf8(&name).ok().and_then(|text| text.strip_suffix(STREAM_SUFFIX));
+        let other =
+            stream.filter(|_| self.is_for_server).map(|stream| Bytes::from(private_use(stream) + STREAM_SUFFIX));
+        let Some(other) = other.filter(|other| *other != name) else { return Ok(name) };
+        Ok(if Box::pin(self.vfs.find_xattr(node, &other)).await?.is_some() { other } else { name })
+    }
+
+    /// Returns the other spellings under which an entry is looked for.
+    pub(super) fn other_spellings(&self, name: &Name) -> Vec<Name> {
+        let text = str::from_utf8(name.as_bytes()).ok().filter(|_| self.is_for_server);
+        let spellings = text.map(other_spellings).unwrap_or_default();
+        spellings.into_iter().filter_map(|spelling| Name::new(Bytes::from(spelling)).ok()).collect()
+    }
+
+    /// Returns the spelling of a name that exists in a directory. That is the name itself if it does, or if none does.
+    pub(super) async fn stored_name(&self, parent: Node, name: &Name) -> Result<Name> {
+        let others = self.other_spellings(name);
+        if others.is_empty() {
+            return Ok(name.clone());
+        }
+        for spelling in [name.clone()].into_iter().chain(others) {
+            match Box::pin(self.vfs.lookup(parent, &spelling)).await {
+                Err(error) if error.0 == Errno::NOENT => {}
+                result => return result.map(|_| spelling),
+            }
+        }
+        Ok(name.clone())
+    }
+}
+
+/// Clients send composed characters (NFC), and Macs have stored decomposed ones (NFD) through other protocols.
+fn other_spellings(name: &str) -> BTreeSet<String> {
+    let composed = ComposingNormalizerBorrowed::new_nfc().normalize(name);
+    let decomposed = DecomposingNormalizerBorrowed::new_nfd().normalize(name);
+    let forms = [name, &*composed, &*decomposed].into_iter();
+    forms.flat_map(|form| [form.to_owned(), private_use(form)]).filter(|spelling| spelling != name).collect()
+}
+
+/// Returns a name as Macs send it. Release 0.2.0 stored it like that.
+fn private_use(name: &str) -> String {
+    let replace = |letter: char| {
+        let offset = if letter < ' ' { Some(letter as usize) } else { RESERVED.find(letter).map(|index| 0x20 + index) };
+        offset.and_then(|offset| char::from_u32(0xf000 + offset as u32)).unwrap_or(letter)
+    };
+    name.chars().map(replace).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_have_normalized_and_private_use_spellings() {
+        let of = |name| Vec::from_iter(other_spellings(name));
+        assert!(of("report.txt").is_empty());
+        assert_eq!(of("caf\u{e9}"), ["cafe\u{301}"]);
+        assert_eq!(of("cafe\u{301}"), ["caf\u{e9}"]);
+        assert_eq!(of("11:05|\r"), ["11\u{f022}05\u{f027}\u{f00d}"]);
+        assert_eq!(of("\u{e9}?"), ["e\u{301}?", "e\u{301}\u{f025}", "\u{e9}\u{f025}"]);
+    }
+}

@@ -1,0 +1,160 @@
+//! Samba's Windows ACL, which a file server's mounts keep in agreement with the POSIX ACLs.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use client::ClientError;
+use rustix::io::Errno;
+use types::{Acl, AttributeChanges, Attributes, Change, FileKind, Lin, XattrMode};
+use wire::v1;
+
+use crate::{Error, Node, Result, Vfs};
+
+/// The extended attribute in which Samba keeps a Windows ACL.
+pub const WINDOWS_ACL: &[u8] = b"security.NTACL";
+/// How many IDs the cluster resolves in one request.
+const RESOLVED_IDS_MAX: usize = 1000;
+
+/// Everything that decides who may access an inode.
+#[derive(Clone, Debug)]
+pub struct FileAcls {
+    /// Whether it is a directory.
+    pub is_directory: bool,
+    /// Its permission bits, with the set-ID and sticky bits.
+    pub mode: u32,
+    /// Its owner.
+    pub uid: u32,
+    /// Its group.
+    pub gid: u32,
+    /// Its access ACL, or the one that its mode expresses.
+    pub access: Acl,
+    /// The default ACL of a directory.
+    pub default: Option<Acl>,
+    /// The stored value of [`WINDOWS_ACL`], which may be out of date.
+    pub windows: Option<Bytes>,
+}
+
+/// The POSIX ACLs that enforce a Windows ACL.
+#[derive(Clone, Debug)]
+pub struct AclUpdate {
+    /// The access ACL, which also gives the permission bits.
+    pub access: Acl,
+    /// The default ACL. `None` removes it.
+    pub default: Option<Acl>,
+}
+
+/// Translates between values of [`WINDOWS_ACL`] and POSIX ACLs.
+pub trait WindowsAcls: Send + Sync {
+    /// Returns the value to show for an inode, or `None` if it would be too large.
+    fn show(&self, file: &FileAcls) -> Option<Vec<u8>>;
+
+    /// Returns the IDs in a new value that could be those of users or of groups.
+    fn ambiguous_ids(&self, file: &FileAcls, value: &[u8]) -> Vec<u32>;
+
+    /// Returns the ACLs for a new value, or `None` if it changes nothing. `users` are the ambiguous IDs that belong to users.
+    ///
+    /// # Errors
+    /// The reason why the value cannot be enforced.
+    fn translate(&self, file: &FileAcls, value: &[u8], users: &[u32]) -> Result<Option<AclUpdate>, String>;
+}
+
+impl FileAcls {
+    fn new(attributes: &Attributes, xattrs: &[(Bytes, Bytes)]) -> Self {
+        let value = |wanted: &[u8]| xattrs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
+        let acl = |name: &[u8]| value(name).and_then(|value| Acl::decode(&value));
+        let is_directory = attributes.kind == FileKind::Directory;
+        Self {
+            is_directory,
+            mode: attributes.mode & 0o7777,
+            uid: attributes.uid,
+            gid: attributes.gid,
+            access: acl(Acl::ACCESS).unwrap_or_else(|| Acl::of_mode(attributes.mode)),
+            default: acl(Acl::DEFAULT).filter(|_| is_directory),
+            windows: value(WINDOWS_ACL),
+        }
+    }
+}
+
+impl Vfs {
+    /// Sets the translator that [`Self::windows_acl`] and [`Self::set_windows_acl`] use.
+    pub fn translate_windows_acls(&self, translator: Arc<dyn WindowsAcls>) {
+        *self.windows_acls.lock() = Some(translator);
+    }
+
+    fn translator(&self) -> Result<Arc<dyn WindowsAcls>> {
+        Ok(self.windows_acls.lock().clone().ok_or(Errno::OPNOTSUPP)?)
+    }
+
+    async fn acls(&self, node: Node, attributes: &Attributes) -> Result<FileAcls> {
+        let details = self.xattrs_of(node, true).await?;
+        Ok(FileAcls::new(attributes, details.as_ref().map(|details| details.xattrs.as_slice()).unwrap_or_default()))
+    }
+
+    /// Returns the Windows ACL that describes an inode's permissions.
+    ///
+    /// # Errors
+    /// `ESTALE` if the inode has been deleted; `E2BIG` for an ACL with thousands of entries; `EOPNOTSUPP` without a translator.
+    pub async fn windows_acl(&self, node: Node) -> Result<Bytes> {
+        let attributes = self.stat(node).await?.attributes;
+        let file = self.acls(node, &attributes).await?;
+        Ok(self.translator()?.show(&file).ok_or(Errno::TOOBIG)?.into())
+    }
+
+    /// Stores a Windows ACL, with the POSIX ACLs and the mode that enforce it.
+    ///
+    /// # Errors
+    /// `EINVAL` if it cannot be enforced, which changes nothing. The reason is logged.
+    pub async fn set_windows_acl(self: &Arc<Self>, node: Node, value: Bytes) -> Result<()> {
+        let lin = node.writable()?;
+        let translator = self.translator()?;
+        // A change of the mode may be buffered.
+        self.write_back_node(node).await;
+        let attributes = self.current_attributes(node).await?;
+        let file = self.acls(node, &attributes).await?;
+        let users = self.users_among(&translator.ambiguous_ids(&file, &value)).await?;
+        let update = translator.translate(&file, &value, &users).map_err(|reason| {
+            tracing::warn!(lin = lin.0, "refused a Windows ACL, because {reason}");
+            Errno::INVAL
+        })?;
+        let Some(update) = update else { return Ok(()) };
+        let result = self.commit_acls(lin, &file, &update, value).await;
+        self.invalidate_attributes(lin);
+        result
+    }
+
+    async fn users_among(&self, ids: &[u32]) -> Result<Vec<u32>> {
+        let mut users = Vec::new();
+        for ids in ids.chunks(RESOLVED_IDS_MAX) {
+            let request = v1::ResolveRequest { uids: ids.to_vec(), ..v1::ResolveRequest::default() };
+            users.extend(Box::pin(self.client.resolve_accounts(request)).await?.users.iter().map(|user| user.id));
+        }
+        Ok(users)
+    }
+
+    /// The mode comes last and only after the rest, because its group bits would widen the old ACL. Until then the stored Windows
+    /// ACL does not agree with the inode, and is not shown.
+    async fn commit_acls(&self, lin: Lin, file: &FileAcls, update: &AclUpdate, value: Bytes) -> Result<()> {
+        const ACTION: &str = "set the ACL";
+        let set = |name: &'static [u8], value: Bytes| Change::SetXattr {
+            lin,
+            name: Bytes::from_static(name),
+            value,
+            mode: XattrMode::Any,
+        };
+        let default = match &update.default {
+            Some(acl) => Some(set(Acl::DEFAULT, acl.encode())),
+            None => file.default.as_ref().map(|_| Change::RemoveXattr { lin, name: Bytes::from_static(Acl::DEFAULT) }),
+        };
+        let access = set(Acl::ACCESS, update.access.encode());
+        let changes = &[access, set(WINDOWS_ACL, value)].into_iter().chain(default).collect::<Vec<_>>();
+        for result in self.after_log(|session| async move { session.execute(changes.clone()).await }).await? {
+            result.map_err(|failure| Error::from(ClientError::Rejected { action: ACTION, failure }))?;
+        }
+        let mode = file.mode & !0o777 | update.access.mode();
+        if mode != file.mode {
+            let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
+            self.commit(ACTION, Change::SetAttributes { lin, changes }).await?;
+        }
+        Ok(())
+    }
+}
