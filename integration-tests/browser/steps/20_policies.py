@@ -46,7 +46,7 @@ def create(b):
     fill(b, name="nightly", paths="/projects\n/typo", bandwidth_limit="fast", tier_after="90d")
     b.press("Create policy")
     assert b.status == 400
-    for problem in ['"/typo" does not exist', "expected a whole number of bytes", "tiering key"]:
+    for problem in ['"/typo" does not exist', "expected a size such as", "tiering key"]:
         assert problem in b.text(".editor form"), problem
     assert [value(b, name) for name in ["name", "paths", "bandwidth_limit"]] == ["nightly", "/projects\n/typo", "fast"]
     b.expect("Next runs", "#preview")

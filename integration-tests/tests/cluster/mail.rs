@@ -92,6 +92,7 @@ fn mail_reaches_only_trusted_servers_and_its_password_only_the_keystore() {
     cli.fails(&create("ops", &format!("smtps://127.0.0.1:{implicit}")), "not valid for name");
     cli.fails(&create("ops", &format!("smtps://{HOST}:{plain}")), "cannot deliver to smtps://");
     cli.fails(&create("ops", &format!("smtp://{HOST}:{plain}")), "STARTTLS");
+    cli.fails(&create("ops", &format!("smtp+plain://{HOST}:{plain}")), "login unencrypted");
     assert_eq!(inbox(), "", "no server has seen the password");
 
     for url in [format!("smtps://{HOST}:{implicit}"), format!("smtp://{HOST}:{starttls}"), local] {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use runtime::Clock;
 use testkit::cluster::{Cli, Cluster, free_ports, wait_for};
+use totp_rs::{Builder, Secret};
 
 use super::protections::{Reply, curl};
 
@@ -40,6 +42,12 @@ impl Console {
         self.sign_in(user, password, &[]).between("set-cookie: ", ';')
     }
 
+    /// Posts the form that `page` shows after a right password, from the address 127.0.0.20.
+    fn submit(&self, page: &Reply, fields: &str) -> Reply {
+        let form = format!("ticket={}&{fields}", page.between("name=\"ticket\" value=\"", '"'));
+        self.request(&page.between("<form method=\"post\" action=\"", '"'), &["--interface", "127.0.0.20", "-d", &form])
+    }
+
     fn status_of(&self, path: &str, cookie: &str) -> u16 {
         self.request(path, &["-b", cookie]).status
     }
@@ -59,11 +67,14 @@ fn password_admits_only_its_user_and_guesses_are_limited() {
 
     assert!(!console.offers_passwords(&[]));
     console.with_password("short").fails("user passwd vera", "12 to 256 characters");
+    console.with_password("my-name-is-Vera").fails("user passwd vera", "must not contain the user's name");
     console.with_password(FIRST).all_ok(&["user passwd vera", "user passwd ada"]);
     assert!(console.offers_passwords(&[]));
 
     check_refusals(&console);
     check_sessions(&console);
+    check_without_role(&console);
+    check_codes(&console);
     check_limits(&console);
 }
 
@@ -113,6 +124,62 @@ fn check_sessions(console: &Console) {
     }
     console.cli.all_ok(&["user create vera --role admin --output DIR/vera"]);
     assert_eq!(console.sign_in_from(9, "vera", SECOND), 401, "a successor does not inherit the password");
+}
+
+fn check_without_role(console: &Console) {
+    let sign_in = |password: &str| console.sign_in("ann", password, &["--interface", "127.0.0.21"]);
+    let has_no_role =
+        |page: &Reply| page.status == 200 && page.text.contains("no role") && !page.text.contains("set-cookie");
+    std::fs::write(console.cli.dir().join("password"), FIRST).unwrap();
+    console
+        .cli
+        .all_ok(&["user create ann --password-file DIR/password", "user create ann --role admin --output DIR/ann"]);
+    let (page, other) = (sign_in(FIRST), sign_in(FIRST));
+    assert!(has_no_role(&page), "an SMB password does not give the role of a namesake: {}", page.text);
+
+    let change = |page: &Reply, new: &str| console.submit(page, &format!("new={new}&confirmation={new}")).status;
+    assert_eq!([change(&page, "a"), change(&page, SECOND), change(&other, WRONG)], [400, 200, 401]);
+    assert_eq!(sign_in(FIRST).status, 401);
+    assert!(has_no_role(&sign_in(SECOND)));
+
+    // An admin's reset joins the two passwords, and the user's own change then replaces both.
+    console.with_password(FIRST).ok("user passwd ann");
+    let cookie = sign_in(FIRST).between("set-cookie: ", ';');
+    let csrf = console.request("/account", &["-b", &cookie]).between("name=\"csrf\" value=\"", '"');
+    let form = format!("csrf={csrf}&current={FIRST}&new={SECOND}&confirmation={SECOND}");
+    assert_eq!(console.request("/account", &["--interface", "127.0.0.21", "-b", &cookie, "-d", &form]).status, 200);
+    assert_eq!([sign_in(FIRST).status, sign_in(SECOND).status], [401, 303]);
+}
+
+fn check_codes(console: &Console) {
+    let sign_in = |password: &str| console.sign_in("ann", password, &["--interface", "127.0.0.20"]);
+    let answer = |page: &Reply, code: &str| console.submit(page, &format!("code={code}"));
+    console.cli.ok("user require-code on");
+    let (enrolment, rival) = (sign_in(SECOND), sign_in(SECOND));
+    assert!(enrolment.status == 200 && !enrolment.text.contains("set-cookie"), "{}", enrolment.text);
+    let code = |page: &Reply, seconds_ahead: u64| {
+        let key = Secret::try_from_base32(page.between("?secret=", '&')).unwrap();
+        let time = u64::try_from(Clock::real().wall().seconds).unwrap() + seconds_ahead;
+        Builder::new().with_secret(key).build().unwrap().generate(time).to_string()
+    };
+    let first = code(&enrolment, 0);
+    assert_eq!(answer(&enrolment, "wrong").status, 401);
+    assert_eq!(answer(&enrolment, &first).status, 303);
+    assert_eq!(answer(&rival, &code(&rival, 30)).status, 401, "an earlier form cannot replace the key");
+
+    console.with_password(FIRST).ok("user passwd ann");
+    let page = sign_in(FIRST);
+    assert!(!page.text.contains("?secret="), "a new password keeps the key");
+    assert_eq!(answer(&page, &first).status, 401, "a code works once");
+    let next = code(&enrolment, 30);
+    let cookie = answer(&page, &next).between("set-cookie: ", ';');
+    assert_eq!(console.status_of("/audit", &cookie), 200);
+    assert_eq!(answer(&sign_in(FIRST), &next).status, 401);
+
+    console.cli.ok("user update ann --reset-code");
+    assert_eq!(console.status_of("/audit", &cookie), 401);
+    assert!(sign_in(FIRST).text.contains("?secret="));
+    console.cli.ok("user require-code off");
 }
 
 fn check_limits(console: &Console) {

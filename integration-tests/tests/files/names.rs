@@ -24,6 +24,21 @@ fn commands_take_and_show_names() {
     run_as(&cli);
     apply(&cli);
     billing(&cli);
+    cluster_accounts(&cluster.cli(1));
+}
+
+/// The host knows none of these names.
+fn cluster_accounts(cli: &Cli) {
+    cli.all_ok(&["group create finance --gid 4243", "user create annika --uid 4242"]);
+    for command in ["fs ls -l /home", "fs ls -l /home/unknown"] {
+        cli.run(command).assert_stdout("annika   finance ");
+    }
+    cli.run("fs stat /home/unknown").assert_stdout("owner   annika:finance (4242:4243)\n");
+    assert_eq!(cli.json("quota set --user annika --bytes 20GB")["bytes_limit"], 20_000_000_000_u64);
+    assert_eq!(cli.json("quota set --group finance --bytes 1.5TiB")["group"], 4243);
+    cli.exits(2, "quota set --user annika --bytes 50").assert_stderr("needs a unit");
+    cli.run("quota list").assert_stdout("user annika").assert_stdout("group finance");
+    cli.run("billing invoice --owner annika").assert_stdout("annika");
 }
 
 fn listings(cli: &Cli) {
@@ -41,13 +56,13 @@ fn quotas(cli: &Cli) {
     eventually("the quota to be counted", || cli.json("quota show --group 5000")["state"] == "enforced");
     assert_eq!(cli.json("quota show --group design")["bytes_used"], 600);
     cli.run("quota list").assert_stdout("group design").assert_stdout("user ada");
-    cli.exits(2, "quota set --group desing --bytes 1").assert_stderr("no group \"desing\": check the name with");
+    cli.exits(2, "quota set --group desing --bytes 1B").assert_stderr("no group \"desing\": check the name with");
     cli.exits(2, "quota show --user design").assert_stderr("`getent passwd`, or give the numeric ID");
 
     cli.ok("snapshot create before");
-    cli.ok("quota set --group design --bytes 1000");
+    cli.ok("quota set --group design --bytes 1000B");
     cli.exits(12, "fs put -r DIR/tree /copy").assert_stderr("quota exceeded for group 5000");
-    cli.all_ok(&["fs rm /home/known", "quota set --group design --bytes 500"]);
+    cli.all_ok(&["fs rm /home/known", "quota set --group design --bytes 500B"]);
     cli.exits(12, "snapshot rollback before /home").assert_stderr("group 5000");
     cli.all_ok(&["quota delete --group design", "snapshot rollback before /home"]);
     cli.exits(3, "quota show --group design");

@@ -291,11 +291,11 @@ fn rollback_over_a_quota_changes_nothing() {
     );
     cli.all_ok(&[
         "fs mkdir /tree",
-        "quota set /tree --bytes 100000",
+        "quota set /tree --bytes 100000B",
         "fs sync DIR/old /tree",
         "snapshot create monday",
     ]);
-    cli.all_ok(&["fs rm -r /tree/a", "fs sync DIR/new /tree", "quota set /tree --bytes 99999"]);
+    cli.all_ok(&["fs rm -r /tree/a", "fs sync DIR/new /tree", "quota set /tree --bytes 99999B"]);
 
     cli.exits(12, "snapshot rollback monday /tree --dry-run");
     cli.ok("status");
@@ -305,7 +305,7 @@ fn rollback_over_a_quota_changes_nothing() {
     assert_tree(&cluster, "new", "refused");
     assert_eq!(cli.rows("snapshot list").len(), 1);
     // Both versions together do not fit.
-    cli.all_ok(&["quota set /tree --bytes 100000", "snapshot rollback monday /tree"]);
+    cli.all_ok(&["quota set /tree --bytes 100000B", "snapshot rollback monday /tree"]);
     assert_tree(&cluster, "old", "rolled-back");
 }
 
@@ -394,7 +394,7 @@ fn rollback_moves_renamed_directories_back() {
     );
     cli.all_ok(&[
         "fs sync DIR/tree /tree",
-        "quota set /tree/limited --bytes 8",
+        "quota set /tree/limited --bytes 8B",
         "export create e /tree/deleted/exported",
     ]);
     cli.ok("snapshot create monday");
@@ -415,10 +415,10 @@ fn rollback_moves_renamed_directories_back() {
     cli.all_ok(&["fs mkdir /tree/covered", "fs get -r /tree DIR/renamed"]);
 
     // The quota follows its directory, so the check must too.
-    cli.all_ok(&["fs rm /tree/new/limited/file", "quota set /tree/new/limited --bytes 7"]);
+    cli.all_ok(&["fs rm /tree/new/limited/file", "quota set /tree/new/limited --bytes 7B"]);
     eventually("the quota to be counted", || cli.json("quota list")["state"] == "enforced");
     cli.exits(12, "snapshot rollback monday /tree").assert_stderr("/tree/new/limited to 8 bytes");
-    cli.all_ok(&["quota set /tree/new/limited --bytes 8", "fs sync DIR/renamed /tree"]);
+    cli.all_ok(&["quota set /tree/new/limited --bytes 8B", "fs sync DIR/renamed /tree"]);
     let planned = cli.ok("snapshot rollback monday /tree --dry-run");
     assert_eq!(planned.lines().filter(|line| line.starts_with("R ")).count(), directories.len(), "{planned}");
     let done = cli.json("snapshot rollback monday /tree");
@@ -492,9 +492,9 @@ fn overwrite_keeps_the_files_if_a_quota_is_too_small_or_the_backup_is_damaged() 
         "mkdir old new; fill() { head -c $2 /dev/urandom > $1; }
         fill old/a 90000; fill old/b 10000; fill new/a 10000; fill new/b 80000",
     );
-    cli.all_ok(&["fs mkdir /tree", "quota set /tree --bytes 100000", "fs sync DIR/old /tree"]);
+    cli.all_ok(&["fs mkdir /tree", "quota set /tree --bytes 100000B", "fs sync DIR/old /tree"]);
     back_up(&cluster);
-    cli.all_ok(&["fs rm /tree/a /tree/b", "fs sync DIR/new /tree", "quota set /tree --bytes 99999"]);
+    cli.all_ok(&["fs rm /tree/a /tree/b", "fs sync DIR/new /tree", "quota set /tree --bytes 99999B"]);
 
     cli.exits(12, &format!("{OVERWRITE} --dry-run"));
     cli.ok("status");
@@ -504,7 +504,7 @@ fn overwrite_keeps_the_files_if_a_quota_is_too_small_or_the_backup_is_damaged() 
     assert_eq!(snapshots(&cli, "before-"), [] as [String; 0]);
 
     // The file that grows comes first.
-    cli.ok("quota set /tree --bytes 100000");
+    cli.ok("quota set /tree --bytes 100000B");
     let done = cli.json(OVERWRITE);
     assert_tree(&cluster, "old", "restored");
 

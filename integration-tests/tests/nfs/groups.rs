@@ -68,7 +68,7 @@ fn group_quota_limits_writes_creates_and_chgrp() {
     let cli = fixture.cluster.cli(1);
     let home = fixture.export("home");
     let design = group_directory(&fixture.client(1, 0), &home, DESIGN);
-    cli.ok("quota set --group 5000 --bytes 1000 --inodes 3");
+    cli.ok("quota set --group 5000 --bytes 1000B --inodes 3");
     eventually("the quota to be counted", || cli.json("quota list")["state"] == "enforced");
 
     let ada = fixture.client(1, 1000).with_groups(&[DESIGN]);

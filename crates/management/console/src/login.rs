@@ -1,6 +1,7 @@
 //! Signing in, with a link or a password, and signing out.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use auth::Delegation;
@@ -16,12 +17,13 @@ use serde::Deserialize;
 use types::{Action, AuditEvent, ErrorKind, Observation, Principal};
 use wire::{ErrorCode, Failure};
 
+use crate::prompts::{self, CodePrompt, PasswordPrompt};
 use crate::sessions::SESSION_LIFETIME;
 use crate::{App, guard, layout, ui};
 
 pub const PATH: &str = "/login";
-/// Fits a name and the longest password, percent-encoded.
-const FORM_LENGTH_MAX: usize = 4 << 10;
+/// Fits a ticket and the longest password twice, percent-encoded.
+const FORM_LENGTH_MAX: usize = 8 << 10;
 const TITLE: &str = "Sign in";
 
 /// Checks the passwords of users (docs/protocols/management.md#console-passwords).
@@ -30,16 +32,26 @@ pub trait PasswordSignIn: Send + Sync {
     /// Returns whether any user has a password.
     fn is_enabled(&self) -> bool;
 
-    /// Returns the rights of the user who has this name and password.
+    /// Checks a name and password, and returns what follows.
     ///
     /// # Errors
     /// `Denied` if either is wrong, with the field `user` for the audit log if the account exists; the code
     /// [`ErrorCode::OverLimit`] after too many failures.
-    async fn sign_in(&self, name: String, password: String, address: IpAddr) -> Result<Delegation, Failure>;
+    async fn sign_in(&self, name: String, password: String, address: IpAddr) -> Result<SignInStep, Failure>;
+}
+
+/// What follows a right password.
+pub enum SignInStep {
+    /// A session with these rights.
+    Done(Delegation),
+    /// A one-time code.
+    Code(Arc<dyn CodePrompt>),
+    /// No session, because the password is only that for SMB.
+    WithoutRole(Arc<dyn PasswordPrompt>),
 }
 
 pub fn routes() -> Router<App> {
-    Router::new().route(PATH, get(with_link).post(with_password)).layer(DefaultBodyLimit::max(FORM_LENGTH_MAX))
+    prompts::routes().route(PATH, get(with_link).post(with_password)).layer(DefaultBodyLimit::max(FORM_LENGTH_MAX))
 }
 
 /// Exchanges the token of a link for a session cookie.
@@ -71,7 +83,7 @@ struct Credentials {
     password: String,
 }
 
-/// Exchanges a user's name and password for a session cookie.
+/// Exchanges a user's name and password for a session cookie, or for the next form.
 async fn with_password(
     State(app): State<App>,
     Extension(web::Peer(peer)): Extension<web::Peer>,
@@ -83,13 +95,18 @@ async fn with_password(
         None => app.passwords.sign_in(user, password, peer.ip()).await,
     };
     match result {
-        Ok(delegation) => start_session(&app, peer, &headers, delegation, "password"),
+        Ok(SignInStep::Done(delegation)) => start_session(&app, peer, &headers, delegation, "password"),
+        Ok(SignInStep::Code(prompt)) => prompts::ask_for_code(&app, prompt),
+        Ok(SignInStep::WithoutRole(prompt)) => {
+            audit(&app, peer, prompt.principal(), "password, without a role", None);
+            prompts::ask_for_password(&app, prompt)
+        }
         Err(failure) => refuse(&app, peer, &headers, &failure),
     }
 }
 
 /// Says why a request may not sign in with a password, if so.
-fn obstacle(app: &App, headers: &HeaderMap) -> Option<&'static str> {
+pub fn obstacle(app: &App, headers: &HeaderMap) -> Option<&'static str> {
     if !app.passwords.is_enabled() {
         return Some("no user has a password");
     }
@@ -104,22 +121,33 @@ fn refuse(app: &App, peer: SocketAddr, headers: &HeaderMap, failure: &Failure) -
     let resource =
         failure.fields.get("user").map_or_else(|| "password".to_owned(), |user| format!("password of {user}"));
     audit(app, peer, Principal::Anonymous, &resource, Some(failure.message.as_str()));
-    let status = match failure.kind {
+    (status_of(failure), sign_in_page(app, headers, &format!("Sign-in failed: {}.", failure.message))).into_response()
+}
+
+/// Returns the status of the response to a failed step of a sign-in.
+pub fn status_of(failure: &Failure) -> StatusCode {
+    match failure.kind {
+        ErrorKind::InvalidRequest => StatusCode::BAD_REQUEST,
         ErrorKind::Denied if failure.code == ErrorCode::OverLimit => StatusCode::TOO_MANY_REQUESTS,
         ErrorKind::Denied => StatusCode::UNAUTHORIZED,
         _ => StatusCode::SERVICE_UNAVAILABLE,
-    };
-    (status, sign_in_page(app, headers, &format!("Sign-in failed: {}.", failure.message))).into_response()
+    }
 }
 
-fn start_session(app: &App, peer: SocketAddr, headers: &HeaderMap, delegation: Delegation, resource: &str) -> Response {
+pub fn start_session(
+    app: &App,
+    peer: SocketAddr,
+    headers: &HeaderMap,
+    delegation: Delegation,
+    resource: &str,
+) -> Response {
     audit(app, peer, delegation.caller().principal(), resource, None);
     end_session(app, headers);
     let token = app.sessions.open(delegation);
     ([(SET_COOKIE, cookie(app, &token, SESSION_LIFETIME))], Redirect::to("/")).into_response()
 }
 
-fn audit(app: &App, peer: SocketAddr, principal: Principal, resource: &str, denial: Option<&str>) {
+pub fn audit(app: &App, peer: SocketAddr, principal: Principal, resource: &str, denial: Option<&str>) {
     let event = AuditEvent { action: Action::LogIn, resource: resource.to_owned() };
     app.auditor.observe(Observation { principal, address: Some(peer.ip()), event, denial: denial.map(str::to_owned) });
 }

@@ -1,4 +1,4 @@
-//! Login links and sessions. Both are held in memory, so a restart of the node ends them.
+//! Login links, tickets and sessions. All are held in memory, so a restart of the node ends them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,11 +8,15 @@ use auth::Delegation;
 use parking_lot::Mutex;
 use runtime::{Clock, Seed};
 
+use crate::prompts::Prompt;
+
 /// Long enough to set up an SSH tunnel.
 pub const LINK_LIFETIME: Duration = Duration::from_secs(10 * 60);
 /// A working day. It is not extended by use, because live pages are always in use.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
-/// Of links and of sessions.
+/// Long enough to install an authenticator app.
+const TICKET_LIFETIME: Duration = Duration::from_secs(10 * 60);
+/// Of links, of tickets and of sessions.
 const ENTRIES_MAX: usize = 256;
 
 /// A signed-in browser.
@@ -29,6 +33,8 @@ pub struct Sessions {
     clock: Clock,
     seed: Seed,
     links: Mutex<Tokens<Delegation>>,
+    /// For the forms that follow a right password, where that does not open a session.
+    tickets: Mutex<Tokens<Prompt>>,
     sessions: Mutex<Tokens<Arc<Login>>>,
 }
 
@@ -36,7 +42,8 @@ impl Sessions {
     pub fn new(clock: Clock, seed: Seed) -> Self {
         let links = Tokens::new(LINK_LIFETIME);
         let sessions = Tokens::new(SESSION_LIFETIME);
-        Self { clock, seed, links: Mutex::new(links), sessions: Mutex::new(sessions) }
+        let tickets = Mutex::new(Tokens::new(TICKET_LIFETIME));
+        Self { clock, seed, links: Mutex::new(links), tickets, sessions: Mutex::new(sessions) }
     }
 
     /// Returns the token of a new link.
@@ -49,6 +56,21 @@ impl Sessions {
     /// Consumes a link.
     pub fn redeem(&self, link: &str) -> Option<Delegation> {
         self.links.lock().remove(link, self.now())
+    }
+
+    /// Returns the token of a new ticket.
+    pub fn create_ticket(&self, prompt: Prompt) -> String {
+        let token = self.random_token();
+        self.tickets.lock().insert(&token, prompt.user().to_owned(), prompt, self.now());
+        token
+    }
+
+    pub fn find_ticket(&self, ticket: &str) -> Option<Prompt> {
+        self.tickets.lock().get(ticket, self.now()).cloned()
+    }
+
+    pub fn end_ticket(&self, ticket: &str) {
+        self.tickets.lock().remove(ticket, self.now());
     }
 
     /// Returns the token of a new session.

@@ -20,6 +20,9 @@ pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(8);
 /// For alerts. A slow server still delivers a message that was abandoned, so each retry would be a duplicate.
 pub(crate) const LONG_TIMEOUT: Duration = Duration::from_mins(3);
 
+/// The scheme of a mail relay without TLS.
+const PLAIN_SMTP: &str = "smtp+plain";
+
 /// How messages are sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -40,12 +43,23 @@ pub(crate) struct Secret {
 impl Transport {
     /// Checks the settings, and returns the part of the URL that may be shown.
     pub fn validate(&self, secret: &Secret) -> Result<String, String> {
-        let schemes = if matches!(self, Self::Email { .. }) { ["smtp", "smtps"] } else { ["http", "https"] };
+        let (schemes, advice) = match self {
+            Self::Email { .. } => (
+                vec!["smtp", "smtps", PLAIN_SMTP],
+                "smtp://HOST or smtps://HOST, or smtp+plain://HOST for a relay without TLS",
+            ),
+            Self::Webhook | Self::Heartbeat => (vec!["http", "https"], "http://HOST or https://HOST"),
+        };
         let url = Url::parse(&secret.url).ok().filter(|url| schemes.contains(&url.scheme()) && url.has_host());
-        let url = url.ok_or_else(|| format!("invalid URL: use {}://HOST or {}://HOST", schemes[0], schemes[1]))?;
+        let url = url.ok_or_else(|| format!("invalid URL: use {advice}"))?;
         if let Self::Email { sender, recipients } = self {
             if !url.username().is_empty() || url.password().is_some() {
                 return Err("the URL must not contain a login: use --smtp-user and --smtp-password-file".to_owned());
+            }
+            if url.scheme() == PLAIN_SMTP && !(secret.user.is_empty() && secret.password.is_empty()) {
+                return Err(
+                    "smtp+plain:// would send the login unencrypted: omit it, or use smtp:// or smtps://".to_owned()
+                );
             }
             recipients.iter().chain([sender]).try_for_each(|address| mailbox(address).map(drop))?;
         }
@@ -90,7 +104,7 @@ async fn mail(
     }
     let mail = builder.header(ContentType::TEXT_PLAIN).body(message.text()).map_err(|error| error.to_string())?;
     let url = Url::parse(&secret.url).map_err(|error| error.to_string())?;
-    // The mailer resolves the name again, but sends nothing that a user has chosen before it has verified a certificate.
+    // The mailer resolves the name again, but sends nothing that a user has chosen before the server has greeted it in SMTP.
     if let Some(name) = url.domain() {
         runtime::net::resolve(name).await.map_err(|error| error.to_string())?;
     }
@@ -111,7 +125,7 @@ fn mailer(
     let is_local = host == "localhost" || host.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback());
     let mut builder = match url.scheme() {
         "smtps" => SmtpTransport::relay(&host)?,
-        _ if is_local => SmtpTransport::builder_dangerous(&host),
+        scheme if is_local || scheme == PLAIN_SMTP => SmtpTransport::builder_dangerous(&host),
         _ => SmtpTransport::starttls_relay(&host)?,
     };
     if let Some(port) = url.port() {
@@ -149,5 +163,20 @@ struct Resolver;
 impl dns::Resolve for Resolver {
     fn resolve(&self, name: dns::Name) -> dns::Resolving {
         Box::pin(async move { Ok(Box::new(runtime::net::resolve(name.as_str()).await?.into_iter()) as dns::Addrs) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relay_without_tls_takes_no_login() {
+        let email = Transport::Email { sender: "nas@example.org".to_owned(), recipients: Vec::new() };
+        let url = "smtp+plain://relay.example.org:2525";
+        let secret = |user: &str| Secret { url: url.to_owned(), user: user.to_owned(), password: String::new() };
+        assert_eq!(email.validate(&secret("")).as_deref(), Ok(url));
+        assert!(email.validate(&secret("nas")).unwrap_err().contains("unencrypted"));
+        assert!(Transport::Webhook.validate(&secret("")).is_err());
     }
 }

@@ -11,6 +11,6 @@ mod validate;
 mod values;
 
 pub use patch::{CHECKED, PolicyPatch, SchedulePatch, Setting};
-pub use units::{exact_bytes, exact_duration, parse_bytes, parse_duration};
+pub use units::{exact_bytes, exact_duration, exact_quota, parse_bytes, parse_duration, parse_quota};
 pub use validate::{PolicyError, validate};
-pub use values::{Name, Pattern, Period, RootPath, Size, fingerprint};
+pub use values::{Name, Pattern, Period, QuotaSize, RootPath, Size, fingerprint};

@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+/// The sizes in bytes and the names, largest first.
+const DECIMAL_UNITS: [(u64, &str); 5] =
+    [(1_000_000_000_000_000, "PB"), (1_000_000_000_000, "TB"), (1_000_000_000, "GB"), (1_000_000, "MB"), (1000, "kB")];
+/// The smallest quota that may be written without a unit, other than 0.
+const BARE_QUOTA_MIN: u64 = 1 << 20;
+
 /// Parses a duration such as `0`, `90m`, `24h` or `7d`.
 pub fn parse_duration(input: &str) -> Result<Duration, String> {
     if input == "0" {
@@ -25,22 +31,55 @@ pub fn exact_duration(duration: Duration) -> String {
     format!("{}{unit}", milliseconds / length)
 }
 
-/// Parses a byte count with an optional binary unit.
+/// Parses a size such as `4096`, `20GB` or `1.5TiB`. A unit of one letter is binary. A fraction of a byte is dropped.
 pub fn parse_bytes(input: &str) -> Result<u64, String> {
-    let digits = input.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let unit = input.strip_prefix(digits).unwrap_or_default();
-    let shift = match unit {
-        "" | "B" => Some(0),
-        "K" | "k" | "KiB" => Some(10),
-        "M" | "MiB" => Some(20),
-        "G" | "GiB" => Some(30),
-        "T" | "TiB" => Some(40),
-        _ => None,
+    let number = input.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let unit = unit_bytes(input.strip_prefix(number).unwrap_or_default());
+    unit.and_then(|unit| scale(number.trim_end(), unit))
+        .ok_or_else(|| "expected a size such as 500MiB, 20GB or 1.5TiB".to_owned())
+}
+
+/// Like [`parse_bytes`], but rejects a small number without a unit, because `50` is hardly meant as 50 bytes.
+pub fn parse_quota(input: &str) -> Result<u64, String> {
+    let bytes = parse_bytes(input)?;
+    if (1..BARE_QUOTA_MIN).contains(&bytes) && !input.ends_with(|letter: char| letter.is_ascii_alphabetic()) {
+        return Err(format!("the size needs a unit: write {bytes}GiB, for example, or {bytes}B for {bytes} bytes"));
+    }
+    Ok(bytes)
+}
+
+/// `Mb` and the like are missing, because they may mean bits.
+fn unit_bytes(unit: &str) -> Option<u64> {
+    let binary = match unit {
+        "" | "B" => 0,
+        "K" | "k" | "KiB" => 10,
+        "M" | "MiB" => 20,
+        "G" | "GiB" => 30,
+        "T" | "TiB" => 40,
+        "P" | "PiB" => 50,
+        "KB" => return Some(1000),
+        _ => return DECIMAL_UNITS.into_iter().find(|(_, name)| *name == unit).map(|(bytes, _)| bytes),
     };
-    let bytes = shift.zip(digits.parse::<u64>().ok()).and_then(|(shift, count)| count.checked_mul(1 << shift));
-    bytes.ok_or_else(|| {
-        "expected a whole number of bytes with an optional unit (KiB, MiB, GiB or TiB), such as 10GiB".to_owned()
-    })
+    Some(1 << binary)
+}
+
+/// Multiplies a decimal number without rounding errors.
+fn scale(number: &str, unit: u64) -> Option<u64> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if unit == 1 && !fraction.is_empty() {
+        return None;
+    }
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    (digits.checked_mul(unit.into())? / divisor).try_into().ok()
+}
+
+/// Formats a limit with a unit that divides it, as accepted by [`parse_quota`].
+pub fn exact_quota(bytes: u64) -> String {
+    let divides = |&(size, _): &(u64, &str)| bytes > 0 && bytes.is_multiple_of(size);
+    let (size, unit) = DECIMAL_UNITS.into_iter().find(divides).unwrap_or((1, "B"));
+    let (decimal, binary) = (format!("{}{unit}", bytes / size), exact_bytes(bytes));
+    if binary.ends_with('B') && binary.len() <= decimal.len() { binary } else { decimal }
 }
 
 /// Formats a byte count in the largest unit that divides it, as accepted by [`parse_bytes`].
@@ -56,13 +95,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parse_bytes_accepts_only_binary_units() {
+    fn parse_bytes_accepts_fractions_and_both_kinds_of_unit() {
         assert_eq!(parse_bytes("0"), Ok(0));
         assert_eq!(parse_bytes("10GiB"), Ok(10 << 30));
         assert_eq!(parse_bytes("3KiB"), Ok(3072));
-        for invalid in ["", "GiB", "10GB", "10 GiB", "-1", "1.5GiB", "99999999TiB", "1é"] {
+        assert_eq!(parse_bytes("20GB"), Ok(20_000_000_000));
+        assert_eq!(parse_bytes("1.5TiB"), Ok(3 << 39));
+        assert_eq!(parse_bytes("0.3 kB"), Ok(300));
+        assert_eq!(parse_bytes("1.1KiB"), Ok(1126));
+        for invalid in ["", "GiB", ".GiB", "10Gb", "-1", "1.5", "1,5GiB", "1.2.3GB", "1e3GB", "99999999TiB", "1é"] {
             assert!(parse_bytes(invalid).is_err(), "{invalid}");
         }
+    }
+
+    #[test]
+    fn small_quota_needs_a_unit() {
+        assert!(parse_quota("50").unwrap_err().contains("50GiB"));
+        assert_eq!(["0", "50B", "1048576"].map(parse_quota), [Ok(0), Ok(50), Ok(1 << 20)]);
+        let limits = [0, 50, 20_000_000_000, 200 << 30];
+        assert_eq!(limits.map(exact_quota), ["0B", "50B", "20GB", "200GiB"]);
+        assert_eq!(limits.map(|bytes| parse_quota(&exact_quota(bytes))), limits.map(Ok));
     }
 
     #[test]

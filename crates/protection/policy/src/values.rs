@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
 
-use crate::{exact_bytes, exact_duration, exclude, parse_bytes, parse_duration, schedule};
+use crate::{exact_bytes, exact_duration, exclude, parse_bytes, parse_duration, parse_quota, schedule};
 
 /// `PATH_MAX`.
 const PATH_LENGTH_MAX: usize = 4096;
@@ -66,6 +66,8 @@ validated! {
     RootPath(String) = root_path;
     /// Bytes.
     Size(u64) = parse_bytes;
+    /// The limit of a quota, in bytes.
+    QuotaSize(u64) = parse_quota;
     /// Bytes per second; zero is unlimited.
     Rate(u64) = |rate| parse_bytes(rate.strip_suffix("/s").unwrap_or(rate));
     /// A duration such as `5s` or `90d`.

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use wire::v1::ChangeConsolePasswordRequest;
 use wire::v1::users_client::UsersClient;
 
+use crate::prompts::PASSWORD_RULE;
 use crate::{App, Page, PageError, PageResult, guard, login, ui};
 
 const PATH: &str = "/account";
@@ -40,7 +41,7 @@ fn password_form(page: &Page, user: &str) -> Markup {
     let fields = html! {
         div.fields {
             (ui::field("Current password", &first, input("current", "current-password")))
-            (ui::field("New password", "At least 12 characters.", input("new", "new-password")))
+            (ui::field("New password", PASSWORD_RULE, input("new", "new-password")))
             (ui::field("New password again", "", input("confirmation", "new-password")))
         }
         button.primary { "Change password" }

@@ -406,7 +406,7 @@ mod tests {
             "repo verify cloud --every 1d --detach",
             "audit --limit 0",
             "audit --since soon",
-            "quota set /photos --bytes 10GB",
+            "quota set /photos --bytes 50",
             "site add cloud file:///mnt --passphrase secret",
         ] {
             assert!(parse(line).is_err(), "{line}");

@@ -1,137 +1,234 @@
-//! The passwords with which users sign in to the console (docs/protocols/management.md#console-passwords).
+//! The passwords of accounts, and sign-in to the console (docs/protocols/management.md#console-passwords).
+//!
+//! A password has an Argon2 hash if the account has a console role, and an NT hash if it has an identity in the file
+//! system. The two may belong to different people of the same name, so knowing one never gives control of the other.
 
+mod code;
 mod hash;
+mod sign_in;
+mod stored;
 mod throttle;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{Caller, Delegation};
-use cluster::{ClusterError, ReplicatedState};
-use control::wall_time;
+use cluster::accounts::changed;
+use cluster::{ClusterError, format_level};
+use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use namespace::View;
 use parking_lot::Mutex;
 use runtime::{Clock, blocking};
-use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
-use tonic::Status;
-use types::{ErrorKind, Record, Revision, Stored, Timestamp, User, UserRole};
+use types::{Action, Condition, ErrorKind, LocalUser, Principal, RecordUpdate, Stored, User, UserRole};
 use wire::{ErrorCode, Failure};
 use zeroize::Zeroizing;
 
+use self::code::UsedSteps;
 use self::hash::{Algorithm, PasswordHash};
+pub use self::sign_in::SignIn;
+use self::stored::{Account, ConsolePassword, Credential, LOGIN_LEVEL, LoginSecret, NewLogin, read_secret};
+pub use self::stored::{PasswordConverter, removal, status};
 use self::throttle::{Subject, Throttle};
-use crate::daemon::{Daemon, Member};
+use crate::daemon::Member;
 
 /// In characters.
 const LENGTH_MIN: usize = 12;
 const LENGTH_MAX: usize = 256;
+/// Most passwords would contain a shorter name by chance.
+const FORBIDDEN_NAME_LENGTH_MIN: usize = 3;
 /// In characters; more than any user's name has.
 const NAME_LENGTH_MAX: usize = 65;
 /// Leaves the other cores, and all but 38 MiB, to the file system.
 const CONCURRENT_HASHES: usize = 2;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The password of a user, stored under the user's name. No RPC returns it, and no backup contains it.
-#[derive(Serialize, Deserialize)]
-pub struct ConsolePassword {
-    /// The password is void for a later user of the same name.
-    generation: u64,
-    /// A recovery may bring back another user of the same name and generation.
-    role: UserRole,
-    hash: PasswordHash,
+/// A new password whose secrets the nodes have. It takes effect when the caller commits both parts.
+pub struct PasswordChange {
+    /// The new [`LocalUser::secret`], if the account has an identity.
+    pub smb_secret: Option<u64>,
+    /// The writes for the console password, if the account has a role.
+    pub update: RecordUpdate,
 }
 
-impl Record for ConsolePassword {
-    const KIND: &'static str = "console password";
+/// The parts of an account that a password has matched. At least one is present.
+struct Verified {
+    account: Option<Account>,
+    identity: Option<Stored<LocalUser>>,
 }
 
-/// A user who may sign in, and the password.
-pub struct Account {
-    pub user: User,
-    pub password: Stored<ConsolePassword>,
+/// An identity in the file system that has a password.
+struct Identity {
+    stored: Stored<LocalUser>,
+    nt_hash: Vec<u8>,
 }
 
-impl Account {
-    fn find(view: &View, name: &str, now: Timestamp) -> Result<Option<Self>, ClusterError> {
-        if name.contains('\0') {
-            return Ok(None);
-        }
-        let user = view.record::<User>(name)?.map(|stored| stored.value);
-        let Some((user, password)) = user.zip(view.record::<ConsolePassword>(name)?) else { return Ok(None) };
-        let is_own = password.value.generation == user.generation && password.value.role == user.role;
-        Ok((is_own && user.is_active(now)).then_some(Self { user, password }))
+impl Identity {
+    /// Ignores case, like SMB. Blocks.
+    fn find(view: &View, secrets: &dyn SiteSecrets, name: &str) -> Result<Option<Self>, ClusterError> {
+        let Some(stored) = view.record::<LocalUser>(&name.to_ascii_lowercase())? else { return Ok(None) };
+        let Some(id) = stored.value.secret else { return Ok(None) };
+        Ok(Some(Self { stored, nt_hash: read_secret(secrets, SharedSecret::Smb(id))? }))
     }
 }
 
 /// Hashes and checks passwords, within this node's limits.
 pub struct Passwords {
     throttle: Mutex<Throttle>,
+    used_steps: Mutex<UsedSteps>,
     hashing: Arc<Semaphore>,
 }
 
 impl Default for Passwords {
     fn default() -> Self {
-        Self { throttle: Mutex::default(), hashing: Arc::new(Semaphore::new(CONCURRENT_HASHES)) }
+        let hashing = Arc::new(Semaphore::new(CONCURRENT_HASHES));
+        Self { throttle: Mutex::default(), used_steps: Mutex::default(), hashing }
     }
 }
 
 impl Passwords {
-    /// Returns the record for a new password of `user`.
+    /// Prepares a password that an admin sets. `user` counts only if it can sign in. Its key for one-time codes is kept.
     ///
     /// # Errors
-    /// `InvalidRequest` if the password is too short or too long; `Unavailable` if the node is busy with others.
-    pub async fn create(
+    /// `InvalidRequest` if the password breaks a rule or would have no use; `Unavailable` if the node is busy with others.
+    pub async fn prepare(
+        &self,
+        member: &Member,
+        name: &str,
+        has_identity: bool,
+        user: Option<&User>,
+        password: Zeroizing<String>,
+    ) -> Result<PasswordChange, Failure> {
+        check_rules(name, &password)?;
+        let user = user.filter(|user| user.role != UserRole::Client && user.is_active(member.platform.wall()));
+        if user.is_none() && !has_identity {
+            return Err(invalid(format!("user {name:?} can use neither the console nor SMB, so it has no password")));
+        }
+        let mut change = PasswordChange { smb_secret: None, update: RecordUpdate::default() };
+        if let Some(user) = user {
+            let owner = user.clone();
+            let previous = member.state.read(move |view| Credential::of(&view, &owner)).await?;
+            change.update = Box::pin(self.console_update(member, user, previous, password.clone())).await?;
+        }
+        if has_identity {
+            change.smb_secret = Some(distribute_nt_hash(member, &password).await?);
+        }
+        Ok(change)
+    }
+
+    /// Returns the writes that remove a user's key for one-time codes. There are none if the user has no key.
+    ///
+    /// # Errors
+    /// `Unavailable` if this node has not received the user's secret.
+    pub async fn reset_code(&self, member: &Member, name: &str) -> Result<RecordUpdate, Failure> {
+        let (secrets, name) = (Arc::clone(&member.secrets), name.to_owned());
+        let account = member.state.read(move |view| Account::find(&view, &*secrets, &name)).await?;
+        let Some(Account { user, credential, secret }) = account.filter(|found| found.credential.has_code()) else {
+            return Ok(RecordUpdate::default());
+        };
+        let secret = LoginSecret { code_key: None, ..secret };
+        Ok(NewLogin::distribute(member, &user, Some(&credential), &secret, 0).await?.update)
+    }
+
+    /// Lets a user with a role replace their console password, and their SMB password if that is the same.
+    ///
+    /// # Errors
+    /// `Denied` if `current` is wrong; `InvalidRequest` if `new` breaks a rule.
+    pub async fn change(
+        &self,
+        member: &Member,
+        name: &str,
+        current: Zeroizing<String>,
+        new: Zeroizing<String>,
+        address: Option<IpAddr>,
+    ) -> Result<(), Failure> {
+        check_rules(name, &new)?;
+        let Verified { account, identity } = Box::pin(self.verify(member, name, current, address)).await?;
+        let Account { user, credential, .. } = account.ok_or_else(wrong_password)?;
+        let update = Box::pin(self.console_update(member, &user, Some(credential), new.clone())).await?;
+        let update = update.audited(Action::SetConsolePassword, name);
+        let principal = user.role.principal(user.name);
+        if let Some(identity) = identity {
+            Box::pin(commit_with_nt_hash(member, principal, update, identity, &new)).await?;
+        } else {
+            member.state.propose_for(principal, update.into()).await?;
+        }
+        // The user signs in next, which reads this node's copy of the state.
+        Ok(member.revocations.catch_up().await?)
+    }
+
+    /// Returns the writes that replace `previous` with a new console password.
+    async fn console_update(
         &self,
         member: &Member,
         user: &User,
+        previous: Option<Credential>,
         password: Zeroizing<String>,
-    ) -> Result<ConsolePassword, Failure> {
-        if !(LENGTH_MIN..=LENGTH_MAX).contains(&password.chars().count()) {
-            let message = format!("a password must have {LENGTH_MIN} to {LENGTH_MAX} characters");
-            return Err(Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message));
-        }
-        let algorithm = Algorithm::at(member.state.read(|view| cluster::format_level::current(&view)).await?);
-        let salt = member.platform.seed.bytes();
+    ) -> Result<RecordUpdate, Failure> {
+        let level = member.state.read(|view| format_level::current(&view)).await?;
+        let (algorithm, salt) = (Algorithm::at(level), member.platform.seed.bytes());
         let hash = self.run(&member.platform.clock, move || PasswordHash::new(algorithm, salt, &password)).await?;
-        Ok(ConsolePassword { generation: user.generation, role: user.role, hash })
+        if level < LOGIN_LEVEL {
+            let condition = match previous {
+                Some(Credential::Password(stored)) => Condition::Unchanged(stored.modified),
+                _ => Condition::Any,
+            };
+            let record = ConsolePassword { generation: user.generation, role: user.role, hash };
+            return Ok(RecordUpdate::default().put(&user.name, &record, condition));
+        }
+        let mut secret = LoginSecret { hash, code_key: None };
+        if let Some(enrolled) = previous.clone().filter(Credential::has_code) {
+            let secrets = Arc::clone(&member.secrets);
+            secret.code_key = blocking(move || enrolled.secret(&*secrets)).await?.code_key;
+        }
+        let last_step = previous.as_ref().map_or(0, Credential::last_step);
+        Ok(NewLogin::distribute(member, user, previous.as_ref(), &secret, last_step).await?.update)
     }
 
-    /// Returns the account that has this name and password. Reads the local state, so that it works without a quorum.
+    /// Returns what has this name and password. Reads the local state, so that it works without a quorum.
     ///
     /// # Errors
     /// `Denied`, with the same message and after the same work whether the name or the password is wrong. The field
     /// `user` is set if the account exists, and is only for the audit log.
-    pub async fn verify(
+    async fn verify(
         &self,
         member: &Member,
         name: &str,
         password: Zeroizing<String>,
         address: Option<IpAddr>,
-    ) -> Result<Account, Failure> {
-        let clock = &member.platform.clock;
-        let name: String = name.chars().take(NAME_LENGTH_MAX).collect();
-        let mut subjects = vec![Subject::Name(name.clone())];
+    ) -> Result<Verified, Failure> {
+        // The key of a record cannot contain NUL, and no name contains a blank.
+        let name = name.chars().take(NAME_LENGTH_MAX).collect::<String>().replace('\0', " ");
+        let subjects = self.charge(&member.platform.clock, &name, address)?;
+        let (secrets, key) = (Arc::clone(&member.secrets), name.clone());
+        let find = move |view: View| {
+            Ok::<_, ClusterError>((Account::find(&view, &*secrets, &key)?, Identity::find(&view, &*secrets, &key)?))
+        };
+        let (account, identity) = member.state.read_local(find).await?;
+        let account = account.filter(|account| account.user.is_active(member.platform.wall()));
+        let exists = account.is_some() || identity.is_some();
+        let nt_hash = Zeroizing::new(smb::password_hash(&password));
+        let identity = identity.filter(|found| found.nt_hash == nt_hash.as_bytes()).map(|found| found.stored);
+        let hash = account.as_ref().map_or(PasswordHash::DECOY, |account| account.secret.hash.clone());
+        let is_match = self.run(&member.platform.clock, move || hash.matches(&password)).await?;
+        let account = account.filter(|_| is_match);
+        if account.is_none() && identity.is_none() {
+            return Err(if exists { wrong_password().with("user", name) } else { wrong_password() });
+        }
+        self.throttle.lock().refund(&subjects);
+        Ok(Verified { account, identity })
+    }
+
+    /// Counts an attempt with a password or a code as failed. Returns what to refund if it succeeds.
+    fn charge(&self, clock: &Clock, name: &str, address: Option<IpAddr>) -> Result<Vec<Subject>, Failure> {
+        let mut subjects = vec![Subject::Name(name.to_ascii_lowercase())];
         subjects.extend(address.map(|address| Subject::Address(address.into())));
-        if !self.throttle.lock().charge(&subjects, clock.now()) {
-            let minutes = throttle::WINDOW.as_secs() / 60;
-            let message = format!("too many wrong passwords: try again in {minutes} minutes");
-            return Err(Failure::new(ErrorKind::Denied, ErrorCode::OverLimit, message));
+        if self.throttle.lock().charge(&subjects, clock.now()) {
+            return Ok(subjects);
         }
-        let now = wall_time(clock);
-        let account = member.state.read_local(move |view| Account::find(&view, &name, now)).await?;
-        let hash = account.as_ref().map_or(PasswordHash::DECOY, |account| account.password.value.hash.clone());
-        let is_match = self.run(clock, move || hash.matches(&password)).await?;
-        let wrong = Failure::new(ErrorKind::Denied, ErrorCode::WrongPassword, "wrong user name or password");
-        match account {
-            Some(account) if is_match => {
-                self.throttle.lock().refund(&subjects);
-                Ok(account)
-            }
-            Some(account) => Err(wrong.with("user", account.user.name)),
-            None => Err(wrong),
-        }
+        let minutes = throttle::WINDOW.as_secs() / 60;
+        let message = format!("too many wrong passwords or codes: try again in {minutes} minutes");
+        Err(Failure::new(ErrorKind::Denied, ErrorCode::OverLimit, message))
     }
 
     /// Runs a hash function when it is its turn.
@@ -158,32 +255,61 @@ impl Passwords {
     }
 }
 
-/// The console's access to the passwords.
-pub struct SignIn(pub Arc<Daemon>);
-
-#[tonic::async_trait]
-impl console::PasswordSignIn for SignIn {
-    fn is_enabled(&self) -> bool {
-        let has_any = |view: View| Ok::<_, ClusterError>(view.raw_records(ConsolePassword::KIND, "").next().is_some());
-        self.0.member().is_ok_and(|member| member.state.peek(has_any).unwrap_or(false))
+/// Applies to new passwords only.
+fn check_rules(name: &str, password: &str) -> Result<(), Failure> {
+    if !(LENGTH_MIN..=LENGTH_MAX).contains(&password.chars().count()) {
+        return Err(invalid(format!("a password must have {LENGTH_MIN} to {LENGTH_MAX} characters")));
     }
-
-    async fn sign_in(&self, name: String, password: String, address: IpAddr) -> Result<Delegation, Failure> {
-        let member = self.0.member()?;
-        let address = Some(address);
-        let Account { user, password } = self.0.passwords.verify(member, &name, password.into(), address).await?;
-        let caller = Caller::User { name: user.name, role: user.role, generation: user.generation, address };
-        let state = member.state.clone();
-        let revision = password.modified;
-        Ok(Delegation::by_password(caller, move |clock: &Clock| check_session(&state, &name, revision, clock)))
+    if password.contains('\0') {
+        return Err(invalid("a password must not contain NUL"));
     }
+    let folded = Zeroizing::new(password.to_lowercase());
+    if name.len() >= FORBIDDEN_NAME_LENGTH_MIN && folded.contains(&name.to_lowercase()) {
+        return Err(invalid("a password must not contain the user's name"));
+    }
+    Ok(())
 }
 
-/// Fails unless the user is still valid, and still has the password that was stored at `revision`.
-fn check_session(state: &ReplicatedState, name: &str, revision: Revision, clock: &Clock) -> Result<(), Status> {
-    let account = state.peek(|view| Account::find(&view, name, wall_time(clock)))?;
-    if account.is_some_and(|account| account.password.modified == revision) {
-        return Ok(());
+async fn distribute_nt_hash(member: &Member, password: &str) -> Result<u64, Failure> {
+    let id = member.platform.seed.u64();
+    Distributor::distribute(&member.keyring, SharedSecret::Smb(id), smb::password_hash(password).into_bytes()).await?;
+    Ok(id)
+}
+
+/// Commits `update` together with a new SMB password, and waits for the SMB servers.
+async fn commit_with_nt_hash(
+    member: &Member,
+    principal: Principal,
+    update: RecordUpdate,
+    identity: Stored<LocalUser>,
+    password: &str,
+) -> Result<(), Failure> {
+    let user = LocalUser { secret: Some(distribute_nt_hash(member, password).await?), ..identity.value };
+    let update = changed(update.put(&identity.name, &user, Condition::Unchanged(identity.modified)));
+    member.state.propose_for(principal, update.into()).await?;
+    Ok(member.smb().settle().await?)
+}
+
+fn wrong_password() -> Failure {
+    Failure::new(ErrorKind::Denied, ErrorCode::WrongPassword, "wrong user name or password")
+}
+
+fn invalid(message: impl Into<String>) -> Failure {
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_password_is_long_and_lacks_the_name() {
+        for password in ["a", "eleven long", "I am ANN, let me in", "with a \0 inside it", &"x".repeat(257)] {
+            assert!(check_rules("ann", password).is_err(), "{password:?}");
+        }
+        for password in ["twelve chars", &"é".repeat(256)] {
+            assert!(check_rules("ann", password).is_ok(), "{password:?}");
+        }
+        assert!(check_rules("al", "a walk in the park").is_ok());
     }
-    Err(Status::permission_denied(format!("the password of user {name:?} has changed, or the user has lost access")))
 }

@@ -53,7 +53,7 @@ pub struct Create {
     /// Send e-mail to this address; may be repeated
     #[arg(long, value_name = "ADDRESS", requires = "smtp")]
     email: Vec<String>,
-    /// Mail server: smtps://HOST for TLS, or smtp://HOST for STARTTLS, each with an optional port
+    /// Mail server: smtps://HOST for TLS, smtp://HOST for STARTTLS, or smtp+plain://HOST for no encryption, each with an optional port
     #[arg(long, value_name = "URL", conflicts_with_all = ["webhook", "heartbeat"])]
     smtp: Option<String>,
     /// Sender of the e-mail [default: the first recipient]

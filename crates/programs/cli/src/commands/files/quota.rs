@@ -31,8 +31,8 @@ pub enum Command {
     Set {
         #[command(flatten)]
         target: Target,
-        /// Limit the total file size, such as 200GiB
-        #[arg(long, value_parser = text::parse_bytes)]
+        /// Limit the total file size, such as 200GiB, 20GB or 1.5TiB
+        #[arg(long, value_parser = policy::parse_quota)]
         bytes: Option<u64>,
         /// Limit the number of inodes
         #[arg(long)]
@@ -83,6 +83,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             return Ok(client.remove_quota(account).await?);
         }
     };
+    prefetch_names(&client, &Vec::from_iter(quotas.iter().map(|named| named.quota.account))).await;
     let format = invocation.output.format();
     let rows: Vec<_> = quotas.iter().map(|quota| (cells(quota, format), value(quota))).collect();
     invocation.output.table(&["TARGET", "BYTES USED", "BYTES LIMIT", "INODES USED", "INODES LIMIT", "STATE"], &rows)
@@ -95,8 +96,8 @@ impl Target {
                 let path = FilePath::new(Bytes::copy_from_slice(path.as_bytes()))?;
                 Ok(Account::Directory(client.resolve(&path, LastLink::Follow, None).await?.lin))
             }
-            (_, Some(user), _) => accounts::parse_user(user).map(Account::User).map_err(CliError::usage),
-            (.., Some(group)) => accounts::parse_group(group).map(Account::Group).map_err(CliError::usage),
+            (_, Some(user), _) => accounts::resolve_user(client, user).await.map(Account::User),
+            (.., Some(group)) => accounts::resolve_group(client, group).await.map(Account::Group),
             (None, None, None) => Err(CliError::usage("specify a directory, --user or --group")),
         }
     }
@@ -107,6 +108,19 @@ const fn state(state: QuotaState) -> &'static str {
         QuotaState::Counting => "counting",
         QuotaState::Enforced => "enforced",
     }
+}
+
+/// Asks the cluster for the names that [`target`] shows.
+pub async fn prefetch_names(client: &Client, quotas: &[Account]) {
+    let (mut uids, mut gids) = (Vec::new(), Vec::new());
+    for account in quotas {
+        match *account {
+            Account::User(uid) => uids.push(uid),
+            Account::Group(gid) => gids.push(gid),
+            Account::Directory(_) => {}
+        }
+    }
+    accounts::prefetch(client, &uids, &gids).await;
 }
 
 /// Describes a quota's account. `path` is that of a directory, if known. JSON has IDs, and text has names.

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use namespace::View;
 use runtime::limits::PeerAddress;
 use tonic::{Request, Response};
-use types::{Node, Principal};
+use types::{Directory, Node, Principal};
 use wire::v1::ClientProtocol;
 use wire::v1::activity_server::Activity;
 use wire::{RpcResult, v1};
@@ -41,7 +41,8 @@ impl Activity for AdminService {
                 None => report.unreachable_nodes.push(node.name),
             }
         }
-        let native = member.state.read_local(|view| native_clients(&view)).await?;
+        let state = member.state.clone();
+        let native = member.state.read_local(move |view| native_clients(&view, &*state.directory(&view)?)).await?;
         let smb = member.state.read_local(|view| smb_clients(&view)).await?;
         report.clients.extend(native.into_iter().chain(smb));
         sort_and_limit_clients(&mut report);
@@ -86,14 +87,16 @@ fn nfs_client(peer: PeerAddress, node: &str) -> v1::ConnectedClient {
 }
 
 /// Returns the live sessions of users. Those of the nodes' own NFS and SMB servers are left out.
-fn native_clients(view: &View) -> Result<Vec<v1::ConnectedClient>, ClusterError> {
+fn native_clients(view: &View, directory: &Directory) -> Result<Vec<v1::ConnectedClient>, ClusterError> {
     let gateways: Vec<String> = view.nodes()?.iter().map(|node| gateway::session_label(node.id)).collect();
     let mut clients = Vec::new();
     for session in view.find_sessions(|session| !session.has_expired && !session.is_fenced)? {
         let is_gateway = gateways.iter().any(|label| session.label.starts_with(label.as_str()));
         let user = match session.owner {
             Some(Principal::Admin(name) | Principal::Client(name)) => name,
-            Some(Principal::User(uid)) if !is_gateway => format!("uid {uid}"),
+            Some(Principal::User(uid)) if !is_gateway => {
+                directory.user_name(uid).unwrap_or_else(|| format!("uid {uid}"))
+            }
             _ => continue,
         };
         clients.push(v1::ConnectedClient {

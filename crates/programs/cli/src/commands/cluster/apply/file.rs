@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use policy::{Name, Period, PolicyPatch, RootPath, SchedulePatch, Size};
+use policy::{Name, Period, PolicyPatch, QuotaSize, RootPath, SchedulePatch};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use toml::Spanned;
@@ -109,7 +109,7 @@ pub struct UserEntry {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct QuotaEntry {
-    pub bytes: Option<Size>,
+    pub bytes: Option<QuotaSize>,
     pub inodes: Option<u64>,
 }
 

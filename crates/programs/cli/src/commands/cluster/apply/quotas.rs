@@ -7,8 +7,8 @@ use types::{Account, Limits};
 use super::diff::Diff;
 use super::file::{Declarations, QuotaEntry, Source};
 use super::{Desired, Steps, with_undeclared};
-use crate::accounts::{parse_group, parse_user};
-use crate::commands::files::quota::target;
+use crate::accounts::{resolve_group, resolve_user};
+use crate::commands::files::quota::{prefetch_names, target};
 use crate::commands::protection::settings::Fields;
 use crate::commands::sharing::export;
 use crate::error::CliError;
@@ -27,19 +27,22 @@ pub async fn plan(
         accounts.push((Account::Directory(directory), path.0.clone(), entry));
     }
     for (user, entry) in &declared.user_quota {
-        let invalid = |reason| source.entry_error("user_quota", user, entry, reason);
-        let account = Account::User(parse_user(user).map_err(invalid)?);
+        let invalid = |error: CliError| source.entry_error("user_quota", user, entry, error);
+        let account = Account::User(resolve_user(client, user).await.map_err(invalid)?);
+        prefetch_names(client, &[account]).await;
         accounts.push((account, target(account, b"", format), entry));
     }
     for (group, entry) in &declared.group_quota {
-        let invalid = |reason| source.entry_error("group_quota", group, entry, reason);
-        let account = Account::Group(parse_group(group).map_err(invalid)?);
+        let invalid = |error: CliError| source.entry_error("group_quota", group, entry, error);
+        let account = Account::Group(resolve_group(client, group).await.map_err(invalid)?);
+        prefetch_names(client, &[account]).await;
         accounts.push((account, target(account, b"", format), entry));
     }
     if accounts.is_empty() {
         return Ok(Steps::new());
     }
     let existing = client.quotas().await?;
+    prefetch_names(client, &Vec::from_iter(existing.iter().map(|named| named.quota.account))).await;
     let mut steps = Steps::new();
     for (index, (account, name, entry)) in accounts.iter().enumerate() {
         if let Some((_, other, _)) = accounts.iter().take(index).find(|(other, ..)| other == account) {

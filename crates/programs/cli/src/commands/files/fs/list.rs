@@ -6,6 +6,7 @@ use client::{Client, Entry, FilePath, Inode, LastLink, Parts};
 use types::{FileKind, Lin, Name, SnapshotId};
 
 use super::{At, for_each_path, path};
+use crate::accounts::prefetch;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::listing::{self, ListEntry, Style};
@@ -51,6 +52,9 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
                 true => lister.client.describe(found.lin, Parts::default(), snapshot).await?.device,
                 false => None,
             };
+            if style == Style::Long {
+                prefetch(&lister.client, &[found.uid], &[found.gid]).await;
+            }
             let path = path.as_bytes();
             let attributes = &found;
             return ListEntry { path, name: path, attributes, target: None, device }.show(style, lister.output);
@@ -78,6 +82,11 @@ impl Lister<'_> {
         loop {
             let (entries, more) = self.client.read_directory(lin, after.as_ref(), self.snapshot).await?;
             let details = self.fetch_details(&entries).await?;
+            if self.style == Style::Long {
+                let files = entries.iter().filter_map(|entry| entry.attributes.as_ref());
+                let (uids, gids): (Vec<_>, Vec<_>) = files.map(|file| (file.uid, file.gid)).unzip();
+                prefetch(&self.client, &uids, &gids).await;
+            }
             for Entry { name, lin, kind, attributes } in &entries {
                 let child = path.join(name);
                 if let Some(attributes) = attributes {

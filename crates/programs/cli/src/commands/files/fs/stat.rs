@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use types::{ErrorKind, FileKind, FileOwner};
 
 use super::{At, for_each_path, path};
-use crate::accounts::{group_name, user_name};
+use crate::accounts::{group_name, prefetch, user_name};
 use crate::commands::files::placement::{explanation_lines, explanation_value};
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -33,6 +33,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         let path = path(text)?;
         let found = client.resolve(&path, LastLink::Keep, snapshot).await?;
         let inode = client.describe(found.lin, Parts { xattrs: true, content: false }, snapshot).await?;
+        prefetch(&client, &[inode.attributes.uid], &[inode.attributes.gid]).await;
         let mut lines = lines(&path, &inode);
         let mut value = value(&path, &inode);
         let tiering = client.file_tiering(found.lin, snapshot).await?;

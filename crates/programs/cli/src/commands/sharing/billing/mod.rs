@@ -122,7 +122,7 @@ pub struct Settings {
     interval: Option<Duration>,
     /// Name an owner on invoices; an empty name removes it. May be repeated
     #[arg(long, value_name = "USER=NAME", value_parser = parse_name)]
-    name: Vec<(u32, String)>,
+    name: Vec<(String, String)>,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -136,6 +136,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let request = v1::InvoicesRequest { month: month.unwrap_or_default(), owner: owner.unwrap_or_default() };
             let list = invoices(&client, request).await?;
             warn_if_disabled(format, list.period.as_ref().is_some_and(|period| period.enabled));
+            accounts::prefetch(&client, &Vec::from_iter(list.invoices.iter().map(|invoice| invoice.owner)), &[]).await;
             return render::invoices(output, layout_of(layout), &list);
         }
         Command::Payout { lender, month, layout } => {
@@ -153,14 +154,15 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     if let Some(currency) = settings.currency.as_deref().filter(|_| !settings.relabel) {
         check_currency(&client, currency).await?;
     }
-    render::settings(output, &client.configure_billing(settings.request()).await?)
+    let request = settings.request(&client).await?;
+    render::settings(output, &client.configure_billing(request).await?)
 }
 
-/// Gets invoices. An owner that is not a name on invoices may be a user of this host.
+/// Gets invoices. An owner that is not a name on invoices may be a user of the cluster or of this host.
 async fn invoices(client: &Client, request: v1::InvoicesRequest) -> Result<v1::InvoiceList, CliError> {
     let result = client.invoices(request.clone()).await;
     if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound)
-        && let Ok(uid) = accounts::parse_user(&request.owner)
+        && let Ok(uid) = accounts::resolve_user(client, &request.owner).await
     {
         return Ok(client.invoices(v1::InvoicesRequest { owner: uid.to_string(), ..request }).await?);
     }
@@ -193,8 +195,12 @@ fn warn_if_disabled(format: Format, is_enabled: bool) {
 }
 
 impl Settings {
-    fn request(self) -> v1::ConfigureBillingRequest {
-        v1::ConfigureBillingRequest {
+    async fn request(self, client: &Client) -> Result<v1::ConfigureBillingRequest, CliError> {
+        let mut names = Vec::new();
+        for (user, name) in self.name {
+            names.push((accounts::resolve_user(client, &user).await?, name));
+        }
+        Ok(v1::ConfigureBillingRequest {
             enabled: (self.enable || self.disable).then_some(self.enable),
             currency: self.currency,
             decimals: self.decimals,
@@ -204,8 +210,8 @@ impl Settings {
             used_rate: self.used_rate,
             factors: self.factor,
             interval: self.interval.map(wire::duration_message),
-            names: self.name.into_iter().collect(),
-        }
+            names: names.into_iter().collect(),
+        })
     }
 }
 
@@ -215,7 +221,7 @@ fn parse_rank_value(input: &str) -> Result<v1::RankValue, String> {
     Ok(v1::RankValue { rank: rank.number(), value: value.to_owned() })
 }
 
-fn parse_name(input: &str) -> Result<(u32, String), String> {
+fn parse_name(input: &str) -> Result<(String, String), String> {
     let (user, name) = input.split_once('=').ok_or("expected a user and a name, such as 1000=ada")?;
-    Ok((accounts::parse_user(user)?, name.to_owned()))
+    Ok((user.to_owned(), name.to_owned()))
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use types::{FileKind, Timestamp};
 use wire::v1;
 
-use crate::accounts::user_name;
+use crate::accounts::{prefetch, user_name};
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -76,7 +76,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Create(arguments) => return create(arguments, invocation).await,
         Command::List => invocation.connect().await?.shares().await?,
         Command::Show(link) => {
-            let share = invocation.connect().await?.share(link.into()).await?;
+            let client = invocation.connect().await?;
+            let share = client.share(link.into()).await?;
+            prefetch(&client, &[share.owner], &[]).await;
             return show(&share, &mut invocation.output);
         }
         Command::Revoke(link) => vec![invocation.connect().await?.revoke_share(link.into()).await?],

@@ -1,0 +1,184 @@
+//! The steps of a sign-in to the console: the password, and then a one-time code if the cluster requires one.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::{Caller, Delegation};
+use cluster::{ClusterError, ReplicatedState};
+use console::{CodePrompt, PasswordPrompt, PasswordSignIn, SignInStep};
+use control::wall_time;
+use namespace::{StoreError, View};
+use runtime::Clock;
+use tonic::Status;
+use types::{
+    Action, Condition, ErrorKind, LocalUser, Login, Principal, Record, RecordUpdate, SignInPolicy, Stored, Timestamp,
+    User,
+};
+use wire::{ErrorCode, Failure};
+use zeroize::Zeroizing;
+
+use super::code::CodeKey;
+use super::stored::{Account, ConsolePassword, Credential, LoginSecret, NewLogin, Version};
+use super::{Verified, check_rules, commit_with_nt_hash, wrong_password};
+use crate::daemon::{Daemon, Member};
+
+/// How long a sign-in waits for the use of its code to be committed.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The console's access to the passwords.
+pub struct SignIn(pub Arc<Daemon>);
+
+#[tonic::async_trait]
+impl PasswordSignIn for SignIn {
+    fn is_enabled(&self) -> bool {
+        self.0.member().is_ok_and(|member| member.state.peek(|view| has_passwords(&view)).unwrap_or(false))
+    }
+
+    async fn sign_in(&self, name: String, password: String, address: IpAddr) -> Result<SignInStep, Failure> {
+        let (daemon, member) = (Arc::clone(&self.0), self.0.member()?);
+        let Verified { account, identity } =
+            self.0.passwords.verify(member, &name, password.into(), Some(address)).await?;
+        let Some(Account { user, credential, secret }) = account else {
+            let identity = identity.ok_or_else(wrong_password)?;
+            return Ok(SignInStep::WithoutRole(Arc::new(SmbPassword { daemon, identity })));
+        };
+        let version = credential.version();
+        let policy = member.state.read_local(|view| view.record::<SignInPolicy>(SignInPolicy::NAME)).await?;
+        if !policy.is_some_and(|policy| policy.value.requires_code) {
+            return Ok(SignInStep::Done(delegation(member, user, version, address)));
+        }
+        let key = secret.code_key.unwrap_or_else(|| CodeKey(member.platform.seed.bytes()));
+        Ok(SignInStep::Code(Arc::new(PendingCode { daemon, user, version, secret, key })))
+    }
+}
+
+fn has_passwords(view: &View) -> Result<bool, StoreError> {
+    let exists = |kind: &str| view.raw_records(kind, "").next().is_some();
+    Ok(exists(ConsolePassword::KIND)
+        || exists(Login::KIND)
+        || view.records::<LocalUser>()?.iter().any(|user| user.value.secret.is_some()))
+}
+
+fn delegation(member: &Member, user: User, version: Version, address: IpAddr) -> Delegation {
+    let User { name, role, generation, .. } = user;
+    let caller = Caller::User { name: name.clone(), role, generation, address: Some(address) };
+    let state = member.state.clone();
+    Delegation::by_password(caller, move |clock: &Clock| check_session(&state, &name, version, clock))
+}
+
+fn check_session(state: &ReplicatedState, name: &str, version: Version, clock: &Clock) -> Result<(), Status> {
+    if state.peek(|view| unchanged(&view, name, version, wall_time(clock)))?.is_some() {
+        return Ok(());
+    }
+    Err(Status::permission_denied(format!("the password of user {name:?} has changed, or the user has lost access")))
+}
+
+/// Returns a user's credential if the user is still valid, and the credential still has this version.
+fn unchanged(view: &View, name: &str, version: Version, now: Timestamp) -> Result<Option<Credential>, ClusterError> {
+    let Some(user) = view.record::<User>(name)?.filter(|user| user.value.is_active(now)) else { return Ok(None) };
+    Ok(Credential::of(view, &user.value)?.filter(|credential| credential.version() == version))
+}
+
+fn outdated() -> Failure {
+    Failure::new(ErrorKind::Denied, ErrorCode::WrongPassword, "the account has changed in the meantime: sign in again")
+}
+
+/// A user who has given the right password, and owes a code.
+struct PendingCode {
+    daemon: Arc<Daemon>,
+    user: User,
+    version: Version,
+    secret: LoginSecret,
+    /// The key in `secret`, or else a new one, which the first right code confirms.
+    key: CodeKey,
+}
+
+#[tonic::async_trait]
+impl CodePrompt for PendingCode {
+    fn user(&self) -> &str {
+        &self.user.name
+    }
+
+    fn new_key(&self) -> Option<String> {
+        self.secret.code_key.is_none().then(|| self.key.to_base32())
+    }
+
+    async fn answer(&self, code: String, address: IpAddr) -> Result<Delegation, Failure> {
+        let (passwords, member) = (&self.daemon.passwords, self.daemon.member()?);
+        let subjects = passwords.charge(&member.platform.clock, &self.user.name, Some(address))?;
+        let (name, version, now) = (self.user.name.clone(), self.version, member.platform.wall());
+        let credential = member.state.read_local(move |view| unchanged(&view, &name, version, now)).await?;
+        let credential = credential.ok_or_else(outdated)?;
+        let step = self.key.step_of(&code, now, credential.last_step()).ok_or_else(wrong_code)?;
+        let version = match &credential {
+            Credential::Login(login) if login.value.has_code => {
+                self.use_step(member, login, step).await?;
+                version
+            }
+            _ => self.enrol(member, &credential, step).await?,
+        };
+        passwords.throttle.lock().refund(&subjects);
+        Ok(delegation(member, self.user.clone(), version, address))
+    }
+}
+
+impl PendingCode {
+    /// Keeps a code from being accepted again: on every node if there is a quorum, and otherwise on this one.
+    async fn use_step(&self, member: &Member, login: &Stored<Login>, step: u64) -> Result<(), Failure> {
+        if !self.daemon.passwords.used_steps.lock().claim(login.value.secret, step) {
+            return Err(wrong_code());
+        }
+        let used = Login { last_step: step, ..login.value };
+        let update = RecordUpdate::default().put(&login.name, &used, Condition::Unchanged(login.modified));
+        let proposal = Box::pin(member.state.propose(update.into()));
+        let Ok(Err(error)) = member.platform.clock.timeout(COMMIT_TIMEOUT, proposal).await else { return Ok(()) };
+        // An admin needs the console most when the cluster cannot commit.
+        let is_rejected = matches!(Failure::from(error).kind, ErrorKind::Conflict | ErrorKind::NotFound);
+        if is_rejected { Err(wrong_code()) } else { Ok(()) }
+    }
+
+    async fn enrol(&self, member: &Member, credential: &Credential, step: u64) -> Result<Version, Failure> {
+        let User { name, role, .. } = &self.user;
+        let secret = LoginSecret { hash: self.secret.hash.clone(), code_key: Some(self.key) };
+        let NewLogin { version, update } =
+            NewLogin::distribute(member, &self.user, Some(credential), &secret, step).await?;
+        let update = update.audited(Action::UpdateAccount, format!("{name}: enrolled for one-time codes"));
+        member.state.propose_for(role.principal(name.clone()), update.into()).await?;
+        // The session is checked against this node's copy of the state.
+        member.revocations.catch_up().await?;
+        Ok(version)
+    }
+}
+
+fn wrong_code() -> Failure {
+    let message = "the code is wrong or has been used: enter the next one, and check the time on your device";
+    Failure::new(ErrorKind::Denied, ErrorCode::CodeRequired, message)
+}
+
+/// A user who has given the right SMB password, which permits nothing but to change it.
+struct SmbPassword {
+    daemon: Arc<Daemon>,
+    identity: Stored<LocalUser>,
+}
+
+#[tonic::async_trait]
+impl PasswordPrompt for SmbPassword {
+    fn user(&self) -> &str {
+        &self.identity.name
+    }
+
+    fn principal(&self) -> Principal {
+        Principal::User(self.identity.value.run_as.uid)
+    }
+
+    async fn change(&self, new: String) -> Result<(), Failure> {
+        let (member, new) = (self.daemon.member()?, Zeroizing::new(new));
+        let name = self.identity.name.clone();
+        check_rules(&name, &new)?;
+        let update = RecordUpdate::default().audited(Action::SetSmbPassword, &name);
+        let current = member.state.read(move |view| view.record::<LocalUser>(&name)).await?;
+        let current = current.filter(|found| found.value.secret == self.identity.value.secret).ok_or_else(outdated)?;
+        commit_with_nt_hash(member, self.principal(), update, current, &new).await
+    }
+}
