@@ -93,6 +93,8 @@ fn mail_reaches_only_trusted_servers_and_its_password_only_the_keystore() {
     cli.fails(&create("ops", &format!("smtps://{HOST}:{plain}")), "cannot deliver to smtps://");
     cli.fails(&create("ops", &format!("smtp://{HOST}:{plain}")), "STARTTLS");
     cli.fails(&create("ops", &format!("smtp+plain://{HOST}:{plain}")), "login unencrypted");
+    // The server's demand for a login shows that no STARTTLS was required.
+    cli.fails(&format!("notify create ops --email ops@example.org --smtp smtp+plain://{HOST}:{plain}"), "530");
     assert_eq!(inbox(), "", "no server has seen the password");
 
     for url in [format!("smtps://{HOST}:{implicit}"), format!("smtp://{HOST}:{starttls}"), local] {

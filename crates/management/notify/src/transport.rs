@@ -56,7 +56,7 @@ impl Transport {
             if !url.username().is_empty() || url.password().is_some() {
                 return Err("the URL must not contain a login: use --smtp-user and --smtp-password-file".to_owned());
             }
-            if url.scheme() == PLAIN_SMTP && !(secret.user.is_empty() && secret.password.is_empty()) {
+            if url.scheme() == PLAIN_SMTP && !secret.user.is_empty() {
                 return Err(
                     "smtp+plain:// would send the login unencrypted: omit it, or use smtp:// or smtps://".to_owned()
                 );
@@ -103,10 +103,14 @@ async fn mail(
         builder = builder.to(mailbox(recipient)?);
     }
     let mail = builder.header(ContentType::TEXT_PLAIN).body(message.text()).map_err(|error| error.to_string())?;
-    let url = Url::parse(&secret.url).map_err(|error| error.to_string())?;
-    // The mailer resolves the name again, but sends nothing that a user has chosen before the server has greeted it in SMTP.
+    let mut url = Url::parse(&secret.url).map_err(|error| error.to_string())?;
+    // The mailer resolves the name again, but sends nothing that a user has chosen before it has verified a certificate.
+    // Without TLS it has no certificate to verify, so it gets the permitted address instead of the name.
     if let Some(name) = url.domain() {
-        runtime::net::resolve(name).await.map_err(|error| error.to_string())?;
+        let permitted = runtime::net::resolve(name).await.map_err(|error| error.to_string())?;
+        if let Some(address) = permitted.first().filter(|_| url.scheme() == PLAIN_SMTP) {
+            url.set_ip_host(address.ip()).map_err(|()| "the URL has no host".to_owned())?;
+        }
     }
     let login = (!secret.user.is_empty()).then(|| Credentials::new(secret.user.clone(), secret.password.clone()));
     blocking(move || mailer(&url, login, timeout)?.send(&mail)).await.map(drop).map_err(|error| error.to_string())
