@@ -29,7 +29,7 @@ fn commands_take_and_show_names() {
 
 /// The host knows none of these names.
 fn cluster_accounts(cli: &Cli) {
-    cli.all_ok(&["group create finance --gid 4243", "user create annika --uid 4242"]);
+    cli.all_ok(&["group create finance --gid 4243", "user create annika --uid 4242 --no-password"]);
     for command in ["fs ls -l /home", "fs ls -l /home/unknown"] {
         cli.run(command).assert_stdout("annika   finance ");
     }
