@@ -120,6 +120,8 @@ impl Record for User {
 impl User {
     /// The most keys that a user has. One more displaces the key that was certified least recently.
     pub const KEYS_MAX: usize = 32;
+    /// The value of [`Self::expires`] for a user who has never had a certificate.
+    pub const NEVER_CERTIFIED: Timestamp = Timestamp { seconds: 0, nanoseconds: 0 };
 
     /// Returns whether the account has reached its end date.
     pub fn has_ended(&self, now: Timestamp) -> bool {

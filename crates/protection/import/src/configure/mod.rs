@@ -2,6 +2,7 @@
 //!
 //! Each step skips what an earlier attempt has done.
 
+mod accounts;
 mod placement;
 mod records;
 mod users;

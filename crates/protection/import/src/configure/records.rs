@@ -1,18 +1,18 @@
-//! Restores the records that need no conversion, and the secrets of notifications and SMB.
+//! Restores the records that need no conversion, and the secrets of notifications.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::{BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedRecord};
 use control::optional;
 use control::secrets::{NotificationSecret, SharedSecret};
-use types::{Condition, Export, FloatingAddress, LocalUser, Record, RecordUpdate, RecordWrite, SmbDomain, User};
+use types::{Condition, Export, FloatingAddress, Record, RecordUpdate, RecordWrite, User};
 
 use super::Configurer;
 use crate::ImportError;
 
 /// Records written concurrently.
 const RECORDS_PER_BATCH: usize = 64;
-const UNTRUSTED: &str = "a new authority trusts none of the lost cluster's, so create those that you need again";
+pub const UNTRUSTED: &str = "a new authority trusts none of the lost cluster's, so create those that you need again";
 
 /// Returns the saved records of a type, with their names.
 pub fn saved_records<R: Record>(saved: &Configuration) -> impl Iterator<Item = (&str, R)> {
@@ -38,14 +38,13 @@ impl Configurer<'_> {
             self.job.warn(format!("share links were not restored ({links}): {UNTRUSTED}"));
         }
         let addresses = self.choose_addresses(saved);
-        let smb = self.distribute_smb_secrets(saved, secrets).await?;
+        let accounts = Box::pin(self.add_accounts(saved, secrets)).await?;
         let is_wanted = |record: &&SavedRecord| match record.kind.as_str() {
             User::KIND => false,
             FloatingAddress::KIND => addresses.contains(record.name.as_str()),
             NOTIFICATION | NotificationSecret::KIND => notifications.contains(record.name.as_str()),
-            kind @ (LocalUser::KIND | SmbDomain::KIND) => smb.contains(&(kind, record.name.as_str())),
             SHARE_LINK | SHARE_FIGURES => keeps_links,
-            _ => true,
+            kind => accounts.includes(kind),
         };
         // The settings start the meter, which must find the invoices that it continues.
         let (settings, others): (Vec<_>, Vec<_>) =
@@ -58,6 +57,7 @@ impl Configurer<'_> {
                 self.check(format!("{kind} {name:?}"), result)?;
             }
         }
+        self.context.state.propose(cluster::accounts::changed(RecordUpdate::default())).await?;
         for (kind, count) in &saved.records_left_out {
             self.job
                 .warn(format!("{count} records of kind {kind:?} were not restored: the backup had no space for them"));
@@ -88,40 +88,6 @@ impl Configurer<'_> {
             self.job.warn(format!("notification {name:?} was not restored: {reason}"));
         }
         Ok(names)
-    }
-
-    /// Returns the kinds and names of the SMB records whose secrets the nodes now have.
-    async fn distribute_smb_secrets<'a>(
-        &mut self,
-        saved: &'a Configuration,
-        secrets: &BTreeMap<SharedSecret, String>,
-    ) -> Result<BTreeSet<(&'a str, &'a str)>, ImportError> {
-        let users = saved_records::<LocalUser>(saved).map(|(name, user)| (LocalUser::KIND, name, user.secret));
-        let domains =
-            saved_records::<SmbDomain>(saved).map(|(name, domain)| (SmbDomain::KIND, name, Some(domain.secret)));
-        let wanted = Vec::from_iter(users.chain(domains));
-        let mut restored = BTreeSet::new();
-        for (kind, name, id) in wanted {
-            let Some(id) = id else {
-                restored.insert((kind, name));
-                continue;
-            };
-            let secret = SharedSecret::Smb(id);
-            let reason = match secrets.get(&secret) {
-                _ if kind == SmbDomain::KIND && !self.job.scope.adopts() => {
-                    "a rehearsal must not use the live cluster's computer account"
-                }
-                _ if self.job.scope.has_new_authority() => UNTRUSTED,
-                None => "the backup lacks its secret, so create it again",
-                Some(text) => {
-                    self.context.host.distribute(secret, text.clone().into_bytes()).await?;
-                    restored.insert((kind, name));
-                    continue;
-                }
-            };
-            self.job.warn(format!("{kind} {name:?} was not restored: {reason}"));
-        }
-        Ok(restored)
     }
 
     /// Returns the names of the floating addresses to restore.

@@ -5,8 +5,8 @@ use types::{AuditRecord, AuditTruncation, Revision};
 use super::View;
 use crate::error::StoreError;
 use crate::schema::family::Family;
-use crate::schema::keys::KeyRange;
-use crate::schema::tables::{AuditClasses, AuditLog};
+use crate::schema::keys::{KeyRange, NameKey, Named};
+use crate::schema::tables::{AuditClasses, AuditLog, Names};
 use crate::storage::database::{Direction, Rows as _};
 use crate::storage::read::{Read as _, decode_key, decode_row};
 
@@ -30,6 +30,13 @@ impl View {
     /// Returns up to `limit` records after a revision, oldest first.
     pub fn audit_log_after(&self, after: Revision, limit: usize) -> Result<Vec<(Revision, AuditRecord)>, StoreError> {
         self.rows.rows::<AuditLog>(KeyRange::all().after(&after)).take(limit).collect()
+    }
+
+    /// Returns the record whose result a retry with this request ID would get, unless it has been pruned.
+    pub fn audit_record_of_request(&self, request_id: &str) -> Result<Option<AuditRecord>, StoreError> {
+        let key = NameKey { named: Named::Request, name: request_id.to_owned() };
+        let Some(revision) = self.rows.row::<Names>(&key)? else { return Ok(None) };
+        self.rows.row::<AuditLog>(&Revision(revision))
     }
 
     /// Returns a summary of the records pruned from the log, in all classes.

@@ -14,11 +14,12 @@ use control::secrets::FormerCluster;
 use namespace::View;
 use runtime::blocking;
 use tonic::{Request, Response, Status};
-use types::{Action, Condition, Credentials, ErrorKind, Export, RecordUpdate, Stored, Timestamp, User, UserRole};
+use types::{Action, Condition, Credentials, ErrorKind, Export, LocalUser, Login, RecordUpdate, Stored, Timestamp, User, UserRole};
 use wire::v1::create_user_request::End;
 use wire::v1::users_server::Users;
 use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, v1};
 
+use super::accounts::{Editor, Scope};
 use crate::NodeError;
 use crate::daemon::{Invitation, Member};
 use crate::passwords::{Account, ConsolePassword};
@@ -43,7 +44,7 @@ impl Users for AdminService {
         user.certify(signer.key.as_str(), now);
         let name = user.name.clone();
         let creator = caller.clone();
-        let (update, replaces) = member.state.read(move |view| creation(&view, &creator, user, now)).await?;
+        let Creation { update, replaces, .. } = member.state.read(move |view| creation(&view, &creator, user, now)).await?;
         if replaces {
             // Sessions name only their owner, so the new user would inherit them.
             close_sessions_without_owner(&member.state, now).await?;
@@ -144,27 +145,18 @@ impl Users for AdminService {
             }
         }
         member.revocations.refresh().await?;
+        let identity = member.state.read_local(move |view| view.record::<LocalUser>(&admin)).await?;
+        if let Some(Stored { name, .. }) = identity.filter(|identity| identity.value.secret.is_some()) {
+            wire::warning::add(&format!("user {name} can still log in over SMB: `holdfast user delete {name}` ends that"));
+        }
         Ok(Response::new(response))
     }
 
     async fn set_console_password(&self, request: Request<v1::SetConsolePasswordRequest>) -> RpcResult<v1::User> {
         let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let caller = caller(&request);
+        let editor = Editor::new(&self.daemon, &request)?;
         let v1::SetConsolePasswordRequest { name, password } = request.into_inner();
-        let key = name.clone();
-        let update = if let Some(password) = password {
-            let now = member.platform.wall();
-            let stored = member.state.read(move |view| password_owner(&view, &caller, &key, now)).await?;
-            let password = self.daemon.passwords.create(member, &stored.value, password.into()).await?;
-            let update = RecordUpdate::default().put(&name, &stored.value, Condition::Unchanged(stored.modified));
-            update.put(&name, &password, Condition::Any).audited(Action::SetConsolePassword, &name)
-        } else {
-            member.state.read(move |view| existing::<User>(&view, &key)).await?;
-            let update = RecordUpdate::default().delete::<ConsolePassword>(&name, Condition::Any);
-            update.audited(Action::RemoveConsolePassword, &name)
-        };
-        member.state.propose_for(principal, update.into()).await?;
+        Box::pin(editor.set_password(&name, password, Scope::Role)).await?;
         Ok(Response::new(with_etag(member.state.read(move |view| existing::<User>(&view, &name)).await?)))
     }
 
@@ -189,7 +181,7 @@ impl Users for AdminService {
     }
 }
 
-fn caller<T>(request: &Request<T>) -> Caller {
+pub(super) fn caller<T>(request: &Request<T>) -> Caller {
     request.extensions().get::<Caller>().cloned().unwrap_or(Caller::Anonymous)
 }
 
@@ -200,18 +192,22 @@ fn user_name(caller: &Caller) -> Option<&str> {
     }
 }
 
-fn revocation(stored: Stored<User>) -> (RecordUpdate, User) {
+pub(super) fn revocation(stored: Stored<User>) -> (RecordUpdate, User) {
     // A condition would let a valid user fend off its revocation by renewing continuously. A revoked one must not
     // overwrite its successor.
     let condition = if stored.value.revoked { Condition::Unchanged(stored.modified) } else { Condition::Any };
     let user = User { revoked: true, ..stored.value };
     let update = RecordUpdate::default().put(&user.name, &user, condition);
-    let update = update.delete::<ConsolePassword>(&user.name, Condition::Any);
-    (update.audited(Action::RevokeUser, &user.name), user)
+    (without_login(update, &user.name).audited(Action::RevokeUser, &user.name), user)
+}
+
+/// Adds the removal of a user's console password and key for one-time codes.
+pub(super) fn without_login(update: RecordUpdate, name: &str) -> RecordUpdate {
+    update.delete::<ConsolePassword>(name, Condition::Any).delete::<Login>(name, Condition::Any)
 }
 
 /// Returns the user whose password `caller` asks to set, with the caller among those who may hold its credentials.
-fn password_owner(view: &View, caller: &Caller, name: &str, now: Timestamp) -> Result<Stored<User>, ClusterError> {
+pub(super) fn password_owner(view: &View, caller: &Caller, name: &str, now: Timestamp) -> Result<Stored<User>, ClusterError> {
     let mut stored = existing::<User>(view, name)?;
     if stored.value.role == UserRole::Client {
         return Err(invalid_setting(format!("user {name:?} is a client, which cannot sign in to the console")).into());
@@ -385,19 +381,39 @@ fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Fai
     })
 }
 
-/// Returns the update that creates a user, and whether it replaces one that is revoked or has ended.
-fn creation(
+/// A user that is about to be created.
+pub(super) struct Creation {
+    pub user: User,
+    pub update: RecordUpdate,
+    /// Whether it replaces one that is revoked or has ended.
+    pub replaces: bool,
+}
+
+/// Plans a user who signs in to the console, and has no certificate.
+pub(super) fn console_role(
     view: &View,
     caller: &Caller,
-    mut user: User,
+    request: &v1::CreateUserRequest,
     now: Timestamp,
-) -> Result<(RecordUpdate, bool), ClusterError> {
+) -> Result<Creation, ClusterError> {
+    if request.role == UserRole::Client.number() {
+        return Err(invalid_setting("a client needs a certificate: use `holdfast user create --role client`").into());
+    }
+    creation(view, caller, User { expires: User::NEVER_CERTIFIED, ..new_user(request, now)? }, now)
+}
+
+/// Plans a user. A client with the name of an account runs as that account, unless it is given other IDs.
+fn creation(view: &View, caller: &Caller, mut user: User, now: Timestamp) -> Result<Creation, ClusterError> {
     check_exports(view, &user)?;
+    if user.role == UserRole::Client && user.run_as.is_none() {
+        let identity = view.record::<LocalUser>(&user.name)?.map(|stored| stored.value.run_as);
+        user.run_as = identity.map(|ids| Credentials::new(ids.uid, ids.gid));
+    }
     add_certifier(view, caller, &mut user, now)?;
     let former = view.record::<User>(&user.name)?.filter(|old| !old.value.is_active(now));
     user.generation = former.as_ref().map_or(user.generation, |old| old.value.generation.saturating_add(1));
     let update = RecordUpdate::default().put(&user.name, &user, Condition::as_read(former.as_ref()));
-    Ok((update.audited(Action::CreateUser, summary(&user)), former.is_some()))
+    Ok(Creation { update: update.audited(Action::CreateUser, summary(&user)), user, replaces: former.is_some() })
 }
 
 fn check_exports(view: &View, user: &User) -> Result<(), ClusterError> {
@@ -445,7 +461,7 @@ fn message(user: User) -> v1::User {
     let User { name, role, exports, run_as, lifetime_seconds, expires, revoked, ends, certified_by, .. } = user;
     let run_as = run_as.map(|credentials| credentials.to_string());
     let lifetime = Some(wire::seconds_message(lifetime_seconds));
-    let expires = Some(ends.map_or(expires, |ends| ends.min(expires)).into());
+    let expires = (expires != User::NEVER_CERTIFIED).then(|| ends.map_or(expires, |ends| ends.min(expires)).into());
     let end_time = ends.map(Into::into);
     v1::User {
         name,

@@ -1,1 +1,152 @@
-//! The `Accounts` service.
+//! The `Accounts` service: users and groups.
+//!
+//! A secret is distributed before its record is committed. A crash in between leaves a secret that nothing refers to, which the
+//! nodes delete.
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | `catalog` | the records that changes are based on |
+//! | `ids`, `plan` | the choice of IDs, and the writes of each change; both are pure |
+//! | `editor` | distributes secrets, commits, and waits for the effect |
+//! | `listing` | the responses |
+
+mod catalog;
+mod editor;
+mod ids;
+mod listing;
+mod plan;
+
+use cluster::ClusterError;
+use cluster::accounts::require_level_2;
+use namespace::View;
+use tonic::{Request, Response};
+use types::{Action, Condition, RecordUpdate, SignInPolicy};
+use wire::v1::accounts_server::Accounts;
+use wire::{Page, RpcResult, v1};
+
+use self::catalog::Catalog;
+pub(super) use self::editor::Editor;
+use crate::rpc::{AdminService, principal, too_many};
+
+/// The most items in each list of a `ResolveRequest`.
+const RESOLVED_MAX: usize = 1000;
+
+/// The part of an account that a request changes.
+///
+/// Release 0.2.0 kept SMB users apart from users with a role, so two people may have one name. Its RPCs keep their scope.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Both parts.
+    Account,
+    /// The identity in the file system, and the password for SMB.
+    Identity,
+    /// The role, and the password for the console.
+    Role,
+}
+
+impl AdminService {
+    /// Answers a query from a linearizable view.
+    async fn query_accounts<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&View, &Catalog) -> Result<T, ClusterError> + Send + 'static,
+    ) -> RpcResult<T> {
+        let member = self.daemon.member()?;
+        let state = member.state.clone();
+        let now = member.platform.wall();
+        Ok(Response::new(member.state.read(move |view| query(&view, &Catalog::read(&state, &view, now)?)).await?))
+    }
+
+    async fn describe_account(&self, name: String) -> RpcResult<v1::UserAccount> {
+        self.query_accounts(move |view, catalog| listing::account(view, catalog, &catalog.find(&name)?)).await
+    }
+}
+
+#[tonic::async_trait]
+impl Accounts for AdminService {
+    async fn create_account(&self, request: Request<v1::CreateAccountRequest>) -> RpcResult<v1::UserAccount> {
+        let editor = Editor::new(&self.daemon, &request)?;
+        let name = request.get_ref().name.clone();
+        Box::pin(editor.create(request.into_inner(), Scope::Account)).await?;
+        self.describe_account(name).await
+    }
+
+    async fn update_account(&self, request: Request<v1::UpdateAccountRequest>) -> RpcResult<v1::UserAccount> {
+        let editor = Editor::new(&self.daemon, &request)?;
+        let request = request.into_inner();
+        Box::pin(editor.update(&request)).await?;
+        self.describe_account(request.name).await
+    }
+
+    async fn get_account(&self, request: Request<v1::AccountName>) -> RpcResult<v1::UserAccount> {
+        self.describe_account(request.into_inner().name).await
+    }
+
+    async fn list_accounts(&self, request: Request<v1::ListAccountsRequest>) -> RpcResult<v1::ListAccountsResponse> {
+        let v1::ListAccountsRequest { page_size, page_token, filter } = request.into_inner();
+        let page = Page::new(page_size, &page_token)?;
+        self.query_accounts(move |view, catalog| listing::accounts(view, catalog, &page, &filter)).await
+    }
+
+    async fn delete_account(&self, request: Request<v1::AccountName>) -> RpcResult<v1::AccountDeleted> {
+        let editor = Editor::new(&self.daemon, &request)?;
+        Box::pin(editor.delete(&request.into_inner().name, Scope::Account)).await?;
+        Ok(Response::new(v1::AccountDeleted {}))
+    }
+
+    async fn set_password(&self, request: Request<v1::SetPasswordRequest>) -> RpcResult<v1::UserAccount> {
+        let editor = Editor::new(&self.daemon, &request)?;
+        let v1::SetPasswordRequest { name, password } = request.into_inner();
+        Box::pin(editor.set_password(&name, password, Scope::Account)).await?;
+        self.describe_account(name).await
+    }
+
+    async fn create_group(&self, request: Request<v1::CreateGroupRequest>) -> RpcResult<v1::Group> {
+        let editor = Editor::new(&self.daemon, &request)?;
+        let request = request.into_inner();
+        Box::pin(editor.create_group(&request)).await?;
+        self.query_accounts(move |_, catalog| listing::local_group(catalog, request.name)).await
+    }
+
+    async fn list_groups(&self, request: Request<v1::ListAccountsRequest>) -> RpcResult<v1::ListGroupsResponse> {
+        let v1::ListAccountsRequest { page_size, page_token, filter } = request.into_inner();
+        let page = Page::new(page_size, &page_token)?;
+        self.query_accounts(move |view, catalog| listing::groups(view, catalog, &page, &filter)).await
+    }
+
+    async fn delete_group(&self, request: Request<v1::AccountName>) -> RpcResult<v1::AccountDeleted> {
+        let editor = Editor::new(&self.daemon, &request)?;
+        Box::pin(editor.delete_group(&request.into_inner().name)).await?;
+        Ok(Response::new(v1::AccountDeleted {}))
+    }
+
+    async fn resolve(&self, request: Request<v1::ResolveRequest>) -> RpcResult<v1::ResolveResponse> {
+        let request = request.into_inner();
+        let v1::ResolveRequest { uids, gids, users, groups } = &request;
+        let lengths = [("uids", uids.len()), ("gids", gids.len()), ("users", users.len()), ("groups", groups.len())];
+        if let Some((field, length)) = lengths.into_iter().find(|(_, length)| *length > RESOLVED_MAX) {
+            return Err(too_many(field, length).into());
+        }
+        let member = self.daemon.member()?;
+        let state = member.state.clone();
+        let directory = member.state.read(move |view| state.directory(&view)).await?;
+        Ok(Response::new(listing::resolve(&directory, request)))
+    }
+
+    async fn get_sign_in_policy(&self, _: Request<v1::GetSignInPolicyRequest>) -> RpcResult<v1::SignInPolicy> {
+        let stored = self.daemon.member()?.state.read(|view| view.record::<SignInPolicy>(SignInPolicy::NAME)).await?;
+        Ok(Response::new(v1::SignInPolicy { requires_code: stored.is_some_and(|stored| stored.value.requires_code) }))
+    }
+
+    async fn set_sign_in_policy(&self, request: Request<v1::SignInPolicy>) -> RpcResult<v1::SignInPolicy> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let requires_code = request.into_inner().requires_code;
+        member.state.read(|view| require_level_2(&view, "requiring one-time codes")).await?;
+        let event = if requires_code { "one-time codes are required" } else { "one-time codes are optional" };
+        let update = RecordUpdate::default().put(SignInPolicy::NAME, &SignInPolicy { requires_code }, Condition::Any);
+        member.state.propose_for(principal, update.audited(Action::SetSignInPolicy, event).into()).await?;
+        // A sign-in reads this node's copy of the state.
+        member.revocations.catch_up().await?;
+        Ok(Response::new(v1::SignInPolicy { requires_code }))
+    }
+}

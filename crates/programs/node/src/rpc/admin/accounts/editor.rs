@@ -1,0 +1,308 @@
+//! Commits changes of accounts and groups, and waits for their effect.
+
+use auth::Caller;
+use cluster::ClusterError;
+use cluster::accounts::require_level_2;
+use cluster::leases::Holders;
+use cluster::membership::close_sessions_without_owner;
+use control::{By, State, StateError};
+use namespace::{StoreError, View};
+use tonic::Request;
+use types::{Action, AuditRecord, Condition, ErrorKind, LocalUser, Principal, RecordUpdate, Stored, User, UserRole};
+use wire::{Failure, RequestId, v1};
+
+use super::Scope;
+use super::catalog::Catalog;
+use crate::daemon::{Daemon, Member};
+use crate::passwords::{PasswordChange, Passwords};
+use crate::rpc::admin::users::{Creation, caller, console_role, password_owner, without_login};
+use crate::rpc::{existing, principal};
+
+/// The attempts of `transact`, each of which has a request ID of its own.
+const ATTEMPTS_MAX: u32 = 64;
+
+/// Changes accounts and groups for the caller of one request.
+pub struct Editor<'a> {
+    member: &'a Member,
+    passwords: &'a Passwords,
+    principal: Principal,
+    caller: Caller,
+}
+
+/// The new password of an account, or its removal.
+#[derive(Default)]
+struct NewPassword {
+    smb_secret: Option<u64>,
+    /// The writes for the console.
+    update: RecordUpdate,
+    /// The role that they were made for.
+    owner: Option<Stored<User>>,
+}
+
+impl<'a> Editor<'a> {
+    pub fn new<T>(daemon: &'a Daemon, request: &Request<T>) -> Result<Self, Failure> {
+        let member = daemon.member()?;
+        Ok(Self { member, passwords: &daemon.passwords, principal: principal(request)?, caller: caller(request) })
+    }
+
+    /// Creates an identity, and perhaps a role. The password never applies to a role that already exists.
+    pub async fn create(
+        &self,
+        request: v1::CreateAccountRequest,
+        scope: Scope,
+    ) -> Result<(), ClusterError> {
+        let name = request.name.clone();
+        let result = Box::pin(self.try_create(request, scope)).await;
+        self.unless_repeated(result, &name, &[Action::CreateAccount, Action::CreateSmbUser]).await?;
+        self.settle().await
+    }
+
+    async fn try_create(&self, mut request: v1::CreateAccountRequest, scope: Scope) -> Result<(), ClusterError> {
+        let password = request.password.take();
+        if password.is_none() || request.role != 0 {
+            self.require_level_2("creating an account with a role or without a password").await?;
+        }
+        let catalog = self.read().await?;
+        catalog.creation(&request, None, scope)?;
+        let role = self.new_role(&request).await?;
+        let user = role.as_ref().map(|role| &role.user);
+        let new = match password {
+            Some(password) => self.prepare(&request.name, true, user, password).await?,
+            None => NewPassword::default(),
+        };
+        self.commit(|catalog| {
+            let mut update = catalog.creation(&request, new.smb_secret, scope)?;
+            update.writes.extend(role.iter().flat_map(|role| &role.update.writes).chain(&new.update.writes).cloned());
+            Ok(update)
+        })
+        .await?;
+        if let Some(User { name, role, .. }) = catalog.active_role(&request.name).filter(|_| scope == Scope::Account) {
+            wire::warning::add(&format!(
+                "user {name} already had the role {role}, which `holdfast user passwd {name}` will give the same password: \
+                 if that is another person, delete the new identity with `holdfast smb user delete {name}`"
+            ));
+        }
+        Ok(())
+    }
+
+    async fn new_role(&self, request: &v1::CreateAccountRequest) -> Result<Option<Creation>, ClusterError> {
+        if request.role == 0 {
+            return Ok(None);
+        }
+        let now = self.member.platform.wall();
+        let caller = self.caller.clone();
+        let request = v1::CreateUserRequest { name: request.name.clone(), role: request.role, ..Default::default() };
+        let creation = self.member.state.read(move |view| console_role(&view, &caller, &request, now)).await?;
+        if creation.replaces {
+            close_sessions_without_owner(&self.member.state, now).await?;
+        }
+        Ok(Some(creation))
+    }
+
+    pub async fn update(&self, request: &v1::UpdateAccountRequest) -> Result<(), ClusterError> {
+        self.require_level_2("changing an account").await?;
+        let catalog = self.read().await?;
+        let name = catalog.local_name(&request.name)?;
+        catalog.change(&name, request)?;
+        let reset = match request.reset_code {
+            true => Box::pin(self.passwords.reset_code(self.member, &name)).await?,
+            false => RecordUpdate::default(),
+        };
+        let clients = pinned_clients(&catalog, &name);
+        // Before, so that the new groups reject no buffered change; afterwards, so that none is buffered under the old ones.
+        self.flush(&clients).await?;
+        self.commit(|catalog| {
+            let mut update = catalog.change(&name, request)?;
+            update.writes.extend(reset.writes.iter().cloned());
+            Ok(update)
+        })
+        .await?;
+        self.flush(&clients).await?;
+        self.settle().await
+    }
+
+    pub async fn delete(&self, name: &str, scope: Scope) -> Result<(), ClusterError> {
+        let catalog = self.read().await?;
+        let name = catalog.local_name(name).unwrap_or_else(|_| name.to_owned());
+        let clients = pinned_clients(&catalog, &name);
+        self.flush(&clients).await?;
+        let result = self.commit(|catalog| catalog.deletion(&name, scope)).await;
+        self.unless_repeated(result, &name, &[Action::DeleteAccount, Action::DeleteSmbUser, Action::RevokeUser]).await?;
+        let is_derived = |user: &User| clients.contains(&user.name) || user.certified_by.contains(&name);
+        let others = catalog.roles.keys().filter(|other| **other != name && scope == Scope::Account);
+        let others: Vec<_> = others.filter(|other| catalog.active_role(other).is_some_and(is_derived)).cloned().collect();
+        if !others.is_empty() {
+            wire::warning::add(&format!(
+                "these users run as {name} or were certified by it, and stay valid until `holdfast user revoke`: {}",
+                others.join(", ")
+            ));
+        }
+        self.settle().await
+    }
+
+    /// Sets the password of an account, or with `None` removes it.
+    pub async fn set_password(
+        &self,
+        name: &str,
+        password: Option<String>,
+        scope: Scope,
+    ) -> Result<(), ClusterError> {
+        let catalog = self.read().await?;
+        let name = match scope {
+            Scope::Identity => catalog.identity(name)?.name.clone(),
+            Scope::Account if !catalog.roles.contains_key(name) => catalog.local_name(name)?,
+            Scope::Account | Scope::Role => name.to_owned(),
+        };
+        let has_identity = scope != Scope::Role && catalog.identities.contains_key(&name);
+        let signs_in = catalog.active_role(&name).is_some_and(|user| user.role != UserRole::Client);
+        let has_role = !has_identity || (scope == Scope::Account && signs_in);
+        let action = match (has_identity, password.is_some()) {
+            (false, true) => Action::SetConsolePassword,
+            (false, false) => Action::RemoveConsolePassword,
+            (true, _) if catalog.audits_account(scope) => Action::SetAccountPassword,
+            (true, _) => Action::SetSmbPassword,
+        };
+        let event = if has_identity && password.is_none() { format!("{name}: removed") } else { name.clone() };
+        let new = match password {
+            Some(password) => Box::pin(self.replacement(&name, has_identity, has_role, password)).await?,
+            None => self.removal(&name, has_identity).await?,
+        };
+        self.commit(|catalog| Ok(new.writes(catalog, &name, has_identity)?.audited(action, &event))).await?;
+        if has_identity { self.settle().await } else { Ok(()) }
+    }
+
+    async fn replacement(
+        &self,
+        name: &str,
+        has_identity: bool,
+        has_role: bool,
+        password: String,
+    ) -> Result<NewPassword, ClusterError> {
+        let now = self.member.platform.wall();
+        let (caller, key) = (self.caller.clone(), name.to_owned());
+        let read = move |view: View| has_role.then(|| password_owner(&view, &caller, &key, now)).transpose();
+        let owner = self.member.state.read(read).await?;
+        let new = self.prepare(name, has_identity, owner.as_ref().map(|owner| &owner.value), password).await?;
+        Ok(NewPassword { owner, ..new })
+    }
+
+    async fn removal(&self, name: &str, has_identity: bool) -> Result<NewPassword, ClusterError> {
+        if has_identity {
+            self.require_level_2("an account without a password").await?;
+        } else {
+            let name = name.to_owned();
+            self.member.state.read(move |view| existing::<User>(&view, &name)).await?;
+        }
+        Ok(NewPassword { update: without_login(RecordUpdate::default(), name), ..NewPassword::default() })
+    }
+
+    async fn prepare(
+        &self,
+        name: &str,
+        has_identity: bool,
+        user: Option<&User>,
+        password: String,
+    ) -> Result<NewPassword, ClusterError> {
+        let preparing = self.passwords.prepare(self.member, name, has_identity, user, password.into());
+        let PasswordChange { smb_secret, update } = Box::pin(preparing).await?;
+        Ok(NewPassword { smb_secret, update, owner: None })
+    }
+
+    pub async fn create_group(&self, request: &v1::CreateGroupRequest) -> Result<(), ClusterError> {
+        self.require_level_2("creating a group").await?;
+        let result = self.commit(|catalog| catalog.group_creation(request)).await;
+        self.unless_repeated(result, &request.name, &[Action::CreateGroup]).await?;
+        self.settle().await
+    }
+
+    pub async fn delete_group(&self, name: &str) -> Result<(), ClusterError> {
+        let result = self.commit(|catalog| catalog.group_deletion(name)).await;
+        self.unless_repeated(result, name, &[Action::DeleteGroup]).await?;
+        self.settle().await
+    }
+
+    async fn read(&self) -> Result<Catalog, ClusterError> {
+        let (state, now) = (self.member.state.clone(), self.member.platform.wall());
+        self.member.state.read(move |view| Catalog::read(&state, &view, now)).await
+    }
+
+    async fn require_level_2(&self, feature: &'static str) -> Result<(), ClusterError> {
+        self.member.state.read(move |view| require_level_2(&view, feature)).await
+    }
+
+    /// Commits the writes of `plan`, which runs again if an account has changed meanwhile.
+    async fn commit(
+        &self,
+        plan: impl Fn(&Catalog) -> Result<RecordUpdate, ClusterError> + Send + Sync,
+    ) -> Result<(), ClusterError> {
+        let (replicated, now) = (self.member.state.clone(), self.member.platform.wall());
+        let read = move |view: &View| Catalog::read(&replicated, view, now);
+        let guarded = |catalog: Catalog| plan(&catalog).map(|update| (catalog.guard(update), ()));
+        let state: &dyn State = &self.member.state;
+        Box::pin(state.transact(By::principal(self.principal.clone()), read, guarded)).await?;
+        // Sign-ins and certificates are checked against this node's copy of the state.
+        self.member.revocations.catch_up().await
+    }
+
+    /// Accepts that `name` exists, or no longer does, if that is the work of an earlier attempt of this request.
+    async fn unless_repeated(
+        &self,
+        result: Result<(), ClusterError>,
+        name: &str,
+        actions: &'static [Action],
+    ) -> Result<(), ClusterError> {
+        let Err(error) = result else { return Ok(()) };
+        let is_possible = matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotFound);
+        let Some(request) = RequestId::current().filter(|_| is_possible) else { return Err(error) };
+        let records = self.member.state.read(move |view| attempts(&view, &request)).await?;
+        let is_done = |record: &AuditRecord| {
+            record.error.is_none()
+                && record.author.as_ref().is_some_and(|author| author.principal == self.principal)
+                && actions.contains(&record.event.action)
+                && record.event.resource.split(' ').next() == Some(name)
+        };
+        if records.iter().any(is_done) { Ok(()) } else { Err(error) }
+    }
+
+    async fn flush(&self, clients: &[String]) -> Result<(), ClusterError> {
+        for name in clients {
+            Box::pin(self.member.state.flush_holders(Holders::Of(Principal::Client(name.clone())))).await?;
+        }
+        Ok(())
+    }
+
+    async fn settle(&self) -> Result<(), ClusterError> {
+        let smb = self.member.smb();
+        Box::pin(smb.settle()).await
+    }
+}
+
+impl NewPassword {
+    fn writes(&self, catalog: &Catalog, name: &str, has_identity: bool) -> Result<RecordUpdate, ClusterError> {
+        let mut update = self.update.clone();
+        if let Some(owner) = &self.owner {
+            if catalog.roles.get(name).map(|current| current.modified) != Some(owner.modified) {
+                return Err(StateError::Contended.into());
+            }
+            update = update.put(name, &owner.value, Condition::Unchanged(owner.modified));
+        }
+        if has_identity {
+            let stored = catalog.identity(name)?;
+            let user = LocalUser { secret: self.smb_secret, ..stored.value.clone() };
+            update = update.put(name, &user, Condition::Unchanged(stored.modified));
+        }
+        Ok(update)
+    }
+}
+
+/// Returns the names of the clients that run as a local account.
+fn pinned_clients(catalog: &Catalog, name: &str) -> Vec<String> {
+    let clients = catalog.identities.get(name).map(|user| catalog.pinned_to(user.value.run_as.uid));
+    clients.into_iter().flatten().map(|client| client.name.clone()).collect()
+}
+
+/// Returns the audit records of all attempts of a request.
+fn attempts(view: &View, request: &RequestId) -> Result<Vec<AuditRecord>, StoreError> {
+    let ids = std::iter::once(request.clone()).chain((1..ATTEMPTS_MAX).map(|attempt| request.retry(attempt)));
+    ids.filter_map(|id| view.audit_record_of_request(id.as_str()).transpose()).collect()
+}

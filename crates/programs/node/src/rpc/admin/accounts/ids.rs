@@ -1,0 +1,124 @@
+//! Chooses the IDs of new users and groups, so that none inherits files or permissions by accident.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use types::{BUILT_IN_GROUPS, Condition, Credentials, DOMAIN_IDS, ErrorKind, FormerId, Record, RecordUpdate};
+use wire::v1::IdChoice;
+use wire::{ErrorCode, Failure};
+
+use super::catalog::Catalog;
+use crate::rpc::invalid_setting;
+
+/// Above the IDs of Debian's accounts.
+const FIRST_ID: u32 = 70_000;
+/// The start of the range that Samba and the built-in groups use.
+const FIRST_RESERVED_ID: u32 = 99_999_000;
+/// The RID of a larger one would overflow.
+const GID_MAX: u32 = 2_000_000_000;
+
+/// The lowest UID that has never been allocated. At format level 1, a deleted user leaves no other trace.
+#[derive(Serialize, Deserialize)]
+pub struct NextUid(u32);
+
+impl Record for NextUid {
+    const KIND: &'static str = "SMB next UID";
+}
+
+impl NextUid {
+    /// The name of the only record.
+    pub const NAME: &'static str = "next";
+}
+
+/// The ID of a new user or group.
+pub struct Allocation {
+    pub id: u32,
+    /// The writes that claim it.
+    pub update: RecordUpdate,
+}
+
+/// What a request says about the ID of a new user or group.
+pub struct Wish<'a> {
+    pub name: &'a str,
+    pub id: Option<u32>,
+    pub choice: IdChoice,
+}
+
+impl Catalog {
+    /// Chooses a UID. The caller checks that it is not reserved.
+    pub fn allocate_uid(&self, wish: &Wish<'_>) -> Result<Allocation, Failure> {
+        let former = self.former(FormerId::uid);
+        let used = self.used_credentials().map(|ids| ids.uid).chain(former.iter().map(|(id, _)| *id));
+        let free = first_free(self.next_uid.as_ref().map_or(FIRST_ID, |next| next.value.0), &used.collect())?;
+        let id = wish.choose("user", &former)?.unwrap_or(free);
+        if let Some(other) = self.identities.values().find(|user| user.value.run_as.uid == id) {
+            return Err(invalid_setting(format!("the user {} has the UID {id}: choose another", other.name)));
+        }
+        let next = NextUid(free + u32::from(id == free));
+        let update = RecordUpdate::default().put(NextUid::NAME, &next, Condition::as_read(self.next_uid.as_ref()));
+        Ok(Allocation { id, update: update.delete::<FormerId>(&FormerId::user_key(id), Condition::Any) })
+    }
+
+    /// Chooses a GID. One that users have as a bare number is taken only on request.
+    pub fn allocate_gid(&self, wish: &Wish<'_>) -> Result<Allocation, Failure> {
+        let former = self.former(FormerId::gid);
+        let mut used: BTreeSet<u32> = self.groups.values().map(|group| group.value.gid).collect();
+        used.extend(former.iter().map(|(id, _)| *id));
+        used.extend(self.used_credentials().flat_map(|ids| ids.groups.iter().copied().chain([ids.gid])));
+        let id = wish.choose("group", &former)?.map_or_else(|| first_free(FIRST_ID, &used), Ok)?;
+        if let Some(other) = self.groups.values().find(|group| group.value.gid == id) {
+            return Err(invalid_setting(format!("the group {} has the GID {id}: choose another", other.name)));
+        }
+        if is_reserved_gid(id) {
+            return Err(invalid_setting(format!("the GID {id} is reserved: choose another below {FIRST_RESERVED_ID}")));
+        }
+        let update = RecordUpdate::default().delete::<FormerId>(&FormerId::group_key(id), Condition::Any);
+        Ok(Allocation { id, update })
+    }
+
+    /// Returns the IDs and names of the deleted users, or those of the deleted groups.
+    fn former(&self, parse: fn(&str) -> Option<u32>) -> Vec<(u32, &str)> {
+        self.former_ids.iter().filter_map(|former| Some((parse(&former.name)?, former.value.name.as_str()))).collect()
+    }
+
+    /// Returns the IDs of the local users, and those that clients have been pinned to.
+    fn used_credentials(&self) -> impl Iterator<Item = &Credentials> {
+        let pinned = self.roles.values().filter_map(|user| user.value.run_as.as_ref());
+        self.identities.values().map(|user| &user.value.run_as).chain(pinned)
+    }
+}
+
+impl Wish<'_> {
+    /// Returns the ID that is asked for, or `None` for a new one. Of several former IDs, the highest is reused.
+    fn choose(&self, kind: &str, former: &[(u32, &str)]) -> Result<Option<u32>, Failure> {
+        let name = self.name;
+        let last = former.iter().filter(|(_, former)| *former == name).map(|(id, _)| *id).max();
+        match (self.id, self.choice, last) {
+            (Some(id), IdChoice::Unspecified, _) | (None, IdChoice::Reuse, Some(id)) => Ok(Some(id)),
+            (Some(_), ..) => Err(invalid_setting("give either an ID, --reuse-id or --new-id")),
+            (None, IdChoice::New, _) | (None, IdChoice::Unspecified, None) => Ok(None),
+            (None, IdChoice::Reuse, None) => {
+                Err(invalid_setting(format!("no deleted {kind} had the name {name:?}, so there is no ID to reuse")))
+            }
+            (None, IdChoice::Unspecified, Some(id)) => {
+                let message = format!(
+                    "a deleted {kind} had the name {name:?} and the ID {id}: run `holdfast {kind} create` with --reuse-id \
+                     to take over its files and permissions, or with --new-id to start without them"
+                );
+                Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormerAccount, message))
+            }
+        }
+    }
+}
+
+fn first_free(start: u32, used: &BTreeSet<u32>) -> Result<u32, Failure> {
+    let free = (start..FIRST_RESERVED_ID).find(|id| !used.contains(id));
+    free.ok_or_else(|| invalid_setting("all IDs have been allocated"))
+}
+
+fn is_reserved_gid(gid: u32) -> bool {
+    [Credentials::ROOT.gid, Credentials::NOBODY.gid].contains(&gid)
+        || BUILT_IN_GROUPS.iter().any(|(_, built_in)| *built_in == gid)
+        || (FIRST_RESERVED_ID..=*DOMAIN_IDS.end()).contains(&gid)
+        || gid > GID_MAX
+}

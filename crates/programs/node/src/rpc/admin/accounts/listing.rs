@@ -1,0 +1,161 @@
+//! Describes accounts and groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster::ClusterError;
+use namespace::{StoreError, View};
+use types::{
+    ADMINISTRATORS_GID, AUTHENTICATED_GID, BUILT_IN_GROUPS, Credentials, DOMAIN_IDS, Directory, DomainAccount, Login,
+    User,
+};
+use wire::{Numbered as _, Page, v1};
+
+use super::catalog::{Catalog, Who, unknown};
+use crate::passwords::ConsolePassword;
+
+/// A page of groups ends once it has this many members, so that it fits in a message.
+const MEMBERS_PER_PAGE: usize = 30_000;
+
+pub fn account(view: &View, catalog: &Catalog, who: &Who) -> Result<v1::UserAccount, ClusterError> {
+    let directory = &catalog.directory;
+    let name = match who {
+        Who::Local(name) => name,
+        Who::Domain(uid) => return Ok(domain_account(directory, *uid)),
+    };
+    let identity = catalog.identities.get(name).map(|stored| &stored.value);
+    let role = catalog.role(name).map(|stored| &stored.value);
+    let is_own = |login: &Login, user: &User| (login.generation, login.role) == (user.generation, user.role);
+    let login = view.record::<Login>(name)?.map(|stored| stored.value);
+    let login = login.filter(|login| role.is_some_and(|user| is_own(login, user)));
+    let has_console_password = login.is_some() || (role.is_some() && view.record::<ConsolePassword>(name)?.is_some());
+    Ok(v1::UserAccount {
+        name: name.clone(),
+        uid: identity.map(|user| user.run_as.uid),
+        groups: identity.map(|user| memberships(directory, &user.run_as)).unwrap_or_default(),
+        role: role.map_or(0, |user| user.role.number()),
+        file_admin: identity.is_some_and(|user| user.is_admin),
+        has_password: has_console_password || identity.is_some_and(|user| user.secret.is_some()),
+        has_code: login.is_some_and(|login| login.has_code),
+        from_domain: false,
+    })
+}
+
+fn domain_account(directory: &Directory, uid: u32) -> v1::UserAccount {
+    let credentials = directory.credentials(uid);
+    v1::UserAccount {
+        name: directory.user_name(uid).unwrap_or_default(),
+        uid: Some(uid),
+        groups: credentials.as_ref().map(|ids| memberships(directory, ids)).unwrap_or_default(),
+        file_admin: credentials.is_some_and(|ids| ids.is_in_group(ADMINISTRATORS_GID)),
+        from_domain: true,
+        ..Default::default()
+    }
+}
+
+/// Returns the groups that were chosen for a user, starting with the primary one.
+fn memberships(directory: &Directory, ids: &Credentials) -> Vec<v1::NamedId> {
+    let others = ids.groups.iter().copied().filter(|gid| ![ids.gid, AUTHENTICATED_GID, ADMINISTRATORS_GID].contains(gid));
+    let named = |id: u32| v1::NamedId { id, name: directory.group_name(id).unwrap_or_else(|| id.to_string()) };
+    std::iter::once(ids.gid).chain(others).map(named).collect()
+}
+
+pub fn accounts(
+    view: &View,
+    catalog: &Catalog,
+    page: &Page<String>,
+    filter: &str,
+) -> Result<v1::ListAccountsResponse, ClusterError> {
+    let roles = catalog.roles.keys().filter(|name| catalog.role(name).is_some());
+    let local: BTreeSet<_> = catalog.identities.keys().chain(roles).collect();
+    let mut all: Vec<_> = local.into_iter().map(|name| (name.clone(), Who::Local(name.clone()))).collect();
+    let users = DomainIds::read(view)?.users.into_iter().filter(|uid| catalog.directory.credentials(*uid).is_some());
+    all.extend(users.filter_map(|uid| Some((catalog.directory.user_name(uid)?, Who::Domain(uid)))));
+    let next_page_token = select(&mut all, page, filter);
+    let accounts = all.iter().map(|(_, who)| account(view, catalog, who)).collect::<Result<_, _>>()?;
+    Ok(v1::ListAccountsResponse { accounts, next_page_token })
+}
+
+pub fn local_group(catalog: &Catalog, name: String) -> Result<v1::Group, ClusterError> {
+    let gid = catalog.groups.get(&name).ok_or_else(|| unknown("group", &name))?.value.gid;
+    Ok(v1::Group { name, gid, members: catalog.members(gid), from_domain: false, built_in: false })
+}
+
+pub fn groups(
+    view: &View,
+    catalog: &Catalog,
+    page: &Page<String>,
+    filter: &str,
+) -> Result<v1::ListGroupsResponse, ClusterError> {
+    let directory = &catalog.directory;
+    let domain = DomainIds::read(view)?;
+    let mut all: Vec<_> = BUILT_IN_GROUPS.iter().map(|(name, gid)| ((*name).to_owned(), *gid)).collect();
+    all.extend(catalog.groups.values().map(|group| (group.name.clone(), group.value.gid)));
+    all.extend(domain.groups.iter().filter_map(|gid| Some((directory.group_name(*gid)?, *gid))));
+    let mut next_page_token = select(&mut all, page, filter);
+    let uids = catalog.identities.values().map(|user| user.value.run_as.uid).chain(domain.users);
+    let mut members = members_of(directory, all.iter().map(|(_, gid)| *gid), uids);
+    let mut groups = Vec::<v1::Group>::new();
+    let mut count = 0;
+    for (name, gid) in all {
+        if let Some(last) = groups.last().filter(|_| count >= MEMBERS_PER_PAGE) {
+            next_page_token.clone_from(&last.name);
+            break;
+        }
+        let uids = members.remove(&gid).unwrap_or_default();
+        count += uids.len();
+        let members = uids.into_iter().filter_map(|uid| directory.user_name(uid)).collect();
+        let built_in = BUILT_IN_GROUPS.iter().any(|(_, built_in)| *built_in == gid);
+        groups.push(v1::Group { name, gid, members, from_domain: DOMAIN_IDS.contains(&gid), built_in });
+    }
+    Ok(v1::ListGroupsResponse { groups, next_page_token })
+}
+
+/// Returns for each of the groups those of the users that are in it.
+fn members_of(
+    directory: &Directory,
+    gids: impl Iterator<Item = u32>,
+    uids: impl Iterator<Item = u32>,
+) -> BTreeMap<u32, Vec<u32>> {
+    let mut members: BTreeMap<_, _> = gids.map(|gid| (gid, Vec::new())).collect();
+    for Credentials { uid, gid, groups } in uids.filter_map(|uid| directory.credentials(uid)) {
+        for gid in groups.into_iter().chain([gid]) {
+            if let Some(members) = members.get_mut(&gid) {
+                members.push(uid);
+            }
+        }
+    }
+    members
+}
+
+/// Reduces named items to a page of those that match a filter, and returns the token of the next page.
+fn select<T>(items: &mut Vec<(String, T)>, page: &Page<String>, filter: &str) -> String {
+    let filter = filter.to_lowercase();
+    items.retain(|(name, _)| name.to_lowercase().contains(&filter));
+    page.select(items, |(name, _)| name.clone())
+}
+
+#[derive(Default)]
+struct DomainIds {
+    users: Vec<u32>,
+    groups: Vec<u32>,
+}
+
+impl DomainIds {
+    fn read(view: &View) -> Result<Self, StoreError> {
+        let mut ids = Self::default();
+        for account in view.records::<DomainAccount>()? {
+            let list = if account.value.is_group { &mut ids.groups } else { &mut ids.users };
+            list.extend(account.name.parse::<u32>().ok());
+        }
+        Ok(ids)
+    }
+}
+
+pub fn resolve(directory: &Directory, request: v1::ResolveRequest) -> v1::ResolveResponse {
+    let v1::ResolveRequest { uids, gids, users, groups } = request;
+    let by_uid = uids.into_iter().filter_map(|id| Some(v1::NamedId { id, name: directory.user_name(id)? }));
+    let by_gid = gids.into_iter().filter_map(|id| Some(v1::NamedId { id, name: directory.group_name(id)? }));
+    let users = users.into_iter().filter_map(|name| Some(v1::NamedId { id: directory.uid(&name)?, name }));
+    let groups = groups.into_iter().filter_map(|name| Some(v1::NamedId { id: directory.gid(&name)?, name }));
+    v1::ResolveResponse { users: by_uid.chain(users).collect(), groups: by_gid.chain(groups).collect() }
+}

@@ -1,0 +1,221 @@
+//! Checks changes of accounts and groups, and turns them into writes.
+
+use cluster::ClusterError;
+use types::{
+    ADMINISTRATORS_GID, AUTHENTICATED_GID, Action, BUILT_IN_GROUPS, Condition, Credentials, ErrorKind, FormerId,
+    LocalGroup, LocalUser, RecordUpdate, SYSTEM_GID, Stored, USERS_GID, User,
+};
+use wire::{ErrorCode, Failure, v1};
+
+use super::Scope;
+use super::catalog::{Catalog, unknown};
+use super::ids::{Allocation, Wish};
+use crate::rpc::admin::users::revocation;
+use crate::rpc::invalid_setting;
+
+/// Each is a file in every keystore, and a line that Samba searches at every login.
+const USERS_MAX: usize = 1000;
+/// Each has a SID mapping in every SMB server.
+const GROUPS_MAX: usize = 1000;
+/// Leaves room for the primary group and the built-in ones.
+const MEMBERSHIPS_MAX: usize = Credentials::GROUPS_MAX - 3;
+/// In bytes, as in `groupadd(8)`.
+const GROUP_NAME_LENGTH_MAX: usize = 32;
+/// The most members that an error lists.
+const QUOTED_MEMBERS_MAX: usize = 10;
+
+impl Catalog {
+    /// Returns whether a change is audited as one of an account. Release 0.2.0 cannot decode those actions.
+    pub fn audits_account(&self, scope: Scope) -> bool {
+        self.is_level_2 && scope == Scope::Account
+    }
+
+    /// Plans the identity of a new account.
+    pub fn creation(
+        &self,
+        request: &v1::CreateAccountRequest,
+        secret: Option<u64>,
+        scope: Scope,
+    ) -> Result<RecordUpdate, ClusterError> {
+        let name = request.name.as_str();
+        smb::check_user_name(name).map_err(invalid_setting)?;
+        if self.identities.contains_key(name) || (request.role != 0 && self.active_role(name).is_some()) {
+            return Err(exists("user", name));
+        }
+        if self.identities.len() >= USERS_MAX {
+            return Err(invalid(format!("a cluster has at most {USERS_MAX} local users: delete one, or join a domain")));
+        }
+        let Allocation { id, update } = self.allocate_uid(&Wish { name, id: request.uid, choice: request.id_choice() })?;
+        let primary = request.primary_group.as_deref().map_or(Ok(USERS_GID), |group| self.joinable(group))?;
+        if primary == ADMINISTRATORS_GID {
+            return Err(invalid("administrators cannot be a primary group: use --file-admin"));
+        }
+        let mut user = LocalUser { run_as: Credentials::new(id, primary), is_admin: request.file_admin, secret };
+        self.join(&mut user, &request.groups)?;
+        let action = if self.audits_account(scope) { Action::CreateAccount } else { Action::CreateSmbUser };
+        let role = if request.role == 0 { String::new() } else { format!(", role {}", request.role().name()) };
+        Ok(update.put(name, &user, Condition::Absent).audited(action, self.summary(name, &user) + &role))
+    }
+
+    /// Plans a change of the memberships and rights of the local account `name`.
+    pub fn change(&self, name: &str, request: &v1::UpdateAccountRequest) -> Result<RecordUpdate, ClusterError> {
+        let reset = if request.reset_code { ", one-time code reset" } else { "" };
+        if request.add_groups.is_empty() && request.remove_groups.is_empty() && request.file_admin.is_none() {
+            return Ok(RecordUpdate::default().audited(Action::UpdateAccount, format!("{name}{reset}")));
+        }
+        let stored = self.identity(name)?;
+        let mut user = stored.value.clone();
+        user.is_admin = request.file_admin.unwrap_or(user.is_admin);
+        self.leave(&mut user, &request.remove_groups)?;
+        self.join(&mut user, &request.add_groups)?;
+        let update = self.repin(&stored.value.run_as, &user.run_as);
+        let update = update.put(name, &user, Condition::Unchanged(stored.modified));
+        Ok(update.audited(Action::UpdateAccount, self.summary(name, &user) + reset))
+    }
+
+    /// Plans the deletion of an account, and the revocation of its certificates.
+    pub fn deletion(&self, name: &str, scope: Scope) -> Result<RecordUpdate, ClusterError> {
+        let name = if scope == Scope::Identity { self.identity(name)?.name.clone() } else { self.local_name(name)? };
+        let role = self.role(&name).filter(|_| scope == Scope::Account);
+        let mut update = role.map(|user| revocation(user.clone()).0).unwrap_or_default();
+        if let Some(identity) = self.identities.get(&name) {
+            update = update.delete::<LocalUser>(&name, Condition::Unchanged(identity.modified));
+            if self.is_level_2 {
+                let key = FormerId::user_key(identity.value.run_as.uid);
+                update = update.put(&key, &FormerId { name: name.clone() }, Condition::Any);
+            }
+            update = update.audited(Action::DeleteSmbUser, &name);
+        }
+        Ok(if self.audits_account(scope) { update.audited(Action::DeleteAccount, name) } else { update })
+    }
+
+    pub fn group_creation(&self, request: &v1::CreateGroupRequest) -> Result<RecordUpdate, ClusterError> {
+        let name = request.name.as_str();
+        check_group_name(name)?;
+        if self.groups.contains_key(name) || BUILT_IN_GROUPS.iter().any(|(built_in, _)| *built_in == name) {
+            return Err(exists("group", name));
+        }
+        if self.groups.len() >= GROUPS_MAX {
+            return Err(invalid(format!("a cluster has at most {GROUPS_MAX} local groups: delete one")));
+        }
+        let Allocation { id, update } = self.allocate_gid(&Wish { name, id: request.gid, choice: request.id_choice() })?;
+        let update = update.put(name, &LocalGroup { gid: id }, Condition::Absent);
+        Ok(update.audited(Action::CreateGroup, format!("{name} as {id}")))
+    }
+
+    pub fn group_deletion(&self, name: &str) -> Result<RecordUpdate, ClusterError> {
+        let Stored { name, value: LocalGroup { gid }, .. } = self.local_group(name)?;
+        let mut members = self.members(*gid);
+        if !members.is_empty() {
+            let count = members.len();
+            members.truncate(QUOTED_MEMBERS_MAX);
+            let message = format!(
+                "group {name:?} has members ({count}): remove them with `holdfast group remove {name} {}`",
+                members.join(" ")
+            );
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::InUse, message).into());
+        }
+        let update = RecordUpdate::default().delete::<LocalGroup>(name, Condition::Present);
+        let update = update.put(&FormerId::group_key(*gid), &FormerId { name: name.clone() }, Condition::Any);
+        Ok(update.audited(Action::DeleteGroup, name))
+    }
+
+    fn local_group(&self, name: &str) -> Result<&Stored<LocalGroup>, ClusterError> {
+        let gid = self.directory.require_gid(name)?;
+        let is_current = self.directory.group_name(gid).is_some() && !self.is_deleted_group(gid);
+        match self.groups.values().find(|group| group.value.gid == gid) {
+            Some(group) => Ok(group),
+            None if is_current => Err(invalid(format!("group {name:?} is built in or belongs to the domain"))),
+            None => Err(unknown("group", name).into()),
+        }
+    }
+
+    fn is_deleted_group(&self, gid: u32) -> bool {
+        self.former_ids.iter().any(|former| FormerId::gid(&former.name) == Some(gid))
+    }
+
+    /// Returns the GID of a group whose members an admin chooses.
+    fn joinable(&self, group: &str) -> Result<u32, ClusterError> {
+        match self.directory.require_gid(group)? {
+            AUTHENTICATED_GID | SYSTEM_GID => Err(invalid(format!("the members of group {group:?} cannot be changed"))),
+            gid => Ok(gid),
+        }
+    }
+
+    /// Adds a user to groups, and checks all its IDs.
+    fn join(&self, user: &mut LocalUser, groups: &[String]) -> Result<(), ClusterError> {
+        for group in groups {
+            match self.joinable(group)? {
+                ADMINISTRATORS_GID => user.is_admin = true,
+                gid if user.run_as.is_in_group(gid) => {}
+                _ if user.run_as.groups.len() >= MEMBERSHIPS_MAX => {
+                    return Err(invalid(format!("a user can be in at most {MEMBERSHIPS_MAX} groups")));
+                }
+                gid => user.run_as.groups.push(gid),
+            }
+        }
+        smb::check_ids(&user.run_as).map_err(invalid)
+    }
+
+    /// Removes a user from groups. `users` replaces the primary one.
+    fn leave(&self, user: &mut LocalUser, groups: &[String]) -> Result<(), ClusterError> {
+        for group in groups {
+            let gid = self.joinable(group)?;
+            if gid == user.run_as.gid {
+                if gid == USERS_GID {
+                    return Err(invalid("a user cannot leave the group users while that is its primary group"));
+                }
+                user.run_as.gid = USERS_GID;
+            }
+            let primary = user.run_as.gid;
+            user.run_as.groups.retain(|other| ![gid, primary].contains(other));
+            user.is_admin &= gid != ADMINISTRATORS_GID;
+        }
+        Ok(())
+    }
+
+    /// Takes the groups that an account has left from the clients that are pinned to it.
+    fn repin(&self, before: &Credentials, after: &Credentials) -> RecordUpdate {
+        let has_left = |gid: u32| before.is_in_group(gid) && !after.is_in_group(gid);
+        let mut update = RecordUpdate::default();
+        for Stored { name, modified, value, .. } in self.pinned_to(before.uid) {
+            let run_as = value.run_as.clone().map(|Credentials { uid, gid, mut groups }| {
+                groups.retain(|gid| !has_left(*gid));
+                Credentials { uid, gid: if has_left(gid) { after.gid } else { gid }, groups }
+            });
+            if run_as != value.run_as {
+                update = update.put(name, &User { run_as, ..value.clone() }, Condition::Unchanged(*modified));
+            }
+        }
+        update
+    }
+
+    /// Describes an identity for the audit log.
+    fn summary(&self, name: &str, user: &LocalUser) -> String {
+        let Credentials { uid, gid, groups } = &user.run_as;
+        let group_name = |gid: &u32| self.directory.group_name(*gid).unwrap_or_else(|| gid.to_string());
+        let groups: Vec<_> = [gid].into_iter().chain(groups).map(group_name).collect();
+        format!("{name} as {uid} in {}{}", groups.join(","), if user.is_admin { ", file admin" } else { "" })
+    }
+}
+
+fn check_group_name(name: &str) -> Result<(), ClusterError> {
+    let is_allowed = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || "._-".contains(letter);
+    if name.len() > GROUP_NAME_LENGTH_MAX || !name.starts_with(char::is_alphabetic) || !name.chars().all(is_allowed) {
+        return Err(invalid(format!(
+            "the name of a group has 1 to {GROUP_NAME_LENGTH_MAX} lower-case letters, digits or `._-`, and starts with a letter"
+        )));
+    }
+    if ["root", "nobody", "nogroup", "everyone"].contains(&name) {
+        return Err(invalid(format!("the name {name} is reserved: choose another")));
+    }
+    Ok(())
+}
+
+fn exists(kind: &str, name: &str) -> ClusterError {
+    Failure::new(ErrorKind::AlreadyExists, ErrorCode::RecordExists, format!("{kind} {name:?} already exists")).into()
+}
+
+fn invalid(reason: impl ToString) -> ClusterError {
+    invalid_setting(reason).into()
+}

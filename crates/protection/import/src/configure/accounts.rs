@@ -1,0 +1,152 @@
+//! Restores the accounts, with their passwords, and the membership of the domain.
+//!
+//! Each secret is distributed before the record that refers to it.
+
+use std::collections::BTreeMap;
+
+use backup::Configuration;
+use control::secrets::SharedSecret;
+use types::{
+    Condition, DomainAccount, FormerId, Issuance, LocalGroup, LocalUser, Login, Record, RecordUpdate, SignInPolicy,
+    SmbDomain, User,
+};
+
+use super::Configurer;
+use super::records::{UNTRUSTED, saved_records};
+use crate::ImportError;
+
+/// The kinds that need format level 2.
+const LEVEL_2_KINDS: [&str; 5] =
+    [LocalGroup::KIND, FormerId::KIND, Login::KIND, SignInPolicy::KIND, DomainAccount::KIND];
+
+type Secrets = BTreeMap<SharedSecret, String>;
+
+/// Decides which records of accounts remain to be copied as they are.
+pub struct Remaining {
+    is_level_2: bool,
+    has_domain: bool,
+}
+
+impl Remaining {
+    /// Returns `true` for kinds that have nothing to do with accounts.
+    pub fn includes(&self, kind: &str) -> bool {
+        match kind {
+            LocalUser::KIND | Login::KIND | SmbDomain::KIND => false,
+            DomainAccount::KIND => self.is_level_2 && self.has_domain,
+            _ => self.is_level_2 || !LEVEL_2_KINDS.contains(&kind),
+        }
+    }
+}
+
+impl Configurer<'_> {
+    /// Adds the records that have a secret. The users with a role must have been restored.
+    pub(super) async fn add_accounts(
+        &mut self,
+        saved: &Configuration,
+        secrets: &Secrets,
+    ) -> Result<Remaining, ImportError> {
+        let is_level_2 = self.context.state.read(|view| cluster::format_level::current(&view)).await? >= 2;
+        self.add_identities(saved, secrets, is_level_2).await?;
+        if is_level_2 {
+            self.add_logins(saved, secrets).await?;
+        } else if saved.records.iter().any(|record| LEVEL_2_KINDS.contains(&record.kind.as_str())) {
+            self.job.warn("groups, domain accounts and console passwords were not restored: they need format level 2".to_owned());
+        }
+        Ok(Remaining { is_level_2, has_domain: self.add_domain(saved, secrets).await? })
+    }
+
+    /// An account whose password cannot be restored keeps its name and IDs, because its files have them.
+    async fn add_identities(
+        &mut self,
+        saved: &Configuration,
+        secrets: &Secrets,
+        is_level_2: bool,
+    ) -> Result<(), ImportError> {
+        let existing = self.context.state.read(|view| view.records::<LocalUser>()).await?;
+        let mut reset = BTreeMap::<&str, usize>::new();
+        for (name, mut user) in Vec::from_iter(saved_records::<LocalUser>(saved)) {
+            let uid = user.run_as.uid;
+            if let Some(other) = existing.iter().find(|other| (other.name == name) != (other.value.run_as.uid == uid)) {
+                self.job.warn(format!(
+                    "user {name:?} with the UID {uid} was not restored: this cluster has the user {:?} with the UID {}",
+                    other.name, other.value.run_as.uid
+                ));
+                continue;
+            }
+            if let Some(id) = user.secret
+                && let Some(reason) = self.distribute_secret(SharedSecret::Smb(id), secrets).await?
+            {
+                *reset.entry(reason).or_default() += 1;
+                user.secret = None;
+            }
+            if is_level_2 || user.secret.is_some() {
+                self.add_record(name, user).await?;
+            } else {
+                self.job.warn(format!("user {name:?} was not restored: without a password, it needs format level 2"));
+            }
+        }
+        for (reason, count) in reset {
+            self.job.warn(format!("SMB passwords were not restored ({count}): {reason}; see `holdfast user passwd`"));
+        }
+        Ok(())
+    }
+
+    async fn add_logins(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<(), ImportError> {
+        let Some(cluster) = saved.cluster else { return Ok(()) };
+        let users = self.context.state.read(|view| view.records::<User>()).await?;
+        for (name, login) in Vec::from_iter(saved_records::<Login>(saved)) {
+            // The user that counts this generation's certificates as its own is the same person.
+            let issuance = Issuance { cluster, generation: login.generation };
+            let is_owner = |user: &User| !user.revoked && user.role == login.role && user.inherited.contains(&issuance);
+            let owner = users.iter().find(|user| user.name == name && is_owner(&user.value));
+            let problem = match owner {
+                None if self.job.scope.has_new_authority() => Some(UNTRUSTED),
+                None => continue,
+                Some(_) => self.distribute_secret(SharedSecret::Login(login.secret), secrets).await?,
+            };
+            if let Some(reason) = problem {
+                self.job.warn(format!("the console password of user {name:?} was not restored: {reason}"));
+            } else if let Some(owner) = owner {
+                self.add_record(name, Login { generation: owner.value.generation, ..login }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the cluster is now a member of the saved domain.
+    async fn add_domain(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<bool, ImportError> {
+        let Some((name, domain)) = Vec::from_iter(saved_records::<SmbDomain>(saved)).pop() else { return Ok(false) };
+        let problem = match self.job.scope.adopts() {
+            true => self.distribute_secret(SharedSecret::Smb(domain.secret), secrets).await?,
+            false => Some("a rehearsal must not use the live cluster's computer account"),
+        };
+        let sid = domain.sid.clone();
+        match problem {
+            Some(reason) => self.job.warn(format!("{} {name:?} was not restored: {reason}", SmbDomain::KIND)),
+            None => self.add_record(name, domain).await?,
+        }
+        let joined = self.context.state.read(|view| view.records::<SmbDomain>()).await?;
+        Ok(joined.iter().any(|joined| joined.value.sid == sid))
+    }
+
+    /// Sends a saved secret to the nodes, or returns the reason why it is not restored.
+    async fn distribute_secret(
+        &mut self,
+        secret: SharedSecret,
+        secrets: &Secrets,
+    ) -> Result<Option<&'static str>, ImportError> {
+        match secrets.get(&secret) {
+            _ if self.job.scope.has_new_authority() => Ok(Some(UNTRUSTED)),
+            None => Ok(Some("the backup lacks the secret")),
+            Some(text) => {
+                self.context.host.distribute(secret, text.clone().into_bytes()).await?;
+                Ok(None)
+            }
+        }
+    }
+
+    async fn add_record<R: Record + Send>(&mut self, name: &str, record: R) -> Result<(), ImportError> {
+        let update = RecordUpdate::default().put(name, &record, Condition::Absent);
+        self.add(format!("{} {name:?}", R::KIND), update.into()).await
+    }
+}
