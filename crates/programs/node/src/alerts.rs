@@ -108,7 +108,10 @@ fn of_tiering(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
 }
 
 fn of_certificate(user: &User, now: Timestamp) -> Option<v1::Alert> {
-    if user.revoked || user.expires == User::NEVER_CERTIFIED || !auth::is_expiring(user.expires, user.lifetime_seconds, now) {
+    if user.revoked
+        || user.expires == User::NEVER_CERTIFIED
+        || !auth::is_expiring(user.expires, user.lifetime_seconds, now)
+    {
         return None;
     }
     let summary = expiry(&format!("user {}", user.name), user.expires, now);

@@ -23,7 +23,7 @@ use self::files::{fs, mount, placement, quota};
 pub use self::help::command;
 use self::protection::{backup, policy, site, snapshot};
 use self::recovery::{repo, restore};
-use self::sharing::{address, billing, export, share, smb, user};
+use self::sharing::{address, billing, export, group, share, smb, user};
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::exit;
@@ -82,7 +82,7 @@ pub enum Command {
     /// The link works once. The browser then acts as you, until it signs out or for 12 hours.
     #[command(after_help = examples(&["holdfast console", "holdfast console --role viewer"]))]
     Console(console::Arguments),
-    /// Create or update sites, policies, snapshot schedules, exports, addresses, users, quotas and notifications from a file
+    /// Create or update sites, policies, snapshot schedules, exports, addresses, users, groups, quotas and notifications from a file
     #[command(after_help = format!("{}\n\n{}", examples(apply::EXAMPLES), apply::FILE_EXAMPLE))]
     Apply(apply::Arguments),
     /// Create, join or recover a cluster
@@ -125,18 +125,22 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast address create 192.0.2.50/24 --interface eth0"]))]
     Address(address::Command),
-    /// Manage the accounts of SMB clients: local ones, or those of an Active Directory domain
+    /// Join an Active Directory domain, whose users and groups then work like local ones
     #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast smb user create ann"]))]
+    #[command(after_help = examples(&["holdfast smb show"]))]
     Smb(smb::Command),
     /// Publish files and directories by link, and manage their sponsor slots
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast share create /photos/2026 --expires 7d"]))]
     Share(share::Command),
-    /// Manage users, their roles and their certificates
+    /// Manage users: their passwords, groups, roles and certificates
     #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast user create backup-bot --role operator"]))]
+    #[command(after_help = examples(&["holdfast user create ann --group finance", "holdfast user create backup-bot --role operator"]))]
     User(user::Command),
+    /// Manage the groups that permissions and quotas name
+    #[command(subcommand)]
+    #[command(after_help = examples(&["holdfast group create finance", "holdfast group add finance ann bob"]))]
+    Group(group::Command),
     /// Back a directory up every night: add the site, write its kit, schedule backups and snapshots, and run a backup
     ///
     /// Prints the settings that it chooses. It creates only what is missing, so it can be run again, and it never overwrites
@@ -243,6 +247,7 @@ impl Command {
             Self::Smb(command) => Box::pin(smb::run(command, invocation)).await,
             Self::Share(command) => Box::pin(share::run(command, invocation)).await,
             Self::User(command) => Box::pin(user::run(command, invocation)).await,
+            Self::Group(command) => Box::pin(group::run(command, invocation)).await,
             Self::Protect(arguments) => Box::pin(apply::protect::run(*arguments, invocation)).await,
             Self::Snapshot(command) => Box::pin(snapshot::run(command, invocation)).await,
             Self::Site(command) => Box::pin(site::run(command, invocation)).await,
@@ -341,15 +346,15 @@ mod tests {
     fn commands_follow_the_grammar() {
         let all = all_commands(&Arguments::command(), &[]);
         let count = all.iter().filter(|(_, command)| !command.has_subcommands()).count();
-        assert!(count <= 166, "{count} commands: prefer an option of an existing one");
+        assert!(count <= 177, "{count} commands: prefer an option of an existing one");
         for (path, command) in all.iter().filter(|(path, _)| !path.is_empty()) {
             let group = path.join(" ");
             let has = |verb: &str| command.find_subcommand(verb).is_some();
             for synonym in ["new", "edit", "change", "unset", "info", "stats", "retire", "enable"] {
                 assert!(!has(synonym), "{group} {synonym}: use create, list, show, update or delete");
             }
-            // These exist outside the cluster, which only starts and stops using them.
-            assert_eq!(has("remove"), ["node", "disk", "site"].contains(&&*group), "{group}");
+            // These exist outside the cluster, which only starts and stops using them. A group adds and removes members.
+            assert_eq!(has("remove"), ["node", "disk", "site", "group"].contains(&&*group), "{group}");
             assert!(!has("add") || has("remove"), "{group}");
             // `set` creates or updates.
             assert!(!has("set") || !(has("create") || has("update")), "{group}");

@@ -17,6 +17,8 @@ use crate::error::CliError;
 
 const VARIABLE: &str = "HOLDFAST_PASSPHRASE";
 const NEW_VARIABLE: &str = "HOLDFAST_NEW_PASSPHRASE";
+/// Release 0.2.0 had the latter two.
+const PASSWORD_VARIABLES: [&str; 3] = ["HOLDFAST_PASSWORD", "HOLDFAST_CONSOLE_PASSWORD", "HOLDFAST_SMB_PASSWORD"];
 const NO_TERMINAL: &str = "no terminal to prompt on; use --passphrase-file or $HOLDFAST_PASSPHRASE";
 /// Anything longer is probably the wrong file.
 const LENGTH_MAX: usize = 4096;
@@ -84,10 +86,16 @@ pub async fn read_smb_password(file: Option<&Path>, prompt: Prompt) -> Result<Ze
     read(file, "HOLDFAST_SMB_PASSWORD", "Password: ", prompt).await.map_err(|error| without_terminal(error, reason))
 }
 
-/// Reads a new password for the console.
-pub async fn read_console_password(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
-    let reason = "no terminal to prompt on; use --password-file or $HOLDFAST_CONSOLE_PASSWORD";
-    let password = read(file, "HOLDFAST_CONSOLE_PASSWORD", "Password: ", Prompt::Confirm).await;
+/// Returns the environment variable that holds a new password for an account, if one is set.
+pub fn account_password_variable() -> Option<&'static str> {
+    PASSWORD_VARIABLES.into_iter().find(|name| std::env::var_os(name).is_some())
+}
+
+/// Reads a new password for an account.
+pub async fn read_account_password(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
+    let reason = "no terminal to prompt on; use --password-file or $HOLDFAST_PASSWORD";
+    let variable = account_password_variable().unwrap_or("HOLDFAST_PASSWORD");
+    let password = read(file, variable, "Password: ", Prompt::Confirm).await;
     password.map_err(|error| without_terminal(error, reason))
 }
 

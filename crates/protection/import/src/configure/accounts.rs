@@ -50,7 +50,9 @@ impl Configurer<'_> {
         if is_level_2 {
             self.add_logins(saved, secrets).await?;
         } else if saved.records.iter().any(|record| LEVEL_2_KINDS.contains(&record.kind.as_str())) {
-            self.job.warn("groups, domain accounts and console passwords were not restored: they need format level 2".to_owned());
+            self.job.warn(
+                "groups, domain accounts and console passwords were not restored: they need format level 2".to_owned(),
+            );
         }
         Ok(Remaining { is_level_2, has_domain: self.add_domain(saved, secrets).await? })
     }

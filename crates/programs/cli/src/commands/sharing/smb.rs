@@ -1,11 +1,10 @@
-//! `holdfast smb`: the accounts that SMB clients log in with.
+//! `holdfast smb`: the Active Directory domain, and the former commands for local accounts.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use client::Client;
 use serde_json::{Value, json};
-use types::Credentials;
 use wire::v1;
 
 use crate::accounts;
@@ -18,8 +17,8 @@ use crate::ui::passphrase::{self, Prompt};
 /// SMB commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Manage local accounts, which are the same on all nodes
-    #[command(subcommand)]
+    /// Manage the SMB part of local accounts; replaced by `holdfast user`
+    #[command(subcommand, hide = true)]
     #[command(after_help = examples(&["holdfast smb user create ann"]))]
     User(UserCommand),
     /// Join an Active Directory domain, so that its users can log in; SMB clients are disconnected
@@ -50,6 +49,9 @@ pub enum Command {
     /// Show the Active Directory domain
     #[command(after_help = examples(&["holdfast smb show"]))]
     Show,
+    /// Copy the domain's users and groups now, which otherwise happens every five minutes
+    #[command(after_help = examples(&["holdfast smb refresh"]))]
+    Refresh,
 }
 
 /// Commands for local accounts.
@@ -66,8 +68,8 @@ pub enum UserCommand {
         /// Access files with these IDs [default: a new UID from 70000 on, and the group 100]
         ///
         /// Users and groups are names or IDs. A user alone gets the groups that it now has on this host.
-        #[arg(long, value_name = "USER[:GROUP[:GROUP,...]]", value_parser = accounts::parse_credentials)]
-        run_as: Option<Credentials>,
+        #[arg(long, value_name = "USER[:GROUP[:GROUP,...]]")]
+        run_as: Option<String>,
         /// Act as root in exports that have --no-root-squash
         #[arg(long)]
         admin: bool,
@@ -128,6 +130,10 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let text = format!("Left {}. Delete the computer account {} in the domain.", domain.realm, domain.computer);
             output.summary(text, &domain_value(&domain))
         }
+        Command::Refresh => {
+            let domain = client.refresh_domain(v1::GetDomainRequest {}).await?;
+            output.summary(format!("Copied the users and groups of {}.", domain.realm), &domain_value(&domain))
+        }
         Command::Show => match client.smb_domain(v1::GetDomainRequest {}).await? {
             domain if domain.realm.is_empty() => {
                 output.result("The cluster has joined no domain.", &domain_value(&domain))
@@ -140,9 +146,10 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 async fn run_for_user(command: UserCommand, client: &Client, output: &mut Output) -> Result<(), CliError> {
     match command {
         UserCommand::Create { name, run_as, admin, password } => {
+            let run_as = super::user::resolve_run_as(client, run_as.as_deref()).await?;
             let password = password.read(Prompt::Confirm).await?;
-            let run_as = run_as.map(|credentials| credentials.to_string());
             let user = client.create_smb_user(v1::CreateSmbUserRequest { name, password, run_as, admin }).await?;
+            super::user::prefetch_run_as(client, vec![&user.run_as]).await;
             output.summary(format!("Created SMB user {}, who runs as {}.", user.name, ids(&user)), &value(&user))
         }
         UserCommand::List => {
@@ -150,6 +157,7 @@ async fn run_for_user(command: UserCommand, client: &Client, output: &mut Output
                 vec![user.name.clone(), ids(user), if user.admin { "yes" } else { "no" }.to_owned()]
             };
             let users = client.smb_users(v1::ListSmbUsersRequest {}).await?.users;
+            super::user::prefetch_run_as(client, users.iter().map(|user| &user.run_as).collect()).await;
             let rows: Vec<_> = users.iter().map(|user| (cells(user), value(user))).collect();
             output.table(&["NAME", "RUN AS", "ADMIN"], &rows)
         }

@@ -1,42 +1,51 @@
 //! `holdfast user`: manages users and their certificates. Private keys are generated here and never leave this machine.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use auth::{NodeKey, SecretText};
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use client::Client;
 use serde_json::{Value, json};
-use types::{Credentials, Timestamp, UserRole};
+use types::{Credentials, ErrorKind, Timestamp, UserRole};
 use wire::v1::create_user_request::End;
 use wire::{Numbered as _, v1};
 
+use super::account::{self, Changes, Identity};
 use crate::accounts;
 use crate::commands::examples;
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::warn;
+use crate::ui::output::{Output, warn};
 use crate::ui::{passphrase, text};
 
-const HEADINGS: [&str; 6] = ["NAME", "ROLE", "EXPORTS", "RUN AS", "EXPIRES", "ACCOUNT ENDS"];
+const HEADINGS: [&str; 8] = ["NAME", "UID", "GROUPS", "ROLE", "EXPORTS", "RUN AS", "EXPIRES", "ACCOUNT ENDS"];
+
+const ONLY_ROLES_END: &str =
+    "end dates and lifetimes apply only to a role: access over SMB lasts until `holdfast user delete`";
 
 /// User commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create a user, and save its key and certificate as a context of the same name
+    /// Create a user: one account for SMB, NFS, mounts, quotas and the console
+    ///
+    /// With --role, the user gets a key and a certificate, which are saved as a context of the same name. A role alone creates no
+    /// UID. An existing user gets the part that it lacks: the UID, or the role.
     ///
     /// Roles: an admin may do everything. An operator runs backups, snapshots and checks. A viewer reads the status and the
     /// configuration. A client accesses the files of its exports, and nothing else.
     #[command(after_help = examples(&[
+        "holdfast user create ann --group finance --password-file ann.txt",
         "holdfast user create backup-bot --role operator",
         "holdfast user create laptop --role client --export home --run-as 1000:1000 --output laptop",
         "holdfast user create auditor --role viewer --valid-for 14d",
     ]))]
-    Create(Create),
-    /// Change when an account ends, or the lifetime of its later certificates
-    #[command(after_help = examples(&["holdfast user update auditor --expires 2027-03-01T00:00:00Z"]))]
+    Create(Box<Create>),
+    /// Change a user's groups and rights, when its role ends, or the lifetime of its later certificates
+    #[command(after_help = examples(&["holdfast user update ann --add-group payroll", "holdfast user update auditor --expires 2027-03-01T00:00:00Z"]))]
     Update(Update),
-    /// List users
+    /// List the local users, and those of the domain
     #[command(after_help = examples(&["holdfast user list"]))]
     List,
     /// Show a user
@@ -54,19 +63,35 @@ pub enum Command {
         #[arg(long, value_name = "DIR", requires = "name")]
         output: Option<PathBuf>,
     },
-    /// Set or remove the password with which a user signs in to the web console
+    /// Set or remove the password with which a user logs in over SMB and signs in to the web console
     ///
-    /// A user without a password signs in with `holdfast console`. Sessions that were opened with the former password end.
+    /// It has 12 to 256 characters, and does not contain the name. Sessions that were opened with the former password end.
     #[command(after_help = examples(&["holdfast user passwd ada", "holdfast user passwd ada --remove"]))]
     Passwd {
         /// User name
         name: String,
-        /// Read the password from the first line of this file [default: $HOLDFAST_CONSOLE_PASSWORD, or a prompt]
+        /// Read the password from the first line of this file [default: $HOLDFAST_PASSWORD, or a prompt]
         #[arg(long, value_name = "FILE")]
         password_file: Option<PathBuf>,
         /// Remove the password
         #[arg(long, conflicts_with = "password_file")]
         remove: bool,
+    },
+    /// Require a one-time code, besides the password, from users with a role who sign in to the web console
+    ///
+    /// A user who has no authenticator app yet sets one up at the next sign-in.
+    #[command(after_help = examples(&["holdfast user require-code on"]))]
+    RequireCode {
+        /// The new setting [default: show the current one]
+        setting: Option<Switch>,
+    },
+    /// Delete a user, revoke its certificates and close its connections; its files are kept
+    ///
+    /// Its UID is not allocated again. `holdfast user create NAME --reuse-id` gives the files back.
+    #[command(after_help = examples(&["holdfast user delete ann"]))]
+    Delete {
+        /// User name
+        name: String,
     },
     /// Revoke all certificates of a user, and end its connections, locks, join tokens, console logins and share links
     ///
@@ -82,27 +107,49 @@ pub enum Command {
     },
 }
 
+/// The argument of `user require-code`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Switch {
+    On,
+    Off,
+}
+
 /// Arguments of `user create`.
 #[derive(Debug, Args)]
 pub struct Create {
     /// User name
-    pub name: String,
-    /// admin, operator, viewer or client
-    #[arg(long)]
-    pub role: UserRole,
-    /// Let a client access this export; may be repeated, and the first is its default
-    #[arg(long = "export", value_name = "NAME", required_if_eq("role", "client"))]
-    pub exports: Vec<String>,
-    /// Run all requests of a client as this user, whichever its host asserts
-    ///
-    /// Users and groups are names or IDs. A user alone gets the groups that it now has on this host.
-    #[arg(long, value_name = "USER[:GROUP[:GROUP,...]]", value_parser = accounts::parse_credentials)]
-    pub run_as: Option<Credentials>,
+    name: String,
     #[command(flatten)]
-    pub validity: Validity,
+    identity: Identity,
+    /// admin, operator, viewer or client [default: none]
+    #[arg(long)]
+    role: Option<UserRole>,
+    /// Let a client access this export; may be repeated, and the first is its default
+    #[arg(long = "export", value_name = "NAME", requires = "role", required_if_eq("role", "client"))]
+    exports: Vec<String>,
+    /// Run all requests of a client as this user, whichever its host asserts [default: itself, if it has a UID]
+    ///
+    /// Users and groups are names or IDs. A user of this host gets the groups that it now has here.
+    #[arg(long, value_name = "USER[:GROUP[:GROUP,...]]", requires = "role")]
+    run_as: Option<String>,
+    #[command(flatten)]
+    validity: Validity,
     /// Save a configuration of its own in this directory, to be handed to the user
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", requires = "role")]
+    output: Option<PathBuf>,
+}
+
+/// A role to create, with its first certificate.
+pub struct NewRole {
+    pub name: String,
+    pub role: UserRole,
+    pub exports: Vec<String>,
+    /// Names or IDs.
+    pub run_as: Option<String>,
+    pub validity: Validity,
     pub output: Option<PathBuf>,
+    /// The password for the console. A client has none.
+    pub password: Option<String>,
 }
 
 /// How long an account and its certificates last.
@@ -126,6 +173,8 @@ pub struct Update {
     /// User name
     name: String,
     #[command(flatten)]
+    changes: Changes,
+    #[command(flatten)]
     validity: Validity,
     /// Let the account last until it is revoked
     #[arg(long, conflicts_with_all = ["valid_for", "expires"])]
@@ -134,44 +183,111 @@ pub struct Update {
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
-    let users = match command {
-        Command::Create(arguments) => return create(arguments, &client, invocation).await,
-        Command::Renew { name, output } => return renew(name, output, &client, invocation).await,
-        Command::List => client.users().await?,
-        Command::Show { name } => vec![client.get_user(v1::GetUserRequest { name }).await?],
-        Command::Update(arguments) => vec![client.update_user(arguments.into_request()?).await?],
+    match command {
+        Command::Create(arguments) => Box::pin(create(*arguments, &client, invocation)).await,
+        Command::Renew { name, output } => Box::pin(renew(name, output, &client, invocation)).await,
+        Command::List => Box::pin(list(&client, &mut invocation.output)).await,
+        Command::Show { name } => Box::pin(show(name, &client, &mut invocation.output)).await,
+        Command::Update(arguments) => Box::pin(update(arguments, &client, &mut invocation.output)).await,
         Command::Passwd { name, password_file, remove } => {
             let password = match remove {
                 true => None,
-                false => Some(passphrase::read_console_password(password_file.as_deref()).await?.to_string()),
+                false => Some(passphrase::read_account_password(password_file.as_deref()).await?.to_string()),
             };
-            let user = client.set_console_password(v1::SetConsolePasswordRequest { name, password }).await?;
-            let line = format!("{} the console password of user {}", if remove { "removed" } else { "set" }, user.name);
-            return invocation.output.summary(line, &value(&user));
+            Box::pin(account::passwd(v1::SetPasswordRequest { name, password }, &client, &mut invocation.output)).await
+        }
+        Command::RequireCode { setting } => {
+            let wanted = setting.map(|setting| setting == Switch::On);
+            Box::pin(account::require_code(wanted, &client, &mut invocation.output)).await
+        }
+        Command::Delete { name } => {
+            client.delete_account(v1::AccountName { name: name.clone() }).await?;
+            invocation.output.summary(format!("deleted user {name}; its files are kept"), &json!({ "name": name }))
         }
         Command::Revoke { name, cascade } => {
-            return revoke(v1::RevokeUserRequest { name, cascade }, &client, invocation).await;
+            Box::pin(revoke(v1::RevokeUserRequest { name, cascade }, &client, invocation)).await
         }
-    };
-    let rows: Vec<_> = users.iter().map(|user| (cells(user), value(user))).collect();
-    invocation.output.table(&HEADINGS, &rows)
+    }
 }
 
-impl Update {
-    fn into_request(self) -> Result<v1::UpdateUserRequest, CliError> {
-        let Validity { valid_for, expires, certificate_lifetime } = self.validity;
+/// The two parts of a user. At least one is present.
+#[derive(Default)]
+struct Row {
+    account: Option<v1::UserAccount>,
+    role: Option<v1::User>,
+}
+
+async fn list(client: &Client, output: &mut Output) -> Result<(), CliError> {
+    let mut rows = BTreeMap::<String, Row>::new();
+    for user in client.users().await? {
+        rows.insert(user.name.clone(), Row { account: None, role: Some(user) });
+    }
+    let accounts = match client.all_accounts("").await {
+        Err(error) if account::is_unknown_method(&error) => Vec::new(),
+        result => result?,
+    };
+    for account in accounts {
+        let row = rows.entry(account.name.clone()).or_default();
+        row.account = Some(account);
+    }
+    print(rows.into_values().collect(), client, output).await
+}
+
+async fn show(name: String, client: &Client, output: &mut Output) -> Result<(), CliError> {
+    let role = find_role(client, &name).await?;
+    let account = match client.get_account(v1::AccountName { name }).await {
+        Err(error) if role.is_some() && (error.kind() == ErrorKind::NotFound || account::is_unknown_method(&error)) => {
+            None
+        }
+        result => Some(result?),
+    };
+    print(vec![Row { account, role }], client, output).await
+}
+
+async fn find_role(client: &Client, name: &str) -> Result<Option<v1::User>, CliError> {
+    match client.get_user(v1::GetUserRequest { name: name.to_owned() }).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => Ok(Some(result?)),
+    }
+}
+
+async fn update(arguments: Update, client: &Client, output: &mut Output) -> Result<(), CliError> {
+    let Update { name, changes, validity, no_expires } = arguments;
+    let (of_account, of_role) = (changes.into_request(&name), validity.into_update(&name, no_expires));
+    if of_account.is_none() && of_role.is_none() {
+        return Err(CliError::usage("nothing to change: see `holdfast user update --help`"));
+    }
+    if of_role.is_some() && find_role(client, &name).await?.is_none() {
+        client.get_account(v1::AccountName { name }).await?;
+        return Err(CliError::usage(ONLY_ROLES_END));
+    }
+    if let Some(request) = of_account {
+        client.update_account(request).await?;
+    }
+    let Some(request) = of_role else { return show(name, client, output).await };
+    // Admins who end their own account can make no further request.
+    let account = client.get_account(v1::AccountName { name }).await.ok();
+    let role = Some(client.update_user(request).await?);
+    print(vec![Row { account, role }], client, output).await
+}
+
+impl Validity {
+    /// Returns `None` if nothing is to change.
+    fn into_update(self, name: &str, no_expires: bool) -> Option<v1::UpdateUserRequest> {
+        let Self { valid_for, expires, certificate_lifetime } = self;
         let now = runtime::Clock::real().wall();
         let from_now =
             |seconds| Timestamp { seconds: now.seconds.saturating_add_unsigned(seconds), nanoseconds: now.nanoseconds };
         let end_time = expires.or(valid_for.map(from_now)).map(Into::into);
         let lifetime = certificate_lifetime.map(wire::seconds_message);
-        let fields = [("end_time", end_time.is_some() || self.no_expires), ("lifetime", lifetime.is_some())];
+        let fields = [("end_time", end_time.is_some() || no_expires), ("lifetime", lifetime.is_some())];
         let fields: Vec<_> = fields.into_iter().filter_map(|(field, is_given)| is_given.then_some(field)).collect();
-        if fields.is_empty() {
-            return Err(CliError::usage("nothing to change: see `holdfast user update --help`"));
-        }
-        let user = v1::User { name: self.name, end_time, lifetime, ..v1::User::default() };
-        Ok(v1::UpdateUserRequest { user: Some(user), update_mask: Some(wire::mask(&fields)) })
+        let user = v1::User { name: name.to_owned(), end_time, lifetime, ..v1::User::default() };
+        (!fields.is_empty()).then(|| v1::UpdateUserRequest { user: Some(user), update_mask: Some(wire::mask(&fields)) })
+    }
+
+    const fn has_end(&self) -> bool {
+        self.valid_for.is_some() || self.expires.is_some()
     }
 }
 
@@ -179,8 +295,13 @@ async fn revoke(request: v1::RevokeUserRequest, client: &Client, invocation: &mu
     let name = request.name.clone();
     let v1::RevokeUserResponse { revoked, certified_users, invited_nodes } = client.revoke_user(request).await?;
     let remaining = json!({ "certified_users": certified_users, "invited_nodes": invited_nodes });
-    let rows: Vec<_> = revoked.iter().map(|user| (cells(user), text::merged(value(user), remaining.clone()))).collect();
-    invocation.output.table(&HEADINGS, &rows)?;
+    // The caller may have revoked itself, so the table shows only what the response has.
+    let row = |user: &v1::User| {
+        let cells = std::iter::once(client::printable(user.name.as_bytes())).chain(role_cells(user));
+        (cells.map(or_dash).collect::<Vec<_>>(), text::merged(value(user), remaining.clone()))
+    };
+    let headings = ["NAME", "ROLE", "EXPORTS", "RUN AS", "EXPIRES", "ACCOUNT ENDS"];
+    invocation.output.table(&headings, &Vec::from_iter(revoked.iter().map(row)))?;
     let remedies = [
         (certified_users, "users, which remain valid", "revoke them, or all but yourself with --cascade"),
         (invited_nodes, "nodes, which remain members", "remove any that you do not know with `holdfast node remove`"),
@@ -192,17 +313,75 @@ async fn revoke(request: v1::RevokeUserRequest, client: &Client, invocation: &mu
     Ok(())
 }
 
-pub async fn create(arguments: Create, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
-    let Create { name, role, exports, run_as, validity, output } = arguments;
+async fn create(arguments: Create, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+    let Create { name, identity, role, exports, run_as, validity, output } = arguments;
+    if role.is_none() && (validity.has_end() || validity.certificate_lifetime.is_some()) {
+        return Err(CliError::usage(ONLY_ROLES_END));
+    }
+    let request = identity.into_request(&name, role.is_some()).await?;
+    let password = request.as_ref().and_then(|request| request.password.clone());
+    let role = role.map(|role| NewRole { name, role, exports, run_as, validity, output, password });
+    let mut created = None;
+    if let Some(request) = request {
+        if let Some(role) = &role {
+            Box::pin(role.check(client, invocation)).await?;
+        }
+        created = Some(client.create_account(request).await?);
+    }
+    match (role, created) {
+        (Some(role), created) => Box::pin(create_role(role, created, client, invocation)).await,
+        (None, created) => {
+            let created = created.unwrap_or_default();
+            invocation.output.summary(account::created(&created), &account::value(&created))
+        }
+    }
+}
+
+impl NewRole {
+    /// Makes the checks that the cluster would make only after the identity has been created.
+    async fn check(&self, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
+        let now = runtime::Clock::real().wall();
+        if self.role != UserRole::Client && (!self.exports.is_empty() || self.run_as.is_some()) {
+            return Err(CliError::usage("only a client can be limited to exports or to a user ID: use --role client"));
+        }
+        if self.validity.expires.is_some_and(|ends| ends <= now) {
+            return Err(CliError::usage("the account would have ended already: choose a later end"));
+        }
+        let is_active = |user: v1::User| !user.revoked && text::time_of(user.end_time).is_none_or(|ends| ends > now);
+        if find_role(client, &self.name).await?.is_some_and(is_active) {
+            let advice = "to give it a UID, leave out --role";
+            return Err(CliError::Exists { what: "user", name: self.name.clone(), advice });
+        }
+        for name in &self.exports {
+            client.get_export(v1::GetExportRequest { name: name.clone() }).await?;
+        }
+        resolve_run_as(client, self.run_as.as_deref().filter(|ids| *ids != self.name)).await?;
+        Target::named(&self.name, self.output.clone(), invocation)?;
+        if self.validity.has_end() {
+            warn(invocation.output.format(), &ONLY_ROLES_END);
+        }
+        Ok(())
+    }
+}
+
+/// Creates a role, and saves its certificate. `created` is the identity that the same command has created.
+pub async fn create_role(
+    new: NewRole,
+    created: Option<v1::UserAccount>,
+    client: &Client,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
+    let NewRole { name, role, exports, run_as, validity, output, password } = new;
+    let run_as = resolve_run_as(client, run_as.as_deref()).await?;
     let mut target = Target::named(&name, output, invocation)?;
     target.export = exports.first().cloned();
     // Never the key of an earlier user of this name, which may have been revoked because the key was stolen.
     let key = NodeKey::generate()?;
     let request = v1::CreateUserRequest {
-        name,
+        name: name.clone(),
         role: role.number(),
         exports,
-        run_as: run_as.map(|credentials| credentials.to_string()),
+        run_as,
         lifetime: validity.certificate_lifetime.map(wire::seconds_message),
         end: validity
             .expires
@@ -210,7 +389,27 @@ pub async fn create(arguments: Create, client: &Client, invocation: &mut Invocat
             .or(validity.valid_for.map(|seconds| End::ValidFor(wire::seconds_message(seconds)))),
         certificate_request_pem: key.signing_request()?,
     };
-    target.save(client.create_user(request).await?, &key, invocation)
+    target.save(client.create_user(request).await?, &key, created.as_ref(), invocation)?;
+    if password.is_some() && role != UserRole::Client {
+        client.set_password(v1::SetPasswordRequest { name, password }).await?;
+    }
+    Ok(())
+}
+
+/// Turns the names in a `--run-as` option into IDs.
+pub async fn resolve_run_as(client: &Client, text: Option<&str>) -> Result<Option<String>, CliError> {
+    let Some(text) = text else { return Ok(None) };
+    Ok(Some(Box::pin(accounts::resolve_credentials(client, text)).await?.to_string()))
+}
+
+/// Fetches the names for credentials in their text form.
+pub async fn prefetch_run_as(client: &Client, texts: Vec<&String>) {
+    let (mut uids, mut gids) = (Vec::new(), Vec::new());
+    for Credentials { uid, gid, groups } in texts.into_iter().filter_map(|text| text.parse::<Credentials>().ok()) {
+        uids.push(uid);
+        gids.extend(groups.into_iter().chain([gid]));
+    }
+    accounts::prefetch(client, &uids, &gids).await;
 }
 
 async fn renew(
@@ -233,7 +432,7 @@ async fn renew(
     };
     let request =
         v1::RenewUserRequest { name: name.unwrap_or_default(), certificate_request_pem: key.signing_request()? };
-    target.save(client.renew_user(request).await?, &key, invocation)
+    target.save(client.renew_user(request).await?, &key, None, invocation)
 }
 
 /// The context that receives a certificate.
@@ -261,7 +460,13 @@ impl Target {
         Ok(Self { options, context: user.to_owned(), export: None })
     }
 
-    fn save(self, issued: v1::UserCertificate, key: &NodeKey, invocation: &mut Invocation) -> Result<(), CliError> {
+    fn save(
+        self,
+        issued: v1::UserCertificate,
+        key: &NodeKey,
+        created: Option<&v1::UserAccount>,
+        invocation: &mut Invocation,
+    ) -> Result<(), CliError> {
         let is_own_file = self.options.config != invocation.cluster.config;
         let file = self.options.save_user(&self.context, &issued, key.to_pem().expose(), self.export, is_own_file)?;
         let user = issued.user.unwrap_or_default();
@@ -276,7 +481,9 @@ impl Target {
             file.display(),
         );
         let value = text::merged(value(&user), json!({ "context": self.context, "config": file.to_string_lossy() }));
-        invocation.output.result(line, &value)
+        let Some(created) = created else { return invocation.output.result(line, &value) };
+        let line = format!("{}\n{line}", account::created(created));
+        invocation.output.result(line, &text::merged(account::value(created), value))
     }
 }
 
@@ -288,18 +495,43 @@ fn seconds(input: &str) -> Result<u64, String> {
     seconds.ok_or_else(|| "expected a duration such as 90d or 12h, of at most 3650 days".to_owned())
 }
 
-fn cells(user: &v1::User) -> Vec<String> {
-    let expires = if user.revoked {
-        "revoked".to_owned()
-    } else {
-        text::time_of(user.expires).map(text::time).unwrap_or_default()
-    };
-    let name = client::printable(user.name.as_bytes());
+async fn print(rows: Vec<Row>, client: &Client, output: &mut Output) -> Result<(), CliError> {
+    let pinned: Vec<_> = rows.iter().filter_map(|row| row.role.as_ref()?.run_as.as_ref()).collect();
+    prefetch_run_as(client, pinned).await;
+    let rows: Vec<_> = rows.iter().map(|row| (row.cells(), row.value())).collect();
+    output.table(&HEADINGS, &rows)
+}
+
+impl Row {
+    fn cells(&self) -> Vec<String> {
+        let account = self.account.clone().unwrap_or_default();
+        let name = self.role.as_ref().map_or(&account.name, |user| &user.name);
+        let uid = account.uid.map(|uid| uid.to_string()).unwrap_or_default();
+        let identity = [client::printable(name.as_bytes()), uid, account::groups(&account)];
+        let role = self.role.as_ref().map(role_cells).unwrap_or_default();
+        identity.into_iter().chain(role).map(or_dash).collect()
+    }
+
+    /// Has the same keys for every user.
+    fn value(&self) -> Value {
+        let account = account::value(&self.account.clone().unwrap_or_default());
+        match &self.role {
+            Some(user) => text::merged(account, value(user)),
+            None => text::merged(value(&v1::User::default()), account),
+        }
+    }
+}
+
+fn or_dash(cell: String) -> String {
+    if cell.is_empty() { "-".to_owned() } else { cell }
+}
+
+fn role_cells(user: &v1::User) -> [String; 5] {
+    let time = |field| text::time_of(field).map(text::time).unwrap_or_default();
+    let expires = if user.revoked { "revoked".to_owned() } else { time(user.expires) };
     let credentials = user.run_as.as_ref().and_then(|text| text.parse().ok());
     let run_as = credentials.as_ref().map(accounts::credential_names).unwrap_or_default();
-    let ends = text::time_of(user.end_time).map(text::time).unwrap_or_default();
-    let or_dash = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
-    [name, user.role().name().to_owned(), user.exports.join(","), run_as, expires, ends].map(or_dash).into()
+    [user.role().name().to_owned(), user.exports.join(","), run_as, expires, time(user.end_time)]
 }
 
 fn value(user: &v1::User) -> Value {

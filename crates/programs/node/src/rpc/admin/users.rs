@@ -14,7 +14,9 @@ use control::secrets::FormerCluster;
 use namespace::View;
 use runtime::blocking;
 use tonic::{Request, Response, Status};
-use types::{Action, Condition, Credentials, ErrorKind, Export, LocalUser, Login, RecordUpdate, Stored, Timestamp, User, UserRole};
+use types::{
+    Action, Condition, Credentials, ErrorKind, Export, LocalUser, RecordUpdate, Stored, Timestamp, User, UserRole,
+};
 use wire::v1::create_user_request::End;
 use wire::v1::users_server::Users;
 use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, v1};
@@ -22,7 +24,7 @@ use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, v1};
 use super::accounts::{Editor, Scope};
 use crate::NodeError;
 use crate::daemon::{Invitation, Member};
-use crate::passwords::{Account, ConsolePassword};
+use crate::passwords;
 use crate::rpc::fs::admission::current_user;
 use crate::rpc::{AdminService, check_name, existing, invalid_setting, node_addresses, principal};
 
@@ -44,7 +46,8 @@ impl Users for AdminService {
         user.certify(signer.key.as_str(), now);
         let name = user.name.clone();
         let creator = caller.clone();
-        let Creation { update, replaces, .. } = member.state.read(move |view| creation(&view, &creator, user, now)).await?;
+        let Creation { update, replaces, .. } =
+            member.state.read(move |view| creation(&view, &creator, user, now)).await?;
         if replaces {
             // Sessions name only their owner, so the new user would inherit them.
             close_sessions_without_owner(&member.state, now).await?;
@@ -147,7 +150,9 @@ impl Users for AdminService {
         member.revocations.refresh().await?;
         let identity = member.state.read_local(move |view| view.record::<LocalUser>(&admin)).await?;
         if let Some(Stored { name, .. }) = identity.filter(|identity| identity.value.secret.is_some()) {
-            wire::warning::add(&format!("user {name} can still log in over SMB: `holdfast user delete {name}` ends that"));
+            wire::warning::add(&format!(
+                "user {name} can still log in over SMB: `holdfast user delete {name}` ends that"
+            ));
         }
         Ok(Response::new(response))
     }
@@ -165,18 +170,12 @@ impl Users for AdminService {
         request: Request<v1::ChangeConsolePasswordRequest>,
     ) -> RpcResult<v1::ChangeConsolePasswordResponse> {
         let member = self.daemon.member()?;
-        let principal = principal(&request)?;
         let Caller::User { name, address, .. } = caller(&request) else {
             return Err(invalid_setting("the admin socket has no password: use `holdfast user passwd NAME`").into());
         };
         let v1::ChangeConsolePasswordRequest { current_password, new_password } = request.into_inner();
-        let passwords = &self.daemon.passwords;
-        let Account { user, password } = passwords.verify(member, &name, current_password.into(), address).await?;
-        let new = passwords.create(member, &user, new_password.into()).await?;
-        let update = RecordUpdate::default().put(&name, &new, Condition::Unchanged(password.modified));
-        member.state.propose_for(principal, update.audited(Action::SetConsolePassword, &name).into()).await?;
-        // The user signs in next, which reads this node's copy of the state.
-        member.revocations.catch_up().await?;
+        let (current, new) = (current_password.into(), new_password.into());
+        Box::pin(self.daemon.passwords.change(member, &name, current, new, address)).await?;
         Ok(Response::new(v1::ChangeConsolePasswordResponse {}))
     }
 }
@@ -198,16 +197,16 @@ pub(super) fn revocation(stored: Stored<User>) -> (RecordUpdate, User) {
     let condition = if stored.value.revoked { Condition::Unchanged(stored.modified) } else { Condition::Any };
     let user = User { revoked: true, ..stored.value };
     let update = RecordUpdate::default().put(&user.name, &user, condition);
-    (without_login(update, &user.name).audited(Action::RevokeUser, &user.name), user)
-}
-
-/// Adds the removal of a user's console password and key for one-time codes.
-pub(super) fn without_login(update: RecordUpdate, name: &str) -> RecordUpdate {
-    update.delete::<ConsolePassword>(name, Condition::Any).delete::<Login>(name, Condition::Any)
+    (passwords::removal(update, &user.name).audited(Action::RevokeUser, &user.name), user)
 }
 
 /// Returns the user whose password `caller` asks to set, with the caller among those who may hold its credentials.
-pub(super) fn password_owner(view: &View, caller: &Caller, name: &str, now: Timestamp) -> Result<Stored<User>, ClusterError> {
+pub(super) fn password_owner(
+    view: &View,
+    caller: &Caller,
+    name: &str,
+    now: Timestamp,
+) -> Result<Stored<User>, ClusterError> {
     let mut stored = existing::<User>(view, name)?;
     if stored.value.role == UserRole::Client {
         return Err(invalid_setting(format!("user {name:?} is a client, which cannot sign in to the console")).into());

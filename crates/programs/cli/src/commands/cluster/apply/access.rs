@@ -1,12 +1,14 @@
 //! Plans the exports and the users of a file.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use client::Client;
 use serde_json::json;
-use types::UserRole;
+use types::{ErrorKind, UserRole};
 use wire::{Numbered as _, v1};
 
+use super::accounts::Pending;
 use super::diff::Diff;
 use super::file::{Declarations, ExportEntry, Source, UserEntry};
 use super::{Desired, Steps, with_undeclared};
@@ -14,8 +16,14 @@ use crate::commands::protection::settings::Fields;
 use crate::commands::sharing::{address, export, user};
 use crate::error::CliError;
 use crate::ui::output::{Format, warn};
+use crate::ui::passphrase;
 
-pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Client) -> Result<Steps, CliError> {
+pub async fn plan_exports(
+    source: &Source,
+    declared: &Declarations,
+    client: &Client,
+    pending: &Pending,
+) -> Result<Steps, CliError> {
     if declared.export.is_empty() {
         return Ok(Steps::new());
     }
@@ -24,12 +32,16 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
     let mut steps = Steps::new();
     for (name, entry) in &declared.export {
         let invalid = |reason: String| source.entry_error("export", name, entry, reason);
-        let ExportEntry { path, clients, read_only, no_root_squash, nfs, insecure, smb, address } = entry.get_ref();
+        let ExportEntry { path, clients, read_only, no_root_squash, nfs, insecure, smb, address, encrypt, allow } =
+            entry.get_ref();
         if (*nfs && clients.is_empty()) || (*insecure && !nfs) {
             return Err(invalid("`nfs` requires `clients`, and `insecure` requires `nfs`".to_owned()));
         }
         if *smb != address.is_some() {
             return Err(invalid("`smb` and `address` require each other".to_owned()));
+        }
+        if *encrypt && !smb {
+            return Err(invalid("`encrypt` requires `smb`".to_owned()));
         }
         if let Some(ip) = *address {
             let floating = client.floating_addresses().await?;
@@ -44,7 +56,13 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
         }
         paths.push((path, name));
         let current = existing.iter().find(|export| export.name == *name);
+        let entries = match allow {
+            Some(texts) => acl_entries(texts, client, pending).await.map_err(|error| invalid(error.to_string()))?,
+            None => current.map(|current| current.allow.clone()).unwrap_or_default(),
+        };
         let wanted = v1::Export {
+            allow: entries,
+            smb_encrypt: *encrypt,
             name: name.clone(),
             path: path.clone(),
             clients: clients.iter().map(ToString::to_string).collect(),
@@ -62,9 +80,11 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
                     format!("its path is {}, and cannot change: run `holdfast export delete` first", current.path);
                 return Err(invalid(reason));
             }
-            Some(_) => {
-                let update_mask =
-                    Some(wire::mask(&["clients", "read_only", "root_squash", "nfs", "insecure", "smb_address"]));
+            Some(current) => {
+                let mut paths = vec!["clients", "read_only", "root_squash", "nfs", "insecure", "smb_address"];
+                paths.extend((current.smb_encrypt != *encrypt).then_some("smb_encrypt"));
+                paths.extend((allowed(current) != allowed(&wanted)).then_some("allow"));
+                let update_mask = Some(wire::mask(&paths));
                 Desired::UpdateExport(v1::UpdateExportRequest {
                     export: Some(wanted),
                     update_mask,
@@ -72,8 +92,14 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
                 })
             }
             None => {
-                let root = export::directory(client, path).await.map_err(|error| invalid(error.to_string()))?.0;
-                let v1::Export { name, path, clients, read_only, nfs, insecure, smb_address, .. } = wanted;
+                // The cluster creates a missing directory. Without `allow`, that is more likely a misspelled path.
+                let root = match allow {
+                    Some(_) => 0,
+                    None => export::directory(client, path).await.map_err(|error| invalid(error.to_string()))?.0,
+                };
+                let v1::Export {
+                    name, path, clients, read_only, nfs, insecure, smb_address, allow, smb_encrypt, ..
+                } = wanted;
                 let no_root_squash = *no_root_squash;
                 Desired::CreateExport(v1::CreateExportRequest {
                     name,
@@ -85,13 +111,38 @@ pub async fn plan_exports(source: &Source, declared: &Declarations, client: &Cli
                     nfs,
                     insecure,
                     smb_address,
-                    ..Default::default()
+                    allow,
+                    smb_encrypt,
+                    validate_only: false,
                 })
             }
         };
         steps.push((diff, desired));
     }
     Ok(with_undeclared(steps, "export", existing.iter().map(|export| export.name.clone())))
+}
+
+/// Parses the `allow` of an export, with the names as the cluster spells them.
+async fn acl_entries(texts: &[String], client: &Client, pending: &Pending) -> Result<Vec<v1::AclEntry>, CliError> {
+    if texts.is_empty() {
+        return Err(CliError::usage("`allow` needs at least one entry"));
+    }
+    let mut entries = Vec::new();
+    for text in texts {
+        let Some((who, level @ ("read" | "write" | "none"))) = text.rsplit_once('=') else {
+            return Err(CliError::usage(format!("{text:?} is not WHO=read, WHO=write or WHO=none")));
+        };
+        let unknown =
+            || CliError::usage(format!("unknown {who:?}: expected everyone, or user:NAME or group:NAME of an account"));
+        let who = pending.spelling(client, who).await?.ok_or_else(unknown)?;
+        entries.push(v1::AclEntry { who, level: level.to_owned() });
+    }
+    Ok(entries)
+}
+
+/// Returns the entries of an export in a form that can be compared.
+fn allowed(export: &v1::Export) -> BTreeSet<String> {
+    export.allow.iter().map(|entry| format!("{}={}", entry.who, entry.level)).collect()
 }
 
 fn export_fields(export: &v1::Export) -> Fields {
@@ -104,6 +155,8 @@ fn export_fields(export: &v1::Export) -> Fields {
         ("insecure", json!(export.insecure)),
         ("smb", json!(!export.smb_address.is_empty())),
         ("address", json!(Some(&export.smb_address).filter(|address| !address.is_empty()))),
+        ("encrypt", json!(export.smb_encrypt)),
+        ("allow", json!(allowed(export))),
     ]
 }
 
@@ -111,6 +164,7 @@ pub async fn plan_users(
     source: &Source,
     declared: &Declarations,
     client: &Client,
+    pending: &Pending,
     format: Format,
 ) -> Result<Steps, CliError> {
     if declared.user.is_empty() {
@@ -123,11 +177,13 @@ pub async fn plan_users(
     let mut steps = Steps::new();
     for (name, entry) in &declared.user {
         let invalid = |reason: String| source.entry_error("user", name, entry, reason);
-        let arguments = user_arguments(name, entry.get_ref()).map_err(invalid)?;
+        let Some(arguments) = new_role(name, entry.get_ref(), pending).map_err(invalid)? else { continue };
         if let Some(export) = arguments.exports.iter().find(|export| !is_known(export)) {
             return Err(invalid(format!("unknown export {export:?}: declare [export.{export}]")));
         }
         let current = existing.iter().find(|user| user.name == *name);
+        let run_as =
+            pinned_ids(&arguments, current, client, pending).await.map_err(|error| invalid(error.to_string()))?;
         let mut exports = arguments.exports.clone();
         exports.sort();
         exports.dedup();
@@ -135,7 +191,7 @@ pub async fn plan_users(
             name: name.clone(),
             role: arguments.role.number(),
             exports,
-            run_as: arguments.run_as.as_ref().map(ToString::to_string),
+            run_as,
             lifetime: arguments.validity.certificate_lifetime.map(wire::seconds_message),
             // A file that names no end must not undo one.
             end_time: arguments.validity.expires.map(Into::into).or(current.and_then(|current| current.end_time)),
@@ -167,10 +223,50 @@ pub async fn plan_users(
     Ok(with_undeclared(steps, "user", existing.into_iter().filter(|user| !user.revoked).map(|user| user.name)))
 }
 
-/// Makes the checks that the cluster would make only after earlier entries have been applied.
-fn user_arguments(name: &str, entry: &UserEntry) -> Result<user::Create, String> {
-    let UserEntry { role, exports, run_as, certificate_lifetime, expires, output } = entry;
-    let run_as = run_as.as_deref().map(crate::accounts::parse_credentials).transpose()?;
+/// Returns the IDs that a client is to run as, or the names if this run creates one of them.
+async fn pinned_ids(
+    new: &user::NewRole,
+    current: Option<&v1::User>,
+    client: &Client,
+    pending: &Pending,
+) -> Result<Option<String>, CliError> {
+    let text = match &new.run_as {
+        Some(text) => text,
+        None if new.role != UserRole::Client => return Ok(None),
+        None if pending.users.contains(&new.name) => &new.name,
+        // The cluster pins a new client to the account of its name.
+        None if current.is_some_and(|current| current.run_as.is_none()) => return Ok(None),
+        None => match client.get_account(v1::AccountName { name: new.name.clone() }).await {
+            Ok(account) if account.uid.is_some() && account.name == new.name => &new.name,
+            Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error.into()),
+            _ => return Ok(None),
+        },
+    };
+    if pending.occurs_in(text) {
+        Ok(Some(text.clone()))
+    } else {
+        user::resolve_run_as(client, Some(text.as_str())).await
+    }
+}
+
+pub async fn update_user(mut request: v1::UpdateUserRequest, client: &Client) -> Result<(), CliError> {
+    if let Some(wanted) = &mut request.user {
+        wanted.run_as = user::resolve_run_as(client, wanted.run_as.as_deref()).await?;
+    }
+    client.update_user(request).await?;
+    Ok(())
+}
+
+/// Returns the role of a user, if it has one. Makes the checks that the cluster would make only after earlier entries have
+/// been applied.
+fn new_role(name: &str, entry: &UserEntry, pending: &Pending) -> Result<Option<user::NewRole>, String> {
+    let UserEntry { role, exports, run_as, certificate_lifetime, expires, output, password_file, .. } = entry;
+    let Some(role) = role else {
+        let needs_role = !exports.is_empty()
+            || [run_as.is_some(), certificate_lifetime.is_some(), expires.is_some(), output.is_some()].contains(&true);
+        let reason = "`exports`, `run_as`, `certificate_lifetime`, `expires` and `output` require `role`";
+        return if needs_role { Err(reason.to_owned()) } else { Ok(None) };
+    };
     if *role == UserRole::Client && exports.is_empty() {
         return Err("a client needs `exports`".to_owned());
     }
@@ -187,8 +283,17 @@ fn user_arguments(name: &str, entry: &UserEntry) -> Result<user::Create, String>
         .transpose()
         .map_err(|error| format!("`expires`: {error}"))?;
     let validity = user::Validity { valid_for: None, expires, certificate_lifetime: Some(lifetime) };
-    let name = name.to_owned();
-    Ok(user::Create { name, role: *role, exports: exports.clone(), run_as, validity, output: output.clone() })
+    let file = password_file.as_deref().filter(|_| pending.users.contains(name));
+    let password = file.map(passphrase::from_file).transpose().map_err(|error| error.to_string())?;
+    Ok(Some(user::NewRole {
+        name: name.to_owned(),
+        role: *role,
+        exports: exports.clone(),
+        run_as: run_as.clone(),
+        validity,
+        output: output.clone(),
+        password: password.map(|password| password.to_string()),
+    }))
 }
 
 fn user_fields(user: &v1::User) -> Fields {

@@ -34,6 +34,7 @@ pub struct Declarations {
     pub pool: BTreeMap<String, Spanned<PoolEntry>>,
     /// By the path of the directory.
     pub placement: BTreeMap<RootPath, Spanned<PlacementEntry>>,
+    pub group: BTreeMap<String, Spanned<GroupEntry>>,
     pub user: BTreeMap<String, Spanned<UserEntry>>,
     /// By the path of the directory.
     pub quota: BTreeMap<RootPath, Spanned<QuotaEntry>>,
@@ -62,6 +63,10 @@ pub struct ExportEntry {
     #[serde(default)]
     pub smb: bool,
     pub address: Option<std::net::IpAddr>,
+    #[serde(default)]
+    pub encrypt: bool,
+    /// Each is `WHO=LEVEL`. If absent, the permissions are left as they are.
+    pub allow: Option<Vec<String>>,
 }
 
 /// `[address."ADDRESS/LENGTH"]`
@@ -92,17 +97,40 @@ pub struct PlacementEntry {
     pub best_effort: bool,
 }
 
+/// `[group.NAME]`
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct GroupEntry {
+    pub gid: Option<u32>,
+}
+
 /// `[user.NAME]`
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UserEntry {
-    pub role: UserRole,
+    pub groups: Option<Vec<String>>,
+    pub uid: Option<u32>,
+    pub file_admin: Option<bool>,
+    /// Read only when the user is created.
+    pub password_file: Option<PathBuf>,
+    pub role: Option<UserRole>,
     #[serde(default)]
     pub exports: Vec<String>,
     pub run_as: Option<String>,
     pub certificate_lifetime: Option<Period>,
     pub expires: Option<String>,
     pub output: Option<PathBuf>,
+}
+
+impl UserEntry {
+    /// Returns whether the user gets a UID, by the rule of `user create`.
+    pub const fn has_identity(&self) -> bool {
+        self.role.is_none()
+            || self.groups.is_some()
+            || self.uid.is_some()
+            || self.file_admin.is_some()
+            || self.password_file.is_some()
+    }
 }
 
 /// `[quota."PATH"]`, `[user_quota.USER]` or `[group_quota.GROUP]`
@@ -191,7 +219,9 @@ impl Source {
         for SiteEntry { passphrase_file, kit, options, .. } in file.site.values_mut() {
             paths.extend([passphrase_file, kit, &mut options.ca_file, &mut options.credentials_file]);
         }
-        paths.extend(file.user.values_mut().map(|user| &mut user.get_mut().output));
+        for UserEntry { output, password_file, .. } in file.user.values_mut().map(Spanned::get_mut) {
+            paths.extend([output, password_file]);
+        }
         for entry in file.notification.values_mut().map(Spanned::get_mut) {
             paths.extend([&mut entry.smtp_password_file, &mut entry.webhook_file, &mut entry.heartbeat_file]);
         }

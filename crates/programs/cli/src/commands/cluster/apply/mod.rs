@@ -4,6 +4,7 @@
 //! site writes to its bucket; but each is idempotent, so an interrupted run is completed by running it again.
 
 mod access;
+mod accounts;
 mod addresses;
 mod diff;
 mod file;
@@ -38,7 +39,7 @@ pub const EXAMPLES: &[&str] = &["holdfast apply -f backup.toml --dry-run", "hold
 
 pub const FILE_EXAMPLE: &str = r#"Example file; its keys are the options of `site add`, `quota set`,
 `placement set` and the `create` commands of `policy`, `snapshot schedule`,
-`export`, `address`, `user` and `notify`:
+`export`, `address`, `group`, `user` and `notify`:
   [site.cloud]
   url = "s3://bucket/prefix"
   kit = "cloud.kit"
@@ -51,6 +52,16 @@ pub const FILE_EXAMPLE: &str = r#"Example file; its keys are the options of `sit
   [snapshot_schedule.hourly]
   schedule = "@every 1h"
   keep_last = 24
+
+  [group.finance]
+
+  [user.ann]
+  groups = ["finance"]
+  password_file = "ann.txt"
+
+  [export.finance]
+  path = "/finance"
+  allow = ["group:finance=write"]
 
   [export.home]
   path = "/home"
@@ -100,7 +111,10 @@ enum Desired {
         constraint: Constraint,
         best_effort: bool,
     },
-    CreateUser(user::Create),
+    CreateGroup(v1::CreateGroupRequest),
+    CreateAccount(v1::CreateAccountRequest),
+    UpdateAccount(v1::UpdateAccountRequest),
+    CreateUser(user::NewRole),
     UpdateUser(v1::UpdateUserRequest),
     Quota(Account, Limits),
     Notification(v1::CreateNotificationRequest),
@@ -121,7 +135,7 @@ fn with_undeclared(mut steps: Steps, kind: &'static str, existing: impl Iterator
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let source = Source::read(arguments.file)?;
-    let declared = source.parse()?;
+    let mut declared = source.parse()?;
     let client = invocation.connect().await?;
     let format = invocation.output.format();
     // Not an error: a new cluster is often configured before its data arrives.
@@ -130,17 +144,25 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
             warn(format, &format!("{error}; backups of {} will fail until this is fixed", path.0));
         }
     }
-    let exports = Box::pin(access::plan_exports(&source, &declared, &client)).await?;
-    let users = Box::pin(access::plan_users(&source, &declared, &client, format)).await?;
+    let mut pending = accounts::Pending::default();
+    let groups = Box::pin(accounts::plan_groups(&source, &declared, &client, &mut pending)).await?;
+    let identities = Box::pin(accounts::plan_identities(&source, &declared, &client, &mut pending)).await?;
+    let exports = Box::pin(access::plan_exports(&source, &declared, &client, &pending)).await?;
+    let users = Box::pin(access::plan_users(&source, &declared, &client, &pending, format)).await?;
+    let later = accounts::postpone_quotas(&mut declared, &pending, &exports);
+    let postponed = accounts::postponed_steps(&later);
     let quotas = Box::pin(quotas::plan(&source, &declared, &client, format)).await?;
     let notifications = Box::pin(notifications::plan(&source, &declared, &client)).await?;
     let addresses = Box::pin(addresses::plan(&source, &declared, &client)).await?;
     let pools = Box::pin(pools::plan(&source, &declared, &client)).await?;
     let rules = Box::pin(placement::plan(&source, &declared, &client)).await?;
     let backups = plan(&source, declared, &client).await?;
-    // A quota precedes the export that it limits, an address its shares, and an export its users.
+    // A quota precedes the export that it limits, an address and an account their shares, and an export its clients.
     let steps: Steps =
-        [backups, pools, rules, quotas, addresses, exports, users, notifications].into_iter().flatten().collect();
+        [backups, pools, rules, quotas, addresses, groups, identities, exports, postponed, users, notifications]
+            .into_iter()
+            .flatten()
+            .collect();
     // A closed pipe makes other commands exit successfully; here it must not skip the changes.
     let printed =
         steps.iter().try_for_each(|(diff, _)| diff.print(&mut invocation.output)).and(invocation.output.flush());
@@ -152,11 +174,9 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         (create, update) => format!("Applied: {create} created, {update} updated."),
     };
     if !arguments.dry_run {
-        for (diff, desired) in steps {
-            let result = Box::pin(execute(&diff, desired, &arguments.passphrase, &client, invocation)).await;
-            result
-                .map_err(|error| CliError::At { path: format!("{} {}", diff.kind, diff.name), source: error.into() })?;
-        }
+        Box::pin(execute_all(steps, &arguments.passphrase, &client, invocation)).await?;
+        let quotas = Box::pin(quotas::plan(&source, &later, &client, format)).await?;
+        Box::pin(execute_all(quotas, &arguments.passphrase, &client, invocation)).await?;
     }
     printed?;
     if format == Format::Text { invocation.output.summary(summary, &Value::Null) } else { Ok(()) }
@@ -286,6 +306,19 @@ fn site_fields(spec: &SiteSpec, kit_exported: bool) -> Fields {
     ]
 }
 
+async fn execute_all(
+    steps: Steps,
+    passphrase: &PassphraseSource,
+    client: &Client,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
+    for (diff, desired) in steps {
+        let result = Box::pin(execute(&diff, desired, passphrase, client, invocation)).await;
+        result.map_err(|error| CliError::At { path: format!("{} {}", diff.kind, diff.name), source: error.into() })?;
+    }
+    Ok(())
+}
+
 async fn execute(
     diff: &Diff,
     desired: Desired,
@@ -336,8 +369,11 @@ async fn execute(
         (Desired::Placement { directory, constraint, best_effort }, _) => {
             client.set_rule(directory, constraint, best_effort).await?;
         }
-        (Desired::CreateUser(arguments), _) => user::create(arguments, client, invocation).await?,
-        (Desired::UpdateUser(request), _) => drop(client.update_user(request).await?),
+        (Desired::CreateGroup(request), _) => drop(client.create_group(request).await?),
+        (Desired::CreateAccount(request), _) => drop(client.create_account(request).await?),
+        (Desired::UpdateAccount(request), _) => drop(client.update_account(request).await?),
+        (Desired::CreateUser(role), _) => Box::pin(user::create_role(role, None, client, invocation)).await?,
+        (Desired::UpdateUser(request), _) => Box::pin(access::update_user(request, client)).await?,
         (Desired::Quota(account, limits), _) => drop(client.set_quota(account, limits).await?),
         (Desired::Notification(request), _) => drop(client.create_notification(request).await?),
     }

@@ -67,7 +67,8 @@ impl Catalog {
 
     /// Returns the valid clients whose requests all run as a UID.
     pub fn pinned_to(&self, uid: u32) -> Vec<&Stored<User>> {
-        let is_pinned = |user: &User| user.is_active(self.now) && user.run_as.as_ref().is_some_and(|ids| ids.uid == uid);
+        let is_pinned =
+            |user: &User| user.is_active(self.now) && user.run_as.as_ref().is_some_and(|ids| ids.uid == uid);
         self.roles.values().filter(|user| is_pinned(&user.value)).collect()
     }
 

@@ -14,8 +14,8 @@ use wire::{Failure, RequestId, v1};
 use super::Scope;
 use super::catalog::Catalog;
 use crate::daemon::{Daemon, Member};
-use crate::passwords::{PasswordChange, Passwords};
-use crate::rpc::admin::users::{Creation, caller, console_role, password_owner, without_login};
+use crate::passwords::{self, PasswordChange, Passwords};
+use crate::rpc::admin::users::{Creation, caller, console_role, password_owner};
 use crate::rpc::{existing, principal};
 
 /// The attempts of `transact`, each of which has a request ID of its own.
@@ -46,11 +46,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Creates an identity, and perhaps a role. The password never applies to a role that already exists.
-    pub async fn create(
-        &self,
-        request: v1::CreateAccountRequest,
-        scope: Scope,
-    ) -> Result<(), ClusterError> {
+    pub async fn create(&self, request: v1::CreateAccountRequest, scope: Scope) -> Result<(), ClusterError> {
         let name = request.name.clone();
         let result = Box::pin(self.try_create(request, scope)).await;
         self.unless_repeated(result, &name, &[Action::CreateAccount, Action::CreateSmbUser]).await?;
@@ -76,10 +72,11 @@ impl<'a> Editor<'a> {
             Ok(update)
         })
         .await?;
-        if let Some(User { name, role, .. }) = catalog.active_role(&request.name).filter(|_| scope == Scope::Account) {
+        let namesake = catalog.active_role(&request.name).filter(|user| user.role != UserRole::Client);
+        if let Some(User { name, role, .. }) = namesake.filter(|_| scope == Scope::Account) {
             wire::warning::add(&format!(
-                "user {name} already had the role {role}, which `holdfast user passwd {name}` will give the same password: \
-                 if that is another person, delete the new identity with `holdfast smb user delete {name}`"
+                "user {name} already had the role {role}, and keeps its console password until `holdfast user passwd`: if that \
+                 is another person, undo this with `holdfast smb user delete {name}`, and choose another name"
             ));
         }
         Ok(())
@@ -127,10 +124,12 @@ impl<'a> Editor<'a> {
         let clients = pinned_clients(&catalog, &name);
         self.flush(&clients).await?;
         let result = self.commit(|catalog| catalog.deletion(&name, scope)).await;
-        self.unless_repeated(result, &name, &[Action::DeleteAccount, Action::DeleteSmbUser, Action::RevokeUser]).await?;
+        self.unless_repeated(result, &name, &[Action::DeleteAccount, Action::DeleteSmbUser, Action::RevokeUser])
+            .await?;
         let is_derived = |user: &User| clients.contains(&user.name) || user.certified_by.contains(&name);
         let others = catalog.roles.keys().filter(|other| **other != name && scope == Scope::Account);
-        let others: Vec<_> = others.filter(|other| catalog.active_role(other).is_some_and(is_derived)).cloned().collect();
+        let others: Vec<_> =
+            others.filter(|other| catalog.active_role(other).is_some_and(is_derived)).cloned().collect();
         if !others.is_empty() {
             wire::warning::add(&format!(
                 "these users run as {name} or were certified by it, and stay valid until `holdfast user revoke`: {}",
@@ -141,12 +140,7 @@ impl<'a> Editor<'a> {
     }
 
     /// Sets the password of an account, or with `None` removes it.
-    pub async fn set_password(
-        &self,
-        name: &str,
-        password: Option<String>,
-        scope: Scope,
-    ) -> Result<(), ClusterError> {
+    pub async fn set_password(&self, name: &str, password: Option<String>, scope: Scope) -> Result<(), ClusterError> {
         let catalog = self.read().await?;
         let name = match scope {
             Scope::Identity => catalog.identity(name)?.name.clone(),
@@ -193,7 +187,7 @@ impl<'a> Editor<'a> {
             let name = name.to_owned();
             self.member.state.read(move |view| existing::<User>(&view, &name)).await?;
         }
-        Ok(NewPassword { update: without_login(RecordUpdate::default(), name), ..NewPassword::default() })
+        Ok(NewPassword { update: passwords::removal(RecordUpdate::default(), name), ..NewPassword::default() })
     }
 
     async fn prepare(

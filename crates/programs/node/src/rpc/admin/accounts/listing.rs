@@ -5,13 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster::ClusterError;
 use namespace::{StoreError, View};
 use types::{
-    ADMINISTRATORS_GID, AUTHENTICATED_GID, BUILT_IN_GROUPS, Credentials, DOMAIN_IDS, Directory, DomainAccount, Login,
-    User,
+    ADMINISTRATORS_GID, AUTHENTICATED_GID, BUILT_IN_GROUPS, Credentials, DOMAIN_IDS, Directory, DomainAccount,
 };
 use wire::{Numbered as _, Page, v1};
 
 use super::catalog::{Catalog, Who, unknown};
-use crate::passwords::ConsolePassword;
+use crate::passwords;
 
 /// A page of groups ends once it has this many members, so that it fits in a message.
 const MEMBERS_PER_PAGE: usize = 30_000;
@@ -24,10 +23,8 @@ pub fn account(view: &View, catalog: &Catalog, who: &Who) -> Result<v1::UserAcco
     };
     let identity = catalog.identities.get(name).map(|stored| &stored.value);
     let role = catalog.role(name).map(|stored| &stored.value);
-    let is_own = |login: &Login, user: &User| (login.generation, login.role) == (user.generation, user.role);
-    let login = view.record::<Login>(name)?.map(|stored| stored.value);
-    let login = login.filter(|login| role.is_some_and(|user| is_own(login, user)));
-    let has_console_password = login.is_some() || (role.is_some() && view.record::<ConsolePassword>(name)?.is_some());
+    let login = role.map(|user| passwords::status(view, user)).transpose()?;
+    let has_console_password = login.as_ref().is_some_and(|login| login.has_password);
     Ok(v1::UserAccount {
         name: name.clone(),
         uid: identity.map(|user| user.run_as.uid),
@@ -54,7 +51,8 @@ fn domain_account(directory: &Directory, uid: u32) -> v1::UserAccount {
 
 /// Returns the groups that were chosen for a user, starting with the primary one.
 fn memberships(directory: &Directory, ids: &Credentials) -> Vec<v1::NamedId> {
-    let others = ids.groups.iter().copied().filter(|gid| ![ids.gid, AUTHENTICATED_GID, ADMINISTRATORS_GID].contains(gid));
+    let others =
+        ids.groups.iter().copied().filter(|gid| ![ids.gid, AUTHENTICATED_GID, ADMINISTRATORS_GID].contains(gid));
     let named = |id: u32| v1::NamedId { id, name: directory.group_name(id).unwrap_or_else(|| id.to_string()) };
     std::iter::once(ids.gid).chain(others).map(named).collect()
 }

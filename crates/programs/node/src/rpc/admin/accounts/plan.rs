@@ -43,9 +43,12 @@ impl Catalog {
             return Err(exists("user", name));
         }
         if self.identities.len() >= USERS_MAX {
-            return Err(invalid(format!("a cluster has at most {USERS_MAX} local users: delete one, or join a domain")));
+            return Err(invalid(format!(
+                "a cluster has at most {USERS_MAX} local users: delete one, or join a domain"
+            )));
         }
-        let Allocation { id, update } = self.allocate_uid(&Wish { name, id: request.uid, choice: request.id_choice() })?;
+        let Allocation { id, update } =
+            self.allocate_uid(&Wish { name, id: request.uid, choice: request.id_choice() })?;
         let primary = request.primary_group.as_deref().map_or(Ok(USERS_GID), |group| self.joinable(group))?;
         if primary == ADMINISTRATORS_GID {
             return Err(invalid("administrators cannot be a primary group: use --file-admin"));
@@ -98,7 +101,8 @@ impl Catalog {
         if self.groups.len() >= GROUPS_MAX {
             return Err(invalid(format!("a cluster has at most {GROUPS_MAX} local groups: delete one")));
         }
-        let Allocation { id, update } = self.allocate_gid(&Wish { name, id: request.gid, choice: request.id_choice() })?;
+        let Allocation { id, update } =
+            self.allocate_gid(&Wish { name, id: request.gid, choice: request.id_choice() })?;
         let update = update.put(name, &LocalGroup { gid: id }, Condition::Absent);
         Ok(update.audited(Action::CreateGroup, format!("{name} as {id}")))
     }
