@@ -160,6 +160,26 @@ inodes = 7
 webhook_file = "url"
 "#;
 
+/// Everything refers to something that the same file creates.
+const PEOPLE: &str = r#"[group.finance]
+
+[user.ann]
+groups = ["finance"]
+role = "client"
+exports = ["finance"]
+output = "ann"
+
+[export.finance]
+path = "/finance"
+allow = ["group:finance=write"]
+
+[quota."/finance"]
+bytes = "1GiB"
+
+[user_quota.ann]
+inodes = 7
+"#;
+
 #[test]
 fn apply_declares_exports_users_quotas_and_notifications() {
     let cluster = Cluster::formed(1).unwrap();
@@ -216,4 +236,14 @@ fn apply_declares_exports_users_quotas_and_notifications() {
     cli.ok("user revoke laptop");
     cli.run(&["apply", "-f", &write_file(&cluster, &changed)]).assert_code(0).assert_stderr("stays revoked");
     assert_eq!(cli.json("user show laptop")["revoked"], true);
+
+    let misspelled = write_file(&cluster, &PEOPLE.replace("group:finance", "group:fnance"));
+    cli.exits(2, &["apply", "-f", &misspelled]).assert_stderr("group:fnance");
+    cli.exits(3, "group show finance");
+    assert_eq!(apply(PEOPLE, &[]), ["create"; 6]);
+    assert_eq!(apply(PEOPLE, &[]), ["unchanged"; 6]);
+    assert_eq!(cli.json("group show finance")["members"], json!(["ann"]));
+    assert_eq!(cli.json("user show ann")["run_as"], "70000:100");
+    assert!(apply(&PEOPLE.replace("groups = [\"finance\"]", "groups = []"), &[]).contains(&json!("update")));
+    assert_eq!(cli.json("group show finance")["members"], json!([]));
 }

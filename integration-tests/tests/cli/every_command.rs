@@ -107,10 +107,16 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "snapshot schedule list", &["health", "last_success", "next_run"]),
     (1, "apply -f -", &["action", "changes", "kind", "name"]),
     (1, "address list", &[]),
-    (1, "smb user create ann --password-file DIR/passphrase", &["admin", "name", "run_as"]),
-    (1, "smb user passwd ann --password-file DIR/passphrase", &["admin", "name", "run_as"]),
-    (1, "smb user list", &["admin", "name", "run_as"]),
-    (1, "smb user delete ann", &["name"]),
+    (1, "group create finance", &["gid", "members", "name"]),
+    (1, "user create ann --group finance --password-file DIR/passphrase", &["groups", "has_password", "name", "uid"]),
+    (1, "user update ann --file-admin", &["file_admin", "name", "role"]),
+    (1, "user require-code off", &["requires_code"]),
+    (1, "group add users ann", &["members", "name"]),
+    (1, "group remove finance ann", &["members", "name"]),
+    (1, "group list", &["gid", "members", "name", "source"]),
+    (1, "group show finance", &["gid", "members", "name"]),
+    (1, "group delete finance", &["name"]),
+    (1, "user delete ann", &["name"]),
     (1, "smb show", &["computer", "realm", "server", "workgroup"]),
     (1, "notify create ops --webhook WEBHOOK", &["kind", "name", "server"]),
     (1, "notify list", &["failure", "kind", "name"]),
@@ -286,7 +292,7 @@ fn every_command_succeeds_and_prints_json() {
     // They need network interfaces; see `addresses/`.
     ran.extend(["address create", "address show", "address delete"].map(str::to_owned));
     // They need a domain controller; see `scripts/conformance --smb`.
-    ran.extend(["smb join", "smb leave"].map(str::to_owned));
+    ran.extend(["smb join", "smb leave", "smb refresh"].map(str::to_owned));
     // It needs a download; see `console/`.
     ran.insert("context import".to_owned());
     // It needs several sites; see `copies.rs`.

@@ -17,8 +17,17 @@ use crate::support::{Webhook, write_random};
 
 const DENIED: i32 = 5;
 /// The commands whose output a recovery must not change.
-const LISTINGS: [&str; 6] =
-    ["export list", "quota list", "notify list", "share list", "snapshot schedule list", "user show laptop"];
+const LISTINGS: [&str; 9] = [
+    "export list",
+    "quota list",
+    "notify list",
+    "share list",
+    "snapshot schedule list",
+    "user show laptop",
+    "user show ann",
+    "user show vera",
+    "group list",
+];
 
 /// Starts a cluster of one node, which listens where the clients of a lost one expect it.
 fn replacement(port: u16, tables: &str) -> Cluster {
@@ -86,6 +95,7 @@ fn listings(cli: &Cli) -> Vec<Vec<Value>> {
 fn configure(old: &Cli, webhook: &Webhook) -> String {
     fs::create_dir(old.dir().join("bucket")).unwrap();
     fs::write(old.dir().join("note"), "the note").unwrap();
+    fs::write(old.dir().join("password"), "correct horse battery").unwrap();
     write_random(&old.dir().join("block"), 300_000);
     old.add_site("file://DIR/bucket");
     old.all_ok(&[
@@ -101,6 +111,12 @@ fn configure(old: &Cli, webhook: &Webhook) -> String {
         "quota set /home --bytes 1TiB",
         "export create home /home --no-root-squash",
         "user create laptop --role client --export home --output DIR/laptop",
+        "group create finance",
+        "user create ann --group finance --password-file DIR/password",
+        "user create gone --no-password",
+        "user delete gone",
+        "user create vera --role viewer --output DIR/vera",
+        "user passwd vera --password-file DIR/password",
         "user create stolen --role admin --output DIR/stolen",
         "billing update --enable --currency EUR --interval 1s",
         &format!("notify create hook --webhook {}", webhook.url),
@@ -167,6 +183,8 @@ fn everything_configured_comes_back_and_existing_certificates_work() {
     assert!(connect(&running).unwrap_err().contains("mount it again"), "its inodes and session are the old cluster's");
     eventually("the quota to be counted", || new.json("quota list")["state"] == "enforced");
     assert_eq!(listings(&new), expected);
+    assert_eq!(new.json("user show vera")["has_password"], true);
+    assert_eq!(new.json("user create gone --no-password --reuse-id")["uid"], 70_001);
     assert_eq!(new.json("billing invoice")["invoices"], invoices);
     assert!(download(&link).ends_with("the note"));
     let sent = webhook.test_messages();
@@ -207,11 +225,13 @@ fn revocations_and_a_new_authority_lock_out_old_certificates() {
     lost.node(1).start().unwrap();
     let old = old.with_variables(&[("HOLDFAST_PASSPHRASE", "correct horse battery staple".to_owned())]);
     fs::create_dir(lost.path("other")).unwrap();
+    fs::write(lost.path("password"), "correct horse battery").unwrap();
     old.all_ok(&[
         "site add other file://DIR/other",
         "repo kit other --output DIR/other.kit",
         "policy create p --site cloud --site other /",
         "share create /block",
+        "user create ann --password-file DIR/password",
         "user create honest --role viewer --output DIR/honest",
         "user create stolen --role viewer --output DIR/stolen",
         &format!("notify create hook --webhook {}", webhook.url),
@@ -246,6 +266,8 @@ fn revocations_and_a_new_authority_lock_out_old_certificates() {
     let warnings = new.json("cluster recover --kit DIR/kit --new-authority")["warnings"].to_string();
     assert_eq!([new.rows("share list").len(), new.rows("notify list").len()], [0, 0]);
     assert!(warnings.contains("share links were not restored") && warnings.contains("hook"), "{warnings}");
+    let ann = new.json("user show ann");
+    assert_eq!((&ann["uid"], &ann["has_password"]), (&json!(70_000), &json!(false)));
     let refused = clients.exits(DENIED, &as_user("honest", "cluster status")).assert_stderr("holdfast user renew");
     assert!(!refused.stderr.contains("retry"), "{}", refused.stderr);
     new.fails("user renew stolen --output DIR/stolen-again", "revoked");
