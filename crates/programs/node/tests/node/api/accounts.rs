@@ -169,5 +169,5 @@ async fn format_level_one_has_only_the_users_of_the_previous_release() {
         code(client.create_group(group("finance")).await),
         code(client.set_sign_in_policy(v1::SignInPolicy { requires_code: true }).await),
     ];
-    assert_eq!(refusals, [ErrorCode::FormatLevelNotRaised; 5]);
+    assert!(refusals.iter().all(|code| *code == ErrorCode::FormatLevelNotRaised), "{refusals:?}");
 }

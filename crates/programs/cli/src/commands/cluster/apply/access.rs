@@ -140,9 +140,10 @@ async fn acl_entries(texts: &[String], client: &Client, pending: &Pending) -> Re
     Ok(entries)
 }
 
-/// Returns the entries of an export in a form that can be compared.
+/// Returns the entries of an export in a form that can be compared. The cluster omits the default entries.
 fn allowed(export: &v1::Export) -> BTreeSet<String> {
-    export.allow.iter().map(|entry| format!("{}={}", entry.who, entry.level)).collect()
+    let entries = export.allow.iter().map(|entry| format!("{}={}", entry.who, entry.level));
+    entries.filter(|entry| !["owner=write", "owning-group=none", "everyone=none"].contains(&entry.as_str())).collect()
 }
 
 fn export_fields(export: &v1::Export) -> Fields {
