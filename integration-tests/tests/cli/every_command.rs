@@ -22,6 +22,8 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "fs stat /a/tree/file /a/tree", &["lin", "path", "xattrs"]),
     (1, "fs locks /a /a/tree/file", &[]),
     (1, "fs leases /a", &[]),
+    (1, "fs acl /a/b", &["entries", "group", "inheritable", "owner", "path"]),
+    (1, "fs access /a/b --user 1000", &["action", "allowed", "entry", "path", "reason"]),
     (1, "fs df", &["capacity_bytes", "inodes"]),
     (1, "pool set default --replicas 1 --down-timeout 10m", &["down_timeout_seconds", "name", "replicas"]),
     (1, "pool list", &["available_bytes", "name", "replicas"]),

@@ -5,7 +5,9 @@ use nfs3_types::nfs3::nfsstat3::{
     NFS3ERR_XDEV,
 };
 use nfs3_types::nfs3::stable_how::{FILE_SYNC, UNSTABLE};
-use nfs3_types::nfs3::{ACCESS3_EXTEND, ACCESS3_MODIFY, ACCESS3_READ, nfs_fh3};
+use nfs3_types::nfs3::{
+    ACCESS3_EXTEND, ACCESS3_MODIFY, ACCESS3_READ, createhow3, createverf3, nfs_fh3, sattr3, set_mtime,
+};
 
 use super::Fixture;
 use super::client::mode;
@@ -21,6 +23,8 @@ fn clients_are_confined_to_their_exports_and_permissions() {
     unprivileged_writes_clear_set_id(&fixture, &home);
     snapshots_are_read_only(&fixture, &home, &secret);
     export_changes_apply_at_once(&fixture, &home, &secret);
+    handles_outlast_the_permissions_of_ancestors(&fixture, &other);
+    new_files_inherit_whatever_the_umask(&fixture);
 }
 
 #[test]
@@ -126,4 +130,50 @@ fn export_changes_apply_at_once(fixture: &Fixture, home: &nfs_fh3, secret: &nfs_
     fixture.cluster.cli(1).ok("export delete home");
     fixture.cluster.cli(1).ok("export create home /home --nfs --insecure --clients 127.0.0.1/32");
     assert_eq!(alice.read(secret), Err(NFS3ERR_STALE), "a new export does not revive old handles");
+}
+
+fn handles_outlast_the_permissions_of_ancestors(fixture: &Fixture, export: &nfs_fh3) {
+    let (root, bob) = (fixture.client(1, 0), fixture.client(1, 1001));
+    let above = root.mkdir(export, "above").unwrap();
+    let mounted = root.mkdir(&above, "mounted").unwrap();
+    let file = root.create(&mounted, "file", 0o666).unwrap();
+    root.set_attributes(&above, mode(0o700)).unwrap();
+    bob.write(&file, 0, b"kept", FILE_SYNC).unwrap();
+    assert_eq!(bob.read(&bob.lookup(&mounted, "file").unwrap()).unwrap(), b"kept");
+    bob.create(&mounted, "new", 0o644).unwrap();
+    assert_eq!(bob.lookup(&above, "mounted"), Err(NFS3ERR_ACCES));
+    fixture.cluster.cli(1).ok("snapshot create closed");
+    assert_eq!(bob.lookup(&mounted, ".snapshot/closed/file"), Err(NFS3ERR_ACCES));
+}
+
+fn new_files_inherit_whatever_the_umask(fixture: &Fixture) {
+    let cli = fixture.cluster.cli(1);
+    std::fs::create_dir_all(fixture.cluster.path("local/deep")).unwrap();
+    std::fs::write(fixture.cluster.path("local/deep/put"), "").unwrap();
+    cli.all_ok(&[
+        "group create finance",
+        "user create ann --uid 2001 --group finance",
+        "user create bob --uid 2002 --group finance",
+        "user create carl --uid 2003",
+        "export create finance /finance --nfs --insecure --clients 127.0.0.0/8 --allow group:finance=write --allow user:carl=read",
+        "fs mkdir /finance/made",
+        "fs put -r DIR/local/. /finance",
+    ]);
+    let [ann, bob, carl, outsider] = [2001, 2002, 2003, 2004].map(|uid| fixture.client(1, uid));
+    let share = fixture.client(1, 0).mount("/finance").unwrap();
+    ann.create(&share, "plain", 0o644).unwrap();
+    ann.create(&ann.lookup(&share, "made").unwrap(), "inner", 0o644).unwrap();
+    let exclusive = ann.create_with(&share, "exclusive", createhow3::EXCLUSIVE(createverf3([1; 8]))).unwrap();
+    ann.set_attributes(&exclusive, sattr3 { mtime: set_mtime::SET_TO_SERVER_TIME, ..mode(0o644) }).unwrap();
+    for path in ["plain", "exclusive", "made/inner", "deep/put"] {
+        let file = ann.lookup(&share, path).unwrap();
+        let granted = [&bob, &carl, &outsider].map(|user| user.access(&file));
+        assert_eq!(granted, [ACCESS3_READ | ACCESS3_MODIFY | ACCESS3_EXTEND, ACCESS3_READ, 0], "{path}");
+    }
+    assert_eq!(outsider.lookup(&share, "plain"), Err(NFS3ERR_ACCES));
+    assert_eq!(bob.access(&ann.create(&share, "private", 0o600).unwrap()), 0);
+    ann.set_attributes(&exclusive, mode(0o640)).unwrap();
+    assert_eq!(bob.access(&exclusive), ACCESS3_READ, "a later chmod limits the entries");
+    cli.ok("export update finance --disallow user:carl");
+    assert_eq!(carl.read(&exclusive), Err(NFS3ERR_ACCES));
 }

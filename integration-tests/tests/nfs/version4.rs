@@ -43,6 +43,7 @@ fn one_node_serves_version_4() {
     a_slot_replays_its_reply(&mut session, &home);
     holes_clones_and_extended_attributes(&fixture, &mut session, &home);
     exports_confine_clients(&fixture, &mut session, &home);
+    default_acl_overrides_the_umask(&fixture, &mut session, &home);
     malformed_requests_are_rejected(&mut session, &home);
     locks_end_with_their_export(&fixture);
     clients_are_limited_for_each_address(&fixture);
@@ -156,6 +157,23 @@ fn exports_confine_clients(fixture: &Fixture, session: &mut Session, home: &[u8]
     cli.ok("export update squashed --no-nfs");
     assert_eq!(root.call(&[put(&squashed)]), Err(ACCESS));
     assert_eq!(root.call(&[put(&deep)]), Err(STALE));
+}
+
+fn default_acl_overrides_the_umask(fixture: &Fixture, session: &mut Session, home: &[u8]) {
+    const CREATE: u32 = 6;
+    const NF4DIR: u32 = 2;
+    const MODE_UMASK: [u32; 4] = [3, 0, 0, 1 << (81 - 64)];
+    let values = [0o777_u32, 0o077].map(u32::to_be_bytes).concat();
+    fixture.cluster.cli(1).all_ok(&["fs mkdir -m 700 /home/team", "fs acl /home/team --set user:1000=write"]);
+    let team = session.lookup("home/team").unwrap();
+    let v3 = fixture.client(1, 0);
+    for (parent, path, mode) in [(home, "masked", 0o700), (&team[..], "team/masked", 0o770)] {
+        let create = op(CREATE).words(&[NF4DIR]).opaque("masked").words(&MODE_UMASK).opaque(&values);
+        session.call(&[put(parent), create]).unwrap();
+        assert_eq!(v3.stat(&v3.lookup(&v3.mount("/home").unwrap(), path).unwrap()).unwrap().mode, mode, "{path}");
+    }
+    let set = op(opcode::SETATTR).raw(&[0; 16]).words(&MODE_UMASK).opaque(&values);
+    assert_eq!(session.call(&[put(&team), set]), Err(INVAL));
 }
 
 fn malformed_requests_are_rejected(session: &mut Session, home: &[u8]) {

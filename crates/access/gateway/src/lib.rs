@@ -97,12 +97,19 @@ impl Gateway {
             let uid = export.subject(credentials.clone()).credentials.uid;
             credentials.groups = managed_gids.of(uid).await?;
         }
-        self.api_access(export, credentials).await
+        self.confined_access(export, credentials, true).await
     }
 
-    /// Like [`Self::access`], for a client of the API, whose groups are never replaced.
+    /// Like [`Self::access`], for a client of the API, whose groups are never replaced, and which must be able to search
+    /// the whole path to a file.
     pub async fn api_access(&self, export: &Export, credentials: Credentials) -> Result<Access> {
+        self.confined_access(export, credentials, false).await
+    }
+
+    async fn confined_access(&self, export: &Export, credentials: Credentials, uses_handles: bool) -> Result<Access> {
         let subject = export.subject(credentials.clone());
+        let subject =
+            self.state.peek(|view| self.state.complete_subject(&view, subject, uses_handles)).map_err(errno)?;
         self.access_as(Some((subject, Requester { export: export.name.clone(), credentials }))).await
     }
 

@@ -35,6 +35,13 @@ impl JobName {
     pub const RESTORE: &str = "restore";
     /// The kind of jobs that restore from a snapshot.
     pub const SNAPSHOT_RESTORE: &str = "snapshot-restore";
+    /// The kind of jobs that change the permissions of a tree.
+    pub const ACL: &str = "acl";
+
+    /// Returns the name of a job that changes the permissions of a tree.
+    pub fn acl(number: u64) -> Self {
+        Self { kind: Self::ACL.to_owned(), number }
+    }
 
     /// Returns the name of a backup job.
     pub fn backup(id: JobId) -> Self {

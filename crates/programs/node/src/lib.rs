@@ -16,7 +16,7 @@
 // Proving that the futures of the lifecycle are `Send` exceeds the default.
 #![recursion_limit = "256"]
 
-mod acl_job;
+mod acl;
 mod alerts;
 mod audit;
 mod backups;

@@ -6,6 +6,7 @@ use namespace::{StoreError, View};
 use parking_lot::Mutex;
 use types::{
     AccountsVersion, Condition, Credentials, Directory, DirectoryRecords, ErrorKind, RecordUpdate, Revision, SmbDomain,
+    Subject,
 };
 use wire::{ErrorCode, Failure};
 
@@ -66,6 +67,13 @@ impl ReplicatedState {
             return Ok(asserted);
         }
         Ok(self.directory(view)?.complete(asserted))
+    }
+
+    /// Adds the account's groups to a subject. One that `uses_handles`, as NFS clients do, also skips ancestors. Changes nothing
+    /// at format level 1.
+    pub fn complete_subject(&self, view: &View, subject: Subject, uses_handles: bool) -> Result<Subject, StoreError> {
+        let skips_ancestors = uses_handles && format_level::current(view)? >= FORMAT_LEVEL;
+        Ok(Subject { credentials: self.complete_credentials(view, subject.credentials)?, skips_ancestors, ..subject })
     }
 }
 

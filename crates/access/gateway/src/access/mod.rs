@@ -12,7 +12,7 @@ use cluster::{ClusterError, ReplicatedState};
 use futures::{Stream, StreamExt as _};
 use namespace::{Accessor, Need};
 use rustix::io::Errno;
-use types::{AttributeChanges, Credentials, FileKind, Lin, Name, Permissions, Removal, RenameMode, Subject};
+use types::{Acl, AttributeChanges, Credentials, FileKind, Lin, Name, Permissions, Removal, RenameMode, Subject};
 use vfs::{DirectoryEntry, Error, NewFile, Node, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View, WriteMode};
 use wire::Requester;
 
@@ -177,6 +177,13 @@ impl Access {
             self.files.open_created(stat.node, parent).await;
         }
         Ok(stat)
+    }
+
+    /// Returns the mode that a file would have got by being created with `mode`, to which a umask has been applied.
+    pub async fn inherited_mode(&self, file: Node, mode: u32) -> Result<u32> {
+        let default = self.vfs().find_xattr(self.parent(file).await?, Acl::DEFAULT).await?;
+        let default = default.and_then(|value| Acl::decode(&value));
+        Ok(default.map_or(mode, |acl| Acl::without_umask(mode) & (acl.mode() | !0o777)))
     }
 
     /// Creates a hard link.

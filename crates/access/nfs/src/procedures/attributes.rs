@@ -4,7 +4,7 @@ use nfs3_types::nfs3::{
     self, ACCESS3resok, FSINFO3resok, FSSTAT3resok, GETATTR3resok, PATHCONF3resok, SETATTR3resok, nfsstat3, nfstime3,
     sattr3, sattrguard3, set_atime, set_mtime,
 };
-use types::{AttributeChanges, FileKind, NAME_LENGTH_MAX, Permissions};
+use types::{AttributeChanges, Attributes, FileKind, NAME_LENGTH_MAX, Permissions};
 use vfs::{Node, Stat, StatFs};
 
 use super::{Context, file_wcc};
@@ -44,7 +44,10 @@ impl Context<'_> {
         if is_allowed { Ok(()) } else { Err(Status(nfsstat3::NFS3ERR_PERM)) }
     }
 
-    pub async fn change_attributes(&self, file: &Stat, changes: AttributeChanges) -> Result<Stat> {
+    pub async fn change_attributes(&self, file: &Stat, mut changes: AttributeChanges) -> Result<Stat> {
+        if let Some(mode) = changes.mode.filter(|_| completes_exclusive_create(&file.attributes, &changes)) {
+            changes.mode = Some(Box::pin(self.access.inherited_mode(file.node, mode)).await?);
+        }
         match changes == AttributeChanges::default() {
             true => Ok(file.clone()),
             false => Ok(self.access.set_attributes(file.node, changes).await?),
@@ -123,4 +126,12 @@ impl Context<'_> {
             case_preserving: true,
         })
     }
+}
+
+/// An exclusive create without attributes leaves an empty, private file whose times hold the verifier. The client then sends the
+/// mode that it was to be created with, and the real times.
+fn completes_exclusive_create(file: &Attributes, changes: &AttributeChanges) -> bool {
+    let has_verifier = file.atime.nanoseconds == 0 && file.mtime.nanoseconds == 0;
+    let is_new = file.kind == FileKind::File && file.nlink == 1 && file.size == 0 && file.mode & 0o177 == 0;
+    is_new && has_verifier && changes.mtime.is_some()
 }

@@ -7,7 +7,7 @@ use nfs3_types::nfs3::{
     CREATE3resok, LINK3resok, LOOKUP3resok, Nfs3Option, REMOVE3resok, RENAME3resok, createhow3, createverf3,
     devicedata3, mknoddata3, nfsstat3, sattr3,
 };
-use types::{AttributeChanges, Device, FileKind, Removal, Timestamp};
+use types::{Acl, AttributeChanges, Device, FileKind, Removal, Timestamp};
 use vfs::{Creator, NewFile, Node, Stat};
 
 use super::Context;
@@ -53,8 +53,7 @@ impl Context<'_> {
         attributes: &sattr3,
         target: Bytes,
     ) -> Result<CREATE3resok> {
-        self.make(directory, name, NewFile { target, mode: 0o777, ..self.new_file(FileKind::Symlink, attributes) })
-            .await
+        self.make(directory, name, NewFile { target, ..self.new_file(FileKind::Symlink, attributes) }).await
     }
 
     pub(super) async fn make_node(&self, directory: Node, name: Bytes, what: mknoddata3) -> Result<CREATE3resok> {
@@ -99,13 +98,18 @@ impl Context<'_> {
         self.new_file_with(kind, &attribute_changes(attributes, self.access.vfs().now()))
     }
 
-    /// Describes a new file. The client has already applied its umask. As in knfsd, only root may choose the owner.
+    /// Describes a new file. The client has already applied its umask, which a default ACL overrides. As in knfsd, only root may choose the owner.
     pub fn new_file_with(&self, kind: FileKind, wanted: &AttributeChanges) -> NewFile {
         let caller = self.access.credentials();
         let id = |wanted: Option<u32>, own| wanted.filter(|_| caller.is_root()).unwrap_or(own);
         let creator = Creator { uid: id(wanted.uid, caller.uid), gid: id(wanted.gid, caller.gid) };
-        let mode = wanted.mode.unwrap_or(if kind == FileKind::Directory { 0o700 } else { 0o600 });
-        NewFile { atime: wanted.atime, mtime: wanted.mtime, ..NewFile::new(kind, mode, creator) }
+        let masked = match kind {
+            FileKind::Symlink => 0o777,
+            FileKind::Directory => wanted.mode.unwrap_or(0o700),
+            _ => wanted.mode.unwrap_or(0o600),
+        };
+        let mode = Acl::without_umask(masked);
+        NewFile { umask: mode & !masked, atime: wanted.atime, mtime: wanted.mtime, ..NewFile::new(kind, mode, creator) }
     }
 
     async fn created(&self, directory: Node, stat: &Stat) -> CREATE3resok {

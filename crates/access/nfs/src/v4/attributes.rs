@@ -1,7 +1,7 @@
 //! File attributes: `fattr4` (RFC 8881, section 5). Owners and groups are decimal numbers, as is usual with `AUTH_SYS`.
 
-use types::{AttributeChanges, Attributes, CLONE_ALIGNMENT, Device, NAME_LENGTH_MAX, Timestamp};
-use vfs::{Stat, StatFs};
+use types::{AttributeChanges, Attributes, CLONE_ALIGNMENT, Device, FileKind, NAME_LENGTH_MAX, Timestamp};
+use vfs::{NewFile, Stat, StatFs};
 
 use super::LEASE;
 use super::status::{Result, Status};
@@ -57,6 +57,8 @@ const TIME_MODIFY_SET: u32 = 54;
 pub const MOUNTED_ON_FILEID: u32 = 55;
 const SUPPATTR_EXCLCREAT: u32 = 75;
 const CLONE_BLKSIZE: u32 = 77;
+/// RFC 8275.
+pub const MODE_UMASK: u32 = 81;
 const XATTR_SUPPORT: u32 = 82;
 
 #[rustfmt::skip]
@@ -67,16 +69,16 @@ const READABLE: &[u32] = &[
     NUMLINKS, OWNER, OWNER_GROUP, RAWDEV, SPACE_AVAIL, SPACE_FREE, SPACE_TOTAL, SPACE_USED, TIME_ACCESS, TIME_DELTA,
     TIME_METADATA, TIME_MODIFY, MOUNTED_ON_FILEID, SUPPATTR_EXCLCREAT,
 ];
-const READABLE_SINCE_4_2: &[u32] = &[CLONE_BLKSIZE, XATTR_SUPPORT];
-pub const WRITE_ONLY: &[u32] = &[TIME_ACCESS_SET, TIME_MODIFY_SET];
+const SINCE_4_2: &[u32] = &[CLONE_BLKSIZE, MODE_UMASK, XATTR_SUPPORT];
+pub const WRITE_ONLY: &[u32] = &[TIME_ACCESS_SET, TIME_MODIFY_SET, MODE_UMASK];
 /// The times are missing because they store the verifier.
-pub const OF_EXCLUSIVE_CREATE: &[u32] = &[SIZE, MODE, OWNER, OWNER_GROUP];
+pub const OF_EXCLUSIVE_CREATE: &[u32] = &[SIZE, MODE, OWNER, OWNER_GROUP, MODE_UMASK];
 /// Those that need [`Description::usage`].
 pub const OF_USAGE: &[u32] = &[FILES_TOTAL, SPACE_AVAIL, SPACE_FREE, SPACE_TOTAL];
 
 pub fn supported(minor_version: u32) -> Bitmap {
-    let added = if minor_version >= 2 { READABLE_SINCE_4_2 } else { &[] };
-    Bitmap::of(READABLE).union(Bitmap::of(WRITE_ONLY)).union(Bitmap::of(added))
+    let all = Bitmap::of(READABLE).union(Bitmap::of(WRITE_ONLY));
+    if minor_version >= 2 { all.union(Bitmap::of(SINCE_4_2)) } else { all.without(Bitmap::of(SINCE_4_2)) }
 }
 
 /// Everything that attributes tell about an object.
@@ -113,7 +115,9 @@ impl Description {
         for number in mask.numbers() {
             match number {
                 SUPPORTED_ATTRS => output.bitmap(supported(minor_version)),
-                SUPPATTR_EXCLCREAT => output.bitmap(Bitmap::of(OF_EXCLUSIVE_CREATE)),
+                SUPPATTR_EXCLCREAT => {
+                    output.bitmap(Bitmap::of(OF_EXCLUSIVE_CREATE).intersection(supported(minor_version)))
+                }
                 // The numbers are those of version 3.
                 TYPE => output.u32(file_type(file.kind) as u32),
                 // Handles are persistent.
@@ -167,6 +171,8 @@ pub struct NewAttributes {
     pub mask: Bitmap,
     /// Lacks the times that the server is to choose.
     given: AttributeChanges,
+    /// Set if the client has not applied it to the mode.
+    umask: Option<u32>,
 }
 
 impl NewAttributes {
@@ -177,6 +183,7 @@ impl NewAttributes {
             return Err(Status::ATTRNOTSUPP);
         }
         let mut given = AttributeChanges::default();
+        let mut umask = None;
         for number in mask.numbers() {
             match number {
                 SIZE => given.size = Some(values.fixed()?),
@@ -185,10 +192,17 @@ impl NewAttributes {
                 OWNER_GROUP => given.gid = decode_id(&mut values)?,
                 TIME_ACCESS_SET => given.atime = decode_client_time(&mut values)?,
                 TIME_MODIFY_SET => given.mtime = decode_client_time(&mut values)?,
+                MODE_UMASK if !mask.contains(MODE) => {
+                    given.mode = Some(values.fixed::<u32>()? & 0o7777);
+                    umask = Some(values.fixed::<u32>()?);
+                }
                 _ => return Err(Status::INVAL),
             }
         }
-        if values.rest().is_empty() { Ok(Self { mask, given }) } else { Err(Status::BADXDR) }
+        if umask.is_some_and(|umask| umask > 0o777) {
+            return Err(Status::INVAL);
+        }
+        if values.rest().is_empty() { Ok(Self { mask, given, umask }) } else { Err(Status::BADXDR) }
     }
 
     pub const fn has_client_time(&self) -> bool {
@@ -201,6 +215,14 @@ impl NewAttributes {
             atime: time(TIME_ACCESS_SET, self.given.atime),
             mtime: time(TIME_MODIFY_SET, self.given.mtime),
             ..self.given.clone()
+        }
+    }
+
+    /// Replaces the guess of [`Context::new_file_with`] by the mode and umask that the client has sent, if it has.
+    pub fn with_umask(&self, file: NewFile) -> NewFile {
+        match self.given.mode.zip(self.umask) {
+            Some((mode, umask)) if file.kind != FileKind::Symlink => NewFile { mode, umask, ..file },
+            _ => file,
         }
     }
 

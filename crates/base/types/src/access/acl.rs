@@ -129,6 +129,12 @@ impl Acl {
         self.clone().with_mode(mode).0.into_iter().filter_map(grant).collect()
     }
 
+    /// Returns the mode to create a file with below a default ACL, if the creator has applied its umask already. A mode that lets
+    /// the group read gets the owner's bits as its mask, so that the inherited entries decide. A private mode stays private.
+    pub const fn without_umask(mode: u32) -> u32 {
+        if mode & 0o040 == 0 { mode } else { mode | ((mode >> 3) & 0o070) }
+    }
+
     /// Parses an attribute value. Returns `None` if it is malformed or lacks a required entry.
     pub fn decode(value: &[u8]) -> Option<Self> {
         let (entries, rest) = value.strip_prefix(&VERSION)?.as_chunks::<8>();

@@ -3,11 +3,13 @@
 //! Both directions preserve modes, owners, times, extended attributes, hard links and holes.
 
 mod download;
+mod inheritance;
 mod local;
 mod remove;
 mod upload;
 
 pub use download::{Download, DownloadReport};
+pub use inheritance::Inheritance;
 pub use local::source::read_stream;
 pub use remove::Remover;
 pub use upload::{Report, SyncOptions, SyncReport, TreeSync, Upload, write_all};

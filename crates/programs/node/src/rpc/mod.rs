@@ -115,7 +115,7 @@ fn node_addresses(member: &crate::daemon::Member) -> Vec<String> {
 }
 
 /// Rejects an invalid setting of a policy, schedule, export or user.
-fn invalid_setting(reason: impl ToString) -> Failure {
+pub fn invalid_setting(reason: impl ToString) -> Failure {
     Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.to_string())
 }
 

@@ -2,7 +2,8 @@
 //! (docs/protocols/storage-cluster.md#authorization).
 //!
 //! Requests name inodes by LIN, which is easy to guess, so every check walks from the inode up to the export's root, like
-//! `subtree_check` in `exports(5)`. An inode outside the export is reported exactly like one that does not exist.
+//! `subtree_check` in `exports(5)`. An inode outside the export is reported exactly like one that does not exist. A subject
+//! that [skips ancestors](Subject::skips_ancestors) needs no permission on the directories of that walk.
 //!
 //! Reads are checked on the view that serves them. Changes are checked as they are applied, so no other operation can come
 //! between the check and the change, and a retry returns the first result.
@@ -128,7 +129,9 @@ impl<'a, R: Rows> Guard<'a, R> {
     fn check_path(&self, file: &Attributes) -> Result<(), Failure> {
         let lin = file.lin;
         let Subject { root, credentials, .. } = self.subject;
-        let is_searchable = |directory| match credentials.owns(file) {
+        // In a snapshot, a directory may be below a private one that it has left since, and hold files that were never shared.
+        let skips_ancestors = self.subject.skips_ancestors && matches!(self.point, ReadPoint::Head);
+        let is_searchable = |directory| match skips_ancestors || credentials.owns(file) {
             true => Ok(true),
             false => Ok(self.check(&self.inode(directory)?, Need::Search).is_ok()),
         };

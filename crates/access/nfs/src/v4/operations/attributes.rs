@@ -4,7 +4,9 @@ use bytes::Bytes;
 use nfs3_types::nfs3::{ACCESS3_LOOKUP, ACCESS3_MODIFY, ACCESS3_READ};
 
 use super::{Compound, Object};
-use crate::v4::attributes::{Description, NewAttributes, OF_USAGE, RDATTR_ERROR, SIZE, WRITE_ONLY, supported};
+use crate::v4::attributes::{
+    Description, MODE_UMASK, NewAttributes, OF_USAGE, RDATTR_ERROR, SIZE, WRITE_ONLY, supported,
+};
 use crate::v4::files::WRITE;
 use crate::v4::status::{Result, Status};
 use crate::v4::xdr::{Bitmap, StateId};
@@ -69,6 +71,9 @@ impl Compound<'_> {
 
     pub(super) async fn set_attributes(&mut self, state: StateId, new: NewAttributes) -> Result<()> {
         let (context, node) = self.inode(Status::ROFS)?;
+        if new.mask.contains(MODE_UMASK) {
+            return Err(Status::INVAL);
+        }
         let before = context.access.stat(node).await?;
         if new.mask.contains(SIZE) {
             self.authorize_io(self.cursor()?, state, WRITE).await?;

@@ -17,9 +17,8 @@ impl<'a> Compound<'a> {
     pub(super) async fn create(&mut self, Create { kind, target, device, name, new }: Create) -> Result<()> {
         let (context, directory) = self.inode(Status::ROFS)?;
         let before = directory_stat(&context, directory).await?;
-        let file = context.new_file_with(kind, &new.changes(context.access.vfs().now()));
-        let mode = if kind == FileKind::Symlink { 0o777 } else { file.mode };
-        let stat = context.access.create(directory, name, NewFile { target, device, mode, ..file }).await?;
+        let file = new.with_umask(context.new_file_with(kind, &new.changes(context.access.vfs().now())));
+        let stat = context.access.create(directory, name, NewFile { target, device, ..file }).await?;
         let after = change_after(&context, &before).await;
         self.output
             .change_info(change(&before), after)

@@ -248,7 +248,7 @@ async fn find_or_create(
     let size = wanted.size.filter(|size| *size > 0);
     let stat = match found {
         Err(Status::NOENT) => {
-            let file = context.new_file_with(FileKind::File, &wanted);
+            let file = new.with_umask(context.new_file_with(FileKind::File, &wanted));
             match context.access.create(directory, name.clone(), file).await.map_err(Status::from) {
                 Ok(stat) => {
                     let directory_changes = (change(&before), change_after(context, &before).await);

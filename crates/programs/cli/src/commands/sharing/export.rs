@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use clap::{Args, Subcommand};
 use client::{Client, FilePath, LastLink, MountCommands, printable};
 use serde_json::{Value, json};
-use types::{FileKind, Lin, Network};
+use types::{ErrorKind, FileKind, Lin, Network};
 use wire::v1;
 
 use super::address;
 use crate::commands::examples;
+use crate::commands::files::fs::acl;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::{Format, notify, warn};
@@ -21,7 +22,7 @@ pub enum Command {
     /// Share a directory with users in the client role, and optionally over NFS and SMB
     #[command(after_help = examples(&[
         "holdfast export create home /home --nfs --clients 192.0.2.0/24",
-        "holdfast export create office /office --smb --address 192.0.2.51",
+        "holdfast export create finance /finance --smb --address 192.0.2.51 --allow group:finance=write --allow user:carl=read",
         "holdfast export create media /media --clients 192.0.2.7,2001:db8::/32 --read-only",
     ]))]
     Create(Create),
@@ -35,7 +36,10 @@ pub enum Command {
         name: String,
     },
     /// Change an export; mounted clients are affected at once
-    #[command(after_help = examples(&["holdfast export update home --clients 198.51.100.0/24 --read-only"]))]
+    #[command(after_help = examples(&[
+        "holdfast export update home --clients 198.51.100.0/24 --read-only",
+        "holdfast export update finance --allow group:auditors=read --disallow user:carl",
+    ]))]
     Update(Update),
     /// Stop sharing a directory; its files are kept
     #[command(after_help = examples(&["holdfast export delete home"]))]
@@ -50,8 +54,12 @@ pub enum Command {
 pub struct Create {
     /// Export name
     name: String,
-    /// Directory to share; the export follows it if it is renamed
+    /// Directory to share, which is created if it is missing; the export follows it if it is renamed
     path: String,
+    /// Give access only to these, such as group:finance=write or user:carl=read, to existing files too [default: an existing
+    /// directory keeps its permissions, and every account may write to a new one]
+    #[arg(long, value_name = "WHO=LEVEL", value_parser = acl::parse_entry)]
+    allow: Vec<v1::AclEntry>,
     /// Admit clients only from these networks [default: client certificates and SMB users from anywhere]
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     clients: Vec<Network>,
@@ -69,6 +77,9 @@ pub struct Create {
     insecure: bool,
     #[command(flatten)]
     smb: SmbOptions,
+    /// Require SMB clients to encrypt
+    #[arg(long, requires = "smb")]
+    encrypt: bool,
 }
 
 /// The options that make an export an SMB share.
@@ -92,7 +103,7 @@ impl SmbOptions {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true, args = [
     "clients", "no_clients", "read_only", "read_write", "root_squash", "no_root_squash", "nfs", "no_nfs", "insecure", "secure",
-    "smb", "no_smb",
+    "smb", "no_smb", "encrypt", "no_encrypt", "allow", "disallow",
 ])]
 pub struct Update {
     /// Export name
@@ -132,6 +143,18 @@ pub struct Update {
     /// Stop serving it over SMB
     #[arg(long, conflicts_with = "smb")]
     no_smb: bool,
+    /// Require SMB clients to encrypt
+    #[arg(long, conflicts_with = "no_smb")]
+    encrypt: bool,
+    /// Let SMB clients choose whether to encrypt
+    #[arg(long, conflicts_with = "encrypt")]
+    no_encrypt: bool,
+    /// Give access, or change its level, such as group:finance=write or user:carl=read, to existing files too
+    #[arg(long, value_name = "WHO=LEVEL", value_parser = acl::parse_entry)]
+    allow: Vec<v1::AclEntry>,
+    /// Remove an entry, such as user:carl or everyone, from existing files too
+    #[arg(long, value_name = "WHO")]
+    disallow: Vec<String>,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -139,11 +162,14 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let format = invocation.output.format();
     let exports = match command {
         Command::Create(arguments) => {
-            vec![with_address(arguments.smb.address, &client, format, Box::pin(create(arguments, &client))).await?]
+            vec![
+                with_address(arguments.smb.address, &client, format, Box::pin(create(arguments, &client, format)))
+                    .await?,
+            ]
         }
         Command::Update(arguments) => {
             let ip = arguments.smb.address;
-            vec![with_address(ip, &client, format, Box::pin(client.update_export(arguments.into()))).await?]
+            vec![with_address(ip, &client, format, Box::pin(update(arguments, &client))).await?]
         }
         Command::List => client.exports().await?,
         Command::Show { name } => return show(name, &client, invocation).await,
@@ -151,6 +177,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             return Ok(client.delete_export(v1::DeleteExportRequest { name }).await.map(drop)?);
         }
     };
+    acl::wait_for_job(exports.first().and_then(|export| export.acl_job), &client, &invocation.output).await?;
     for export in exports.iter().filter(|export| !export.smb_problem.is_empty()) {
         warn(format, &format!("the SMB share {} is unavailable: {}", export.name, export.smb_problem));
     }
@@ -182,15 +209,22 @@ async fn with_address<E: Into<CliError>>(
     result
 }
 
-async fn create(arguments: Create, client: &Client) -> Result<v1::Export, CliError> {
-    let Create { name, path, clients, read_only, no_root_squash, nfs, insecure, smb } = arguments;
+async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1::Export, CliError> {
+    let Create { name, path, allow, clients, read_only, no_root_squash, nfs, insecure, smb, encrypt } = arguments;
+    if encrypt || !allow.is_empty() {
+        // A node of release 0.2.0 would ignore both options, but refuses this request.
+        client.get_acl(v1::GetAclRequest { path: "/".into() }).await?;
+    }
     let path = FilePath::new(path)?.absolute();
     let text = String::from_utf8_lossy(path.as_bytes()).into_owned();
-    let root = directory(client, &text).await?.get();
+    let root = match directory(client, &text).await {
+        Err(CliError::Client(error)) if error.kind() == ErrorKind::NotFound => None,
+        found => Some(found?),
+    };
     let clients = texts(clients);
     let request = v1::CreateExportRequest {
         name,
-        root,
+        root: root.map_or(0, |root| root.0),
         path: text,
         clients,
         read_only,
@@ -198,9 +232,38 @@ async fn create(arguments: Create, client: &Client) -> Result<v1::Export, CliErr
         nfs,
         insecure,
         smb_address: smb.address(),
-        ..Default::default()
+        smb_encrypt: encrypt,
+        allow: acl::resolve_entries(client, allow).await?,
+        validate_only: false,
     };
-    client.create_export(request).await.map_err(CliError::at(&path))
+    let export = client.create_export(request).await.map_err(CliError::at(&path))?;
+    if root.is_none() && format != Format::Json {
+        notify(format, &format!("Created directory {path} with access for {}.", allowed(&export)));
+    }
+    Ok(export)
+}
+
+async fn update(mut arguments: Update, client: &Client) -> Result<v1::Export, CliError> {
+    if !arguments.allow.is_empty() || !arguments.disallow.is_empty() {
+        let current = client.get_export(v1::GetExportRequest { name: arguments.name.clone() }).await?;
+        let mut entries = acl::resolve_entries(client, current.allow).await?;
+        for who in &arguments.disallow {
+            let resolved = acl::resolve_trustee(client, who).await?;
+            let missing = || CliError::usage(format!("the export has no entry for {who}: see `holdfast export show`"));
+            entries.remove(entries.iter().position(|entry| entry.who == resolved).ok_or_else(missing)?);
+        }
+        // Of two entries for the same user or group, the last counts.
+        entries.extend(acl::resolve_entries(client, arguments.allow).await?);
+        arguments.allow = entries;
+    }
+    Ok(client.update_export(arguments.into()).await?)
+}
+
+fn allowed(export: &v1::Export) -> String {
+    match &export.allow[..] {
+        [] => "only the directory's owner".to_owned(),
+        entries => entries.iter().map(acl::entry_text).collect::<Vec<_>>().join(", "),
+    }
 }
 
 /// Resolves a path that must lead to a directory.
@@ -221,9 +284,11 @@ impl From<Update> for v1::UpdateExportRequest {
             ("nfs", update.nfs || update.no_nfs),
             ("insecure", update.insecure || update.secure || update.no_nfs),
             ("smb_address", update.smb.smb || update.no_smb),
+            ("smb_encrypt", update.encrypt || update.no_encrypt),
+            ("allow", !update.allow.is_empty() || !update.disallow.is_empty()),
         ];
         let paths: Vec<_> = given.into_iter().filter_map(|(path, is_given)| is_given.then_some(path)).collect();
-        let Update { name, clients, read_only, root_squash, nfs, insecure, smb, .. } = update;
+        let Update { name, clients, read_only, root_squash, nfs, insecure, smb, encrypt, allow, .. } = update;
         let export = v1::Export {
             name,
             clients: texts(clients),
@@ -232,6 +297,8 @@ impl From<Update> for v1::UpdateExportRequest {
             nfs,
             insecure,
             smb_address: smb.address(),
+            smb_encrypt: encrypt,
+            allow,
             ..v1::Export::default()
         };
         Self { export: Some(export), update_mask: Some(wire::mask(&paths)), validate_only: false }
@@ -248,11 +315,18 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     let MountCommands { fuse, nfs, smb } = MountCommands::new(export, &servers);
     let field = |(heading, cell): (&&str, String)| format!("{:9}{cell}", heading.to_lowercase() + ":");
     let mut lines: Vec<_> = HEADINGS.iter().zip(cells(export)).map(field).collect();
+    lines.push(format!("allow:   {}", allowed(export)));
     lines.extend([String::new(), "Mount it with one of:".to_owned()]);
     lines.extend(nfs.iter().chain([&fuse]).map(|command| format!("  {command}")));
     lines.extend(smb.map(|share| format!("SMB clients connect to {}.", share.url)));
     if !export.smb_problem.is_empty() {
         lines.push(format!("The SMB share is unavailable: {}.", export.smb_problem));
+    }
+    if export.smb_encrypt {
+        lines.push("SMB clients must encrypt.".to_owned());
+    }
+    if !export.smb_warning.is_empty() {
+        lines.push(format!("Warning: {}.", export.smb_warning));
     }
     if !export.nfs {
         lines.push("NFS clients are not admitted: see `holdfast export update --nfs`.".to_owned());
@@ -314,5 +388,8 @@ fn value(export: &v1::Export) -> Value {
         "smb_address": known(&export.smb_address),
         "smb_node": known(&export.smb_node),
         "smb_problem": known(&export.smb_problem),
+        "smb_warning": known(&export.smb_warning),
+        "smb_encrypt": export.smb_encrypt,
+        "allow": Vec::from_iter(export.allow.iter().map(acl::entry_value)),
     })
 }

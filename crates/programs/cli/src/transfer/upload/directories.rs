@@ -7,6 +7,7 @@ use types::{AttributeChanges, Change, Create, ErrorKind, FileKind, Lin, Name, Ne
 
 use super::tally::Tally;
 use crate::error::CliError;
+use crate::transfer::Inheritance;
 
 /// A directory that exists in the cluster and has yet to be filled.
 pub struct Directory {
@@ -14,6 +15,8 @@ pub struct Directory {
     pub lin: Lin,
     /// The times, and a mode that would have kept entries out, to set once all entries exist.
     pub times: AttributeChanges,
+    /// What its new entries inherit.
+    pub inheritance: Inheritance,
 }
 
 /// A directory to create.
@@ -22,6 +25,8 @@ pub struct NewDirectory {
     pub parent: Lin,
     pub name: Name,
     pub inode: NewInode,
+    /// What it inherits from its parent.
+    pub inheritance: Inheritance,
 }
 
 /// Creates directories in one request. Existing directories are reused and their metadata is updated.
@@ -32,17 +37,19 @@ pub async fn create_all(
 ) -> Result<Vec<Directory>, CliError> {
     // Without privileges, a directory must stay writable until it is filled.
     let owner_bits = if is_unprivileged(session) { 0o700 } else { 0 };
-    let create = |NewDirectory { parent, name, inode, .. }: &NewDirectory| {
+    let create = |NewDirectory { parent, name, inode, inheritance, .. }: &NewDirectory| {
         let parent = *parent;
         let name = name.clone();
-        let inode = NewInode { mode: inode.mode | owner_bits, ..inode.clone() };
+        let mut inode = inode.clone();
+        inheritance.apply_to_copy(&mut inode);
+        inode.mode |= owner_bits;
         Change::Create(Create::new(parent, name, inode))
     };
     let results = session.execute(new.iter().map(create).collect()).await?;
     let mut created = Vec::new();
-    for (new, result) in new.into_iter().zip(results) {
-        let lin = match result {
-            Ok(Outcome::Inode(attributes)) => Some(attributes.lin),
+    for (mut new, result) in new.into_iter().zip(results) {
+        let found = match result {
+            Ok(Outcome::Inode(attributes)) => Some((attributes.lin, new.inheritance.apply_to_copy(&mut new.inode))),
             Err(failure) if failure.kind == ErrorKind::AlreadyExists => reuse(session, &new, tally).await?,
             Ok(_) => None,
             Err(failure) => {
@@ -50,10 +57,11 @@ pub async fn create_all(
                 None
             }
         };
-        let Some(lin) = lin else { continue };
+        let Some((lin, inheritance)) = found else { continue };
         tally.created(FileKind::Directory, 0);
         let mode = Some(new.inode.mode).filter(|mode| mode & owner_bits != owner_bits);
-        created.push(Directory { times: AttributeChanges { mode, ..times_of(&new.inode) }, path: new.path, lin });
+        let times = AttributeChanges { mode, ..times_of(&new.inode) };
+        created.push(Directory { times, path: new.path, lin, inheritance });
     }
     Ok(created)
 }
@@ -64,27 +72,36 @@ pub fn is_unprivileged(session: &Session) -> bool {
 }
 
 /// Reuses the existing directory with this name. Returns `None` if the name belongs to another type of file.
-async fn reuse(session: &Session, new: &NewDirectory, tally: &mut Tally) -> Result<Option<Lin>, CliError> {
-    let NewDirectory { path, parent, name, inode } = new;
+async fn reuse(
+    session: &Session,
+    new: &NewDirectory,
+    tally: &mut Tally,
+) -> Result<Option<(Lin, Inheritance)>, CliError> {
+    let NewDirectory { path, parent, name, inode, .. } = new;
     let steps = session.client().lookup(*parent, std::slice::from_ref(name), None).await?;
     let Some(found) = steps.last().filter(|found| found.kind == FileKind::Directory && found.lin != *parent) else {
         tally.failed(&format!("{}: the destination exists and is not a directory", path.display()));
         return Ok(None);
     };
-    update_metadata(session, path, found.lin, inode, tally).await?;
-    Ok(Some(found.lin))
+    Ok(Some((found.lin, update_metadata(session, path, found.lin, inode, tally).await?)))
 }
 
-/// Updates the metadata of an existing directory, except its times.
+/// Updates the metadata of an existing directory, except its times. Returns what its new entries inherit.
+///
+/// A directory with a default ACL stays as it is, unless the source has an ACL too: a copy must not open a share to everyone.
 pub async fn update_metadata(
     session: &Session,
     path: &Path,
     lin: Lin,
     inode: &NewInode,
     tally: &mut Tally,
-) -> Result<(), CliError> {
+) -> Result<Inheritance, CliError> {
     let parts = Parts { xattrs: true, content: false };
     let current = session.client().describe(lin, parts, None).await?;
+    let inheritance = Inheritance::of(&current);
+    if inheritance.applies_to_copy(inode) {
+        return Ok(inheritance);
+    }
     let mut wanted = inode.clone();
     if is_unprivileged(session) {
         (wanted.uid, wanted.gid) = (current.attributes.uid, current.attributes.gid);
@@ -92,7 +109,7 @@ pub async fn update_metadata(
     for failure in session.execute(metadata_changes(&current, &wanted)).await?.into_iter().filter_map(Result::err) {
         tally.rejected(path, &failure);
     }
-    Ok(())
+    Ok(Inheritance::default())
 }
 
 /// Sets directory times, which were changed by creating entries.

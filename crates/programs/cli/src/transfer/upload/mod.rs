@@ -30,6 +30,7 @@ use self::tally::Tally;
 use super::local::scan::{Scanned, ScannedEntry, SeenFiles, scan};
 use super::local::source::{self, Body, FileId, LocalInode, Stamp};
 use crate::error::CliError;
+use crate::transfer::Inheritance;
 use crate::ui::progress::Progress;
 
 /// Directories scanned together.
@@ -50,6 +51,8 @@ pub struct Upload {
     in_flight: VecDeque<InFlight>,
     links: Links,
     seen_files: SeenFiles,
+    /// What the files and directories that are uploaded by name inherit.
+    inheritance: Inheritance,
 }
 
 /// The source of a file in flight, kept to report its result.
@@ -80,7 +83,13 @@ impl Upload {
             in_flight: VecDeque::new(),
             links: Links::default(),
             seen_files: SeenFiles::default(),
+            inheritance: Inheritance::default(),
         }
+    }
+
+    /// Makes the copies inherit from the directory that they are uploaded into.
+    pub fn inheriting(self, inheritance: Inheritance) -> Self {
+        Self { inheritance, ..self }
     }
 
     /// Uploads a single non-directory file.
@@ -88,23 +97,23 @@ impl Upload {
         let mut inode = source::inspect(path)?;
         source::read(path, &mut inode)?;
         inode.link_id = None;
+        self.inheritance.apply_to_copy(&mut inode.inode);
         self.add(path.to_owned(), parent, name, inode, None).await
     }
 
     /// Uploads a directory as `name`, merging it into an existing directory of that name.
     pub async fn directory(&mut self, path: PathBuf, parent: Lin, name: Name) -> Result<(), CliError> {
         let LocalInode { inode, .. } = source::inspect(&path)?;
-        let created =
-            directories::create_all(&self.session, vec![NewDirectory { path, parent, name, inode }], &mut self.tally)
-                .await?;
+        let new = NewDirectory { path, parent, name, inode, inheritance: self.inheritance.clone() };
+        let created = directories::create_all(&self.session, vec![new], &mut self.tally).await?;
         self.trees(created).await
     }
 
     /// Uploads the contents and metadata of a directory into the existing directory `lin`.
     pub async fn entries(&mut self, path: PathBuf, lin: Lin) -> Result<(), CliError> {
         let LocalInode { inode, .. } = source::inspect(&path)?;
-        directories::update_metadata(&self.session, &path, lin, &inode, &mut self.tally).await?;
-        self.trees(vec![Directory { path, lin, times: times_of(&inode) }]).await
+        let inheritance = directories::update_metadata(&self.session, &path, lin, &inode, &mut self.tally).await?;
+        self.trees(vec![Directory { path, lin, times: times_of(&inode), inheritance }]).await
     }
 
     /// Waits for all uploads in flight, then creates the hard links.
@@ -148,9 +157,13 @@ impl Upload {
             match result {
                 Err(error) => self.tally.failed(&error),
                 Ok(found) if found.inode.kind == FileKind::Directory => {
-                    subdirectories.push(NewDirectory { path, parent: directory.lin, name, inode: found.inode });
+                    let (inode, inheritance) = (found.inode, directory.inheritance.clone());
+                    subdirectories.push(NewDirectory { path, parent: directory.lin, name, inode, inheritance });
                 }
-                Ok(found) => self.add(path, directory.lin, name, found, Some(directory.times.clone())).await?,
+                Ok(mut found) => {
+                    directory.inheritance.apply_to_copy(&mut found.inode);
+                    self.add(path, directory.lin, name, found, Some(directory.times.clone())).await?;
+                }
             }
         }
         Ok(subdirectories)

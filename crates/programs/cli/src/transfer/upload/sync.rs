@@ -20,6 +20,7 @@ use types::{AttributeChanges, Change, Content, FileKind, Lin, Name, NewInode, Re
 use super::directories::{self, Directory, NewDirectory, is_unprivileged, times_of};
 use super::{InFlight, Report, Upload, WINDOW};
 use crate::error::CliError;
+use crate::transfer::Inheritance;
 use crate::transfer::Remover;
 use crate::transfer::local::scan::{Scanned, ScannedEntry, scan};
 use crate::transfer::local::source::{self, Body, LocalInode};
@@ -111,7 +112,7 @@ impl<'a> TreeSync<'a> {
         let LocalInode { inode, .. } = source::inspect(&self.source)?;
         let path = self.source.clone();
         self.announce('+', &path)?;
-        self.missing.push(NewDirectory { path, parent, name, inode });
+        self.missing.push(NewDirectory { path, parent, name, inode, inheritance: Inheritance::default() });
         self.run().await
     }
 
@@ -172,7 +173,12 @@ impl<'a> TreeSync<'a> {
         if self.options.dry_run {
             for NewDirectory { path, parent, inode, .. } in missing {
                 self.upload.tally.created(FileKind::Directory, 0);
-                self.stack.push(visit(Directory { path, lin: parent, times: times_of(&inode) }));
+                self.stack.push(visit(Directory {
+                    path,
+                    lin: parent,
+                    times: times_of(&inode),
+                    inheritance: Inheritance::default(),
+                }));
             }
             return Ok(());
         }
@@ -225,7 +231,13 @@ impl<'a> TreeSync<'a> {
         self.announce(symbol, &path)?;
         self.make_writable(parent).await?;
         if is_directory {
-            self.missing.push(NewDirectory { path, parent, name, inode: found.inode });
+            self.missing.push(NewDirectory {
+                path,
+                parent,
+                name,
+                inode: found.inode,
+                inheritance: Inheritance::default(),
+            });
         } else if !self.options.dry_run {
             self.upload.add(path, parent, name, found, Some(directory.times.clone())).await?;
         } else if found.link_id.is_none_or(|id| self.upload.links.register(id)) {
@@ -244,7 +256,7 @@ impl<'a> TreeSync<'a> {
             times.mode = Some(wanted.mode);
         }
         self.update_metadata(&path, current, wanted)?;
-        let directory = Directory { path, lin: current.attributes.lin, times };
+        let directory = Directory { path, lin: current.attributes.lin, times, inheritance: Inheritance::default() };
         self.stack.push(Visit { directory, is_new: false, needs_times });
         Ok(())
     }

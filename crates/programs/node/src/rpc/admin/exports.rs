@@ -3,15 +3,18 @@
 use std::net::IpAddr;
 
 use cluster::ClusterError;
+use cluster::accounts::require_level_2;
 use cluster::leases::Holders;
 use namespace::View;
 use tonic::{Request, Response};
 use types::{
-    Action, Condition, Errno, ErrorKind, Export, FileKind, Lin, Network, OperationError, RecordUpdate, Snapshot, Stored,
+    Action, Condition, ConditionFault, Directory, Errno, ErrorKind, Export, FileKind, Grant, Lin, Network,
+    OperationError, Permissions, Principal, Record as _, RecordUpdate, Revision, Snapshot, Stored, Subject,
 };
 use wire::v1::exports_server::Exports;
 use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
 
+use crate::acl::{self, Acls, Edit, Walk};
 use crate::daemon::Member;
 use crate::rpc::fs::admission::{Admission, admit, check};
 use crate::rpc::{AdminService, check_name, existing, invalid_setting, node_addresses, principal};
@@ -19,106 +22,84 @@ use crate::rpc::{AdminService, check_name, existing, invalid_setting, node_addre
 /// `MNTPATHLEN` in RFC 1813, section 5.1.4.
 const PATH_LENGTH_MAX: usize = 1024;
 const NETWORKS_MAX: usize = 256;
+/// The root of a request that names its directory only by its path.
+const NO_ROOT: Lin = Lin(0);
 
 #[tonic::async_trait]
 impl Exports for AdminService {
     async fn create(&self, request: Request<v1::CreateExportRequest>) -> RpcResult<v1::Export> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::CreateExportRequest {
-            name,
-            root,
-            path,
-            clients,
-            read_only,
-            no_root_squash,
-            nfs,
-            insecure,
-            smb_address,
-            ..
-        } = request.into_inner();
-        check_name("export", &name).and(check_path(&path))?;
-        let id = member.platform.seed.u64();
-        let root = Lin(root);
-        let clients = networks(&clients)?;
-        let smb_address = parse_smb_address(&smb_address)?;
-        let export = Export {
-            name,
-            id,
-            root,
-            path,
-            clients,
-            read_only,
-            root_squash: !no_root_squash,
-            nfs,
-            insecure,
-            smb_address,
-            smb_encrypt: false,
-        };
-        check_nfs_settings(&export)?;
+        let request = request.into_inner();
+        let mut export = new_export(&request, member.platform.seed.u64())?;
         member.smb().check_share(&export).await?;
-        member.state.flush_holders(Holders::Below(root)).await?;
-        let export = member.state.read(move |view| check_new(&view, &export).map(|()| export)).await?;
+        let creation = Box::pin(Creation::prepare(member, export.clone(), request.allow)).await?;
+        if request.validate_only {
+            creation.check_name_is_free(&export)?;
+            return Ok(Response::new(v1::Export { name: export.name, path: export.path, ..Default::default() }));
+        }
+        // The directory comes first, so that the export never admits anyone whom `allow` leaves out.
+        let acl_job = Box::pin(creation.prepare_root(member, principal.clone(), &mut export)).await?;
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Absent);
         member.state.propose_for(principal, update.audited(Action::CreateExport, summary(&export)).into()).await?;
-        if smb_address.is_some() {
+        if export.smb_address.is_some() {
             member.smb().settle().await?;
         }
-        show(member, export.name).await
+        show(member, export.name, acl_job).await
     }
 
     async fn update(&self, request: Request<v1::UpdateExportRequest>) -> RpcResult<v1::Export> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::UpdateExportRequest { export, update_mask, .. } = request.into_inner();
-        let update = export.unwrap_or_default();
-        let name = update.name.clone();
-        let read = move |view: View| {
-            let stored = existing::<Export>(&view, &name)?;
-            Ok::<_, ClusterError>((message(&view, stored.clone())?, stored))
-        };
-        let (current, stored) = member.state.read(read).await?;
-        let modified = wire::etag_revision(&update.etag, stored.modified)?;
-        let v1::Export { clients, read_only, root_squash, nfs, insecure, smb_address, .. } =
-            wire::apply_mask(&current, update, update_mask)?;
-        let former_address = stored.value.smb_address;
-        let smb_address = parse_smb_address(&smb_address)?;
-        let export =
-            Export { clients: networks(&clients)?, read_only, root_squash, nfs, insecure, smb_address, ..stored.value };
-        check_nfs_settings(&export)?;
-        if smb_address != former_address {
+        let request = request.into_inner();
+        let validate_only = request.validate_only;
+        let state = member.state.clone();
+        let Update { export, allow, former_address, modified } =
+            member.state.read(move |view| Update::read(&view, &*state.directory(&view)?, request)).await?;
+        if export.smb_address != former_address {
             member.smb().check_share(&export).await?;
+        }
+        if validate_only {
+            return show(member, export.name, None).await;
         }
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
         // Before, so that the new settings reject no buffered change; afterwards, so that none is buffered under the old ones.
         member.state.flush_holders(Holders::Below(export.root)).await?;
+        let acl_job = match allow {
+            Some(allow) => Box::pin(acl::export::replace(member, principal.clone(), export.root, &allow)).await?,
+            None => None,
+        };
         member.state.propose_for(principal, update.audited(Action::UpdateExport, summary(&export)).into()).await?;
         member.state.flush_holders(Holders::Below(export.root)).await?;
-        if smb_address.or(former_address).is_some() {
+        if export.smb_address.or(former_address).is_some() {
             member.smb().settle().await?;
         }
-        show(member, export.name).await
+        show(member, export.name, acl_job).await
     }
 
     async fn get(&self, request: Request<v1::GetExportRequest>) -> RpcResult<v1::Export> {
-        show(self.daemon.member()?, request.into_inner().name).await
+        show(self.daemon.member()?, request.into_inner().name, None).await
     }
 
     async fn list(&self, request: Request<v1::ListExportsRequest>) -> RpcResult<v1::ListExportsResponse> {
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
+        let member = self.daemon.member()?;
+        let state = member.state.clone();
         let read = move |view: View| -> Result<_, ClusterError> {
+            let directory = state.directory(&view)?;
             let mut exports = view.records::<Export>()?;
             let next_page_token = page.select(&mut exports, |export| export.name.clone());
-            let exports = exports.into_iter().map(|export| message(&view, export)).collect::<Result<_, _>>()?;
+            let exports =
+                exports.into_iter().map(|export| message(&view, &directory, export)).collect::<Result<_, _>>()?;
             Ok(v1::ListExportsResponse { exports, next_page_token })
         };
-        Ok(Response::new(self.daemon.member()?.state.read(read).await?))
+        Ok(Response::new(member.state.read(read).await?))
     }
 
     async fn delete(&self, request: Request<v1::DeleteExportRequest>) -> RpcResult<v1::DeleteExportResponse> {
         let principal = principal(&request)?;
         let name = request.into_inner().name;
-        check_name("export", &name)?;
+        check_export_name(&name)?;
         let update = RecordUpdate::default().delete::<Export>(&name, Condition::Present);
         let member = self.daemon.member()?;
         let key = name.clone();
@@ -134,15 +115,20 @@ impl Exports for AdminService {
 
     async fn attach(&self, request: Request<v1::AttachRequest>) -> RpcResult<v1::AttachResponse> {
         let member = self.daemon.member()?;
-        let Admission { export, client, .. } = admit(member, &request).await?;
+        let Admission { export, client, subject, .. } = admit(member, &request).await?;
         let Export { name, root, read_only, root_squash, .. } =
             export.ok_or(InvalidMessage::Missing { field: EXPORT_HEADER })?;
-        check(member, move |view| check_root(view, &name, root)).await?;
+        let pinned = subject.filter(|_| client.is_some_and(|user| user.run_as.is_some()));
+        let run_as = check(member, move |view| {
+            check_root(view, &name, root)?;
+            pinned.as_ref().map(|subject| pinned_credentials(view, &name, subject)).transpose()
+        })
+        .await?;
         Ok(Response::new(v1::AttachResponse {
             root: root.0,
             read_only,
             root_squash,
-            run_as: client.and_then(|user| user.run_as).map(|credentials| credentials.to_string()),
+            run_as,
             cluster: member.identity.cluster.to_string(),
             addresses: node_addresses(member),
         }))
@@ -160,12 +146,168 @@ impl Exports for AdminService {
     }
 }
 
-async fn show(member: &Member, name: String) -> RpcResult<v1::Export> {
-    let read = move |view: View| message(&view, existing::<Export>(&view, &name)?);
-    Ok(Response::new(member.state.read(read).await?))
+/// A request to create an export, which has been checked against the cluster's state.
+struct Creation {
+    allow: Vec<Grant>,
+    /// The export's path, unless the request names its directory by LIN.
+    walk: Option<Walk>,
+    is_name_in_use: bool,
 }
 
-fn message(view: &View, export: Stored<Export>) -> Result<v1::Export, ClusterError> {
+impl Creation {
+    async fn prepare(member: &Member, export: Export, allow: Vec<v1::AclEntry>) -> Result<Self, ClusterError> {
+        let holders = match export.root {
+            NO_ROOT => Holders::OnPaths(vec![export.path.clone().into_bytes()]),
+            root => Holders::Below(root),
+        };
+        member.state.flush_holders(holders).await?;
+        let state = member.state.clone();
+        acl::read(member, move |view| Self::read(view, &*state.directory(view)?, &export, &allow)).await
+    }
+
+    fn read(view: &View, directory: &Directory, new: &Export, allow: &[v1::AclEntry]) -> Result<Self, ClusterError> {
+        check_format_level(view, new, !allow.is_empty())?;
+        let allow = Edit::parse(directory, allow, &[])?.grants();
+        let walk = (new.root == NO_ROOT).then(|| Walk::read(view, new.path.as_bytes())).transpose()?;
+        if view.attributes(walk.as_ref().map_or(new.root, Walk::last))?.kind != FileKind::Directory {
+            return Err(invalid_setting(format!("{} is not a directory", new.path)).into());
+        }
+        check_path_is_free(view, new)?;
+        Ok(Self { allow, walk, is_name_in_use: view.record::<Export>(&new.name)?.is_some() })
+    }
+
+    fn check_name_is_free(&self, export: &Export) -> Result<(), ClusterError> {
+        if !self.is_name_in_use {
+            return Ok(());
+        }
+        let (kind, name) = (Export::KIND.to_owned(), export.name.clone());
+        Err(OperationError::ConditionFailed { kind, name, fault: ConditionFault::Exists }.into())
+    }
+
+    /// Gives the export its directory, with the requested ACL. Returns the job that changes the existing files.
+    async fn prepare_root(
+        self,
+        member: &Member,
+        principal: Principal,
+        export: &mut Export,
+    ) -> Result<Option<u64>, ClusterError> {
+        // The state machine rejects the export, unless the request is a retry.
+        if self.is_name_in_use {
+            return Ok(None);
+        }
+        match self.walk {
+            Some(walk) if !walk.missing().is_empty() => {
+                export.root = acl::export::create_root(member, walk, self.allow).await?;
+                return Ok(None);
+            }
+            Some(walk) => export.root = walk.last(),
+            None => {}
+        }
+        if self.allow.is_empty() {
+            return Ok(None);
+        }
+        acl::export::replace(member, principal, export.root, &self.allow).await
+    }
+}
+
+/// A request to update an export, which has been checked against the cluster's state.
+struct Update {
+    export: Export,
+    /// The new entries of the root, if they differ.
+    allow: Option<Vec<Grant>>,
+    former_address: Option<IpAddr>,
+    modified: Revision,
+}
+
+impl Update {
+    fn read(view: &View, directory: &Directory, request: v1::UpdateExportRequest) -> Result<Self, ClusterError> {
+        let update = request.export.unwrap_or_default();
+        let stored = existing::<Export>(view, &update.name)?;
+        let current = message(view, directory, stored.clone())?;
+        let modified = wire::etag_revision(&update.etag, stored.modified)?;
+        // A client that does not know the field must not lock everyone out by replacing all fields.
+        let names_allow = request.update_mask.iter().flat_map(|mask| &mask.paths).any(|path| path == "allow");
+        let v1::Export { clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt, allow, .. } =
+            wire::apply_mask(&current, update, request.update_mask)?;
+        let changes_allow = allow != current.allow && (names_allow || !allow.is_empty());
+        let former_address = stored.value.smb_address;
+        let export = Export {
+            clients: networks(&clients)?,
+            read_only,
+            root_squash,
+            nfs,
+            insecure,
+            smb_address: parse_smb_address(&smb_address)?,
+            smb_encrypt,
+            ..stored.value
+        };
+        check_nfs_settings(&export)?;
+        check_format_level(view, &export, changes_allow)?;
+        let allow = changes_allow.then(|| Edit::parse(directory, &allow, &[])).transpose()?;
+        Ok(Self { export, allow: allow.map(|edit| edit.grants()), former_address, modified })
+    }
+}
+
+fn new_export(request: &v1::CreateExportRequest, id: u64) -> Result<Export, Failure> {
+    check_export_name(&request.name).and(check_path(&request.path))?;
+    let export = Export {
+        name: request.name.clone(),
+        id,
+        root: Lin(request.root),
+        path: request.path.clone(),
+        clients: networks(&request.clients)?,
+        read_only: request.read_only,
+        root_squash: !request.no_root_squash,
+        nfs: request.nfs,
+        insecure: request.insecure,
+        smb_address: parse_smb_address(&request.smb_address)?,
+        smb_encrypt: request.smb_encrypt,
+    };
+    check_nfs_settings(&export)?;
+    Ok(export)
+}
+
+/// Like other names, but as on Windows it may have inner blanks, and a final `$` that hides the share.
+fn check_export_name(name: &str) -> Result<(), Failure> {
+    let stem = name.strip_suffix('$').map_or_else(|| name.to_owned(), |stem| format!("{stem}_"));
+    match check_name("export", &stem.replace(' ', "_")) {
+        Ok(()) if name.ends_with(' ') => Err(invalid_setting("invalid export name: it must not end with a blank")),
+        checked => checked.map_err(|failure| {
+            invalid_setting(format!("{}. It may also have blanks, and end with `$`", failure.message))
+        }),
+    }
+}
+
+fn check_format_level(view: &View, export: &Export, changes_allow: bool) -> Result<(), ClusterError> {
+    let features = [
+        (export.name.contains([' ', '$']), "an export name with a blank or `$`"),
+        (export.smb_encrypt, "requiring SMB encryption"),
+        (changes_allow, "choosing who may use an export"),
+    ];
+    features.into_iter().filter(|(is_used, _)| *is_used).try_for_each(|(_, feature)| require_level_2(view, feature))
+}
+
+/// Returns the credentials of a pinned client with its account's groups, by which it predicts the cluster's checks.
+///
+/// # Errors
+/// `Denied` if the client may not enter the export.
+fn pinned_credentials(view: &View, export: &str, subject: &Subject) -> Result<String, ClusterError> {
+    let Acls { file, access, .. } = Acls::read(view, subject.root)?;
+    let who = &subject.credentials;
+    if who.owns(&file) || who.may(&file, access.as_ref(), Permissions::EXECUTE) {
+        return Ok(who.to_string());
+    }
+    let text = format!("user {} may not enter export {export:?}: see `holdfast export update --allow`", who.uid);
+    Err(Failure { errno: Some(Errno::EACCES), ..Failure::new(ErrorKind::Denied, ErrorCode::Denied, text) }.into())
+}
+
+async fn show(member: &Member, name: String, acl_job: Option<u64>) -> RpcResult<v1::Export> {
+    let state = member.state.clone();
+    let read = move |view: View| message(&view, &*state.directory(&view)?, existing::<Export>(&view, &name)?);
+    Ok(Response::new(v1::Export { acl_job, ..member.state.read(read).await? }))
+}
+
+fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result<v1::Export, ClusterError> {
     let smb = smb::ShareStatus::read(view, &export.value)?;
     let Export { name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt } =
         export.value;
@@ -190,20 +332,24 @@ fn message(view: &View, export: Stored<Export>) -> Result<v1::Export, ClusterErr
         smb_node: smb.node.unwrap_or_default(),
         smb_problem: smb.problem.unwrap_or_default(),
         smb_encrypt,
+        smb_warning: smb.warning.unwrap_or_default(),
+        allow: acl::export::allowed(view, directory, root)?,
+        acl_job: None,
         etag: export.modified.to_string(),
-        ..Default::default()
     })
 }
 
 /// Describes an export for the audit log, in the style of `exports(5)`.
-fn summary(Export { name, path, clients, read_only, root_squash, nfs, insecure, smb_address, .. }: &Export) -> String {
+fn summary(export: &Export) -> String {
+    let Export { name, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt, .. } = export;
     let clients: Vec<_> = clients.iter().map(Network::to_string).collect();
     let access = if *read_only { "ro" } else { "rw" };
     let squash = if *root_squash { "" } else { ",no_root_squash" };
     let nfs = if *nfs { ",nfs" } else { "" };
     let insecure = if *insecure { ",insecure" } else { "" };
     let smb = smb_address.map(|ip| format!(",smb={ip}")).unwrap_or_default();
-    format!("{name}: {path} {}({access}{squash}{nfs}{insecure}{smb})", clients.join(","))
+    let encrypt = if *smb_encrypt { ",encrypt" } else { "" };
+    format!("{name}: {path} {}({access}{squash}{nfs}{insecure}{smb}{encrypt})", clients.join(","))
 }
 
 fn parse_smb_address(text: &str) -> Result<Option<IpAddr>, Failure> {
@@ -221,10 +367,7 @@ fn check_nfs_settings(export: &Export) -> Result<(), Failure> {
     Ok(())
 }
 
-fn check_new(view: &View, new: &Export) -> Result<(), ClusterError> {
-    if view.attributes(new.root)?.kind != FileKind::Directory {
-        return Err(OperationError::NotDirectory { lin: new.root }.into());
-    }
+fn check_path_is_free(view: &View, new: &Export) -> Result<(), ClusterError> {
     let exports = view.records::<Export>()?;
     let Some(other) = exports.iter().find(|other| other.value.path == new.path && other.name != new.name) else {
         return Ok(());

@@ -1,1 +1,86 @@
-//! The `Permissions` service.
+//! The `Permissions` service: shows, changes and explains ACLs.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cluster::ClusterError;
+use cluster::accounts::require_level_2;
+use namespace::View;
+use tonic::{Request, Response};
+use types::Export;
+use wire::v1::permissions_server::Permissions;
+use wire::{RpcResult, v1};
+
+use crate::acl::{self, Acls, Edit, EditTree, Walk, report};
+use crate::daemon::Member;
+use crate::rpc::{AdminService, invalid_setting, principal};
+
+#[tonic::async_trait]
+impl Permissions for AdminService {
+    async fn get_acl(&self, request: Request<v1::GetAclRequest>) -> RpcResult<v1::FileAcl> {
+        Ok(Response::new(show(self.daemon.member()?, request.into_inner().path).await?))
+    }
+
+    async fn set_acl(&self, request: Request<v1::SetAclRequest>) -> RpcResult<v1::SetAclResponse> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let request = request.into_inner();
+        let (path, is_recursive) = (request.path.clone(), request.recursive);
+        let this = Arc::clone(member);
+        let Plan { current, edit, summary, is_share } =
+            acl::read(member, move |view| Plan::read(&this, view, &request)).await?;
+        let text = client::printable(&path);
+        Box::pin(acl::change_file(member, principal.clone(), format!("{text}: {summary}"), current.edited(&edit)))
+            .await?;
+        let mut job = None;
+        if is_recursive && current.is_directory() {
+            let tree = EditTree { root: current.file.lin, path: text, edit, skips_exports: false };
+            job = Box::pin(tree.start(member, principal)).await?;
+        }
+        if is_share {
+            member.smb().settle().await?;
+        }
+        Ok(Response::new(v1::SetAclResponse { acl: Some(show(member, path).await?), job }))
+    }
+
+    async fn check_access(&self, request: Request<v1::CheckAccessRequest>) -> RpcResult<v1::AccessReport> {
+        let member = self.daemon.member()?;
+        let v1::CheckAccessRequest { path, user } = request.into_inner();
+        let state = member.state.clone();
+        let report = acl::read(member, move |view| report::check_access(view, &*state.directory(view)?, &path, &user));
+        Ok(Response::new(report.await?))
+    }
+}
+
+/// A request to change an ACL, with its path and names resolved.
+struct Plan {
+    current: Acls,
+    edit: Edit,
+    summary: String,
+    /// Whether the ACL decides who sees an SMB share.
+    is_share: bool,
+}
+
+impl Plan {
+    fn read(member: &Member, view: &View, request: &v1::SetAclRequest) -> Result<Self, ClusterError> {
+        require_level_2(view, "changing permissions")?;
+        let directory = member.state.directory(view)?;
+        let edit = Edit::parse(&directory, &request.set, &request.remove)?;
+        if edit.is_empty() {
+            return Err(invalid_setting("name an entry to set or to remove").into());
+        }
+        let lin = Walk::existing(view, &request.path)?.last();
+        let exports = view.records::<Export>()?;
+        let is_share = exports.iter().any(|export| export.value.root == lin && export.value.smb_address.is_some());
+        Ok(Self { current: Acls::read(view, lin)?, summary: edit.summary(&directory), edit, is_share })
+    }
+}
+
+async fn show(member: &Member, path: Bytes) -> Result<v1::FileAcl, ClusterError> {
+    let state = member.state.clone();
+    acl::read(member, move |view| {
+        let acls = Acls::read(view, Walk::existing(view, &path)?.last())?;
+        Ok(report::describe(&*state.directory(view)?, &acls))
+    })
+    .await
+}

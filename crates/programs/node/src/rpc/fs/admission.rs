@@ -67,14 +67,24 @@ pub fn admit_holder<'a, T>(
 ) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
     let claim = Claim::of(request);
     let reading_session = wire::reading_session(request.metadata());
-    let is_untrusted = !is_from_node(request) && !is_from_this_process(request);
+    let is_gateway = is_from_this_process(request);
+    let is_untrusted = !is_from_node(request) && !is_gateway;
     let address = match request.extensions().get::<Caller>() {
         Some(Caller::User { address, .. }) => *address,
         _ => None,
     };
     async move {
         let admission = match claim? {
-            Some(claim) => check_cached(member, move |view| claim.admit_holder(view, holder)).await?,
+            Some(claim) => {
+                let state = member.state.clone();
+                check_cached(member, move |view| {
+                    let mut admission = claim.admit_holder(view, holder)?;
+                    let complete = |subject| state.complete_subject(view, subject, is_gateway);
+                    admission.subject = admission.subject.take().map(complete).transpose()?;
+                    Ok(admission)
+                })
+                .await?
+            }
             None => Admission::default(),
         };
         Ok(Admission { reading_session, is_untrusted, address, ..admission })

@@ -55,7 +55,9 @@ pub async fn grant(
 /// Returns whether the caller could itself use the room that it asks for. A share delays the other users of its quota.
 fn may_reserve(view: &View, admission: &Admission, lin: Lin, owner: FileOwner) -> Result<bool, ClusterError> {
     admission.authorize(view, lin, Need::Attributes)?;
-    let Some(terms) = admission.terms() else { return Ok(true) };
+    let Some(mut terms) = admission.terms() else { return Ok(true) };
+    // The subject also has the groups of the pinned account.
+    terms.run_as = terms.run_as.and(admission.subject.as_ref().map(|subject| subject.credentials.clone()));
     // The quotas of directories apply too. A client that chooses its credentials could claim to be the owner anyway.
     if terms.run_as.is_some() && admission.authorize(view, lin, Need::Write).is_err() {
         return Ok(false);

@@ -99,7 +99,7 @@ impl Files for FilesService {
         let (access, v1::MakeDirectoryRequest { path, mode }) = self.access(request).await?;
         self.unary(path.clone(), async move {
             let (parent, name) = resolve_parent(&access, &path).await?;
-            let new = new_file(&access, FileKind::Directory, mode.unwrap_or(0o755));
+            let new = new_file(&access, FileKind::Directory, mode);
             Ok(access.create(parent, name, new).await?.attributes.into())
         })
         .await
@@ -158,7 +158,7 @@ async fn write(
 ) -> Result<v1::Attributes, Error> {
     let access = caller.access().await?;
     let (parent, name) = resolve_parent(&access, &first.path).await?;
-    let new = new_file(&access, FileKind::File, first.mode.unwrap_or(0o644));
+    let new = new_file(&access, FileKind::File, first.mode);
     let Stat { node, attributes, .. } = match access.create(parent, name.clone(), new).await {
         Err(vfs::Error(Errno::EXIST)) => access.lookup(parent, name).await?,
         result => result?,
@@ -183,9 +183,12 @@ async fn resolve_parent(access: &Access, path: &str) -> vfs::Result<(Node, Bytes
     Ok((access.resolve(&components.join(&b'/')).await?.node, Bytes::copy_from_slice(name)))
 }
 
-fn new_file(access: &Access, kind: FileKind, mode: u32) -> NewFile {
+/// Without a mode, the directory's default ACL decides, or else the usual umask.
+fn new_file(access: &Access, kind: FileKind, mode: Option<u32>) -> NewFile {
     let caller = access.credentials();
-    NewFile::new(kind, mode & 0o7777, Creator { uid: caller.uid, gid: caller.gid })
+    let widest = if kind == FileKind::Directory { 0o777 } else { 0o666 };
+    let new = NewFile::new(kind, mode.unwrap_or(widest) & 0o7777, Creator { uid: caller.uid, gid: caller.gid });
+    NewFile { umask: if mode.is_some() { 0 } else { 0o022 }, ..new }
 }
 
 /// The sender of a request. It can keep a stream open indefinitely, so it is authorized again for every chunk of data.

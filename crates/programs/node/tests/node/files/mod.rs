@@ -5,6 +5,7 @@ mod headroom;
 mod kinds;
 mod leases;
 mod overwriting;
+mod permissions;
 mod quotas;
 mod replay;
 mod rescue;

@@ -7,7 +7,7 @@ use serde_json::json;
 use types::{Attributes, Change, Create, ErrorKind, FileKind, Lin};
 
 use super::destination::Location;
-use super::{new_inode, path};
+use super::{new_inode_in, path};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::transfer::read_stream;
@@ -54,6 +54,6 @@ async fn find(session: &Session, path: &FilePath) -> Result<Lin, ClientError> {
 async fn create_file(session: &Session, path: &FilePath) -> Result<Lin, ClientError> {
     path.check_new(FileKind::File)?;
     let Location { parent, name } = Location::find(session.client(), path).await?;
-    let create = Create::new(parent, name, new_inode(FileKind::File, 0o644));
+    let create = Create::new(parent, name, new_inode_in(session.client(), parent, FileKind::File, 0o644).await?);
     Ok(session.execute_on_inode("create the file", Change::Create(create)).await?.lin)
 }

@@ -3,10 +3,10 @@ use std::ffi::OsString;
 use clap::Args;
 use client::{ClientError, LastLink};
 use serde_json::json;
-use types::{Create, FileKind, Name, NewInode};
+use types::{Create, FileKind, Name};
 
 use super::destination::{Destination, Location};
-use super::{At, new_inode, path};
+use super::{At, new_inode_in, path};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -40,7 +40,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     }
     let destination = Destination::find(client, &to).await?;
     let Location { parent, name } = destination.locate(from.last().map(Name::as_bytes), FileKind::File)?;
-    let inode = NewInode { mode: source.mode & PERMISSIONS, ..new_inode(FileKind::File, 0) };
+    let inode = new_inode_in(client, parent, FileKind::File, source.mode & PERMISSIONS).await?;
     let target = Create { replace: arguments.replace, ..Create::new(parent, name, inode) };
     let created = session.clone_file(source.lin, snapshot, target).await.map_err(|error| {
         let path = if matches!(error, ClientError::CloneConflict { .. }) { &from } else { &to };

@@ -50,6 +50,13 @@ impl Destination {
         }
     }
 
+    /// Returns the directory that gets the new entries.
+    pub const fn parent(&self) -> Lin {
+        match self {
+            Self::Into(parent) | Self::Named(Location { parent, .. }, _) => *parent,
+        }
+    }
+
     /// Fails if there are several sources and the destination is not a directory.
     pub fn check_count(&self, sources: usize) -> Result<(), CliError> {
         match self {

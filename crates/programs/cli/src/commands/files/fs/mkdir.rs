@@ -8,6 +8,7 @@ use super::destination::Location;
 use super::{for_each_path, new_inode, path};
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::transfer::Inheritance;
 
 /// Arguments of `fs mkdir`.
 #[derive(Debug, Args)]
@@ -18,9 +19,9 @@ pub struct Arguments {
     /// Create missing parents, and ignore directories that already exist
     #[arg(short, long)]
     parents: bool,
-    /// Set the permissions, in octal
-    #[arg(short, long, default_value = "755", value_parser = parse_mode)]
-    mode: u32,
+    /// Set the permissions, in octal [default: those that the parent passes on, or else 755]
+    #[arg(short, long, value_parser = parse_mode)]
+    mode: Option<u32>,
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -37,14 +38,18 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     Ok(session.close().await?)
 }
 
-async fn create_directory(session: &Session, path: &FilePath, mode: u32) -> Result<(), ClientError> {
+async fn create_directory(session: &Session, path: &FilePath, mode: Option<u32>) -> Result<(), ClientError> {
     let Location { parent, name } = Location::find(session.client(), path).await?;
-    let create = Create::new(parent, name, new_inode(FileKind::Directory, mode));
+    let inheritance = Inheritance::read(session.client(), parent).await?;
+    let unlimited = if inheritance.has_default_acl() { 0o777 } else { 0o755 };
+    let mut inode = new_inode(FileKind::Directory, mode.unwrap_or(unlimited));
+    inheritance.apply_within_mode(&mut inode);
+    let create = Create::new(parent, name, inode);
     session.execute_one("create the directory", Change::Create(create)).await.map(drop)
 }
 
 /// Creates each missing component of `path`, tolerating concurrent creation by other clients.
-async fn create_with_parents(session: &Session, path: &FilePath, mode: u32) -> Result<(), ClientError> {
+async fn create_with_parents(session: &Session, path: &FilePath, mode: Option<u32>) -> Result<(), ClientError> {
     for prefix in path.prefixes() {
         match session.client().resolve(&prefix, LastLink::Follow, None).await {
             Ok(found) if found.kind == FileKind::Directory => {}

@@ -1,6 +1,8 @@
 //! `holdfast fs`: file operations in the cluster, modelled on the POSIX utilities. Paths are relative to the cluster's
 //! root directory, or to that of the selected export.
 
+mod access;
+pub mod acl;
 mod append;
 mod cat;
 mod clone;
@@ -26,13 +28,14 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use client::{Client, FilePath, Session};
-use types::{FileKind, NewInode, SnapshotId, SnapshotState};
+use client::{Client, ClientError, FilePath, Session};
+use types::{FileKind, Lin, NewInode, SnapshotId, SnapshotState};
 
 pub use self::tier::print_moved;
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::transfer::Inheritance;
 use crate::ui::output::{Format, notify};
 
 /// File commands.
@@ -44,6 +47,18 @@ pub enum Command {
     /// Show the attributes of files
     #[command(after_help = examples(&["holdfast fs stat /photos/cat.jpg"]))]
     Stat(stat::Arguments),
+    /// Show or change who may use a file or directory
+    ///
+    /// WHO is user:NAME, group:NAME, everyone, owner or owning-group. LEVEL is none, read, write, or letters such as r-x. A
+    /// directory passes its entries on to new files. They apply to SMB, NFS and mounts alike.
+    #[command(after_help = examples(&[
+        "holdfast fs acl /finance/payroll",
+        "holdfast fs acl /finance/payroll --set group:payroll=write --remove group:finance --recursive",
+    ]))]
+    Acl(acl::Arguments),
+    /// Show what a user may do with a file, and which entry decides
+    #[command(after_help = examples(&["holdfast fs access /finance/payroll/june.xlsx --user carl"]))]
+    Access(access::Arguments),
     /// Create directories
     #[command(after_help = examples(&["holdfast fs mkdir -p /projects/2026"]))]
     Mkdir(mkdir::Arguments),
@@ -151,6 +166,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     match command {
         Command::Ls(arguments) => list::run(arguments, invocation).await,
         Command::Stat(arguments) => stat::run(arguments, invocation).await,
+        Command::Acl(arguments) => Box::pin(acl::run(arguments, invocation)).await,
+        Command::Access(arguments) => Box::pin(access::run(arguments, invocation)).await,
         Command::Mkdir(arguments) => mkdir::run(arguments, invocation).await,
         Command::Put(arguments) => Box::pin(put::run(arguments, invocation)).await,
         Command::Sync(arguments) => Box::pin(sync::run(arguments, invocation)).await,
@@ -233,6 +250,13 @@ fn new_inode(kind: FileKind, mode: u32) -> NewInode {
     let uid = rustix::process::geteuid().as_raw();
     let gid = rustix::process::getegid().as_raw();
     NewInode { uid, gid, ..NewInode::new(kind, mode) }
+}
+
+/// Like [`new_inode`], with the group and the ACL that it inherits from `parent`.
+async fn new_inode_in(client: &Client, parent: Lin, kind: FileKind, mode: u32) -> Result<NewInode, ClientError> {
+    let mut inode = new_inode(kind, mode);
+    Inheritance::read(client, parent).await?.apply(&mut inode);
+    Ok(inode)
 }
 
 /// Runs `action` on each path. With several paths, per-file errors are printed and the rest continue. With a single

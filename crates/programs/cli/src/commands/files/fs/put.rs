@@ -10,10 +10,10 @@ use serde_json::json;
 use types::{Create, FileKind};
 
 use super::destination::{Destination, Location};
-use super::{new_inode, path, try_each_path};
+use super::{new_inode_in, path, try_each_path};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::transfer::{Report, Upload, read_stream, write_all};
+use crate::transfer::{Inheritance, Report, Upload, read_stream, write_all};
 use crate::ui::output::Output;
 use crate::ui::progress::Progress;
 use crate::ui::summary;
@@ -37,7 +37,8 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     destination.check_count(from.len())?;
     let progress = Arc::new(Progress::new("uploaded", &invocation.output));
     progress.set_total(total_size(from));
-    let upload = Upload::new(session.clone(), invocation.tasks.clone(), Arc::clone(&progress));
+    let inheritance = Inheritance::read(session.client(), destination.parent()).await?;
+    let upload = Upload::new(session.clone(), invocation.tasks.clone(), Arc::clone(&progress)).inheriting(inheritance);
     let tasks = invocation.tasks.clone();
     let warnings = Arc::clone(&progress);
     let mut put = Put { session, tasks, upload, destination, recursive: arguments.recursive, progress };
@@ -106,7 +107,7 @@ impl Put {
 
     async fn standard_input(&self) -> Result<u64, CliError> {
         let Location { parent, name } = self.destination.locate(None, FileKind::File)?;
-        let inode = new_inode(FileKind::File, 0o644);
+        let inode = new_inode_in(self.session.client(), parent, FileKind::File, 0o644).await?;
         let mut writer = self.session.write_file(Create { replace: true, ..Create::new(parent, name, inode) });
         let tasks = &self.tasks;
         let mut pieces = read_stream(tasks, PathBuf::from("standard input"));

@@ -1,0 +1,135 @@
+//! `holdfast fs acl`: shows and changes who may use a file.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use clap::{ArgGroup, Args};
+use client::{Client, printable};
+use serde_json::{Value, json};
+use wire::{JobName, v1};
+
+use super::path;
+use crate::accounts::{resolve_group, resolve_user};
+use crate::commands::cluster::job;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::Output;
+use crate::ui::text;
+
+/// Arguments of `fs acl`.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("change").multiple(true))]
+pub struct Arguments {
+    /// File or directory
+    path: OsString,
+    /// Set an entry, such as group:finance=write, user:carl=read or everyone=none
+    #[arg(long, value_name = "WHO=LEVEL", value_parser = parse_entry, group = "change")]
+    set: Vec<v1::AclEntry>,
+    /// Remove an entry, such as user:carl
+    #[arg(long, value_name = "WHO", group = "change")]
+    remove: Vec<String>,
+    /// Make the same change to everything below the directory
+    #[arg(short, long, requires = "change")]
+    recursive: bool,
+    /// Start the job that changes the files below, and return
+    #[arg(long, requires = "recursive")]
+    detach: bool,
+}
+
+pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
+    let path = cluster_path(&arguments.path, invocation)?;
+    let client = &invocation.connect().await?;
+    let output = &mut invocation.output;
+    if arguments.set.is_empty() && arguments.remove.is_empty() {
+        let acl = client.get_acl(v1::GetAclRequest { path: path.clone() }).await?;
+        return show(&path, &acl, None, output);
+    }
+    let set = resolve_entries(client, arguments.set).await?;
+    let mut remove = Vec::new();
+    for who in &arguments.remove {
+        remove.push(resolve_trustee(client, who).await?);
+    }
+    let request = v1::SetAclRequest { path: path.clone(), set, remove, recursive: arguments.recursive };
+    let v1::SetAclResponse { acl, job } = client.set_acl(request).await?;
+    if !arguments.detach {
+        wait_for_job(job, client, output).await?;
+    }
+    show(&path, &acl.unwrap_or_default(), job.map(JobName::acl), output)
+}
+
+/// Parses a path for the `Permissions` service, which knows no exports.
+pub fn cluster_path(text: &OsString, invocation: &Invocation) -> Result<Bytes, CliError> {
+    if invocation.has_export() {
+        return Err(CliError::usage("this command is for admins: run it without an export, and give the full path"));
+    }
+    Ok(Bytes::copy_from_slice(path(text)?.absolute().as_bytes()))
+}
+
+/// Parses `WHO=LEVEL`. The cluster checks both parts.
+pub fn parse_entry(text: &str) -> Result<v1::AclEntry, String> {
+    let (who, level) =
+        text.rsplit_once('=').ok_or("expected WHO=LEVEL, such as group:finance=write or user:carl=read")?;
+    Ok(v1::AclEntry { who: who.to_owned(), level: level.to_owned() })
+}
+
+/// Replaces the name in `user:NAME` or `group:NAME` by its ID.
+pub async fn resolve_trustee(client: &Client, who: &str) -> Result<String, CliError> {
+    Ok(match who.split_once(':') {
+        Some(("user", name)) => format!("user:{}", resolve_user(client, name).await?),
+        Some(("group", name)) => format!("group:{}", resolve_group(client, name).await?),
+        _ => who.to_owned(),
+    })
+}
+
+/// Applies [`resolve_trustee`] to each entry.
+pub async fn resolve_entries(client: &Client, mut entries: Vec<v1::AclEntry>) -> Result<Vec<v1::AclEntry>, CliError> {
+    for entry in &mut entries {
+        entry.who = resolve_trustee(client, &entry.who).await?;
+    }
+    Ok(entries)
+}
+
+/// Waits for the job that changes the permissions of a tree, if there is one. Fails unless it succeeds.
+pub async fn wait_for_job(number: Option<u64>, client: &Client, output: &Output) -> Result<(), CliError> {
+    let Some(number) = number else { return Ok(()) };
+    job::check_outcome(&Box::pin(job::watch(&JobName::acl(number), client, output)).await?)
+}
+
+/// Formats an entry as it is given on the command line.
+pub fn entry_text(v1::AclEntry { who, level }: &v1::AclEntry) -> String {
+    format!("{}={level}", printable(who.as_bytes()))
+}
+
+pub fn entry_value(v1::AclEntry { who, level }: &v1::AclEntry) -> Value {
+    json!({ "who": who, "level": level })
+}
+
+fn show(path: &[u8], acl: &v1::FileAcl, job: Option<JobName>, output: &mut Output) -> Result<(), CliError> {
+    let owner = acl.owner.clone().unwrap_or_default();
+    let group = acl.group.clone().unwrap_or_default();
+    let mut lines = vec![
+        format!("path:  {}", printable(path)),
+        format!("owner: {}", printable(owner.name.as_bytes())),
+        format!("group: {}", printable(group.name.as_bytes())),
+    ];
+    for (heading, entries) in [("access:", &acl.entries), ("new files and directories:", &acl.inheritable)] {
+        lines.extend(entries.first().map(|_| heading.to_owned()));
+        lines.extend(entries.iter().map(|entry| format!("  {}", entry_text(entry))));
+    }
+    if acl.has_windows_acl {
+        lines.push("A Windows ACL is stored too. Its finer rights restrict only SMB clients.".to_owned());
+    }
+    lines.extend(job.as_ref().map(|job| format!("job:   {job}")));
+    let value = json!({
+        "path": text::name(path),
+        "owner": owner.name,
+        "uid": owner.id,
+        "group": group.name,
+        "gid": group.id,
+        "entries": Vec::from_iter(acl.entries.iter().map(entry_value)),
+        "inheritable": Vec::from_iter(acl.inheritable.iter().map(entry_value)),
+        "has_windows_acl": acl.has_windows_acl,
+        "job": job.map(|job| job.to_string()),
+    });
+    output.result(lines.join("\n"), &value)
+}

@@ -1,0 +1,324 @@
+//! Turns an edit of a file's permissions into changes of its ACLs and mode.
+
+use bytes::Bytes;
+use cluster::ClusterError;
+use namespace::View;
+use serde::{Deserialize, Serialize};
+use types::{
+    Acl, AttributeChanges, Attributes, Change, Directory, FileKind, Grant, Lin, OperationError, Permissions, Trustee,
+    XattrMode,
+};
+use wire::v1;
+
+use crate::rpc::invalid_setting;
+
+const WINDOWS_ACL: &[u8] = b"security.NTACL";
+const STICKY: u32 = 0o1000;
+const SET_ID: u32 = 0o6000;
+const READ_EXECUTE: Permissions = Permissions::of_bits(5);
+const READ_WRITE: Permissions = Permissions::of_bits(6);
+const LEVELS: [(&str, Permissions); 3] =
+    [("none", Permissions::NONE), ("read", READ_EXECUTE), ("write", Permissions::ALL)];
+/// The most entries that one request names.
+const ENTRIES_MAX: usize = 500;
+
+/// Entries to set and to remove. The others keep their effective permissions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Edit {
+    set: Vec<Setting>,
+    remove: Vec<Trustee>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Setting {
+    grant: Grant,
+    /// Whether even a file that its owner cannot execute gets the execute permission: `x` rather than `X` in `chmod(1)`.
+    is_exact: bool,
+}
+
+impl Setting {
+    fn parse(directory: &Directory, v1::AclEntry { who, level }: &v1::AclEntry) -> Result<Self, ClusterError> {
+        let trustee = directory.trustee(who)?;
+        let named = LEVELS.iter().find(|(name, _)| *name == level.as_str()).map(|(_, permissions)| *permissions);
+        let permissions = named.or_else(|| level.parse().ok()).ok_or_else(|| {
+            let who = directory.describe(trustee);
+            invalid_setting(format!("invalid level for {who}: use none, read, write, or letters such as r-x"))
+        })?;
+        Ok(Self { grant: Grant { trustee, permissions }, is_exact: named.is_none() })
+    }
+}
+
+impl Edit {
+    /// Resolves the names in a request. Of several entries for one trustee, the last counts.
+    pub fn parse(directory: &Directory, set: &[v1::AclEntry], remove: &[String]) -> Result<Self, ClusterError> {
+        if set.len() + remove.len() > ENTRIES_MAX {
+            return Err(invalid_setting(format!("name at most {ENTRIES_MAX} users and groups: use a group")).into());
+        }
+        Ok(Self {
+            set: set.iter().map(|entry| Setting::parse(directory, entry)).collect::<Result<_, _>>()?,
+            remove: remove.iter().map(|who| directory.trustee(who)).collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Returns the edit that turns one directory's entries into the other's.
+    pub fn difference(before: &[Grant], after: &[Grant]) -> Self {
+        let changed = after.iter().filter(|grant| !before.contains(grant));
+        let is_gone = |trustee: &Trustee| after.iter().all(|grant| grant.trustee != *trustee);
+        Self {
+            set: changed.map(|grant| Setting { grant: *grant, is_exact: false }).collect(),
+            remove: before.iter().map(|grant| grant.trustee).filter(is_gone).collect(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.set.is_empty() && self.remove.is_empty()
+    }
+
+    /// Returns the entries that the edit sets on a directory.
+    pub fn grants(&self) -> Vec<Grant> {
+        self.set.iter().map(|setting| setting.grant).collect()
+    }
+
+    /// Describes the edit for the audit log.
+    pub fn summary(&self, directory: &Directory) -> String {
+        let set = self.set.iter().map(|Setting { grant, .. }| {
+            let v1::AclEntry { who, level } = entry(directory, *grant, true);
+            format!("{who}={level}")
+        });
+        let removed = self.remove.iter().map(|trustee| format!("-{}", directory.describe(*trustee)));
+        set.chain(removed).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Removing an entry that every ACL has leaves it without permissions.
+    fn apply(&self, mut grants: Vec<Grant>, is_executable: bool) -> Acl {
+        grants.retain(|grant| !self.remove.contains(&grant.trustee));
+        grants.extend(self.set.iter().map(|&Setting { grant, is_exact }| Grant {
+            permissions: limited(grant.permissions, is_executable || is_exact),
+            ..grant
+        }));
+        Acl::from_grants(&grants)
+    }
+}
+
+fn limited(permissions: Permissions, is_executable: bool) -> Permissions {
+    if is_executable { permissions } else { permissions & READ_WRITE }
+}
+
+/// Describes a grant by the level that would set it, or else by its letters.
+pub fn entry(directory: &Directory, Grant { trustee, permissions }: Grant, is_executable: bool) -> v1::AclEntry {
+    let level = LEVELS.iter().find(|(_, level)| limited(*level, is_executable) == permissions);
+    v1::AclEntry {
+        who: directory.describe(trustee),
+        level: level.map_or_else(|| permissions.to_string(), |(name, _)| (*name).to_owned()),
+    }
+}
+
+/// A file with its ACLs.
+#[derive(Clone, Debug)]
+pub struct Acls {
+    pub file: Attributes,
+    pub access: Option<Acl>,
+    pub default: Option<Acl>,
+    pub has_windows_acl: bool,
+}
+
+impl Acls {
+    pub fn read(view: &View, lin: Lin) -> Result<Self, namespace::Failure> {
+        let file = view.attributes(lin)?;
+        let find = |name: &'static [u8]| match view.xattr(lin, &Bytes::from_static(name)) {
+            Err(namespace::Failure::Rejected(OperationError::NoXattr { .. })) => Ok(None),
+            found => found.map(Some),
+        };
+        Ok(Self {
+            file,
+            access: find(Acl::ACCESS)?.and_then(|value| Acl::decode(&value)),
+            default: find(Acl::DEFAULT)?.and_then(|value| Acl::decode(&value)),
+            has_windows_acl: find(WINDOWS_ACL)?.is_some(),
+        })
+    }
+
+    pub fn is_directory(&self) -> bool {
+        self.file.kind == FileKind::Directory
+    }
+
+    /// Returns whether `read` and `write` include the execute permission.
+    pub fn is_executable(&self) -> bool {
+        self.is_directory() || self.file.mode & 0o100 != 0
+    }
+
+    /// Returns the effective entries.
+    pub fn grants(&self) -> Vec<Grant> {
+        self.access.clone().unwrap_or_else(|| Acl::of_mode(self.file.mode)).grants(self.file.mode)
+    }
+
+    /// Returns the entries of the default ACL, if there is one.
+    pub fn inheritable(&self) -> Option<Vec<Grant>> {
+        self.default.as_ref().map(|acl| acl.grants(acl.mode()))
+    }
+
+    /// Returns the changes that apply an edit, to a directory's default ACL too.
+    pub fn edited(&self, edit: &Edit) -> Vec<Change> {
+        let access = edit.apply(self.grants(), self.is_executable());
+        let is_first = self.is_directory() && !edit.set.is_empty();
+        let inheritable = self.inheritable().or_else(|| is_first.then(|| self.first_inheritable()));
+        let default = inheritable.map(|grants| edit.apply(grants, true));
+        if access.grants(access.mode()) == self.grants() && default == self.default {
+            return Vec::new();
+        }
+        self.changes_to(access, default, self.file.mode & (SET_ID | STICKY))
+    }
+
+    /// Returns the changes that give a directory exactly this ACL, for its new files too. The sticky bit goes, because it would
+    /// keep those who may write from renaming and deleting each other's files.
+    pub fn replaced(&self, acl: &Acl) -> Vec<Change> {
+        self.changes_to(acl.clone(), Some(acl.clone()), self.file.mode & SET_ID)
+    }
+
+    /// A default ACL overrides the umask, which has so far kept new files from being writable by all who may create one.
+    fn first_inheritable(&self) -> Vec<Grant> {
+        let is_sticky = self.file.mode & STICKY != 0;
+        let narrow = |grant: Grant| {
+            let is_public = grant.trustee == Trustee::Everyone || (is_sticky && grant.trustee == Trustee::OwningGroup);
+            if is_public { Grant { permissions: grant.permissions & READ_EXECUTE, ..grant } } else { grant }
+        };
+        self.grants().into_iter().map(narrow).collect()
+    }
+
+    fn changes_to(&self, access: Acl, default: Option<Acl>, special_bits: u32) -> Vec<Change> {
+        let lin = self.file.lin;
+        let mode = special_bits | access.mode();
+        let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
+        let set_mode = (mode != self.file.mode).then_some(Change::SetAttributes { lin, changes });
+        let access = Some(access).filter(|acl| !acl.is_minimal());
+        let set_access = (access != self.access).then(|| store(lin, Acl::ACCESS, access.as_ref()));
+        let set_default = (default != self.default).then(|| store(lin, Acl::DEFAULT, default.as_ref()));
+        // Without an ACL, the owning group would get the mask's permissions.
+        let (first, second) = if access.is_some() { (set_access, set_mode) } else { (set_mode, set_access) };
+        let mut all: Vec<_> = [set_default, first, second].into_iter().flatten().collect();
+        if self.has_windows_acl && !all.is_empty() {
+            all.push(store(lin, WINDOWS_ACL, None));
+        }
+        all
+    }
+}
+
+fn store(lin: Lin, name: &'static [u8], acl: Option<&Acl>) -> Change {
+    let name = Bytes::from_static(name);
+    match acl {
+        Some(acl) => Change::SetXattr { lin, name, value: acl.encode(), mode: XattrMode::Any },
+        None => Change::RemoveXattr { lin, name },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Revision, Timestamp};
+
+    use super::*;
+
+    fn new(kind: FileKind, mode: u32) -> Acls {
+        let time = Timestamp { seconds: 0, nanoseconds: 0 };
+        let file = Attributes {
+            lin: Lin(2),
+            kind,
+            mode,
+            uid: 1,
+            gid: 1,
+            nlink: 1,
+            size: 0,
+            allocated: 0,
+            atime: time,
+            mtime: time,
+            ctime: time,
+            revision: Revision(2),
+            xattrs: 0,
+        };
+        Acls { file, access: None, default: None, has_windows_acl: false }
+    }
+
+    /// Parses words such as `group:7=read`, and `group:7` for a removal.
+    fn edit(text: &str) -> Edit {
+        let entry = |(who, level): (&str, &str)| v1::AclEntry { who: who.to_owned(), level: level.to_owned() };
+        let set: Vec<_> = text.split(' ').filter_map(|word| word.split_once('=')).map(entry).collect();
+        let remove: Vec<_> = text.split(' ').filter(|word| !word.contains('=')).map(str::to_owned).collect();
+        Edit::parse(&Directory::default(), &set, &remove).unwrap()
+    }
+
+    fn after(mut acls: Acls, changes: &[Change]) -> Acls {
+        for change in changes {
+            let (name, acl) = match change {
+                Change::SetAttributes { changes, .. } => {
+                    acls.file.mode = changes.mode.unwrap();
+                    continue;
+                }
+                Change::SetXattr { name, value, .. } => (name, Acl::decode(value)),
+                Change::RemoveXattr { name, .. } => (name, None),
+                other => panic!("{other:?}"),
+            };
+            match &name[..] {
+                Acl::ACCESS => acls.access = acl,
+                Acl::DEFAULT => acls.default = acl,
+                _ => acls.has_windows_acl = false,
+            }
+        }
+        acls
+    }
+
+    fn edited(acls: Acls, text: &str) -> Acls {
+        let changes = acls.edited(&edit(text));
+        after(acls, &changes)
+    }
+
+    fn letters(grants: &[Grant]) -> String {
+        grants.iter().map(|grant| grant.permissions.to_string()).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn levels_make_no_file_executable() {
+        let granted = |mode, text| letters(&edited(new(FileKind::File, mode), text).grants());
+        assert_eq!(granted(0o640, "user:5=read group:7=write"), "rw- r-- r-- rw- ---");
+        assert_eq!(granted(0o750, "user:5=read group:7=write"), "rwx r-x r-x rwx ---");
+        assert_eq!(granted(0o640, "user:5=r-x"), "rw- r-x r-- ---");
+    }
+
+    #[test]
+    fn wider_mask_does_not_widen_other_entries() {
+        let mut file = edited(new(FileKind::File, 0o660), "user:5=write");
+        file.file.mode = 0o640;
+        assert_eq!(letters(&edited(file, "group:7=write").grants()), "rw- r-- r-- rw- ---");
+    }
+
+    #[test]
+    fn first_default_acl_of_a_public_directory_keeps_new_files_from_strangers() {
+        let directory = edited(new(FileKind::Directory, 0o1777), "group:7=write");
+        assert_eq!(letters(&directory.inheritable().unwrap()), "rwx r-x rwx r-x");
+        assert_eq!(directory.file.mode, 0o1777);
+        assert_eq!(new(FileKind::Directory, 0o755).edited(&edit("group:7")), []);
+    }
+
+    #[test]
+    fn interrupted_edit_grants_nothing_extra_and_is_completed_by_a_repetition() {
+        let plain = Acls { has_windows_acl: true, ..new(FileKind::Directory, 0o2750) };
+        let shared = edited(plain.clone(), "group:7=write");
+        assert!(!shared.has_windows_acl);
+        for (before, text) in [(plain, "group:7=write"), (shared, "group:7")] {
+            let changes = before.edited(&edit(text));
+            let wanted = after(before.clone(), &changes);
+            assert_ne!(wanted.grants(), before.grants());
+            assert_eq!(wanted.edited(&edit(text)), []);
+            for count in 0..changes.len() {
+                let partial = after(before.clone(), &changes[..count]);
+                assert!(partial.grants().contains(&Grant { trustee: Trustee::OwningGroup, permissions: READ_EXECUTE }));
+                let resumed = edited(partial, text);
+                assert_eq!((resumed.grants(), resumed.inheritable()), (wanted.grants(), wanted.inheritable()));
+            }
+        }
+    }
+
+    #[test]
+    fn difference_leaves_unchanged_entries_out() {
+        let before = edit("group:7=write user:5=read everyone=read").grants();
+        let after = edit("group:7=write user:6=read everyone=none").grants();
+        assert_eq!(Edit::difference(&before, &after), edit("user:6=read everyone=none user:5"));
+    }
+}

@@ -1,0 +1,98 @@
+//! Who may use an export. That is stored only as the ACL of its root directory, so no second list can differ from it.
+
+use bytes::Bytes;
+use cluster::ClusterError;
+use namespace::{Accessor, View};
+use types::{
+    AUTHENTICATED_GID, Acl, Change, Create, Directory, FileKind, Grant, Lin, Name, NewInode, Outcome, Permissions,
+    Principal, Trustee, USERS_GID,
+};
+use wire::v1;
+
+use super::edit::entry;
+use super::{Acls, Edit, EditTree, Walk, change_file, read, request};
+use crate::daemon::Member;
+
+const SET_GID: u32 = 0o2000;
+const OWNER: Grant = Grant { trustee: Trustee::Owner, permissions: Permissions::ALL };
+
+/// Lists the entries of an export's root. Leaves out those that [`replace`] would give it anyway.
+pub fn allowed(view: &View, directory: &Directory, root: Lin) -> Result<Vec<v1::AclEntry>, ClusterError> {
+    let grants = match Acls::read(view, root) {
+        Err(namespace::Failure::Rejected(_)) => Vec::new(),
+        found => found?.grants(),
+    };
+    let implied = root_acl(&[]);
+    let implied = implied.grants(implied.mode());
+    Ok(grants.into_iter().filter(|grant| !implied.contains(grant)).map(|grant| entry(directory, grant, true)).collect())
+}
+
+fn root_acl(allow: &[Grant]) -> Acl {
+    Acl::from_grants(&[&[OWNER], allow].concat())
+}
+
+/// Creates the missing directories of a path, and returns the last. Only that one gets the ACL, which by default lets every
+/// account write.
+pub async fn create_root(member: &Member, walk: Walk, mut allow: Vec<Grant>) -> Result<Lin, ClusterError> {
+    let mut parent = walk.last();
+    let Some((name, above)) = walk.missing().split_last() else { return Ok(parent) };
+    for name in above {
+        parent = create(member, parent, name, NewInode::new(FileKind::Directory, 0o755)).await?;
+    }
+    if allow.is_empty() {
+        let writer = |gid| Grant { trustee: Trustee::Group(gid), permissions: Permissions::ALL };
+        allow = vec![writer(USERS_GID), writer(AUTHENTICATED_GID)];
+    }
+    create(member, parent, name, root_inode(&allow)).await
+}
+
+/// The set-group-ID bit makes the quota of the first group that may write count all files.
+fn root_inode(allow: &[Grant]) -> NewInode {
+    let acl = root_acl(allow);
+    let writing_group = allow.iter().find_map(|grant| match grant.trustee {
+        Trustee::Group(gid) if grant.permissions.contains(Permissions::WRITE) => Some(gid),
+        _ => None,
+    });
+    let names = (!acl.is_minimal()).then_some(Acl::ACCESS).into_iter().chain([Acl::DEFAULT]);
+    NewInode {
+        gid: writing_group.unwrap_or(USERS_GID),
+        xattrs: names.map(|name| (Bytes::from_static(name), acl.encode())).collect(),
+        ..NewInode::new(FileKind::Directory, SET_GID | acl.mode())
+    }
+}
+
+async fn create(member: &Member, parent: Lin, name: &Name, inode: NewInode) -> Result<Lin, ClusterError> {
+    let request = request(Change::Create(Create::new(parent, name.clone(), inode)));
+    member.metadata_space.check(std::slice::from_ref(&request))?;
+    match Box::pin(member.state.propose(request.operation)).await? {
+        Outcome::Inode(created) => Ok(created.lin),
+        other => Err(ClusterError::unexpected("creating a directory", &other)),
+    }
+}
+
+/// Replaces the entries of an export's root. Returns the number of the job that applies the difference to its files.
+pub async fn replace(
+    member: &Member,
+    principal: Principal,
+    root: Lin,
+    allow: &[Grant],
+) -> Result<Option<u64>, ClusterError> {
+    let state = member.state.clone();
+    let (current, path, directory) = read(member, move |view| {
+        view.check_leases(Accessor::default(), [root])?;
+        Ok((Acls::read(view, root)?, view.directory_path(root)?, state.directory(view)?))
+    })
+    .await?;
+    let acl = root_acl(allow);
+    let changes = current.replaced(&acl);
+    if changes.is_empty() {
+        return Ok(None);
+    }
+    let path = client::printable(&path.unwrap_or_default());
+    let edit = Edit::difference(&current.grants(), &acl.grants(acl.mode()));
+    let summary = format!("{path}: {}", edit.summary(&directory));
+    // The job comes first: once the root has changed, a repeated request would find no difference.
+    let job = EditTree { root, path, edit, skips_exports: true }.start(member, principal.clone()).await?;
+    change_file(member, principal, summary, changes).await?;
+    Ok(job)
+}

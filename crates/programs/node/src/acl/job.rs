@@ -1,0 +1,132 @@
+//! The job that applies an edit to everything below a directory. A later attempt starts again, and commits nothing for the
+//! files that have the new permissions already.
+
+use std::sync::Arc;
+
+use cluster::ClusterError;
+use control::job::{JobError, JobKind, Progress};
+use namespace::{Accessor, View};
+use serde::{Deserialize, Serialize};
+use types::{Action, Change, ErrorKind, Export, FileKind, Lin, Name, Principal};
+use wire::{ErrorCode, Failure, JobName};
+
+use super::{Acls, Edit, commit, has_entries, read};
+use crate::daemon::Member;
+
+/// The files of one commit. Each may have an ACL of 64 KiB.
+const PAGE_ENTRIES: usize = 64;
+
+/// Applies an edit to the files and directories below a directory, but not to that directory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct EditTree {
+    pub root: Lin,
+    pub path: String,
+    pub edit: Edit,
+    /// Whether the directories of other exports keep their permissions.
+    pub skips_exports: bool,
+}
+
+/// The entries of a directory that remain to be visited.
+#[derive(Clone)]
+struct Cursor {
+    directory: Lin,
+    after: Option<Name>,
+}
+
+#[derive(Default)]
+struct Page {
+    /// The name of each file in `changes`.
+    names: Vec<Name>,
+    changes: Vec<Vec<Change>>,
+    /// The rest of the directory, and then its subdirectories.
+    next: Vec<Cursor>,
+}
+
+impl EditTree {
+    /// Starts the job and returns its number, unless it would have nothing to do.
+    pub async fn start(&self, member: &Member, principal: Principal) -> Result<Option<u64>, ClusterError> {
+        let root = self.root;
+        if self.edit.is_empty() || !read(member, move |view| has_entries(view, root)).await? {
+            return Ok(None);
+        }
+        let job = member.jobs().start(principal, self).await?;
+        Ok(job.name.parse::<JobName>().ok().map(|name| name.number))
+    }
+
+    fn page(&self, view: &View, Cursor { directory, after }: &Cursor) -> Result<Page, ClusterError> {
+        let mut page = Page::default();
+        // It may have been removed, or moved out of the tree.
+        if !view.is_beneath(*directory, self.root)? {
+            return Ok(page);
+        }
+        let mut entries = view.read_directory(*directory, after.as_ref(), PAGE_ENTRIES)?;
+        view.check_leases(Accessor::default(), entries.iter().map(|entry| entry.lin).chain([*directory]))?;
+        if let Some(last) = entries.get(PAGE_ENTRIES - 1) {
+            page.next.push(Cursor { directory: *directory, after: Some(last.name.clone()) });
+        }
+        entries.retain(|entry| matches!(entry.kind, FileKind::File | FileKind::Directory));
+        if self.skips_exports && entries.iter().any(|entry| entry.kind == FileKind::Directory) {
+            let exports = view.records::<Export>()?;
+            entries.retain(|entry| exports.iter().all(|export| export.value.root != entry.lin));
+        }
+        for entry in entries {
+            if entry.kind == FileKind::Directory {
+                page.next.push(Cursor { directory: entry.lin, after: None });
+            }
+            page.changes.push(Acls::read(view, entry.lin)?.edited(&self.edit));
+            page.names.push(entry.name);
+        }
+        Ok(page)
+    }
+
+    /// A rejected file does not stop the walk, which may be withdrawing someone's access.
+    async fn walk(&self, member: &Member) -> Result<(), ClusterError> {
+        let job = Arc::new(self.clone());
+        let mut pending = vec![Cursor { directory: self.root, after: None }];
+        let mut failed = 0;
+        let mut first_failure = None;
+        while let Some(cursor) = pending.pop() {
+            let directory = cursor.directory;
+            let job = Arc::clone(&job);
+            let Page { names, changes, next } = match read(member, move |view| job.page(view, &cursor)).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                page => page?,
+            };
+            pending.extend(next);
+            let rejections = commit(member, changes).await?;
+            failed += rejections.len();
+            if let Some(first) = rejections.first().filter(|_| first_failure.is_none()) {
+                let parent = member.state.read_local(move |view| view.directory_path(directory)).await;
+                let parent = client::printable(&parent.ok().flatten().unwrap_or_default());
+                let name = client::printable(names.get(first.index).map(Name::as_bytes).unwrap_or_default());
+                first_failure = Some((first.error.kind(), format!("{parent}/{name}: {}", first.error)));
+            }
+        }
+        let Some((kind, first)) = first_failure else { return Ok(()) };
+        let message = format!(
+            "cannot change {failed} of the files, such as {first}. Remove the cause, and repeat the change with \
+             `holdfast fs acl --recursive`"
+        );
+        Err(Failure::new(kind, ErrorCode::FileError, message).into())
+    }
+}
+
+impl JobKind for EditTree {
+    const NAME: &'static str = JobName::ACL;
+    const ACTION: Action = Action::SetAcl;
+
+    type Context = Arc<Member>;
+    type Report = ();
+
+    fn subject(&self) -> String {
+        self.path.clone()
+    }
+
+    async fn run(&self, member: &Arc<Member>, progress: &Progress) -> Result<(), JobError> {
+        progress.begin("changing permissions");
+        Box::pin(self.walk(member)).await.map_err(|error| match Failure::from(error) {
+            failure if failure.is_transient() => JobError::Interrupted(failure.message),
+            failure => JobError::Failed(failure),
+        })
+    }
+}

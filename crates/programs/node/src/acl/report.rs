@@ -1,0 +1,129 @@
+//! Describes a file's ACL, and explains what it lets a user do.
+
+use cluster::ClusterError;
+use namespace::View;
+use types::{ADMINISTRATORS_GID, Credentials, Directory, Export, Grant, Permissions};
+use wire::v1;
+
+use super::edit::entry;
+use super::{Acls, Walk};
+
+const WRITE_SEARCH: Permissions = Permissions::of_bits(3);
+
+pub fn describe(directory: &Directory, acls: &Acls) -> v1::FileAcl {
+    let named = |id: u32, name: Option<String>| Some(v1::NamedId { id, name: name.unwrap_or_else(|| id.to_string()) });
+    let entries = |grants: Vec<Grant>| -> Vec<v1::AclEntry> {
+        grants.into_iter().map(|grant| entry(directory, grant, acls.is_executable())).collect()
+    };
+    v1::FileAcl {
+        owner: named(acls.file.uid, directory.user_name(acls.file.uid)),
+        group: named(acls.file.gid, directory.group_name(acls.file.gid)),
+        entries: entries(acls.grants()),
+        inheritable: entries(acls.inheritable().unwrap_or_default()),
+        has_windows_acl: acls.has_windows_acl,
+    }
+}
+
+/// A file or directory on a path.
+struct Step {
+    path: Vec<u8>,
+    acls: Acls,
+}
+
+/// One user's way to a file.
+struct Inquiry<'a> {
+    directory: &'a Directory,
+    who: Credentials,
+    export: Option<Export>,
+    /// From the export's root to the file's parent.
+    above: Vec<Step>,
+    file: Step,
+}
+
+/// Judges each action of a user who comes through the innermost export that contains the file, or from `/` if none does.
+pub fn check_access(
+    view: &View,
+    directory: &Directory,
+    path: &[u8],
+    user: &str,
+) -> Result<v1::AccessReport, ClusterError> {
+    let uid = directory.require_uid(user)?;
+    let who = directory.credentials(uid).unwrap_or_else(|| Credentials::new(uid, Credentials::NOBODY.gid));
+    let walk = Walk::existing(view, path)?;
+    let depth_of = |export: &Export| walk.lins.iter().position(|lin| *lin == export.root);
+    let exports = view.records::<Export>()?.into_iter().map(|stored| stored.value);
+    let export =
+        exports.filter(|export| depth_of(export).is_some()).max_by_key(|export| (depth_of(export), !export.read_only));
+    let step = |depth, lin| Acls::read(view, lin).map(|acls| Step { path: walk.path(depth), acls });
+    let depth = walk.lins.len() - 1;
+    let above = walk.lins.iter().enumerate().take(depth).skip(export.as_ref().and_then(depth_of).unwrap_or(0));
+    let above = above.map(|(depth, lin)| step(depth, *lin)).collect::<Result<_, _>>()?;
+    let who = if export.as_ref().is_some_and(|export| export.root_squash) { who.squashed() } else { who };
+    let inquiry = Inquiry { directory, who, export, above, file: step(depth, walk.last())? };
+    Ok(v1::AccessReport { verdicts: inquiry.verdicts() })
+}
+
+impl Inquiry<'_> {
+    fn verdicts(&self) -> Vec<v1::AccessVerdict> {
+        let is_directory = self.file.acls.is_directory();
+        let container = self.above.last().filter(|_| !is_directory).unwrap_or(&self.file);
+        let edit = if is_directory { WRITE_SEARCH } else { Permissions::WRITE };
+        let verdicts = [
+            ("read", self.judge(&self.file, Permissions::READ, "needs read permission")),
+            ("edit", self.judge(&self.file, edit, "needs write permission")),
+            ("create", self.judge(container, WRITE_SEARCH, "needs write permission on the directory")),
+            ("rename", self.removal()),
+            ("delete", self.removal()),
+            ("change-permissions", self.ownership()),
+        ];
+        let conclude = |(action, verdict): (&str, v1::AccessVerdict)| v1::AccessVerdict {
+            action: action.to_owned(),
+            ..self.obstacle(action != "read").unwrap_or(verdict)
+        };
+        verdicts.into_iter().map(conclude).collect()
+    }
+
+    /// Returns what denies an action whatever the file's own permissions are.
+    fn obstacle(&self, is_change: bool) -> Option<v1::AccessVerdict> {
+        let search = |step| self.judge(step, Permissions::EXECUTE, "cannot enter this directory");
+        self.above.iter().map(search).find(|verdict| !verdict.allowed).or_else(|| {
+            let export = self.export.as_ref().filter(|export| is_change && export.read_only)?;
+            Some(ruling(&self.file, false, &format!("export {:?} is read-only", export.name)))
+        })
+    }
+
+    fn judge(&self, step: &Step, wanted: Permissions, reason: &str) -> v1::AccessVerdict {
+        let Acls { file, access, .. } = &step.acls;
+        let grant = self.who.deciding_grant(file, access.as_ref(), wanted);
+        v1::AccessVerdict {
+            entry: Some(entry(self.directory, grant, step.acls.is_executable())),
+            ..ruling(step, self.who.may(file, access.as_ref(), wanted), reason)
+        }
+    }
+
+    fn removal(&self) -> v1::AccessVerdict {
+        let Some(parent) = self.above.last() else { return ruling(&self.file, false, "it is the top directory") };
+        let verdict = self.judge(parent, WRITE_SEARCH, "needs write permission on the directory");
+        if verdict.allowed && self.who.check_sticky(&parent.acls.file, &self.file.acls.file).is_err() {
+            return ruling(parent, false, "the directory's sticky bit allows it only to the owner");
+        }
+        verdict
+    }
+
+    fn ownership(&self) -> v1::AccessVerdict {
+        let trusts_admins =
+            self.export.as_ref().is_some_and(|export| !export.root_squash && export.smb_address.is_some());
+        if self.who.owns(&self.file.acls.file) {
+            ruling(&self.file, true, "the owner and root may")
+        } else if trusts_admins && self.who.is_in_group(ADMINISTRATORS_GID) {
+            ruling(&self.file, true, "a file admin acts as root, but only over SMB")
+        } else {
+            ruling(&self.file, false, "only the owner may")
+        }
+    }
+}
+
+/// Returns a verdict that no entry decides.
+fn ruling(step: &Step, allowed: bool, reason: &str) -> v1::AccessVerdict {
+    v1::AccessVerdict { allowed, path: step.path.clone().into(), reason: reason.to_owned(), ..Default::default() }
+}

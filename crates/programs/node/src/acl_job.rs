@@ -1,1 +1,0 @@
-//! The job that applies a change of permissions to a directory tree.
