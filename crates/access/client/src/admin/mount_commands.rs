@@ -31,7 +31,7 @@ impl MountCommands {
     pub fn new(export: &v1::Export, nfs_servers: &[String]) -> Self {
         let servers = nfs_servers.iter().filter(|_| export.nfs);
         Self {
-            fuse: format!("holdfast mount /mnt/{0} --export {0}", export.name),
+            fuse: format!("holdfast mount {} --export {}", mount_point(export), shell_word(export.name.clone())),
             nfs: servers.filter_map(|server| nfs_command(export, server)).collect(),
             smb: (!export.smb_address.is_empty()).then(|| smb_share(export)),
         }
@@ -63,16 +63,21 @@ fn nfs_command(export: &v1::Export, address: &str) -> Option<String> {
         (_, false) => format!("-o port={port} "),
         (_, true) => format!("-o port={port},ro "),
     };
-    Some(format!("mount -t nfs {options}{} /mnt/{}", shell_word(format!("{host}:{}", export.path)), export.name))
+    Some(format!("mount -t nfs {options}{} {}", shell_word(format!("{host}:{}", export.path)), mount_point(export)))
 }
 
 fn smb_share(export: &v1::Export) -> SmbShare {
     let v1::Export { name, smb_address, .. } = export;
     let host = if smb_address.contains(':') { format!("[{smb_address}]") } else { smb_address.clone() };
+    let source = shell_word(format!("//{smb_address}/{name}"));
     SmbShare {
-        url: format!("smb://{host}/{name}"),
-        mount: format!("mount -t cifs -o \"username=$USER\" //{smb_address}/{name} /mnt/{name}"),
+        url: format!("smb://{host}/{}", name.replace(' ', "%20")),
+        mount: format!("mount -t cifs -o \"username=$USER\" {source} {}", mount_point(export)),
     }
+}
+
+fn mount_point(export: &v1::Export) -> String {
+    shell_word(format!("/mnt/{}", export.name))
 }
 
 fn shell_word(word: String) -> String {
@@ -91,6 +96,8 @@ mod tests {
         let export = v1::Export { path: "/Ann's files".to_owned(), read_only: true, ..export };
         let command = nfs_command(&export, "[::1]:7").unwrap();
         assert!(command.ends_with(r"-o port=7,ro '[::1]:/Ann'\''s files' /mnt/home"), "{command}");
+        let export = v1::Export { name: "Old scans$".to_owned(), ..export };
+        assert_eq!(MountCommands::new(&export, &[]).fuse, "holdfast mount '/mnt/Old scans$' --export 'Old scans$'");
     }
 
     #[test]
