@@ -27,32 +27,56 @@ def download(b):
     return path
 
 
+def people(b):
+    b.goto("/users/groups")
+    fill(b, name="staff")
+    b.shot("groups")
+    b.press("Create group")
+    b.goto("/users")
+    fill(b, name="ann", password=PASSPHRASE, password_again=PASSPHRASE, **{"group.staff": True})
+    b.press("Create user")
+    b.expect("staff", "main table")
+    b.shot("users")
+    for path in ["accounts/ann", "groups/staff", "domain", "sign-in"]:
+        b.goto(f"/users/{path}")
+        b.shot(f"users-{path.replace('/', '-')}")
+
+
 def export(b):
     b.goto("/exports")
     fill(b, name="team", path="/team", clients="127.0.0.0/33", nfs=True)
     rejected(b, "Create export", "invalid network")
     assert value(b, "path") == "/team"
     b.shot("exports-error")
-    fill(b, clients="127.0.0.0/8, ::1")
-    rejected(b, "Create export", "does not exist", status=404)
-    fill(b, name="a/b", create=True)
+    fill(b, name="a/b", clients="127.0.0.0/8, ::1", who0="staff")
     rejected(b, "Create export", "invalid export name")
     assert b.run("fs", "stat", "/team").returncode != 0, "a refused export leaves no directory"
     fill(b, name="team")
     b.press("Create export")
-    b.expect("holdfast mount /mnt/team --export team", "#exports")
+    b.expect("holdfast mount /mnt/team --export team", "#export")
+    b.expect("Group staff", "#export")
+    b.shot("export")
     created = b.json("export", "show", "team")
     assert created["nfs"] and len(created["clients"]) == 2, created
+    b.goto("/exports")
+    b.expect("team", "#directories")
+    b.click("#directories button[value='/team']", navigates=False)
+    assert value(b, "path") == "/team"
     b.shot("exports")
+    b.goto("/files/permissions?path=/team")
+    fill(b, user="ann")
+    b.press("Check access")
+    b.expect("allowed", "main table")
+    b.shot("permissions")
 
 
 def user(b):
     """Returns the options with which the CLI acts as the new user."""
-    b.goto("/users")
-    fill(b, name="ann", run_as="1000:1000")
-    rejected(b, "Create user", "at least one export")
+    b.goto("/users/certificates")
+    fill(b, name="ann")
+    rejected(b, "Create certificate", "at least one export")
     fill(b, **{"export.team": True})
-    b.press("Create user")
+    b.press("Create certificate")
     b.expect("holdfast context import ann.holdfast")
     b.shot("user-created")
     ann = ["--config", b.tmp / "ann" / "config.toml"]
@@ -88,6 +112,11 @@ def schedule(b):
     b.press("Create schedule")
     b.expect("hourly 24, daily 7", "#schedules")
     b.shot("schedules")
+    b.press("Edit")
+    fill(b, keep_daily="9")
+    b.shot("schedule-edit")
+    b.press("Save schedule")
+    b.expect("hourly 24, daily 9", "#schedules")
     b.cli("policy", "create", "team", "--site", "vault", "/team")
     b.cli("backup", "run", "team")
     b.goto("/")
@@ -140,24 +169,31 @@ def site(b):
     b.press("Check kit")
     assert b.json("site", "show", "offsite")["kit_exported"]
     b.cli("repo", "kit", "--verify", kit)
+    b.goto(f"/sites/{b.json('site', 'show', 'offsite')['id']}/edit")
+    fill(b, location="Bergen")
+    b.shot("site-edit")
+    b.press("Save site")
+    b.expect("Bergen", "#sites")
 
 
 def withdraw(b):
-    b.goto("/users")
+    b.goto("/users/certificates")
     b.click("form[action$='/ann/revoke'] button")
     assert b.json("user", "show", "ann")["revoked"]
-    b.shot("users")
-    b.goto("/exports")
+    b.shot("certificates")
+    b.goto("/exports/team")
     b.click("form[action$='/team/delete'] button")
     assert b.run("export", "show", "team").returncode != 0
 
 
 def run(b):
+    people(b)
     export(b)
     quota(b, user(b))
     schedule(b)
     snapshot(b)
     site(b)
     withdraw(b)
-    b.goto("/users/smb")
-    b.expect("No SMB users")
+    b.goto("/help/runbooks")
+    b.expect("Lost quorum", "#lost-quorum")
+    b.shot("runbooks")

@@ -2,6 +2,7 @@
 
 mod operations;
 mod passwords;
+mod people;
 pub mod protections;
 
 use std::fs;

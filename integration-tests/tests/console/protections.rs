@@ -160,17 +160,21 @@ fn check_forms_are_denied(viewer: &Session) {
         ("/quotas", "kind=user&target=7"),
         ("/schedules", "name=denied&schedule=@daily"),
         ("/sites", "name=denied&url=file:///denied"),
-        ("/users/smb", "name=denied"),
+        ("/users", "name=denied&role=admin"),
+        ("/users/groups", "name=denied"),
     ];
     for (path, values) in forms {
         let page = viewer.request(path, &[]);
         assert!(page.status == 200 && !page.text.contains(&format!("action=\"{path}")), "{}", page.text);
         assert_eq!(viewer.request(path, &["-d", &viewer.csrf, "-d", values]).status, 403, "{path}");
     }
-    for path in ["/users", "/sites/1/kit"] {
+    for path in ["/users/certificates", "/users/accounts/vera", "/directories", "/files/permissions", "/sites/1/kit"] {
         assert_eq!(viewer.request(path, &[]).status, 403, "{path}");
     }
-    assert_eq!(viewer.request("/users", &["-d", &viewer.csrf, "-d", "name=denied&role=admin"]).status, 403);
+    assert_eq!(
+        viewer.request("/users/certificates", &["-d", &viewer.csrf, "-d", "name=denied&role=admin"]).status,
+        403
+    );
 }
 
 /// The overview is green only while `holdfast status` succeeds, and it works without a quorum.

@@ -42,23 +42,38 @@ async function keepRefreshing() {
   setTimeout(keepRefreshing, REFRESH_MILLISECONDS);
 }
 
-// Posts a form to its data-preview URL as it is edited, and shows the response in its data-target element.
-function watch(form) {
+// Shows the response of `load` in the data-target element of `source`, now and whenever `source` is edited.
+function follow(source, load) {
   let timer;
   let latest = 0;
-  async function preview() {
+  async function show() {
     const number = ++latest;
-    const body = new URLSearchParams(new FormData(form));
-    const page = await request(form.dataset.preview, { method: "POST", body }).then(parse, () => null);
+    const page = await load().then(parse, () => null);
     if (number !== latest) return;
     const nodes = page ? (page.querySelector(".error") ?? page.body).childNodes : ["The node does not respond."];
-    document.getElementById(form.dataset.target).replaceChildren(...nodes);
+    document.getElementById(source.dataset.target).replaceChildren(...nodes);
   }
-  form.addEventListener("input", () => {
+  source.addEventListener("input", () => {
     clearTimeout(timer);
-    timer = setTimeout(preview, PREVIEW_DELAY_MILLISECONDS);
+    timer = setTimeout(show, PREVIEW_DELAY_MILLISECONDS);
   });
-  preview();
+  show();
+}
+
+// Posts a form to its data-preview URL as it is edited.
+function watch(form) {
+  follow(form, () => request(form.dataset.preview, { method: "POST", body: new URLSearchParams(new FormData(form)) }));
+}
+
+// Offers the directories below the path in a control, as buttons that enter their own path.
+function pick(input) {
+  follow(input, () => request(`${input.dataset.picker}?path=${encodeURIComponent(input.value)}`));
+  document.getElementById(input.dataset.target).addEventListener("click", (event) => {
+    const choice = event.target.closest("button");
+    if (!choice) return;
+    input.value = choice.value;
+    input.dispatchEvent(new Event("input"));
+  });
 }
 
 document.addEventListener("submit", (event) => {
@@ -66,4 +81,5 @@ document.addEventListener("submit", (event) => {
   if (question && !confirm(question)) event.preventDefault();
 });
 document.querySelectorAll("form[data-preview]").forEach(watch);
+document.querySelectorAll("input[data-picker]").forEach(pick);
 setTimeout(keepRefreshing, REFRESH_MILLISECONDS);

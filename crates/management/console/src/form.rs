@@ -9,6 +9,9 @@ use serde::Deserialize;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError};
 
+/// The field that tells apart the forms of a page, which all post to its path.
+pub const SECTION: &str = "section";
+
 /// The values of a form by name, and why it was rejected. They may be secret, so there is no `Debug`.
 #[derive(Default, Deserialize)]
 #[serde(transparent)]
@@ -35,6 +38,28 @@ impl Fields {
     pub fn of(values: &[(&str, &str)]) -> Self {
         let values = values.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         Self { values, error: None }
+    }
+
+    /// Returns the form with a checkbox checked, if `is_checked`.
+    pub fn checked(mut self, name: &str, is_checked: bool) -> Self {
+        if is_checked {
+            self.values.insert(name.to_owned(), "on".to_owned());
+        }
+        self
+    }
+
+    /// Returns this form if it was submitted from the [`section`] `name`, and `initial` otherwise.
+    pub fn section_or<'a>(&'a self, name: &str, initial: &'a Self) -> &'a Self {
+        if self.text(SECTION) == name { self } else { initial }
+    }
+
+    pub const fn is_rejected(&self) -> bool {
+        self.error.is_some()
+    }
+
+    /// Returns the rest of each name that starts with `prefix`.
+    pub fn suffixes(&self, prefix: &str) -> Vec<String> {
+        self.values.keys().filter_map(|name| name.strip_prefix(prefix)).map(str::to_owned).collect()
     }
 
     /// Returns the form with the reason for its rejection.
@@ -97,6 +122,10 @@ impl Fields {
         ui::field(label, hint, control)
     }
 
+    pub fn hidden(&self, name: &str) -> Markup {
+        html! { input type="hidden" name=(name) value=(self.exact(name)); }
+    }
+
     pub fn checkbox(&self, name: &str, label: &str) -> Markup {
         html! { label.check { input type="checkbox" name=(name) checked[self.is_checked(name)]; (label) } }
     }
@@ -143,6 +172,15 @@ impl Fields {
             None => response,
         }
     }
+}
+
+/// Names a form on a page that has several.
+pub fn section(name: &str) -> Markup {
+    html! { input type="hidden" name=(SECTION) value=(name); }
+}
+
+pub fn unknown_section() -> PageError {
+    PageError::invalid("This page has no such form.")
 }
 
 /// A control for a secret, which is never sent back to the browser.

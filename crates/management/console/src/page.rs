@@ -97,6 +97,11 @@ impl Page {
         web::name::query(self.uri.query()?, key)
     }
 
+    /// Returns a query parameter as text without the spaces around it, or the empty string.
+    pub fn query_text(&self, key: &str) -> String {
+        String::from_utf8_lossy(&self.query(key).unwrap_or_default()).trim().to_owned()
+    }
+
     /// Responds with `body` inside the console's layout.
     pub fn render(&self, title: &str, body: Markup) -> Response {
         self.render_with(title, html! {}, body)

@@ -1,5 +1,7 @@
 //! The audit log, newest event first.
 
+use std::collections::BTreeSet;
+
 use axum::Router;
 use axum::extract::Query;
 use axum::routing::get;
@@ -9,7 +11,9 @@ use web::format;
 use wire::v1;
 use wire::v1::audit_client::AuditClient;
 use wire::v1::cluster_client::ClusterClient;
+use wire::v1::principal::Principal;
 
+use super::names::Names;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageResult};
 
@@ -31,7 +35,9 @@ async fn log(page: Page, Query(Position { before }): Query<Position>) -> PageRes
         AuditClient::new(page.api()).list(request).await?.into_inner();
     let has_more = !next_page_token.is_empty();
     let nodes = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner().nodes;
-    let rows = html! { @for record in &records { (row(record, &nodes)) } };
+    let uids: BTreeSet<u32> = records.iter().filter_map(uid).collect();
+    let names = Names::fetch(&page, uids, BTreeSet::new()).await?;
+    let rows = html! { @for record in &records { (row(record, &nodes, &names)) } };
     let body = html! {
         @if records.is_empty() {
             (ui::empty("No events", "Administrative actions and their results are recorded here."))
@@ -51,7 +57,14 @@ async fn log(page: Page, Query(Position { before }): Query<Position>) -> PageRes
     Ok(page.render("Audit log", body))
 }
 
-fn row(record: &v1::AuditRecord, nodes: &[v1::NodeStatus]) -> Markup {
+fn uid(record: &v1::AuditRecord) -> Option<u32> {
+    match record.principal.as_ref()?.principal {
+        Some(Principal::User(uid)) => Some(uid),
+        _ => None,
+    }
+}
+
+fn row(record: &v1::AuditRecord, nodes: &[v1::NodeStatus], names: &Names) -> Markup {
     // A node that has been removed is known only by its ID.
     let node_name = |id: u64| {
         let node = nodes.iter().filter_map(|status| status.node.as_ref()).find(|node| node.id == id);
@@ -60,7 +73,7 @@ fn row(record: &v1::AuditRecord, nodes: &[v1::NodeStatus]) -> Markup {
     html! {
         tr {
             td { @if let Some(at) = record.at { (ui::time(at.seconds)) } }
-            td.principal { (ui::name(record.principal_name(|uid| uid.to_string(), node_name).as_bytes())) }
+            td.principal { (ui::name(record.principal_name(|uid| names.user(uid), node_name).as_bytes())) }
             td.mono { (record.action) }
             td { (ui::name(record.resource.as_bytes())) }
             td.nowrap { (node_name(record.node)) }

@@ -1,6 +1,7 @@
 //! The steps from a new cluster to a protected one, for the overview.
 
 use maud::{Markup, html};
+use types::Lin;
 use wire::v1;
 
 use crate::ui::{self, Tone};
@@ -28,6 +29,7 @@ pub async fn render(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Resu
     let sites = client.sites().await?;
     let has_kit = sites.iter().any(|site| site.state.kit_exported);
     let has_export = !client.exports().await?.is_empty();
+    let is_empty = sites.is_empty() && !has_export && client.read_entries(Lin::ROOT, None, 1, None).await?.0.is_empty();
     let steps = [
         step(has_export, "/exports", "Export a directory", "Optional: an admin can mount all files without one."),
         step(has_schedule, "/schedules", "Schedule snapshots", "They bring back a deleted file at once."),
@@ -37,7 +39,19 @@ pub async fn render(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Resu
         step(has_backup, "/policies", "Run the first backup", "Later ones upload only what has changed."),
     ];
     let list = html! { ol #checklist { @for step in &steps { (item(step)) } } };
-    Ok(ui::card("Get started", list))
+    Ok(html! { (ui::card("Get started", list)) @if is_empty { (recovery()) } })
+}
+
+fn recovery() -> Markup {
+    let body = html! {
+        p #recovery {
+            "If this cluster replaces a lost one, recover it before you add anything. The files, users, exports and \
+             policies come back from a backup. You need the recovery kit, and credentials for the bucket:"
+        }
+        (ui::command("holdfast cluster recover --kit FILE"))
+        a href="/help/disaster-recovery" { "Open the guide" }
+    };
+    ui::card("Recover from a backup", body)
 }
 
 fn item(step: &Step) -> Markup {

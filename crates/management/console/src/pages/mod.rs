@@ -1,5 +1,6 @@
 //! The pages, and the navigation that leads to them.
 
+mod access;
 mod account;
 mod activity;
 mod addresses;
@@ -7,9 +8,11 @@ mod audit;
 mod browser;
 mod checklist;
 mod exports;
+mod help;
 mod inventory;
 mod jobs;
 mod membership;
+mod names;
 mod nodes;
 mod notifications;
 mod overview;
@@ -37,6 +40,7 @@ pub fn routes() -> Router<App> {
         .merge(notifications::routes())
         .merge(account::routes())
         .merge(audit::routes())
+        .merge(help::routes())
         .merge(policies::routes())
         .merge(sites::routes())
         .merge(jobs::routes())
@@ -92,7 +96,7 @@ pub const NAVIGATION: [(&str, &[Entry]); 5] = [
         "Sharing",
         &[
             entry("Exports", "/exports", "Exports/List", "M4 4h16v9H4zM12 13v7M4 20h16"),
-            entry("Users", "/users", "Users/List", "M12 4a4 4 0 0 1 0 8 4 4 0 0 1 0-8zM4 21q1-6 8-6t8 6"),
+            entry("Users", "/users", "Accounts/ListAccounts", "M12 4a4 4 0 0 1 0 8 4 4 0 0 1 0-8zM4 21q1-6 8-6t8 6"),
             entry("Quotas", "/quotas", "Quotas/List", "M3 8h18v8H3zM7 8v8M11 8v8"),
             entry("Share links", "/shares", "Shares/ListSlots", "M14 4h6v6M20 4l-9 9M18 14v6H4V6h6"),
         ],

@@ -2,6 +2,7 @@
 
 use axum::Router;
 use axum::extract::{Form, Path};
+use axum::response::Response;
 use axum::routing::{get, post};
 use maud::{Markup, html};
 use wire::v1::notifications_client::NotificationsClient;
@@ -9,7 +10,7 @@ use wire::v1::{self, NotificationKind};
 
 use crate::form::{self, Fields, Frame};
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageResult};
+use crate::{App, Page, PageError, PageResult};
 
 const KINDS: [(&str, &str); 3] = [("email", "E-mail"), ("webhook", "Webhook"), ("heartbeat", "Heartbeat")];
 const ADD_NOTIFICATION: Frame<'static> = Frame {
@@ -23,6 +24,7 @@ const ADD_NOTIFICATION: Frame<'static> = Frame {
 pub fn routes() -> Router<App> {
     Router::new()
         .route("/notifications", get(list).post(create))
+        .route("/notifications/{name}", get(edit).post(update))
         .route("/notifications/{name}/test", post(send_test))
         .route("/notifications/{name}/delete", post(delete))
 }
@@ -40,6 +42,32 @@ async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
         }
         Err(status) => render(&page, &Fields::default(), &fields.rejected(status.into())).await,
     }
+}
+
+async fn edit(page: Page, Path(name): Path<String>) -> PageResult {
+    let notifications = page.client().await?.notifications().await?;
+    let found = notifications.iter().find(|notification| notification.name == name);
+    let found = found.ok_or_else(|| PageError::not_found(format!("There is no notification `{name}`.")))?;
+    let recipients = found.recipients.join(", ");
+    let values =
+        [("kind", found.kind().name()), ("recipients", recipients.as_str()), ("sender", found.sender.as_str())];
+    Ok(render_editor(&page, &name, &Fields::of(&values)))
+}
+
+async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
+    let request = v1::CreateNotificationRequest { name: name.clone(), replace: true, ..request(&fields) };
+    let replaced = NotificationsClient::new(page.api()).create(request).await.map(drop);
+    Ok(match replaced {
+        Ok(()) => page.redirect("/notifications", format!("Updated notification {name}.")),
+        Err(status) => render_editor(&page, &name, &fields.rejected(status.into())),
+    })
+}
+
+fn render_editor(page: &Page, name: &str, fields: &Fields) -> Response {
+    let action = format!("/notifications/{}", web::name::encode(name.as_bytes()));
+    let frame = Frame { title: name, action: &action, button: "Test and save", ..ADD_NOTIFICATION };
+    let controls = html! { p.muted { "The URL and the login are secret, so enter them again." } (controls(fields)) };
+    fields.respond(page.render("Edit notification", fields.card(page, &frame, controls)))
 }
 
 async fn send_test(page: Page, Path(name): Path<String>) -> PageResult {
@@ -91,18 +119,18 @@ async fn render(page: &Page, test_form: &Fields, fields: &Fields) -> PageResult 
         } @else {
             (ui::table(&["Name", "Kind", "Server", "Recipients", "Status", ""], rows))
         }
-        (fields.card(page, &ADD_NOTIFICATION, controls(fields)))
+        (fields.card(page, &ADD_NOTIFICATION, html! { (fields.required("name", "Name", "")) (controls(fields)) }))
     };
     Ok(test_form.respond(fields.respond(page.render("Notifications", body))))
 }
 
 fn controls(fields: &Fields) -> Markup {
+    let url_hint = "For e-mail, `smtps://HOST`, `smtp://HOST` for STARTTLS, or `smtp+plain://HOST` without TLS.";
     let kind_hint = "A webhook gets alerts as JSON. A heartbeat is requested every minute.";
     html! {
         div.fields {
-            (fields.required("name", "Name", ""))
             (fields.select("kind", "Kind", kind_hint, &KINDS))
-            (fields.required("url", "URL", "For e-mail, `smtps://HOST`, or `smtp://HOST` for STARTTLS."))
+            (fields.required("url", "URL", url_hint))
         }
         p.muted { "Only for e-mail:" }
         div.fields {
@@ -131,6 +159,7 @@ fn row(page: &Page, notification: &v1::Notification) -> Markup {
                 }
             }
             td { div.actions {
+                @if page.may("Notifications/Create") { a.button href={ "/notifications/" (name) } { "Edit" } }
                 @if page.may("Notifications/Test") { (page.button(&format!("/notifications/{name}/test"), "Test", None)) }
                 @if page.may("Notifications/Delete") {
                     (page.button(&format!("/notifications/{name}/delete"), "Remove", Some(question.as_str())))

@@ -12,7 +12,7 @@ use wire::v1::snapshots_client::SnapshotsClient;
 use wire::v1::verification_client::VerificationClient;
 use wire::{AlertCode, v1};
 
-use super::{checklist, nodes};
+use super::{checklist, help, nodes};
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
@@ -113,7 +113,7 @@ pub(super) fn alert(alert: &v1::Alert, now: i64) -> Markup {
         div {
             strong { (ui::message(&alert.summary)) }
             @if let Some(start) = alert.start_time { " " span.muted { "Began " (ui::ago(now, start.seconds)) } }
-            div { (alert.risk) " " (ui::message(&alert.remedy)) }
+            div { (alert.risk) " " (ui::message(&alert.remedy)) " " (help::link(alert)) }
         }
     };
     ui::alert(tone, body)

@@ -1,4 +1,6 @@
-//! Quotas and their usage. Users and groups are numbers, because their names belong to the clients' hosts.
+//! Quotas and their usage.
+
+use std::collections::BTreeSet;
 
 use axum::Router;
 use axum::extract::{Form, Path};
@@ -10,6 +12,7 @@ use web::format;
 
 use super::browser::location::{escape, unescape};
 use super::exports;
+use super::names::{self, Names};
 use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
@@ -40,68 +43,117 @@ async fn delete(page: Page, Path((kind, id)): Path<(String, String)>) -> PageRes
     let account = if kind == DIRECTORY {
         Account::Directory(Lin(id.parse().map_err(PageError::invalid)?))
     } else {
-        owner(&kind, &id)?
+        owner(&page, &kind, &id).await?
     };
     page.client().await?.remove_quota(account).await?;
     Ok(page.redirect("/quotas", "Removed the quota."))
 }
 
 async fn submit(page: &Page, fields: &Fields) -> Result<(), PageError> {
-    let limits = Limits {
-        bytes: fields.parse("bytes", "Size limit", policy::parse_bytes)?,
-        inodes: fields.parse("inodes", "File limit", str::parse::<u64>)?,
-    };
+    let limits = limits(fields)?;
     let client = page.client().await?;
     let account = if fields.text("kind") == DIRECTORY {
         let path = FilePath::new(unescape(fields.exact("target"))).map_err(PageError::invalid)?;
         Account::Directory(exports::directory(&client, &path).await?)
     } else {
-        owner(fields.text("kind"), fields.text("target"))?
+        owner(page, fields.text("kind"), fields.text("target")).await?
     };
     client.set_quota(account, limits).await?;
     Ok(())
 }
 
-fn owner(kind: &str, id: &str) -> Result<Account, PageError> {
+async fn owner(page: &Page, kind: &str, name: &str) -> Result<Account, PageError> {
+    let found = Box::pin(names::look_up(page, name)).await?;
     let account = match kind {
-        USER => Account::User,
-        GROUP => Account::Group,
+        USER => found.uid.map(Account::User),
+        GROUP => found.gid.map(Account::Group),
         _ => return Err(PageError::invalid("A quota applies to a directory, a user or a group.")),
     };
-    let not_numeric =
-        |_| PageError::invalid(format!("Enter the numeric ID of the {kind}, as `id` prints it on a client."));
-    id.parse::<u32>().map(account).map_err(not_numeric)
+    account.ok_or_else(|| names::unknown(kind, name))
+}
+
+/// Parses the values of [`limit_controls`].
+pub fn limits(fields: &Fields) -> Result<Limits, PageError> {
+    Ok(Limits {
+        bytes: fields.parse("bytes", "Size limit", policy::parse_bytes)?,
+        inodes: fields.parse("inodes", "File limit", str::parse::<u64>)?,
+    })
+}
+
+/// Returns the values of [`limit_controls`].
+pub fn limit_fields(limits: Limits) -> Fields {
+    let bytes = limits.bytes.map(policy::exact_bytes).unwrap_or_default();
+    let inodes = limits.inodes.map(|limit| limit.to_string()).unwrap_or_default();
+    Fields::of(&[("bytes", bytes.as_str()), ("inodes", inodes.as_str())])
+}
+
+pub fn limit_controls(fields: &Fields) -> Markup {
+    html! {
+        (fields.input("bytes", "Size limit", "Such as `200GB` or `1.5TiB`. If empty, there is none."))
+        (fields.input("inodes", "File limit", "Directories and links count too."))
+    }
+}
+
+/// The usage and state of one quota.
+pub fn facts(quota: &Quota) -> Markup {
+    ui::facts(&[
+        ("Size", html! { div.space { (usage(quota.used_bytes, quota.limits.bytes, format::bytes)) } }),
+        ("Files", html! { div.space { (usage(quota.used_inodes, quota.limits.inodes, format::count)) } }),
+        ("State", state(quota)),
+    ])
+}
+
+async fn owner_names(page: &Page, quotas: &[NamedQuota]) -> Result<Names, PageError> {
+    let (mut uids, mut gids) = (BTreeSet::new(), BTreeSet::new());
+    for named in quotas {
+        match named.quota.account {
+            Account::User(uid) => uids.insert(uid),
+            Account::Group(gid) => gids.insert(gid),
+            Account::Directory(_) => false,
+        };
+    }
+    Names::fetch(page, uids, gids).await
 }
 
 async fn render(page: &Page, fields: &Fields) -> PageResult {
     let quotas = page.client().await?.quotas().await?;
+    let names = Box::pin(owner_names(page, &quotas)).await?;
     let list = if quotas.is_empty() {
         ui::empty("No quotas", "A quota limits the size and number of the files of a directory, user or group.")
     } else {
-        ui::table(&["Applies to", "Size", "Files", "State", ""], html! { @for quota in &quotas { (row(page, quota)) } })
+        ui::table(
+            &["Applies to", "Size", "Files", "State", ""],
+            html! { @for quota in &quotas { (row(page, quota, &names)) } },
+        )
     };
     let kinds = [(DIRECTORY, "Directory"), (USER, "User"), (GROUP, "Group")];
     let controls = html! {
         div.fields {
             (fields.select("kind", "Applies to", "It replaces an earlier quota.", &kinds))
-            (fields.required("target", "Path or ID", "Such as `/photos`, or the numeric ID `1000`."))
-            (fields.input("bytes", "Size limit", "Such as `200GiB`. If empty, there is none."))
-            (fields.input("inodes", "File limit", "Directories and links count too."))
+            (fields.required("target", "Path or name", "Such as `/photos`, `ann`, or the numeric ID `1000`."))
+            (limit_controls(fields))
         }
     };
     let body = html! { (ui::live("quotas", list)) div #set { (fields.card(page, &SET_QUOTA, controls)) } };
     Ok(fields.respond(page.render("Quotas", body)))
 }
 
-fn row(page: &Page, NamedQuota { quota, path }: &NamedQuota) -> Markup {
+fn row(page: &Page, NamedQuota { quota, path }: &NamedQuota, names: &Names) -> Markup {
+    // The form gets the ID, because the name of a deleted account cannot be looked up.
     let (kind, id, target) = match quota.account {
         Account::Directory(lin) => (DIRECTORY, lin.get(), escape(path)),
         Account::User(uid) => (USER, u64::from(uid), uid.to_string()),
         Account::Group(gid) => (GROUP, u64::from(gid), gid.to_string()),
     };
+    let subject = match quota.account {
+        Account::User(uid) => html! { "user " (names.user(uid)) },
+        Account::Group(gid) => html! { "group " (names.group(gid)) },
+        Account::Directory(_) if path.is_empty() => html! { (quota.account.to_string()) },
+        Account::Directory(_) => ui::name(path),
+    };
     html! {
         tr {
-            td { @if path.is_empty() { (quota.account.to_string()) } @else { (ui::name(path)) } }
+            td { (subject) }
             td.space { (usage(quota.used_bytes, quota.limits.bytes, format::bytes)) }
             td.space { (usage(quota.used_inodes, quota.limits.inodes, format::count)) }
             td { (state(quota)) }
@@ -117,9 +169,8 @@ fn row(page: &Page, NamedQuota { quota, path }: &NamedQuota) -> Markup {
 
 fn change_url(kind: &str, target: &str, limits: Limits) -> String {
     let target = web::name::encode(target.as_bytes());
-    let bytes = limits.bytes.map(policy::exact_bytes).unwrap_or_default();
-    let inodes = limits.inodes.map(|limit| limit.to_string()).unwrap_or_default();
-    format!("/quotas?kind={kind}&target={target}&bytes={bytes}&inodes={inodes}#set")
+    let fields = limit_fields(limits);
+    format!("/quotas?kind={kind}&target={target}&bytes={}&inodes={}#set", fields.text("bytes"), fields.text("inodes"))
 }
 
 fn usage(used: u64, limit: Option<u64>, show: fn(u64) -> String) -> Markup {

@@ -2,9 +2,10 @@
 
 use axum::Router;
 use axum::extract::{Form, Path};
+use axum::response::Response;
 use axum::routing::{get, post};
 use maud::{Markup, html};
-use policy::SchedulePatch;
+use policy::{CHECKED, SchedulePatch};
 use types::SnapshotSchedule;
 use wire::v1;
 
@@ -34,7 +35,10 @@ const NEW_SCHEDULE: Frame<'static> = Frame {
 };
 
 pub fn routes() -> Router<App> {
-    Router::new().route("/schedules", get(list).post(create)).route("/schedules/{name}/delete", post(delete))
+    Router::new()
+        .route("/schedules", get(list).post(create))
+        .route("/schedules/{name}", get(edit).post(update))
+        .route("/schedules/{name}/delete", post(delete))
 }
 
 async fn list(page: Page) -> PageResult {
@@ -48,6 +52,27 @@ async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     }
 }
 
+fn url(name: &str) -> String {
+    format!("/schedules/{}", web::name::encode(name.as_bytes()))
+}
+
+async fn edit(page: Page, Path(name): Path<String>) -> PageResult {
+    let schedule = page.client().await?.snapshot_schedule(&name).await?;
+    let texts: Vec<_> =
+        SchedulePatch::SETTINGS.iter().map(|setting| (setting.key, (setting.text)(&schedule))).collect();
+    // A switch that is off has no value.
+    let values: Vec<_> =
+        texts.iter().filter(|(_, text)| !text.is_empty()).map(|(key, text)| (*key, text.as_str())).collect();
+    Ok(render_editor(&page, &name, &Fields::of(&values)))
+}
+
+async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
+    Ok(match Box::pin(save(&page, &name, &fields)).await {
+        Ok(()) => page.redirect("/schedules", format!("Updated schedule {name}.")),
+        Err(error) => render_editor(&page, &name, &fields.rejected(error)),
+    })
+}
+
 async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     let notice = format!("Deleted schedule {name}. Its snapshots are kept.");
     page.client().await?.delete_snapshot_schedule(name).await?;
@@ -55,14 +80,26 @@ async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
 }
 
 async fn submit(page: &Page, fields: &Fields) -> Result<(), PageError> {
-    let mut schedule = SnapshotSchedule { name: fields.text("name").to_owned(), ..SnapshotSchedule::default() };
+    let schedule = parse(fields.text("name"), fields)?;
+    Ok(page.client().await?.create_snapshot_schedule(schedule).await?)
+}
+
+async fn save(page: &Page, name: &str, fields: &Fields) -> Result<(), PageError> {
+    let client = page.client().await?;
+    let modified = client.snapshot_schedule(name).await?.modified;
+    let schedule = SnapshotSchedule { modified, ..parse(name, fields)? };
+    Ok(client.update_snapshot_schedule(schedule).await?)
+}
+
+fn parse(name: &str, fields: &Fields) -> Result<SnapshotSchedule, PageError> {
+    let mut schedule = SnapshotSchedule { name: name.to_owned(), ..SnapshotSchedule::default() };
     for setting in SchedulePatch::SETTINGS {
         fields.parse(setting.key, &label(setting.key), |text| (setting.set)(&mut schedule, text))?;
     }
     if schedule.schedule.expression.is_none() {
         return Err(PageError::invalid("Enter when the schedule runs, such as `@hourly`."));
     }
-    Ok(page.client().await?.create_snapshot_schedule(schedule).await?)
+    Ok(schedule)
 }
 
 fn label(key: &str) -> String {
@@ -82,14 +119,26 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
         let rows = html! { @for schedule in &schedules { (row(page, schedule, &status(&schedule.name))) } };
         ui::table(&["Name", "Runs", "Keeps", "Status", "Last snapshot", "Next run", ""], rows)
     };
-    let body = html! { (ui::live("schedules", list)) (fields.card(page, &NEW_SCHEDULE, controls(fields))) };
+    let name = fields.required("name", "Name", "The names of its snapshots start with it.");
+    let body =
+        html! { (ui::live("schedules", list)) (fields.card(page, &NEW_SCHEDULE, html! { (name) (controls(fields)) })) };
     Ok(fields.respond(page.render("Snapshot schedules", body)))
+}
+
+fn render_editor(page: &Page, name: &str, fields: &Fields) -> Response {
+    let action = url(name);
+    let frame =
+        Frame { title: name, action: &action, method: "Schedules/Update", button: "Save schedule", confirm: None };
+    let controls = html! {
+        (controls(fields))
+        label.check { input type="checkbox" name="paused" value=(CHECKED) checked[fields.is_checked("paused")]; "Paused" }
+    };
+    fields.respond(page.render("Edit snapshot schedule", fields.card(page, &frame, controls)))
 }
 
 fn controls(fields: &Fields) -> Markup {
     html! {
         div.fields {
-            (fields.required("name", "Name", "The names of its snapshots start with it."))
             (fields.required("schedule", "Schedule", "Such as `@daily`, `@every 15m` or `30 2 * * *`."))
             @for (key, label, hint) in SETTINGS { (fields.input(key, label, hint)) }
         }
@@ -100,7 +149,7 @@ fn controls(fields: &Fields) -> Markup {
 }
 
 fn row(page: &Page, schedule: &SnapshotSchedule, status: &v1::ScheduleStatus) -> Markup {
-    let action = format!("/schedules/{}/delete", web::name::encode(schedule.name.as_bytes()));
+    let action = format!("{}/delete", url(&schedule.name));
     let question = "Delete this schedule? Its snapshots are kept, and no longer expire.";
     html! {
         tr {
@@ -116,7 +165,10 @@ fn row(page: &Page, schedule: &SnapshotSchedule, status: &v1::ScheduleStatus) ->
             td { (ui::states(status)) @if let Some(problem) = &status.problem { div { (ui::message(problem)) } } }
             td { (ui::ago_or(page.now(), status.last_success, "never")) }
             td { (ui::ago_or(page.now(), status.next_run, "not scheduled")) }
-            td { div.actions { @if page.may("Schedules/Delete") { (page.button(&action, "Delete", Some(question))) } } }
+            td { div.actions {
+                @if page.may("Schedules/Update") { a.button href=(url(&schedule.name)) { "Edit" } }
+                @if page.may("Schedules/Delete") { (page.button(&action, "Delete", Some(question))) }
+            } }
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The page of a directory or file, in any source.
 
+use std::collections::BTreeSet;
+
 use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
@@ -10,6 +12,8 @@ use web::format;
 
 use super::listing::{self, Entry, Listing, Version};
 use super::location::{Location, Source, escape, unescape};
+use super::permissions;
+use crate::pages::names::Names;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
 
@@ -25,11 +29,15 @@ pub async fn show(page: Page) -> PageResult {
     if location.source != Source::Live && page.may("Namespace/ReadDirectory") {
         listing.mark_deleted(&page, &location, &from).await?;
     }
+    let names = Box::pin(owners(&page, &listing)).await?;
     let is_directory = listing.found.attributes.kind == FileKind::Directory;
     let buttons = html! {
         (versions_button(&page, &location))
         @if location.source == Source::Live && page.may("Shares/Create") {
             a.button href=(location.url("/shares")) { "Share" }
+        }
+        @if location.source == Source::Live && listing.found.attributes.kind != FileKind::Symlink {
+            a.button href=(location.url(permissions::PATH)) { "Permissions" }
         }
         // Only an empty directory can be deleted.
         @if location.source != Source::Live || (listing.entries.is_empty() && from.is_empty()) {
@@ -42,7 +50,7 @@ pub async fn show(page: Page) -> PageResult {
             (location.breadcrumbs("/files"))
             @if listing.next.is_some() || !from.is_empty() { (jump_form(&page, &location, &from)) }
         }
-        @if is_directory { (directory(&page, &location, &listing, &from)) } @else { (file(&listing.found)) }
+        @if is_directory { (directory(&page, &location, &listing, &from, &names)) } @else { (file(&listing.found, &names)) }
     };
     let title = match location.source {
         Source::Live => "Files",
@@ -50,6 +58,16 @@ pub async fn show(page: Page) -> PageResult {
         Source::Backup(..) => "Files in a backup",
     };
     Ok(page.render_with(title, buttons, body))
+}
+
+async fn owners(page: &Page, listing: &Listing) -> Result<Names, PageError> {
+    let (mut uids, mut gids) =
+        (BTreeSet::from([listing.found.attributes.uid]), BTreeSet::from([listing.found.attributes.gid]));
+    for (_, entry) in &listing.entries {
+        uids.insert(entry.attributes.uid);
+        gids.insert(entry.attributes.gid);
+    }
+    Names::fetch(page, uids, gids).await
 }
 
 fn missing(page: &Page, location: &Location, error: &PageError) -> Response {
@@ -82,8 +100,9 @@ fn jump_form(page: &Page, location: &Location, from: &[u8]) -> Markup {
     }
 }
 
-fn directory(page: &Page, location: &Location, listing: &Listing, from: &[u8]) -> Markup {
-    let rows = html! { @for (name, entry) in &listing.entries { (row(page, &location.join(name), name, entry)) } };
+fn directory(page: &Page, location: &Location, listing: &Listing, from: &[u8], names: &Names) -> Markup {
+    let rows =
+        html! { @for (name, entry) in &listing.entries { (row(page, &location.join(name), name, entry, names)) } };
     html! {
         @if !listing.entries.is_empty() {
             (ui::table(&["Name", "#Size", "Modified", "Mode", "Owner", ""], rows))
@@ -101,7 +120,7 @@ fn directory(page: &Page, location: &Location, listing: &Listing, from: &[u8]) -
     }
 }
 
-fn row(page: &Page, location: &Location, name: &Name, entry: &Entry) -> Markup {
+fn row(page: &Page, location: &Location, name: &Name, entry: &Entry, names: &Names) -> Markup {
     let Attributes { kind, mode, uid, gid, size, mtime, .. } = entry.attributes;
     html! {
         tr {
@@ -114,7 +133,7 @@ fn row(page: &Page, location: &Location, name: &Name, entry: &Entry) -> Markup {
             td.num { @if kind == FileKind::File { (format::bytes(size)) } }
             td { (ui::time(mtime.seconds)) }
             td.mono { (format!("{mode:04o}")) }
-            td.mono { (uid) ":" (gid) }
+            td.nowrap { (names.user(uid)) ":" (names.group(gid)) }
             td {
                 @if kind != FileKind::Directory || location.source != Source::Live {
                     div.actions { (actions(page, location, entry)) }
@@ -148,7 +167,7 @@ fn actions(page: &Page, location: &Location, entry: &Entry) -> Markup {
     }
 }
 
-fn file(entry: &Entry) -> Markup {
+fn file(entry: &Entry, names: &Names) -> Markup {
     let Attributes { kind, mode, uid, gid, nlink, size, mtime, .. } = entry.attributes;
     let mut facts = vec![("Type", html! { (kind.to_string()) })];
     match kind {
@@ -159,7 +178,7 @@ fn file(entry: &Entry) -> Markup {
     facts.extend([
         ("Modified", ui::time(mtime.seconds)),
         ("Mode", html! { (format!("{mode:04o}")) }),
-        ("Owner", html! { "user " (uid) ", group " (gid) }),
+        ("Owner", html! { "user " (names.user(uid)) ", group " (names.group(gid)) }),
         ("Hard links", html! { (nlink) }),
     ]);
     html! {

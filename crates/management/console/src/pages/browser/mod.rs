@@ -6,8 +6,9 @@
 mod backups;
 mod download;
 mod files;
-mod listing;
+pub(super) mod listing;
 pub(super) mod location;
+mod permissions;
 mod restore;
 mod snapshot;
 mod snapshots;
@@ -24,6 +25,8 @@ pub fn routes() -> Router<App> {
         .route("/files/jump", post(files::jump))
         .route("/files/delete", post(files::delete))
         .route("/files/download", get(download::download))
+        .route(permissions::PATH, get(permissions::show).post(permissions::update))
+        .route("/files/access", post(permissions::check))
         .route("/files/versions", get(versions::show))
         .route("/snapshots", get(snapshots::list).post(snapshots::create))
         .route("/snapshots/{id}/delete", post(snapshots::delete))

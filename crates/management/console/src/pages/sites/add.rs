@@ -59,7 +59,7 @@ async fn submit(page: &Page, fields: &Fields) -> Result<(Site, RecoveryKit), Pag
     Ok((added, recovery_kit))
 }
 
-fn identity(provider: Option<Provider>, fields: &Fields) -> Result<Option<SiteIdentity>, PageError> {
+pub fn identity(provider: Option<Provider>, fields: &Fields) -> Result<Option<SiteIdentity>, PageError> {
     let identity = match (provider, fields.optional("key_id"), fields.optional("secret")) {
         (None, None, None) => return Ok(None),
         (None, ..) => return Err(PageError::invalid("A `file://` site needs no credentials: leave them empty.")),

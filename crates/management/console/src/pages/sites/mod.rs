@@ -1,6 +1,7 @@
 //! The list of backup sites, and the forms that add one.
 
 mod add;
+mod edit;
 mod kit;
 
 use axum::Router;
@@ -19,6 +20,7 @@ use crate::{App, Page, PageResult};
 pub fn routes() -> Router<App> {
     Router::new()
         .route("/sites", get(list).post(add::add))
+        .route("/sites/{id}/edit", get(edit::show).post(edit::update))
         .route("/sites/{id}/kit", get(kit::show).post(kit::unlock))
         .route("/sites/{id}/kit/confirm", post(kit::confirm))
 }
@@ -75,7 +77,10 @@ fn row(page: &Page, inventory: &Inventory, site: &Site, status: &v1::SiteVerific
                 (ui::ago_or(page.now(), status.drill.as_ref().and_then(|drill| drill.time), "never"))
                 @if status.drill.as_ref().is_some_and(|drill| drill.failure.is_some()) { " " (ui::state("failed")) }
             }
-            td { @if page.may("Sites/ReadKeyObjects") { a.button href=(kit::path(site)) { "Recovery kit" } } }
+            td { div.actions {
+                @if page.may("Sites/Update") { a.button href=(edit::path(site)) { "Edit" } }
+                @if page.may("Sites/ReadKeyObjects") { a.button href=(kit::path(site)) { "Recovery kit" } }
+            } }
         }
     }
 }

@@ -1,195 +1,240 @@
-//! Users with certificates. A new user's key is generated in memory and sent in one response; it is never stored or logged.
+//! Accounts, groups, certificates, the domain and the rules for signing in.
 
-mod smb;
+mod account;
+mod certificates;
+mod domain;
+mod groups;
 
-use auth::{CredentialsFile, NodeKey};
 use axum::Router;
-use axum::extract::{Form, Path};
-use axum::http::StatusCode;
+use axum::extract::Form;
 use axum::response::Response;
 use axum::routing::{get, post};
 use maud::{Markup, html};
 use types::UserRole;
-use wire::v1::create_user_request::End;
 use wire::{Numbered as _, v1};
 
-use crate::form::{Fields, Frame};
+use crate::form::{self, Fields, Frame};
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
-const TITLE: &str = "Users";
+const ROWS_PER_PAGE: u32 = 100;
+/// The checkbox of a group is named by this and the group's name.
+const GROUP_PREFIX: &str = "group.";
+const PASSWORD_HINT: &str = "At least 12 characters, without the name. It is for SMB and the console.";
 const ROLES: [(&str, &str); 4] = [
-    ("client", "Client: the files of its exports"),
+    ("", "None: only files"),
     ("viewer", "Viewer: status and configuration"),
     ("operator", "Operator: also backups and snapshots"),
     ("admin", "Admin: everything"),
 ];
-const NEW_USER: Frame<'static> =
-    Frame { title: "New user", action: "/users", method: "Users/Create", button: "Create user", confirm: None };
+const NEW_USER: Frame<'static> = Frame {
+    title: "New user",
+    action: "/users",
+    method: "Accounts/CreateAccount",
+    button: "Create user",
+    confirm: None,
+};
+const SIGN_IN: Frame<'static> = Frame {
+    title: "One-time codes",
+    action: "/users/sign-in",
+    method: "Accounts/SetSignInPolicy",
+    button: "Save",
+    confirm: None,
+};
+/// The label, path and method of each tab.
+const TABS: [(&str, &str, &str); 5] = [
+    ("Users", "/users", "Accounts/ListAccounts"),
+    ("Groups", groups::PATH, "Accounts/ListGroups"),
+    ("Certificates", certificates::PATH, "Users/List"),
+    ("Domain", domain::PATH, "Smb/GetDomain"),
+    ("Sign-in", SIGN_IN.action, SIGN_IN.method),
+];
 
 pub fn routes() -> Router<App> {
     Router::new()
         .route("/users", get(list).post(create))
-        .route("/users/accounts/{name}/revoke", post(revoke))
-        .route("/users/smb", get(smb::list).post(smb::create))
-        .route("/users/smb/{name}/delete", post(smb::delete))
+        .route("/users/accounts/{name}", get(account::show).post(account::update))
+        .route("/users/accounts/{name}/delete", post(account::delete))
+        .route(SIGN_IN.action, get(show_sign_in).post(set_sign_in))
+        .merge(groups::routes())
+        .merge(certificates::routes())
+        .merge(domain::routes())
 }
 
 async fn list(page: Page) -> PageResult {
-    render(&page, &Fields::default()).await
+    Box::pin(render(&page, &Fields::default())).await
 }
 
 async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     match Box::pin(submit(&page, &fields)).await {
-        Ok(credentials) => created(&page, &credentials),
-        Err(error) => render(&page, &fields.rejected(error)).await,
+        Ok(account) => Ok(page.redirect("/users", format!("Created user {}.", account.name))),
+        Err(error) => Box::pin(render(&page, &fields.rejected(error))).await,
     }
 }
 
-async fn revoke(page: Page, Path(name): Path<String>) -> PageResult {
-    let mut notice = vec![format!("Revoked user {name}.")];
-    let response = page.client().await?.revoke_user(v1::RevokeUserRequest { name, cascade: false }).await?;
-    for (names, what) in [(response.certified_users, "users"), (response.invited_nodes, "nodes")] {
-        if !names.is_empty() {
-            notice.push(format!("It may hold the keys of these {what}, which remain valid: {}.", names.join(", ")));
-        }
-    }
-    Ok(page.redirect("/users", notice.join(" ")))
-}
-
-async fn submit(page: &Page, fields: &Fields) -> Result<CredentialsFile, PageError> {
-    let role: UserRole = fields.text("role").parse().map_err(PageError::invalid)?;
-    let valid_for = fields.parse("valid_for", "Account ends after", policy::parse_duration)?;
-    let client = page.client().await?;
-    let names = client.exports().await?.into_iter().map(|export| export.name);
-    let exports: Vec<_> = names.filter(|name| fields.is_checked(&export_field(name))).collect();
-    let run_as = fields.optional("run_as");
-    if role == UserRole::Client && exports.is_empty() {
-        return Err(PageError::invalid("A client needs at least one export: select those that it may access."));
-    }
-    if role != UserRole::Client && (!exports.is_empty() || run_as.is_some()) {
-        return Err(PageError::invalid("Only a client can be limited to exports or to a user ID."));
-    }
-    let key = NodeKey::generate().map_err(internal)?;
-    let request = v1::CreateUserRequest {
+async fn submit(page: &Page, fields: &Fields) -> Result<v1::UserAccount, PageError> {
+    let password = fields.new_secret("password")?;
+    let request = v1::CreateAccountRequest {
         name: fields.text("name").to_owned(),
-        role: role.number(),
-        exports,
-        run_as,
-        lifetime: None,
-        end: valid_for.map(|period| End::ValidFor(wire::duration_message(period))),
-        certificate_request_pem: key.signing_request().map_err(internal)?,
+        password: (!password.is_empty()).then(|| password.to_owned()),
+        groups: fields.suffixes(GROUP_PREFIX),
+        uid: fields.parse("id", "User ID", str::parse::<u32>)?,
+        primary_group: None,
+        file_admin: fields.is_checked("file_admin"),
+        id_choice: id_choice(fields).into(),
+        role: fields.parse("role", "Role", str::parse::<UserRole>)?.map_or(0, UserRole::number),
     };
-    let issued = client.create_user(request).await?;
-    let user = issued.user.unwrap_or_default();
-    Ok(CredentialsFile {
-        user: user.name,
-        exports: user.exports,
-        cluster: issued.cluster,
-        endpoints: issued.addresses,
-        authority: issued.authority_pem,
-        certificate: issued.certificate_pem,
-        key: key.to_pem().expose().to_owned(),
-    })
-}
-
-fn internal(error: impl ToString) -> PageError {
-    PageError::new(StatusCode::INTERNAL_SERVER_ERROR, error)
-}
-
-fn export_field(export: &str) -> String {
-    format!("export.{export}")
-}
-
-fn created(page: &Page, credentials: &CredentialsFile) -> PageResult {
-    let name = &credentials.user;
-    let file = format!("{name}.holdfast");
-    let text = credentials.encode().map_err(internal)?;
-    let body = html! {
-        p {
-            "Download the credentials now: the cluster does not keep their key. Anyone who has the file can act as "
-            (name) ". If it is lost, revoke the user and create it again."
-        }
-        p { (ui::download(&file, &text, "Download credentials")) }
-        p { "On the user's machine, import the file and then delete it:" }
-        (ui::command(&format!("holdfast context import {file}")))
-        @for export in &credentials.exports {
-            (ui::command(&format!("holdfast --context {name} mount /mnt/{export} --export {export}")))
-        }
-        p { a.button href="/users" { "Done" } }
-    };
-    Ok(page.render(TITLE, ui::card(format!("Created user {name}"), body)))
+    Ok(page.client().await?.create_account(request).await?)
 }
 
 async fn render(page: &Page, fields: &Fields) -> PageResult {
-    let client = page.client().await?;
-    let users = client.users().await?;
-    let exports = client.exports().await?;
-    let list = if users.is_empty() {
-        ui::empty("No users", "A user has a certificate, with which it mounts exports or manages the cluster.")
-    } else {
-        let rows = html! { @for user in &users { (row(page, user)) } };
-        ui::table(&["Name", "Role", "Exports", "Runs as", "State", "Certificate expires", ""], rows)
+    let listed = page.client().await?.list_accounts(list_request(page)).await?;
+    let groups = groups::local_names(page).await?;
+    let rows = html! { @for account in &listed.accounts { (row(page, account)) } };
+    let controls = html! {
+        div.fields {
+            (fields.required("name", "Name", ""))
+            (form::new_secret("password", "Password", PASSWORD_HINT))
+            (fields.select("role", "Role in the console", "", &ROLES))
+        }
+        (membership_controls(fields, &groups))
+        (id_controls(fields, "User ID"))
     };
-    let form = fields.card(page, &NEW_USER, controls(fields, &exports));
-    Ok(fields.respond(with_tabs(page, "/users", html! { (list) (form) })))
+    let body = html! {
+        (search(page))
+        @if listed.accounts.is_empty() {
+            (ui::empty("No users", "A user has one account for SMB, mounts, quotas and the console."))
+        } @else {
+            (ui::table(&["Name", "Groups", "Role", "#User ID", ""], rows))
+        }
+        (pager(page, "/users", &listed.next_page_token))
+        (fields.card(page, &NEW_USER, controls))
+    };
+    Ok(fields.respond(with_tabs(page, "/users", body)))
+}
+
+fn row(page: &Page, account: &v1::UserAccount) -> Markup {
+    html! {
+        tr {
+            td { (account::link(page, &account.name)) }
+            td { (account::group_names(account)) }
+            td { @if account.role() != v1::UserRole::Unspecified { (account.role().name()) } }
+            td.num { @if let Some(uid) = account.uid { (uid) } }
+            td { (badges(account)) }
+        }
+    }
+}
+
+fn badges(account: &v1::UserAccount) -> Markup {
+    html! {
+        @if account.from_domain {
+            (ui::badge(Tone::Info, "domain")) " "
+        } @else if !account.has_password {
+            (ui::badge(Tone::Neutral, "no password")) " "
+        }
+        @if account.file_admin { (ui::badge(Tone::Warn, "file admin")) " " }
+        @if account.has_code { (ui::badge(Tone::Good, "one-time code")) }
+    }
+}
+
+fn membership_controls(fields: &Fields, groups: &[String]) -> Markup {
+    html! {
+        h3 { "Groups" }
+        div.fields { @for group in groups { (fields.checkbox(&format!("{GROUP_PREFIX}{group}"), group)) } }
+        @if groups.is_empty() { p.muted { "There are none yet. " a href=(groups::PATH) { "Create a group" } "." } }
+        (fields.checkbox("file_admin", "File admin: acts as root in the shares that trust root"))
+    }
+}
+
+/// The rarely needed controls of a new user or group. They are open after an error, which may ask for them.
+fn id_controls(fields: &Fields, label: &str) -> Markup {
+    let choices =
+        [("", "Refuse the name"), ("new", "Use a new ID"), ("reuse", "Use the former ID, with its files and access")];
+    html! {
+        details.more open[fields.is_rejected()] {
+            summary { "Numeric ID" }
+            div.fields {
+                (fields.input("id", label, "If empty, a new one."))
+                (fields.select("id_choice", "If a deleted one had this name", "", &choices))
+            }
+        }
+    }
+}
+
+fn id_choice(fields: &Fields) -> v1::IdChoice {
+    match fields.text("id_choice") {
+        "new" => v1::IdChoice::New,
+        "reuse" => v1::IdChoice::Reuse,
+        _ => v1::IdChoice::Unspecified,
+    }
+}
+
+/// Selects the page of a list that the query of [`search`] or [`pager`] names.
+fn list_request(page: &Page) -> v1::ListAccountsRequest {
+    v1::ListAccountsRequest {
+        page_size: ROWS_PER_PAGE,
+        page_token: page.query_text("page"),
+        filter: page.query_text("filter"),
+    }
+}
+
+fn search(page: &Page) -> Markup {
+    html! {
+        div.toolbar {
+            form.actions {
+                input name="filter" value=(page.query_text("filter")) placeholder="Part of a name" aria-label="Part of a name";
+                button { "Search" }
+            }
+        }
+    }
+}
+
+fn pager(page: &Page, path: &str, next_page_token: &str) -> Markup {
+    let first = format!("{path}?filter={}", web::name::encode(page.query_text("filter").as_bytes()));
+    html! {
+        nav.pager aria-label="Pages" {
+            @if page.query("page").is_some() { a.button href=(first) { "First page" } }
+            @if !next_page_token.is_empty() {
+                a.button rel="next" href={ (first) "&page=" (web::name::encode(next_page_token.as_bytes())) } { "Next page" }
+            }
+        }
+    }
 }
 
 fn with_tabs(page: &Page, current: &str, body: Markup) -> Response {
-    let tabs = [("Users", "/users", "Users/List"), ("SMB users", "/users/smb", "Smb/ListUsers")];
     let body = html! {
         nav.tabs {
-            @for (label, path, method) in tabs {
+            @for (label, path, method) in TABS {
                 @if page.may(method) { a href=(path) aria-current=[(path == current).then_some("page")] { (label) } }
             }
         }
         (body)
     };
-    page.render(TITLE, body)
+    page.render("Users", body)
 }
 
-fn controls(fields: &Fields, exports: &[v1::Export]) -> Markup {
-    html! {
-        div.fields {
-            (fields.required("name", "Name", ""))
-            (fields.select("role", "Role", "", &ROLES))
-            (fields.input("run_as", "Run a client as", "Such as `1000:1000`. If empty, its host says who is calling."))
-            (fields.input("valid_for", "Account ends after", "Such as `14d`. If empty, it lasts until it is revoked."))
-        }
-        h3 { "Exports of a client" }
-        @for export in exports { (fields.checkbox(&export_field(&export.name), &export.name)) }
-        @if exports.is_empty() { p { "A client needs an export. " a href="/exports" { "Create one" } " first." } }
+async fn show_sign_in(page: Page) -> PageResult {
+    let policy = page.client().await?.get_sign_in_policy(v1::GetSignInPolicyRequest {}).await?;
+    Ok(render_sign_in(&page, &Fields::default().checked("requires_code", policy.requires_code)))
+}
+
+async fn set_sign_in(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    let requires_code = fields.is_checked("requires_code");
+    let saved = page.client().await?.set_sign_in_policy(v1::SignInPolicy { requires_code }).await;
+    Ok(match saved {
+        Ok(_) if requires_code => page.redirect(SIGN_IN.action, "One-time codes are required."),
+        Ok(_) => page.redirect(SIGN_IN.action, "One-time codes are not required."),
+        Err(error) => render_sign_in(&page, &fields.rejected(error.into())),
+    })
+}
+
+fn render_sign_in(page: &Page, fields: &Fields) -> Response {
+    let controls = html! {
+        (fields.checkbox("requires_code", "Require a one-time code from everyone who signs in with a role"))
         p.muted {
-            "This node generates the user's key for the download, and neither stores nor logs it. With "
-            code { "holdfast user create" } ", no node sees it."
+            "Users set up an authenticator app at their next sign-in. If it is lost, reset the code on the user's page. \
+             Links from " code { "holdfast console" } " need no code."
         }
-    }
-}
-
-fn row(page: &Page, user: &v1::User) -> Markup {
-    let has_passed = |time: Option<v1::Timestamp>| time.is_some_and(|time| time.seconds <= page.now());
-    let action = format!("/users/accounts/{}/revoke", web::name::encode(user.name.as_bytes()));
-    let question = format!("Revoke {} for good? Its mounts, console sessions and share links end at once.", user.name);
-    html! {
-        tr {
-            td { (ui::name(user.name.as_bytes())) }
-            td { (user.role().name()) }
-            td { (user.exports.join(", ")) }
-            td.mono { (user.run_as.as_deref().unwrap_or_default()) }
-            td {
-                @if user.revoked {
-                    (ui::badge(Tone::Neutral, "revoked"))
-                } @else if has_passed(user.end_time) {
-                    (ui::badge(Tone::Neutral, "ended"))
-                } @else if has_passed(user.expires) {
-                    (ui::badge(Tone::Warn, "expired"))
-                } @else {
-                    (ui::badge(Tone::Good, "active"))
-                    @if let Some(end) = user.end_time { " " span.muted { "ends " (ui::ago(page.now(), end.seconds)) } }
-                }
-            }
-            td { @if !user.revoked { (ui::ago_or(page.now(), user.expires, "never")) } }
-            td { div.actions { @if !user.revoked { (page.button(&action, "Revoke", Some(question.as_str()))) } } }
-        }
-    }
+    };
+    fields.respond(with_tabs(page, SIGN_IN.action, fields.card(page, &SIGN_IN, controls)))
 }

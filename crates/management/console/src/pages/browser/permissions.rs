@@ -1,0 +1,120 @@
+//! The permissions of a live file or directory, and what they let a user do.
+
+use axum::extract::Form;
+use maud::{Markup, html};
+use wire::v1;
+
+use super::location::{Location, Source};
+use crate::form::{Fields, Frame};
+use crate::pages::access::{self, Changes};
+use crate::ui::{self, Tone};
+use crate::{Page, PageError, PageResult};
+
+pub const PATH: &str = "/files/permissions";
+
+pub async fn show(page: Page) -> PageResult {
+    Box::pin(render(&page, &Fields::default())).await
+}
+
+pub async fn update(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    let location = Location::of(&page)?.within(Source::Live);
+    match Box::pin(submit(&page, &location, &fields)).await {
+        Ok(job) => {
+            let job = job.map(|job| format!(" Job {job} applies them to everything inside.")).unwrap_or_default();
+            Ok(page.redirect(&location.url(PATH), format!("Saved the permissions.{job}")))
+        }
+        Err(error) => Box::pin(render(&page, &fields.rejected(error))).await,
+    }
+}
+
+/// Returns the job that was started, if any.
+async fn submit(page: &Page, location: &Location, fields: &Fields) -> Result<Option<u64>, PageError> {
+    let Changes { set, remove } = Changes::parse(page, fields).await?;
+    let request =
+        v1::SetAclRequest { path: location.path().into(), set, remove, recursive: fields.is_checked("recursive") };
+    Ok(page.client().await?.set_acl(request).await?.job)
+}
+
+async fn render(page: &Page, fields: &Fields) -> PageResult {
+    let location = Location::of(page)?.within(Source::Live);
+    let acl = page.client().await?.get_acl(v1::GetAclRequest { path: location.path().into() }).await?;
+    let suggestions = access::suggestions(page).await?;
+    let check = Box::pin(check_card(page, &location)).await?;
+    let action = location.url(PATH);
+    let frame = Frame {
+        title: "Who has access",
+        action: &action,
+        method: "Permissions/SetAcl",
+        button: "Save permissions",
+        confirm: None,
+    };
+    let controls = html! {
+        (access::controls(fields, &acl.entries))
+        (fields.checkbox("recursive", "Make the same change to everything inside"))
+    };
+    let body = html! {
+        (location.breadcrumbs("/files"))
+        (overview(&acl))
+        (fields.card(page, &frame, controls))
+        (suggestions)
+        (check)
+    };
+    Ok(fields.respond(page.render("Permissions", body)))
+}
+
+fn overview(acl: &v1::FileAcl) -> Markup {
+    let name = |account: Option<&v1::NamedId>| match account {
+        Some(account) if account.name.is_empty() => html! { (account.id) },
+        Some(account) => ui::name(account.name.as_bytes()),
+        None => Markup::default(),
+    };
+    let mut facts = vec![("Owner", name(acl.owner.as_ref())), ("Owning group", name(acl.group.as_ref()))];
+    if !acl.inheritable.is_empty() {
+        facts.push(("New files inherit", access::summary(&acl.inheritable)));
+    }
+    if acl.has_windows_acl {
+        facts.push(("Windows ACL", html! { "It may restrict SMB clients further. A change here replaces it." }));
+    }
+    html! { section.card { (ui::facts(&facts)) } }
+}
+
+/// The query names the user.
+async fn check_card(page: &Page, location: &Location) -> Result<Markup, PageError> {
+    let user = page.query_text("user");
+    let mut fields = Fields::of(&[("user", user.as_str())]);
+    let mut verdicts = Vec::new();
+    if !user.is_empty() {
+        let request = v1::CheckAccessRequest { path: location.path().into(), user };
+        match page.client().await?.check_access(request).await {
+            Ok(report) => verdicts = report.verdicts,
+            Err(error) => fields = fields.rejected(error.into()),
+        }
+    }
+    let rows = html! { @for verdict in &verdicts { (verdict_row(verdict)) } };
+    let body = html! {
+        form method="post" action=(location.url("/files/access")) {
+            (page.csrf())
+            (fields.error())
+            (fields.required("user", "User", ""))
+            button { "Check access" }
+        }
+        @if !verdicts.is_empty() { (ui::table(&["Action", "Result", "Decided at", "Reason"], rows)) }
+    };
+    Ok(ui::card("What a user may do", body))
+}
+
+pub async fn check(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    let user = web::name::encode(fields.text("user").as_bytes());
+    Ok(page.redirect(&format!("{}&user={user}", Location::of(&page)?.url(PATH)), ""))
+}
+
+fn verdict_row(verdict: &v1::AccessVerdict) -> Markup {
+    html! {
+        tr {
+            td { (verdict.action) }
+            td { @if verdict.allowed { (ui::badge(Tone::Good, "allowed")) } @else { (ui::badge(Tone::Bad, "denied")) } }
+            td { (ui::name(&verdict.path)) (access::summary(verdict.entry.as_slice())) }
+            td { (ui::message(&verdict.reason)) }
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The directory picker. `console.js` shows its choices below the control, and copies the one that is clicked.
+
+use client::Client;
+use maud::{Markup, html};
+use types::{FileKind, Lin, RelativePath};
+
+use crate::form::Fields;
+use crate::pages::browser::listing;
+use crate::{Page, PageError, PageResult, ui};
+
+pub const PATH: &str = "/directories";
+/// The entries that are read, including files.
+const ENTRIES_MAX: u32 = 500;
+/// The levels of a missing path that are tried before the root is shown instead.
+const LEVELS_MAX: usize = 8;
+
+pub fn control(fields: &Fields) -> Markup {
+    let input = html! {
+        input name="path" value=(fields.exact("path")) autocomplete="off" spellcheck="false" required
+            data-picker=(PATH) data-target="directories";
+    };
+    ui::field("Directory", "Such as `/finance`. It is created if it is missing.", input)
+}
+
+/// The place for the choices.
+pub fn choices() -> Markup {
+    html! { div #directories {} }
+}
+
+/// Lists the subdirectories of the path, or of its nearest ancestor that exists.
+pub async fn show(page: Page) -> PageResult {
+    let typed = RelativePath::parse(&page.query("path").unwrap_or_default()).map_err(PageError::invalid)?;
+    let client = page.client().await?;
+    let (path, lin) = Box::pin(nearest_directory(&client, typed)).await?;
+    let (entries, has_more) = client.read_entries(lin, None, ENTRIES_MAX, None).await?;
+    let choices = html! {
+        div.actions {
+            span.muted { "In " (ui::name(&path.absolute())) ":" }
+            @if let Some((parent, _)) = path.split() { (choice(&parent, b"Up")) }
+            @for entry in &entries {
+                @if entry.kind == FileKind::Directory { (choice(&path.join(&entry.name), entry.name.as_bytes())) }
+            }
+            @if has_more { span.muted { "There are more: type the path." } }
+            @if entries.is_empty() { span.muted { "nothing" } }
+        }
+    };
+    Ok(web::html(choices))
+}
+
+async fn nearest_directory(client: &Client, mut path: RelativePath) -> Result<(RelativePath, Lin), PageError> {
+    for _ in 0..LEVELS_MAX {
+        match listing::find(client, &path, None).await? {
+            Some(found) if found.kind == FileKind::Directory => return Ok((path, found.lin)),
+            _ => path = path.split().map(|(parent, _)| parent).unwrap_or_default(),
+        }
+    }
+    Ok((RelativePath::root(), Lin::ROOT))
+}
+
+/// The path of an export is text, so other paths are not offered.
+fn choice(path: &RelativePath, label: &[u8]) -> Markup {
+    html! {
+        @if let Ok(text) = String::from_utf8(path.absolute()) { button.small type="button" value=(text) { (ui::name(label)) } }
+    }
+}

@@ -1,0 +1,102 @@
+//! The snapshots and backups of an export.
+
+use maud::{Markup, html};
+use types::{Policy, path_components};
+use wire::v1;
+
+use crate::form::{self, Fields};
+use crate::ui::{self, Tone};
+use crate::{Page, PageError};
+
+pub const SECTION: &str = "protection";
+
+/// Adds the export's directory to the paths of a policy.
+pub async fn add_to_policy(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String, PageError> {
+    let path = String::from_utf8(export.current_path.to_vec()).ok().filter(|path| !path.is_empty());
+    let path = path.ok_or_else(|| PageError::invalid("A policy cannot name the directory of this export."))?;
+    let client = page.client().await?;
+    let policies = client.policies().await?;
+    let found = policies.into_iter().find(|policy| policy.spec.name == fields.text("policy"));
+    let mut policy = found.ok_or_else(|| PageError::not_found("The policy has been deleted."))?;
+    let notice = format!("Policy {} includes {path} from its next backup on.", policy.spec.name);
+    if !covers(&policy, path.as_bytes()) {
+        let modified = policy.modified;
+        // The paths of a policy do not overlap.
+        policy.spec.definition.paths.retain(|other| !contains(path.as_bytes(), other.as_bytes()));
+        policy.spec.definition.paths.push(path);
+        client.update_policy(policy.spec, modified).await?;
+    }
+    Ok(notice)
+}
+
+fn covers(policy: &Policy, path: &[u8]) -> bool {
+    !path.is_empty() && policy.spec.definition.paths.iter().any(|root| contains(root.as_bytes(), path))
+}
+
+/// Returns whether `path` is `directory` or lies below it.
+fn contains(directory: &[u8], path: &[u8]) -> bool {
+    let mut names = path_components(path);
+    path_components(directory).all(|name| names.next() == Some(name))
+}
+
+pub async fn card(page: &Page, export: &v1::Export, submitted: &Fields) -> Result<Markup, PageError> {
+    let client = page.client().await?;
+    let policies = client.policies().await?;
+    let status = client.schedule_status().await?;
+    let (covering, others): (Vec<_>, Vec<_>) = policies.iter().partition(|policy| covers(policy, &export.current_path));
+    let snapshots = html! {
+        @for schedule in &status.snapshot_schedules {
+            div { a href="/schedules" { (schedule.name) } " " (last_run(page, schedule)) }
+        }
+        @if status.snapshot_schedules.is_empty() {
+            div { (ui::badge(Tone::Warn, "no schedule")) " " a href="/schedules" { "Schedule snapshots" } }
+        }
+        @if page.may("Snapshots/Create") { a href="/snapshots" { "Take a snapshot now" } }
+    };
+    let backups = html! {
+        @for policy in &covering {
+            div {
+                a href={ "/policies/" (policy.id.0) } { (policy.spec.name) } " "
+                @for run in &status.policies { @if run.name == policy.spec.name { (last_run(page, run)) } }
+                @if !policy.spec.definition.excludes.is_empty() { span.muted { ", with exclusions" } }
+            }
+        }
+        @if covering.is_empty() {
+            (ui::badge(Tone::Warn, "in no policy"))
+            @if page.may("Policies/Create") { " " a href="/policies/new" { "Create a policy" } }
+        }
+    };
+    let body = html! { (ui::facts(&[("Snapshots", snapshots), ("Backups", backups)])) (add_form(page, export, submitted, &others)) };
+    Ok(ui::card("Protection", body))
+}
+
+fn last_run(page: &Page, status: &v1::ScheduleStatus) -> Markup {
+    html! { (ui::states(status)) (ui::ago_or(page.now(), status.last_success, "has not run yet")) }
+}
+
+fn add_form(page: &Page, export: &v1::Export, submitted: &Fields, policies: &[&Policy]) -> Markup {
+    let initial = Fields::default();
+    let fields = submitted.section_or(SECTION, &initial);
+    let options: Vec<_> =
+        policies.iter().map(|policy| (policy.spec.name.as_str(), policy.spec.name.as_str())).collect();
+    let controls = html! {
+        (form::section(SECTION))
+        (fields.select("policy", "Back up with a policy", "", &options))
+        button.primary { "Add to policy" }
+    };
+    html! {
+        (fields.error())
+        @if page.may("Policies/Update") && !policies.is_empty() { (page.form(&super::url(&export.name), controls)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_contains_only_what_is_below_it() {
+        assert!(contains(b"/", b"/finance") && contains(b"/finance", b"/finance"));
+        assert!(!contains(b"/fin", b"/finance") && !contains(b"/finance/payroll", b"/finance"));
+    }
+}

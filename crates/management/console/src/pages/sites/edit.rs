@@ -1,0 +1,66 @@
+//! The form that changes the labels and credentials of a site.
+
+use axum::extract::{Form, Path};
+use axum::response::Response;
+use maud::html;
+use site::Location;
+use types::{Site, SiteCredentials, SiteId};
+use wire::v1;
+
+use crate::form::{self, Fields, Frame};
+use crate::{Page, PageError, PageResult};
+
+pub fn path(site: &Site) -> String {
+    format!("/sites/{}/edit", site.id.0)
+}
+
+pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
+    let site = find(&page, id).await?;
+    let values = [("organization", site.organization.as_str()), ("location", site.location.as_str())];
+    Ok(render(&page, &site, &Fields::of(&values)))
+}
+
+pub async fn update(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
+    let site = find(&page, id).await?;
+    Ok(match Box::pin(submit(&page, site.clone(), &fields)).await {
+        Ok(()) => page.redirect("/sites", format!("Updated site {}.", site.name)),
+        Err(error) => render(&page, &site, &fields.rejected(error)),
+    })
+}
+
+async fn find(page: &Page, id: u64) -> Result<Site, PageError> {
+    let found = page.client().await?.sites().await?.into_iter().find(|site| site.id == SiteId(id));
+    found.ok_or_else(|| PageError::not_found(format!("There is no site {id}. It may have been removed.")))
+}
+
+async fn submit(page: &Page, mut site: Site, fields: &Fields) -> Result<(), PageError> {
+    let url: Location = site.url.parse().map_err(PageError::invalid)?;
+    let has_key = fields.optional("key_id").or_else(|| fields.optional("secret")).is_some();
+    let identity = if has_key { super::add::identity(url.provider(), fields)? } else { None };
+    site.organization = fields.text("organization").to_owned();
+    site.location = fields.text("location").to_owned();
+    let request = v1::UpdateSiteRequest {
+        site: Some(site.into()),
+        update_mask: Some(wire::mask(&["organization", "location"])),
+        credentials: Some(SiteCredentials { identity, proxy_login: None }.into()),
+    };
+    page.client().await?.update_site(request).await?;
+    Ok(())
+}
+
+fn render(page: &Page, site: &Site, fields: &Fields) -> Response {
+    let action = path(site);
+    let frame =
+        Frame { title: &site.name, action: &action, method: "Sites/Update", button: "Save site", confirm: None };
+    let controls = html! {
+        div.fields {
+            (fields.input("organization", "Organization", "Who runs the storage."))
+            (fields.input("location", "Location", "Where it is."))
+        }
+        div.fields {
+            (fields.input("key_id", "New access key ID", "Only for S3."))
+            (form::secret("secret", "New secret", "If empty, the credentials stay as they are."))
+        }
+    };
+    fields.respond(page.render("Edit site", fields.card(page, &frame, controls)))
+}

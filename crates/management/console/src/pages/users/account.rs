@@ -1,0 +1,169 @@
+//! The page of one account: its groups, password and one-time code.
+
+use axum::extract::{Form, Path};
+use maud::{Markup, html};
+use wire::v1;
+
+use super::{GROUP_PREFIX, PASSWORD_HINT, certificates, groups};
+use crate::form::{self, Fields, Frame};
+use crate::{Page, PageError, PageResult, ui};
+
+const GROUPS: &str = "groups";
+const PASSWORD: &str = "password";
+const CODE: &str = "code";
+/// Names the groups that were checked when the form was opened, so that only what the admin changed is saved.
+const MEMBER_PREFIX: &str = "member.";
+const UPDATE: &str = "Accounts/UpdateAccount";
+
+fn url(name: &str) -> String {
+    format!("/users/accounts/{}", web::name::encode(name.as_bytes()))
+}
+
+/// The name, as a link if the user may follow it.
+pub fn link(page: &Page, name: &str) -> Markup {
+    let text = ui::name(name.as_bytes());
+    html! { @if page.may("Accounts/GetAccount") { a href=(url(name)) { (text) } } @else { (text) } }
+}
+
+pub fn group_names(account: &v1::UserAccount) -> Markup {
+    let name = |group: &v1::NamedId| if group.name.is_empty() { group.id.to_string() } else { group.name.clone() };
+    ui::name(account.groups.iter().map(name).collect::<Vec<_>>().join(", ").as_bytes())
+}
+
+pub async fn show(page: Page, Path(name): Path<String>) -> PageResult {
+    Box::pin(render(&page, name, &Fields::default())).await
+}
+
+pub async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
+    let outcome = match fields.text(form::SECTION) {
+        GROUPS => Box::pin(save_groups(&page, name.clone(), &fields)).await,
+        PASSWORD => Box::pin(save_password(&page, name.clone(), &fields)).await,
+        CODE => Box::pin(reset_code(&page, name.clone())).await,
+        _ => return Err(form::unknown_section()),
+    };
+    match outcome {
+        Ok(notice) => Ok(page.redirect(&url(&name), notice)),
+        Err(error) => Box::pin(render(&page, name, &fields.rejected(error))).await,
+    }
+}
+
+pub async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
+    let notice = format!("Deleted user {name}. Its files are kept.");
+    page.client().await?.delete_account(v1::AccountName { name }).await?;
+    Ok(page.redirect("/users", notice))
+}
+
+async fn save_groups(page: &Page, name: String, fields: &Fields) -> Result<&'static str, PageError> {
+    let only_in = |prefix: &str, other: &str| {
+        let mut names = fields.suffixes(prefix);
+        names.retain(|name| !fields.is_checked(&format!("{other}{name}")));
+        names
+    };
+    let is_admin = fields.is_checked("file_admin");
+    let request = v1::UpdateAccountRequest {
+        name,
+        add_groups: only_in(GROUP_PREFIX, MEMBER_PREFIX),
+        remove_groups: only_in(MEMBER_PREFIX, GROUP_PREFIX),
+        file_admin: (is_admin != fields.is_checked("was_file_admin")).then_some(is_admin),
+        reset_code: false,
+    };
+    page.client().await?.update_account(request).await?;
+    Ok("Saved the groups.")
+}
+
+async fn save_password(page: &Page, name: String, fields: &Fields) -> Result<&'static str, PageError> {
+    let is_removal = fields.is_checked("remove");
+    let password = if is_removal { None } else { Some(fields.new_secret("password")?.to_owned()) };
+    page.client().await?.set_password(v1::SetPasswordRequest { name, password }).await?;
+    Ok(if is_removal { "Removed the password." } else { "The password is set." })
+}
+
+async fn reset_code(page: &Page, name: String) -> Result<&'static str, PageError> {
+    let request = v1::UpdateAccountRequest { name, reset_code: true, ..Default::default() };
+    page.client().await?.update_account(request).await?;
+    Ok("Reset the one-time code.")
+}
+
+/// `submitted` is the form that was rejected, if any.
+async fn render(page: &Page, name: String, submitted: &Fields) -> PageResult {
+    let account = page.client().await?.get_account(v1::AccountName { name }).await?;
+    let groups = groups::local_names(page).await?;
+    let action = url(&account.name);
+    let question = format!("Delete user {}? Its connections and certificates end. Its files are kept.", account.name);
+    let actions = html! {
+        @if !account.from_domain { (page.button(&format!("{action}/delete"), "Delete", Some(question.as_str()))) }
+    };
+    let body = html! {
+        (overview(&account))
+        @if account.from_domain {
+            (submitted.error())
+            p.muted { "Change the password and the groups of this account in the domain." }
+        } @else {
+            @if account.uid.is_some() { (groups_card(page, &account, submitted, groups)) }
+            div.columns { (password_card(page, &action, submitted)) @if account.has_code { (code_card(page, &action, submitted)) } }
+        }
+    };
+    let title = format!("User {}", web::name::display(account.name.as_bytes()));
+    Ok(submitted.respond(page.render_with(&title, actions, body)))
+}
+
+fn overview(account: &v1::UserAccount) -> Markup {
+    let role = html! {
+        @if account.role() == v1::UserRole::Unspecified {
+            "none"
+        } @else {
+            (account.role().name()) " " a href=(certificates::url(&account.name)) { "(certificates)" }
+        }
+    };
+    let id = html! { @if let Some(uid) = account.uid { (uid) } @else { "none: the account only has a role" } };
+    let facts = [("User ID", id), ("Groups", group_names(account)), ("Role", role)];
+    html! { section.card { (ui::facts(&facts)) (super::badges(account)) } }
+}
+
+fn groups_card(page: &Page, account: &v1::UserAccount, submitted: &Fields, mut groups: Vec<String>) -> Markup {
+    // The primary group cannot be left.
+    groups.retain(|name| account.groups.first().is_none_or(|primary| primary.name != *name));
+    let mut initial =
+        Fields::default().checked("file_admin", account.file_admin).checked("was_file_admin", account.file_admin);
+    for group in account.groups.iter().filter(|group| groups.contains(&group.name)) {
+        let name = &group.name;
+        initial =
+            initial.checked(&format!("{GROUP_PREFIX}{name}"), true).checked(&format!("{MEMBER_PREFIX}{name}"), true);
+    }
+    let fields = submitted.section_or(GROUPS, &initial);
+    let action = url(&account.name);
+    let frame = Frame { title: "Membership", action: &action, method: UPDATE, button: "Save groups", confirm: None };
+    let controls = html! {
+        (form::section(GROUPS))
+        @for name in fields.suffixes(MEMBER_PREFIX) { (fields.hidden(&format!("{MEMBER_PREFIX}{name}"))) }
+        @if fields.is_checked("was_file_admin") { (fields.hidden("was_file_admin")) }
+        (super::membership_controls(fields, &groups))
+    };
+    fields.card(page, &frame, controls)
+}
+
+fn password_card(page: &Page, action: &str, submitted: &Fields) -> Markup {
+    let initial = Fields::default();
+    let fields = submitted.section_or(PASSWORD, &initial);
+    let frame = Frame {
+        title: "Reset the password",
+        action,
+        method: "Accounts/SetPassword",
+        button: "Set password",
+        confirm: None,
+    };
+    let controls = html! {
+        (form::section(PASSWORD))
+        div.fields { (form::new_secret("password", "New password", PASSWORD_HINT)) }
+        (fields.checkbox("remove", "Remove the password instead, so that nobody can sign in with it"))
+    };
+    fields.card(page, &frame, controls)
+}
+
+fn code_card(page: &Page, action: &str, submitted: &Fields) -> Markup {
+    let initial = Fields::default();
+    let confirm = Some("Reset the one-time code? Whoever has the password can then set up another one.");
+    let frame = Frame { title: "One-time code", action, method: UPDATE, button: "Reset code", confirm };
+    let controls = html! { (form::section(CODE)) p.muted { "Reset it if the user has lost the authenticator app." } };
+    submitted.section_or(CODE, &initial).card(page, &frame, controls)
+}

@@ -1,0 +1,279 @@
+//! Users with certificates. A new user's key is generated in memory and sent in one response; it is never stored or logged.
+
+use auth::{CredentialsFile, NodeKey};
+use axum::Router;
+use axum::extract::{Form, Path};
+use axum::http::StatusCode;
+use axum::routing::{get, post};
+use maud::{Markup, html};
+use types::{ErrorKind, UserRole};
+use wire::v1::create_user_request::End;
+use wire::{Numbered as _, v1};
+
+use super::with_tabs;
+use crate::form::{Fields, Frame};
+use crate::pages::names;
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageError, PageResult};
+
+pub const PATH: &str = "/users/certificates";
+/// The checkbox of an export is named by this and the export's name.
+const EXPORT_PREFIX: &str = "export.";
+const ROLES: [(&str, &str); 4] = [
+    ("client", "Client: the files of its exports"),
+    ("viewer", "Viewer: status and configuration"),
+    ("operator", "Operator: also backups and snapshots"),
+    ("admin", "Admin: everything"),
+];
+const HEADINGS: [&str; 7] = ["Name", "Role", "Exports", "Runs as", "State", "Certificate expires", ""];
+const NEW_CERTIFICATE: Frame<'static> = Frame {
+    title: "New certificate",
+    action: PATH,
+    method: "Users/Create",
+    button: "Create certificate",
+    confirm: None,
+};
+
+pub fn routes() -> Router<App> {
+    Router::new()
+        .route(PATH, get(list).post(create))
+        .route("/users/certificates/{name}", get(show).post(update))
+        .route("/users/certificates/{name}/renew", post(renew))
+        .route("/users/certificates/{name}/revoke", post(revoke))
+}
+
+pub fn url(name: &str) -> String {
+    format!("{PATH}/{}", web::name::encode(name.as_bytes()))
+}
+
+async fn list(page: Page) -> PageResult {
+    render(&page, &Fields::default()).await
+}
+
+async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    match Box::pin(submit(&page, &fields)).await {
+        Ok(credentials) => created(&page, &credentials),
+        Err(error) => render(&page, &fields.rejected(error)).await,
+    }
+}
+
+async fn show(page: Page, Path(name): Path<String>) -> PageResult {
+    let user = page.client().await?.get_user(v1::GetUserRequest { name }).await?;
+    let mut fields =
+        Fields::of(&[("etag", user.etag.as_str()), ("run_as", user.run_as.as_deref().unwrap_or_default())]);
+    for export in &user.exports {
+        fields = fields.checked(&format!("{EXPORT_PREFIX}{export}"), true);
+    }
+    render_user(&page, &user, &fields).await
+}
+
+async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
+    let user = page.client().await?.get_user(v1::GetUserRequest { name }).await?;
+    match Box::pin(save(&page, &user.name, &fields)).await {
+        Ok(()) => Ok(page.redirect(PATH, format!("Updated user {}.", user.name))),
+        Err(error) => render_user(&page, &user, &fields.rejected(error)).await,
+    }
+}
+
+async fn save(page: &Page, name: &str, fields: &Fields) -> Result<(), PageError> {
+    let user = v1::User {
+        name: name.to_owned(),
+        etag: fields.text("etag").to_owned(),
+        exports: fields.suffixes(EXPORT_PREFIX),
+        run_as: run_as(page, fields).await?,
+        ..Default::default()
+    };
+    let request = v1::UpdateUserRequest { user: Some(user), update_mask: Some(wire::mask(&["exports", "run_as"])) };
+    page.client().await?.update_user(request).await?;
+    Ok(())
+}
+
+async fn renew(page: Page, Path(name): Path<String>) -> PageResult {
+    let key = NodeKey::generate().map_err(internal)?;
+    let request = v1::RenewUserRequest { name, certificate_request_pem: key.signing_request().map_err(internal)? };
+    let issued = page.client().await?.renew_user(request).await?;
+    created(&page, &credentials_file(issued, &key))
+}
+
+async fn revoke(page: Page, Path(name): Path<String>) -> PageResult {
+    let mut notice = vec![format!("Revoked user {name}.")];
+    let response = page.client().await?.revoke_user(v1::RevokeUserRequest { name, cascade: false }).await?;
+    for (names, what) in [(response.certified_users, "users"), (response.invited_nodes, "nodes")] {
+        if !names.is_empty() {
+            notice.push(format!("It may hold the keys of these {what}, which remain valid: {}.", names.join(", ")));
+        }
+    }
+    Ok(page.redirect(PATH, notice.join(" ")))
+}
+
+async fn submit(page: &Page, fields: &Fields) -> Result<CredentialsFile, PageError> {
+    let role: UserRole = fields.text("role").parse().map_err(PageError::invalid)?;
+    let valid_for = fields.parse("valid_for", "Account ends after", policy::parse_duration)?;
+    let exports = fields.suffixes(EXPORT_PREFIX);
+    let mut run_as = run_as(page, fields).await?;
+    if role == UserRole::Client && exports.is_empty() {
+        return Err(PageError::invalid("A client needs at least one export: select those that it may access."));
+    }
+    if role != UserRole::Client && (!exports.is_empty() || run_as.is_some()) {
+        return Err(PageError::invalid("Only a client can be limited to exports or to a user ID."));
+    }
+    if role == UserRole::Client && run_as.is_none() {
+        run_as = identity(page, fields.text("name")).await?;
+    }
+    let key = NodeKey::generate().map_err(internal)?;
+    let request = v1::CreateUserRequest {
+        name: fields.text("name").to_owned(),
+        role: role.number(),
+        exports,
+        run_as,
+        lifetime: None,
+        end: valid_for.map(|period| End::ValidFor(wire::duration_message(period))),
+        certificate_request_pem: key.signing_request().map_err(internal)?,
+    };
+    let issued = page.client().await?.create_user(request).await?;
+    Ok(credentials_file(issued, &key))
+}
+
+/// Parses `UID:GID`, or the name of an account.
+async fn run_as(page: &Page, fields: &Fields) -> Result<Option<String>, PageError> {
+    match fields.optional("run_as") {
+        Some(name) if !name.contains(':') => {
+            identity(page, &name).await?.map(Some).ok_or_else(|| names::unknown("user", &name))
+        }
+        other => Ok(other),
+    }
+}
+
+/// Returns the `UID:GID` of an account, if it exists and has them.
+async fn identity(page: &Page, name: &str) -> Result<Option<String>, PageError> {
+    let found = page.client().await?.get_account(v1::AccountName { name: name.to_owned() }).await;
+    match found {
+        Ok(account) => Ok(account.uid.zip(account.groups.first()).map(|(uid, group)| format!("{uid}:{}", group.id))),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn credentials_file(issued: v1::UserCertificate, key: &NodeKey) -> CredentialsFile {
+    let user = issued.user.unwrap_or_default();
+    CredentialsFile {
+        user: user.name,
+        exports: user.exports,
+        cluster: issued.cluster,
+        endpoints: issued.addresses,
+        authority: issued.authority_pem,
+        certificate: issued.certificate_pem,
+        key: key.to_pem().expose().to_owned(),
+    }
+}
+
+fn internal(error: impl ToString) -> PageError {
+    PageError::new(StatusCode::INTERNAL_SERVER_ERROR, error)
+}
+
+fn created(page: &Page, credentials: &CredentialsFile) -> PageResult {
+    let name = &credentials.user;
+    let file = format!("{name}.holdfast");
+    let text = credentials.encode().map_err(internal)?;
+    let body = html! {
+        p {
+            "Download the credentials now: the cluster does not keep their key. Anyone who has the file can act as "
+            (name) ". If it is lost, revoke the user and create it again."
+        }
+        p { (ui::download(&file, &text, "Download credentials")) }
+        p { "On the user's machine, import the file and then delete it:" }
+        (ui::command(&format!("holdfast context import {file}")))
+        @for export in &credentials.exports {
+            (ui::command(&format!("holdfast --context {name} mount /mnt/{export} --export {export}")))
+        }
+        p { a.button href=(PATH) { "Done" } }
+    };
+    Ok(page.render("Users", ui::card(format!("Credentials of {name}"), body)))
+}
+
+async fn render(page: &Page, fields: &Fields) -> PageResult {
+    let client = page.client().await?;
+    let users = client.users().await?;
+    let exports = client.exports().await?;
+    let list = if users.is_empty() {
+        ui::empty("No certificates", "With a certificate, a user mounts exports or runs commands.")
+    } else {
+        let rows = html! { @for user in &users { (row(page, user)) } };
+        ui::table(&HEADINGS, rows)
+    };
+    let form = fields.card(page, &NEW_CERTIFICATE, controls(fields, &exports));
+    Ok(fields.respond(with_tabs(page, PATH, html! { (list) (form) })))
+}
+
+async fn render_user(page: &Page, user: &v1::User, fields: &Fields) -> PageResult {
+    let exports = page.client().await?.exports().await?;
+    let action = url(&user.name);
+    let frame = Frame { title: "Access", action: &action, method: "Users/Update", button: "Save", confirm: None };
+    let body = html! {
+        (ui::table(&HEADINGS, row(page, user)))
+        @if user.role() == v1::UserRole::Client && !user.revoked {
+            (fields.card(page, &frame, html! { (fields.hidden("etag")) (client_controls(fields, &exports)) }))
+        } @else {
+            (fields.error())
+        }
+    };
+    Ok(fields.respond(with_tabs(page, PATH, body)))
+}
+
+fn client_controls(fields: &Fields, exports: &[v1::Export]) -> Markup {
+    let hint = "A user, or IDs such as `1000:1000`. If empty, its host says who is calling.";
+    html! {
+        (fields.input("run_as", "Run a client as", hint))
+        h3 { "Exports of a client" }
+        @for export in exports { (fields.checkbox(&format!("{EXPORT_PREFIX}{}", export.name), &export.name)) }
+        @if exports.is_empty() { p { "A client needs an export. " a href="/exports" { "Create one" } " first." } }
+    }
+}
+
+fn controls(fields: &Fields, exports: &[v1::Export]) -> Markup {
+    html! {
+        div.fields {
+            (fields.required("name", "Name", "A client with the name of an existing user runs as that user."))
+            (fields.select("role", "Role", "", &ROLES))
+            (fields.input("valid_for", "Account ends after", "Such as `14d`. If empty, it lasts until it is revoked."))
+        }
+        (client_controls(fields, exports))
+        p.muted {
+            "This node generates the user's key for the download, and neither stores nor logs it. With "
+            code { "holdfast user create" } ", no node sees it."
+        }
+    }
+}
+
+fn row(page: &Page, user: &v1::User) -> Markup {
+    let has_passed = |time: Option<v1::Timestamp>| time.is_some_and(|time| time.seconds <= page.now());
+    let action = url(&user.name);
+    let question = format!("Revoke {} for good? Its mounts, console sessions and share links end at once.", user.name);
+    html! {
+        tr {
+            td { a href=(action) { (ui::name(user.name.as_bytes())) } }
+            td { (user.role().name()) }
+            td { (user.exports.join(", ")) }
+            td.mono { (user.run_as.as_deref().unwrap_or_default()) }
+            td {
+                @if user.revoked {
+                    (ui::badge(Tone::Neutral, "revoked"))
+                } @else if has_passed(user.end_time) {
+                    (ui::badge(Tone::Neutral, "ended"))
+                } @else if has_passed(user.expires) {
+                    (ui::badge(Tone::Warn, "expired"))
+                } @else {
+                    (ui::badge(Tone::Good, "active"))
+                    @if let Some(end) = user.end_time { " " span.muted { "ends " (ui::ago(page.now(), end.seconds)) } }
+                }
+            }
+            td { @if !user.revoked { (ui::ago_or(page.now(), user.expires, "never")) } }
+            td { div.actions {
+                @if !user.revoked {
+                    (page.button(&format!("{action}/renew"), "New credentials", None))
+                    (page.button(&format!("{action}/revoke"), "Revoke", Some(question.as_str())))
+                }
+            } }
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The Active Directory domain.
+
+use auth::Caller;
+use axum::Router;
+use axum::extract::Form;
+use axum::routing::{get, post};
+use maud::{Markup, html};
+use wire::v1;
+
+use super::with_tabs;
+use crate::form::{self, Fields, Frame};
+use crate::{App, Page, PageResult, ui};
+
+pub const PATH: &str = "/users/domain";
+const REFRESH_PATH: &str = "/users/domain/refresh";
+const LEAVE_PATH: &str = "/users/domain/leave";
+const JOIN: Frame<'static> = Frame {
+    title: "Join a domain",
+    action: PATH,
+    method: "Smb/JoinDomain",
+    button: "Join domain",
+    confirm: Some("Join the domain? All SMB clients are disconnected."),
+};
+
+pub fn routes() -> Router<App> {
+    Router::new().route(PATH, get(show).post(join)).route(REFRESH_PATH, post(refresh)).route(LEAVE_PATH, post(leave))
+}
+
+async fn show(page: Page) -> PageResult {
+    render(&page, &Fields::of(&[("user", "Administrator")])).await
+}
+
+async fn join(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    let request = v1::JoinDomainRequest {
+        realm: fields.text("realm").to_owned(),
+        computer: fields.text("computer").to_owned(),
+        server: fields.text("server").to_owned(),
+        user: fields.text("user").to_owned(),
+        password: fields.exact("password").to_owned(),
+        replace_domain: fields.is_checked("replace_domain"),
+    };
+    let client = page.client().await?;
+    match Box::pin(client.join_domain(request)).await {
+        Ok(domain) => Ok(page.redirect(PATH, format!("Joined {}.", domain.realm))),
+        Err(error) => render(&page, &fields.rejected(error.into())).await,
+    }
+}
+
+async fn refresh(page: Page) -> PageResult {
+    page.client().await?.refresh_domain(v1::GetDomainRequest {}).await?;
+    Ok(page.redirect(PATH, "Copied the domain's users and groups."))
+}
+
+async fn leave(page: Page) -> PageResult {
+    page.client().await?.leave_domain(v1::LeaveDomainRequest {}).await?;
+    Ok(page.redirect(PATH, "Left the domain. The computer account remains in it."))
+}
+
+async fn render(page: &Page, fields: &Fields) -> PageResult {
+    let domain = page.client().await?.smb_domain(v1::GetDomainRequest {}).await?;
+    let body = html! {
+        @if domain.realm.is_empty() {
+            (ui::empty("No domain", "In an Active Directory domain, its users and groups work like local ones."))
+            (join_card(page, fields))
+        } @else {
+            (fields.error())
+            (membership(page, &domain))
+        }
+    };
+    Ok(fields.respond(with_tabs(page, PATH, body)))
+}
+
+fn membership(page: &Page, domain: &v1::SmbDomain) -> Markup {
+    let facts = [
+        ("Workgroup", html! { (domain.workgroup) }),
+        ("Computer", html! { (domain.computer) }),
+        ("Controller", html! { @if domain.server.is_empty() { "located through DNS" } @else { (domain.server) } }),
+    ];
+    let question = "Leave the domain? All SMB clients are disconnected, and its users lose access.";
+    let body = html! {
+        (ui::facts(&facts))
+        p.muted { "Its users and groups are copied every five minutes." }
+        div.actions {
+            @if page.may("Smb/RefreshDomain") { (page.button(REFRESH_PATH, "Refresh now", None)) }
+            @if page.may("Smb/LeaveDomain") { (page.button(LEAVE_PATH, "Leave", Some(question))) }
+        }
+    };
+    ui::card(&domain.realm, body)
+}
+
+/// The API accepts a join only from a node's own socket.
+fn join_card(page: &Page, fields: &Fields) -> Markup {
+    if page.may(JOIN.method) && !matches!(page.caller(), Caller::Local { .. }) {
+        let advice = "Joining needs access to a node. Run `holdfast console` there with `--socket`, and open this page \
+                      through its link; or run `holdfast smb join` in the same way.";
+        return ui::card(JOIN.title, html! { (fields.error()) p { (ui::message(advice)) } });
+    }
+    let controls = html! {
+        div.fields {
+            (fields.required("realm", "Domain", "Such as `ad.example.org`."))
+            (fields.required("computer", "Computer name", "The cluster's name in the domain, such as `nas`."))
+            (fields.input("server", "Controller", "If empty, DNS locates one."))
+        }
+        div.fields {
+            (fields.required("user", "User", "An account that may add computers."))
+            (form::secret("password", "Password", "It is not stored."))
+        }
+        (fields.checkbox("replace_domain", "Replace an earlier domain, although the new one's users get the same IDs"))
+    };
+    fields.card(page, &JOIN, controls)
+}

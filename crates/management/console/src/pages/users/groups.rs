@@ -1,0 +1,154 @@
+//! Groups and their members.
+
+use axum::Router;
+use axum::extract::{Form, Path};
+use axum::routing::{get, post};
+use maud::{Markup, html};
+use web::format;
+use wire::v1;
+
+use super::{account, with_tabs};
+use crate::form::{Fields, Frame};
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageError, PageResult};
+
+pub const PATH: &str = "/users/groups";
+const UPDATE: &str = "Accounts/UpdateAccount";
+const NEW_GROUP: Frame<'static> =
+    Frame { title: "New group", action: PATH, method: "Accounts/CreateGroup", button: "Create group", confirm: None };
+
+pub fn routes() -> Router<App> {
+    Router::new()
+        .route(PATH, get(list).post(create))
+        .route("/users/groups/{name}", get(show).post(change_member))
+        .route("/users/groups/{name}/delete", post(delete))
+}
+
+fn url(name: &str) -> String {
+    format!("{PATH}/{}", web::name::encode(name.as_bytes()))
+}
+
+/// Returns whether the group was created in this cluster, so that its members can be changed.
+fn is_local(group: &v1::Group) -> bool {
+    !group.from_domain && !group.built_in
+}
+
+/// Returns the groups that a local user can join.
+pub async fn local_names(page: &Page) -> Result<Vec<String>, PageError> {
+    let groups = page.client().await?.all_groups("").await?;
+    Ok(groups.into_iter().filter(is_local).map(|group| group.name).collect())
+}
+
+async fn list(page: Page) -> PageResult {
+    render_list(&page, &Fields::default()).await
+}
+
+async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    match Box::pin(submit(&page, &fields)).await {
+        Ok(group) => Ok(page.redirect(&url(&group.name), format!("Created group {}.", group.name))),
+        Err(error) => render_list(&page, &fields.rejected(error)).await,
+    }
+}
+
+async fn submit(page: &Page, fields: &Fields) -> Result<v1::Group, PageError> {
+    let request = v1::CreateGroupRequest {
+        name: fields.text("name").to_owned(),
+        gid: fields.parse("id", "Group ID", str::parse::<u32>)?,
+        id_choice: super::id_choice(fields).into(),
+    };
+    Ok(page.client().await?.create_group(request).await?)
+}
+
+async fn show(page: Page, Path(name): Path<String>) -> PageResult {
+    render_group(&page, &name, &Fields::default()).await
+}
+
+async fn change_member(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
+    let mut request = v1::UpdateAccountRequest::default();
+    let notice = if let Some(member) = fields.optional("remove") {
+        request.name = member;
+        request.remove_groups.push(name.clone());
+        format!("Removed {} from {name}.", request.name)
+    } else {
+        request.name = fields.text("user").to_owned();
+        request.add_groups.push(name.clone());
+        format!("Added {} to {name}.", request.name)
+    };
+    let updated = page.client().await?.update_account(request).await;
+    match updated {
+        Ok(_) => Ok(page.redirect(&url(&name), notice)),
+        Err(error) => render_group(&page, &name, &fields.rejected(error.into())).await,
+    }
+}
+
+async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
+    let notice = format!("Deleted group {name}.");
+    page.client().await?.delete_group(v1::AccountName { name }).await?;
+    Ok(page.redirect(PATH, notice))
+}
+
+async fn render_list(page: &Page, fields: &Fields) -> PageResult {
+    let listed = page.client().await?.list_groups(super::list_request(page)).await?;
+    let controls = html! {
+        div.fields { (fields.required("name", "Name", "Such as `finance`.")) }
+        (super::id_controls(fields, "Group ID"))
+    };
+    let body = html! {
+        (super::search(page))
+        (ui::table(&["Name", "Members", "#Group ID", ""], html! { @for group in &listed.groups { (row(group)) } }))
+        (super::pager(page, PATH, &listed.next_page_token))
+        (fields.card(page, &NEW_GROUP, controls))
+    };
+    Ok(fields.respond(with_tabs(page, PATH, body)))
+}
+
+fn row(group: &v1::Group) -> Markup {
+    html! {
+        tr {
+            td { a href=(url(&group.name)) { (ui::name(group.name.as_bytes())) } }
+            td { (format::plural(group.members.len() as u64, "member", "members")) }
+            td.num { (group.gid) }
+            td {
+                @if group.from_domain { (ui::badge(Tone::Info, "domain")) }
+                @if group.built_in { (ui::badge(Tone::Neutral, "built in")) }
+            }
+        }
+    }
+}
+
+async fn render_group(page: &Page, name: &str, fields: &Fields) -> PageResult {
+    let groups = page.client().await?.all_groups(name).await?;
+    let group = groups.iter().find(|group| group.name == name);
+    let group = group.ok_or_else(|| PageError::not_found(format!("There is no group `{name}`.")))?;
+    let action = url(name);
+    let frame = Frame { title: "Add a member", action: &action, method: UPDATE, button: "Add member", confirm: None };
+    let actions = html! {
+        @if is_local(group) && group.members.is_empty() && page.may("Accounts/DeleteGroup") {
+            (page.button(&format!("{action}/delete"), "Delete", Some("Delete this group?")))
+        }
+    };
+    let body = html! {
+        @if group.members.is_empty() {
+            (ui::empty("No members", ""))
+        } @else {
+            (ui::table(&["Member", ""], html! { @for member in &group.members { (member_row(page, group, member)) } }))
+        }
+        @if is_local(group) {
+            (fields.card(page, &frame, fields.required("user", "User", "The name of a local user.")))
+        } @else {
+            (fields.error())
+            p.muted { @if group.from_domain { "Change its members in the domain." } @else { "Its members are automatic." } }
+        }
+    };
+    Ok(fields.respond(page.render_with(&format!("Group {}", web::name::display(name.as_bytes())), actions, body)))
+}
+
+fn member_row(page: &Page, group: &v1::Group, member: &str) -> Markup {
+    let remove = html! { button name="remove" value=(member) { "Remove" } };
+    html! {
+        tr {
+            td { (account::link(page, member)) }
+            td { div.actions { @if is_local(group) && page.may(UPDATE) { (page.form(&url(&group.name), remove)) } } }
+        }
+    }
+}
