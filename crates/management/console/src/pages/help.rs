@@ -56,7 +56,7 @@ fn markdown(text: &str) -> Markup {
 
 /// Renders events up to the end of the current element.
 fn content(events: &mut Parser<'_>) -> Markup {
-    let mut parts = Vec::new();
+    let mut parts = Vec::<Markup>::new();
     loop {
         parts.push(match events.next() {
             Some(Event::Start(tag)) => element(&tag, &content(events)),

@@ -48,9 +48,9 @@ async fn edit(page: Page, Path(name): Path<String>) -> PageResult {
     let notifications = page.client().await?.notifications().await?;
     let found = notifications.iter().find(|notification| notification.name == name);
     let found = found.ok_or_else(|| PageError::not_found(format!("There is no notification `{name}`.")))?;
+    let kind = found.kind().name();
     let recipients = found.recipients.join(", ");
-    let values =
-        [("kind", found.kind().name()), ("recipients", recipients.as_str()), ("sender", found.sender.as_str())];
+    let values = [("kind", kind.as_str()), ("recipients", recipients.as_str()), ("sender", found.sender.as_str())];
     Ok(render_editor(&page, &name, &Fields::of(&values)))
 }
 

@@ -75,14 +75,14 @@ async fn owner(page: &Page, kind: &str, name: &str) -> Result<Account, PageError
 /// Parses the values of [`limit_controls`].
 pub fn limits(fields: &Fields) -> Result<Limits, PageError> {
     Ok(Limits {
-        bytes: fields.parse("bytes", "Size limit", policy::parse_bytes)?,
+        bytes: fields.parse("bytes", "Size limit", policy::parse_quota)?,
         inodes: fields.parse("inodes", "File limit", str::parse::<u64>)?,
     })
 }
 
 /// Returns the values of [`limit_controls`].
 pub fn limit_fields(limits: Limits) -> Fields {
-    let bytes = limits.bytes.map(policy::exact_bytes).unwrap_or_default();
+    let bytes = limits.bytes.map(policy::exact_quota).unwrap_or_default();
     let inodes = limits.inodes.map(|limit| limit.to_string()).unwrap_or_default();
     Fields::of(&[("bytes", bytes.as_str()), ("inodes", inodes.as_str())])
 }

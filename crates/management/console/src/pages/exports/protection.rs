@@ -21,8 +21,6 @@ pub async fn add_to_policy(page: &Page, export: &v1::Export, fields: &Fields) ->
     let notice = format!("Policy {} includes {path} from its next backup on.", policy.spec.name);
     if !covers(&policy, path.as_bytes()) {
         let modified = policy.modified;
-        // The paths of a policy do not overlap.
-        policy.spec.definition.paths.retain(|other| !contains(path.as_bytes(), other.as_bytes()));
         policy.spec.definition.paths.push(path);
         client.update_policy(policy.spec, modified).await?;
     }
@@ -43,7 +41,8 @@ pub async fn card(page: &Page, export: &v1::Export, submitted: &Fields) -> Resul
     let client = page.client().await?;
     let policies = client.policies().await?;
     let status = client.schedule_status().await?;
-    let (covering, others): (Vec<_>, Vec<_>) = policies.iter().partition(|policy| covers(policy, &export.current_path));
+    let (covering, others): (Vec<&Policy>, Vec<&Policy>) =
+        policies.iter().partition(|policy| covers(policy, &export.current_path));
     let snapshots = html! {
         @for schedule in &status.snapshot_schedules {
             div { a href="/schedules" { (schedule.name) } " " (last_run(page, schedule)) }
