@@ -94,10 +94,7 @@ fn overview(page: &Page, export: &v1::Export, nfs_servers: &[String]) -> Markup 
         @if export.read_only { "; read-only" } @else { "; read-write" }
         @if export.root_squash { "; root is squashed" } @else { "; root is trusted" }
     };
-    let access = html! {
-        (access::summary(&export.allow))
-        @if let Some(job) = export.acl_job { a href={ "/jobs/" (job) } { "Job " (job) } " changes the existing files." }
-    };
+    let access = access::summary(&export.allow);
     let mut facts = vec![("Directory", super::path(export)), ("Access", access), ("Clients", clients)];
     if !export.current_path.is_empty() {
         facts.extend(mounts(page, export, &MountCommands::new(export, nfs_servers)));

@@ -65,7 +65,10 @@ pub async fn card(page: &Page, export: &v1::Export, submitted: &Fields) -> Resul
             @if page.may("Policies/Create") { " " a href="/policies/new" { "Create a policy" } }
         }
     };
-    let body = html! { (ui::facts(&[("Snapshots", snapshots), ("Backups", backups)])) (add_form(page, export, submitted, &others)) };
+    let body = html! {
+        (ui::facts(&[("Snapshots", snapshots), ("Backups", backups)]))
+        (add_form(page, export, submitted, &others))
+    };
     Ok(ui::card("Protection", body))
 }
 
