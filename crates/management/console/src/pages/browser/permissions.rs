@@ -20,7 +20,7 @@ pub async fn update(page: Page, Form(fields): Form<Fields>) -> PageResult {
     let location = Location::of(&page)?.within(Source::Live);
     match Box::pin(submit(&page, &location, &fields)).await {
         Ok(job) => {
-            let job = job.map(|job| format!(" Job {job} applies them to everything inside.")).unwrap_or_default();
+            let job = job.map(|job| format!(" Job acl-{job} applies them to everything inside.")).unwrap_or_default();
             Ok(page.redirect(&location.url(PATH), format!("Saved the permissions.{job}")))
         }
         Err(error) => Box::pin(render(&page, &fields.rejected(error))).await,

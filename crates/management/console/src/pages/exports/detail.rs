@@ -105,7 +105,9 @@ fn overview(page: &Page, export: &v1::Export, nfs_servers: &[String]) -> Markup 
 fn mounts(page: &Page, export: &v1::Export, commands: &MountCommands) -> [(&'static str, Markup); 3] {
     let fuse = html! {
         (ui::command(&commands.fuse))
-        @if page.may("Users/Create") { small.muted { "The machine needs the credentials of a " a href="/users/certificates" { "user" } "." } }
+        @if page.may("Users/Create") {
+            small.muted { "The machine needs the credentials of a " a href="/users/certificates" { "user" } "." }
+        }
     };
     let nfs = html! {
         @for command in &commands.nfs { (ui::command(command)) }

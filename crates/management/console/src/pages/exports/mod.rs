@@ -71,7 +71,7 @@ async fn submit(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
 }
 
 fn notice(verb: &str, export: &v1::Export) -> String {
-    let job = export.acl_job.map(|job| format!(" Job {job} applies the permissions to the existing files."));
+    let job = export.acl_job.map(|job| format!(" Job acl-{job} applies the permissions to the existing files."));
     format!("{verb} export {}.{}", export.name, job.unwrap_or_default())
 }
 
