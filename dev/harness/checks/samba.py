@@ -14,7 +14,7 @@ SUITES = ["create", "read", "rename", "lock", "streams", "dir", "acls"]
 ADDRESS = "192.0.2.51"
 CONTROLLER = "192.0.2.10"
 REALM = "AD.EXAMPLE.ORG"
-PASSWORD = "Pass word%1"
+PASSWORD = "Long pass word%1"
 FIRST_DOMAIN_ID = 100_000_000
 
 
@@ -106,6 +106,9 @@ def serve_domain_user(cluster, work):
         wrong = subprocess.run(cluster.command(*join), env=dict(cluster.environment, HOLDFAST_SMB_PASSWORD="wrong"))
         assert wrong.returncode != 0
         print(cluster.cli(*join), end="", flush=True)
+
+        cluster.cli("smb", "refresh")
+        assert "carol" in cluster.cli("user", "list"), "the domain's accounts have not been copied"
 
         def creates(name, login, uid, *options, **keywords):
             wait_until(lambda: smbclient(login, "office", "ls", *options, **keywords), f"the login for {name}", 40, interval=1)

@@ -22,6 +22,8 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "fs stat /a/tree/file /a/tree", &["lin", "path", "xattrs"]),
     (1, "fs locks /a /a/tree/file", &[]),
     (1, "fs leases /a", &[]),
+    (1, "fs acl /a/b", &["entries", "group", "inheritable", "owner", "path"]),
+    (1, "fs access /a/b --user 1000", &["action", "allowed", "entry", "path", "reason"]),
     (1, "fs df", &["capacity_bytes", "inodes"]),
     (1, "pool set default --replicas 1 --down-timeout 10m", &["down_timeout_seconds", "name", "replicas"]),
     (1, "pool list", &["available_bytes", "name", "replicas"]),
@@ -107,10 +109,16 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "snapshot schedule list", &["health", "last_success", "next_run"]),
     (1, "apply -f -", &["action", "changes", "kind", "name"]),
     (1, "address list", &[]),
-    (1, "smb user create ann --password-file /proc/sys/kernel/ostype", &["admin", "name", "run_as"]),
-    (1, "smb user passwd ann --password-file /proc/sys/kernel/ostype", &["admin", "name", "run_as"]),
-    (1, "smb user list", &["admin", "name", "run_as"]),
-    (1, "smb user delete ann", &["name"]),
+    (1, "group create finance", &["gid", "members", "name"]),
+    (1, "user create ann --group finance --password-file DIR/passphrase", &["groups", "has_password", "name", "uid"]),
+    (1, "user update ann --file-admin", &["file_admin", "name", "role"]),
+    (1, "user require-code off", &["requires_code"]),
+    (1, "group add users ann", &["members", "name"]),
+    (1, "group remove finance ann", &["members", "name"]),
+    (1, "group list", &["gid", "members", "name", "source"]),
+    (1, "group show finance", &["gid", "members", "name"]),
+    (1, "group delete finance", &["name"]),
+    (1, "user delete ann", &["name"]),
     (1, "smb show", &["computer", "realm", "server", "workgroup"]),
     (1, "notify create ops --webhook WEBHOOK", &["kind", "name", "server"]),
     (1, "notify list", &["failure", "kind", "name"]),
@@ -286,7 +294,7 @@ fn every_command_succeeds_and_prints_json() {
     // They need network interfaces; see `addresses/`.
     ran.extend(["address create", "address show", "address delete"].map(str::to_owned));
     // They need a domain controller; see `scripts/conformance --smb`.
-    ran.extend(["smb join", "smb leave"].map(str::to_owned));
+    ran.extend(["smb join", "smb leave", "smb refresh"].map(str::to_owned));
     // It needs a download; see `console/`.
     ran.insert("context import".to_owned());
     // It needs several sites; see `copies.rs`.

@@ -30,6 +30,7 @@ use crate::backups::{BackupHost, BackupLauncher, VerifiedBackups};
 use crate::config::mebibytes;
 use crate::daemon::{DataDir, Member};
 use crate::metrics::Collector;
+use crate::passwords::PasswordConverter;
 use crate::snapshot_restore::SnapshotRestorer;
 
 /// How long a tiering key may be unneeded, such as between its grant and the first tiered block.
@@ -43,6 +44,7 @@ pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     runner.spawn("certificate", CertificateRenewer::new(Arc::clone(member)));
     runner.spawn("site fencing", SiteFencer { member: Arc::clone(member) });
+    runner.spawn("password conversion", PasswordConverter(Arc::clone(member)));
     spawn_format_level(member);
     spawn_control(&runner, member);
     spawn_alerts(&runner, member, dir);
@@ -113,7 +115,11 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
 }
 
 /// Starts the tasks that move floating addresses and serve SMB at them. The node hosts them while `is_serving` is true.
-pub fn spawn_addresses(member: &Member, is_serving: tokio::sync::watch::Receiver<bool>) {
+pub fn spawn_addresses(
+    member: &Member,
+    is_serving: tokio::sync::watch::Receiver<bool>,
+    auditor: Arc<dyn types::Auditor>,
+) {
     let Member { state, gateway, machine, .. } = member;
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     let holder =
@@ -122,8 +128,10 @@ pub fn spawn_addresses(member: &Member, is_serving: tokio::sync::watch::Receiver
     runner.spawn("address controller", address::Controller::new(state.clone()));
     let secrets = member.secrets.clone();
     let socket = member.config.admin.socket.clone();
-    runner
-        .spawn("smb", smb::Servers::new(&runner, state.clone(), Arc::clone(gateway), machine.clone(), secrets, socket));
+    let servers =
+        smb::Servers::new(&runner, state.clone(), Arc::clone(gateway), machine.clone(), secrets, auditor, socket);
+    runner.spawn("smb", servers);
+    runner.spawn("domain accounts", smb::DomainCopier(member.smb()));
 }
 
 fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {
