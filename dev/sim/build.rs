@@ -1,0 +1,20 @@
+//! Makes the linker redirect the calls that `src/interpose.rs` replaces. Only this package's programs are affected.
+
+const WRAPPED: [&str; 7] = [
+    "clock_gettime",
+    "getenv",
+    "getpid",
+    "rocksdb_flushoptions_set_wait",
+    "rocksdb_options_create",
+    "sched_getaffinity",
+    "syscall",
+];
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    for name in WRAPPED {
+        println!("cargo::rustc-link-arg=-Wl,--wrap={name}");
+    }
+    // The `getrandom` crate finds this function with `dlsym`, which a wrap would not affect.
+    println!("cargo::rustc-link-arg=-Wl,--export-dynamic-symbol=getrandom");
+}

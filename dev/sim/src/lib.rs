@@ -1,0 +1,22 @@
+//! Runs real nodes and clients in one thread on virtual time. One program and one seed always give the same run.
+//!
+//! A [`World`] has [`Machine`]s on a simulated network, and each runs [`Process`]es. Product code reaches them through
+//! `runtime::host`, which exists only with debug assertions. Libraries reach them through replaced C functions. [`Nodes`] forms
+//! a cluster, and the [`Trace`] records what happens.
+
+#![allow(clippy::disallowed_methods, reason = "this crate implements what `runtime` offers to other crates")]
+#![allow(clippy::print_stderr, reason = "a failed run explains itself")]
+#![recursion_limit = "256"]
+
+mod interpose;
+mod net;
+mod nodes;
+pub mod scenarios;
+mod trace;
+mod world;
+
+pub use interpose::cpu_time;
+pub use net::DEFAULT_LATENCY;
+pub use nodes::Nodes;
+pub use trace::Trace;
+pub use world::{Failure, Machine, Options, Process, World};

@@ -1,0 +1,190 @@
+//! `simulate`: runs one seed, compares two runs of it, or explores many. See `scripts/simulate`.
+
+#![allow(clippy::disallowed_methods, reason = "this program runs outside the simulation")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line program")]
+
+use std::collections::BTreeMap;
+use std::process::{Command, ExitCode, Output};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use clap::{Parser, ValueEnum};
+use parking_lot::Mutex;
+use sim::{Failure, Options, World, scenarios};
+
+/// Begins each line of a run's coverage report.
+const COVERAGE: &str = "fired ";
+/// The events that are shown before a failure or a difference.
+const CONTEXT_LINES: usize = 40;
+
+/// Run whole clusters on virtual time. The same program and seed give the same trace
+#[derive(Debug, Parser)]
+#[command(name = "simulate")]
+struct Arguments {
+    /// What to run
+    #[arg(long, value_enum, default_value_t = Scenario::Store)]
+    scenario: Scenario,
+    /// The seed, or the first of several; by default a random one
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Print the trace, with the lengths of socket writes and random draws
+    #[arg(long, conflicts_with_all = ["minutes", "seeds", "twice"])]
+    trace: bool,
+    /// Run each seed twice, and print the first line in which the traces differ
+    #[arg(long)]
+    twice: bool,
+    /// Start new seeds for this long
+    #[arg(long)]
+    minutes: Option<u64>,
+    /// Run this many consecutive seeds
+    #[arg(long)]
+    seeds: Option<u64>,
+    /// How many seeds run at once; by default one for each core
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Which log lines enter the trace, in the syntax of RUST_LOG
+    #[arg(long, default_value = Options::LOG)]
+    log: String,
+    /// Leave the machines' files in /dev/shm/holdfast-sim/SEED
+    #[arg(long, conflicts_with_all = ["minutes", "seeds", "twice"])]
+    keep: bool,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Scenario {
+    /// Store and read 200 small files
+    Store,
+    /// Leave a cluster idle for a minute
+    Idle,
+    /// Kill and restart each node in turn
+    Restart,
+}
+
+impl Scenario {
+    fn run(self, world: &World) -> Result<(), Failure> {
+        match self {
+            Self::Store => scenarios::store(world),
+            Self::Idle => scenarios::idle(world),
+            Self::Restart => scenarios::restart(world),
+        }
+    }
+
+    fn name(self) -> String {
+        self.to_possible_value().expect("no scenario is hidden").get_name().to_owned()
+    }
+}
+
+/// The sum of many runs.
+#[derive(Default)]
+struct Totals {
+    passed: u64,
+    failed: u64,
+    faults: BTreeMap<String, u64>,
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let seed = arguments.seed.unwrap_or_else(|| runtime::Seed::from_os().below(1_000_000_000_000));
+    let has_passed = if arguments.minutes.is_some() || arguments.seeds.is_some() {
+        explore(&arguments, seed)
+    } else if arguments.twice {
+        run_twice(&arguments, seed)
+    } else {
+        run_once(&arguments, seed)
+    };
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Standard output is repeatable. Real times go to standard error.
+fn run_once(arguments: &Arguments, seed: u64) -> bool {
+    let options = Options { seed, print_trace: arguments.trace, log: arguments.log.clone(), keep_files: arguments.keep };
+    let (result, trace) = World::run_with(&options, |world| {
+        let result = arguments.scenario.run(world);
+        if result.is_err() && !arguments.trace {
+            print!("{}", world.trace().tail(CONTEXT_LINES));
+        }
+        (world.check().and(result), world.trace().clone())
+    });
+    for (fault, count) in trace.counts() {
+        println!("{COVERAGE}{count} {fault}");
+    }
+    match &result {
+        Ok(()) => println!("seed {seed} passed with trace {:016x}", trace.digest()),
+        Err(failure) => println!("seed {seed} failed: {}", failure.to_string().replace('\n', " ")),
+    }
+    let simulated = trace.now().as_secs_f64();
+    let cpu = sim::cpu_time().as_secs_f64();
+    eprintln!("{simulated:.1} s of virtual time in {cpu:.1} s of CPU time: {:.1} times real time", simulated / cpu);
+    result.is_ok()
+}
+
+fn run_twice(arguments: &Arguments, seed: u64) -> bool {
+    let runs = [(); 2].map(|()| run_child(arguments, seed, &["--trace"]));
+    let [first, second] = runs.each_ref().map(|run| String::from_utf8_lossy(&run.stdout));
+    runs.iter().for_each(|run| eprint!("{}", String::from_utf8_lossy(&run.stderr)));
+    if first != second {
+        let line = print_difference(&first, &second);
+        println!("seed {seed} failed: the traces differ in line {line}");
+        return false;
+    }
+    first.lines().filter(|line| line.starts_with(COVERAGE)).for_each(|line| println!("{line}"));
+    println!("{}; both traces are equal", first.lines().last().unwrap_or_default());
+    runs.iter().all(|run| run.status.success())
+}
+
+/// Prints the first line that differs and those before it, and returns its number.
+fn print_difference(first: &str, second: &str) -> usize {
+    let equal = first.lines().zip(second.lines()).take_while(|(left, right)| left == right).count();
+    first.lines().take(equal).skip(equal.saturating_sub(CONTEXT_LINES)).for_each(|line| println!("  {line}"));
+    println!("- {}", first.lines().nth(equal).unwrap_or("(end)"));
+    println!("+ {}", second.lines().nth(equal).unwrap_or("(end)"));
+    equal + 1
+}
+
+/// Runs a seed in a process of its own, because libraries keep random state in statics.
+fn run_child(arguments: &Arguments, seed: u64, more: &[&str]) -> Output {
+    // Unlike the program's path, this stays valid when the program is rebuilt during a long search.
+    let mut command = Command::new("/proc/self/exe");
+    command.args(["--scenario", &arguments.scenario.name(), "--seed", &seed.to_string(), "--log", &arguments.log]);
+    command.args(more).output().expect("this program can start itself")
+}
+
+fn explore(arguments: &Arguments, first: u64) -> bool {
+    let start = Instant::now();
+    let time = arguments.minutes.map_or(Duration::MAX, |minutes| Duration::from_secs(minutes.saturating_mul(60)));
+    let started = AtomicU64::new(0);
+    let next_seed = || {
+        let index = started.fetch_add(1, Ordering::Relaxed);
+        (start.elapsed() < time && index < arguments.seeds.unwrap_or(u64::MAX)).then_some(first.wrapping_add(index))
+    };
+    let totals = Mutex::new(Totals::default());
+    let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    std::thread::scope(|scope| {
+        for _ in 0..jobs {
+            scope.spawn(|| std::iter::from_fn(&next_seed).for_each(|seed| try_seed(arguments, seed, &totals)));
+        }
+    });
+    let Totals { passed, failed, faults } = totals.into_inner();
+    faults.iter().for_each(|(fault, count)| println!("{COVERAGE}{count} {fault}"));
+    println!("{passed} seeds passed and {failed} failed, from seed {first}, in {} s", start.elapsed().as_secs());
+    failed == 0 && passed > 0
+}
+
+fn try_seed(arguments: &Arguments, seed: u64, totals: &Mutex<Totals>) {
+    let more: &[&str] = if arguments.twice { &["--twice"] } else { &[] };
+    let run = run_child(arguments, seed, more);
+    let report = String::from_utf8_lossy(&run.stdout);
+    let mut totals = totals.lock();
+    for (count, fault) in report.lines().filter_map(|line| line.strip_prefix(COVERAGE)?.split_once(' ')) {
+        *totals.faults.entry(fault.to_owned()).or_default() += count.parse::<u64>().unwrap_or(0);
+    }
+    if run.status.success() {
+        totals.passed += 1;
+        return;
+    }
+    totals.failed += 1;
+    let crashed = || format!("seed {seed} failed: {}", run.status);
+    println!("{}", report.lines().rfind(|line| line.starts_with("seed ")).map_or_else(crashed, str::to_owned));
+    let option = if arguments.twice { "--twice" } else { "--trace" };
+    println!("  scripts/simulate --scenario {} --seed {seed} {option}", arguments.scenario.name());
+}

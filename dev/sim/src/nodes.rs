@@ -1,0 +1,257 @@
+//! Real nodes, each on a machine of its own.
+
+use std::cell::RefCell;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
+
+use client::{Client, ClientError};
+use node::Exit;
+use runtime::{Clock, Shutdown, Tasks};
+use wire::{Endpoint, v1};
+
+use crate::{Failure, Machine, Process, World};
+
+/// The virtual time that forming a cluster or stopping a node may take.
+const DEADLINE: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The nodes of a cluster, by index from 0. Clones share them. Node 0 and its machine are named `n1`.
+///
+/// Each keeps `holdfastd.toml`, `data`, `volume` and `admin.sock` in its machine's directory. A node that exits in order to
+/// repair itself is started again. Any other exit is final, and [`Nodes::failure`] reports it if it was an error.
+#[derive(Clone)]
+pub struct Nodes {
+    world: World,
+    nodes: Rc<[Node]>,
+}
+
+struct Node {
+    machine: Machine,
+    variables: RefCell<Vec<(String, String)>>,
+    running: RefCell<Option<Running>>,
+    failure: RefCell<Option<Failure>>,
+}
+
+struct Running {
+    process: Process<Exit>,
+    stop: Shutdown,
+}
+
+impl Nodes {
+    /// The port for peers and clients.
+    pub const PORT: u16 = 7400;
+
+    /// Adds machines and writes their configuration, with the TOML in `tables` appended. Starts nothing.
+    ///
+    /// `tables` must not contain `[network]`, `[admin]` or `[confinement]`. The console is off unless it has `[console]`.
+    pub fn prepare(world: &World, count: usize, tables: &str) -> Self {
+        let node = |number: usize| Node {
+            machine: world.add_machine(&format!("n{number}")),
+            variables: RefCell::default(),
+            running: RefCell::default(),
+            failure: RefCell::default(),
+        };
+        let nodes = Self { world: world.clone(), nodes: (1..=count).map(node).collect() };
+        for index in 0..count {
+            let text = configuration(nodes.machine(index), tables);
+            std::fs::write(nodes.configuration(index), text).expect("the machine's directory is writable");
+        }
+        nodes
+    }
+
+    /// Returns the number of nodes.
+    pub fn count(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// Returns a node's machine.
+    pub fn machine(&self, index: usize) -> &Machine {
+        &self.node(index).machine
+    }
+
+    /// Returns the path of a node's admin socket, which only processes on its machine can reach.
+    pub fn socket(&self, index: usize) -> PathBuf {
+        self.machine(index).dir().join("admin.sock")
+    }
+
+    /// Returns the path of a node's configuration file.
+    pub fn configuration(&self, index: usize) -> PathBuf {
+        self.machine(index).dir().join("holdfastd.toml")
+    }
+
+    /// Returns the `host:port` at which peers and clients reach a node.
+    pub fn address(&self, index: usize) -> String {
+        format!("{}:{}", self.machine(index).ip(), Self::PORT)
+    }
+
+    /// Sets an environment variable for a node's subsequent starts.
+    pub fn set_variable(&self, index: usize, name: &str, value: &str) {
+        self.node(index).variables.borrow_mut().push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Starts all nodes, forms a cluster of them, and waits until each reports that files can be written.
+    ///
+    /// # Errors
+    /// A node has failed or refused, or the cluster was not ready in time.
+    pub fn form(&self) -> Result<v1::InitializeResponse, Failure> {
+        (0..self.count()).for_each(|index| self.start(index));
+        let bootstrap_expect = u32::try_from(self.count()).expect("a cluster has few nodes");
+        let request = v1::InitializeRequest { bootstrap_expect, admin: "test".to_owned(), labels: None };
+        let made = self.call(0, move |client| async move { client.initialize(request).await })?;
+        for (index, token) in (1..).zip(made.tokens.clone()) {
+            self.call(index, move |client| async move { client.join(token, None).await })?;
+        }
+        (0..self.count()).try_for_each(|index| self.wait_until_ready(index))?;
+        Ok(made)
+    }
+
+    /// Advances the world until a node reports that files can be written.
+    ///
+    /// # Errors
+    /// It has not done so within two minutes.
+    pub fn wait_until_ready(&self, index: usize) -> Result<(), Failure> {
+        self.call(index, |client| async move {
+            while !client.status().await.is_ok_and(|status| status.ready) {
+                Clock::real().sleep(POLL_INTERVAL).await;
+            }
+            Ok(())
+        })
+    }
+
+    /// Runs `work` with a client of a node's admin socket, as a process on its machine, and waits for it.
+    ///
+    /// # Errors
+    /// `work` has failed or taken more than two minutes. If the node has failed, that is the error.
+    pub fn call<T: 'static, F: Future<Output = Result<T, ClientError>> + 'static>(
+        &self,
+        index: usize,
+        work: impl FnOnce(Client) -> F + 'static,
+    ) -> Result<T, Failure> {
+        let nodes = self.clone();
+        let process = self.world.spawn(self.machine(index), &[], async move {
+            let result = Box::pin(work(Box::pin(nodes.client(index)).await)).await;
+            result.map_err(|error| Failure::new("client", runtime::error_chain(&error)))
+        });
+        self.world.wait(process, DEADLINE).flatten().map_err(|failure| self.failure(index).unwrap_or(failure))
+    }
+
+    /// Connects to a node's admin socket, waiting until it is up. The caller must be a process on that node's machine.
+    pub async fn client(&self, index: usize) -> Client {
+        let options = client::Options::new(vec![Endpoint::Unix(self.socket(index))], Tasks::new("client"));
+        loop {
+            if let Ok(client) = Box::pin(Client::connect(options.clone())).await {
+                return client;
+            }
+            Clock::real().sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Starts a node unless it is running, without waiting for it.
+    pub fn start(&self, index: usize) {
+        self.start_with(index, &[]);
+    }
+
+    /// Like [`Nodes::start`], with further arguments for `holdfastd`.
+    pub fn start_with(&self, index: usize, more: &[&str]) {
+        if self.is_running(index) {
+            return;
+        }
+        let node = self.node(index);
+        let mut arguments: Vec<OsString> = vec!["holdfastd".into(), "--config".into(), self.configuration(index).into()];
+        arguments.extend(more.iter().map(OsString::from));
+        let stop = Shutdown::new();
+        let signal = stop.clone();
+        let variables = node.variables.borrow();
+        let variables: Vec<_> = variables.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
+        let process = self.world.spawn(&node.machine, &variables, async move { node::serve(arguments, signal).await });
+        let nodes = self.clone();
+        process.on_exit(move || nodes.exited(index));
+        node.failure.replace(None);
+        node.running.replace(Some(Running { process, stop }));
+    }
+
+    /// Shuts a node down, as SIGTERM does, and waits for it.
+    ///
+    /// # Errors
+    /// It has failed, or has not exited within two minutes.
+    pub fn stop(&self, index: usize) -> Result<(), Failure> {
+        self.with_running(index, |running| running.stop.cancel());
+        let what = format!("{} to stop", self.machine(index).name());
+        self.world.advance_until(&what, DEADLINE, || !self.is_running(index))?;
+        self.failure(index).map_or(Ok(()), Err)
+    }
+
+    /// Kills a node; see [`Process::kill`]. `between` also runs if the node is not running.
+    pub fn kill(&self, index: usize, between: impl FnOnce()) {
+        match self.node(index).running.take() {
+            Some(running) => running.process.kill(between),
+            None => between(),
+        }
+    }
+
+    /// Pauses a node, if it is running.
+    pub fn pause(&self, index: usize) {
+        self.with_running(index, |running| running.process.pause());
+    }
+
+    /// Resumes a node, if it is running.
+    pub fn resume(&self, index: usize) {
+        self.with_running(index, |running| running.process.resume());
+    }
+
+    /// Returns whether a node was started, and has neither exited nor been killed.
+    pub fn is_running(&self, index: usize) -> bool {
+        self.node(index).running.borrow().is_some()
+    }
+
+    /// Returns the error with which a node has exited since its last start.
+    pub fn failure(&self, index: usize) -> Option<Failure> {
+        self.node(index).failure.borrow().clone()
+    }
+
+    /// Returns the log of a node's machine, across all starts.
+    pub fn log(&self, index: usize) -> String {
+        self.world.trace().log_of(self.machine(index).name())
+    }
+
+    fn node(&self, index: usize) -> &Node {
+        self.nodes.get(index).expect("the index is that of a node")
+    }
+
+    fn with_running(&self, index: usize, action: impl FnOnce(&Running)) {
+        if let Some(running) = self.node(index).running.borrow().as_ref() {
+            action(running);
+        }
+    }
+
+    fn exited(&self, index: usize) {
+        let node = self.node(index);
+        let reason = match node.running.take().and_then(|running| running.process.try_result()) {
+            Some(Exit::Stopped) => return,
+            Some(Exit::Restart) => return self.start(index),
+            Some(Exit::Failed { code, message }) => format!("exited with code {code}: {message}"),
+            None => "panicked".to_owned(),
+        };
+        let failure = Failure::new("node", format!("{} {reason}", node.machine.name()));
+        self.world.record(format_args!("{}", failure.message));
+        node.failure.replace(Some(failure));
+    }
+}
+
+fn configuration(machine: &Machine, tables: &str) -> String {
+    let console = if tables.contains("[console]") { "" } else { "[console]\nenabled = false\n" };
+    format!(
+        "name = \"{name}\"\n\
+         data_dir = \"data\"\n\
+         volumes = [\"volume\"]\n\
+         [network]\nlisten = \"0.0.0.0:{port}\"\nadvertise = \"{ip}:{port}\"\n\
+         [confinement]\ndirectories = [\"/\"]\nnetworks = [\"127.0.0.0/8\", \"::1\"]\nlend_credentials = true\n\
+         [admin]\nsocket = \"admin.sock\"\n\
+         {console}{tables}",
+        name = machine.name(),
+        ip = machine.ip(),
+        port = Nodes::PORT,
+    )
+}
