@@ -9,6 +9,8 @@ use rustix::time::{ClockId, clock_gettime};
 use thiserror::Error;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
+use crate::host;
+
 const NANOSECONDS: i128 = 1_000_000_000;
 
 /// A wall-clock time, in seconds and nanoseconds since the Unix epoch.
@@ -89,11 +91,7 @@ impl Clock {
     /// The two clocks are read in sequence, so the result may be slightly low.
     pub fn suspended(&self) -> Duration {
         match &self.wall {
-            Wall::System => {
-                let since_boot = clock_gettime(ClockId::Boottime);
-                let monotonic = clock_gettime(ClockId::Monotonic);
-                Duration::try_from(since_boot - monotonic).unwrap_or_default()
-            }
+            Wall::System => host::current().map_or_else(system_suspended, |host| host.suspended()),
             Wall::Simulated { suspended_ns, .. } => Duration::from_nanos(suspended_ns.load(Ordering::Relaxed)),
         }
     }
@@ -144,6 +142,12 @@ impl Clock {
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         interval
     }
+}
+
+fn system_suspended() -> Duration {
+    let since_boot = clock_gettime(ClockId::Boottime);
+    let monotonic = clock_gettime(ClockId::Monotonic);
+    Duration::try_from(since_boot - monotonic).unwrap_or_default()
 }
 
 fn since_epoch(time: SystemTime) -> i128 {

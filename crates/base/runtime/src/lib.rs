@@ -10,6 +10,7 @@ mod budget;
 mod clock;
 mod error_chain;
 mod files;
+pub mod host;
 pub mod limits;
 pub mod metrics;
 pub mod net;
@@ -27,5 +28,6 @@ pub use files::{
 pub use metrics::Metrics;
 pub use seed::Seed;
 pub use tasks::{
-    CloseTimeout, OnError, Shutdown, StepError, TaskFailure, TaskOutput, TaskReport, TaskReporter, Tasks, blocking,
+    CloseTimeout, OnError, Shutdown, StepError, TaskFailure, TaskOutput, TaskReport, TaskReporter, Tasks, Worker,
+    blocking, blocking_future, producer_channel, send_blocking,
 };

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::FileOperation;
+use crate::{FileOperation, Space};
 
 /// Intercepts file operations, so that tests can count, fail or block them, or record them to simulate power loss.
 pub trait FileHook: Send + Sync {
@@ -17,6 +17,11 @@ pub trait FileHook: Send + Sync {
 
     /// Runs after each successful modification or sync, before it returns to the caller.
     fn after(&self, _change: FileChange<'_>) {}
+
+    /// Returns the capacity to report for `path`, or `None` for that of the real file system.
+    fn space(&self, _path: &Path) -> Option<Space> {
+        None
+    }
 }
 
 /// A completed modification or sync.
@@ -104,6 +109,10 @@ impl OptionalHook {
         if let Some(hook) = &self.0 {
             hook.after(change);
         }
+    }
+
+    pub(crate) fn space(&self, path: &Path) -> Option<Space> {
+        self.0.as_ref()?.space(path)
     }
 }
 

@@ -30,14 +30,21 @@ pub use self::file::File;
 use self::hook::OptionalHook;
 pub use self::hook::{FileChange, FileHook};
 pub use self::limit::raise_open_files_limit;
+use crate::host;
 
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
 /// A handle to the file system; cheap to clone.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Files {
     hook: OptionalHook,
+}
+
+impl Default for Files {
+    fn default() -> Self {
+        Self::real()
+    }
 }
 
 /// An exclusive file lock, released on drop or process exit.
@@ -58,9 +65,9 @@ pub struct Space {
 
 #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 impl Files {
-    /// Returns the real file system.
+    /// Returns the real file system. In a simulation, it has the hook of the current host.
     pub fn real() -> Self {
-        Self::default()
+        Self { hook: OptionalHook(host::current().and_then(|host| host.file_hook())) }
     }
 
     /// Returns the real file system with `hook` called around every operation.
@@ -243,7 +250,7 @@ impl Files {
     pub fn free_space(&self, path: &Path) -> Result<Space, FileError> {
         let found = self.run(FileOperation::FreeSpace, path, || Ok(statvfs(path)?))?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        Ok(Space { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
+        Ok(self.hook.space(path).unwrap_or(Space { free: bytes(found.f_bavail), total: bytes(found.f_blocks) }))
     }
 
     /// Runs a modification or sync and reports it to the hook.

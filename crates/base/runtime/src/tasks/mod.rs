@@ -7,8 +7,10 @@
 mod blocking;
 mod dormant;
 mod output;
+mod producer;
 mod report;
 mod shutdown;
+mod worker;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -24,16 +26,18 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use thiserror::Error;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 use tracing::{Instrument, Span, error, error_span, warn};
 
-pub use self::blocking::blocking;
+pub use self::blocking::{blocking, blocking_future};
 use self::dormant::Dormant;
 pub use self::output::TaskOutput;
+pub use self::producer::{producer_channel, send_blocking};
 use self::report::Reports;
 pub use self::report::{StepError, TaskReport, TaskReporter};
 pub use self::shutdown::Shutdown;
-use crate::Clock;
+pub use self::worker::Worker;
+use crate::{Clock, host};
 
 /// What to do when a task returns an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,17 +171,29 @@ impl Tasks {
     }
 
     /// Spawns short blocking work on the blocking pool.
-    #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
     pub fn spawn_blocking<F, T>(&self, name: &str, on_error: OnError, work: F)
     where
         F: FnOnce() -> T + Send + 'static,
         T: TaskOutput,
     {
         let registration = Registration::new(&self.group, name, on_error);
-        tokio::task::spawn_blocking(move || registration.run(work));
+        blocking::spawn(move || registration.run(work));
     }
 
-    /// Spawns long-lived blocking work on a dedicated thread.
+    /// Runs a worker on a dedicated thread or, in a simulation, as a task.
+    pub fn spawn_worker<W: Worker>(
+        &self,
+        name: &str,
+        on_error: OnError,
+        worker: W,
+        queue: mpsc::Receiver<W::Command>,
+    ) -> std::io::Result<()> {
+        let Some(host) = host::current() else { return self.spawn_thread(name, on_error, move || worker.run(queue)) };
+        self.spawn(name, on_error, worker::simulate(host, worker, queue));
+        Ok(())
+    }
+
+    /// Spawns long-lived blocking work on a dedicated thread. A simulation cannot control it, so prefer [`Self::spawn_worker`].
     pub fn spawn_thread<F, T>(&self, name: &str, on_error: OnError, work: F) -> std::io::Result<()>
     where
         F: FnOnce() -> T + Send + 'static,

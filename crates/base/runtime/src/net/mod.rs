@@ -1,15 +1,22 @@
-//! TCP and Unix sockets.
+//! TCP and Unix sockets. In a simulation, those of the current [`Host`] replace the kernel's.
+
+mod listener;
+mod stream;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::time::Duration;
 
-use rustix::net::sockopt;
 use thiserror::Error;
-use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixDatagram, UnixListener, UnixStream};
+use tokio::net::{UdpSocket, UnixDatagram};
+
+use self::listener::Listener;
+pub use self::listener::{TcpListener, UnixListener};
+use self::stream::Stream;
+pub use self::stream::{PeerCredentials, ReadHalf, TcpStream, UnixStream, WriteHalf, limit_silence};
+use crate::host::{self, Host};
 
 /// A failed socket operation.
 #[derive(Debug, Error)]
@@ -41,34 +48,45 @@ pub enum NetOperation {
 const BACKLOG: i32 = 4096;
 
 /// Listens on a TCP address. Port 0 selects a free port.
-#[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 pub async fn listen(address: SocketAddr) -> Result<TcpListener, NetError> {
-    let listener = TcpListener::bind(address).await.map_err(|source| error(address, NetOperation::Listen, source))?;
-    rustix::net::listen(&listener, BACKLOG).map_err(|errno| error(address, NetOperation::Listen, errno.into()))?;
+    let listener = match host::current() {
+        None => bind_tcp(address).await.map(Listener::Real),
+        Some(host) => host.listen(address).map(Listener::Simulated),
+    };
+    listener.map(TcpListener).map_err(|source| error(address, NetOperation::Listen, source))
+}
+
+#[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
+async fn bind_tcp(address: SocketAddr) -> io::Result<tokio::net::TcpListener> {
+    let listener = tokio::net::TcpListener::bind(address).await?;
+    rustix::net::listen(&listener, BACKLOG)?;
     Ok(listener)
 }
 
 /// Connects to `host:port` and sets `TCP_NODELAY`.
 #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 pub async fn connect(address: &str) -> Result<TcpStream, NetError> {
-    let connected = TcpStream::connect(address).await;
-    let stream = connected.map_err(|source| error(address, NetOperation::Connect, source))?;
+    let connected = match host::current() {
+        None => tokio::net::TcpStream::connect(address).await.map(Stream::Real),
+        Some(host) => host.connect(address).await.map(Stream::Simulated),
+    };
+    let stream = TcpStream(connected.map_err(|source| error(address, NetOperation::Connect, source))?);
     stream.set_nodelay(true).map_err(|source| error(address, NetOperation::Connect, source))?;
     Ok(stream)
 }
 
-/// Makes a connection fail once the peer's kernel has acknowledged nothing for `limit`, whether or not data is in flight. A peer
-/// that has restarted is noticed within a third of that. `limit` must be at least three seconds.
-pub fn limit_silence(stream: &TcpStream, limit: Duration) -> io::Result<()> {
-    sockopt::set_tcp_keepidle(stream, limit / 3)?;
-    sockopt::set_tcp_keepintvl(stream, limit / 3)?;
-    sockopt::set_socket_keepalive(stream, true)?;
-    Ok(sockopt::set_tcp_user_timeout(stream, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX))?)
+/// Keeps a simulated process from reaching the real network.
+fn require_real_host() -> io::Result<()> {
+    match host::current() {
+        None => Ok(()),
+        Some(_) => Err(io::Error::new(io::ErrorKind::Unsupported, "datagrams and host names are not simulated")),
+    }
 }
 
 /// Returns a UDP socket that sends to `host:port`.
 pub async fn connect_udp(address: &str) -> Result<UdpSocket, NetError> {
     let connecting = async {
+        require_real_host()?;
         let peer = tokio::net::lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
         let any: IpAddr = if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = UdpSocket::bind((any, 0)).await?;
@@ -79,7 +97,8 @@ pub async fn connect_udp(address: &str) -> Result<UdpSocket, NetError> {
 
 /// Returns a Unix datagram socket that sends to `path`.
 pub fn connect_unix_datagram(path: &Path) -> Result<UnixDatagram, NetError> {
-    let connected = UnixDatagram::unbound().and_then(|socket| socket.connect(path).map(|()| socket));
+    let unbound = require_real_host().and_then(|()| UnixDatagram::unbound());
+    let connected = unbound.and_then(|socket| socket.connect(path).map(|()| socket));
     connected.map_err(|source| error(path.display(), NetOperation::Connect, source))
 }
 
@@ -117,6 +136,7 @@ pub fn restrict_resolution(is_allowed: impl Fn(IpAddr) -> bool + Send + Sync + '
 /// Resolves a host name that a user has supplied. Its owner can change its addresses at any time, so the restriction applies
 /// to each connection. Addresses and `localhost` say what they are, and are checked when they are supplied.
 pub async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
+    require_real_host()?;
     let found = tokio::net::lookup_host((name, 0)).await?.collect();
     match RESOLVABLE.get() {
         Some(is_allowed) if !is_localhost(name) && name.parse::<IpAddr>().is_err() => allowed(name, found, is_allowed),
@@ -169,17 +189,33 @@ impl SocketPath {
 /// # Errors
 /// Returns `AddrInUse` if another process is listening on `path`; otherwise the OS error.
 pub fn listen_unix(path: &Path, mode: u32) -> Result<(UnixListener, SocketPath), NetError> {
-    bind_unix(path, mode).map_err(|source| error(path.display(), NetOperation::Listen, source))
+    let bound = match host::current() {
+        None => bind_unix(path, mode),
+        Some(host) => bind_simulated_unix(host.as_ref(), path, mode),
+    };
+    bound.map_err(|source| error(path.display(), NetOperation::Listen, source))
 }
 
 /// Connects to a Unix socket.
 pub async fn connect_unix(path: &Path) -> Result<UnixStream, NetError> {
-    UnixStream::connect(path).await.map_err(|source| error(path.display(), NetOperation::Connect, source))
+    let connected = match host::current() {
+        None => tokio::net::UnixStream::connect(path).await.map(Stream::Real),
+        Some(host) => host.connect_unix(path).map(Stream::Simulated),
+    };
+    connected.map(UnixStream).map_err(|source| error(path.display(), NetOperation::Connect, source))
+}
+
+/// Returns whether this process can connect to the Unix socket at `path`.
+pub fn is_listening(path: &Path) -> bool {
+    match host::current() {
+        None => std::os::unix::net::UnixStream::connect(path).is_ok(),
+        Some(host) => host.connect_unix(path).is_ok(),
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "sockets are not data files")]
 fn bind_unix(path: &Path, mode: u32) -> io::Result<(UnixListener, SocketPath)> {
-    if std::os::unix::net::UnixStream::connect(path).is_ok() {
+    if is_listening(path) {
         return Err(io::Error::new(io::ErrorKind::AddrInUse, "another process is listening on it"));
     }
     let temporary = temporary_path(path);
@@ -187,10 +223,17 @@ fn bind_unix(path: &Path, mode: u32) -> io::Result<(UnixListener, SocketPath)> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let listener = UnixListener::bind(&temporary)?;
+    let listener = UnixListener(Listener::Real(tokio::net::UnixListener::bind(&temporary)?));
     std::fs::set_permissions(&temporary, std::fs::Permissions::from_mode(mode))?;
     let metadata = std::fs::symlink_metadata(&temporary)?;
     std::fs::rename(&temporary, path)?;
+    Ok((listener, SocketPath { path: path.to_owned(), device: metadata.dev(), inode: metadata.ino() }))
+}
+
+fn bind_simulated_unix(host: &dyn Host, path: &Path, mode: u32) -> io::Result<(UnixListener, SocketPath)> {
+    let listener = UnixListener(Listener::Simulated(host.listen_unix(path)?));
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
+    let metadata = std::fs::symlink_metadata(path)?;
     Ok((listener, SocketPath { path: path.to_owned(), device: metadata.dev(), inode: metadata.ino() }))
 }
 
@@ -215,7 +258,10 @@ pub fn buffered(stream: TcpStream) -> BufferedStream {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use std::time::Duration;
+
+    use rustix::net::sockopt;
+    use tokio::io::{AsyncReadExt, AsyncWrite as _, AsyncWriteExt};
 
     use super::*;
 
@@ -224,6 +270,8 @@ mod tests {
         let listener = listen(([127, 0, 0, 1], 0).into()).await.unwrap();
         let stream = connect(&listener.local_addr().unwrap().to_string()).await.unwrap();
         limit_silence(&stream, Duration::from_secs(30)).unwrap();
+        assert!(stream.is_write_vectored());
+        let Stream::Real(stream) = stream.0 else { panic!("there is no simulation") };
         assert!(sockopt::socket_keepalive(&stream).unwrap());
         assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), Duration::from_secs(10));
         assert_eq!(sockopt::tcp_user_timeout(&stream).unwrap(), 30_000);
