@@ -13,10 +13,9 @@ use bytes::{Buf as _, Bytes};
 use gateway::AddressLease;
 use nfs3_types::rpc::{accept_stat_data, fragment_header};
 use runtime::limits::{Connections, PeerAddress, PerKey, Slot};
+use runtime::net::{ReadHalf, TcpListener, WriteHalf};
 use runtime::{ByteBudget, OnError, Shutdown, Tasks};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpListener;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Semaphore;
 
 use crate::{Server, TRANSFER_BYTES_MAX, rpc, v4};
@@ -40,7 +39,7 @@ struct Connection {
     client: SocketAddr,
     /// The address that the client has connected to.
     local: SocketAddr,
-    writer: tokio::sync::Mutex<OwnedWriteHalf>,
+    writer: tokio::sync::Mutex<WriteHalf>,
     /// Stops the reading of calls. Those in progress complete, because they may be committing other clients' writes.
     closed: Shutdown,
     /// In use once a client that an export admits has made a call.
@@ -154,7 +153,7 @@ impl Connection {
 }
 
 struct Reader {
-    stream: BufReader<OwnedReadHalf>,
+    stream: BufReader<ReadHalf>,
     is_admitted: bool,
 }
 

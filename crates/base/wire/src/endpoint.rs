@@ -173,7 +173,7 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     innermost.to_string()
 }
 
-async fn unix(path: PathBuf) -> Result<TokioIo<tokio::net::UnixStream>, NetError> {
+async fn unix(path: PathBuf) -> Result<TokioIo<net::UnixStream>, NetError> {
     net::connect_unix(&path).await.map(TokioIo::new)
 }
 

@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use auth::{Delegation, RolePolicy};
-use runtime::net::NetError;
+use runtime::net::{NetError, TcpListener};
 use runtime::{Clock, Files, OnError, Seed, Tasks, blocking};
 use thiserror::Error;
-use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
 use types::{ErrorKind, UserRole};
 use web::{Tls, TlsError};

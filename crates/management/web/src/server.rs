@@ -15,9 +15,9 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use runtime::limits::{Connections, Slot};
+use runtime::net::{TcpListener, TcpStream};
 use runtime::{Clock, OnError, Tasks};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
 use tower::ServiceExt as _;
 
 use crate::{Admission, Tls};
@@ -27,7 +27,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// From the head of a request to the head of its response, which includes reading the request body.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(240);
 /// How long a client may accept no bytes of a response (`TCP_USER_TIMEOUT`, RFC 5482).
-const SEND_TIMEOUT_MILLISECONDS: u32 = 60_000;
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bounds the head of a request, and the output that is buffered for a connection.
 const BUFFER_LENGTH_MAX: usize = 128 << 10;
 /// The delay after a failed `accept`, which usually means that file descriptors are exhausted.
@@ -126,7 +126,7 @@ impl Drop for InUse {
 
 async fn serve_connection(stream: TcpStream, client: Client, tls: Option<Tls>, router: Router) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
-    rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT_MILLISECONDS)?;
+    stream.set_send_timeout(SEND_TIMEOUT)?;
     let Some(tls) = tls else { return serve_requests(stream, client, router).await };
     let handshake = Clock::real().timeout(HEADER_TIMEOUT, tls.acceptor.accept(stream)).await;
     let stream = handshake.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;

@@ -5,6 +5,7 @@
 //! | `config` | the configuration file, and the options that override it |
 //! | `daemon` | the state that handlers share |
 //! | `lifecycle` | startup, bootstrap, join, background tasks, shutdown |
+//! | `embedded` | running a node inside the simulator |
 //! | `rpc` | the listeners and gRPC services |
 //! | `metadata_scrub` | finding damaged metadata while the node runs |
 //! | `metrics` | the Prometheus endpoint |
@@ -24,6 +25,7 @@ mod config;
 mod confinement;
 mod daemon;
 mod diagnosis;
+mod embedded;
 mod error;
 mod imports;
 mod lifecycle;
@@ -46,7 +48,9 @@ use clap::error::ErrorKind as ClapErrorKind;
 
 use self::cli::{Arguments, Command, EXIT_USAGE};
 pub use self::config::{Config, ConfigError};
+pub use self::embedded::{Exit, serve};
 use self::error::NodeError;
+pub use self::lifecycle::repair::RESTART_VARIABLE;
 
 /// The newest format level that this program supports.
 const FORMAT_LEVEL: u32 = types::encoding::FORMAT_LEVEL + if cfg!(feature = "next-format-level") { 1 } else { 0 };

@@ -149,7 +149,7 @@ pub fn send_known(
             for lost in file.blocks.into_values().filter(|lost| with_current || !lost.is_current) {
                 let extent = backup::verify::extent_to_heal(view, file.lin, lost.extent)?;
                 let block = v1::LostBlock { path: file.path.clone(), extent: Some(extent.into()) };
-                if sender.blocking_send(Ok(block)).is_err() {
+                if runtime::send_blocking(sender, Ok(block)).is_err() {
                     return Ok(());
                 }
             }

@@ -6,6 +6,7 @@
 //! - `join`: a one-time [`Token`], tracked in the [`TokenStore`], admits one node. [`fetch_authority`] authenticates
 //!   the cluster from the token alone.
 //! - `tls`: the [`Acceptor`] performs handshakes and limits unauthenticated peers.
+//! - `local_connection`: a [`LocalConnection`] identifies the process at the other end of the admin socket.
 //! - `authz`: the [`Authorizer`] rejects every RPC that the [`RolePolicy`] does not allow.
 //! - `keystore`: the [`Keystore`] holds secrets, which never enter Raft, logs or metrics.
 //! - `identity`: the [`Identity`] binds a data directory to a node.
@@ -19,6 +20,7 @@ mod credentials_file;
 mod identity;
 mod join;
 mod keystore;
+mod local_connection;
 mod local_nodes;
 mod mirror;
 mod pki;
@@ -36,6 +38,7 @@ pub use join::{
     next_calling_node, token_fingerprint,
 };
 pub use keystore::{Acquaintances, Keystore, KeystoreError, RepositoryKeys};
+pub use local_connection::LocalConnection;
 pub use local_nodes::{DEFAULT_SOCKET, LocalNode, LocalNodes};
 pub use mirror::{heal_file, heal_files_in};
 pub use pki::{

@@ -385,12 +385,10 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
         unchecked: Arc::clone(&unchecked),
         metrics: metrics.clone(),
         stop: tasks.shutdown(),
-        queue,
-        next: None,
         uncounted: 0,
         _lock: lock,
     };
-    start(&tasks, thread, writer.downgrade()).map_err(|source| BlockStoreError::Thread { volume, source })?;
+    start(&tasks, thread, queue, writer.downgrade()).map_err(|source| BlockStoreError::Thread { volume, source })?;
     let in_flight = ByteBudget::new(options.queue_bytes);
     let reader = Reader { index, segments, suspects, completed_reads: Arc::default(), writer: writer.clone() };
     let reads = Arc::new(Semaphore::new(options.reads_max));
@@ -425,14 +423,14 @@ fn identify_volume(files: &Files, options: &Options, seed: &Seed) -> Result<Volu
 }
 
 /// Starts the writer thread, and a task that stops it at shutdown.
-fn start(tasks: &Tasks, writer: Writer, commands: mpsc::WeakSender<Command>) -> std::io::Result<()> {
+fn start(
+    tasks: &Tasks,
+    writer: Writer,
+    queue: mpsc::Receiver<Command>,
+    commands: mpsc::WeakSender<Command>,
+) -> std::io::Result<()> {
     let shutdown = tasks.shutdown();
-    let stopped = shutdown.clone();
-    tasks.spawn_thread("writer", OnError::Log, move || {
-        let result = writer.run();
-        stopped.cancel();
-        result
-    })?;
+    tasks.spawn_worker("writer", OnError::Log, writer, queue)?;
     tasks.spawn("closer", OnError::Log, async move {
         shutdown.cancelled().await;
         if let Some(commands) = commands.upgrade() {

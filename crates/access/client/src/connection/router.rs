@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _, TryFutureExt as _, select_ok};
 use parking_lot::Mutex;
+use runtime::host::fault_point;
 use runtime::{Clock, Seed};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -351,7 +352,10 @@ impl Router {
         let endpoint = self.current.lock().endpoint;
         let sent = async {
             let exchange = async {
-                let response = send(self.connection().await?).await;
+                let mut response = send(self.connection().await?).await;
+                if fault_point("lost-response") {
+                    response = Err(Status::unavailable("the connection broke before the response arrived"));
+                }
                 let response = response.inspect(|response| self.pass_warnings(response.metadata()));
                 let response = response.map(Response::into_inner);
                 response.map_err(|status| ClientError::Rejected { action, failure: Failure::from(status) })
@@ -557,7 +561,7 @@ mod tests {
     use std::path::{Path, PathBuf};
     use std::sync::atomic::{AtomicU32, Ordering};
 
-    use tokio::net::UnixListener;
+    use runtime::net::UnixListener;
     use types::{ErrorKind, OperationError, PgId, PgVersion};
 
     use super::*;

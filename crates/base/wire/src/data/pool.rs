@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use runtime::Clock;
+use runtime::host::fault_point;
 use runtime::net::{self, BufferedStream};
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncReadExt as _;
@@ -93,7 +94,7 @@ impl Pool {
     fn take_idle(&self) -> Option<Stream> {
         let now = self.clock.now();
         let mut state = self.state.lock();
-        state.idle.retain(|idle| now < idle.since + IDLE_MAX);
+        state.idle.retain(|idle| now < idle.since + IDLE_MAX && !fault_point("dropped-idle-connection"));
         let mut streams = std::iter::from_fn(|| state.idle.pop()).map(|idle| idle.stream);
         // Nothing arrives between calls, unless the peer has closed the connection.
         streams.find_map(|mut stream| stream.read_u8().now_or_never().is_none().then_some(stream))

@@ -18,10 +18,9 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use cluster::{ClusterError, ReplicatedState};
 use gateway::Gateway;
-use runtime::net::NetError;
+use runtime::net::{NetError, TcpListener};
 use runtime::{Clock, Files, OnError, Seed, Tasks, blocking};
 use thiserror::Error;
-use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use types::{Auditor, Observation, Principal};
 

@@ -1,7 +1,7 @@
 //! Decides what the audit log says about the result of an RPC, besides the records that the state machine writes.
 
 use auth::{Delegation, PeerCertificate};
-use tonic::transport::server::UdsConnectInfo;
+use runtime::net::PeerCredentials;
 use tonic::{Code, Status};
 use types::{Action, AuditEvent, Auditor as _, ErrorKind, Lin, Observation, OperationError, Principal};
 use wire::{ErrorCode, Failure};
@@ -29,13 +29,13 @@ pub enum Origin {
 impl Origin {
     pub fn of(
         certificate: Option<&PeerCertificate>,
-        socket: Option<&UdsConnectInfo>,
+        socket: Option<&Option<PeerCredentials>>,
         user: Option<&Delegation>,
     ) -> Self {
         if let Some(certificate) = certificate {
             return Self::Network(certificate.clone());
         }
-        let uid = socket.and_then(|socket| socket.peer_cred).map(|peer| Principal::User(peer.uid()));
+        let uid = socket.copied().flatten().map(|peer| Principal::User(peer.uid));
         Self::Local(uid.or_else(|| Some(user?.caller().principal())).unwrap_or(Principal::Anonymous))
     }
 

@@ -13,7 +13,7 @@ use runtime::metrics::{Counter, Gauge};
 use runtime::{Clock, Files, blocking, error_chain, net};
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::{TcpStream, UdpSocket, UnixDatagram};
+use tokio::net::{UdpSocket, UnixDatagram};
 use types::{AuditRecord, Revision};
 use wire::v1;
 
@@ -59,7 +59,7 @@ impl TryFrom<String> for SyslogTarget {
 enum Socket {
     Unix(UnixDatagram),
     Udp(UdpSocket),
-    Tcp(TcpStream),
+    Tcp(net::TcpStream),
 }
 
 impl Socket {

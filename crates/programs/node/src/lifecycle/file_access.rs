@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use cluster::ReplicatedState;
 use gateway::Gateway;
+use runtime::net::TcpListener;
 use runtime::{OnError, Tasks};
-use tokio::net::TcpListener;
 use wire::Endpoint;
 
 use crate::NodeError;

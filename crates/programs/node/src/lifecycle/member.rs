@@ -14,8 +14,8 @@ use cluster::status::NodeReporter;
 use cluster::time::ClockTracker;
 use consensus::{Context, Options, Retention, Stopped};
 use parking_lot::Mutex;
+use runtime::net::TcpListener;
 use runtime::{OnError, blocking};
-use tokio::net::TcpListener;
 use types::NodeId;
 
 use super::{background, certificate, file_access, force};

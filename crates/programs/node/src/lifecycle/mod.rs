@@ -21,4 +21,4 @@ mod welcome;
 
 pub use certificate::client_identity;
 pub use first_start::FirstStart;
-pub use startup::run;
+pub use startup::{run, run_embedded};

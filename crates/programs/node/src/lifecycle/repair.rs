@@ -26,8 +26,8 @@ use crate::NodeError;
 use crate::config::Config;
 use crate::daemon::{Daemon, DataDir};
 
-/// Set in a process that has been executed again in order to repair its metadata.
-const RESTARTED: &str = "HOLDFAST_METADATA_DAMAGED";
+/// The environment variable that is set in a process that has been executed again in order to repair its metadata.
+pub const RESTART_VARIABLE: &str = "HOLDFAST_METADATA_DAMAGED";
 /// How often a suspended task checks whether the report of a repair still exists.
 const HOLD_INTERVAL: Duration = Duration::from_secs(5);
 /// The time between a restart that found no damage and the next. It keeps a transient read error from causing a loop.
@@ -103,7 +103,7 @@ pub async fn before_resuming(daemon: &Daemon, node: NodeId) -> Result<(), NodeEr
 }
 
 fn is_restarted() -> bool {
-    std::env::var_os(RESTARTED).is_some()
+    std::env::var_os(RESTART_VARIABLE).is_some()
 }
 
 /// Returns whether a repair may remove the cause of a fatal error. A start that fails directly after one is not repeated.
@@ -130,8 +130,11 @@ pub fn restart() {
     // An upgrade may have replaced the file.
     let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
     let mut arguments = std::env::args_os();
-    let error =
-        Command::new(program).arg0(arguments.next().unwrap_or_default()).args(arguments).env(RESTARTED, "1").exec();
+    let error = Command::new(program)
+        .arg0(arguments.next().unwrap_or_default())
+        .args(arguments)
+        .env(RESTART_VARIABLE, "1")
+        .exec();
     tracing::error!(%error, "cannot restart");
 }
 

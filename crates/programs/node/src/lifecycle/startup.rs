@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use auth::MembershipState;
 use futures::FutureExt as _;
-use runtime::{OnError, blocking};
+use runtime::{OnError, Shutdown, blocking};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -47,13 +47,23 @@ pub fn run(arguments: &Arguments) -> Result<(), NodeError> {
         .build()
         .map_err(|source| NodeError::Runtime { source })?;
     let number = instance.as_ref().map(|instance| instance.number);
-    let result = threads.block_on(serve(platform, config, arguments, number));
+    let result = threads.block_on(serve(platform, config, arguments, number, None));
     // Any remaining threads are stuck in disk I/O whose result is no longer needed.
     threads.shutdown_timeout(THREADS_TIMEOUT);
     if matches!(result, Err(NodeError::RestartForRepair)) {
         repair::restart();
     }
     result
+}
+
+/// Runs a node on the caller's runtime until `stop` is cancelled, and changes nothing that belongs to the whole process.
+pub async fn run_embedded(arguments: &Arguments, stop: Shutdown) -> Result<(), NodeError> {
+    let platform = Platform::real();
+    let config = arguments.overrides.load(&platform.files, arguments.config.as_deref(), None)?;
+    if arguments.repair {
+        return repair::salvage(&platform.files, &config);
+    }
+    Box::pin(serve(platform, config, arguments, None, Some(stop))).await
 }
 
 /// Raises `RLIMIT_NOFILE` to the hard limit. A low limit is only a warning, since a small node needs fewer files.
@@ -68,14 +78,19 @@ fn raise_open_file_limit(config: &Config) {
     }
 }
 
+/// Runs the node until `stop` is cancelled or, without one, until a signal arrives.
 async fn serve(
     platform: Platform,
     config: Config,
     arguments: &Arguments,
     instance: Option<u16>,
+    stop: Option<Shutdown>,
 ) -> Result<(), NodeError> {
     // Install the handlers first, so that a signal during startup also causes an orderly shutdown.
-    let mut signals = Signals::watch()?;
+    let mut signals = match stop {
+        Some(stop) => Signals::Embedded(stop),
+        None => Signals::watch()?,
+    };
     let (sender, receiver) = mpsc::channel(COMMAND_QUEUE);
     let dir = lock_data_dir(&platform, &config).await?;
     let (listener, socket) = runtime::net::listen_unix(&config.admin.socket, SOCKET_MODE)?;
@@ -204,22 +219,28 @@ async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool, NodeError> {
 }
 
 /// The signals that trigger shutdown.
-struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
+enum Signals {
+    Process { terminate: Signal, interrupt: Signal },
+    Embedded(Shutdown),
 }
 
 impl Signals {
     fn watch() -> Result<Self, NodeError> {
         let watch = |kind| signal(kind).map_err(|source| NodeError::Runtime { source });
-        Ok(Self { terminate: watch(SignalKind::terminate())?, interrupt: watch(SignalKind::interrupt())? })
+        Ok(Self::Process { terminate: watch(SignalKind::terminate())?, interrupt: watch(SignalKind::interrupt())? })
     }
 
     /// Waits for a signal and returns its name.
     async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
+        match self {
+            Self::Process { terminate, interrupt } => tokio::select! {
+                _ = terminate.recv() => "SIGTERM",
+                _ = interrupt.recv() => "SIGINT",
+            },
+            Self::Embedded(stop) => {
+                stop.cancelled().await;
+                "a request to stop"
+            }
         }
     }
 }

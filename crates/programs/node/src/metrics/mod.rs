@@ -9,8 +9,8 @@ use axum::Router;
 use axum::routing::get;
 use http::header::{CONNECTION, CONTENT_TYPE};
 use runtime::limits::Connections;
+use runtime::net::TcpListener;
 use runtime::{Metrics, Tasks};
-use tokio::net::TcpListener;
 use types::Network;
 use web::Admission;
 

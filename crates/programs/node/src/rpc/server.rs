@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Acceptor, AuthorityCertificate};
-use auth::{AuthorizerLayer, ConnectionQueues, Listener, RolePolicy, TlsConnection};
+use auth::{AuthorizerLayer, ConnectionQueues, Listener, LocalConnection, RolePolicy, TlsConnection};
 use futures::{FutureExt as _, StreamExt as _};
 use runtime::OnError;
-use tokio::net::{TcpListener, UnixListener};
+use runtime::net::{TcpListener, UnixListener};
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tower::{Layer as _, ServiceExt as _};
@@ -64,7 +64,7 @@ pub async fn serve_local(daemon: Arc<Daemon>, listener: UnixListener) -> Result<
         .layer(TrackingLayer::new(&daemon, "admin"))
         .layer(AuthorizerLayer::new(RolePolicy::of_protocol(), Listener::Local, daemon.platform.clock.clone()))
         .add_routes(routes(&daemon))
-        .serve_with_incoming_shutdown(UnixListenerStream::new(listener), stopped)
+        .serve_with_incoming_shutdown(LocalConnection::incoming(listener), stopped)
         .await
         .map_err(|source| NodeError::Server { server: "admin", source })
 }

@@ -69,7 +69,7 @@ impl Packing<'_> {
 
     /// Uploads what has changed between `from` and the snapshot `to`. After an error, the packer must be discarded.
     pub async fn run(&self, packer: &SharedPacker, from: &Point, to: SnapshotId) -> Result<Uploaded, JournalError> {
-        let (found_sender, found) = mpsc::channel(1);
+        let (found_sender, found) = runtime::producer_channel(1);
         let (packed_sender, packed) = mpsc::channel(1);
         let view = self.context.state.latest().await?;
         let before = from.clone();

@@ -24,7 +24,7 @@ pub async fn find_lost_blocks(
     quick: bool,
     lost: &mpsc::Sender<Result<v1::LostBlock, tonic::Status>>,
 ) -> Result<(), PlanError> {
-    let (sender, mut extents) = mpsc::channel(READS_MAX);
+    let (sender, mut extents) = runtime::producer_channel(READS_MAX);
     let walked = view.clone();
     let list = runtime::blocking(move || walk(&walked, root, |file| send_extents(&walked, file, quick, &sender)));
     let read = async move {
@@ -105,7 +105,7 @@ fn send_extents(
         if let Piece::Block(extent) = piece
             && may_be_lost(view, &extent, quick)?
         {
-            sender.blocking_send((file.lin, extent)).map_err(|_| PlanError::Stopped)?;
+            runtime::send_blocking(sender, (file.lin, extent)).map_err(|_| PlanError::Stopped)?;
         }
     }
     Ok(Descent::Skip)

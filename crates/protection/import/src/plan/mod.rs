@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use control::CancelOnDrop;
 use repo::sort::{Sortable as _, SpillDir};
 use repo::{Listed, Repository};
-use runtime::{File, FileError, blocking};
+use runtime::{File, FileError, blocking, blocking_future};
 use types::ErrorKind;
 
 use self::coverage::Coverage;
@@ -73,7 +73,7 @@ impl Plan {
         let stop = CancelOnDrop::default();
         let stopped = stop.0.clone();
         // Mostly CPU-bound, with blocking reads of the state in between.
-        let planned = blocking(move || {
+        let planned = blocking_future(move || async move {
             let deleted = |error: namespace::Failure| ImportError::rejected(error.kind(), error.to_string());
             let snapshot = snapshot.map(|id| view.at(id)).transpose().map_err(deleted)?;
             let overwritten = undo.map(|id| view.at(id)).transpose().map_err(deleted)?.unwrap_or(view);
@@ -86,7 +86,7 @@ impl Plan {
             let units = UnitWriter::new(file, scope.clone());
             let walk = Walk::new(backup, scope, newer, existing, SpillDir::new(&files, &dir.join(name)), units);
             let cancelled = || Err(ImportError::rejected(ErrorKind::Unavailable, "planning was cancelled"));
-            futures::executor::block_on(stopped.unless_cancelled(Box::pin(walk.run()))).unwrap_or_else(cancelled)
+            stopped.unless_cancelled(Box::pin(walk.run())).await.unwrap_or_else(cancelled)
         });
         Ok(Self { pruned: repository.manifest().pruned, ..planned.await? })
     }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use repo::{Backup, ExtentRecord, KeyedDigest, Location, ObjectNumber, OpenedSlot, RepoError};
-use runtime::{OnError, Tasks, blocking};
+use runtime::{OnError, Tasks, blocking_future};
 use types::Lin;
 
 use crate::RestoreError;
@@ -82,7 +82,8 @@ impl BlockCache {
             let slot = if is_bundled { self.bundles.get_or_insert_async(&key, fetch).await? } else { fetch.await? };
             let backup = backup.clone();
             // The future awaits only the object's key, which is cached.
-            let block = blocking(move || futures::executor::block_on(backup.member(&slot, &location, &digest))).await?;
+            let decode = move || async move { backup.member(&slot, &location, &digest).await };
+            let block = blocking_future(decode).await?;
             // A slice would keep its whole bundle in memory.
             Ok::<_, RepoError>(if is_bundled { Bytes::copy_from_slice(&block) } else { block })
         };

@@ -24,9 +24,10 @@ use std::time::Duration;
 
 use futures::future::Either;
 use runtime::Clock;
+use runtime::net::PeerCredentials;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
-use tonic::transport::server::{Connected as _, UdsConnectInfo};
+use tonic::transport::server::Connected as _;
 use tower::{Layer, Service};
 use types::{ClusterId, Issuance, NodeId, Timestamp, UserRole};
 
@@ -248,9 +249,9 @@ impl Listener {
 }
 
 fn local_caller(extensions: &http::Extensions) -> Result<Caller, Status> {
-    let credentials = extensions.get::<UdsConnectInfo>().and_then(|socket| socket.peer_cred);
+    let credentials = extensions.get::<Option<PeerCredentials>>().copied().flatten();
     let uid =
-        credentials.ok_or_else(|| Status::permission_denied("cannot read the Unix socket's peer credentials"))?.uid();
+        credentials.ok_or_else(|| Status::permission_denied("cannot read the Unix socket's peer credentials"))?.uid;
     Ok(Caller::Local { uid })
 }
 
@@ -336,8 +337,6 @@ where
 mod tests {
     use std::convert::Infallible;
 
-    use tokio::net::UnixStream;
-
     use super::*;
 
     const CLUSTER: ClusterId = ClusterId(uuid::Uuid::from_u128(1));
@@ -413,8 +412,7 @@ mod tests {
         });
         let mut request = http::Request::builder().uri(path).body(()).unwrap();
         if matches!(listener, Listener::Local) {
-            let (end, _other_end) = UnixStream::pair().unwrap();
-            request.extensions_mut().insert(end.connect_info());
+            request.extensions_mut().insert(Some(PeerCredentials { uid: 0, pid: None }));
         }
         let layer = AuthorizerLayer::new(RolePolicy::of_protocol(), listener, Clock::real()).layer(inner);
         let response = tower::ServiceExt::oneshot(layer, request).await.unwrap();

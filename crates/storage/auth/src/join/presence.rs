@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use runtime::net::{TcpListener, TcpStream};
 use runtime::{Clock, net};
 use rustls::pki_types::ServerName;
-use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use super::PinnedError;

@@ -8,10 +8,11 @@ mod log;
 mod relocate;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use runtime::{Files, LockGuard, Shutdown};
+use runtime::{Files, LockGuard, Shutdown, Worker};
 use tokio::sync::mpsc;
 use types::{BlockId, Digest, VolumeId, WritePriority};
 
@@ -34,11 +35,8 @@ pub(crate) struct Writer {
     pub(crate) suspects: Arc<SuspectRecords>,
     pub(crate) unchecked: Arc<Mutex<BlockRanges>>,
     pub(crate) metrics: VolumeMetrics,
-    /// Cancelled at shutdown; interrupts online recovery.
+    /// The signal of the volume's tasks. It interrupts online recovery, and the writer cancels it when it ends.
     pub(crate) stop: Shutdown,
-    pub(crate) queue: mpsc::Receiver<Command>,
-    /// A dequeued command that did not fit into the previous batch.
-    pub(crate) next: Option<Command>,
     /// Bytes in the current batch that the index does not count yet.
     pub(crate) uncounted: u64,
     pub(crate) _lock: Arc<LockGuard>,
@@ -57,34 +55,46 @@ impl<'a> Batch<'a> {
     }
 }
 
-impl Writer {
-    /// Processes commands until [`Command::Close`], or until all senders are dropped.
-    pub(crate) fn run(mut self) -> Result<(), BlockStoreError> {
-        while let Some(command) = self.next.take().or_else(|| self.queue.blocking_recv()) {
-            match command {
-                Command::Put(first) => self.put(first),
-                Command::CheckRoom { bytes, priority, reply } => reply.send(self.check_space(bytes, priority)),
-                Command::Remove { ids, reply } => reply.send(self.remove(&ids)),
-                Command::Relocate(relocation) => self.relocate(relocation),
-                Command::DropDeadRecords { segment, ids, reply } => {
-                    reply.send(self.index.drop_dead_records(segment, &ids))
-                }
-                Command::Forget { segment, reply } => reply.send(self.forget(segment)),
-                Command::SetState { id, row, state } => self.set_state(id, &row, state),
-                Command::Reconcile { event, reply } => reply.send(self.index.record_reconciliation(event)),
-                Command::DetectLostSegments { reply } => reply.send(self.detect_lost_segments()),
-                Command::Reopen { reply } => reply.send(self.reopen()),
-                Command::Close => break,
+impl Worker for Writer {
+    type Command = Command;
+    type Output = Result<(), BlockStoreError>;
+
+    fn batch(&mut self, first: Command, queue: &mut mpsc::Receiver<Command>) -> ControlFlow<(), Option<Command>> {
+        let mut next = None;
+        match first {
+            Command::Put(first) => {
+                let puts = self.gather(first, queue, &mut next);
+                self.put(puts);
             }
+            Command::CheckRoom { bytes, priority, reply } => reply.send(self.check_space(bytes, priority)),
+            Command::Remove { ids, reply } => reply.send(self.remove(&ids)),
+            Command::Relocate(relocation) => self.relocate(relocation),
+            Command::DropDeadRecords { segment, ids, reply } => reply.send(self.index.drop_dead_records(segment, &ids)),
+            Command::Forget { segment, reply } => reply.send(self.forget(segment)),
+            Command::SetState { id, row, state } => self.set_state(id, &row, state),
+            Command::Reconcile { event, reply } => reply.send(self.index.record_reconciliation(event)),
+            Command::DetectLostSegments { reply } => reply.send(self.detect_lost_segments()),
+            Command::Reopen { reply } => reply.send(self.reopen()),
+            Command::Close => return ControlFlow::Break(()),
         }
-        self.index.flush()
+        ControlFlow::Continue(next)
     }
 
-    fn put(&mut self, first: Put) {
+    /// Flushes the index and releases the writer's files, and only then stops the volume's other tasks.
+    fn finish(self) -> Result<(), BlockStoreError> {
+        let flushed = self.index.flush();
+        let stop = self.stop.clone();
+        drop(self);
+        stop.cancel();
+        flushed
+    }
+}
+
+impl Writer {
+    fn put(&mut self, puts: Vec<Put>) {
         let index = Arc::clone(&self.index);
         let mut batch = Batch::new(&index);
         let mut waiting = Vec::new();
-        let puts = self.gather(first);
         let written: Vec<BlockId> = puts.iter().flat_map(Put::ids).collect();
         for put in puts {
             match self.append_put(put.records, put.priority, &mut batch) {
@@ -101,24 +111,24 @@ impl Writer {
         self.unchecked.lock().extend(written);
     }
 
-    /// Collects queued puts into a batch of about `batch_bytes`.
+    /// Collects queued puts into a batch of about `batch_bytes`. Leaves in `next` a dequeued command that does not fit.
     ///
     /// A block never appears twice in a batch. The second record would supersede the first, whose payload is then
     /// punched out. After a crash that hole would look like a torn write, and recovery would truncate the acknowledged
     /// records after it.
-    fn gather(&mut self, first: Put) -> Vec<Put> {
+    fn gather(&self, first: Put, queue: &mut mpsc::Receiver<Command>, next: &mut Option<Command>) -> Vec<Put> {
         let mut bytes = first.bytes();
         let mut ids: BTreeSet<BlockId> = first.ids().collect();
         let mut batch = vec![first];
         while bytes < self.options.batch_bytes {
-            match self.queue.try_recv() {
+            match queue.try_recv() {
                 Ok(Command::Put(put)) if put.ids().all(|id| !ids.contains(&id)) => {
                     bytes += put.bytes();
                     ids.extend(put.ids());
                     batch.push(put);
                 }
                 other => {
-                    self.next = other.ok();
+                    *next = other.ok();
                     break;
                 }
             }

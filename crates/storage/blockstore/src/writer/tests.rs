@@ -23,7 +23,7 @@ impl FileHook for SegmentSyncs {
     }
 }
 
-fn writer(dir: &Path, files: &Files, queue: mpsc::Receiver<Command>) -> Writer {
+fn writer(dir: &Path, files: &Files) -> Writer {
     let volume = VolumeId(Uuid::from_u128(1));
     files.create_dirs(&dir.join("segments")).unwrap();
     let lock = Arc::new(files.lock(&dir.join("lock")).unwrap());
@@ -40,8 +40,6 @@ fn writer(dir: &Path, files: &Files, queue: mpsc::Receiver<Command>) -> Writer {
         unchecked: Arc::default(),
         metrics: BlockStoreMetrics::new(&Metrics::new()).of(volume),
         stop: Shutdown::new(),
-        queue,
-        next: None,
         uncounted: 0,
         _lock: lock,
     }
@@ -68,7 +66,7 @@ async fn run_with(puts: u64, length: usize) -> (u64, Vec<Result<(), BlockStoreEr
     let dir = tempfile::tempdir().unwrap();
     let syncs = Arc::new(SegmentSyncs::default());
     let (sender, queue) = mpsc::channel(64);
-    let writer = writer(dir.path(), &Files::with_hook(syncs.clone()), queue);
+    let writer = writer(dir.path(), &Files::with_hook(syncs.clone()));
     let before = syncs.0.load(Ordering::Relaxed);
     let mut responses = Vec::new();
     for sequence in 0..puts {
@@ -85,7 +83,7 @@ async fn run_with(puts: u64, length: usize) -> (u64, Vec<Result<(), BlockStoreEr
     }
     assert!(sender.try_send(Command::Close).is_ok());
     let metrics = writer.metrics.clone();
-    runtime::blocking(move || writer.run()).await.unwrap();
+    runtime::blocking(move || writer.run(queue)).await.unwrap();
     assert_eq!(metrics.syncs.get(), syncs.0.load(Ordering::Relaxed) - before);
     let mut results = Vec::new();
     for response in responses {
@@ -112,7 +110,7 @@ async fn batch_size_is_bounded() {
 async fn volume_after(records: Vec<NewRecord>) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let (sender, queue) = mpsc::channel(64);
-    let writer = writer(dir.path(), &Files::real(), queue);
+    let writer = writer(dir.path(), &Files::real());
     let mut responses = Vec::new();
     for record in records {
         let (reply, response) = oneshot::channel();
@@ -130,7 +128,7 @@ async fn volume_after(records: Vec<NewRecord>) -> tempfile::TempDir {
         responses.push(response);
     }
     assert!(sender.try_send(Command::Close).is_ok());
-    runtime::blocking(move || writer.run()).await.unwrap();
+    runtime::blocking(move || writer.run(queue)).await.unwrap();
     for response in responses {
         response.await.unwrap().unwrap();
     }

@@ -151,7 +151,7 @@ impl LogStore {
             progress,
             failed: None,
         };
-        tasks.spawn_thread("log-writer", OnError::Exit, move || thread.run(queue)).map_err(|_| LogError::Closed)?;
+        tasks.spawn_worker("log-writer", OnError::Exit, thread, queue).map_err(|_| LogError::Closed)?;
         let shared = Shared {
             tail: RwLock::new(TailCache::new(first, last, purged)),
             table,

@@ -4,11 +4,12 @@
 //! idle log syncs immediately and a busy one batches. After an error the disk's contents are unknown, and all writes
 //! fail until the log is reopened.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use runtime::Clock;
+use runtime::{Clock, Worker};
 use tokio::sync::{mpsc, oneshot};
 use tracing::error;
 
@@ -50,14 +51,19 @@ pub(super) struct Writer {
     pub failed: Option<String>,
 }
 
-impl Writer {
-    /// Processes commands until all senders are dropped.
-    pub fn run(mut self, mut queue: mpsc::Receiver<Command>) {
-        while let Some(command) = queue.blocking_recv() {
-            self.run_group(command, &mut queue);
-        }
+impl Worker for Writer {
+    type Command = Command;
+    type Output = ();
+
+    fn batch(&mut self, first: Command, queue: &mut mpsc::Receiver<Command>) -> ControlFlow<(), Option<Command>> {
+        self.run_group(first, queue);
+        ControlFlow::Continue(None)
     }
 
+    fn finish(self) {}
+}
+
+impl Writer {
     /// Processes `first` and the commands queued after it. Consecutive appends share a sync; commit hints do not
     /// interrupt them.
     pub fn run_group(&mut self, first: Command, queue: &mut mpsc::Receiver<Command>) {
@@ -77,7 +83,7 @@ impl Writer {
                 }
                 Command::Committed { position } => committed = Some(position),
                 other => {
-                    self.finish(&mut appended);
+                    self.sync_appended(&mut appended);
                     self.run_alone(other);
                 }
             }
@@ -86,7 +92,7 @@ impl Writer {
             }
         }
         self.metrics.bytes.inc_by(bytes as u64);
-        self.finish(&mut appended);
+        self.sync_appended(&mut appended);
         if let Some(position) = committed {
             self.write_commit_hint(position);
         }
@@ -101,7 +107,7 @@ impl Writer {
     }
 
     /// Syncs the appended entries and runs their callbacks.
-    fn finish(&mut self, appended: &mut Vec<Done>) {
+    fn sync_appended(&mut self, appended: &mut Vec<Done>) {
         if appended.is_empty() {
             return;
         }

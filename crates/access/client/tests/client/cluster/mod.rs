@@ -7,11 +7,11 @@ mod state;
 use std::sync::Arc;
 use std::time::Duration;
 
+use auth::LocalConnection;
 use client::{Client, Options, Piece, Session, SmallFile};
 use parking_lot::{Mutex, MutexGuard};
 use runtime::{Clock, OnError, Tasks};
 pub use testkit::noise as content;
-use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use types::{Create, FileKind, Lin, Name, NewInode};
 use wire::v1::blocks_server::BlocksServer;
@@ -48,7 +48,7 @@ impl Cluster {
             .add_service(NamespaceServer::new(node.clone()).max_decoding_message_size(MESSAGE_LENGTH_MAX))
             .add_service(BlocksServer::new(node.clone()).max_decoding_message_size(MESSAGE_LENGTH_MAX));
         tasks.spawn("node", OnError::Log, async move {
-            let served = server.serve_with_incoming(UnixListenerStream::new(listener)).await;
+            let served = server.serve_with_incoming(LocalConnection::incoming(listener)).await;
             served.map_err(|error| error.to_string())
         });
         Self { node, dir, tasks }

@@ -11,8 +11,8 @@ use std::net::IpAddr;
 use auth::Caller;
 use cluster::ClusterError;
 use namespace::{Accessor, Need, View};
+use runtime::net::PeerCredentials;
 use tonic::Request;
-use tonic::transport::server::UdsConnectInfo;
 use types::{
     Credentials, Errno, ErrorKind, Export, ExportTerms, Lin, OperationError, Principal, SessionId, Subject, User,
     UserRole,
@@ -83,8 +83,8 @@ pub fn admit_holder<'a, T>(
 
 /// The node's own gateway calls it through the Unix socket.
 fn is_from_this_process<T>(request: &Request<T>) -> bool {
-    let peer = request.extensions().get::<UdsConnectInfo>().and_then(|socket| socket.peer_cred?.pid());
-    peer.is_some_and(|pid| u32::try_from(pid) == Ok(std::process::id()))
+    let peer = request.extensions().get::<Option<PeerCredentials>>().copied().flatten();
+    peer.is_some_and(|peer| peer.pid == Some(std::process::id()))
 }
 
 /// Runs a check on the local state. A failure may only mean that this node lags, so it is confirmed by a linearizable read.

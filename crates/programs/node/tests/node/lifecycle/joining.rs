@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use auth::Token;
 use consensus::Options;
 use runtime::Files;
+use runtime::net::{TcpListener, TcpStream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
 use types::{ErrorKind, NodeId};
 use wire::v1;
 

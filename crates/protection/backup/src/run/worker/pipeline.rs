@@ -36,7 +36,7 @@ impl Worker {
         writer: Writer,
         sender: &mpsc::Sender<Packed>,
     ) -> Result<(), WorkerError> {
-        let (found_sender, found) = mpsc::channel(BATCHES_WAITING);
+        let (found_sender, found) = runtime::producer_channel(BATCHES_WAITING);
         let (loaded_sender, loaded) = mpsc::channel(BATCHES_WAITING);
         let differ = Arc::clone(&self.differ);
         let context = self.context.clone();
@@ -198,10 +198,10 @@ pub(crate) fn find(
                 return Ok(());
             }
             bytes = 0;
-            sender.blocking_send(std::mem::take(&mut batch)).map_err(|_| WorkerError::Stopped)
+            runtime::send_blocking(sender, std::mem::take(&mut batch)).map_err(|_| WorkerError::Stopped)
         })?;
     }
-    if batch.is_empty() { Ok(()) } else { sender.blocking_send(batch).map_err(|_| WorkerError::Stopped) }
+    if batch.is_empty() { Ok(()) } else { runtime::send_blocking(sender, batch).map_err(|_| WorkerError::Stopped) }
 }
 
 /// Packs a batch, and returns the objects that it filled.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use runtime::{Clock, FileHook, FileOperation, Files, Metrics, Tasks};
+use runtime::{Clock, FileHook, FileOperation, Files, Metrics, Tasks, Worker as _};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Log, NODE, contents, position, records};

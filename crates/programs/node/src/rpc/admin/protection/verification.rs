@@ -104,7 +104,7 @@ impl Verification for AdminService {
         let (root, names, view) = member.state.read(read).await?;
         let missing = || format!("{} does not exist", String::from_utf8_lossy(&path));
         let root = root.ok_or_else(|| Failure::new(ErrorKind::NotFound, ErrorCode::NoEntry, missing()))?;
-        let (sender, blocks) = mpsc::channel(QUEUE);
+        let (sender, blocks) = runtime::producer_channel(QUEUE);
         spawn_until_closed(member, "find lost blocks", sender.clone(), async move {
             if let Err(error) = verify::find_lost_blocks(&context, view.clone(), root, quick, &sender).await {
                 let _gone = sender.send(Err(failed(error.kind(), &error).into())).await;
