@@ -9,6 +9,8 @@ use crate::Finding;
 use crate::tree::Tree;
 
 const DEPENDENCIES: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];
+/// The package with its own lint table. A package cannot override the workspace's ban on unsafe code.
+const WITH_UNSAFE_CODE: &str = "sim";
 
 /// Checks every package manifest and the workspace's dependency list.
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
@@ -50,7 +52,7 @@ fn check_manifest(dir: &str, manifest: &Table) -> Vec<String> {
     if name != dir && name.strip_prefix("holdfast-") != Some(dir) {
         problems.push(format!("the package `{name}` is not named after its directory"));
     }
-    if !inherits(value(manifest, &["lints"])) {
+    if dir != WITH_UNSAFE_CODE && !inherits(value(manifest, &["lints"])) {
         problems.push("does not inherit the workspace lints".to_owned());
     }
     for key in ["version", "edition", "rust-version", "license", "publish"] {
@@ -114,6 +116,7 @@ mod tests {
     fn finds_missing_lints_and_invalid_manifest() {
         let lax = GOOD.replace("[lints]\nworkspace = true\n", "");
         assert_eq!(found("crates/protection/site/Cargo.toml", &lax).len(), 1);
+        assert_eq!(found("dev/sim/Cargo.toml", &lax.replace("holdfast-site", "holdfast-sim")), [""; 0]);
         assert_eq!(found("crates/protection/site/Cargo.toml", "[package").len(), 1);
     }
 }
