@@ -1,4 +1,6 @@
 //! Makes the linker redirect the calls that `src/interpose.rs` replaces. Only this package's programs are affected.
+//!
+//! Each of them, including each test program, must use the `sim` library, or the replacements are missing when it is linked.
 
 const WRAPPED: [&str; 7] = [
     "clock_gettime",

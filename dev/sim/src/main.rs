@@ -97,7 +97,8 @@ fn main() -> ExitCode {
 
 /// Standard output is repeatable. Real times go to standard error.
 fn run_once(arguments: &Arguments, seed: u64) -> bool {
-    let options = Options { seed, print_trace: arguments.trace, log: arguments.log.clone(), keep_files: arguments.keep };
+    let options =
+        Options { seed, print_trace: arguments.trace, log: arguments.log.clone(), keep_files: arguments.keep };
     let (result, trace) = World::run_with(&options, |world| {
         let result = arguments.scenario.run(world);
         if result.is_err() && !arguments.trace {
@@ -161,7 +162,7 @@ fn explore(arguments: &Arguments, first: u64) -> bool {
     let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     std::thread::scope(|scope| {
         for _ in 0..jobs {
-            scope.spawn(|| std::iter::from_fn(&next_seed).for_each(|seed| try_seed(arguments, seed, &totals)));
+            scope.spawn(|| std::iter::from_fn(next_seed).for_each(|seed| try_seed(arguments, seed, &totals)));
         }
     });
     let Totals { passed, failed, faults } = totals.into_inner();

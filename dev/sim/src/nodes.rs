@@ -155,21 +155,11 @@ impl Nodes {
 
     /// Like [`Nodes::start`], with further arguments for `holdfastd`.
     pub fn start_with(&self, index: usize, more: &[&str]) {
-        if self.is_running(index) {
-            return;
+        if !self.is_running(index) {
+            let mut arguments = vec![OsString::from("holdfastd"), "--config".into(), self.configuration(index).into()];
+            arguments.extend(more.iter().map(OsString::from));
+            self.launch(index, arguments, None);
         }
-        let node = self.node(index);
-        let mut arguments: Vec<OsString> = vec!["holdfastd".into(), "--config".into(), self.configuration(index).into()];
-        arguments.extend(more.iter().map(OsString::from));
-        let stop = Shutdown::new();
-        let signal = stop.clone();
-        let variables = node.variables.borrow();
-        let variables: Vec<_> = variables.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
-        let process = self.world.spawn(&node.machine, &variables, async move { node::serve(arguments, signal).await });
-        let nodes = self.clone();
-        process.on_exit(move || nodes.exited(index));
-        node.failure.replace(None);
-        node.running.replace(Some(Running { process, stop }));
     }
 
     /// Shuts a node down, as SIGTERM does, and waits for it.
@@ -226,11 +216,25 @@ impl Nodes {
         }
     }
 
-    fn exited(&self, index: usize) {
+    /// `flag` names a variable that is set for this start only.
+    fn launch(&self, index: usize, arguments: Vec<OsString>, flag: Option<&str>) {
+        let node = self.node(index);
+        let configured = node.variables.borrow();
+        let mut variables: Vec<_> = configured.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
+        variables.extend(flag.map(|name| (name, "1".to_owned())));
+        let stop = Shutdown::new();
+        let process = self.world.spawn(&node.machine, &variables, serve(arguments.clone(), stop.clone()));
+        let nodes = self.clone();
+        process.on_exit(move || nodes.exited(index, arguments));
+        node.failure.replace(None);
+        node.running.replace(Some(Running { process, stop }));
+    }
+
+    fn exited(&self, index: usize, arguments: Vec<OsString>) {
         let node = self.node(index);
         let reason = match node.running.take().and_then(|running| running.process.try_result()) {
             Some(Exit::Stopped) => return,
-            Some(Exit::Restart) => return self.start(index),
+            Some(Exit::Restart) => return self.launch(index, arguments, Some(node::RESTART_VARIABLE)),
             Some(Exit::Failed { code, message }) => format!("exited with code {code}: {message}"),
             None => "panicked".to_owned(),
         };
@@ -238,6 +242,11 @@ impl Nodes {
         self.world.record(format_args!("{}", failure.message));
         node.failure.replace(Some(failure));
     }
+}
+
+/// Defers the call until the node's process runs.
+async fn serve(arguments: Vec<OsString>, stop: Shutdown) -> Exit {
+    node::serve(arguments, stop).await
 }
 
 fn configuration(machine: &Machine, tables: &str) -> String {

@@ -77,7 +77,8 @@ fn write_files(world: &World, nodes: &Nodes, index: usize, files: Range<u64>) ->
     nodes.call(index, move |client| async move {
         let session = client.open_session("store").await?;
         for file in files {
-            let mut writer = session.write_file(Create::new(Lin::ROOT, name(file), NewInode::new(FileKind::File, 0o644)));
+            let mut writer =
+                session.write_file(Create::new(Lin::ROOT, name(file), NewInode::new(FileKind::File, 0o644)));
             Box::pin(writer.write(0, &content(&world, file))).await?;
             Box::pin(writer.finish()).await?;
             world.record(format_args!("stored file {file}"));

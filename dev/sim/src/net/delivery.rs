@@ -137,7 +137,8 @@ impl State {
         let Some(endpoint) = self.endpoints.get(&id) else { return };
         let silence = self.now - endpoint.heard;
         let answering = self.destination(endpoint).filter(|to| self.routes.is_open(*to, endpoint.owner.machine));
-        let is_heard = answering.is_some_and(|to| endpoint.is_connecting || self.has_peer(endpoint, to));
+        let is_on_its_way = endpoint.is_connecting && !endpoint.outgoing.is_empty();
+        let is_heard = answering.is_some_and(|to| is_on_its_way || self.has_peer(endpoint, to));
         match silence_limit(endpoint).filter(|_| !is_heard) {
             Some(limit) if answering.is_some() && silence >= limit / 3 => self.fail(id, ErrorKind::ConnectionReset),
             Some(limit) if silence >= limit => self.fail(id, ErrorKind::TimedOut),

@@ -21,8 +21,8 @@ use runtime::Seed;
 
 use self::endpoint::{Endpoint, Payload};
 use self::listening::Listening;
-use self::routes::Routes;
 pub use self::routes::DEFAULT_LATENCY;
+use self::routes::Routes;
 use crate::Trace;
 
 /// The number of a machine.

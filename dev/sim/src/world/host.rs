@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use futures::future::{BoxFuture, LocalBoxFuture};
 use parking_lot::Mutex;
 use runtime::host::{DelayPoint, Host, Listener, Socket};
@@ -106,7 +105,7 @@ impl Host for ProcessHost {
     fn delay(&self, point: DelayPoint) -> BoxFuture<'static, ()> {
         let delay = self.draw_delay(point);
         if !delay.is_zero() {
-            return async move { tokio::time::sleep(delay).await }.boxed();
+            return Box::pin(tokio::time::sleep(delay));
         }
         let yields = self.seed.below(4);
         Box::pin(async move {

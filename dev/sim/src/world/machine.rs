@@ -39,7 +39,15 @@ impl Machine {
     pub(super) fn new(name: &str, dir: PathBuf, network: Network, trace: Trace) -> Self {
         let id = network.with(|state| state.routes.add_machine(name));
         let name = name.to_owned();
-        Self(Arc::new(Inner { id, name, dir, clock_offset: Arc::default(), settings: Mutex::default(), network, trace }))
+        Self(Arc::new(Inner {
+            id,
+            name,
+            dir,
+            clock_offset: Arc::default(),
+            settings: Mutex::default(),
+            network,
+            trace,
+        }))
     }
 
     /// Returns the machine's name, which also resolves to its address.

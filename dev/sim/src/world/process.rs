@@ -190,7 +190,11 @@ impl Executor {
     fn new(main: LocalBoxFuture<'static, ()>) -> Self {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let local = LocalSet::new();
-        Self { main: local.spawn_local(main), local, runtime: runtime.expect("a runtime without I/O needs no resources") }
+        Self {
+            main: local.spawn_local(main),
+            local,
+            runtime: runtime.expect("a runtime without I/O needs no resources"),
+        }
     }
 
     /// Returns whether the main function has ended. Tokio runs every ready task before it advances its clock.
