@@ -223,7 +223,7 @@ impl Nodes {
         let mut variables: Vec<_> = configured.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
         variables.extend(flag.map(|name| (name, "1".to_owned())));
         let stop = Shutdown::new();
-        let process = self.world.spawn(&node.machine, &variables, serve(arguments.clone(), stop.clone()));
+        let process = self.world.spawn(&node.machine, &variables, node::serve(arguments.clone(), stop.clone()));
         let nodes = self.clone();
         process.on_exit(move || nodes.exited(index, arguments));
         node.failure.replace(None);
@@ -242,11 +242,6 @@ impl Nodes {
         self.world.record(format_args!("{}", failure.message));
         node.failure.replace(Some(failure));
     }
-}
-
-/// Defers the call until the node's process runs.
-async fn serve(arguments: Vec<OsString>, stop: Shutdown) -> Exit {
-    node::serve(arguments, stop).await
 }
 
 fn configuration(machine: &Machine, tables: &str) -> String {
