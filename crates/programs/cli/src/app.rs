@@ -1,9 +1,11 @@
 //! Runs the process: parses the arguments, sets up logging and signals, runs the command and reports its error.
 
+use std::ffi::OsString;
 use std::mem::ManuallyDrop;
 use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
+use futures::future::LocalBoxFuture;
 use runtime::telemetry::{self, LogFormat, TelemetryOptions};
 use serde_json::json;
 use wire::ErrorCode;
@@ -14,6 +16,7 @@ use crate::exit::{Exit, Signal};
 use crate::invocation::Invocation;
 use crate::signals::Signals;
 use crate::ui::output::{Format, Output, Verbosity, print_stderr};
+use crate::ui::streams;
 
 /// Includes warnings from `site`, so that a waiting user sees that requests are being retried.
 const DEFAULT_LOG: &str = "error,site=warn";
@@ -21,22 +24,70 @@ const DEFAULT_LOG: &str = "error,site=warn";
 /// Runs `holdfast` with the arguments of the process and returns its exit code.
 pub fn main() -> ExitCode {
     wire::install_crypto_provider();
-    let arguments =
-        match commands::command().try_get_matches().and_then(|matches| Arguments::from_arg_matches(&matches)) {
-            Ok(arguments) => arguments,
-            Err(error) => return report_parse_error(&error).into(),
+    let exit = match parse(&std::env::args_os().collect::<Vec<_>>()) {
+        Ok(arguments) => {
+            let format = format_of(&arguments);
+            report(format, run_process(arguments, format))
+        }
+        Err(exit) => exit,
+    };
+    exit.into()
+}
+
+/// Runs `holdfast` on the caller's runtime, as a simulated process, and returns its exit code.
+///
+/// `arguments` start with the program's name. The standard streams are the host's [`Io`](crate::Io). This sets up neither logging
+/// nor signals, and refuses `mount`.
+pub fn run(arguments: Vec<OsString>) -> LocalBoxFuture<'static, u8> {
+    // Boxed, so that the caller's crate does not compile the commands' futures again.
+    Box::pin(async move {
+        wire::install_crypto_provider();
+        let exit = match parse(&arguments) {
+            Ok(arguments) => report(format_of(&arguments), Box::pin(run_embedded(arguments)).await),
+            Err(exit) => exit,
         };
-    let format = if arguments.json { Format::Json } else { Format::Text };
-    match run(arguments, format) {
-        Ok(()) | Err(CliError::OutputClosed) => Exit::Success.into(),
+        exit.code()
+    })
+}
+
+/// Parses the arguments. Otherwise prints the help or the error, and returns how to exit.
+fn parse(words: &[OsString]) -> Result<Arguments, Exit> {
+    let parsed =
+        commands::command().try_get_matches_from(words).and_then(|matches| Arguments::from_arg_matches(&matches));
+    parsed.map_err(|error| report_parse_error(&error, words))
+}
+
+const fn format_of(arguments: &Arguments) -> Format {
+    if arguments.json { Format::Json } else { Format::Text }
+}
+
+fn prepare(arguments: Arguments) -> (Command, Invocation) {
+    let verbosity = if arguments.quiet { Verbosity::Quiet } else { Verbosity::Normal };
+    let output = Output::new(format_of(&arguments), verbosity);
+    (arguments.command, Invocation::new(arguments.cluster, output))
+}
+
+/// Prints the error of a command, if any, and returns how to exit.
+fn report(format: Format, result: Result<(), CliError>) -> Exit {
+    match result {
+        Ok(()) | Err(CliError::OutputClosed) => Exit::Success,
         Err(error) => {
             print_error(format, &error.code(), &error.to_string(), error.exit());
-            error.exit().into()
+            error.exit()
         }
     }
 }
 
-fn run(arguments: Arguments, format: Format) -> Result<(), CliError> {
+async fn run_embedded(arguments: Arguments) -> Result<(), CliError> {
+    let (command, mut invocation) = prepare(arguments);
+    if command.is_mount() {
+        return Err(CliError::usage("a mount needs a process of its own: run the holdfast program".to_owned()));
+    }
+    let result = Box::pin(execute(command, &mut invocation, || Ok(Signals::none()))).await;
+    result.and(invocation.output.flush())
+}
+
+fn run_process(arguments: Arguments, format: Format) -> Result<(), CliError> {
     let filter = std::env::var("HOLDFAST_LOG").unwrap_or_else(|_| DEFAULT_LOG.to_owned());
     let log_format = if format == Format::Json { LogFormat::Json } else { LogFormat::Text };
     telemetry::init(&TelemetryOptions { filter, format: log_format })
@@ -45,10 +96,8 @@ fn run(arguments: Arguments, format: Format) -> Result<(), CliError> {
     // Never dropped: signals must still be handled during the final flush, and threads blocked on local reads must not
     // delay the exit.
     let runtime = ManuallyDrop::new(runtime.map_err(|source| CliError::Start { source })?);
-    let Arguments { cluster, command, quiet, .. } = arguments;
-    let output = Output::new(format, if quiet { Verbosity::Quiet } else { Verbosity::Normal });
-    let mut invocation = Invocation::new(cluster, output);
-    let result = runtime.block_on(execute(command, &mut invocation));
+    let (command, mut invocation) = prepare(arguments);
+    let result = runtime.block_on(execute(command, &mut invocation, || Signals::watch(force_exit)));
     if matches!(result, Err(CliError::Stopped { .. })) {
         invocation.output.discard();
     }
@@ -56,12 +105,16 @@ fn run(arguments: Arguments, format: Format) -> Result<(), CliError> {
 }
 
 /// Runs a command. If it fails or is interrupted, stops its tasks and closes its session.
-async fn execute(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
+async fn execute(
+    command: Command,
+    invocation: &mut Invocation,
+    watch: fn() -> Result<Signals, CliError>,
+) -> Result<(), CliError> {
     if command.is_mount() {
         // A mount stops cleanly on a signal, and must not be cut off while it commits buffered writes.
         return command.run(invocation).await;
     }
-    let mut signals = Signals::watch(force_exit)?;
+    let mut signals = watch()?;
     let result = signals.run_until_signal(command.run(invocation)).await;
     if result.is_err() {
         signals.drain(&invocation.tasks).await;
@@ -76,10 +129,13 @@ fn force_exit(signal: Signal) {
 }
 
 /// Prints a usage error, as JSON if `--json` was given. Clap also returns `--help` and `--version` as errors.
-fn report_parse_error(error: &clap::Error) -> Exit {
-    let wants_json = std::env::args_os().take_while(|argument| argument != "--").any(|argument| argument == "--json");
+fn report_parse_error(error: &clap::Error, words: &[OsString]) -> Exit {
+    let wants_json = words.iter().take_while(|word| *word != "--").any(|word| word == "--json");
     if wants_json && error.use_stderr() {
         print_error(Format::Json, &ErrorCode::Usage, error.to_string().trim_end(), Exit::Usage);
+    } else if let Some(streams) = streams::simulated() {
+        let text = error.to_string();
+        if error.use_stderr() { streams.write_errors(text.as_bytes()) } else { streams.write_output(text.as_bytes()) }
     } else {
         // A closed pipe is not an error.
         let _ = error.print();

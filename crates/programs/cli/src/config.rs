@@ -4,12 +4,12 @@
 //! named after it, next to the configuration file. Unknown keys are rejected, so that typos do not go unnoticed.
 
 use std::collections::BTreeMap;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use auth::{DEFAULT_SOCKET, LocalNode, LocalNodes};
 use clap::Args;
 use runtime::Files;
+use runtime::net::is_listening;
 use serde::{Deserialize, Serialize};
 use wire::{Authority, ClientTls, Endpoint, Identity, v1};
 use zeroize::Zeroizing;
@@ -426,10 +426,6 @@ impl Configuration {
 /// Returns whether commands without a context reach a node on this machine.
 pub fn has_local_node() -> bool {
     is_listening(Path::new(DEFAULT_SOCKET)) || !running_nodes().is_empty()
-}
-
-fn is_listening(socket: &Path) -> bool {
-    UnixStream::connect(socket).is_ok()
 }
 
 /// Returns the nodes that this user runs, members first.

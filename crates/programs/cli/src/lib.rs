@@ -23,4 +23,5 @@ mod signals;
 mod transfer;
 mod ui;
 
-pub use app::main;
+pub use app::{main, run};
+pub use ui::streams::Io;

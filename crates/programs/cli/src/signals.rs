@@ -43,6 +43,11 @@ impl Signals {
         Ok(Self { receiver })
     }
 
+    /// Installs no handlers, and never receives a signal.
+    pub fn none() -> Self {
+        Self { receiver: mpsc::channel(1).1 }
+    }
+
     /// Runs `command`, cancelling it if a signal arrives.
     pub async fn run_until_signal<T>(
         &mut self,

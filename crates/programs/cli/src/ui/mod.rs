@@ -6,5 +6,6 @@ pub mod listing;
 pub mod output;
 pub mod passphrase;
 pub mod progress;
+pub mod streams;
 pub mod summary;
 pub mod text;

@@ -9,6 +9,7 @@ use comfy_table::{Table, presets};
 use serde_json::{Value, json};
 
 use crate::error::CliError;
+use crate::ui::streams::{self, StandardOutput};
 
 /// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,23 +37,10 @@ pub struct Output {
     out: BufWriter<StandardOutput>,
 }
 
-/// Unbuffered standard output. The standard library's buffer is flushed at exit, which would block if the reader has
-/// stalled.
-struct StandardOutput;
-
-impl Write for StandardOutput {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        Ok(rustix::io::write(io::stdout(), bytes)?)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 impl Output {
     pub fn new(format: Format, verbosity: Verbosity) -> Self {
-        Self { format, verbosity, is_terminal: io::stdout().is_terminal(), out: BufWriter::new(StandardOutput) }
+        let is_terminal = streams::simulated().is_none() && io::stdout().is_terminal();
+        Self { format, verbosity, is_terminal, out: BufWriter::new(StandardOutput) }
     }
 
     pub const fn format(&self) -> Format {
@@ -140,7 +128,10 @@ pub fn notify(format: Format, text: &impl Display) {
 
 /// Writes a line to standard error, ignoring errors such as a closed pipe.
 pub fn print_stderr(line: fmt::Arguments<'_>) {
-    let _ = writeln!(io::stderr(), "{line}");
+    match streams::simulated() {
+        Some(streams) => streams.write_errors(format!("{line}\n").as_bytes()),
+        None => drop(writeln!(io::stderr(), "{line}")),
+    }
 }
 
 /// Formats a table with two spaces between columns and no borders.

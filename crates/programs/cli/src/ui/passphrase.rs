@@ -14,6 +14,7 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 use zeroize::Zeroizing;
 
 use crate::error::CliError;
+use crate::ui::streams;
 
 const VARIABLE: &str = "HOLDFAST_PASSPHRASE";
 const NEW_VARIABLE: &str = "HOLDFAST_NEW_PASSPHRASE";
@@ -127,6 +128,9 @@ fn first_line(text: &str) -> Zeroizing<String> {
 }
 
 async fn from_terminal(label: &str, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
+    if streams::simulated().is_some() {
+        return Err(CliError::Passphrase { reason: NO_TERMINAL });
+    }
     let no_terminal = |_| CliError::Passphrase { reason: NO_TERMINAL };
     let terminal = rustix::fs::open("/dev/tty", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()).map_err(no_terminal)?;
     let terminal = Arc::new(File::from(terminal));

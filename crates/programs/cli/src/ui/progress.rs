@@ -9,6 +9,7 @@ use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressDraw
 use rustix::termios::tcgetwinsize;
 
 use crate::ui::output::{Format, Output, Verbosity, notify};
+use crate::ui::streams;
 
 /// Refresh interval.
 const TICK: Duration = Duration::from_millis(200);
@@ -33,7 +34,7 @@ impl Progress {
     /// Creates the display. It is hidden with `--json` or `--quiet`, or if standard error is not a terminal.
     pub fn new(verb: &'static str, output: &Output) -> Self {
         let wanted = output.format() == Format::Text && output.verbosity() == Verbosity::Normal;
-        let visible = wanted && io::stderr().is_terminal();
+        let visible = wanted && streams::simulated().is_none() && io::stderr().is_terminal();
         let target = if visible {
             ProgressDrawTarget::term_like_with_hz(Box::new(NarrowTerminal), REFRESH_HZ)
         } else {

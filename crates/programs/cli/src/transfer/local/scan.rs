@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use runtime::{OnError, Tasks};
+use runtime::{OnError, Tasks, producer_channel, send_blocking};
 use tokio::sync::mpsc;
 use types::{Name, NewInode};
 
@@ -55,7 +55,7 @@ pub fn scan(
     seen_files: SeenFiles,
     is_needed: impl Fn(usize, &Name, &NewInode) -> bool + Send + 'static,
 ) -> mpsc::Receiver<Scanned> {
-    let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+    let (sender, receiver) = producer_channel(QUEUE_CAPACITY);
     tasks.spawn_blocking("read directories", OnError::Log, move || {
         for (directory, path) in window.iter().enumerate() {
             if scan_one(directory, path, &seen_files, &is_needed, &sender).is_err() {
@@ -76,7 +76,7 @@ fn scan_one(
     is_needed: &impl Fn(usize, &Name, &NewInode) -> bool,
     sender: &mpsc::Sender<Scanned>,
 ) -> Result<(), ReceiverClosed> {
-    let send = |found| sender.blocking_send(found).map_err(|_| ReceiverClosed);
+    let send = |found| send_blocking(sender, found).map_err(|_| ReceiverClosed);
     let names = match names(path) {
         Ok(names) => names,
         Err(error) => return send(Scanned::Unlisted(error)),

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use client::{Piece, SMALL_FILE_LENGTH_MAX};
-use runtime::{OnError, Tasks};
+use runtime::{OnError, Tasks, producer_channel, send_blocking};
 use rustix::fs::{FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 use tokio::sync::mpsc;
@@ -17,6 +17,7 @@ use types::{Content, Device, FileKind, NewInode, Timestamp};
 
 use super::long_path::with_short_path;
 use crate::error::CliError;
+use crate::ui::streams::StandardInput;
 
 /// Bytes per read.
 const READ_SIZE: usize = 1 << 20;
@@ -122,12 +123,12 @@ pub fn has_changed(path: &Path, inspected: Stamp) -> bool {
 
 /// Streams a large file from a blocking thread.
 pub fn read_large(tasks: &Tasks, path: PathBuf, size: u64) -> Pieces {
-    let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+    let (sender, receiver) = producer_channel(QUEUE_CAPACITY);
     tasks.spawn_blocking("read a file", OnError::Log, move || {
-        let emit = |piece| sender.blocking_send(Ok(piece)).map_err(|_| CliError::OutputClosed);
+        let emit = |piece| send_blocking(&sender, Ok(piece)).map_err(|_| CliError::OutputClosed);
         if let Err(error) = LocalFile::open(&path).and_then(|file| file.pieces(size, emit)) {
             // The receiver may have been dropped.
-            let _ = sender.blocking_send(Err(error));
+            let _ = send_blocking(&sender, Err(error));
         }
     });
     receiver
@@ -135,13 +136,12 @@ pub fn read_large(tasks: &Tasks, path: PathBuf, size: u64) -> Pieces {
 
 /// Streams standard input.
 pub fn read_stream(tasks: &Tasks, name: PathBuf) -> Pieces {
-    let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+    let (sender, receiver) = producer_channel(QUEUE_CAPACITY);
     tasks.spawn_blocking("read standard input", OnError::Log, move || {
-        let mut input = std::io::stdin().lock();
         let mut offset = 0;
         loop {
             let mut buffer = Vec::with_capacity(READ_SIZE);
-            let read = input.by_ref().take(READ_SIZE as u64).read_to_end(&mut buffer);
+            let read = StandardInput.take(READ_SIZE as u64).read_to_end(&mut buffer);
             let piece = match read {
                 Ok(0) => break,
                 Ok(read) => {
@@ -152,7 +152,7 @@ pub fn read_stream(tasks: &Tasks, name: PathBuf) -> Pieces {
                 Err(error) => Err(CliError::local("read", &name, error)),
             };
             let failed = piece.is_err();
-            if sender.blocking_send(piece).is_err() || failed {
+            if send_blocking(&sender, piece).is_err() || failed {
                 break;
             }
         }

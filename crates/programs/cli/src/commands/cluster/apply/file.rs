@@ -171,7 +171,7 @@ impl Source {
     /// Reads a file, or standard input for `-`.
     pub fn read(path: PathBuf) -> Result<Self, CliError> {
         let text = if path == Path::new("-") {
-            std::io::read_to_string(std::io::stdin())
+            std::io::read_to_string(crate::ui::streams::StandardInput)
         } else {
             std::fs::read_to_string(&path)
         };
