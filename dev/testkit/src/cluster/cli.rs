@@ -273,7 +273,8 @@ impl Cli {
 /// The result of one command.
 #[derive(Clone, Debug)]
 pub struct Output {
-    line: String,
+    /// The arguments, for messages.
+    pub line: String,
     /// The exit code, or `None` if killed by a signal.
     pub code: Option<i32>,
     /// Standard output.
@@ -323,7 +324,8 @@ impl Output {
         self
     }
 
-    fn into_result(self) -> Result<Self, ClusterError> {
+    /// Turns any exit code but 0 into an error.
+    pub fn into_result(self) -> Result<Self, ClusterError> {
         if self.code == Some(0) {
             return Ok(self);
         }
