@@ -8,6 +8,7 @@
 #![allow(clippy::print_stderr, reason = "a failed run explains itself")]
 #![recursion_limit = "256"]
 
+pub mod cluster;
 mod interpose;
 mod net;
 mod nodes;

@@ -89,6 +89,8 @@ pub(super) struct ProcessHost {
     pub(super) life: Arc<Life>,
     pub(super) seed: Seed,
     pub(super) shared: Arc<Shared>,
+    /// The services of this process alone.
+    pub(super) services: Mutex<BTreeMap<TypeId, Provider>>,
 }
 
 impl ProcessHost {
@@ -159,6 +161,9 @@ impl Host for ProcessHost {
     }
 
     fn service(&self, id: TypeId) -> Option<Box<dyn Any>> {
+        if let Some(provide) = self.services.lock().get(&id) {
+            return Some(provide());
+        }
         let services = self.shared.services.lock();
         let find = |machine| services.get(&ServiceKey { machine, id });
         find(Some(self.owner.machine)).or_else(|| find(None)).map(|provide| provide())

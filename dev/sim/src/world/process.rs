@@ -2,6 +2,7 @@
 //!
 //! The runtime has no I/O driver, so the use of a real socket panics.
 
+use std::any::{Any, TypeId};
 use std::cell::{Cell, RefCell};
 use std::ffi::CString;
 use std::rc::Rc;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::{JoinHandle, LocalSet};
 
@@ -66,6 +68,12 @@ impl<T> Process<T> {
         &self.control.name
     }
 
+    /// Like [`World::provide`], for this process alone.
+    pub fn provide<S: ?Sized + Send + Sync + 'static>(&self, service: Arc<S>) {
+        let provider = move || -> Box<dyn Any> { Box::new(Arc::clone(&service)) };
+        self.control.host.services.lock().insert(TypeId::of::<Arc<S>>(), Box::new(provider));
+    }
+
     /// Stops scheduling the process, as SIGSTOP does. Its sockets still receive.
     pub fn pause(&self) {
         self.world.record(format_args!("{} is paused", self.name()));
@@ -121,6 +129,7 @@ impl Control {
             life: Arc::new(Life::new(machine)),
             seed: world.seed(&name),
             shared: Arc::clone(&world.0.shared),
+            services: Mutex::default(),
         };
         let variables = environment(world, machine, variables);
         Self {

@@ -1,0 +1,118 @@
+//! A cluster that a test drives through the CLI.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::{Cli, Daemon, wait_for, world};
+use crate::{Failure, Nodes};
+
+/// Time allowed for elections, catch-up and pool creation.
+const FORM_DEADLINE: Duration = Duration::from_secs(120);
+
+/// Nodes on machines of their own, and a machine `admin`. A world has at most one such cluster.
+pub struct Cluster {
+    daemons: Vec<Daemon>,
+    cli: Cli,
+}
+
+impl Cluster {
+    /// Starts processes that are not in a cluster yet.
+    pub fn start(nodes: usize) -> Result<Self, Failure> {
+        Self::start_prepared(nodes, |_| ())
+    }
+
+    /// Like [`Cluster::start`], but calls `prepare` on each node before starting it.
+    pub fn start_prepared(nodes: usize, prepare: impl FnMut(&mut Daemon)) -> Result<Self, Failure> {
+        Self::start_with(nodes, "", prepare)
+    }
+
+    /// Starts processes and forms a writable cluster.
+    pub fn formed(nodes: usize) -> Result<Self, Failure> {
+        Self::formed_with(nodes, "")
+    }
+
+    /// Like [`Cluster::formed`], with TOML tables appended to each node's configuration.
+    pub fn formed_with(nodes: usize, tables: &str) -> Result<Self, Failure> {
+        let cluster = Self::start_with(nodes, tables, |_| ())?;
+        cluster.form()?;
+        Ok(cluster)
+    }
+
+    fn start_with(count: usize, tables: &str, mut prepare: impl FnMut(&mut Daemon)) -> Result<Self, Failure> {
+        let world = world();
+        let nodes = Nodes::prepare(&world, count, tables);
+        let mut daemons = Vec::new();
+        for index in 0..count {
+            let mut daemon = Daemon { world: world.clone(), nodes: nodes.clone(), index };
+            prepare(&mut daemon);
+            daemon.start()?;
+            daemons.push(daemon);
+        }
+        Ok(Self { daemons, cli: Cli::without_socket(&world, &world.add_machine("admin")) })
+    }
+
+    /// Forms a writable cluster from the started processes.
+    pub fn form(&self) -> Result<(), Failure> {
+        let nodes = self.daemons.len();
+        let response = self.cli(1).try_json(&format!("cluster init --bootstrap-expect {nodes}"))?;
+        let tokens = response.get("tokens").and_then(Value::as_array).cloned().unwrap_or_default();
+        for (node, token) in (2..=nodes).zip(tokens.iter().filter_map(Value::as_str)) {
+            self.cli(node).try_ok(&["cluster", "join", token])?;
+        }
+        self.wait_until_ready()
+    }
+
+    /// Joins a started node to the cluster, with a token from the member `through`.
+    pub fn join(&self, node: usize, through: usize) -> Result<(), Failure> {
+        let token = wait_for("a join token", FORM_DEADLINE, || self.cli(through).try_ok("cluster token"))?.text();
+        self.cli(node).try_ok(&["cluster", "join", token.trim()]).map(drop).map_err(Failure::from)
+    }
+
+    /// Waits until the first node reports the cluster as ready.
+    pub fn wait_until_ready(&self) -> Result<(), Failure> {
+        let poll = || {
+            let status = self.cli(1).try_json("cluster status").map_err(|error| error.to_string())?;
+            if status.get("ready") == Some(&Value::Bool(true)) { Ok(()) } else { Err(status.to_string()) }
+        };
+        wait_for("the cluster to be ready", FORM_DEADLINE, poll).map_err(Failure::from)
+    }
+
+    /// Returns a CLI on the machine of a node, numbered from 1, and connected to it.
+    ///
+    /// # Panics
+    /// There is no such node.
+    pub fn cli(&self, node: usize) -> Cli {
+        let daemon = self.daemons.iter().find(|daemon| daemon.number() == node).expect("no such node");
+        Cli::new(&daemon.world, daemon.machine(), daemon.socket())
+    }
+
+    /// Returns a CLI on the machine `admin`, which reaches the nodes only through a context.
+    pub fn cli_without_cluster(&self) -> &Cli {
+        &self.cli
+    }
+
+    /// Returns a node, numbered from 1.
+    ///
+    /// # Panics
+    /// There is no such node.
+    pub fn node(&mut self, number: usize) -> &mut Daemon {
+        self.daemons.iter_mut().find(|daemon| daemon.number() == number).expect("no such node")
+    }
+
+    /// Returns all nodes, in order.
+    pub fn nodes(&self) -> &[Daemon] {
+        &self.daemons
+    }
+
+    /// Returns a path in the cluster's directory for the test's own files.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.dir().join(name)
+    }
+
+    /// Returns the cluster's directory.
+    pub fn dir(&self) -> &Path {
+        self.cli.dir()
+    }
+}

@@ -1,0 +1,60 @@
+//! The interface of `testkit::cluster` on virtual time. A call advances the world until it returns.
+//!
+//! A test moves here by importing these names, and wrapping its body in [`simulate`].
+
+#![allow(clippy::panic, reason = "these helpers are assertions")]
+
+mod command;
+mod daemon;
+mod fixture;
+mod image;
+mod runner;
+mod wait;
+
+use std::cell::RefCell;
+
+pub use testkit::cluster::{Arguments, ClusterError, Output, PASSPHRASE};
+
+pub use self::command::Command;
+pub use self::daemon::Daemon;
+pub use self::fixture::Cluster;
+pub use self::runner::Cli;
+pub use self::wait::{eventually, sleep, wait_for};
+use crate::{Failure, World};
+
+thread_local! {
+    static CURRENT: RefCell<Option<World>> = const { RefCell::new(None) };
+}
+
+/// Runs a test in a world of its own, whose seed depends on the test's name and on `testkit::seed`.
+///
+/// # Panics
+/// The test or a simulated process has panicked.
+pub fn simulate(test: impl FnOnce() + Send) {
+    struct Leave;
+    impl Drop for Leave {
+        fn drop(&mut self) {
+            CURRENT.set(None);
+        }
+    }
+    let seed = testkit::seed().child(std::thread::current().name().unwrap_or_default()).u64();
+    World::run(seed, |current| {
+        CURRENT.set(Some(current.clone()));
+        let _leave = Leave;
+        test();
+    });
+}
+
+/// Returns the world of the running test, for faults and for further machines.
+///
+/// # Panics
+/// The caller is not inside [`simulate`].
+pub fn world() -> World {
+    CURRENT.with_borrow(Clone::clone).expect("the test runs inside `simulate`")
+}
+
+impl From<ClusterError> for Failure {
+    fn from(error: ClusterError) -> Self {
+        Self::new("command", error)
+    }
+}

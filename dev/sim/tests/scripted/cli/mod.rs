@@ -1,0 +1,4 @@
+//! The command line.
+
+mod node_names;
+mod streams;

@@ -1,0 +1,5 @@
+//! Nodes and disks: failures, growth, placement and monitoring.
+
+mod failures;
+mod fsck;
+mod membership;

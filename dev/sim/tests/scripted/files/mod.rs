@@ -1,0 +1,4 @@
+//! Files, through the CLI.
+
+mod commands;
+mod paths;
