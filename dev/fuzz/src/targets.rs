@@ -122,6 +122,7 @@ fn wire_changes() -> Vec<Vec<u8>> {
 }
 
 /// Parses one of the other converted messages, selected by the first byte.
+#[expect(clippy::disallowed_methods, reason = "a fuzz target has no runtime")]
 fn wire_frame(mut bytes: &[u8]) {
     if let Ok(frame) = futures::executor::block_on(Frame::read(&mut bytes, 1 << 20)) {
         let _ = Status::from_header_map(&frame.metadata);
@@ -129,6 +130,7 @@ fn wire_frame(mut bytes: &[u8]) {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "a fuzz target has no runtime")]
 fn wire_frames() -> Vec<Vec<u8>> {
     let block = v1::StoredBlock { stored: vec![7; 20].into(), ..Default::default() };
     let body = Body::encode(v1::ReplicateRequest { pg: 1, pg_version: 1, blocks: vec![block] });

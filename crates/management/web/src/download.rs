@@ -153,6 +153,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "this test has no runtime")]
     fn stream_of_another_length_fails() {
         let send = |length| {
             let chunks = stream::iter(["ab", "c"].map(|chunk| Ok::<_, BoxError>(Bytes::from(chunk))));

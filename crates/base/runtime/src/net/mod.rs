@@ -197,6 +197,7 @@ pub fn listen_unix(path: &Path, mode: u32) -> Result<(UnixListener, SocketPath),
 }
 
 /// Connects to a Unix socket.
+#[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 pub async fn connect_unix(path: &Path) -> Result<UnixStream, NetError> {
     let connected = match host::current() {
         None => tokio::net::UnixStream::connect(path).await.map(Stream::Real),

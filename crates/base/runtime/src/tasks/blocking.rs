@@ -31,6 +31,7 @@ where
 
 /// Like [`blocking`], for a future that blocks or computes between its waits. The future is created where it runs, so it need not
 /// be `Send`.
+#[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 pub async fn blocking_future<T, F>(make: impl FnOnce() -> F + Send + 'static) -> T
 where
     T: Send + 'static,

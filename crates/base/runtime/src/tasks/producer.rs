@@ -19,6 +19,7 @@ pub fn producer_channel<T>(capacity: usize) -> (mpsc::Sender<T>, mpsc::Receiver<
 ///
 /// # Panics
 /// In a simulation, if the channel is full, which means that it is not from [`producer_channel`].
+#[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
 pub fn send_blocking<T>(sender: &mpsc::Sender<T>, value: T) -> Result<(), SendError<T>> {
     if host::current().is_none() {
         return sender.blocking_send(value);

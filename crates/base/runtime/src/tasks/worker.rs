@@ -27,6 +27,7 @@ pub trait Worker: Send + Sized + 'static {
     fn finish(self) -> Self::Output;
 
     /// Runs batches on the calling thread until one breaks or all senders are dropped, and then finishes.
+    #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
     fn run(mut self, mut queue: mpsc::Receiver<Self::Command>) -> Self::Output {
         let mut next = queue.blocking_recv();
         while let Some(first) = next {

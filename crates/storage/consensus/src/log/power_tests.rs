@@ -211,6 +211,7 @@ impl History {
         command(done)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "this test runs on real threads")]
     fn finish_group(&mut self, now: Moment) {
         for (response, reached) in self.waiting.drain(..) {
             response.blocking_recv().unwrap().unwrap();

@@ -136,6 +136,7 @@ async fn suspend_invalidates_lease_read_in_flight() {
 }
 
 /// Returns a flush that signals when it starts and then waits for the test to supply its result.
+#[expect(clippy::disallowed_methods, reason = "this test runs on real threads")]
 fn controlled(store: StateStore, begins: mpsc::Sender<()>, ends: mpsc::Receiver<Result<(), StateError>>) -> Flush {
     let ends = Mutex::new(ends);
     Arc::new(move || {

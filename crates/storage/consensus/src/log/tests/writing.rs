@@ -102,6 +102,7 @@ fn purge_updates_metrics() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "this test runs on real threads")]
 fn vote_is_ordered_after_earlier_appends() {
     let log = Log::new(1000);
     drop(log.create());
@@ -153,6 +154,7 @@ fn io_error_never_loses_acknowledged_entries() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "this test runs on real threads")]
 fn writer_thread_exits_with_last_sender() {
     let log = Log::new(10);
     drop(log.create());
