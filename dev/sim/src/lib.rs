@@ -11,6 +11,7 @@
 mod interpose;
 mod net;
 mod nodes;
+mod run;
 pub mod scenarios;
 mod trace;
 mod world;
@@ -18,5 +19,6 @@ mod world;
 pub use interpose::cpu_time;
 pub use net::DEFAULT_LATENCY;
 pub use nodes::Nodes;
+pub use run::{Fault, Run, Workload};
 pub use trace::Trace;
 pub use world::{Failure, Machine, Options, Process, World};
