@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::{Arc, OnceLock};
 
+use gateway::AddressConnection;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{LinkAddr, MsgFlags};
 use rustix::io::Errno;
@@ -32,6 +33,28 @@ const ARPHRD_ETHER: u16 = 1;
 /// Enough for a segment to each connection that a node admits.
 const RESET_BUFFER_BYTES: usize = 4 << 20;
 
+/// Replaces the system calls in a simulation, which provides it through [`runtime::host::service`].
+pub trait Kernel: Send + Sync {
+    /// Returns the running interfaces by name, each with its addresses and their prefix lengths.
+    fn list(&self) -> BTreeMap<String, Vec<(IpAddr, u32)>>;
+
+    /// Adds an address, or sets its remaining lifetime.
+    fn add(&self, address: &FloatingAddress, seconds: u32);
+
+    /// Removes an address, if it is present.
+    fn remove(&self, address: &FloatingAddress);
+
+    /// Updates the neighbors' caches.
+    fn announce(&self, address: &FloatingAddress);
+
+    /// Makes the clients of an address's former holder reconnect.
+    fn reset_connections(&self, ip: IpAddr, connections: &BTreeSet<AddressConnection>);
+}
+
+fn simulated() -> Option<Arc<dyn Kernel>> {
+    runtime::host::service::<dyn Kernel>()
+}
+
 /// What this node can do with addresses. Clones share a socket.
 #[derive(Clone)]
 pub struct Machine {
@@ -55,6 +78,10 @@ struct Interface {
 
 impl Interfaces {
     pub fn list() -> io::Result<Self> {
+        if let Some(kernel) = simulated() {
+            let running = |(name, addresses)| (name, Interface { link: None, is_running: true, addresses });
+            return Ok(Self(kernel.list().into_iter().map(running).collect()));
+        }
         let mut interfaces = BTreeMap::<String, Interface>::new();
         for entry in nix::ifaddrs::getifaddrs()? {
             // An IPv4 address may have a label such as `eth0:1` in place of the name.
@@ -84,6 +111,10 @@ impl Interfaces {
 
     /// Adds an address, or sets its remaining lifetime.
     pub fn add(&self, address: &FloatingAddress, seconds: u32) -> io::Result<()> {
+        if let Some(kernel) = simulated() {
+            kernel.add(address, seconds);
+            return Ok(());
+        }
         // A preferred lifetime of zero keeps it from becoming the source of the node's own connections.
         let lifetimes = [0, seconds, 0, 0].map(u32::to_ne_bytes).concat();
         // Without the second flag, the subnet's route would expire together with the address.
@@ -96,6 +127,10 @@ impl Interfaces {
     /// Removes an address, if it is present.
     pub fn remove(&self, address: &FloatingAddress) -> io::Result<()> {
         if !self.has(address.ip) {
+            return Ok(());
+        }
+        if let Some(kernel) = simulated() {
+            kernel.remove(address);
             return Ok(());
         }
         match request(RTM_DELADDR, 0, &describe(address, self.link(address)?.ifindex())) {
@@ -146,6 +181,10 @@ impl Machine {
         if let Some(reason) = self.declined.borrow().get(&address.ip) {
             return Some(Obstacle::NoSmb(reason.clone()));
         }
+        if simulated().is_some() { None } else { self.missing_permission(address) }
+    }
+
+    fn missing_permission(&self, address: &FloatingAddress) -> Option<Obstacle> {
         // No interface has the index 0, so this only tests the permission.
         if request(RTM_DELADDR, 0, &describe(address, 0)) == Err(Errno::PERM) {
             return Some(Obstacle::NoCapability("CAP_NET_ADMIN".to_owned()));
@@ -159,6 +198,10 @@ impl Machine {
 
     /// Updates the neighbors' caches, on interfaces that have Ethernet addresses.
     pub(crate) fn announce(&self, interfaces: &Interfaces, address: &FloatingAddress) -> io::Result<()> {
+        if let Some(kernel) = simulated() {
+            kernel.announce(address);
+            return Ok(());
+        }
         let link = interfaces.link(address)?;
         let Some(mac) = link.addr().filter(|_| link.hatype() == ARPHRD_ETHER) else { return Ok(()) };
         let frame = announce::frame(mac, address.ip);
@@ -178,6 +221,10 @@ impl Machine {
 /// Makes the clients of an address's former holder reconnect; see [`announce::tickle`].
 pub fn reset_connections(ip: IpAddr, connections: &Connections) -> io::Result<()> {
     if connections.0.is_empty() {
+        return Ok(());
+    }
+    if let Some(kernel) = simulated() {
+        kernel.reset_connections(ip, &connections.0);
         return Ok(());
     }
     let family = if ip.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };

@@ -12,3 +12,4 @@ mod transport;
 pub use history::History;
 pub use notifications::{Notifications, alerts};
 pub use notifier::{Notifier, Role};
+pub use transport::Sender;

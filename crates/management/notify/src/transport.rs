@@ -1,5 +1,6 @@
 //! Sends one message over SMTP or HTTP. No error quotes the URL or the password.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use reqwest::header::CONTENT_TYPE;
 use reqwest::{dns, redirect};
 use runtime::{Clock, blocking, error_chain};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use url::{Host, Url};
 
 use crate::message::Message;
@@ -19,6 +21,12 @@ use crate::message::Message;
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(8);
 /// For alerts. A slow server still delivers a message that was abandoned, so each retry would be a duplicate.
 pub(crate) const LONG_TIMEOUT: Duration = Duration::from_mins(3);
+
+/// Receives the messages in a simulation, which provides it through [`runtime::host::service`].
+pub trait Sender: Send + Sync {
+    /// Delivers a message to the URL of a mail server or a webhook, in the JSON form that a webhook gets. A heartbeat has none.
+    fn send(&self, url: &str, message: Option<Value>) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
+}
 
 /// How messages are sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +70,9 @@ impl Transport {
     ) -> Result<(), String> {
         wire::install_crypto_provider();
         let send = async {
+            if let Some(simulated) = runtime::host::service::<dyn Sender>() {
+                return simulated.send(&secret.url, (*self != Self::Heartbeat).then(|| message.json())).await;
+            }
             match self {
                 Self::Email { sender, recipients } => mail(secret, sender, recipients, message, timeout).await,
                 Self::Webhook => request(&secret.url, Some(message)).await,

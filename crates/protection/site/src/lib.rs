@@ -32,6 +32,6 @@ pub use location::{Bucket, Location, Provider};
 pub use lock::{DefaultLock, Lock, LockMode};
 pub use probe::ProbeReport;
 pub use retry::Retry;
-pub use site::{DATA_PREFIX, LIST_LIMIT_MAX, Listed, Put, READ_LENGTH_MAX, Site};
+pub use site::{Connector, DATA_PREFIX, LIST_LIMIT_MAX, Listed, Put, READ_LENGTH_MAX, Site};
 pub use testing::{FaultPlan, Faulty, Flaky, Memory, Recording, Requests, conformance};
 pub use types::{SiteCredentials as Credentials, SiteIdentity as Identity};

@@ -42,6 +42,15 @@ pub struct Listed {
     pub modified: Option<i64>,
 }
 
+/// Opens sites in a simulation, which provides it through [`runtime::host::service`].
+pub trait Connector: Send + Sync {
+    /// Returns the backend for a location.
+    ///
+    /// # Errors
+    /// As for [`Site::connect`].
+    fn connect(&self, location: &Location) -> Result<Arc<dyn Backend>, SiteError>;
+}
+
 /// A backup destination. Clones share the backend.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Site({url})")]
@@ -64,6 +73,9 @@ impl Site {
         location: &Location,
         load: impl Fn() -> Result<Config, SiteError> + Send + Sync + 'static,
     ) -> Result<Self, SiteError> {
+        if let Some(connector) = runtime::host::service::<dyn Connector>() {
+            return Ok(Self::over(&location.to_string(), connector.connect(location)?));
+        }
         let backend: Arc<dyn Backend> = match location {
             Location::File(path) => Arc::new(Dir::open(path)?),
             Location::Bucket(bucket) => Arc::new(Cloud::open(bucket.clone(), Arc::new(load))?),
