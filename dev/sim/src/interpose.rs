@@ -20,7 +20,7 @@ use std::time::Duration;
 use libc::{clockid_t, cpu_set_t, pid_t, timespec};
 
 /// The wall-clock time at which each world begins: 2026-01-01 00:00 UTC.
-const EPOCH: Duration = Duration::from_secs(1_767_225_600);
+pub(crate) const EPOCH: Duration = Duration::from_secs(1_767_225_600);
 /// The monotonic time at which each world begins.
 const UPTIME: Duration = Duration::from_secs(1_000_000);
 /// The process ID outside simulated processes.

@@ -20,6 +20,7 @@ pub use self::daemon::Daemon;
 pub use self::fixture::Cluster;
 pub use self::runner::Cli;
 pub use self::wait::{eventually, sleep, wait_for};
+use crate::services::Sites;
 use crate::{Failure, World};
 
 thread_local! {
@@ -41,6 +42,7 @@ pub fn simulate(test: impl FnOnce() + Send) {
     World::run(seed, |current| {
         CURRENT.set(Some(current.clone()));
         let _leave = Leave;
+        Sites::install(current);
         test();
     });
 }

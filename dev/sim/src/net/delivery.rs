@@ -1,6 +1,7 @@
 //! Moves segments between endpoints, and ends connections whose peer stays silent.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::endpoint::{Endpoint, Payload, Segment};
@@ -53,6 +54,19 @@ impl State {
             self.flush(id);
         } else {
             self.last_activity = self.now;
+        }
+    }
+
+    /// Resets the client's end of a connection if `machine` has the server's address, but does not know the connection.
+    pub(crate) fn tickle(&mut self, machine: MachineId, server: SocketAddr, client: SocketAddr) {
+        let is_reset = |endpoint: &Endpoint| {
+            endpoint.tcp.is_some_and(|tcp| tcp.local == client && tcp.remote == server)
+                && self.routes.is_open(machine, endpoint.owner.machine)
+                && self.destination(endpoint) == Some(machine)
+                && !self.has_peer(endpoint, machine)
+        };
+        for id in self.endpoints_where(is_reset) {
+            self.fail(id, ErrorKind::ConnectionReset);
         }
     }
 

@@ -1,7 +1,7 @@
 //! A simulated machine: its addresses, directory, wall clock and power.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -127,6 +127,11 @@ impl Machine {
     /// Resets the TCP connections that this machine has on the local address `ip`.
     pub fn reset_connections(&self, ip: IpAddr) {
         self.0.network.with(|state| state.reset_connections(self.id(), ip));
+    }
+
+    /// Sends a tickle ACK, which makes a client notice that its connection to an address has not moved here with the address.
+    pub fn tickle(&self, server: SocketAddr, client: SocketAddr) {
+        self.0.network.with(|state| state.tickle(self.id(), server, client));
     }
 
     pub(super) fn id(&self) -> MachineId {

@@ -1,0 +1,159 @@
+//! Whenever the status has been healthy for a while, the disks hold the promised replicas.
+//!
+//! The checker writes incompressible probe files throughout the run, and looks for their bytes in the volumes' segments. It thus
+//! trusts no index. A removed block is not found, because its payload is punched out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use crate::cluster::Output;
+use crate::workloads::operator::{Operator, number, text};
+use crate::{Failure, Run, Workload};
+
+const PATH: &str = "/probes";
+const STATUS: &str = "cluster status";
+/// Too large to be inline, and too small to be split or erasure-coded.
+const PROBE_BYTES: usize = 8 << 10;
+/// Segments are sampled at this distance.
+const STRIDE: usize = 256;
+const SAMPLE_BYTES: usize = 16;
+/// How long the status may take to show a loss.
+const DETECTION_TIME: Duration = Duration::from_secs(20);
+
+/// The checker. It is a workload, because it runs during the faults.
+pub struct Replicas {
+    writer: Operator,
+    watcher: Operator,
+    promised: usize,
+    /// The number of the probe that was begun last.
+    last_probe: u64,
+    /// When each probe was acknowledged, by its number.
+    probes: BTreeMap<u64, Duration>,
+    /// Since when all answers have been healthy. Each inspection restarts it.
+    healthy_since: Option<Duration>,
+}
+
+impl Replicas {
+    /// Creates the checker.
+    pub fn new(run: &Run) -> Self {
+        Self {
+            writer: Operator::new(run, "probes", Duration::from_secs(5)),
+            watcher: Operator::new(run, "status", Duration::from_secs(2)),
+            promised: 0,
+            last_probe: 0,
+            probes: BTreeMap::new(),
+            healthy_since: None,
+        }
+    }
+
+    fn write_probes(&mut self, run: &Run) {
+        if self.writer.poll().is_some_and(|result| result.is_ok()) {
+            self.probes.insert(self.last_probe, run.world.now());
+        }
+        if self.writer.is_ready() {
+            self.last_probe += 1;
+            self.writer.begin(&format!("fs put - {PATH}/{}", self.last_probe), &content(self.last_probe));
+        }
+    }
+
+    /// Notes an answer, and inspects the disks if it is time.
+    fn observe(&mut self, run: &Run, is_healthy: bool) -> Result<(), Failure> {
+        let now = run.world.now();
+        self.healthy_since = is_healthy.then(|| self.healthy_since.unwrap_or(now));
+        let Some(since) = self.healthy_since.filter(|since| now >= *since + DETECTION_TIME) else { return Ok(()) };
+        self.healthy_since = Some(now);
+        self.inspect(run, since)
+    }
+
+    /// Checks the probes that were written by `since`.
+    fn inspect(&self, run: &Run, since: Duration) -> Result<(), Failure> {
+        let probes: Vec<u64> = self.probes.iter().filter(|(_, at)| **at <= since).map(|(probe, _)| *probe).collect();
+        let samples = samples(&probes);
+        let on_node = |index| found(&run.nodes.machine(index).dir().join("volume/segments"), &samples);
+        let nodes: Vec<_> = (0..run.nodes.count()).map(on_node).collect();
+        for probe in &probes {
+            let count = nodes.iter().filter(|held| held.contains(probe)).count();
+            if count < self.promised {
+                let message = format!("healthy since {since:?}, but {PATH}/{probe} has {count} of {} replicas", self.promised);
+                return Err(Failure::new("replicas", message));
+            }
+        }
+        run.world.record(format_args!("{} probes have all their replicas", probes.len()));
+        Ok(())
+    }
+}
+
+fn content(probe: u64) -> Vec<u8> {
+    // Other workloads use small numbers as seeds.
+    testkit::noise(u64::MAX - probe, PROBE_BYTES)
+}
+
+fn is_healthy(status: &Output) -> bool {
+    status.code == Some(0) && text(&status.last_row(), "health") == "healthy"
+}
+
+/// Returns the probe of each sample. Two samples hit each copy, so that a flipped bit, which only a scrub finds, hides none.
+fn samples(probes: &[u64]) -> BTreeMap<Vec<u8>, u64> {
+    let mut samples = BTreeMap::new();
+    for &probe in probes {
+        samples.extend(content(probe).windows(SAMPLE_BYTES).take(2 * STRIDE).map(|sample| (sample.to_vec(), probe)));
+    }
+    samples
+}
+
+/// Returns the probes that the files in a directory contain.
+fn found(segments: &Path, samples: &BTreeMap<Vec<u8>, u64>) -> BTreeSet<u64> {
+    let mut probes = BTreeSet::new();
+    for entry in std::fs::read_dir(segments).into_iter().flatten().flatten() {
+        let bytes = std::fs::read(entry.path()).unwrap_or_default();
+        probes.extend(bytes.chunks(STRIDE).filter_map(|chunk| samples.get(chunk.get(..SAMPLE_BYTES)?).copied()));
+    }
+    probes
+}
+
+impl Workload for Replicas {
+    fn start(&mut self, _: &Run) -> Result<(), Failure> {
+        self.promised = number(&self.writer.require("pool list")?.last_row(), "replicas") as usize;
+        self.writer.require(&format!("fs mkdir -p {PATH}")).map(drop)
+    }
+
+    fn tick(&mut self, run: &Run) -> Result<(), Failure> {
+        self.write_probes(run);
+        if let Some(result) = self.watcher.poll() {
+            self.observe(run, result.as_ref().is_ok_and(is_healthy))?;
+        }
+        if self.watcher.is_ready() {
+            self.watcher.begin(STATUS, &[]);
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, run: &Run) -> Result<(), Failure> {
+        self.writer.interrupt();
+        self.watcher.interrupt();
+        // The first answer may predate the detection of the last fault.
+        self.watcher.repeat(STATUS, &[], is_healthy)?;
+        run.world.advance(DETECTION_TIME);
+        self.watcher.repeat(STATUS, &[], is_healthy)?;
+        self.inspect(run, run.world.now())?;
+        self.writer.delete(&format!("fs rm -r {PATH}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_a_probe_at_any_offset_despite_a_flipped_bit() {
+        let dir = tempfile::tempdir().unwrap();
+        let samples = samples(&[1, 2]);
+        for offset in [0, 1, 161, STRIDE - 1] {
+            let mut segment = [vec![0; offset], content(1)].concat();
+            segment[STRIDE] ^= 1;
+            std::fs::write(dir.path().join("segment"), segment).unwrap();
+            assert_eq!(found(dir.path(), &samples), BTreeSet::from([1]));
+        }
+    }
+}

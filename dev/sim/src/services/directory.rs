@@ -1,0 +1,24 @@
+//! Runs the real `file://` backend, whose library uses Tokio's blocking threads, outside the simulation.
+
+use std::panic::resume_unwind;
+use std::path::Path;
+
+use site::{Dir, Reply, SiteError};
+use tokio::runtime::Builder;
+
+/// Opens a directory without the calling process's file hook. It stands for storage on another machine.
+pub(super) fn open(path: &Path) -> Result<Dir, SiteError> {
+    on_another_thread(|| Dir::open(path))
+}
+
+/// Runs a request to completion. The world waits, so it takes no virtual time.
+pub(super) fn complete<T: Send>(request: Reply<'_, T>) -> Result<T, SiteError> {
+    on_another_thread(|| {
+        let runtime = Builder::new_current_thread().build().expect("a runtime without I/O needs no resources");
+        runtime.block_on(request)
+    })
+}
+
+fn on_another_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|cause| resume_unwind(cause))
+}

@@ -1,0 +1,219 @@
+//! Sites. Buckets are in memory, and have latency and faults. Directories are real.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use runtime::{Clock, Seed};
+use site::{Backend, Connector, Listed, Location, Memory, Operation, Put, Reply, SiteError};
+
+use super::directory;
+use crate::interpose::EPOCH;
+use crate::{Fault, Run, Trace, World};
+
+/// For each direction.
+const LATENCY_MAX_MILLISECONDS: u64 = 20;
+
+/// All sites of a world. Each bucket URL has its own objects, and accepts any credentials. Clones share them.
+#[derive(Clone)]
+pub struct Sites(Arc<Shared>);
+
+struct Shared {
+    trace: Trace,
+    seed: Seed,
+    stores: Mutex<BTreeMap<String, Arc<Store>>>,
+    injected: Mutex<BTreeMap<SiteProblem, u64>>,
+}
+
+/// What outlasts a connection to a site.
+#[derive(Default)]
+struct Store {
+    /// Empty for a directory.
+    objects: Arc<Memory>,
+    /// When each object was stored, in seconds since 1970. The times of real files are not repeatable.
+    times: Mutex<BTreeMap<String, i64>>,
+}
+
+/// How a request to a bucket fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SiteProblem {
+    /// It has no effect.
+    Error,
+    /// A put or a deletion takes effect, but reports an error.
+    LostReply,
+}
+
+impl SiteProblem {
+    /// Returns its name in the coverage report.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Error => "site-error",
+            Self::LostReply => "lost-site-reply",
+        }
+    }
+}
+
+impl Sites {
+    /// Makes all machines open their sites here.
+    pub fn install(world: &World) -> Self {
+        let sites = Self(Arc::new(Shared {
+            trace: world.trace().clone(),
+            seed: world.seed("sites"),
+            stores: Mutex::default(),
+            injected: Mutex::default(),
+        }));
+        world.provide::<dyn Connector>(None, Arc::new(sites.clone()));
+        sites
+    }
+
+    /// Makes this percentage of the requests to buckets fail. Zero ends the problem.
+    pub fn set_problem(&self, problem: SiteProblem, percent: u64) {
+        self.0.trace.record(format_args!("{percent} % of site requests get {}", problem.name()));
+        self.0.injected.lock().insert(problem, percent);
+    }
+}
+
+impl Connector for Sites {
+    fn connect(&self, location: &Location) -> Result<Arc<dyn Backend>, SiteError> {
+        let url = location.to_string();
+        let store = Arc::clone(self.0.stores.lock().entry(url.clone()).or_default());
+        let backend: Arc<dyn Backend> = match location {
+            Location::File(path) => Arc::new(directory::open(path)?),
+            Location::Bucket(_) => Arc::<Memory>::clone(&store.objects),
+        };
+        let is_directory = matches!(location, Location::File(_));
+        Ok(Arc::new(Connection { url, shared: Arc::clone(&self.0), store, backend, is_directory }))
+    }
+}
+
+#[derive(derive_more::Debug)]
+#[debug("Connection({url})")]
+struct Connection {
+    url: String,
+    shared: Arc<Shared>,
+    store: Arc<Store>,
+    backend: Arc<dyn Backend>,
+    is_directory: bool,
+}
+
+impl Connection {
+    fn send<'a, T: Send + 'a>(&'a self, operation: Operation, name: &'a str, request: Reply<'a, T>) -> Reply<'a, T> {
+        Box::pin(async move {
+            // Also for a directory, so that concurrent requests interleave.
+            self.travel().await;
+            if self.is_directory {
+                return directory::complete(request);
+            }
+            self.inject(SiteProblem::Error, operation, name)?;
+            let result = request.await;
+            self.travel().await;
+            if matches!(operation, Operation::Put | Operation::Delete) {
+                self.inject(SiteProblem::LostReply, operation, name)?;
+            }
+            result
+        })
+    }
+
+    async fn travel(&self) {
+        let latency = if self.is_directory { 1 } else { 1 + self.shared.seed.below(LATENCY_MAX_MILLISECONDS) };
+        Clock::real().sleep(Duration::from_millis(latency)).await;
+    }
+
+    fn inject(&self, problem: SiteProblem, operation: Operation, name: &str) -> Result<(), SiteError> {
+        let percent = self.shared.injected.lock().get(&problem).copied().unwrap_or(0);
+        if self.shared.seed.below(100) >= percent {
+            return Ok(());
+        }
+        self.shared.trace.count(problem.name());
+        let cause = Box::new(io::Error::new(io::ErrorKind::ConnectionReset, problem.name()));
+        Err(SiteError::Store { site: self.url.clone(), name: name.to_owned(), operation, cause })
+    }
+
+    async fn store_new(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
+        let put = self.backend.put_new(name, bytes).await?;
+        if put == Put::Created {
+            self.store.times.lock().insert(name.to_owned(), seconds(self.shared.trace.now()));
+        }
+        Ok(put)
+    }
+
+    async fn list_with_times(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>, SiteError> {
+        let mut page = self.backend.list(prefix, after, limit).await?;
+        let times = self.store.times.lock();
+        for listed in &mut page {
+            listed.modified = Some(times.get(&listed.name).copied().unwrap_or(seconds(Duration::ZERO)));
+        }
+        Ok(page)
+    }
+}
+
+/// Converts virtual time to seconds since 1970, on a clock that never jumps.
+fn seconds(time: Duration) -> i64 {
+    (EPOCH + time).as_secs().cast_signed()
+}
+
+impl Backend for Connection {
+    fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
+        self.send(Operation::Put, name, Box::pin(self.store_new(name, bytes)))
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
+        self.send(Operation::Get, name, self.backend.get(name))
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
+        self.send(Operation::GetRange, name, self.backend.get_range(name, range))
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {
+        self.send(Operation::Size, name, self.backend.size(name))
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
+        self.send(Operation::List, prefix, Box::pin(self.list_with_times(prefix, after, limit)))
+    }
+
+    fn page_max(&self) -> usize {
+        self.backend.page_max()
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
+        self.send(Operation::Delete, name, self.backend.delete(name))
+    }
+
+    fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
+        let replace = async move {
+            self.backend.delete(name).await?;
+            self.store_new(name, Bytes::from_static(bytes)).await.map(drop)
+        };
+        self.send(Operation::Put, name, Box::pin(replace))
+    }
+}
+
+/// Makes some or all requests to buckets fail.
+pub struct SiteFault {
+    sites: Sites,
+    problem: SiteProblem,
+}
+
+impl SiteFault {
+    /// Creates the fault. It is counted for each request that it hits.
+    pub fn new(sites: &Sites, problem: SiteProblem) -> Self {
+        Self { sites: sites.clone(), problem }
+    }
+}
+
+impl Fault for SiteFault {
+    fn inject(&mut self, _: &Run) -> bool {
+        self.sites.set_problem(self.problem, 25 * (1 + self.sites.0.seed.below(4)));
+        true
+    }
+
+    fn heal(&mut self, _: &Run) {
+        self.sites.set_problem(self.problem, 0);
+    }
+}

@@ -1,0 +1,130 @@
+//! An admin who keeps changing the cluster: snapshots, quotas, exports, drains, erasure coding, scrubs and the CA.
+//!
+//! Any command may fail during the faults. The other workloads show whether it has done harm.
+
+use std::time::Duration;
+
+use runtime::Seed;
+
+use super::operator::{Operator, text};
+use crate::checkers::exclusive;
+use crate::services::Inbox;
+use crate::{Failure, Run, Workload};
+
+const PATH: &str = "/admin";
+const SNAPSHOT_PREFIX: &str = "admin-";
+const LEASES: &str = "fs leases";
+const ROTATE: &str = "cluster rotate-ca";
+/// The nodes that 2+2 needs. One parity shard would not survive what three replicas do.
+const ERASURE_NODES: usize = 4;
+
+/// The workload.
+pub struct Admin {
+    operator: Operator,
+    /// Lists the leases.
+    watcher: Operator,
+    seed: Seed,
+    /// The node that may be drained. It is the same throughout, so that the others keep a quorum.
+    drained: String,
+}
+
+impl Admin {
+    /// Creates the workload.
+    pub fn new(run: &Run) -> Self {
+        let seed = run.world.seed("admin");
+        let drained = run.nodes.machine(seed.below(run.nodes.count() as u64) as usize).name().to_owned();
+        Self {
+            operator: Operator::new(run, "admin", Duration::from_secs(2)),
+            watcher: Operator::new(run, "leases", Duration::from_secs(2)),
+            seed,
+            drained,
+        }
+    }
+
+    fn next_command(&self, run: &Run) -> String {
+        let has_spare_node = run.nodes.count() >= ERASURE_NODES;
+        let snapshot = format!("{SNAPSHOT_PREFIX}{}", self.seed.below(3));
+        match self.seed.below(16) {
+            0..3 => format!("snapshot create {snapshot}"),
+            3..5 => format!("snapshot delete {snapshot}"),
+            // These cover the files of all workloads, and are never reached.
+            5 => format!("quota set / --bytes {}GiB", 10 + self.seed.below(10)),
+            6 => "quota delete /".to_owned(),
+            7 => format!("export create spare {PATH}"),
+            8 => "export update spare --read-only".to_owned(),
+            9 => "export delete spare".to_owned(),
+            10 if has_spare_node => format!("node drain {} --detach", self.drained),
+            11 | 12 => format!("node resume {}", self.drained),
+            13 if has_spare_node => "pool set default --erasure 2+2 --erasure-after 0s".to_owned(),
+            14 if has_spare_node => "pool set default --erasure off".to_owned(),
+            _ => "pool scrub --detach".to_owned(),
+        }
+    }
+}
+
+impl Workload for Admin {
+    fn start(&mut self, run: &Run) -> Result<(), Failure> {
+        Inbox::install(&run.world);
+        self.operator.require("notify create ops --webhook https://ops.example.org/alerts")?;
+        self.operator.require(&format!("fs mkdir -p {PATH}")).map(drop)
+    }
+
+    fn tick(&mut self, run: &Run) -> Result<(), Failure> {
+        self.operator.poll();
+        if self.operator.is_ready() {
+            let line = self.next_command(run);
+            self.operator.begin(&line, &[]);
+        }
+        if let Some(Ok(output)) = self.watcher.poll() {
+            exclusive::leases(&output.rows())?;
+        }
+        if self.watcher.is_ready() {
+            self.watcher.begin(LEASES, &[]);
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, _: &Run) -> Result<(), Failure> {
+        self.operator.interrupt();
+        self.watcher.interrupt();
+        self.operator.insist(&format!("node resume {}", self.drained), &[])?;
+        exclusive::jobs_end(&self.operator)?;
+        let snapshots = self.operator.insist("snapshot list", &[])?.rows();
+        for name in snapshots.iter().map(|row| text(row, "name")).filter(|name| name.starts_with(SNAPSHOT_PREFIX)) {
+            self.operator.delete(&format!("snapshot delete {name}"))?;
+        }
+        self.operator.delete("export delete spare")?;
+        self.operator.delete(&format!("fs rm -r {PATH}"))
+    }
+}
+
+/// Replaces the CA again and again, so that faults hit rotations in progress.
+pub struct Rotations(Operator);
+
+impl Rotations {
+    /// Creates the workload.
+    pub fn new(run: &Run) -> Self {
+        Self(Operator::new(run, "rotations", Duration::from_secs(2)))
+    }
+}
+
+impl Workload for Rotations {
+    fn start(&mut self, _: &Run) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn tick(&mut self, _: &Run) -> Result<(), Failure> {
+        self.0.poll();
+        if self.0.is_ready() {
+            self.0.begin(ROTATE, &[]);
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, _: &Run) -> Result<(), Failure> {
+        self.0.interrupt();
+        exclusive::jobs_end(&self.0)?;
+        // Only a voter accepts it, and only if the key has survived.
+        self.0.insist(ROTATE, &[]).map(drop)
+    }
+}
