@@ -2,23 +2,29 @@
 //!
 //! A [`World`] has [`Machine`]s on a simulated network, and each runs [`Process`]es. Product code reaches them through
 //! `runtime::host`, which exists only with debug assertions. Libraries reach them through replaced C functions. [`Nodes`] forms
-//! a cluster, and the [`Trace`] records what happens.
+//! a cluster, and the [`Trace`] records what happens. A [`random`] run applies [`faults`] to [`workloads`], and ends with the
+//! [`checkers`].
 
 #![allow(clippy::disallowed_methods, reason = "this crate implements what `runtime` offers to other crates")]
 #![allow(clippy::print_stderr, reason = "a failed run explains itself")]
 #![recursion_limit = "256"]
 
+pub mod checkers;
+mod disk;
+pub mod faults;
 mod interpose;
 mod net;
 mod nodes;
 mod run;
 pub mod scenarios;
 mod trace;
+pub mod workloads;
 mod world;
 
+pub use disk::{Drive, Image, Trouble};
 pub use interpose::cpu_time;
 pub use net::DEFAULT_LATENCY;
 pub use nodes::Nodes;
-pub use run::{Fault, Run, Workload};
+pub use run::{Bug, FAULT_NAMES, Fault, Run, Workload, random};
 pub use trace::Trace;
 pub use world::{Failure, Machine, Options, Process, World};

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
-use sim::{Failure, Options, World, scenarios};
+use sim::{Bug, FAULT_NAMES, Failure, Options, World, scenarios};
 
 /// Begins each line of a run's coverage report.
 const COVERAGE: &str = "fired ";
@@ -22,8 +22,11 @@ const CONTEXT_LINES: usize = 40;
 #[command(name = "simulate")]
 struct Arguments {
     /// What to run
-    #[arg(long, value_enum, default_value_t = Scenario::Store)]
+    #[arg(long, value_enum, default_value_t = Scenario::Random)]
     scenario: Scenario,
+    /// Plant a bug, which random runs must then find. Most need dev/sim/planted/bugs.patch
+    #[arg(long, value_enum)]
+    plant: Option<Bug>,
     /// The seed, or the first of several; by default a random one
     #[arg(long)]
     seed: Option<u64>,
@@ -52,6 +55,8 @@ struct Arguments {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Scenario {
+    /// Apply random faults to random workloads, heal them and check the results
+    Random,
     /// Store and read 200 small files
     Store,
     /// Leave a cluster idle for a minute
@@ -61,17 +66,26 @@ enum Scenario {
 }
 
 impl Scenario {
-    fn run(self, world: &World) -> Result<(), Failure> {
+    fn run(self, world: &World, bug: Option<Bug>) -> Result<(), Failure> {
         match self {
+            Self::Random => sim::random(world, bug),
             Self::Store => scenarios::store(world),
             Self::Idle => scenarios::idle(world),
             Self::Restart => scenarios::restart(world),
         }
     }
+}
 
-    fn name(self) -> String {
-        self.to_possible_value().expect("no scenario is hidden").get_name().to_owned()
+impl Arguments {
+    /// Returns the options that select the run of `seed`.
+    fn selection(&self, seed: u64) -> String {
+        let plant = self.plant.map(|bug| format!(" --plant {}", name_of(&bug))).unwrap_or_default();
+        format!("--scenario {} --seed {seed}{plant}", name_of(&self.scenario))
     }
+}
+
+fn name_of(value: &impl ValueEnum) -> String {
+    value.to_possible_value().expect("no value is hidden").get_name().to_owned()
 }
 
 /// The sum of many runs.
@@ -100,7 +114,7 @@ fn run_once(arguments: &Arguments, seed: u64) -> bool {
     let options =
         Options { seed, print_trace: arguments.trace, log: arguments.log.clone(), keep_files: arguments.keep };
     let (result, trace) = World::run_with(&options, |world| {
-        let result = arguments.scenario.run(world);
+        let result = arguments.scenario.run(world, arguments.plant);
         if result.is_err() && !arguments.trace {
             print!("{}", world.trace().tail(CONTEXT_LINES));
         }
@@ -146,7 +160,7 @@ fn print_difference(first: &str, second: &str) -> usize {
 fn run_child(arguments: &Arguments, seed: u64, more: &[&str]) -> Output {
     // Unlike the program's path, this stays valid when the program is rebuilt during a long search.
     let mut command = Command::new("/proc/self/exe");
-    command.args(["--scenario", &arguments.scenario.name(), "--seed", &seed.to_string(), "--log", &arguments.log]);
+    command.args(arguments.selection(seed).split(' ')).args(["--log", &arguments.log]);
     command.args(more).output().expect("this program can start itself")
 }
 
@@ -167,6 +181,10 @@ fn explore(arguments: &Arguments, first: u64) -> bool {
     });
     let Totals { passed, failed, faults } = totals.into_inner();
     faults.iter().for_each(|(fault, count)| println!("{COVERAGE}{count} {fault}"));
+    if matches!(arguments.scenario, Scenario::Random) {
+        let missing = FAULT_NAMES.iter().filter(|fault| !faults.contains_key(**fault));
+        missing.for_each(|fault| println!("never fired: {fault}"));
+    }
     println!("{passed} seeds passed and {failed} failed, from seed {first}, in {} s", start.elapsed().as_secs());
     failed == 0 && passed > 0
 }
@@ -187,5 +205,5 @@ fn try_seed(arguments: &Arguments, seed: u64, totals: &Mutex<Totals>) {
     let crashed = || format!("seed {seed} failed: {}", run.status);
     println!("{}", report.lines().rfind(|line| line.starts_with("seed ")).map_or_else(crashed, str::to_owned));
     let option = if arguments.twice { "--twice" } else { "--trace" };
-    println!("  scripts/simulate --scenario {} --seed {seed} {option}", arguments.scenario.name());
+    println!("  scripts/simulate {} {option}", arguments.selection(seed));
 }

@@ -61,11 +61,11 @@ fn form(world: &World) -> Result<Nodes, Failure> {
     Ok(nodes)
 }
 
-fn name(file: u64) -> Name {
+pub(crate) fn name(file: u64) -> Name {
     Name::new(format!("file-{file}")).expect("the name is valid")
 }
 
-fn content(world: &World, file: u64) -> Vec<u8> {
+pub(crate) fn content(world: &World, file: u64) -> Vec<u8> {
     let seed = world.seed(&format!("file {file}"));
     let mut bytes = vec![0; 1 + seed.below(FILE_BYTES_MAX) as usize];
     seed.fill(&mut bytes);
@@ -88,7 +88,7 @@ fn write_files(world: &World, nodes: &Nodes, index: usize, files: Range<u64>) ->
     })
 }
 
-fn verify_files(world: &World, nodes: &Nodes, index: usize, files: Range<u64>) -> Result<(), Failure> {
+pub(crate) fn verify_files(world: &World, nodes: &Nodes, index: usize, files: Range<u64>) -> Result<(), Failure> {
     let world = world.clone();
     let wrong = nodes.call(index, move |client| async move {
         for file in files {

@@ -1,14 +1,43 @@
 //! Random runs: a seed picks a cluster, workloads and faults. After the faults are healed, the workloads check their results.
 
-use crate::{Failure, Nodes, World};
+mod lost_quorum;
+mod plan;
+mod planted;
+mod random;
 
-/// A formed cluster, on which workloads and faults act.
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Client;
+use runtime::Seed;
+use wire::{Authority, ClientTls, Endpoint, Identity, v1};
+
+pub use self::plan::FAULT_NAMES;
+pub use self::planted::Bug;
+pub use self::random::random;
+use crate::{Drive, Failure, Image, Machine, Nodes, World};
+
+/// A formed cluster, on which workloads and faults act. Clones share it.
 #[derive(Clone)]
 pub struct Run {
     /// The world that holds the cluster.
     pub world: World,
-    /// The nodes.
+    /// The nodes. Kill them with [`Run::kill`], which also deals with their files.
     pub nodes: Nodes,
+    /// The source of the faults' choices.
+    pub seed: Seed,
+    shared: Rc<Shared>,
+}
+
+struct Shared {
+    drives: Vec<Arc<Drive>>,
+    formed: v1::InitializeResponse,
+    clients: RefCell<Vec<Machine>>,
+    /// The nodes that have a fault.
+    claimed: RefCell<BTreeSet<usize>>,
 }
 
 /// Something that goes wrong for a while. Its methods run between steps, outside any process.
@@ -38,9 +67,159 @@ pub trait Workload {
         Ok(())
     }
 
+    /// Ends the faults that [`Workload::tick`] has injected, when all others end.
+    fn heal(&mut self, _run: &Run) {}
+
     /// Stops the workload's processes and checks their results. All faults are healed, and the cluster is ready.
     ///
     /// # Errors
     /// A promise was broken.
     fn check(&mut self, run: &Run) -> Result<(), Failure>;
+
+    /// Removes the workload's files and snapshots after its check, and returns whether it has. If all workloads have, the run
+    /// checks that no block remains.
+    ///
+    /// # Errors
+    /// The removal has failed.
+    fn remove_data(&mut self, _run: &Run) -> Result<bool, Failure> {
+        Ok(false)
+    }
+}
+
+impl Run {
+    /// Forms a cluster of `count` nodes, whose configuration ends with `tables`; see [`Nodes::prepare`].
+    ///
+    /// # Errors
+    /// See [`Nodes::form`].
+    pub fn form(world: &World, count: usize, tables: &str) -> Result<Self, Failure> {
+        Self::form_from(world, Nodes::prepare(world, count, tables))
+    }
+
+    /// Gives each of the prepared nodes a [`Drive`], and forms a cluster of them.
+    ///
+    /// # Errors
+    /// See [`Nodes::form`].
+    pub fn form_from(world: &World, nodes: Nodes) -> Result<Self, Failure> {
+        let drives = (0..nodes.count()).map(|node| Drive::attach(world, nodes.machine(node))).collect();
+        let formed = nodes.form()?;
+        let shared = Shared { drives, formed, clients: RefCell::default(), claimed: RefCell::default() };
+        Ok(Self { world: world.clone(), nodes, seed: world.seed("faults"), shared: Rc::new(shared) })
+    }
+
+    /// Returns a random one of `choices`, which must not be empty.
+    pub fn pick<T: Clone>(&self, choices: &[T]) -> T {
+        pick(&self.seed, choices)
+    }
+
+    /// Returns the index of a random node.
+    pub fn any_node(&self) -> usize {
+        self.seed.below(self.nodes.count() as u64) as usize
+    }
+
+    /// Returns the only node whose disk may lose durable data in this run.
+    pub fn fragile_node(&self) -> usize {
+        self.world.seed("fragile node").below(self.nodes.count() as u64) as usize
+    }
+
+    /// Reserves a node for a fault, and returns `false` if another fault has it.
+    pub fn claim(&self, node: usize) -> bool {
+        self.shared.claimed.borrow_mut().insert(node)
+    }
+
+    /// Ends a [`Run::claim`].
+    pub fn release(&self, node: usize) {
+        self.shared.claimed.borrow_mut().remove(&node);
+    }
+
+    /// Returns a node's disk.
+    pub fn drive(&self, node: usize) -> &Drive {
+        self.shared.drives.get(node).expect("the index is that of a node")
+    }
+
+    /// Returns whether any disk has failed an operation, run out of space or corrupted a file.
+    pub fn has_disk_failed(&self) -> bool {
+        self.shared.drives.iter().any(|drive| drive.has_failed())
+    }
+
+    /// Kills a node, and leaves its files as SIGKILL would, or as the loss of its power has.
+    pub fn kill(&self, node: usize) {
+        self.drive(node).crash(|| self.nodes.kill(node, || ()));
+    }
+
+    /// Kills a node, restores its power and starts it.
+    pub fn reboot(&self, node: usize) {
+        self.kill(node);
+        self.nodes.machine(node).set_powered(true);
+        self.nodes.start(node);
+    }
+
+    /// Kills a node, copies its files and starts it again.
+    pub fn copy_files(&self, node: usize) -> Image {
+        self.kill(node);
+        let image = self.drive(node).image();
+        self.nodes.start(node);
+        image
+    }
+
+    /// Restarts the nodes that have exited with an error and have no fault now, as a service manager would.
+    ///
+    /// # Errors
+    /// A process has panicked, or a node has failed although its disk never has.
+    pub fn supervise(&self) -> Result<(), Failure> {
+        self.world.check()?;
+        for node in 0..self.nodes.count() {
+            match self.nodes.failure(node) {
+                Some(failure) if !self.drive(node).has_failed() => return Err(failure),
+                Some(_) if !self.shared.claimed.borrow().contains(&node) => self.reboot(node),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a machine for clients, which the network's faults affect too.
+    pub fn add_client_machine(&self, name: &str) -> Machine {
+        let machine = self.world.add_machine(name);
+        self.shared.clients.borrow_mut().push(machine.clone());
+        machine
+    }
+
+    /// Returns the machines from [`Run::add_client_machine`].
+    pub fn client_machines(&self) -> Vec<Machine> {
+        self.shared.clients.borrow().clone()
+    }
+
+    /// Returns the TCP endpoints of `nodes` for one client, with the first admin's certificate. A CA rotation invalidates it.
+    pub fn endpoints(&self, nodes: impl IntoIterator<Item = usize>) -> Vec<Endpoint> {
+        let formed = &self.shared.formed;
+        let tls = ClientTls {
+            server_name: format!("{}.holdfast", formed.cluster),
+            authority: Authority(formed.authority_pem.clone()),
+            identity: Some(Identity::new(formed.admin_certificate_pem.clone(), formed.admin_key_pem.clone().into())),
+        };
+        nodes.into_iter().map(|node| Endpoint::Tcp { address: self.nodes.address(node), tls: tls.clone() }).collect()
+    }
+
+    /// Like [`Nodes::call`], with a limit on the virtual time and any kind of error. A failure is attributed to `checker`.
+    ///
+    /// # Errors
+    /// `work` has failed, or has not ended within `limit`.
+    pub fn ask<T: 'static, F: Future<Output = anyhow::Result<T>> + 'static>(
+        &self,
+        checker: &'static str,
+        node: usize,
+        limit: Duration,
+        work: impl FnOnce(Client) -> F + 'static,
+    ) -> Result<T, Failure> {
+        let nodes = self.nodes.clone();
+        let machine = self.nodes.machine(node);
+        let main = async move { Box::pin(work(Box::pin(nodes.client(node)).await)).await };
+        let result = self.world.wait(self.world.spawn(machine, &[], main), limit)?;
+        result.map_err(|error| Failure::new(checker, format!("through {machine:?}: {error:#}")))
+    }
+}
+
+/// Returns a random one of `choices`, which must not be empty.
+pub(crate) fn pick<T: Clone>(seed: &Seed, choices: &[T]) -> T {
+    choices.get(seed.below(choices.len() as u64) as usize).expect("there is a choice").clone()
 }

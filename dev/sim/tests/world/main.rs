@@ -6,6 +6,7 @@
 mod determinism;
 mod network;
 mod processes;
+mod random;
 
 use std::time::Duration;
 

@@ -1,0 +1,223 @@
+//! Every synced byte is readable. A killed mount leaves a prefix of its changes, and a living one loses none (docs/semantics.md).
+
+use std::collections::BTreeMap;
+
+/// The content of each file, by path.
+pub(crate) type Tree = BTreeMap<String, Vec<u8>>;
+/// The number of the file at each path.
+pub(crate) type Names = BTreeMap<String, usize>;
+
+/// A change by a mount. Files are numbered in the order of their creation, and only grow.
+enum Step {
+    Create {
+        path: String,
+        file: usize,
+    },
+    Grow {
+        file: usize,
+        length: usize,
+    },
+    /// The file is closed by then.
+    Rename {
+        from: String,
+        to: String,
+        file: usize,
+    },
+    Remove {
+        path: String,
+    },
+}
+
+/// The changes of the only mount that writes to a tree. Each is recorded before it is attempted.
+#[derive(Default)]
+pub(crate) struct History {
+    steps: Vec<Step>,
+    /// How many steps are durable.
+    synced: usize,
+    /// All bytes that were ever written to each file.
+    contents: Vec<Vec<u8>>,
+    /// The state after all steps.
+    latest: State,
+}
+
+/// What a prefix of the steps has made.
+#[derive(Default)]
+struct State {
+    names: Names,
+    written: BTreeMap<usize, usize>,
+    /// The length that each file must at least have.
+    promised: BTreeMap<usize, usize>,
+}
+
+impl State {
+    fn apply(&mut self, step: &Step) {
+        match step {
+            Step::Create { path, file } => {
+                self.names.insert(path.clone(), *file);
+            }
+            Step::Grow { file, length } => {
+                self.written.insert(*file, *length);
+            }
+            Step::Remove { path } => {
+                self.names.remove(path);
+            }
+            Step::Rename { from, to, file } => {
+                self.names.remove(from);
+                self.names.insert(to.clone(), *file);
+                self.promised.insert(*file, self.written.get(file).copied().unwrap_or(0));
+            }
+        }
+    }
+}
+
+impl History {
+    /// Returns the files that exist after all steps.
+    pub(crate) fn names(&self) -> &Names {
+        &self.latest.names
+    }
+
+    /// Returns all that was written to a file.
+    pub(crate) fn content(&self, file: usize) -> &[u8] {
+        self.contents.get(file).expect("the file was created")
+    }
+
+    /// Returns the number of the new file.
+    pub(crate) fn create(&mut self, path: &str) -> usize {
+        let file = self.contents.len();
+        self.contents.push(Vec::new());
+        self.push(Step::Create { path: path.to_owned(), file });
+        file
+    }
+
+    /// Returns the offset of the bytes.
+    pub(crate) fn append(&mut self, file: usize, bytes: &[u8]) -> u64 {
+        let content = self.contents.get_mut(file).expect("the file was created");
+        let offset = content.len();
+        content.extend_from_slice(bytes);
+        self.push(Step::Grow { file, length: offset + bytes.len() });
+        offset as u64
+    }
+
+    pub(crate) fn rename(&mut self, from: &str, to: &str) {
+        let file = *self.names().get(from).expect("the file exists");
+        self.push(Step::Rename { from: from.to_owned(), to: to.to_owned(), file });
+    }
+
+    pub(crate) fn remove(&mut self, path: &str) {
+        self.push(Step::Remove { path: path.to_owned() });
+    }
+
+    /// Notes that all steps so far are durable.
+    pub(crate) fn sync(&mut self) {
+        self.synced = self.steps.len();
+    }
+
+    fn push(&mut self, step: Step) {
+        self.latest.apply(&step);
+        self.steps.push(step);
+    }
+
+    /// Checks that `found` results from a prefix of the steps that includes all synced ones.
+    pub(crate) fn check_prefix(&self, found: &Tree) -> Result<(), String> {
+        let mut state = self.synced_state();
+        let mut closest = self.differences(&state, found);
+        for step in self.steps.iter().skip(self.synced) {
+            state.apply(step);
+            closest = std::cmp::min_by_key(closest, self.differences(&state, found), Vec::len);
+        }
+        closest.first().map_or(Ok(()), |first| {
+            let Self { steps, synced, .. } = self;
+            Err(format!(
+                "{first}, and {} more paths differ; {synced} of {} changes were synced",
+                closest.len() - 1,
+                steps.len()
+            ))
+        })
+    }
+
+    /// Checks only the synced files whose names have not changed since. After a rescue, the other changes need not form a prefix.
+    pub(crate) fn check_synced(&self, found: &Tree) -> Result<(), String> {
+        let mut state = self.synced_state();
+        for step in self.steps.iter().skip(self.synced) {
+            match step {
+                Step::Rename { from, to, .. } => state.names.retain(|path, _| path != from && path != to),
+                Step::Remove { path } => {
+                    state.names.remove(path);
+                }
+                Step::Create { .. } | Step::Grow { .. } => {}
+            }
+        }
+        state.names.keys().find_map(|path| self.difference(&state, path, found)).map_or(Ok(()), Err)
+    }
+
+    fn synced_state(&self) -> State {
+        let mut state = State::default();
+        self.steps.iter().take(self.synced).for_each(|step| state.apply(step));
+        state.promised = state.written.clone();
+        state
+    }
+
+    fn differences(&self, state: &State, found: &Tree) -> Vec<String> {
+        let wrong = state.names.keys().filter_map(|path| self.difference(state, path, found));
+        let extra = found.keys().filter(|path| !state.names.contains_key(*path));
+        wrong.chain(extra.map(|path| format!("{path} should not exist"))).collect()
+    }
+
+    fn difference(&self, state: &State, path: &str, found: &Tree) -> Option<String> {
+        let file = *state.names.get(path)?;
+        let promised = state.promised.get(&file).copied().unwrap_or(0);
+        match found.get(path) {
+            None => Some(format!("{path} is missing")),
+            Some(bytes) if !self.content(file).starts_with(bytes) => Some(format!("{path} has the wrong content")),
+            Some(bytes) if bytes.len() < promised => Some(format!("{path} has {} of {promised} bytes", bytes.len())),
+            Some(_) => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Syncs `a`. Then creates `b`, and replaces `a`.
+    fn history() -> History {
+        let mut history = History::default();
+        let file = history.create("a");
+        history.append(file, b"old");
+        history.sync();
+        history.create("b");
+        let file = history.create("new");
+        history.append(file, b"new");
+        history.rename("new", "a");
+        history
+    }
+
+    fn tree(files: &[(&str, &str)]) -> Tree {
+        files.iter().map(|(path, content)| (path.to_string(), content.as_bytes().to_vec())).collect()
+    }
+
+    #[test]
+    fn any_prefix_after_the_sync_is_allowed() {
+        history().check_prefix(&tree(&[("a", "old")])).unwrap();
+        history().check_prefix(&tree(&[("a", "old"), ("b", ""), ("new", "n")])).unwrap();
+        history().check_prefix(&tree(&[("a", "new"), ("b", "")])).unwrap();
+    }
+
+    #[test]
+    fn lost_and_reordered_changes_are_found() {
+        history().check_prefix(&tree(&[])).unwrap_err();
+        history().check_prefix(&tree(&[("a", "ol")])).unwrap_err();
+        history().check_prefix(&tree(&[("a", "new")])).unwrap_err();
+        history().check_prefix(&tree(&[("a", ""), ("b", "")])).unwrap_err();
+    }
+
+    #[test]
+    fn synced_history_allows_only_its_end() {
+        let mut history = history();
+        history.sync();
+        history.check_prefix(&tree(&[("a", "old")])).unwrap_err();
+        history.remove("b");
+        history.check_synced(&tree(&[("a", "new")])).unwrap();
+        history.check_synced(&tree(&[("a", "old")])).unwrap_err();
+    }
+}

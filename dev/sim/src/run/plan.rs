@@ -1,0 +1,97 @@
+//! What a seed chooses from. Each run gets a subset of the faults, because a fault that is always present can hide a bug that
+//! needs its absence (Groce et al., *Swarm Testing*, ISSTA 2012).
+
+use runtime::Seed;
+
+use super::pick;
+use crate::faults::{
+    Blackout, ClockJump, CutOffClient, DiskErrors, FlippedBit, FullDisk, Kill, OnNode, Partition, Pause, PowerLoss,
+    SlowDisk, SlowLink,
+};
+use crate::workloads::{Files, Registers};
+use crate::{Fault, Workload};
+
+/// The names under which faults are counted. A search reports those that have never fired.
+pub const FAULT_NAMES: &[&str] = &[
+    "blackout",
+    "clock-jump",
+    "cut-link",
+    "cut-off-client",
+    "disk-error",
+    "dropped-idle-connection",
+    "flipped-bit",
+    "full-disk",
+    "kill",
+    "killed-mount",
+    "lost-quorum",
+    "lost-response",
+    "older-metadata",
+    "one-way-partition",
+    "partition",
+    "pause",
+    "paused-mount",
+    "power-loss",
+    "slow-disk",
+    "slow-link",
+];
+
+/// The places in product code that can take a rare but legal path.
+pub(super) const FAULT_POINTS: &[&str] = &["dropped-idle-connection", "lost-response"];
+
+/// The choices of one run.
+pub(super) struct Plan {
+    pub(super) nodes: usize,
+    /// The end of each node's configuration.
+    pub(super) tables: String,
+    pub(super) workloads: Vec<Box<dyn Workload>>,
+    pub(super) faults: Vec<Box<dyn Fault>>,
+}
+
+impl Plan {
+    pub(super) fn draw(seed: &Seed) -> Self {
+        Self {
+            nodes: pick(seed, &[3, 3, 3, 4, 5]),
+            tables: tables(seed),
+            workloads: subset(seed, 75, workloads()),
+            faults: subset(seed, 40, faults()),
+        }
+    }
+}
+
+fn workloads() -> Vec<Box<dyn Workload>> {
+    vec![Box::new(Registers::default()), Box::new(Files::default())]
+}
+
+fn faults() -> Vec<Box<dyn Fault>> {
+    vec![
+        Box::new(Partition::default()),
+        Box::new(CutOffClient::default()),
+        Box::new(SlowLink::default()),
+        Box::new(OnNode::new(Kill)),
+        Box::new(OnNode::new(Pause)),
+        Box::new(OnNode::new(PowerLoss)),
+        Box::new(Blackout::default()),
+        Box::new(OnNode::new(ClockJump::default())),
+        Box::new(OnNode::new(DiskErrors)),
+        Box::new(OnNode::new(FullDisk)),
+        Box::new(OnNode::new(SlowDisk)),
+        Box::new(FlippedBit),
+    ]
+}
+
+/// Small segments and logs make a short run reach compaction and Raft snapshots. The lease also sets the length of a quarantine.
+pub(super) fn tables(seed: &Seed) -> String {
+    format!(
+        "[blocks]\nsegment_mib = {}\n[metadata]\nlog_entries = {}\n[sessions]\nlease_seconds = {}\n",
+        pick(seed, &[1, 1, 4]),
+        pick(seed, &[1000, 1000, 50_000]),
+        pick(seed, &[120, 180]),
+    )
+}
+
+/// Keeps one of `all`, and each other one with a probability of `percent`.
+fn subset<T>(seed: &Seed, percent: u64, all: Vec<T>) -> Vec<T> {
+    let certain = seed.below(all.len() as u64);
+    let kept = (0_u64..).zip(all).filter(|(index, _)| *index == certain || seed.below(100) < percent);
+    kept.map(|(_, item)| item).collect()
+}

@@ -1,0 +1,113 @@
+//! The course of a random run: start the workloads, inject faults, heal them, wait for convergence, and check.
+
+use std::time::Duration;
+
+use super::lost_quorum;
+use super::plan::{self, FAULT_POINTS, Plan};
+use crate::checkers::consistent;
+use crate::faults::OlderMetadata;
+use crate::{Bug, Failure, Fault, Nodes, Run, Workload, World};
+
+const FAULT_TIME: Duration = Duration::from_secs(120);
+const TICK: Duration = Duration::from_millis(100);
+/// Upper bounds of a fault's duration: within an election timeout, beyond it, and beyond a directory lease.
+const DURATIONS_MS: [u64; 3] = [1000, 8000, 30_000];
+
+/// A fault of this run.
+struct Scheduled {
+    fault: Box<dyn Fault>,
+    /// When it will be healed, if it is active.
+    until: Option<Duration>,
+}
+
+/// Performs the run that the world's seed chooses, with `bug` planted.
+///
+/// # Errors
+/// A checker has found a broken promise, or a process has panicked.
+pub fn random(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
+    let seed = world.seed("plan");
+    // This loses data by design, so it cannot share a run with the workloads.
+    if seed.below(12) == 0 {
+        return lost_quorum::run(&form(world, lost_quorum::NODES, &plan::tables(&seed), bug)?);
+    }
+    let Plan { nodes, tables, mut workloads, faults } = Plan::draw(&seed);
+    let run = form(world, nodes, &tables, bug)?;
+    workloads.iter_mut().try_for_each(|workload| workload.start(&run))?;
+    inject_faults(&run, faults, &mut workloads)?;
+    world.record(format_args!("all faults are healed"));
+    consistent::converge(&run)?;
+    if seed.below(5) == 0 {
+        roll_back(&run)?;
+    }
+    workloads.iter_mut().try_for_each(|workload| workload.check(&run))?;
+    consistent::check(&run)?;
+    // The quarantine takes minutes, so most runs leave it out.
+    if seed.below(4) == 0 { reclaim(&run, &mut workloads) } else { Ok(()) }
+}
+
+fn form(world: &World, count: usize, tables: &str, bug: Option<Bug>) -> Result<Run, Failure> {
+    world.record(format_args!("{count} nodes with {tables:?}"));
+    let nodes = Nodes::prepare(world, count, tables);
+    if let Some(bug) = bug {
+        bug.prepare(&nodes);
+    }
+    let run = Run::form_from(world, nodes)?;
+    if let Some(bug) = bug {
+        bug.plant(&run);
+    }
+    Ok(run)
+}
+
+fn inject_faults(run: &Run, faults: Vec<Box<dyn Fault>>, workloads: &mut [Box<dyn Workload>]) -> Result<(), Failure> {
+    let mut faults: Vec<_> = faults.into_iter().map(|fault| Scheduled { fault, until: None }).collect();
+    FAULT_POINTS.iter().for_each(|name| run.world.enable_fault_point(name, run.pick(&[0, 0, 20, 200])));
+    let ticks_per_fault = run.pick(&[20, 50, 100]);
+    let end = run.world.now() + FAULT_TIME;
+    while run.world.now() < end {
+        faults.iter_mut().for_each(|fault| fault.heal_if_due(run, run.world.now()));
+        let chosen = run.seed.below(faults.len() as u64 * ticks_per_fault) as usize;
+        if let Some(fault) = faults.get_mut(chosen) {
+            fault.inject(run);
+        }
+        run.world.advance(TICK);
+        run.supervise()?;
+        workloads.iter_mut().try_for_each(|workload| workload.tick(run))?;
+    }
+    FAULT_POINTS.iter().for_each(|name| run.world.enable_fault_point(name, 0));
+    faults.iter_mut().for_each(|fault| fault.heal_if_due(run, Duration::MAX));
+    workloads.iter_mut().for_each(|workload| workload.heal(run));
+    Ok(())
+}
+
+impl Scheduled {
+    fn inject(&mut self, run: &Run) {
+        if self.until.is_none() && self.fault.inject(run) {
+            self.until = Some(run.world.now() + Duration::from_millis(run.seed.below(run.pick(&DURATIONS_MS))));
+        }
+    }
+
+    fn heal_if_due(&mut self, run: &Run, now: Duration) {
+        if self.until.take_if(|until| *until <= now).is_some() {
+            self.fault.heal(run);
+        }
+    }
+}
+
+/// Gives a node older metadata, while the workloads continue.
+fn roll_back(run: &Run) -> Result<(), Failure> {
+    let mut fault = OlderMetadata::default();
+    fault.inject(run);
+    run.world.advance(Duration::from_secs(run.pick(&[5, 20])));
+    consistent::converge(run)?;
+    fault.heal(run);
+    consistent::converge(run)
+}
+
+fn reclaim(run: &Run, workloads: &mut [Box<dyn Workload>]) -> Result<(), Failure> {
+    for workload in workloads {
+        if !workload.remove_data(run)? {
+            return Ok(());
+        }
+    }
+    consistent::check_no_block_remains(run)
+}

@@ -1,0 +1,157 @@
+//! Two mounts that change files under leases, and read each other's directories. They are paused and killed at random.
+//!
+//! Each mount is the only writer of its tree, so there are no conflicts. Its successor after a kill starts a new tree.
+
+mod tree;
+mod writer;
+
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
+
+use self::writer::Mount;
+use crate::checkers::durable::History;
+use crate::{Failure, Machine, Process, Run, Workload};
+
+const CHECKER: &str = "durable";
+const MOUNTS: usize = 2;
+/// The mean number of ticks between two kills of a mount, and between two pauses.
+const TICKS_PER_FAULT: u64 = 800;
+/// A pause may outlast a lease.
+const PAUSE_MS_MAX: u64 = 30_000;
+const LIMIT: Duration = Duration::from_secs(600);
+
+/// Checks what mounts promise about durability.
+#[derive(Default)]
+pub struct Files {
+    slots: Vec<Slot>,
+    journals: Rc<RefCell<Vec<Rc<Journal>>>>,
+}
+
+/// A machine and its current mount.
+struct Slot {
+    machine: Machine,
+    process: Process<()>,
+    journal: Rc<Journal>,
+    paused_until: Option<Duration>,
+}
+
+/// What one mount has done. It outlives the mount's process.
+#[derive(Default)]
+struct Journal {
+    /// The name of its tree in the root directory.
+    root: String,
+    machine: String,
+    rescue_directory: PathBuf,
+    history: RefCell<History>,
+    /// The number of the subdirectory in which it works.
+    directory: Cell<u64>,
+    should_unmount: Cell<bool>,
+    /// The error that has ended it.
+    error: RefCell<Option<String>>,
+    /// The path of a file that it has read back with other content than it had written.
+    misread: RefCell<Option<String>>,
+}
+
+impl Workload for Files {
+    fn start(&mut self, run: &Run) -> Result<(), Failure> {
+        let machines = (1..=MOUNTS).map(|number| run.add_client_machine(&format!("c{number}")));
+        self.slots = machines.map(|machine| Slot::mount(run, machine, &self.journals)).collect();
+        Ok(())
+    }
+
+    fn tick(&mut self, run: &Run) -> Result<(), Failure> {
+        for slot in &mut self.slots {
+            slot.journal.check_errors(run)?;
+            slot.inject_faults(run);
+            // A mount that keeps failing is not restarted at once.
+            if !slot.process.is_running() && run.seed.below(20) == 0 {
+                *slot = Slot::mount(run, slot.machine.clone(), &self.journals);
+            }
+        }
+        Ok(())
+    }
+
+    fn heal(&mut self, _run: &Run) {
+        self.slots.iter().for_each(|slot| slot.process.resume());
+    }
+
+    fn check(&mut self, run: &Run) -> Result<(), Failure> {
+        self.slots.iter().for_each(|slot| slot.journal.should_unmount.set(true));
+        run.world
+            .advance_until("the mounts to end", LIMIT, || self.slots.iter().all(|slot| !slot.process.is_running()))?;
+        self.journals.borrow().iter().try_for_each(|journal| journal.check(run))
+    }
+
+    fn remove_data(&mut self, run: &Run) -> Result<bool, Failure> {
+        for journal in self.journals.borrow().iter() {
+            let root = journal.root.clone();
+            run.ask(CHECKER, run.any_node(), LIMIT, move |client| tree::remove_files(client, root))?;
+        }
+        Ok(true)
+    }
+}
+
+impl Slot {
+    fn mount(run: &Run, machine: Machine, journals: &Rc<RefCell<Vec<Rc<Journal>>>>) -> Self {
+        let root = format!("mount-{}", journals.borrow().len());
+        let rescue_directory = machine.dir().join(format!("rescued-{root}"));
+        let journal =
+            Rc::new(Journal { root, machine: machine.name().to_owned(), rescue_directory, ..Journal::default() });
+        journals.borrow_mut().push(Rc::clone(&journal));
+        let mount = Mount { run: run.clone(), journal: Rc::clone(&journal), all: Rc::clone(journals) };
+        let process = run.world.spawn(&machine, &[], mount.serve());
+        Self { machine, process, journal, paused_until: None }
+    }
+
+    fn inject_faults(&mut self, run: &Run) {
+        if self.paused_until.take_if(|until| *until <= run.world.now()).is_some() {
+            self.process.resume();
+        }
+        match run.seed.below(TICKS_PER_FAULT) {
+            0 if self.process.is_running() => {
+                self.process.kill(|| ());
+                run.world.count("killed-mount");
+            }
+            1 if self.process.is_running() => {
+                self.process.pause();
+                self.paused_until = Some(run.world.now() + Duration::from_millis(run.seed.below(PAUSE_MS_MAX)));
+                run.world.count("paused-mount");
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Journal {
+    /// Returns why the mount has refused or rescued a change, if it has.
+    fn refusal(&self) -> Option<String> {
+        self.error
+            .borrow()
+            .clone()
+            .or_else(|| self.rescue_directory.exists().then(|| "changes were rescued".to_owned()))
+    }
+
+    /// A mount waits out any outage, so only a failed or full disk can excuse an error.
+    fn check_errors(&self, run: &Run) -> Result<(), Failure> {
+        if let Some(path) = self.misread.borrow().as_ref() {
+            return Err(self.failure(&format!("it has read other content from {path} than it had written")));
+        }
+        self.refusal().filter(|_| !run.has_disk_failed()).map_or(Ok(()), |refusal| Err(self.failure(&refusal)))
+    }
+
+    fn check(&self, run: &Run) -> Result<(), Failure> {
+        self.check_errors(run)?;
+        let root = self.root.clone();
+        let found = run.ask(CHECKER, run.any_node(), LIMIT, move |client| tree::read_files(client, root))?;
+        let history = self.history.borrow();
+        let verdict =
+            if self.refusal().is_some() { history.check_synced(&found) } else { history.check_prefix(&found) };
+        verdict.map_err(|difference| self.failure(&difference))
+    }
+
+    fn failure(&self, message: &str) -> Failure {
+        Failure::new(CHECKER, format!("{}: {message}", self.root))
+    }
+}

@@ -1,0 +1,203 @@
+//! The process of one mount.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::{Client, ClientError, Options};
+use futures::future::select;
+use runtime::{Clock, Seed, Tasks};
+use types::{FileKind, LeaseMode, Lin, Removal, RenameMode};
+use vfs::{Creator, FileHandle, NewFile, Node, OpenMode, Vfs, WriteMode};
+
+use super::{Journal, tree};
+use crate::Run;
+use crate::run::pick;
+use crate::workloads::name;
+
+/// Outlasts every outage of a run.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3600);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A visit denies a directory its exclusive lease for a minute, so the mount keeps moving to new ones.
+const OPERATIONS_PER_DIRECTORY: usize = 30;
+const NAMES: u64 = 6;
+const NEW: &str = "new";
+/// Upper bounds of a write, for content in the namespace and in blocks.
+const WRITE_BYTES: [u64; 4] = [100, 4000, 20_000, 100_000];
+/// Operations that follow within 20 ms share a request of the change log.
+const PAUSES_MS: [u64; 4] = [1, 5, 100, 500];
+const VISIT_MS_MAX: u64 = 12_000;
+const ROOT_USER: Creator = Creator { uid: 0, gid: 0 };
+
+pub(super) struct Mount {
+    pub(super) run: Run,
+    pub(super) journal: Rc<Journal>,
+    pub(super) all: Rc<RefCell<Vec<Rc<Journal>>>>,
+}
+
+/// Changes the files of one directory.
+struct Writer<'a> {
+    vfs: &'a Arc<Vfs>,
+    journal: &'a Journal,
+    seed: &'a Seed,
+    directory: Node,
+}
+
+impl Mount {
+    pub(super) async fn serve(self) {
+        let clock = Clock::real();
+        let seed = self.run.world.seed(&self.journal.root);
+        // A mount without exclusive leases takes the path of a gateway, and of `--sync`.
+        let lease = pick(&seed, &[LeaseMode::Exclusive, LeaseMode::Exclusive, LeaseMode::Exclusive, LeaseMode::Shared]);
+        let vfs = loop {
+            if let Ok(Ok(vfs)) = clock.timeout(CONNECT_TIMEOUT, Box::pin(self.attach(lease))).await {
+                break vfs;
+            }
+            clock.sleep(Duration::from_secs(1)).await;
+        };
+        let write = async {
+            if let Err(error) = Box::pin(self.write(&vfs, &seed)).await {
+                self.run.world.record(format_args!("{} fails: {error}", self.journal.root));
+                self.journal.error.replace(Some(format!("an operation has failed: {error}")));
+            }
+        };
+        select(Box::pin(write), Box::pin(self.visit_others(&vfs, &seed))).await;
+    }
+
+    async fn attach(&self, lease: LeaseMode) -> Result<Arc<Vfs>, ClientError> {
+        let tasks = Tasks::new("mount");
+        let options = Options::new(self.run.endpoints(0..self.run.nodes.count()), tasks.clone());
+        let client = Box::pin(Client::connect(Options { retry_timeout: RETRY_TIMEOUT, ..options })).await?;
+        let vfs = Box::pin(Vfs::new(client, self.journal.root.clone(), Some(lease), Clock::real(), tasks)).await?;
+        vfs.stop_after_loss(self.journal.root.clone(), self.journal.rescue_directory.clone());
+        Ok(vfs)
+    }
+
+    async fn write(&self, vfs: &Arc<Vfs>, seed: &Seed) -> vfs::Result<()> {
+        let journal = &*self.journal;
+        let root = create_directory(vfs, Node::head(Lin::ROOT), &journal.root).await?;
+        while !journal.should_unmount.get() {
+            let number = journal.directory.get() + 1;
+            let directory = create_directory(vfs, root, &number.to_string()).await?;
+            journal.directory.set(number);
+            let writer = Writer { vfs, journal, seed, directory };
+            for _ in 0..OPERATIONS_PER_DIRECTORY {
+                let done = Box::pin(writer.step()).await?;
+                self.run.world.record(format_args!("{}/{number}: {done}", journal.root));
+                Clock::real().sleep(Duration::from_millis(pick(seed, &PAUSES_MS))).await;
+            }
+        }
+        Box::pin(vfs.commit_all()).await;
+        Box::pin(vfs.shutdown()).await?;
+        journal.history.borrow_mut().sync();
+        Ok(())
+    }
+
+    /// Recalls the leases of other mounts, or revokes them if those do not answer. Never returns.
+    async fn visit_others(&self, vfs: &Arc<Vfs>, seed: &Seed) {
+        loop {
+            Clock::real().sleep(Duration::from_millis(1 + seed.below(VISIT_MS_MAX))).await;
+            let other = self.all.borrow().iter().rfind(|other| other.machine != self.journal.machine).cloned();
+            if let Some(other) = other {
+                // The other mount may remove a file meanwhile.
+                let _outcome = Box::pin(visit(vfs, &other)).await;
+            }
+        }
+    }
+}
+
+async fn visit(vfs: &Arc<Vfs>, other: &Journal) -> vfs::Result<()> {
+    let root = Box::pin(vfs.lookup(Node::head(Lin::ROOT), &name(&other.root))).await?;
+    let directory = Box::pin(vfs.lookup(root.node, &name(&other.directory.get().to_string()))).await?;
+    if let Some(entry) = tree::list(vfs, directory.node).await?.first() {
+        tree::read(vfs, entry.node).await?;
+    }
+    Ok(())
+}
+
+async fn create_directory(vfs: &Arc<Vfs>, parent: Node, text: &str) -> vfs::Result<Node> {
+    Ok(Box::pin(vfs.create(parent, name(text), NewFile::new(FileKind::Directory, 0o755, ROOT_USER))).await?.node)
+}
+
+impl Writer<'_> {
+    /// Performs a random operation, and describes it.
+    async fn step(&self) -> vfs::Result<String> {
+        let chosen = format!("f{}", self.seed.below(NAMES));
+        let existing = self.journal.history.borrow().names().get(&self.path(&chosen)).copied();
+        let done = match (self.seed.below(12), existing) {
+            (0, _) => return self.sync().await.map(|()| "synced".to_owned()),
+            (1..=3, _) => self.replace(&chosen).await.map(|()| "replaced"),
+            (_, None) => self.create(&chosen).await.map(|()| "created"),
+            (4..=7, Some(file)) => self.extend(&chosen, file).await.map(|()| "extended"),
+            (8..=9, Some(file)) => self.read_back(&chosen, file).await.map(|()| "read"),
+            (_, Some(_)) => self.remove(&chosen).await.map(|()| "removed"),
+        };
+        Ok(format!("{} {chosen}", done?))
+    }
+
+    async fn sync(&self) -> vfs::Result<()> {
+        Box::pin(self.vfs.sync_directory(self.directory)).await?;
+        self.journal.history.borrow_mut().sync();
+        Ok(())
+    }
+
+    async fn create(&self, text: &str) -> vfs::Result<()> {
+        let file = self.journal.history.borrow_mut().create(&self.path(text));
+        let new = NewFile::new(FileKind::File, 0o644, ROOT_USER);
+        let (_, handle) = Box::pin(self.vfs.create_and_open(self.directory, name(text), new)).await?;
+        self.write_and_close(&handle, file).await
+    }
+
+    async fn replace(&self, text: &str) -> vfs::Result<()> {
+        self.create(NEW).await?;
+        self.journal.history.borrow_mut().rename(&self.path(NEW), &self.path(text));
+        Box::pin(self.vfs.rename((self.directory, name(NEW)), (self.directory, name(text)), RenameMode::Replace))
+            .await?;
+        Ok(())
+    }
+
+    async fn extend(&self, text: &str, file: usize) -> vfs::Result<()> {
+        let node = self.lookup(text).await?;
+        let (_, handle) = Box::pin(self.vfs.open(node, OpenMode::Write)).await?;
+        self.write_and_close(&handle, file).await
+    }
+
+    async fn write_and_close(&self, handle: &FileHandle, file: usize) -> vfs::Result<()> {
+        let mut bytes = vec![0; 1 + self.seed.below(pick(self.seed, &WRITE_BYTES)) as usize];
+        self.seed.fill(&mut bytes);
+        let offset = self.journal.history.borrow_mut().append(file, &bytes);
+        let mode = pick(self.seed, &[WriteMode::At(offset), WriteMode::Append]);
+        Box::pin(self.vfs.write(handle, mode, &bytes)).await?;
+        if self.seed.below(10) == 0 {
+            Box::pin(self.vfs.sync(handle)).await?;
+            self.journal.history.borrow_mut().sync();
+        }
+        Box::pin(self.vfs.flush(handle)).await?;
+        Box::pin(self.vfs.release(handle)).await;
+        Ok(())
+    }
+
+    async fn read_back(&self, text: &str, file: usize) -> vfs::Result<()> {
+        // A read fails while no replica is reachable.
+        if let Ok(bytes) = tree::read(self.vfs, self.lookup(text).await?).await
+            && bytes != self.journal.history.borrow().content(file)
+        {
+            self.journal.misread.replace(Some(self.path(text)));
+        }
+        Ok(())
+    }
+
+    async fn remove(&self, text: &str) -> vfs::Result<()> {
+        self.journal.history.borrow_mut().remove(&self.path(text));
+        Box::pin(self.vfs.remove(self.directory, name(text), Removal::NotDirectory)).await
+    }
+
+    async fn lookup(&self, text: &str) -> vfs::Result<Node> {
+        Ok(Box::pin(self.vfs.lookup(self.directory, &name(text))).await?.node)
+    }
+
+    fn path(&self, text: &str) -> String {
+        format!("{}/{text}", self.journal.directory.get())
+    }
+}
