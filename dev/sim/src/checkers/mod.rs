@@ -2,4 +2,7 @@
 
 pub mod consistent;
 pub(crate) mod durable;
+pub(crate) mod exclusive;
 pub(crate) mod linearizable;
+pub mod replicas;
+pub(crate) mod restorable;

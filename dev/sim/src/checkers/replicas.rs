@@ -75,7 +75,8 @@ impl Replicas {
         for probe in &probes {
             let count = nodes.iter().filter(|held| held.contains(probe)).count();
             if count < self.promised {
-                let message = format!("healthy since {since:?}, but {PATH}/{probe} has {count} of {} replicas", self.promised);
+                let message =
+                    format!("healthy since {since:?}, but {PATH}/{probe} has {count} of {} replicas", self.promised);
                 return Err(Failure::new("replicas", message));
             }
         }
@@ -136,8 +137,11 @@ impl Workload for Replicas {
         self.watcher.repeat(STATUS, &[], is_healthy)?;
         run.world.advance(DETECTION_TIME);
         self.watcher.repeat(STATUS, &[], is_healthy)?;
-        self.inspect(run, run.world.now())?;
-        self.writer.delete(&format!("fs rm -r {PATH}"))
+        self.inspect(run, run.world.now())
+    }
+
+    fn remove_data(&mut self, _: &Run) -> Result<bool, Failure> {
+        self.writer.delete(&format!("fs rm -r {PATH}")).map(|()| true)
     }
 }
 

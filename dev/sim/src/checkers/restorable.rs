@@ -85,7 +85,9 @@ impl History {
             self.certain.iter().filter(|name| tree.get(*name) != restored.get(*name)).cloned().collect()
         };
         match candidates.iter().map(differences).min_by_key(Vec::len) {
-            Some(names) if !names.is_empty() => Err(Failure::new(CHECKER, format!("backup {backup} differs in {names:?}"))),
+            Some(names) if !names.is_empty() => {
+                Err(Failure::new(CHECKER, format!("backup {backup} differs in {names:?}")))
+            }
             _ => Ok(()),
         }
     }

@@ -4,12 +4,14 @@
 use runtime::Seed;
 
 use super::pick;
+use crate::checkers::replicas::Replicas;
 use crate::faults::{
     Blackout, ClockJump, CutOffClient, DiskErrors, FlippedBit, FullDisk, Kill, OnNode, Partition, Pause, PowerLoss,
     SlowDisk, SlowLink,
 };
-use crate::workloads::{Files, Registers};
-use crate::{Fault, Workload};
+use crate::services::{SiteFault, SiteProblem, Sites};
+use crate::workloads::{Admin, Backups, Files, Nfs, Registers, Rotations};
+use crate::{Fault, Run, Workload, World};
 
 /// The names under which faults are counted. A search reports those that have never fired.
 pub const FAULT_NAMES: &[&str] = &[
@@ -25,12 +27,14 @@ pub const FAULT_NAMES: &[&str] = &[
     "killed-mount",
     "lost-quorum",
     "lost-response",
+    "lost-site-reply",
     "older-metadata",
     "one-way-partition",
     "partition",
     "pause",
     "paused-mount",
     "power-loss",
+    "site-error",
     "slow-disk",
     "slow-link",
 ];
@@ -38,28 +42,58 @@ pub const FAULT_NAMES: &[&str] = &[
 /// The places in product code that can take a rare but legal path.
 pub(super) const FAULT_POINTS: &[&str] = &["dropped-idle-connection", "lost-response"];
 
+/// Creates a workload for a formed cluster.
+type NewWorkload = fn(&Run) -> Box<dyn Workload>;
+
 /// The choices of one run.
 pub(super) struct Plan {
     pub(super) nodes: usize,
     /// The end of each node's configuration.
     pub(super) tables: String,
-    pub(super) workloads: Vec<Box<dyn Workload>>,
+    pub(super) workloads: Vec<NewWorkload>,
     pub(super) faults: Vec<Box<dyn Fault>>,
 }
 
 impl Plan {
-    pub(super) fn draw(seed: &Seed) -> Self {
-        Self {
+    pub(super) fn draw(world: &World, seed: &Seed) -> Self {
+        let mut plan = Self {
             nodes: pick(seed, &[3, 3, 3, 4, 5]),
             tables: tables(seed),
-            workloads: subset(seed, 75, workloads()),
+            workloads: Vec::new(),
             faults: subset(seed, 40, faults()),
+        };
+        // The certificates of the other workloads' clients do not follow a rotation.
+        if seed.below(5) == 0 {
+            plan.workloads.push(|run| Box::new(Rotations::new(run)));
+        } else {
+            plan.workloads = subset(seed, 75, workloads());
         }
+        if seed.below(3) == 0 {
+            plan.tables.push_str(Nfs::TABLES);
+            plan.workloads.push(|run| Box::new(Nfs::new(run)));
+        }
+        if seed.below(3) == 0 {
+            plan.faults.extend(subset(seed, 50, site_faults(&Sites::install(world))));
+            plan.workloads.push(|run| Box::new(Backups::new(run)));
+        }
+        if seed.below(2) == 0 {
+            plan.workloads.push(|run| Box::new(Replicas::new(run)));
+        }
+        // It comes last, because its healing waits for the cluster.
+        if seed.below(3) == 0 {
+            plan.workloads.push(|run| Box::new(Admin::new(run)));
+        }
+        plan
     }
 }
 
-fn workloads() -> Vec<Box<dyn Workload>> {
-    vec![Box::new(Registers::default()), Box::new(Files::default())]
+fn workloads() -> Vec<NewWorkload> {
+    let all: [NewWorkload; 2] = [|_| Box::new(Registers::default()), |_| Box::new(Files::default())];
+    all.into()
+}
+
+fn site_faults(sites: &Sites) -> Vec<Box<dyn Fault>> {
+    vec![Box::new(SiteFault::new(sites, SiteProblem::Error)), Box::new(SiteFault::new(sites, SiteProblem::LostReply))]
 }
 
 fn faults() -> Vec<Box<dyn Fault>> {

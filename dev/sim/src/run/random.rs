@@ -30,8 +30,9 @@ pub fn random(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
     if seed.below(12) == 0 {
         return lost_quorum::run(&form(world, lost_quorum::NODES, &plan::tables(&seed), bug)?);
     }
-    let Plan { nodes, tables, mut workloads, faults } = Plan::draw(&seed);
+    let Plan { nodes, tables, workloads, faults } = Plan::draw(world, &seed);
     let run = form(world, nodes, &tables, bug)?;
+    let mut workloads: Vec<_> = workloads.into_iter().map(|create| create(&run)).collect();
     workloads.iter_mut().try_for_each(|workload| workload.start(&run))?;
     inject_faults(&run, faults, &mut workloads)?;
     world.record(format_args!("all faults are healed"));

@@ -26,6 +26,8 @@ pub struct Admin {
     seed: Seed,
     /// The node that may be drained. It is the same throughout, so that the others keep a quorum.
     drained: String,
+    /// Why that node could not be resumed.
+    failure: Option<Failure>,
 }
 
 impl Admin {
@@ -38,6 +40,7 @@ impl Admin {
             watcher: Operator::new(run, "leases", Duration::from_secs(2)),
             seed,
             drained,
+            failure: None,
         }
     }
 
@@ -84,17 +87,23 @@ impl Workload for Admin {
         Ok(())
     }
 
-    fn check(&mut self, _: &Run) -> Result<(), Failure> {
+    /// Ends the drain, which the remaining nodes may be too few to finish.
+    fn heal(&mut self, _: &Run) {
         self.operator.interrupt();
         self.watcher.interrupt();
-        self.operator.insist(&format!("node resume {}", self.drained), &[])?;
-        exclusive::jobs_end(&self.operator)?;
+        self.failure = self.operator.insist(&format!("node resume {}", self.drained), &[]).err();
+    }
+
+    fn check(&mut self, _: &Run) -> Result<(), Failure> {
+        self.failure.take().map_or_else(|| exclusive::jobs_end(&self.operator), Err)
+    }
+
+    fn remove_data(&mut self, _: &Run) -> Result<bool, Failure> {
         let snapshots = self.operator.insist("snapshot list", &[])?.rows();
         for name in snapshots.iter().map(|row| text(row, "name")).filter(|name| name.starts_with(SNAPSHOT_PREFIX)) {
             self.operator.delete(&format!("snapshot delete {name}"))?;
         }
-        self.operator.delete("export delete spare")?;
-        self.operator.delete(&format!("fs rm -r {PATH}"))
+        Ok(true)
     }
 }
 
@@ -126,5 +135,9 @@ impl Workload for Rotations {
         exclusive::jobs_end(&self.0)?;
         // Only a voter accepts it, and only if the key has survived.
         self.0.insist(ROTATE, &[]).map(drop)
+    }
+
+    fn remove_data(&mut self, _: &Run) -> Result<bool, Failure> {
+        Ok(true)
     }
 }

@@ -32,7 +32,10 @@ pub struct Backups {
 
 enum Step {
     /// Writes a file, or removes it if there is no content.
-    Change { name: String, content: Option<Vec<u8>> },
+    Change {
+        name: String,
+        content: Option<Vec<u8>>,
+    },
     Backup,
     Maintenance,
 }
@@ -116,9 +119,12 @@ impl Workload for Backups {
         let last = self.operator.insist(BACKUP, &[])?;
         self.history.attempted(Some(backup_number(&last)));
         self.operator.insist(PRUNE, &[])?;
-        self.history.check(run, PATH, KEPT)?;
+        self.history.check(run, PATH, KEPT)
+    }
+
+    fn remove_data(&mut self, _: &Run) -> Result<bool, Failure> {
         // This releases the snapshot of the last backup.
         self.operator.delete("policy delete nightly")?;
-        self.operator.delete(&format!("fs rm -r {PATH}"))
+        self.operator.delete(&format!("fs rm -r {PATH}")).map(|()| true)
     }
 }

@@ -1,9 +1,16 @@
 //! The clients of random runs.
 
+mod admin;
+mod backups;
 mod files;
+mod nfs;
+pub(crate) mod operator;
 mod registers;
 
+pub use admin::{Admin, Rotations};
+pub use backups::Backups;
 pub use files::Files;
+pub use nfs::Nfs;
 pub use registers::Registers;
 use types::Name;
 

@@ -72,9 +72,15 @@ impl Operator {
     }
 
     /// Repeats a command until its output is as wanted.
-    pub(crate) fn repeat(&self, line: &str, input: &[u8], is_wanted: impl Fn(&Output) -> bool) -> Result<Output, Failure> {
+    pub(crate) fn repeat(
+        &self,
+        line: &str,
+        input: &[u8],
+        is_wanted: impl Fn(&Output) -> bool,
+    ) -> Result<Output, Failure> {
         let deadline = self.run.world.now() + DEADLINE;
         loop {
+            self.run.supervise()?;
             let output = self.start(line, input).wait(DEADLINE)?;
             if is_wanted(&output) {
                 return Ok(output);

@@ -66,7 +66,12 @@ impl Client {
     }
 
     /// Writes at the start of a file.
-    pub(super) async fn write(&mut self, file: &nfs_fh3, data: &[u8], stable: stable_how) -> Result<Verifier, nfsstat3> {
+    pub(super) async fn write(
+        &mut self,
+        file: &nfs_fh3,
+        data: &[u8],
+        stable: stable_how,
+    ) -> Result<Verifier, nfsstat3> {
         let count = data.len() as u32;
         let arguments = nfs3::WRITE3args { file: file.clone(), offset: 0, count, stable, data: data.into() };
         let results = self.nfs(NFS_PROGRAM::NFSPROC3_WRITE, &arguments).await;

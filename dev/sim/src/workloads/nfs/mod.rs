@@ -42,7 +42,7 @@ impl Nfs {
         Self {
             operator: Operator::new(run, "nfs", Duration::ZERO),
             kernels: Kernels::install(&run.world, &run.nodes),
-            machine: run.world.add_machine("nfs"),
+            machine: run.add_client_machine("nfs"),
             stop: Shutdown::new(),
             writers: Vec::new(),
         }
@@ -73,12 +73,12 @@ impl Workload for Nfs {
         for writer in self.writers.drain(..) {
             run.world.wait(writer, DEADLINE)??;
         }
-        for ip in ADDRESSES {
-            exclusive::address(&self.kernels, ip)?;
-            self.operator.delete(&format!("address delete {ip}"))?;
-        }
+        self.tick(run)
+    }
+
+    fn remove_data(&mut self, _: &Run) -> Result<bool, Failure> {
         self.operator.delete("export delete nfs")?;
-        self.operator.delete(&format!("fs rm -r {PATH}"))
+        self.operator.delete(&format!("fs rm -r {PATH}")).map(|()| true)
     }
 }
 
