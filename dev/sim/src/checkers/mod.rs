@@ -1,0 +1,8 @@
+//! The promises that a run must keep, one in each module.
+
+pub mod consistent;
+pub(crate) mod durable;
+pub(crate) mod exclusive;
+pub(crate) mod linearizable;
+pub mod replicas;
+pub(crate) mod restorable;

@@ -1,0 +1,19 @@
+//! The clients of random runs.
+
+mod admin;
+mod backups;
+mod files;
+mod nfs;
+pub(crate) mod operator;
+mod registers;
+
+pub use admin::{Admin, Rotations};
+pub use backups::Backups;
+pub use files::Files;
+pub use nfs::Nfs;
+pub use registers::Registers;
+use types::Name;
+
+fn name(text: &str) -> Name {
+    Name::new(text.to_owned()).expect("the name is valid")
+}
