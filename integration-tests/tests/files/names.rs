@@ -38,6 +38,7 @@ fn cluster_accounts(cli: &Cli) {
     assert_eq!(cli.json("quota set --group finance --bytes 1.5TiB")["group"], 4243);
     cli.exits(2, "quota set --user annika --bytes 50").assert_stderr("needs a unit");
     cli.run("quota list").assert_stdout("user annika").assert_stdout("group finance");
+    cli.run("audit").assert_stdout("user annika: ").assert_stdout("group finance: ");
     cli.run("billing invoice --owner annika").assert_stdout("annika");
 }
 

@@ -64,6 +64,13 @@ impl<'a> Groups<'a> {
                 groups.entry(*gid).or_insert_with(|| Group::empty(format!("group{gid}"))).members.insert(name);
             }
         }
+        for member in settings.domain_members.values().filter(|member| is_safe(&member.name)) {
+            for gid in &member.groups {
+                if let Some(group) = groups.get_mut(gid).filter(|group| group.is_of_cluster) {
+                    group.members.insert(&member.name);
+                }
+            }
+        }
         Self(groups)
     }
 
@@ -128,6 +135,18 @@ mod tests {
         assert_eq!(groups.file(), expected);
         let is_mapped = |rid: u32| groups.mapping().contains_key(format!("UNIXGROUP/{LOCAL_SID}-{rid}\0").as_bytes());
         assert_eq!([513, 5001, 141_001, 1101].map(is_mapped), [true, true, true, false]);
+    }
+
+    #[test]
+    fn users_of_the_domain_are_listed_in_their_local_groups() {
+        let mut settings = crate::settings::tests::example();
+        settings.groups = BTreeMap::from([("finance".to_owned(), 70_000)]);
+        for (uid, name) in [(100_001_103, "OFFICE\\ann"), (100_001_104, "OFFICE\\eve,boss")] {
+            let member = crate::status::Membership { name: name.to_owned(), groups: BTreeSet::from([0, 70_000]) };
+            settings.domain_members.insert(uid, member);
+        }
+        let file = Groups::new(&settings, "root:x:0:\n").file();
+        assert!(file.starts_with("root:x:0:\n") && file.contains("\nfinance:x:70000:OFFICE\\ann\n"), "{file}");
     }
 
     /// Stored ACLs contain these.

@@ -229,7 +229,10 @@ impl Server {
             }
         }
         let changed = old.users.iter().filter(|(name, user)| new.users.get(*name) != Some(user));
-        let uids: Vec<_> = changed.map(|(_, (user, _))| user.run_as.uid.to_string()).collect();
+        let members = old.domain_members.keys().chain(new.domain_members.keys()).copied();
+        let members = members.filter(|uid| old.domain_members.get(uid) != new.domain_members.get(uid));
+        let uids: Vec<_> =
+            changed.map(|(_, (user, _))| user.run_as.uid).chain(members).map(|uid| uid.to_string()).collect();
         if !uids.is_empty() {
             for line in run("list the sessions", &mut samba("smbstatus", &["--processes", "--numeric"])).await?.lines()
             {

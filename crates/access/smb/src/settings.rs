@@ -8,10 +8,14 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use md4::{Digest as _, Md4};
 use serde::{Deserialize, Serialize};
-use types::{Credentials, DOMAIN_IDS, Export, FloatingAddress, LocalUser, Network, SmbDomain, Snapshot, Trustee};
+use types::{
+    ADMINISTRATORS_GID, Credentials, DOMAIN_IDS, Export, FloatingAddress, LocalUser, Network, SmbDomain, Snapshot,
+    Trustee,
+};
 
 use crate::audience::Audience;
 use crate::logins::Lockouts;
+use crate::status::Membership;
 use crate::{PORT, Problem};
 
 /// A tmpfs. It is Samba's default, because `libnss_winbind` looks for its socket there.
@@ -35,6 +39,8 @@ pub struct Settings {
     pub groups: BTreeMap<String, u32>,
     /// With the dump of `secrets.tdb`.
     pub domain: Option<(SmbDomain, String)>,
+    /// By UID.
+    pub domain_members: BTreeMap<u32, Membership>,
     /// By the name of the share. A share without one is open to every user.
     pub audiences: BTreeMap<String, Audience>,
     pub lockouts: Lockouts,
@@ -263,7 +269,9 @@ shadow:sort = desc
         }
         let local = self.users.values().filter(|(user, _)| user.is_admin);
         let local = local.map(|(user, _)| format!("{LOCAL_SID}-{}", 2 * user.run_as.uid + 1000));
-        local.chain(self.domain.iter().map(|(domain, _)| format!("{}-{DOMAIN_ADMINS_RID}", domain.sid))).collect()
+        let members = self.domain_members.iter().filter(|(_, member)| member.groups.contains(&ADMINISTRATORS_GID));
+        let rids = members.filter_map(|(uid, _)| uid.checked_sub(*DOMAIN_IDS.start())).chain([DOMAIN_ADMINS_RID]);
+        local.chain(rids.filter_map(|rid| Some(format!("{}-{rid}", self.domain_sid()?)))).collect()
     }
 
     pub fn domain_sid(&self) -> Option<&str> {
@@ -371,6 +379,7 @@ pub mod tests {
             users: BTreeMap::from([("boss".to_owned(), (boss, password_hash("a long password")))]),
             groups: BTreeMap::new(),
             domain: None,
+            domain_members: BTreeMap::new(),
             audiences: BTreeMap::new(),
             lockouts: Lockouts::default(),
         }

@@ -1,12 +1,14 @@
 //! What each address should serve, and what the nodes report.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use cluster::{ClusterError, format_level};
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::{Export, FloatingAddress, LocalGroup, LocalUser, Node, NodeId, Record, SmbDomain};
+use types::{
+    DomainAccount, DomainMember, Export, FloatingAddress, LocalGroup, LocalUser, Node, NodeId, Record, SmbDomain,
+};
 use wire::{AlertCode, v1};
 
 use crate::Problem;
@@ -59,6 +61,29 @@ pub struct Plan {
     /// By the name of the share. Empty at format level 1, for the same reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub audiences: BTreeMap<String, Audience>,
+    /// By UID. Omitted while empty, for the same reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub domain_members: BTreeMap<u32, Membership>,
+}
+
+/// The local groups of a user of the domain.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Membership {
+    /// As winbind spells it, since Samba looks for that in `/etc/group`.
+    pub name: String,
+    pub groups: BTreeSet<u32>,
+}
+
+fn domain_members(view: &View) -> Result<BTreeMap<u32, Membership>, ClusterError> {
+    let mut members = BTreeMap::new();
+    let Some(domain) = view.record::<SmbDomain>(DOMAIN)?.map(|stored| stored.value) else { return Ok(members) };
+    for member in view.records::<DomainMember>()?.into_iter().filter(|member| member.value.domain_sid == domain.sid) {
+        if let (Ok(uid), Some(account)) = (member.name.parse::<u32>(), view.record::<DomainAccount>(&member.name)?) {
+            let name = format!("{}\\{}", domain.workgroup.to_ascii_uppercase(), account.value.name.to_lowercase());
+            members.insert(uid, Membership { name, groups: member.value.groups });
+        }
+    }
+    Ok(members)
 }
 
 impl Plan {
@@ -73,6 +98,7 @@ impl Plan {
         Ok(Self {
             shares,
             audiences,
+            domain_members: domain_members(view)?,
             users: view.records()?.into_iter().map(|stored| (stored.name, stored.value)).collect(),
             groups: view.records::<LocalGroup>()?.into_iter().map(|stored| (stored.name, stored.value.gid)).collect(),
             domain: view.record(DOMAIN)?.map(|stored| stored.value),

@@ -311,9 +311,17 @@ impl Context {
         let secrets = Arc::clone(&self.secrets);
         blocking(move || {
             let secret = |id| String::from_utf8(secrets.export(SharedSecret::Smb(id)).ok()??).ok();
-            let Plan { shares, users, groups, domain, audiences } = plan;
-            let mut settings =
-                Settings { address, shares, users: BTreeMap::new(), groups, domain: None, audiences, lockouts };
+            let Plan { shares, users, groups, domain, audiences, domain_members } = plan;
+            let mut settings = Settings {
+                address,
+                shares,
+                users: BTreeMap::new(),
+                groups,
+                domain: None,
+                domain_members,
+                audiences,
+                lockouts,
+            };
             if let Some(domain) = domain {
                 let dump = secret(domain.secret).ok_or(NO_COMPUTER_ACCOUNT)?;
                 settings.domain = Some((domain, dump));

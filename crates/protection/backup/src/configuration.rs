@@ -12,9 +12,9 @@ use runtime::Seed;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use types::{
-    Account, AccountsVersion, ClusterId, DomainAccount, Export, FloatingAddress, FormerId, Job, Labels, Limits, Lin,
-    LocalGroup, LocalUser, Login, PlacementRule, Policy, Pool, Quota, Record as _, RecoverySettings, RepositoryId,
-    Revision, SignInPolicy, SmbDomain, SnapshotSchedule, Target, User,
+    Account, AccountsVersion, ClusterId, DomainAccount, DomainMember, Export, FloatingAddress, FormerId, Job, Labels,
+    Limits, Lin, LocalGroup, LocalUser, Login, PlacementRule, Policy, Pool, Quota, Record as _, RecoverySettings,
+    RepositoryId, Revision, SignInPolicy, SmbDomain, SnapshotSchedule, Target, User,
 };
 
 use crate::BackupContext;
@@ -48,6 +48,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (FloatingAddress::KIND, Recovery::Copied),
     (LocalUser::KIND, Recovery::Copied),
     (LocalGroup::KIND, Recovery::Copied),
+    (DomainMember::KIND, Recovery::Copied),
     (FormerId::KIND, Recovery::Copied),
     (Login::KIND, Recovery::Copied),
     (SignInPolicy::KIND, Recovery::Copied),

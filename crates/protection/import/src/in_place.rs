@@ -143,7 +143,9 @@ impl Growth {
                         let path = live.directory_path(lin)?.unwrap_or_default();
                         String::from_utf8_lossy(&path).replace(char::is_control, "?")
                     }
-                    Account::User(_) | Account::Group(_) => account.to_string(),
+                    Account::User(_) | Account::Group(_) => {
+                        cluster::accounts::read_directory(live)?.account_name(account)
+                    }
                 };
                 let message = format!(
                     "the {job} would bring {owner} to {needed} {unit}, but its quota is {limit}, so nothing was \

@@ -51,8 +51,14 @@ fn read(view: &View, format_level: u32) -> Result<Arc<Directory>, StoreError> {
         groups: view.records()?,
         domain: view.records::<SmbDomain>()?.pop().map(|stored| stored.value),
         domain_accounts: view.records()?,
+        domain_members: view.records()?,
         former_ids: view.records()?,
     })))
+}
+
+/// Reads every account, without the cache of [`ReplicatedState::directory`]. Blocks.
+pub fn read_directory(view: &View) -> Result<Arc<Directory>, StoreError> {
+    read(view, format_level::current(view)?)
 }
 
 impl ReplicatedState {

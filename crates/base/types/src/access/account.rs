@@ -4,6 +4,7 @@
 //! name, which has its role and certificates. Either may exist alone. All kinds but [`LocalUser`] and [`AccountsVersion`] need
 //! format level 2.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
@@ -69,6 +70,19 @@ pub struct DomainAccount {
 
 impl Record for DomainAccount {
     const KIND: &'static str = "domain account";
+}
+
+/// The local groups of a user of the domain. The name of its record is the UID, in decimal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DomainMember {
+    /// The record is void in another domain, where the UID belongs to somebody else.
+    pub domain_sid: String,
+    /// The GIDs. [`ADMINISTRATORS_GID`] makes the user a file admin.
+    pub groups: BTreeSet<u32>,
+}
+
+impl Record for DomainMember {
+    const KIND: &'static str = "domain member";
 }
 
 /// The ID of a deleted user or group, which files may still have.

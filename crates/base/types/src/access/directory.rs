@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 
 use crate::{
-    ADMINISTRATORS_GID, AUTHENTICATED_GID, BUILT_IN_GROUPS, Credentials, DOMAIN_IDS, DomainAccount, FormerId,
-    LocalGroup, LocalUser, SmbDomain, Stored, Trustee,
+    ADMINISTRATORS_GID, AUTHENTICATED_GID, Account, BUILT_IN_GROUPS, Credentials, DOMAIN_IDS, DomainAccount,
+    DomainMember, FormerId, LocalGroup, LocalUser, SmbDomain, Stored, Trustee,
 };
 
 const DOMAIN_ADMINS_GID: u32 = *DOMAIN_IDS.start() + 512;
@@ -26,6 +26,8 @@ pub struct DirectoryRecords {
     pub domain: Option<SmbDomain>,
     /// The domain's users and groups. They are ignored without a domain.
     pub domain_accounts: Vec<Stored<DomainAccount>>,
+    /// The local groups of the domain's users.
+    pub domain_members: Vec<Stored<DomainMember>>,
     /// The deleted users and groups.
     pub former_ids: Vec<Stored<FormerId>>,
 }
@@ -40,6 +42,8 @@ pub struct Directory {
     groups: Names,
     credentials: BTreeMap<u32, Credentials>,
     domain: Option<SmbDomain>,
+    /// The local groups of the domain's users, by UID.
+    domain_members: BTreeMap<u32, BTreeSet<u32>>,
     adds_groups: bool,
 }
 
@@ -110,7 +114,8 @@ pub enum UnknownAccount {
 impl Directory {
     /// Indexes the records.
     pub fn new(records: DirectoryRecords) -> Self {
-        let DirectoryRecords { format_level, users, groups, domain, domain_accounts, former_ids } = records;
+        let DirectoryRecords { format_level, users, groups, domain, domain_accounts, domain_members, former_ids } =
+            records;
         let mut directory = Self { adds_groups: format_level >= 2, ..Self::default() };
         directory.add_built_in();
         for Stored { name, value, .. } in users {
@@ -120,6 +125,9 @@ impl Directory {
             directory.groups.add(name, value.gid);
         }
         if let Some(domain) = &domain {
+            let members = domain_members.into_iter().filter(|member| member.value.domain_sid == domain.sid);
+            directory.domain_members =
+                members.filter_map(|member| Some((member.name.parse::<u32>().ok()?, member.value.groups))).collect();
             for account in domain_accounts {
                 directory.add_domain_account(&domain.workgroup, account);
             }
@@ -153,6 +161,7 @@ impl Directory {
         if is_group {
             self.groups.add(name, id);
         } else {
+            let groups = self.local_groups(id).into_iter().chain(groups).collect();
             let credentials = Credentials { uid: id, gid, groups };
             let is_admin = credentials.is_in_group(DOMAIN_ADMINS_GID);
             self.add_user(name, credentials, is_admin);
@@ -205,6 +214,32 @@ impl Directory {
     /// Like [`Self::user_name`], for a group.
     pub fn group_name(&self, gid: u32) -> Option<String> {
         self.groups.names.get(&gid).cloned()
+    }
+
+    /// Returns the subject of a quota for display, such as `user ann`. One without a name keeps its number.
+    pub fn account_name(&self, account: Account) -> String {
+        let name = match account {
+            Account::User(uid) => self.user_name(uid).map(|name| format!("user {name}")),
+            Account::Group(gid) => self.group_name(gid).map(|name| format!("group {name}")),
+            Account::Directory(_) => None,
+        };
+        name.unwrap_or_else(|| account.to_string())
+    }
+
+    /// Returns the SID of the domain, if the cluster has joined one.
+    pub fn domain_sid(&self) -> Option<&str> {
+        self.domain.as_ref().map(|domain| domain.sid.as_str())
+    }
+
+    /// Returns the local groups that a user of the domain has been added to.
+    pub fn local_groups(&self, uid: u32) -> BTreeSet<u32> {
+        self.domain_members.get(&uid).cloned().unwrap_or_default()
+    }
+
+    /// Returns the UIDs of the domain's current users that have been added to a local group.
+    pub fn domain_members(&self, gid: u32) -> Vec<u32> {
+        let members = self.domain_members.iter().filter(|(_, groups)| groups.contains(&gid));
+        members.map(|(uid, _)| *uid).filter(|uid| self.credentials.contains_key(uid)).collect()
     }
 
     /// Returns the IDs of a local or domain user, including its built-in groups.
@@ -300,6 +335,7 @@ mod tests {
                 account(DOMAIN_ANN, "Ann", false, (1..600).collect()),
                 account(CAROL, "carol", false, vec![DOMAIN_ADMINS_GID]),
             ],
+            domain_members: Vec::new(),
             former_ids: vec![
                 former("g70002", "sales"),
                 former("u70001", "boss"),
@@ -352,6 +388,17 @@ mod tests {
         assert!(many.groups.len() == Credentials::GROUPS_MAX && many.is_in_group(AUTHENTICATED_GID));
         let level_1 = Directory::new(DirectoryRecords { format_level: 1, ..records() });
         assert_eq!(level_1.complete(who("70000:5")), who("70000:5"));
+    }
+
+    #[test]
+    fn local_groups_of_a_domain_user_count_only_in_that_domain() {
+        for (sid, is_member) in [("S-1-5-21-1-2-3", true), ("S-1-5-21-1-2-4", false)] {
+            let member = DomainMember { domain_sid: sid.to_owned(), groups: BTreeSet::from([70_000]) };
+            let domain_members = vec![stored("100001103", member.clone()), stored("100009999", member)];
+            let directory = Directory::new(DirectoryRecords { domain_members, ..records() });
+            assert_eq!(directory.complete(Credentials::new(DOMAIN_ANN, 5)).is_in_group(70_000), is_member);
+            assert_eq!(directory.domain_members(70_000), Vec::from_iter(is_member.then_some(DOMAIN_ANN)));
+        }
     }
 
     #[test]

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use backup::Configuration;
 use control::secrets::SharedSecret;
 use types::{
-    Condition, DomainAccount, FormerId, Issuance, LocalGroup, LocalUser, Login, Record, RecordUpdate, SignInPolicy,
-    SmbDomain, User,
+    Condition, DomainAccount, DomainMember, FormerId, Issuance, LocalGroup, LocalUser, Login, Record, RecordUpdate,
+    SignInPolicy, SmbDomain, User,
 };
 
 use super::Configurer;
@@ -16,8 +16,8 @@ use super::records::{UNTRUSTED, saved_records};
 use crate::ImportError;
 
 /// The kinds that need format level 2.
-const LEVEL_2_KINDS: [&str; 5] =
-    [LocalGroup::KIND, FormerId::KIND, Login::KIND, SignInPolicy::KIND, DomainAccount::KIND];
+const LEVEL_2_KINDS: [&str; 6] =
+    [LocalGroup::KIND, FormerId::KIND, Login::KIND, SignInPolicy::KIND, DomainAccount::KIND, DomainMember::KIND];
 
 type Secrets = BTreeMap<SharedSecret, String>;
 

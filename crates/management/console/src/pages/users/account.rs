@@ -96,8 +96,8 @@ async fn render(page: &Page, name: String, submitted: &Fields) -> PageResult {
     let body = html! {
         (overview(&account))
         @if account.from_domain {
-            (submitted.error())
-            p.muted { "Change the password and the groups of this account in the domain." }
+            (groups_card(page, &account, submitted, groups))
+            p.muted { "Change the password and the other groups of this account in the domain." }
         } @else {
             @if account.uid.is_some() { (groups_card(page, &account, submitted, groups)) }
             div.columns { (password_card(page, &action, submitted)) @if account.has_code { (code_card(page, &action, submitted)) } }

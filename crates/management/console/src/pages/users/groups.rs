@@ -33,7 +33,7 @@ fn is_local(group: &v1::Group) -> bool {
     !group.from_domain && !group.built_in
 }
 
-/// Returns the groups that a local user can join.
+/// Returns the groups that a user can join.
 pub async fn local_names(page: &Page) -> Result<Vec<String>, PageError> {
     let groups = page.client().await?.all_groups("").await?;
     Ok(groups.into_iter().filter(is_local).map(|group| group.name).collect())
@@ -134,7 +134,7 @@ async fn render_group(page: &Page, name: &str, fields: &Fields) -> PageResult {
             (ui::table(&["Member", ""], html! { @for member in &group.members { (member_row(page, group, member)) } }))
         }
         @if is_local(group) {
-            (fields.card(page, &frame, fields.required("user", "User", "The name of a local user.")))
+            (fields.card(page, &frame, fields.required("user", "User", "The name of a local user, or of one of the domain.")))
         } @else {
             (fields.error())
             p.muted { @if group.from_domain { "Change its members in the domain." } @else { "Its members are automatic." } }

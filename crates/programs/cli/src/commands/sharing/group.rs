@@ -43,7 +43,7 @@ pub enum Command {
         /// Group name
         name: String,
     },
-    /// Add local users to a group
+    /// Add users to a group
     #[command(after_help = examples(&["holdfast group add finance ann bob"]))]
     Add {
         /// Group name
@@ -52,7 +52,7 @@ pub enum Command {
         #[arg(required = true)]
         users: Vec<String>,
     },
-    /// Remove local users from a group
+    /// Remove users from a group
     #[command(after_help = examples(&["holdfast group remove finance bob"]))]
     Remove {
         /// Group name
@@ -111,12 +111,12 @@ async fn change_members(
     client: &Client,
     output: &mut Output,
 ) -> Result<(), CliError> {
-    find(client, group).await?;
+    let is_of_domain = find(client, group).await?.from_domain;
     for name in &users {
         let account = client.get_account(v1::AccountName { name: name.clone() }).await?;
-        if account.from_domain {
+        if account.from_domain && is_of_domain {
             return Err(CliError::usage(format!(
-                "user {name} belongs to the domain: put it in a group there, and grant the permissions to that group"
+                "user {name} and group {group} belong to the domain: change them there, and run `holdfast smb refresh`"
             )));
         }
         if account.uid.is_none() {

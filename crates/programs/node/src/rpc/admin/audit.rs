@@ -3,7 +3,7 @@
 use cluster::ClusterError;
 use namespace::View;
 use tonic::{Request, Response};
-use types::{Revision, Timestamp};
+use types::{Account, Action, AuditEvent, Directory, Revision, Timestamp};
 use wire::v1::audit_server::Audit;
 use wire::{Page, RpcResult, v1};
 
@@ -20,8 +20,15 @@ impl Audit for AdminService {
         let v1::ListAuditRequest { before, since, page_size, page_token } = request.into_inner();
         let since = since.map(Timestamp::try_from).transpose()?;
         let page = Page::<Revision>::new(page_size, &page_token)?;
+        let state = self.daemon.member()?.state.clone();
         let read = move |view: View| {
-            let records = view.audit_log(page.after.or(before.map(Revision)), page.limit())?;
+            let mut records = view.audit_log(page.after.or(before.map(Revision)), page.limit())?;
+            let directory = state.directory(&view).unwrap_or_default();
+            for (_, record) in &mut records {
+                if let Some(resource) = named_quota(&record.event, &directory) {
+                    record.event.resource = resource;
+                }
+            }
             Ok::<_, ClusterError>((records, view.pruned_audit_records()?))
         };
         let (records, pruned) = self.daemon.member()?.state.read(read).await?;
@@ -36,4 +43,16 @@ impl Audit for AdminService {
             truncated_until: pruned.until.0,
         }))
     }
+}
+
+/// Returns the resource of an event about a user's or group's quota, with the name in place of the recorded ID.
+fn named_quota(event: &AuditEvent, directory: &Directory) -> Option<String> {
+    let subject =
+        event.resource.split(':').next().filter(|_| matches!(event.action, Action::SetQuota | Action::RemoveQuota))?;
+    let account = match subject.split_once(' ')? {
+        ("user", uid) => Account::User(uid.parse().ok()?),
+        ("group", gid) => Account::Group(gid.parse().ok()?),
+        _ => return None,
+    };
+    Some(event.resource.replacen(subject, &directory.account_name(account), 1))
 }

@@ -52,7 +52,7 @@ impl Leases for LeasesService {
         }
         member.io_history.record(IoKind::Commit, started, 0);
         origin.audit_changes(&self.daemon, "Leases/ApplyLog", &results);
-        Ok(Response::new(v1::ApplyLogResponse { results: results.into_iter().map(Into::into).collect() }))
+        Ok(Response::new(v1::ApplyLogResponse { results: super::results::named_results(member, results).await }))
     }
 
     async fn poll_recalls(&self, request: Request<v1::PollRecallsRequest>) -> RpcResult<v1::PollRecallsResponse> {

@@ -10,6 +10,7 @@ mod files;
 mod leases;
 mod namespace;
 mod reads;
+mod results;
 mod sessions;
 
 pub use self::blocks::BlocksService;

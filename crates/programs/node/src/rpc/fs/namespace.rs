@@ -16,6 +16,7 @@ use wire::v1::seek_file_response::Found;
 use wire::{ErrorCode, InvalidMessage, Numbered as _, RpcResult, v1};
 
 use super::admission::{Admission, admit, admit_holder};
+use super::results::named_results;
 use super::{allowances, disk_usage, reads, sessions};
 use crate::audit::Origin;
 use crate::daemon::{IoKind, Member};
@@ -158,7 +159,7 @@ impl Namespace for NamespaceService {
         let results = member.state.propose_all(requests).await?;
         member.io_history.record(IoKind::Commit, started, 0);
         origin.audit_changes(&self.daemon, "Namespace/Execute", &results);
-        Ok(Response::new(v1::ExecuteResponse { results: results.into_iter().map(Into::into).collect() }))
+        Ok(Response::new(v1::ExecuteResponse { results: named_results(member, results).await }))
     }
 
     async fn lookup(&self, request: Request<v1::LookupRequest>) -> RpcResult<v1::LookupResponse> {

@@ -137,20 +137,60 @@ async fn check_retries(daemons: &Daemons) {
     }
 }
 
+/// Writes keys and documents of less than 128 bytes to the store of the stopped node.
+fn put_records(daemons: &Daemons, records: &[(&str, &str)]) {
+    for (key, json) in records {
+        // Row version 1, the mask of all three fields, two revisions, and the length of the document.
+        let row = [&[1_u8, 0b111, 1, 1, u8::try_from(json.len()).unwrap()][..], json.as_bytes()].concat();
+        damage::put_row(&daemons.state_store(0), Family::Record, key.as_bytes(), &row).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn user_of_the_domain_joins_and_leaves_local_groups() {
+    let mut daemons = Daemons::start(1);
+    daemons.form().await;
+    daemons.terminate(0);
+    let domain =
+        r#"{"realm":"AD","workgroup":"OFFICE","sid":"S-1-5-21-1-2-3","computer":"NAS","server":null,"secret":1}"#;
+    put_records(
+        &daemons,
+        &[
+            ("SMB domain\0membership\0", domain),
+            ("domain account\x00100000513\0", r#"{"name":"staff","is_group":true,"gid":100000513,"groups":[]}"#),
+            ("domain account\x00100001103\0", r#"{"name":"zoe","is_group":false,"gid":100000513,"groups":[]}"#),
+        ],
+    );
+    daemons.spawn(0);
+    daemons.ready(0).await;
+    let client = daemons.client(0).await;
+
+    client.create_group(group("finance")).await.unwrap();
+    let zoe = client.update_account(change("zoe", &["finance", "administrators"], &[])).await.unwrap();
+    assert_eq!((groups_of(&zoe), zoe.file_admin), (vec!["OFFICE\\staff", "finance"], true));
+    assert_eq!(client.all_groups("finance").await.unwrap()[0].members, ["OFFICE\\zoe"]);
+    assert_eq!(code(client.delete_group(named("finance")).await), ErrorCode::InUse);
+    for request in [change("zoe", &[], &["staff"]), change("zoe", &["root"], &[])] {
+        assert_eq!(code(client.update_account(request).await), ErrorCode::InvalidSetting);
+    }
+    let zoe = client.update_account(change("zoe", &[], &["finance", "administrators"])).await.unwrap();
+    assert_eq!((groups_of(&zoe), zoe.file_admin), (vec!["OFFICE\\staff"], false));
+    client.delete_group(named("finance")).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn format_level_one_has_only_the_users_of_the_previous_release() {
     let mut daemons = Daemons::start(1);
     daemons.form().await;
     daemons.terminate(0);
-    for (key, json) in [
-        ("format level\0cluster\0", r#"{"level":1}"#),
-        ("SMB user\0old\0", r#"{"run_as":{"uid":70003,"gid":100,"groups":[2000]},"is_admin":false,"secret":1}"#),
-        ("SMB next UID\0next\0", "70005"),
-    ] {
-        // Row version 1, the mask of all three fields, two revisions, and the length of the document.
-        let row = [&[1_u8, 0b111, 1, 1, u8::try_from(json.len()).unwrap()][..], json.as_bytes()].concat();
-        damage::put_row(&daemons.state_store(0), Family::Record, key.as_bytes(), &row).unwrap();
-    }
+    put_records(
+        &daemons,
+        &[
+            ("format level\0cluster\0", r#"{"level":1}"#),
+            ("SMB user\0old\0", r#"{"run_as":{"uid":70003,"gid":100,"groups":[2000]},"is_admin":false,"secret":1}"#),
+            ("SMB next UID\0next\0", "70005"),
+        ],
+    );
     daemons.spawn(0);
     assert_eq!(daemons.ready(0).await.format_level, 1);
     let client = daemons.client(0).await;

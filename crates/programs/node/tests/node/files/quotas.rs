@@ -50,7 +50,7 @@ async fn quota_is_counted_in_background_then_enforced() {
     let user = Account::User(new_file().uid);
     client.set_quota(user, Limits { bytes: None, inodes: Some(3) }).await.unwrap();
     let rejected = make(&session, Lin::ROOT, "fourth", FileKind::File, 0).await.unwrap_err();
-    assert!(rejected.to_string().contains("quota exceeded for user"), "{rejected}");
+    assert!(rejected.to_string().contains("quota exceeded for user root:"), "{rejected}");
     assert_eq!(client.quotas().await.unwrap().len(), 2);
     for account in [account, user] {
         client.remove_quota(account).await.unwrap();

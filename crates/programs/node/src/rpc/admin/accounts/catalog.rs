@@ -72,10 +72,11 @@ impl Catalog {
         self.roles.values().filter(|user| is_pinned(&user.value)).collect()
     }
 
-    /// Returns the names of the local members of a group.
+    /// Returns the names of the users that have been added to a group.
     pub fn members(&self, gid: u32) -> Vec<String> {
         let members = self.identities.values().filter(|user| user.value.run_as.is_in_group(gid));
-        members.map(|user| user.name.clone()).collect()
+        let of_domain = self.directory.domain_members(gid).into_iter().filter_map(|uid| self.directory.user_name(uid));
+        members.map(|user| user.name.clone()).chain(of_domain).collect()
     }
 
     /// Looks up an account by any of its names, or by its UID.
@@ -96,7 +97,7 @@ impl Catalog {
         match self.find(name)? {
             Who::Local(name) => Ok(name),
             Who::Domain(_) => Err(invalid_setting(format!(
-                "user {name:?} belongs to the domain: change it or its groups there, and run `holdfast smb refresh`"
+                "user {name:?} belongs to the domain: change it there, and run `holdfast smb refresh`"
             ))
             .into()),
         }

@@ -12,7 +12,7 @@ use types::{Action, AuditRecord, Condition, ErrorKind, LocalUser, Principal, Rec
 use wire::{Failure, RequestId, v1};
 
 use super::Scope;
-use super::catalog::Catalog;
+use super::catalog::{Catalog, Who};
 use crate::daemon::{Daemon, Member};
 use crate::passwords::{self, PasswordChange, Passwords};
 use crate::rpc::admin::users::{Creation, caller, console_role, password_owner};
@@ -99,6 +99,11 @@ impl<'a> Editor<'a> {
     pub async fn update(&self, request: &v1::UpdateAccountRequest) -> Result<(), ClusterError> {
         self.require_level_2("changing an account").await?;
         let catalog = self.read().await?;
+        if let Who::Domain(uid) = catalog.find(&request.name)?
+            && !request.reset_code
+        {
+            return Box::pin(self.update_domain_user(&catalog, uid, request)).await;
+        }
         let name = catalog.local_name(&request.name)?;
         catalog.change(&name, request)?;
         let reset = match request.reset_code {
@@ -114,6 +119,19 @@ impl<'a> Editor<'a> {
             Ok(update)
         })
         .await?;
+        self.flush(&clients).await?;
+        self.settle().await
+    }
+
+    async fn update_domain_user(
+        &self,
+        catalog: &Catalog,
+        uid: u32,
+        request: &v1::UpdateAccountRequest,
+    ) -> Result<(), ClusterError> {
+        let clients: Vec<_> = catalog.pinned_to(uid).into_iter().map(|client| client.name.clone()).collect();
+        self.flush(&clients).await?;
+        self.commit(|catalog| catalog.domain_change(uid, request)).await?;
         self.flush(&clients).await?;
         self.settle().await
     }

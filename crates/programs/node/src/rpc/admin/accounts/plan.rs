@@ -2,8 +2,8 @@
 
 use cluster::ClusterError;
 use types::{
-    ADMINISTRATORS_GID, AUTHENTICATED_GID, Action, BUILT_IN_GROUPS, Condition, Credentials, ErrorKind, FormerId,
-    LocalGroup, LocalUser, RecordUpdate, SYSTEM_GID, Stored, USERS_GID, User,
+    ADMINISTRATORS_GID, AUTHENTICATED_GID, Action, BUILT_IN_GROUPS, Condition, Credentials, DOMAIN_IDS, DomainMember,
+    ErrorKind, FormerId, LocalGroup, LocalUser, RecordUpdate, SYSTEM_GID, Stored, USERS_GID, User,
 };
 use wire::{ErrorCode, Failure, v1};
 
@@ -74,6 +74,50 @@ impl Catalog {
         let update = self.repin(&stored.value.run_as, &user.run_as);
         let update = update.put(name, &user, Condition::Unchanged(stored.modified));
         Ok(update.audited(Action::UpdateAccount, self.summary(name, &user) + reset))
+    }
+
+    /// Plans a change of the local groups of a user of the domain.
+    pub fn domain_change(&self, uid: u32, request: &v1::UpdateAccountRequest) -> Result<RecordUpdate, ClusterError> {
+        let missing = || unknown("user", &request.name);
+        let before = self.directory.credentials(uid).ok_or_else(missing)?;
+        let name = self.directory.user_name(uid).ok_or_else(missing)?;
+        let former = self.directory.local_groups(uid);
+        let mut groups = former.clone();
+        for gid in self.local_gids(&request.remove_groups, request.file_admin == Some(false))? {
+            if !former.contains(&gid) && before.is_in_group(gid) {
+                return Err(invalid(format!("user {name} is an admin of the domain: change that there")));
+            }
+            groups.remove(&gid);
+        }
+        groups.extend(self.local_gids(&request.add_groups, request.file_admin == Some(true))?);
+        if groups.len() > MEMBERSHIPS_MAX {
+            return Err(invalid(format!("a user can be in at most {MEMBERSHIPS_MAX} groups")));
+        }
+        let mut after = before.clone();
+        after.groups.retain(|gid| groups.contains(gid) || !former.contains(gid));
+        let others = groups.iter().copied().filter(|gid| *gid != ADMINISTRATORS_GID).collect();
+        let run_as = Credentials { uid, gid: before.gid, groups: others };
+        let is_admin = groups.contains(&ADMINISTRATORS_GID);
+        let summary = self.summary(&name, &LocalUser { run_as, is_admin, secret: None });
+        let member = DomainMember { domain_sid: self.directory.domain_sid().unwrap_or_default().to_owned(), groups };
+        let update = self.repin(&before, &after).put(&uid.to_string(), &member, Condition::Any);
+        Ok(update.audited(Action::UpdateAccount, summary))
+    }
+
+    /// Returns the GIDs of groups that a user of the domain can join or leave here.
+    fn local_gids(&self, groups: &[String], with_administrators: bool) -> Result<Vec<u32>, ClusterError> {
+        let mut gids = Vec::from_iter(with_administrators.then_some(ADMINISTRATORS_GID));
+        for group in groups {
+            let gid = self.joinable(group)?;
+            if DOMAIN_IDS.contains(&gid) {
+                return Err(invalid(format!(
+                    "the user and the group {group:?} belong to the domain: change them there, and run `holdfast smb refresh`"
+                )));
+            }
+            let is_built_in = [USERS_GID, ADMINISTRATORS_GID].contains(&gid);
+            gids.push(if is_built_in { gid } else { self.local_group(group)?.value.gid });
+        }
+        Ok(gids)
     }
 
     /// Plans the deletion of an account, and the revocation of its certificates.

@@ -1,0 +1,34 @@
+//! Converts the results of changes. The state machine knows users and groups only by their IDs.
+
+use types::{Account, Directory, OperationError, Outcome};
+use wire::{Failure, v1};
+
+use crate::daemon::Member;
+
+/// Converts results, and names the user or group of each exceeded quota. The number stays if the accounts cannot be read.
+pub async fn named_results(member: &Member, results: Vec<Result<Outcome, OperationError>>) -> Vec<v1::ChangeResult> {
+    let mut directory = None;
+    if results.iter().any(|result| result.as_ref().err().and_then(quota_owner).is_some()) {
+        let state = member.state.clone();
+        directory = member.state.read_local(move |view| state.directory(&view)).await.ok();
+    }
+    results.into_iter().map(|result| named(result, directory.as_deref())).collect()
+}
+
+fn named(result: Result<Outcome, OperationError>, directory: Option<&Directory>) -> v1::ChangeResult {
+    if let (Err(error), Some(directory)) = (&result, directory)
+        && let Some(account) = quota_owner(error)
+    {
+        let mut failure = Failure::from(error);
+        failure.message = failure.message.replacen(&account.to_string(), &directory.account_name(account), 1);
+        return v1::ChangeResult { result: Some(v1::change_result::Result::Error(failure.into())) };
+    }
+    result.into()
+}
+
+const fn quota_owner(error: &OperationError) -> Option<Account> {
+    match error {
+        OperationError::OverQuota { account: account @ (Account::User(_) | Account::Group(_)), .. } => Some(*account),
+        _ => None,
+    }
+}
