@@ -159,13 +159,16 @@ fn new_files_inherit_whatever_the_umask(fixture: &Fixture) {
         "fs mkdir /finance/made",
         "fs put -r DIR/local/. /finance",
     ]);
+    std::fs::create_dir(fixture.cluster.path("local/later")).unwrap();
+    std::fs::write(fixture.cluster.path("local/later/synced"), "").unwrap();
+    assert_eq!(cli.json("fs sync DIR/local /finance")["updated"], 0);
     let [ann, bob, carl, outsider] = [2001, 2002, 2003, 2004].map(|uid| fixture.client(1, uid));
     let share = fixture.client(1, 0).mount("/finance").unwrap();
     ann.create(&share, "plain", 0o644).unwrap();
     ann.create(&ann.lookup(&share, "made").unwrap(), "inner", 0o644).unwrap();
     let exclusive = ann.create_with(&share, "exclusive", createhow3::EXCLUSIVE(createverf3([1; 8]))).unwrap();
     ann.set_attributes(&exclusive, sattr3 { mtime: set_mtime::SET_TO_SERVER_TIME, ..mode(0o644) }).unwrap();
-    for path in ["plain", "exclusive", "made/inner", "deep/put"] {
+    for path in ["plain", "exclusive", "made/inner", "deep/put", "later/synced"] {
         let file = ann.lookup(&share, path).unwrap();
         let granted = [&bob, &carl, &outsider].map(|user| user.access(&file));
         assert_eq!(granted, [ACCESS3_READ | ACCESS3_MODIFY | ACCESS3_EXTEND, ACCESS3_READ, 0], "{path}");

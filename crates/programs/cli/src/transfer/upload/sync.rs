@@ -103,7 +103,7 @@ impl<'a> TreeSync<'a> {
     pub async fn update(mut self, lin: Lin) -> Result<SyncReport, CliError> {
         let LocalInode { inode, .. } = source::inspect(&self.source)?;
         let current = self.upload.session.client().describe(lin, WITH_XATTRS, None).await?;
-        self.keep_directory(self.source.clone(), &current, inode)?;
+        self.keep_directory(self.source.clone(), &current, inode, None)?;
         self.run().await
     }
 
@@ -112,7 +112,8 @@ impl<'a> TreeSync<'a> {
         let LocalInode { inode, .. } = source::inspect(&self.source)?;
         let path = self.source.clone();
         self.announce('+', &path)?;
-        self.missing.push(NewDirectory { path, parent, name, inode, inheritance: Inheritance::default() });
+        let inheritance = Inheritance::read(self.upload.session.client(), parent).await?;
+        self.missing.push(NewDirectory { path, parent, name, inode, inheritance });
         self.run().await
     }
 
@@ -200,7 +201,7 @@ impl<'a> TreeSync<'a> {
         ScannedEntry { name, path, result, .. }: ScannedEntry,
         current: Option<&Inode>,
     ) -> Result<bool, CliError> {
-        let found = match result {
+        let mut found = match result {
             Ok(found) => found,
             Err(error) => {
                 self.upload.tally.failed(&error);
@@ -209,11 +210,16 @@ impl<'a> TreeSync<'a> {
         };
         let parent = directory.lin;
         let is_directory = found.inode.kind == FileKind::Directory;
+        if !is_directory {
+            directory.inheritance.apply_to_copy(&mut found.inode);
+        }
         let mut symbol = if current.is_some() { 'M' } else { '+' };
         match current {
             Some(current) if current.attributes.kind == FileKind::Directory => {
                 if is_directory {
-                    return self.keep_directory(path, current, found.inode).map(|()| false);
+                    return self
+                        .keep_directory(path, current, found.inode, Some(&directory.inheritance))
+                        .map(|()| false);
                 }
                 if !self.make_room(&path, parent, &name, current, &found).await? {
                     return Ok(true);
@@ -236,7 +242,7 @@ impl<'a> TreeSync<'a> {
                 parent,
                 name,
                 inode: found.inode,
-                inheritance: Inheritance::default(),
+                inheritance: directory.inheritance.clone(),
             });
         } else if !self.options.dry_run {
             self.upload.add(path, parent, name, found, Some(directory.times.clone())).await?;
@@ -248,15 +254,29 @@ impl<'a> TreeSync<'a> {
         Ok(true)
     }
 
-    fn keep_directory(&mut self, path: PathBuf, current: &Inode, wanted: NewInode) -> Result<(), CliError> {
+    /// `above` is what the directory inherits, and `None` for the top one. If the source has no ACL, a directory with a default ACL
+    /// keeps its permissions at the top and wherever copies inherit: a sync must not open a share to everyone.
+    fn keep_directory(
+        &mut self,
+        path: PathBuf,
+        current: &Inode,
+        mut wanted: NewInode,
+        above: Option<&Inheritance>,
+    ) -> Result<(), CliError> {
         let needs_times = wanted.mtime != Some(current.attributes.mtime);
         let mut times = times_of(&wanted);
-        if is_unprivileged(&self.upload.session) && wanted.mode & OWNER_WRITE == 0 && !self.options.dry_run {
-            self.read_only.insert(current.attributes.lin, wanted.mode);
-            times.mode = Some(wanted.mode);
+        let mut inheritance = Inheritance::of(current);
+        if above.is_none_or(Inheritance::has_default_acl) && inheritance.applies_to_copy(&wanted) {
+            self.report.unchanged += 1;
+        } else {
+            inheritance = above.map(|above| above.apply_to_copy(&mut wanted)).unwrap_or_default();
+            if is_unprivileged(&self.upload.session) && wanted.mode & OWNER_WRITE == 0 && !self.options.dry_run {
+                self.read_only.insert(current.attributes.lin, wanted.mode);
+                times.mode = Some(wanted.mode);
+            }
+            self.update_metadata(&path, current, wanted)?;
         }
-        self.update_metadata(&path, current, wanted)?;
-        let directory = Directory { path, lin: current.attributes.lin, times, inheritance: Inheritance::default() };
+        let directory = Directory { path, lin: current.attributes.lin, times, inheritance };
         self.stack.push(Visit { directory, is_new: false, needs_times });
         Ok(())
     }
