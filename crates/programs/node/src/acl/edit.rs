@@ -158,6 +158,16 @@ impl Acls {
 
     /// Returns the changes that apply an edit, to a directory's default ACL too.
     pub fn edited(&self, edit: &Edit) -> Vec<Change> {
+        self.edited_keeping(edit, SET_ID | STICKY)
+    }
+
+    /// Like [`Self::edited`], for the root of an export. Its sticky bit stays only as long as everyone may write.
+    pub fn edited_as_root(&self, edit: &Edit) -> Vec<Change> {
+        let is_public = edit.apply(self.grants(), true).mode() & 0o002 != 0;
+        self.edited_keeping(edit, if is_public { SET_ID | STICKY } else { SET_ID })
+    }
+
+    fn edited_keeping(&self, edit: &Edit, special_bits: u32) -> Vec<Change> {
         let access = edit.apply(self.grants(), self.is_executable());
         let is_first = self.is_directory() && !edit.set.is_empty();
         let inheritable = self.inheritable().or_else(|| is_first.then(|| self.first_inheritable()));
@@ -165,7 +175,7 @@ impl Acls {
         if access.grants(access.mode()) == self.grants() && default == self.default {
             return Vec::new();
         }
-        self.changes_to(access, default, self.file.mode & (SET_ID | STICKY))
+        self.changes_to(access, default, self.file.mode & special_bits)
     }
 
     /// Returns the changes that give a directory exactly this ACL, for its new files too. The sticky bit goes, because it would
@@ -294,6 +304,17 @@ mod tests {
         assert_eq!(letters(&directory.inheritable().unwrap()), "rwx r-x rwx r-x");
         assert_eq!(directory.file.mode, 0o1777);
         assert_eq!(new(FileKind::Directory, 0o755).edited(&edit("group:7")), []);
+    }
+
+    #[test]
+    fn update_of_an_export_widens_no_other_entry() {
+        let updated = |root: &Acls, text: &str| after(root.clone(), &root.edited_as_root(&edit(text)));
+        let public = updated(&new(FileKind::Directory, 0o1777), "user:5=read");
+        assert_eq!((public.file.mode, letters(&public.inheritable().unwrap()).as_str()), (0o1777, "rwx r-x r-x r-x"));
+        assert_eq!(updated(&public, "everyone=none").file.mode, 0o770);
+        // Everyone may list this directory, but none below it.
+        let listed = Acls { default: Some(Acl::of_mode(0o700)), ..new(FileKind::Directory, 0o755) };
+        assert_eq!(letters(&updated(&listed, "group:7=write").inheritable().unwrap()), "rwx --- rwx ---");
     }
 
     #[test]

@@ -70,12 +70,22 @@ async fn create(member: &Member, parent: Lin, name: &Name, inode: NewInode) -> R
     }
 }
 
+/// Which entries a directory passes on to new files once its own have been replaced.
+#[derive(Clone, Copy)]
+pub enum Inherited {
+    /// The same ones, as in a new export.
+    Same,
+    /// Its former ones, with the difference applied. It may have entries that new files must not get.
+    Edited,
+}
+
 /// Replaces the entries of an export's root. Returns the number of the job that applies the difference to its files.
 pub async fn replace(
     member: &Member,
     principal: Principal,
     root: Lin,
     allow: &[Grant],
+    inherited: Inherited,
 ) -> Result<Option<u64>, ClusterError> {
     let state = member.state.clone();
     let (current, path, directory) = read(member, move |view| {
@@ -84,12 +94,15 @@ pub async fn replace(
     })
     .await?;
     let acl = root_acl(allow);
-    let changes = current.replaced(&acl);
+    let edit = Edit::difference(&current.grants(), &acl.grants(acl.mode()));
+    let changes = match inherited {
+        Inherited::Same => current.replaced(&acl),
+        Inherited::Edited => current.edited_as_root(&edit),
+    };
     if changes.is_empty() {
         return Ok(None);
     }
     let path = client::printable(&path.unwrap_or_default());
-    let edit = Edit::difference(&current.grants(), &acl.grants(acl.mode()));
     let summary = format!("{path}: {}", edit.summary(&directory));
     // The job comes first: once the root has changed, a repeated request would find no difference.
     let job = EditTree { root, path, edit, skips_exports: true }.start(member, principal.clone()).await?;

@@ -14,6 +14,7 @@ use types::{
 use wire::v1::exports_server::Exports;
 use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
 
+use crate::acl::export::Inherited;
 use crate::acl::{self, Acls, Edit, Walk};
 use crate::daemon::Member;
 use crate::rpc::fs::admission::{Admission, admit, check};
@@ -66,7 +67,10 @@ impl Exports for AdminService {
         // Before, so that the new settings reject no buffered change; afterwards, so that none is buffered under the old ones.
         member.state.flush_holders(Holders::Below(export.root)).await?;
         let acl_job = match allow {
-            Some(allow) => Box::pin(acl::export::replace(member, principal.clone(), export.root, &allow)).await?,
+            Some(allow) => {
+                Box::pin(acl::export::replace(member, principal.clone(), export.root, &allow, Inherited::Edited))
+                    .await?
+            }
             None => None,
         };
         member.state.propose_for(principal, update.audited(Action::UpdateExport, summary(&export)).into()).await?;
@@ -206,7 +210,7 @@ impl Creation {
         if self.allow.is_empty() {
             return Ok(None);
         }
-        acl::export::replace(member, principal, export.root, &self.allow).await
+        acl::export::replace(member, principal, export.root, &self.allow, Inherited::Same).await
     }
 }
 
