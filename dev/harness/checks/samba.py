@@ -132,6 +132,10 @@ def serve_domain_user(cluster, work):
         subprocess.run([*smbcacls, admin, "--chown", "OFFICE\\Administrator"])
         owner = json.loads(cluster.cli("--json", "fs", "stat", "/squashed/own"))["uid"]
         assert owner == FIRST_DOMAIN_ID + rid, "a domain admin has taken a file in spite of root squashing"
+        for group, login in ("S-1-5-32-544", admin), ("S-1-5-32-545", carol):
+            assert smbclient(f"NAS\\ann%{PASSWORD}", "squashed", f"mkdir {group}")
+            run([*smbcacls[:3], group, "-U", f"NAS\\ann%{PASSWORD}", "--set", f"ACL:{group}:ALLOWED/3/CHANGE"])
+            assert smbclient(login, "squashed", f"mkdir {group}/inner"), f"a domain account is not in {group}"
         assert not smbclient("OFFICE\\carol%wrong", "office", "ls")
         # The new server has nothing but the replicated state, like one on another node.
         cluster.daemons[0].kill()

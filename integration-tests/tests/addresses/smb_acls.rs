@@ -1,6 +1,7 @@
 //! Windows ACLs, streams and names in SMB shares.
 
 use std::fs;
+use std::process::Command;
 
 use testkit::cluster::{Cli, eventually};
 
@@ -13,7 +14,7 @@ fn clients_may_do_what_the_permissions_show() {
         return;
     }
     let (cluster, cli) = serving_node();
-    let [ann, bob, _] = users(cluster.dir());
+    let [ann, bob, boss] = users(cluster.dir());
     cli.all_ok(&["smb user create carl", "smb user create eve --run-as 1002:2000"]);
     let [carl, eve] = ["carl%secret number two", "eve%secret number two"].map(|login| Share { login, ..ann });
     fs::write(cluster.path("old"), "old").unwrap();
@@ -46,6 +47,14 @@ fn clients_may_do_what_the_permissions_show() {
         ann.ok(&format!("put old {sid}/file"));
         eve.ok(&format!("cd {sid}; put new file; rename file renamed; del renamed"));
     }
+
+    // A file admin has the rights of Administrators in an ACL, but cannot take over an account.
+    ann.run("smbcacls", &["S-1-5-11", "--set", "ACL:S-1-5-32-544:ALLOWED/3/CHANGE"]).unwrap();
+    boss.ok("mkdir S-1-5-11/by-admin");
+    eve.fails("mkdir S-1-5-11/by-user", DENIED);
+    let takeover = ["--configfile=/dev/null", "-U", boss.login, boss.address, "-c", "setuserinfo2 ann 18 taken-over"];
+    let output = Command::new("rpcclient").args(takeover).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains(DENIED), "{output:?}");
 
     // Samba repeats a refused removal as root, which must not succeed even where admins act as root.
     cli.all_ok(&["fs mkdir -m 1777 /office/sticky", "export update office --no-root-squash"]);
@@ -139,6 +148,14 @@ fn check_department(cli: &Cli, [ann, carl, eve, bob]: [Share<'_>; 4]) {
         assert!(refusal.contains("NT_STATUS_INVALID_PARAMETER"), "{refusal}");
     }
     assert_eq!(ann.run("smbcacls", &["subdir/file", "--numeric"]).unwrap(), before);
+
+    // Full control that the owner grants is reported as it is enforced.
+    let may_change = || cli.ok("fs access /finance/subdir/file --user carl").contains("the Windows ACL allows it");
+    assert!(!may_change());
+    set(ann, "ACL:HOLDFAST\\ann:ALLOWED/0/FULL,ACL:HOLDFAST\\carl:ALLOWED/0/FULL").unwrap();
+    assert!(may_change());
+    set(carl, "ACL:HOLDFAST\\ann:ALLOWED/0/FULL,ACL:HOLDFAST\\carl:ALLOWED/0/CHANGE").unwrap();
+    assert!(!may_change());
 
     // A change of the POSIX ACL replaces the stored Windows ACL.
     set(ann, "ACL:HOLDFAST\\ann:ALLOWED/0/FULL").unwrap();

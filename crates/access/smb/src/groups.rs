@@ -7,14 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{ADMINISTRATORS_GID, AUTHENTICATED_GID, BUILT_IN_GROUPS, DOMAIN_IDS, SYSTEM_GID, USERS_GID};
 
-use crate::settings::{LOCAL_SID, Settings};
+use crate::settings::{DOMAIN_ADMINS_RID, LOCAL_SID, Settings};
 
 /// The RID of `users`. Samba makes it the primary group of a user whose own has no SID.
 const USERS_RID: u32 = 513;
 pub const AUTHENTICATED_USERS_SID: &str = "S-1-5-11";
 const SYSTEM_SID: &str = "S-1-5-18";
 const BUILTIN_USERS_SID: &str = "S-1-5-32-545";
-const BUILTIN_ADMINISTRATORS_SID: &str = "S-1-5-32-544";
+/// Samba would create these groups if they were missing. They get GIDs that nobody has: a member of `BUILTIN\Administrators` can set
+/// any user's password through SAMR, and then log in as that user. `administrators` is a local group instead.
+const EMPTY_BUILTIN_GROUPS: [(&str, u32, &str); 2] =
+    [("S-1-5-32-544", 99_999_543, "Administrators"), ("S-1-5-32-546", 99_999_546, "Guests")];
 
 /// `SID_NAME_USE` of MS-SAMR.
 #[derive(Clone, Copy)]
@@ -75,21 +78,26 @@ impl<'a> Groups<'a> {
         self.0.iter().map(line).collect()
     }
 
-    pub fn mapping(&self) -> Mapping {
-        let has_well_known_sid = |gid: u32| [ADMINISTRATORS_GID, AUTHENTICATED_GID, SYSTEM_GID].contains(&gid);
+    pub fn mapping(&self, domain_sid: Option<&str>) -> Mapping {
+        let has_well_known_sid = |gid: u32| [AUTHENTICATED_GID, SYSTEM_GID].contains(&gid);
         let known = self.0.iter().filter(|(_, group)| group.is_of_cluster || !group.members.is_empty());
         let local = known.filter(|(gid, _)| !has_well_known_sid(**gid)).filter_map(|(gid, group)| {
-            Some(mapping_record(&format!("{LOCAL_SID}-{}", rid(*gid)?), *gid, SidType::Group, &group.name))
+            // Only an alias can have members from the domain.
+            let kind = if *gid == ADMINISTRATORS_GID { SidType::Alias } else { SidType::Group };
+            Some(mapping_record(&local_sid(*gid)?, *gid, kind, &group.name))
         });
         let builtin_users = mapping_record(BUILTIN_USERS_SID, AUTHENTICATED_GID, SidType::Alias, "Users");
-        let administrators =
-            mapping_record(BUILTIN_ADMINISTRATORS_SID, ADMINISTRATORS_GID, SidType::Alias, "Administrators");
-        let membership = (
-            format!("MEMBEROF/{AUTHENTICATED_USERS_SID}\0").into_bytes(),
-            format!("{BUILTIN_USERS_SID}\0").into_bytes(),
-        );
-        local.chain([builtin_users, administrators, membership]).collect()
+        let empty = EMPTY_BUILTIN_GROUPS.map(|(sid, gid, name)| mapping_record(sid, gid, SidType::Alias, name));
+        let accounts = membership_record(AUTHENTICATED_USERS_SID, BUILTIN_USERS_SID);
+        let domain_admins = domain_sid
+            .zip(local_sid(ADMINISTRATORS_GID))
+            .map(|(domain, alias)| membership_record(&format!("{domain}-{DOMAIN_ADMINS_RID}"), &alias));
+        local.chain([builtin_users, accounts]).chain(empty).chain(domain_admins).collect()
     }
+}
+
+fn local_sid(gid: u32) -> Option<String> {
+    Some(format!("{LOCAL_SID}-{}", rid(gid)?))
 }
 
 /// Returns the RID of a local group; those of users are even. A group of the domain has its SID there.
@@ -105,6 +113,10 @@ fn rid(gid: u32) -> Option<u32> {
 fn mapping_record(sid: &str, gid: u32, kind: SidType, name: &str) -> (Vec<u8>, Vec<u8>) {
     let value = [&gid.to_le_bytes()[..], &(kind as u32).to_le_bytes(), name.as_bytes(), b"\0\0"].concat();
     (format!("UNIXGROUP/{sid}\0").into_bytes(), value)
+}
+
+fn membership_record(member: &str, alias: &str) -> (Vec<u8>, Vec<u8>) {
+    (format!("MEMBEROF/{member}\0").into_bytes(), format!("{alias}\0").into_bytes())
 }
 
 /// Returns the key, value and lifetime of the entries in Samba's cache that give Authenticated Users and SYSTEM their GIDs. Samba does
@@ -126,8 +138,21 @@ mod tests {
         let expected = "staff:x:50:\nusers:x:100:boss\ngroup2000:x:2000:boss\nfinance:x:70000:\nsystem:x:99999018:\n\
                         administrators:x:99999544:boss\nauthenticated:x:99999545:\n";
         assert_eq!(groups.file(), expected);
-        let is_mapped = |rid: u32| groups.mapping().contains_key(format!("UNIXGROUP/{LOCAL_SID}-{rid}\0").as_bytes());
+        let is_mapped =
+            |rid: u32| groups.mapping(None).contains_key(format!("UNIXGROUP/{LOCAL_SID}-{rid}\0").as_bytes());
         assert_eq!([513, 5001, 141_001, 1101].map(is_mapped), [true, true, true, false]);
+    }
+
+    #[test]
+    fn admins_are_in_a_local_group_and_not_in_the_builtin_one() {
+        let settings = crate::settings::tests::example();
+        let mapping = Groups::new(&settings, "").mapping(Some("S-1-5-21-1-2-3"));
+        let value = |key: &str| mapping[format!("{key}\0").as_bytes()].clone();
+        let local = format!("{LOCAL_SID}-200000089");
+        assert_eq!(value("MEMBEROF/S-1-5-21-1-2-3-512"), format!("{local}\0").into_bytes());
+        let is_of_admins =
+            |sid: &str| value(&format!("UNIXGROUP/{sid}")).starts_with(&ADMINISTRATORS_GID.to_le_bytes());
+        assert!(is_of_admins(&local) && !is_of_admins("S-1-5-32-544"));
     }
 
     /// Stored ACLs contain these.

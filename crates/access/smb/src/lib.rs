@@ -43,6 +43,7 @@ pub use status::{ShareStatus, alerts};
 pub use supervisor::Servers;
 #[cfg(feature = "fuzzing")]
 pub use windows_acl::fuzzing;
+pub use windows_acl::grants_control;
 
 /// How often the local state is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -69,7 +69,7 @@ pub async fn write_settings(settings: &Settings, mapped: &mut Mapping) -> Result
     write("/etc/nsswitch.conf", &format!("passwd: {sources}\ngroup: {sources}\n{hosts}\n"), 0o644)?;
     let groups = Groups::new(settings, &of_host("group"));
     write("/etc/group", &groups.file(), 0o644)?;
-    let mapping = groups.mapping();
+    let mapping = groups.mapping(settings.domain_sid());
     if mapping != *mapped {
         store_group_mapping(mapped, &mapping).await?;
         *mapped = mapping;

@@ -158,7 +158,8 @@ netbios name = {computer}
 password server = {server}
 machine password timeout = 0
 allow trusted domains = no
-winbind nested groups = no
+# Otherwise Samba adds nobody to `BUILTIN\\Users`, and Domain Admins not to `administrators`.
+winbind nested groups = yes
 idmap config * : backend = tdb
 idmap config * : range = 99999000-99999999
 idmap config * : read only = yes

@@ -17,11 +17,11 @@ mod translate;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use types::Trustee;
+use types::{Credentials, Trustee};
 use vfs::{AclUpdate, FileAcls, Vfs, WindowsAcls};
 
 use self::ndr::Descriptor;
-use self::rights::Scope;
+use self::rights::{CHANGE_PERMISSIONS, INHERIT_ONLY, Scope, specific};
 use self::show::View;
 use self::sid::{Identity, Sids};
 use self::translate::{Refusal, Translator, trustees_of};
@@ -29,6 +29,31 @@ use self::translate::{Refusal, Translator, trustees_of};
 /// Makes the mounts of `vfs` translate Windows ACLs. A later call replaces the domain.
 pub fn install(vfs: &Vfs, domain_sid: Option<&str>) {
     vfs.translate_windows_acls(Arc::new(Sids::new(domain_sid)));
+}
+
+/// Returns whether the Windows ACL that clients see lets a user other than the owner change it, or take ownership. No POSIX ACL
+/// can express that, so only Samba honours it.
+pub fn grants_control(file: &FileAcls, domain_sid: Option<&str>, who: &Credentials) -> bool {
+    let sids = Sids::new(domain_sid);
+    let view = View { sids: &sids, file };
+    let Some(dacl) = view.descriptor().dacl else { return true };
+    let is_member = |identity: Identity| match identity {
+        Identity::Everyone => true,
+        Identity::User(uid) => who.uid == uid,
+        Identity::Group(gid) => who.is_in_group(gid),
+        Identity::Domain(id) => who.uid == id || who.is_in_group(id),
+        Identity::CreatorOwner | Identity::CreatorGroup | Identity::OwnerRights => false,
+    };
+    let mut undecided = CHANGE_PERMISSIONS;
+    for ace in &dacl.aces {
+        if ace.flags & INHERIT_ONLY == 0 && sids.identity(&ace.sid).is_some_and(is_member) {
+            if !ace.is_deny && specific(ace.mask) & undecided != 0 {
+                return true;
+            }
+            undecided &= !specific(ace.mask);
+        }
+    }
+    false
 }
 
 impl WindowsAcls for Sids {

@@ -72,6 +72,7 @@ impl View<'_> {
         }
         if let Some(dacl) = &mut stored.dacl {
             self.name_inherited_group(&mut dacl.aces);
+            self.name_administrators(&mut dacl.aces);
             dacl.aces = [self.missing_denials(&dacl.aces), std::mem::take(&mut dacl.aces)].concat();
         }
         Some(stored)
@@ -92,6 +93,14 @@ impl View<'_> {
             if ace.sid != placeholder {
                 ace.flags |= INHERIT_ONLY;
             }
+        }
+    }
+
+    /// No client is in `BUILTIN\Administrators`, so its entries go to the cluster's group.
+    fn name_administrators(&self, aces: &mut [Ace]) {
+        let administrators = Identity::Group(ADMINISTRATORS_GID);
+        for ace in aces.iter_mut().filter(|ace| self.sids.identity(&ace.sid) == Some(administrators)) {
+            ace.sid = self.sids.sid(administrators);
         }
     }
 

@@ -109,7 +109,6 @@ impl Sids {
             Identity::OwnerRights => Sid::new(3, &[4]),
             Identity::Group(AUTHENTICATED_GID) => Sid::new(5, &[11]),
             Identity::Group(SYSTEM_GID) => Sid::new(5, &[18]),
-            Identity::Group(ADMINISTRATORS_GID) => Sid::new(5, &[32, 544]),
             Identity::User(id) | Identity::Domain(id) => {
                 self.account(id, local_rid(id, 0)).unwrap_or_else(|| Sid::new(UNIX, &[1, id]))
             }

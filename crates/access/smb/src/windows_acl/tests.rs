@@ -1,4 +1,4 @@
-use types::{Acl, Grant, Permissions, Trustee};
+use types::{Acl, Credentials, Grant, Permissions, Trustee};
 use vfs::{FileAcls, WindowsAcls as _};
 
 use super::ndr::{Ace, Dacl, Descriptor};
@@ -192,6 +192,24 @@ fn acls_that_samba_has_mapped_give_only_the_owner_control() {
     assert_eq!(shown(&file(0o674)), expected);
     // The group was shown rights that it did not have.
     assert_eq!(shown(&file(0o654)), [allow("users", 0, READ), allow("ann", 0, FULL), allow("everyone", 0, READ)]);
+}
+
+#[test]
+fn only_a_current_windows_acl_gives_control_to_others() {
+    let controls = |file: &FileAcls| super::grants_control(file, None, &Credentials::new(CARL, FINANCE));
+    let with = |aces: &[Ace]| set(&plain(true, 0o700), aces, &[]).unwrap();
+    assert!(!controls(&plain(true, 0o777)));
+    assert!(!controls(&with(&[allow("finance", 3, MODIFY), allow("finance", 11, FULL), allow("users", 0, FULL)])));
+    assert!(!controls(&with(&[deny("carl", 0, 0x000c_0000), allow("finance", 0, FULL)])));
+    let full = with(&[allow("finance", 0, FULL)]);
+    assert!(controls(&full));
+    assert!(!controls(&FileAcls { mode: 0o750, ..full }));
+}
+
+#[test]
+fn builtin_administrators_become_the_group_of_the_cluster() {
+    let file = set(&plain(false, 0o600), &[allow("S-1-5-32-544", 0, MODIFY)], &[]).unwrap();
+    assert_eq!(shown(&file), [allow(&format!("{LOCAL_SID}-200000089"), 0, MODIFY)]);
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! Describes a file's ACL, and explains what it lets a user do.
 
+use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::View;
-use types::{ADMINISTRATORS_GID, Credentials, Directory, Export, Grant, Permissions};
+use types::{ADMINISTRATORS_GID, Acl, Credentials, Directory, Export, Grant, Permissions, SmbDomain};
+use vfs::{FileAcls, WINDOWS_ACL};
 use wire::v1;
 
 use super::edit::entry;
@@ -38,6 +40,8 @@ struct Inquiry<'a> {
     /// From the export's root to the file's parent.
     above: Vec<Step>,
     file: Step,
+    /// Whether the file's Windows ACL lets the user change it through the export.
+    has_control: bool,
 }
 
 /// Judges each action of a user who comes through the innermost export that contains the file, or from `/` if none does.
@@ -59,8 +63,26 @@ pub fn check_access(
     let above = walk.lins.iter().enumerate().take(depth).skip(export.as_ref().and_then(depth_of).unwrap_or(0));
     let above = above.map(|(depth, lin)| step(depth, *lin)).collect::<Result<_, _>>()?;
     let who = if export.as_ref().is_some_and(|export| export.root_squash) { who.squashed() } else { who };
-    let inquiry = Inquiry { directory, who, export, above, file: step(depth, walk.last())? };
+    let file = step(depth, walk.last())?;
+    let is_share = export.as_ref().is_some_and(|export| export.smb_address.is_some());
+    let has_control = is_share && file.acls.has_windows_acl && windows_acl_grants_control(view, &file.acls, &who)?;
+    let inquiry = Inquiry { directory, who, export, above, file, has_control };
     Ok(v1::AccessReport { verdicts: inquiry.verdicts() })
+}
+
+fn windows_acl_grants_control(view: &View, acls: &Acls, who: &Credentials) -> Result<bool, ClusterError> {
+    let Acls { file, access, default, .. } = acls;
+    let file = FileAcls {
+        is_directory: acls.is_directory(),
+        mode: file.mode,
+        uid: file.uid,
+        gid: file.gid,
+        access: access.clone().unwrap_or_else(|| Acl::of_mode(file.mode)),
+        default: default.clone(),
+        windows: Some(view.xattr(file.lin, &Bytes::from_static(WINDOWS_ACL))?),
+    };
+    let domain = view.records::<SmbDomain>()?.pop();
+    Ok(smb::grants_control(&file, domain.as_ref().map(|domain| domain.value.sid.as_str()), who))
 }
 
 impl Inquiry<'_> {
@@ -117,6 +139,8 @@ impl Inquiry<'_> {
             ruling(&self.file, true, "the owner and root may")
         } else if trusts_admins && self.who.is_in_group(ADMINISTRATORS_GID) {
             ruling(&self.file, true, "a file admin acts as root, but only over SMB")
+        } else if self.has_control {
+            ruling(&self.file, true, "the Windows ACL allows it, but only over SMB")
         } else {
             ruling(&self.file, false, "only the owner may")
         }

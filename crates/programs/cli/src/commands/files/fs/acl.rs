@@ -117,7 +117,7 @@ fn show(path: &[u8], acl: &v1::FileAcl, job: Option<JobName>, output: &mut Outpu
         lines.extend(entries.iter().map(|entry| format!("  {}", entry_text(entry))));
     }
     if acl.has_windows_acl {
-        lines.push("A Windows ACL is stored too. Its finer rights restrict only SMB clients.".to_owned());
+        lines.push("A Windows ACL is stored too. Its finer rights apply only to SMB clients.".to_owned());
     }
     lines.extend(job.as_ref().map(|job| format!("job:   {job}")));
     let value = json!({
