@@ -6,6 +6,9 @@ def run(b):
     b.expect("No backup policies")
     b.expect("Add a site", "#checklist")
     assert b.eval("document.cookie") == "", "scripts cannot read the session"
+    b.press("Recover a cluster")
+    b.expect("Recovery kit", "main form")
+    b.shot("recover")
     for path in b.eval("[...document.querySelectorAll('.sidebar nav a')].map((link) => link.pathname)"):
         b.goto(path)
         assert b.eval("document.querySelector('.sidebar [aria-current]').pathname") == path

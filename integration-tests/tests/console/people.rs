@@ -23,7 +23,10 @@ fn one_form_makes_the_share_of_a_department() {
     let cluster = Cluster::formed(1).unwrap();
     let cli = cluster.cli(1);
     let admin = Session::open(cli.ok("console").trim());
-    admin.expect("/", &["holdfast cluster recover"]);
+    admin.expect("/", &["href=\"/recover\""]);
+    let refusal = admin.request("/recover", &["-F", &admin.csrf, "-F", "kit=junk", "-F", "secret=hunter2"]);
+    assert!(refusal.status == 400 && refusal.text.contains("not a recovery kit"), "{}", refusal.text);
+    assert!(!refusal.text.contains("hunter2"));
     post(&admin, "/users/groups", "name=finance", 303);
     post(&admin, "/users", &format!("name=ann&group.finance=on&{PASSWORD}"), 303);
     post(&admin, "/users", "name=carl", 303);
@@ -35,7 +38,7 @@ fn one_form_makes_the_share_of_a_department() {
     assert!(may_read(&admin, "/finance", "ann") && !may_read(&admin, "/finance", "carl"));
     admin.expect("/directories?path=/fin", &["value=\"/finance\""]);
     admin.expect("/files", &["root:finance"]);
-    assert!(!admin.request("/", &[]).text.contains("holdfast cluster recover"));
+    assert!(!admin.request("/", &[]).text.contains("href=\"/recover\""));
 
     check_export_forms(&admin);
     check_account_forms(&admin);

@@ -140,6 +140,8 @@ fn check_roles(cluster: &Cluster) {
         assert_eq!(session.request("/snapshots", &["-d", &session.csrf, "-d", "name=denied"]).status, 403);
         check_forms_are_denied(session);
     }
+    let renewal = session.request("/users/certificates/vera/renew", &["-d", &session.csrf]);
+    assert_eq!(renewal.status, 403, "a session cannot be exchanged for a certificate");
     let operator = Session::open(cli.ok(&as_user("otto", "--role operator")).trim());
     assert_eq!(operator.request("/snapshots", &["-d", &operator.csrf, "-d", "name=allowed"]).status, 303);
     let log = cli.ok("audit");
@@ -168,7 +170,14 @@ fn check_forms_are_denied(viewer: &Session) {
         assert!(page.status == 200 && !page.text.contains(&format!("action=\"{path}")), "{}", page.text);
         assert_eq!(viewer.request(path, &["-d", &viewer.csrf, "-d", values]).status, 403, "{path}");
     }
-    for path in ["/users/certificates", "/users/accounts/vera", "/directories", "/files/permissions", "/sites/1/kit"] {
+    for path in [
+        "/users/certificates",
+        "/users/accounts/vera",
+        "/directories",
+        "/files/permissions",
+        "/sites/1/kit",
+        "/recover",
+    ] {
         assert_eq!(viewer.request(path, &[]).status, 403, "{path}");
     }
     assert_eq!(

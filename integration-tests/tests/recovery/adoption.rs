@@ -7,6 +7,7 @@ use testkit::cluster::{Cli, Cluster, wait_for};
 use testkit::tree::{TreeOptions, make};
 
 use super::{DEADLINE, contents, start_old};
+use crate::console::protections::Session;
 use crate::support::{assert_same, write_random};
 
 /// Backs up three policies. `home` and `data` share only `/`; `old` overlaps `data`, and has a file that was
@@ -199,7 +200,12 @@ fn recovery_after_deleting_the_newest_backup_starts_a_new_set() {
     let bad = ["fs mv /data/kept /data/ransom", "backup run p", "policy delete p", "backup delete 2"];
     old.all_ok(&bad);
 
-    new.ok("cluster recover --kit DIR/kit");
+    // The console's form starts the same job as `cluster recover`.
+    let admin = Session::open(new.ok("console").trim());
+    let upload = format!("kit=@{}", old.dir().join("kit").display());
+    let started = admin.request("/recover", &["-F", &admin.csrf, "-F", &upload]);
+    assert!(started.text.contains("location: /jobs/restore-1"), "{}", started.text);
+    new.ok("job wait restore-1");
     assert_eq!(new.json("backup run p")["base"], Value::Null);
     let restored = new.download("restore --kit DIR/kit --path /data");
     assert!(restored.join("kept").exists() && !restored.join("ransom").exists());

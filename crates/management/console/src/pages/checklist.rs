@@ -46,10 +46,9 @@ fn recovery() -> Markup {
     let body = html! {
         p #recovery {
             "If this cluster replaces a lost one, recover it before you add anything. The files, users, exports and \
-             policies come back from a backup. You need the recovery kit, and credentials for the bucket:"
+             policies come back from a backup. You need the recovery kit, and credentials for the bucket."
         }
-        (ui::command("holdfast cluster recover --kit FILE"))
-        a href="/help/disaster-recovery" { "Open the guide" }
+        a.button href="/recover" { "Recover a cluster" }
     };
     ui::card("Recover from a backup", body)
 }

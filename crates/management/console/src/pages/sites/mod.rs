@@ -3,6 +3,7 @@
 mod add;
 mod edit;
 mod kit;
+mod recover;
 
 use axum::Router;
 use axum::routing::{get, post};
@@ -23,6 +24,7 @@ pub fn routes() -> Router<App> {
         .route("/sites/{id}/edit", get(edit::show).post(edit::update))
         .route("/sites/{id}/kit", get(kit::show).post(kit::unlock))
         .route("/sites/{id}/kit/confirm", post(kit::confirm))
+        .route(recover::PATH, get(recover::show).post(recover::submit))
 }
 
 async fn list(page: Page) -> PageResult {

@@ -5,6 +5,7 @@ use axum::Router;
 use axum::extract::{Form, Path};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
+use client::MountCommands;
 use maud::{Markup, html};
 use types::{ErrorKind, UserRole};
 use wire::v1::create_user_request::End;
@@ -89,6 +90,10 @@ async fn save(page: &Page, name: &str, fields: &Fields) -> Result<(), PageError>
 }
 
 async fn renew(page: Page, Path(name): Path<String>) -> PageResult {
+    // The API lets every user renew its own certificate, which has the user's full role and needs no one-time code.
+    if !page.may(NEW_CERTIFICATE.method) {
+        return Err(PageError::new(StatusCode::FORBIDDEN, "Only an admin can issue credentials."));
+    }
     let key = NodeKey::generate().map_err(internal)?;
     let request = v1::RenewUserRequest { name, certificate_request_pem: key.signing_request().map_err(internal)? };
     let issued = page.client().await?.renew_user(request).await?;
@@ -184,11 +189,16 @@ fn created(page: &Page, credentials: &CredentialsFile) -> PageResult {
         p { "On the user's machine, import the file and then delete it:" }
         (ui::command(&format!("holdfast context import {file}")))
         @for export in &credentials.exports {
-            (ui::command(&format!("holdfast --context {name} mount /mnt/{export} --export {export}")))
+            (ui::command(&mount_command(name, export)))
         }
         p { a.button href=(PATH) { "Done" } }
     };
     Ok(page.render("Users", ui::card(format!("Credentials of {name}"), body)))
+}
+
+fn mount_command(context: &str, export: &str) -> String {
+    let export = v1::Export { name: export.to_owned(), ..Default::default() };
+    format!("{} --context {context}", MountCommands::new(&export, &[]).fuse)
 }
 
 async fn render(page: &Page, fields: &Fields) -> PageResult {
@@ -275,5 +285,16 @@ fn row(page: &Page, user: &v1::User) -> Markup {
                 }
             } }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_command_quotes_the_export() {
+        let command = mount_command("ann", "Old scans$");
+        assert_eq!(command, "holdfast mount '/mnt/Old scans$' --export 'Old scans$' --context ann");
     }
 }

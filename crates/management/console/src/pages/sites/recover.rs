@@ -1,0 +1,99 @@
+//! The form that recovers a lost cluster from a site. The recovery kit is parsed in memory, and never stored, logged or shown.
+
+use axum::extract::Multipart;
+use axum::http::StatusCode;
+use axum::response::Response;
+use maud::html;
+use repo::RecoveryKit;
+use types::SiteCredentials;
+use wire::v1::{self, start_restore_request};
+
+use crate::form::{self, Fields};
+use crate::{Page, PageError, PageResult, ui};
+
+pub const PATH: &str = "/recover";
+/// The controls of the form. Other fields are ignored.
+const CONTROLS: [&str; 6] = ["kit", "key_id", "secret", "instant", "rehearse", "new_authority"];
+
+pub async fn show(page: Page) -> PageResult {
+    require_admin(&page)?;
+    Ok(render(&page, &Fields::default()))
+}
+
+pub async fn submit(page: Page, upload: Multipart) -> PageResult {
+    require_admin(&page)?;
+    let fields = read(upload).await?;
+    Ok(match Box::pin(start(&page, &fields)).await {
+        Ok(job) => page.redirect(&format!("/jobs/{}", job.name), "The recovery has started."),
+        Err(error) => render(&page, &fields.rejected(error)),
+    })
+}
+
+fn require_admin(page: &Page) -> Result<(), PageError> {
+    let denied = || PageError::new(StatusCode::FORBIDDEN, "Only an admin can recover a cluster.");
+    page.may("Restores/Start").then_some(()).ok_or_else(denied)
+}
+
+async fn read(mut upload: Multipart) -> Result<Fields, PageError> {
+    let mut texts = Vec::new();
+    while let Some(field) = upload.next_field().await.map_err(PageError::invalid)? {
+        let control = CONTROLS.into_iter().find(|name| field.name() == Some(*name));
+        if let Some(name) = control {
+            texts.push((name, field.text().await.map_err(PageError::invalid)?));
+        }
+    }
+    let values: Vec<(&str, &str)> = texts.iter().map(|(name, text)| (*name, text.as_str())).collect();
+    Ok(Fields::of(&values))
+}
+
+async fn start(page: &Page, fields: &Fields) -> Result<v1::Job, PageError> {
+    let kit: RecoveryKit = fields.exact("kit").parse().map_err(PageError::invalid)?;
+    let (location, settings) = site::settings::from_kit_url(&kit.url).map_err(PageError::invalid)?;
+    site::settings::validate(&location, &settings).map_err(PageError::invalid)?;
+    let identity = super::add::identity(location.provider(), fields)?;
+    let cluster = v1::RecoverCluster {
+        adopt: !fields.is_checked("rehearse"),
+        instant: fields.is_checked("instant"),
+        has_kit: true,
+        new_authority: fields.is_checked("new_authority"),
+        ..Default::default()
+    };
+    let request = v1::StartRestoreRequest {
+        url: location.to_string(),
+        settings: Some(settings.into()),
+        repository: kit.repository.to_string(),
+        private_key: kit.private.expose().to_vec().into(),
+        credentials: Some(SiteCredentials { identity, proxy_login: None }.into()),
+        scope: Some(start_restore_request::Scope::Cluster(cluster)),
+        ..Default::default()
+    };
+    Ok(page.client().await?.start_restore(request).await?)
+}
+
+fn render(page: &Page, fields: &Fields) -> Response {
+    let question = "Start the recovery? Unless it is a rehearsal, the old cluster can no longer back up to the site.";
+    let kit_hint = "It is never stored or logged, and the nodes keep its key only until the recovery ends.";
+    let secret_hint =
+        "The S3 secret key, the Azure account key or Google's JSON key. If empty, each node uses its own role.";
+    let body = html! {
+        form.card method="post" enctype="multipart/form-data" action=(PATH) data-confirm=(question) {
+            (page.csrf())
+            (fields.error())
+            p { "This restores the newest backups and the configuration into an empty cluster. Add the nodes that the data needs first." }
+            (ui::field("Recovery kit", kit_hint, html! { input type="file" name="kit" required; }))
+            div.fields {
+                (fields.input("key_id", "Access key ID", "Only for S3."))
+                (form::secret("secret", "Secret", secret_hint))
+            }
+            (fields.checkbox("instant", "Serve at once, and download the file data in the background"))
+            (fields.checkbox("rehearse", "Only rehearse: never write to the site, and leave it with its owner"))
+            (fields.checkbox("new_authority", "The lost cluster was compromised: reject its certificates, passwords and share links"))
+            p.muted {
+                "For an earlier time, several kits or a site that has moved, run " code { "holdfast cluster recover" } ". "
+                a href="/help/disaster-recovery" { "Open the guide" }
+            }
+            button.primary { "Start recovery" }
+        }
+    };
+    fields.respond(page.render("Recover from a backup", body))
+}
