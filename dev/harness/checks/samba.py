@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+from contextlib import contextmanager
 from pathlib import Path
 
 from harness.cluster import Cluster, run, wait_until
@@ -16,6 +17,7 @@ CONTROLLER = "192.0.2.10"
 REALM = "AD.EXAMPLE.ORG"
 PASSWORD = "Long pass word%1"
 FIRST_DOMAIN_ID = 100_000_000
+JOIN = ["smb", "join", REALM.lower(), "--user", "Administrator", "--computer", "nas"]
 
 
 def isolate(work):
@@ -76,8 +78,9 @@ def smbclient(login, share, commands, *options, host=ADDRESS, environment=None):
     return result.returncode == 0 and "NT_STATUS_" not in result.stdout + result.stderr
 
 
-def start_controller(work):
-    """Returns the process of a new domain's controller, and the RID of its user carol."""
+@contextmanager
+def controller(work):
+    """Runs the controller of a new domain, and yields a function that runs `samba-tool` on it."""
     directory = work / "controller"
     directory.mkdir()
     configuration = f"--configfile={directory}/etc/smb.conf"
@@ -86,26 +89,30 @@ def start_controller(work):
     (directory / "etc").mkdir()
     (directory / "etc/smb.conf").touch()
     run([*provision, "--host-name=dc", f"--host-ip={CONTROLLER}", f"--adminpass={PASSWORD}", *(f"--option={text}" for text in options)])
-    run(["samba-tool", "user", "create", "carol", PASSWORD, configuration])
-    rid = re.search(r"objectSid: S-.*-(\d+)", run(["samba-tool", "user", "show", "carol", configuration]))[1]
     script = "for path in /run /var/lib/samba /var/log/samba; do mount -t tmpfs tmpfs $path; done; mkdir /run/samba; exec \"$@\""
     samba = ["samba", configuration, "--foreground", "--model=single", "--option=server services=-dnsupdate -kcc -drepl -ntp_signd"]
     command = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", script, "sh", *samba]
-    return subprocess.Popen(command, stdin=subprocess.DEVNULL), int(rid)
+    process = subprocess.Popen(command, stdin=subprocess.DEVNULL)
+    try:
+        admin = f"OFFICE\\Administrator%{PASSWORD}"
+        wait_until(lambda: smbclient(admin, "netlogon", "ls", host=CONTROLLER), "the domain controller", interval=1)
+        yield lambda *arguments: run(["samba-tool", *arguments, configuration])
+    finally:
+        process.kill()
+        process.wait()
 
 
 def serve_domain_user(cluster, work):
-    controller, rid = start_controller(work)
-    try:
+    with controller(work) as samba_tool:
+        samba_tool("user", "create", "carol", PASSWORD)
+        rid = int(re.search(r"objectSid: S-.*-(\d+)", samba_tool("user", "show", "carol"))[1])
         carol = f"OFFICE\\carol%{PASSWORD}"
-        wait_until(lambda: smbclient(carol, "netlogon", "ls", host=CONTROLLER), "the domain controller", interval=1)
         cluster.cli("smb", "user", "create", "ann")
         cluster.cli("fs", "mkdir", "-m", "777", "/office")
         cluster.cli("export", "create", "office", "/office", "--smb", "--address", ADDRESS, "--no-root-squash")
-        join = ["smb", "join", REALM.lower(), "--user", "Administrator", "--computer", "nas"]
-        wrong = subprocess.run(cluster.command(*join), env=dict(cluster.environment, HOLDFAST_SMB_PASSWORD="wrong"))
+        wrong = subprocess.run(cluster.command(*JOIN), env=dict(cluster.environment, HOLDFAST_SMB_PASSWORD="wrong"))
         assert wrong.returncode != 0
-        print(cluster.cli(*join), end="", flush=True)
+        print(cluster.cli(*JOIN), end="", flush=True)
 
         cluster.cli("smb", "refresh")
         assert "carol" in cluster.cli("user", "list"), "the domain's accounts have not been copied"
@@ -145,18 +152,17 @@ def serve_domain_user(cluster, work):
         print(cluster.cli("smb", "leave"), end="", flush=True)
         creates("after-leaving", f"ann%{PASSWORD}", None)
         assert not smbclient(carol, "office", "ls")
-        print(cluster.cli(*join), end="", flush=True)
+        print(cluster.cli(*JOIN), end="", flush=True)
         creates("after-joining-again", carol, FIRST_DOMAIN_ID + rid)
-    finally:
-        controller.kill()
-        controller.wait()
 
 
-def check(selection):
-    """Runs the selected suites of smbtorture and, if `domain` is among them, the domain member. Returns whether they pass."""
-    selection = selection or [*SUITES, "domain"]
-    if not all(map(shutil.which, ["smbd", "smbtorture", "winbindd", "samba-tool"])):
-        raise SystemExit("conformance: Samba is missing: run scripts/setup --smb")
+def print_log(cluster):
+    print(*(cluster.node(1) / "log").read_text(errors="replace").splitlines()[-30:], sep="\n")
+
+
+@contextmanager
+def node():
+    """Moves this process into namespaces of its own, and yields a one-node cluster that has the floating address."""
     work = Path(tempfile.mkdtemp(prefix="holdfast-conformance-"))
     work.chmod(0o755)
     isolate(work)
@@ -166,14 +172,23 @@ def check(selection):
     try:
         cluster.bootstrap()
         cluster.cli("address", "create", f"{ADDRESS}/24", "--interface", "eth0")
-        suites = [suite for suite in selection if suite != "domain"]
-        passed = not suites or compare_with_local_share(cluster, work, suites)
-        if "domain" in selection:
-            serve_domain_user(cluster, work)
-        return passed
+        yield cluster
     except BaseException:
-        print(*(cluster.node(1) / "log").read_text(errors="replace").splitlines()[-30:], sep="\n")
+        print_log(cluster)
         raise
     finally:
         cluster.stop()
         shutil.rmtree(work)
+
+
+def check(selection):
+    """Runs the selected suites of smbtorture and, if `domain` is among them, the domain member. Returns whether they pass."""
+    selection = selection or [*SUITES, "domain"]
+    if not all(map(shutil.which, ["smbd", "smbtorture", "winbindd", "samba-tool"])):
+        raise SystemExit("conformance: Samba is missing: run scripts/setup --smb")
+    with node() as cluster:
+        suites = [suite for suite in selection if suite != "domain"]
+        passed = not suites or compare_with_local_share(cluster, cluster.directory, suites)
+        if "domain" in selection:
+            serve_domain_user(cluster, cluster.directory)
+        return passed
