@@ -260,10 +260,12 @@ class Trial:
         version = new_version(clients["colleague"], earlier)
         if "project" not in clients["colleague"].list("", version):
             raise OSError(f"{version} does not list the folder")
-        clients["owner"].restore("project", version)
+        # Users look into the folder before they restore it. Samba 4.17 can open its files only once it exists again.
+        clients["colleague"].read("project/drafts/plan", version)
         for role, client in clients.items():
             read = attempt(client.read, "project/drafts/plan", version)
             self.record(cell("a previous version", role, "read"), fault(TABLE[role]["read"], read.error, read.value, None, ORIGINAL))
+        clients["owner"].restore("project", version)
         for path, data in files.items():
             found = self.content(path)
             self.record(f"restored {path}", None if found == data else f"found {found!r} instead of {data!r}")
