@@ -136,6 +136,12 @@ const INTERFERE: &str = "
         other = os.open(c + 'original', os.O_RDWR)
         still_open, patched = os.open(a + 'open', os.O_RDWR), os.open(a + 'patched', os.O_RDWR)
         buffered = os.open(a + 'buffered', os.O_RDWR)
+        os.mkdir(a + 'maps')
+        mappings = dict()
+        for name in 'alone', 'shortened', 'synced':
+            write(a + 'maps/' + name, b'.' * 8192)
+            with open(a + 'maps/' + name, 'r+b') as file:
+                mappings[name] = mmap.mmap(file.fileno(), 0)
         fsync(a)
         fsync(c)
         def first():
@@ -161,10 +167,13 @@ const INTERFERE: &str = "
                 # Closing moves the buffer to the log.
                 os.close(os.dup(appenders[name]))
             os.pwrite(buffered, b'B', 0)
+            # Only the kernel has these changes.
+            for mapping in mappings.values():
+                mapping[4096:4100] = b'ours'
             for name, content in contents.items():
                 assert os.write(big[name], content) == len(content)
         def interfere():
-            for name in ['open', 'patched', 'buffered', 'changed', 'target', 'both', 'big/held', 'big/started']:
+            for name in ['open', 'patched', 'buffered', 'changed', 'target', 'both', 'big/held', 'big/started', 'maps/shortened', 'maps/synced']:
                 write('b/d/own/' + name, b'theirs')
             for name in logs:
                 with open('b/d/own/logs/' + name, 'ab') as log:
@@ -181,8 +190,21 @@ const INTERFERE: &str = "
 
 /// Checks that `a` has kept both versions of each file, and still accepts changes.
 const CHECK_CONFLICTS: &str = "
+        fails(errno.EIO, mappings['synced'].flush)
         fails(errno.EIO, os.fsync, buffered)
         fsync('a')
+        mappings['alone'].flush()
+        assert read('b/d/own/maps/alone') == b'.' * 4096 + b'ours' + b'.' * 4092
+        for name in 'shortened', 'synced':
+            assert read(a + 'maps/' + name) == read('b/d/own/maps/' + name) == b'theirs', name
+            [copy] = glob.glob(a + 'maps/' + name + '.conflict-*')
+            assert read(copy).startswith(b'theirs') and read(copy)[4096:] == b'ours' + b'.' * 4092, name
+        assert len(os.listdir('b/d/own/maps')) == 5
+        # A new mapping changes the file itself.
+        with open(a + 'maps/synced', 'r+b') as file, mmap.mmap(file.fileno(), 0) as mapping:
+            mapping[:] = b'merged'
+            mapping.flush()
+        assert read('b/d/own/maps/synced') == b'merged'
         fails(errno.EIO, os.close, still_open)
         os.close(big['alone'])
         assert read('b/d/own/big/alone') == contents['alone']
@@ -197,7 +219,7 @@ const CHECK_CONFLICTS: &str = "
         assert len(os.listdir('b/d/own/logs')) == 3
         write(a + 'later', b'later')
         fsync('a')
-        files = [name for name in os.listdir('b/d/own') if name not in ['first', 'big', 'logs']]
+        files = [name for name in os.listdir('b/d/own') if name not in ['first', 'big', 'logs', 'maps']]
         found = sorted((name.split('-')[0], read('b/d/own/' + name)) for name in files)
         assert found == [
             ('both', b'theirs'), ('both.conflict', b'ours'), ('buffered', b'theirs'), ('buffered.conflict', b'Bheirs'),

@@ -435,7 +435,7 @@ impl Vfs {
     }
 
     /// Records the result of a synchronous change of a name, which was sent at `sent`.
-    fn replace_entry(&self, parent: Lin, name: &Name, sent: Stamp, result: Result<Entry>) {
+    pub(crate) fn replace_entry(&self, parent: Lin, name: &Name, sent: Stamp, result: Result<Entry>) {
         let mut local = self.local.lock();
         match result {
             // The change may yet be applied.

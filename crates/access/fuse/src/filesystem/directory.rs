@@ -64,7 +64,7 @@ impl State {
 
     /// Like [`Self::list`], with current attributes.
     pub(super) async fn list_plus(
-        &self,
+        self: &Arc<Self>,
         ino: INodeNo,
         handle: fuser::FileHandle,
         offset: u64,
@@ -79,6 +79,9 @@ impl State {
                 Err(error) if error.0 == Errno::STALE => self.vfs.listed_stat(entry),
                 stat => stat?,
             });
+        }
+        for stat in &stats {
+            self.collect_conflicting_pages(stat).await;
         }
         // Only now, so that no wait comes between granting a name's lifetime and the reply.
         let found = |((name, _), stat): ((Name, _), _)| Ok((name.clone(), self.found(parent, &name, stat)?));

@@ -213,6 +213,7 @@ impl State {
                 return match self.lookup_for(thread, parent, &name).await.map_err(in_removed_directory) {
                     Ok(stat) => {
                         self.drop_former_entry(&stat, parent).await;
+                        self.collect_conflicting_pages(&stat).await;
                         self.found(parent, &name, stat).map(Ok)
                     }
                     // The kernel would not notice that another spelling is created.

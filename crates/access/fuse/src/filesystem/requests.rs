@@ -251,13 +251,17 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyWrite,
     ) {
         let Ok(file) = self.0.files.get(fh) else { return reply.error(fuser::Errno::EBADF) };
-        let flags = oflags(flags.0);
-        let is_system_call = !source.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let mode = file.write_mode(offset, data.len(), is_system_call && flags.contains(OFlags::APPEND));
-        // After a write through the page cache, the kernel sends an `fsync` of its own.
-        let syncs = is_system_call && file.bypasses_page_cache() && flags.intersects(OFlags::SYNC | OFlags::DSYNC);
         let length = data.len() as u32;
         let call = self.opener(request, fh).changing();
+        if source.contains(WriteFlags::FUSE_WRITE_CACHE) {
+            let pages = Bytes::copy_from_slice(data);
+            serve!(call, reply, |fs| fs.vfs.write_pages(&file.handle, offset, pages).await, |()| reply.written(length));
+            return;
+        }
+        let flags = oflags(flags.0);
+        let mode = file.write_mode(offset, data.len(), flags.contains(OFlags::APPEND));
+        // After a write through the page cache, the kernel sends an `fsync` of its own.
+        let syncs = file.bypasses_page_cache() && flags.intersects(OFlags::SYNC | OFlags::DSYNC);
         let buffered = call.now(|| self.0.vfs.try_write(&file.handle, mode, data));
         match buffered {
             Some(Ok(())) if syncs => {

@@ -12,6 +12,7 @@ mod fragments;
 mod leased;
 mod lock;
 mod lock_shares;
+mod mapped;
 mod range;
 mod read;
 mod stateless;
@@ -71,6 +72,8 @@ pub struct OpenFile {
     lock_owners: Mutex<LockOwners>,
     /// Serializes changes of locks.
     locking: tokio::sync::Mutex<()>,
+    /// Serializes writes of mapped pages to the conflict copy.
+    copying: tokio::sync::Mutex<()>,
     next_handle_id: AtomicU64,
     /// Whether this client has removed or replaced one of the file's names.
     unlinked_here: AtomicBool,
@@ -81,6 +84,10 @@ pub struct OpenFile {
 impl OpenFile {
     fn is_idle(&self) -> bool {
         self.handles.load(Ordering::SeqCst) == 0
+    }
+
+    fn is_unlinked_here(&self) -> bool {
+        self.unlinked_here.load(Ordering::SeqCst)
     }
 
     fn is_stateless(&self) -> bool {
@@ -100,6 +107,8 @@ pub struct FileHandle {
     file: Option<Arc<OpenFile>>,
     /// The number of write-back failures that preceded the open.
     failures_at_open: u64,
+    /// The number of [conflicts](mapped) that preceded the open, if it was for writing.
+    conflicts_at_open: Option<u64>,
     reads: Mutex<read::ReadHistory>,
     opener: Option<Requester>,
     /// The content of a small file that was opened without registering it.
@@ -111,7 +120,16 @@ impl FileHandle {
         let failures_at_open = file.as_ref().map_or(0, |file| file.writes.lock().failures);
         let id = file.as_ref().map_or(0, |file| file.next_handle_id.fetch_add(1, Ordering::Relaxed));
         let opener = Requester::current();
-        Self { id, node, file, failures_at_open, reads: Mutex::default(), opener, inline: None }
+        Self {
+            id,
+            node,
+            file,
+            failures_at_open,
+            conflicts_at_open: None,
+            reads: Mutex::default(),
+            opener,
+            inline: None,
+        }
     }
 
     /// Returns the inode.
@@ -163,6 +181,7 @@ impl Vfs {
         let mut handle = FileHandle::new(node, Some(Arc::clone(&file)));
         let opened = async {
             if mode == OpenMode::Write {
+                Box::pin(self.detect_revocation(lin)).await?;
                 self.own(lin).await;
             }
             let pending = file.pending();
@@ -179,6 +198,9 @@ impl Vfs {
             Ok(stat) => {
                 // A replay that the open has waited for concerns only the earlier handles.
                 handle.failures_at_open = file.writes.lock().failures;
+                if mode == OpenMode::Write {
+                    handle.allow_mappings();
+                }
                 Ok((stat, handle))
             }
             Err(error) => {
@@ -254,9 +276,8 @@ impl Vfs {
         let mut open_files = self.open_files.lock();
         let is_last = file.handles.fetch_sub(1, Ordering::SeqCst) == 1;
         // Closing frees the space of a removed file, and forgets write errors.
-        let is_worth_keeping = file.registered_in.lock().is_some()
-            && !file.unlinked_here.load(Ordering::SeqCst)
-            && file.writes.lock().failures == 0;
+        let is_worth_keeping =
+            file.registered_in.lock().is_some() && !file.is_unlinked_here() && file.writes.lock().failures == 0;
         if is_last && !is_worth_keeping {
             self.unregister(file);
             open_files.remove(&file.lin);
@@ -339,6 +360,7 @@ impl Vfs {
                 batches_ended: watch::Sender::new(0),
                 lock_owners: Mutex::default(),
                 locking: tokio::sync::Mutex::default(),
+                copying: tokio::sync::Mutex::default(),
                 next_handle_id: AtomicU64::new(0),
                 unlinked_here: AtomicBool::new(false),
                 opener: Requester::current(),
@@ -377,6 +399,7 @@ impl Vfs {
 
 fn created(stat: Stat, parent: Node, file: Arc<OpenFile>, now: Instant) -> (Stat, FileHandle) {
     file.writes.lock().note_creation(parent.lin, now);
-    let handle = FileHandle::new(stat.node, Some(file));
+    let mut handle = FileHandle::new(stat.node, Some(file));
+    handle.allow_mappings();
     (stat, handle)
 }

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use types::{AttributeChanges, Attributes, Headroom, Lin, SessionId, Timestamp};
 
 use super::buffer::{BUFFER_BYTES_MAX, WriteBuffer};
+use super::mapped::Mappings;
 use super::write_back::{Batch, Purpose};
 use super::{FileHandle, OpenFile};
 use crate::allowance::PLACE_TTL;
@@ -71,6 +72,7 @@ pub struct WriteState {
     /// The number of failed write-backs, and the latest error.
     pub(super) failures: u64,
     pub(super) error: Option<Error>,
+    pub(super) mappings: Mappings,
 }
 
 /// The effect of uncommitted writes on a file's attributes.
@@ -113,6 +115,9 @@ impl WriteState {
 
     /// Returns the error of a write-back that failed since the handle was opened.
     pub(super) fn check(&self, handle: &FileHandle) -> Result<()> {
+        if self.mappings.has_diverted(handle) {
+            return Err(Errno::IO.into());
+        }
         self.error.filter(|_| self.failures > handle.failures_at_open).map_or(Ok(()), Err)
     }
 
@@ -223,9 +228,20 @@ impl Vfs {
     /// `EDQUOT`, `ENOSPC`, or the error of an earlier write-back; `EFBIG` beyond the maximum file size; `EROFS` once
     /// the mount has stopped.
     pub async fn write(self: &Arc<Self>, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Result<()> {
+        self.write_unless(handle, mode, data, || false).await.map(drop)
+    }
+
+    /// Like [`Self::write`], but returns `false` without writing if the write `is_withdrawn` once it has room.
+    pub(super) async fn write_unless(
+        self: &Arc<Self>,
+        handle: &FileHandle,
+        mode: WriteMode,
+        data: &[u8],
+        is_withdrawn: impl Fn() -> bool,
+    ) -> Result<bool> {
         let file = handle.writable()?;
         if data.is_empty() {
-            return Ok(());
+            return Ok(true);
         }
         self.make_room(file, mode).await;
         self.check(handle).and(self.ensure_writable())?;
@@ -238,19 +254,26 @@ impl Vfs {
             (self.place_of(file, &state), range, usage)
         };
         while self.reserve(place, inode.owner(), usage).await {
+            if is_withdrawn() {
+                return Ok(false);
+            }
             {
                 let mut state = file.writes.lock();
                 // Another writer may have come first meanwhile, or ended the allowance.
                 if state.can_combine(mode) && self.allowance.accepts_writes() {
                     let offset = state.range_of(mode, data.len(), range.start)?.start;
-                    return self.buffer_write(handle, &mut state, mode, offset, data);
+                    return self.buffer_write(handle, &mut state, mode, offset, data).map(|()| true);
                 }
             }
             self.write_back(file).await?;
         }
         self.flush(handle).await?;
+        if is_withdrawn() {
+            return Ok(false);
+        }
         let piece = Piece { offset: range.start, bytes: Bytes::copy_from_slice(data) };
-        Box::pin(self.write_through(handle, piece, !matches!(mode, WriteMode::At(_)), usage.bytes)).await
+        Box::pin(self.write_through(handle, piece, !matches!(mode, WriteMode::At(_)), usage.bytes)).await?;
+        Ok(true)
     }
 
     /// Returns the inode at which to ask for the room of a write. A new file in a directory that other clients use

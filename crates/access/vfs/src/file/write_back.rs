@@ -363,7 +363,7 @@ impl Vfs {
         records.extend(self.take_uncommitted(file.lin, state, error));
         self.discard_cached_data();
         // A stateless server has its clients write the data again. The data of a deleted file is not needed.
-        let is_deleted = error.0 == Errno::STALE && (file.unlinked_here.load(Ordering::SeqCst) || !self.can_rescue());
+        let is_deleted = error.0 == Errno::STALE && (file.is_unlinked_here() || !self.can_rescue());
         if file.is_stateless() || is_deleted {
             return;
         }

@@ -198,6 +198,7 @@ impl Sender {
     async fn reintegrate(&mut self, error: ClientError) {
         tracing::warn!(%error, "the leases have ended; replaying the change log");
         self.vfs.log_leased_writes();
+        self.vfs.log_probes();
         let replay = self.begin_replay();
         let replay = self.replay.insert(replay);
         replay.run(error.code() == ErrorCode::NoSession).await;

@@ -6,27 +6,26 @@
 //! Every failure ends the epoch again. That settles the outcome of the failed request and fences delayed copies of it, so the
 //! next request may differ. The replay holds no leases, so nobody can revoke it, however slow it is.
 
+mod copy;
 mod plan;
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{ClientError, Parts, ReplayedChange, Session};
+use client::{ClientError, ReplayedChange, Session};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::time::Instant;
-use types::{
-    Acl, Attributes, Change, Create, ErrorKind, FileKind, Lin, LogPosition, Name, NewInode, OperationError, ResumedLog,
-    SessionId, Timestamp,
-};
+use types::{Attributes, Change, Create, ErrorKind, Lin, LogPosition, Name, ResumedLog, SessionId, Timestamp};
 use wire::{ErrorCode, Requester};
 
+use self::copy::{conflict_tag, describe_copy};
 use self::plan::{Action, Facts, Kind, added_name, conflict_name, follow_name, into_append, redirect};
 use super::outgoing::{Outgoing, stage};
 use super::queue::{Body, Record};
 use super::sender::{ACTION, RETRY_DELAY};
-use crate::fail_stop::{Cause, Unapplied, utc_label};
+use crate::fail_stop::{Cause, Unapplied};
 use crate::lease::Epoch;
 use crate::{Node, Vfs};
 
@@ -100,11 +99,9 @@ impl Replay {
         local.forget_leases();
         vfs.allowance.close();
         drop(local);
-        let host =
-            rustix::system::uname().nodename().to_string_lossy().replace(['/', char::REPLACEMENT_CHARACTER], "-");
         let started = vfs.now();
         Self {
-            tag: format!("{host}-{}", utc_label(started)),
+            tag: conflict_tag(started),
             started,
             vfs,
             session,
@@ -348,6 +345,7 @@ impl Replay {
     /// Notes that another client has changed a file. An append to it can no longer be staged as its whole content.
     fn contest(&mut self, lin: Lin) {
         self.facts.contested.insert(lin);
+        self.vfs.divert_pages(lin, None);
         for step in self.steps.iter_mut().filter(|step| step.record.is_append) {
             if let Body::Write(update) = &mut step.record.body
                 && update.lin == lin
@@ -383,6 +381,7 @@ impl Replay {
         let source = (Kind::of(&first) != Kind::Truncate).then_some(lin);
         let created = self.create_copy(source, &create).await?;
         self.take_buffered(lin);
+        self.vfs.divert_pages(lin, Some(created.lin));
         for step in &mut self.steps {
             if redirect(&mut step.record, lin, created.lin) {
                 step.staged = None;
@@ -430,6 +429,9 @@ impl Replay {
         self.facts.lost_locks.insert(lin);
         let Some(file) = self.vfs.open_file(Node::head(lin)) else { return };
         file.lose_locks();
+        if self.facts.contested.contains(&lin) {
+            self.vfs.divert_pages(lin, None);
+        }
         if file.pending().is_some() {
             self.take_buffered(lin);
         }
@@ -475,20 +477,4 @@ impl Replay {
         drop(local);
         vfs.report_progress(None);
     }
-}
-
-/// Returns the creation of an empty file with the directory, name, owner and permissions of an existing one.
-async fn describe_copy(session: &Session, lin: Lin) -> Result<Create, ClientError> {
-    let original = session.client().describe(lin, Parts { xattrs: true, content: false }, None).await?;
-    let link = session.client().links(lin, None).await?.pop();
-    let Some((parent, Ok(name))) = link.map(|(parent, name)| (parent, Name::new(name))) else {
-        return Err(ClientError::Rejected { action: ACTION, failure: OperationError::NoInode { lin }.into() });
-    };
-    let inode = NewInode {
-        uid: original.attributes.uid,
-        gid: original.attributes.gid,
-        xattrs: original.xattrs.into_iter().filter(|(name, _)| name == Acl::ACCESS).collect(),
-        ..NewInode::new(FileKind::File, original.attributes.mode & 0o777)
-    };
-    Ok(Create::new(parent, name, inode))
 }

@@ -4,7 +4,7 @@
 
 use std::collections::HashSet;
 
-use types::{Append, Change, Content, Lin, NAME_LENGTH_MAX, Name, Precondition};
+use types::{Append, AttributeChanges, Change, Content, Lin, NAME_LENGTH_MAX, Name, Precondition};
 use wire::ErrorCode;
 
 use crate::log::queue::{Body, Record};
@@ -22,6 +22,8 @@ pub enum Kind {
     Write,
     Truncate,
     Attributes,
+    /// Changes no attribute. It finds out whether the dirty pages of a mapping would conflict.
+    Probe,
     Lock,
     /// Opens, closes or unlocks a file, which needs no lease.
     Handle,
@@ -38,6 +40,7 @@ impl Kind {
             Change::Remove { .. } => Self::Remove,
             Change::Rename(_) => Self::Rename,
             Change::SetAttributes { changes, .. } if changes.size.is_some() => Self::Truncate,
+            Change::SetAttributes { changes, .. } if *changes == AttributeChanges::default() => Self::Probe,
             Change::SetAttributes { .. } => Self::Attributes,
             Change::Lock { .. } => Self::Lock,
             Change::OpenHandle { .. } | Change::CloseHandle { .. } | Change::Unlock { .. } => Self::Handle,
@@ -91,6 +94,8 @@ impl Facts {
             Kind::Lease => Action::Omit,
             Kind::Handle => Action::Send(Precondition::default()),
             Kind::Lock if lacks_basis || is_contested || is_in(&self.lost_locks) => Action::LoseLock,
+            Kind::Probe if is_contested => Action::Omit,
+            Kind::Probe if lacks_basis => Action::Contest,
             _ if lacks_basis => Action::Rescue,
             Kind::Write | Kind::Truncate if is_in(&self.lost_locks) => Action::Rescue,
             Kind::Write | Kind::Truncate if is_in(&self.copies) => Action::Send(expected),
@@ -115,6 +120,7 @@ impl Facts {
         match (Kind::of(record), code) {
             (Kind::Lease | Kind::Handle, _) => Action::Omit,
             (Kind::Lock, _) => Action::LoseLock,
+            (Kind::Probe, _) => Action::Contest,
             (_, ErrorCode::RangeChanged) if !is_contested => Action::Contest,
             (_, ErrorCode::EntryExists) => Action::Rename,
             (Kind::Remove, ErrorCode::NotEmpty) => Action::Skip,
@@ -210,7 +216,7 @@ pub fn redirect(record: &mut Record, original: Lin, copy: Lin) -> bool {
 #[cfg(test)]
 mod tests {
     use client::FileUpdate;
-    use types::{AttributeChanges, FileKind, Removal, Rename, RenameMode};
+    use types::{FileKind, Removal, Rename, RenameMode};
 
     use super::*;
     use crate::lease::tests::{DIRECTORY, FILE, NOW, create, name};
@@ -227,7 +233,7 @@ mod tests {
     }
 
     fn set_size(size: Option<u64>) -> Record {
-        let changes = AttributeChanges { size, ..AttributeChanges::default() };
+        let changes = AttributeChanges { size, mtime: Some(NOW), ..AttributeChanges::default() };
         record(Body::Change(Change::SetAttributes { lin: FILE, changes }), &[FILE])
     }
 
@@ -281,6 +287,19 @@ mod tests {
         ] {
             assert_eq!(Facts::default().after_rejection(&record, &code), action, "{record:?} {code:?}");
         }
+    }
+
+    #[test]
+    fn probe_is_never_rescued_and_any_doubt_contests_its_file() {
+        let change = Change::SetAttributes { lin: FILE, changes: AttributeChanges::default() };
+        let probe = record(Body::Change(change), &[FILE]);
+        for code in [ErrorCode::RangeChanged, ErrorCode::NoInode, ErrorCode::OverQuota] {
+            assert_eq!(Facts::default().after_rejection(&probe, &code), Action::Contest, "{code:?}");
+        }
+        let mut facts = Facts { is_hopeless: true, ..Facts::default() };
+        assert_eq!(facts.plan(&probe), Action::Contest);
+        facts.contested.insert(FILE);
+        assert_eq!(facts.plan(&probe), Action::Omit);
     }
 
     #[test]

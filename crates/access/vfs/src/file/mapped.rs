@@ -1,0 +1,201 @@
+//! The dirty pages of shared mappings, which the kernel may hold while the file's lease is revoked.
+//!
+//! They arrive after the log has been replayed, so a *probe* stands in for them: an empty change of attributes, whose precondition
+//! tells whether another client has changed the file. If so, the pages of the handles that were open go to a conflict copy.
+//! A later open makes the kernel write its dirty pages first, so the pages of a new handle belong in the file itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{FileUpdate, Piece, Session};
+use rustix::io::Errno;
+use types::{AttributeChanges, Change, Lin};
+
+use super::write_back::records_of;
+use super::{FileHandle, OpenFile, WriteMode};
+use crate::fail_stop::Cause;
+use crate::log::NO_CHANGE;
+use crate::log::queue::Body;
+use crate::{Node, Requester, Result, Vfs};
+
+/// Together, these outlast the deadline of a recall, during which a lease may be neither valid nor revoked.
+const ATTEMPTS_MAX: u32 = 60;
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// What is known about the mappings that an open file may have.
+#[derive(Default)]
+pub struct Mappings {
+    /// Whether a handle has been opened for writing.
+    is_writable: bool,
+    /// How many replays have found that another client has changed the file.
+    conflicts: u64,
+    /// The value of `conflicts` when pages were last kept out of the file.
+    diverted: u64,
+    /// The copy for the latest conflict, once it exists.
+    copy: Option<Lin>,
+}
+
+impl Mappings {
+    /// Diverts the pages of the handles that are open now, to `copy` or else to a copy that is made for the first of them.
+    pub const fn note_conflict(&mut self, copy: Option<Lin>) {
+        self.conflicts += 1;
+        self.copy = copy;
+    }
+
+    /// Returns whether pages have been kept out of the file since a handle was opened for writing.
+    pub fn has_diverted(&self, handle: &FileHandle) -> bool {
+        handle.conflicts_at_open.is_some_and(|at_open| at_open < self.diverted)
+    }
+}
+
+/// Where a handle's pages belong.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Destination {
+    File,
+    Copy,
+    /// The lease may have been revoked.
+    Unknown,
+}
+
+impl FileHandle {
+    /// Records that the handle has been opened for writing, so that the kernel may write pages through it.
+    pub(super) fn allow_mappings(&mut self) {
+        if let Some(file) = &self.file {
+            let mut state = file.writes.lock();
+            state.mappings.is_writable = true;
+            self.conflicts_at_open = Some(state.mappings.conflicts);
+        }
+    }
+}
+
+impl Vfs {
+    /// Writes pages of a shared mapping, which a program may have changed at any time since it opened the handle. They go to a
+    /// conflict copy if another client has changed the file during a revocation. The handles that were open for writing then fail.
+    ///
+    /// # Errors
+    /// As [`Self::write`]. After the loss of a lease or a lock, pages that cannot be written are rescued.
+    pub async fn write_pages(self: &Arc<Self>, handle: &FileHandle, offset: u64, data: Bytes) -> Result<()> {
+        let file = handle.writable()?;
+        let piece = Piece { offset, bytes: data };
+        let Err(error) = Box::pin(self.place_pages(file, handle, &piece)).await else { return Ok(()) };
+        // The kernel does not send them again.
+        let is_lock_lost = self.check_locks(handle).is_err();
+        if self.can_rescue() && (is_lock_lost || self.destination(file, handle) != Destination::File) {
+            let cause = Cause { error, text: format!("cannot commit the pages of a shared mapping: {error}") };
+            self.stop(&cause);
+            self.rescue_writes(records_of(self.update_of(file.lin, piece), Requester::current()), &cause);
+        }
+        Err(error)
+    }
+
+    /// Returns whether the kernel may hold dirty pages of a file that belong in a conflict copy.
+    pub fn may_divert_pages(&self, node: Node) -> bool {
+        self.open_file(node)
+            .is_some_and(|file| self.is_lease_in_doubt(file.lin) || file.writes.lock().mappings.conflicts > 0)
+    }
+
+    async fn place_pages(self: &Arc<Self>, file: &OpenFile, handle: &FileHandle, piece: &Piece) -> Result<()> {
+        for _ in 0..ATTEMPTS_MAX {
+            let is_placed = match self.destination(file, handle) {
+                Destination::File => {
+                    let is_withdrawn = || self.destination(file, handle) != Destination::File;
+                    Box::pin(self.write_unless(handle, WriteMode::At(piece.offset), &piece.bytes, is_withdrawn)).await?
+                }
+                Destination::Copy => Box::pin(self.write_to_copy(file, piece)).await?,
+                Destination::Unknown => {
+                    self.detect_revocation(file.lin).await?;
+                    self.clock.sleep(RETRY_DELAY).await;
+                    false
+                }
+            };
+            if is_placed {
+                return Ok(());
+            }
+        }
+        Err(Errno::IO.into())
+    }
+
+    fn destination(&self, file: &OpenFile, handle: &FileHandle) -> Destination {
+        // First, because a replay notes a conflict before it ends the doubt.
+        if self.is_lease_in_doubt(file.lin) {
+            return Destination::Unknown;
+        }
+        let conflicts = file.writes.lock().mappings.conflicts;
+        let is_older = handle.conflicts_at_open.is_some_and(|at_open| at_open < conflicts);
+        if is_older { Destination::Copy } else { Destination::File }
+    }
+
+    /// Returns whether a file's exclusive lease has run out, or its changes are waiting for a replay.
+    fn is_lease_in_doubt(&self, lin: Lin) -> bool {
+        if self.is_connected() {
+            return false;
+        }
+        let local = self.local.lock();
+        local.may_lose_lease_on(lin) || local.log.pending(lin).is_some()
+    }
+
+    /// Waits for the replay of a file's changes, if its lease has run out and turns out to have been revoked.
+    pub(super) async fn detect_revocation(&self, lin: Lin) -> Result<()> {
+        if self.is_lease_in_doubt(lin) {
+            self.append_control(&mut self.local.lock(), NO_CHANGE);
+            self.drain_log().await?;
+            self.drain_changes_to(lin).await?;
+        }
+        Ok(())
+    }
+
+    /// Commits pages to a file's conflict copy. Returns `false` if that has been deleted, so that the next attempt makes another.
+    async fn write_to_copy(&self, file: &OpenFile, piece: &Piece) -> Result<bool> {
+        let _only_writer = file.copying.lock().await;
+        let existing = {
+            let mut state = file.writes.lock();
+            state.mappings.diverted = state.mappings.conflicts;
+            state.mappings.copy.take()
+        };
+        let copy = match existing {
+            Some(copy) => copy,
+            None => Box::pin(self.create_conflict_copy(file.lin)).await?,
+        };
+        let update = &self.update_of(copy, piece.clone());
+        let commit = |session: Session| async move {
+            match session.stage(vec![update.clone()]).await?.pop() {
+                Some(staged) => session.publish_update(staged).await.map(drop),
+                None => Ok(()),
+            }
+        };
+        let result = self.after_log(commit).await;
+        self.invalidate(copy);
+        if result.is_err_and(|error| error.0 == Errno::STALE) {
+            return Ok(false);
+        }
+        file.writes.lock().mappings.copy.get_or_insert(copy);
+        result.map(|()| true)
+    }
+
+    fn update_of(&self, lin: Lin, piece: Piece) -> FileUpdate {
+        FileUpdate { lin, created_in: None, ranges: vec![piece], mtime: self.now(), attributes: None }
+    }
+
+    /// Appends a probe for each leased file that may have dirty pages, because the replay of the log is about to begin.
+    pub(crate) fn log_probes(&self) {
+        let files: Vec<_> = self.open_files.lock().values().cloned().collect();
+        for file in files.iter().filter(|file| !file.is_idle() && !file.is_unlinked_here()) {
+            let is_writable = file.writes.lock().mappings.is_writable;
+            let mut local = self.local.lock();
+            if is_writable && local.may_lose_lease_on(file.lin) {
+                let probe = Change::SetAttributes { lin: file.lin, changes: AttributeChanges::default() };
+                self.append_for(&mut local, file.opener.clone(), Body::Change(probe), self.now(), vec![file.lin]);
+            }
+        }
+    }
+
+    /// Records that a replay has found a file changed by another client, and the conflict copy that it has made, if any.
+    pub(crate) fn divert_pages(&self, lin: Lin, copy: Option<Lin>) {
+        let Some(file) = self.open_file(Node::head(lin)) else { return };
+        // A lock outlasts the lease.
+        if copy.is_some() || !file.is_locked_in(self.sessions.id()) {
+            file.writes.lock().mappings.note_conflict(copy);
+        }
+    }
+}
