@@ -48,9 +48,7 @@ fn client_works_inside_its_export() {
         test $(cat other/secret) = secret; fails touch other/new; fails holdfast fs --export other mkdir /new
         holdfast export delete other; (cat other/secret || true) |& grep 'Permission denied'
         holdfast fs mkdir /gone; holdfast export create gone /gone; holdfast fs rm -r /gone; fails holdfast fs --export gone df
-        # Under a shared lease, the mount learns of this when it renews the lease.
-        holdfast export update home --no-root-squash
-        timeout 30 bash -c 'until cmp nas/shared large; do sleep 0.2; done'
+        holdfast export update home --no-root-squash; cmp nas/shared large
         holdfast export update home --read-only; fails bash -c 'echo >> nas/shared'; fails mkdir nas/new
         holdfast user revoke laptop; fails cat nas/tmp/log"#,
         helper = std::path::absolute("../packaging/mount.holdfast").unwrap().display()

@@ -56,16 +56,27 @@ impl Vfs {
     /// `EACCES`, or `EROFS` if the export has become read-only.
     pub async fn check_open(&self, node: Node, wanted: Permissions) -> Result<()> {
         let Some(Requester { credentials, .. }) = Requester::current() else { return Ok(()) };
-        // Only the holder of an exclusive lease hears of a change to the export at once.
+        // A lease that was granted just after a change to the export comes with the settings of the last poll.
         let known = self.leases().and_then(|local| {
             let is_current = !wanted.contains(Permissions::WRITE) || local.tree.owned(node.lin).is_some();
             local.attachment.clone().filter(|_| is_current && local.tree.covered(node.lin).is_some())
         });
-        let export = match known {
-            Some(export) => Some(export),
-            None => Box::pin(self.client.current_attachment()).await?,
-        };
-        let Some(export) = export else { return Ok(()) };
+        if let Some(export) = known
+            && self.check_open_in(&export, &credentials, node, wanted).await.is_ok()
+        {
+            return Ok(());
+        }
+        let Some(export) = Box::pin(self.client.current_attachment()).await? else { return Ok(()) };
+        self.check_open_in(&export, &credentials, node, wanted).await
+    }
+
+    async fn check_open_in(
+        &self,
+        export: &Attachment,
+        credentials: &Credentials,
+        node: Node,
+        wanted: Permissions,
+    ) -> Result<()> {
         if export.read_only && wanted.contains(Permissions::WRITE) {
             return Err(Errno::ROFS.into());
         }
@@ -73,7 +84,7 @@ impl Vfs {
         if self.is_pinned() {
             return Box::pin(self.check_pinned(node, &effective, wanted)).await;
         }
-        if effective == credentials {
+        if effective == *credentials {
             return Ok(());
         }
         let file = self.current_attributes(node).await?;

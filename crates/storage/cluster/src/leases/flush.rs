@@ -7,14 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use namespace::{Failure, StoreError, View};
-use types::{LeaseOperation, Lin, Principal, Revision, SessionId};
+use types::{LEASE_VALIDITY, LeaseOperation, Lin, Principal, Revision, SessionId};
 
+use super::has_level_2;
 use crate::{ClusterError, ReplicatedState};
 
 /// How long holders have to answer. A request that flushes twice must still end before its client stops waiting.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// How many of the holders that did not answer are named in warnings.
 const NAMED_MAX: usize = 5;
+/// How many directories' leases are read at a time.
+const LEASE_PAGE: usize = 1024;
 
 /// The holders of exclusive leases that an operation concerns.
 #[derive(Clone, Debug)]
@@ -52,6 +55,33 @@ impl Holders {
     }
 }
 
+/// The holders of leases of either mode in a tree, at a revision.
+struct Audience {
+    revision: Revision,
+    /// Those with an exclusive lease anywhere.
+    writers: BTreeSet<SessionId>,
+    /// The others, to which no flush request can be sent. Empty at format level 1.
+    readers: BTreeSet<SessionId>,
+}
+
+impl Audience {
+    fn read(view: &View, top: Lin) -> Result<Self, Failure> {
+        let mut holders = BTreeSet::new();
+        let mut page = view.leases(Lin(0), LEASE_PAGE)?;
+        while let Some(last) = page.last().map(|lease| lease.directory) {
+            for lease in page {
+                if !holders.contains(&lease.session) && view.is_beneath(lease.directory, top)? {
+                    holders.insert(lease.session);
+                }
+            }
+            page = view.leases(last, LEASE_PAGE)?;
+        }
+        let all_writers = view.writers_below(Lin::ROOT)?;
+        let readers = if has_level_2(view)? { &holders - &all_writers } else { BTreeSet::new() };
+        Ok(Self { revision: view.revision(), writers: &holders & &all_writers, readers })
+    }
+}
+
 impl ReplicatedState {
     /// Asks holders to send the changes that they made before the call, and to confirm their allowances before they accept
     /// more. Waits a few seconds at most. Those that have not answered by then are named in the log, and in a
@@ -64,6 +94,32 @@ impl ReplicatedState {
         let (revision, sessions) = self.read(read).await?;
         let silent = Box::pin(self.flush(revision, sessions)).await?;
         self.warn_about(silent).await
+    }
+
+    /// Makes the holders of leases on or below `top` read their export's settings again, which they do before they answer
+    /// any request or recall. Like [`Self::flush_holders`], but also recalls the leases of those that have only shared ones.
+    ///
+    /// # Errors
+    /// Raft failed.
+    pub async fn refresh_holders(&self, top: Lin) -> Result<(), ClusterError> {
+        let Audience { revision, writers, readers } = self.read(move |view: View| Audience::read(&view, top)).await?;
+        let flushed = Box::pin(self.flush(revision, writers));
+        let (silent, ()) = futures::future::try_join(flushed, Box::pin(self.recall_sessions(readers))).await?;
+        self.warn_about(silent).await
+    }
+
+    /// Recalls all leases of sessions. One that has not answered at the end of the wait has stopped using them.
+    async fn recall_sessions(&self, sessions: BTreeSet<SessionId>) -> Result<(), ClusterError> {
+        let deadline = self.clock.now() + LEASE_VALIDITY;
+        let mut recalls = Vec::new();
+        for &session in &sessions {
+            recalls.push(self.propose_lease_operation(LeaseOperation::RecallSession(session)));
+        }
+        futures::future::try_join_all(recalls).await?;
+        let is_recalling = move |view: &View| -> Result<bool, ClusterError> {
+            Ok(sessions.iter().find_map(|session| view.recalls(Some(*session)).next()).transpose()?.is_some())
+        };
+        self.watch_recalls(deadline, is_recalling, |is_recalling| !is_recalling).await.map(drop)
     }
 
     async fn warn_about(&self, silent: Vec<SessionId>) -> Result<(), ClusterError> {

@@ -63,14 +63,14 @@ impl Exports for AdminService {
             return show(member, export.name, None).await;
         }
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
-        // Before, so that the new settings reject no buffered change; afterwards, so that none is buffered under the old ones.
+        // Before, so that the new settings reject no buffered change; afterwards, so that no mount uses the old ones.
         member.state.flush_holders(Holders::Below(export.root)).await?;
         let acl_job = match allow {
             Some(allow) => Box::pin(acl::export::replace(member, principal.clone(), export.root, &allow)).await?,
             None => None,
         };
         member.state.propose_for(principal, update.audited(Action::UpdateExport, summary(&export)).into()).await?;
-        member.state.flush_holders(Holders::Below(export.root)).await?;
+        Box::pin(member.state.refresh_holders(export.root)).await?;
         if export.smb_address.or(former_address).is_some() {
             member.smb().settle().await?;
         }

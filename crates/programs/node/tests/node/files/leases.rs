@@ -14,7 +14,7 @@ use crate::harness::{Daemons, new_file};
 
 const FLUSH: Recall = Recall { directory: None, keep_shared: false };
 
-/// A session with an exclusive lease on the root directory.
+/// A session with a lease on the root directory, by default an exclusive one.
 struct Holder {
     session: Session,
     position: LogPosition,
@@ -22,10 +22,14 @@ struct Holder {
 
 impl Holder {
     async fn new(client: Client) -> Self {
+        Self::with_mode(client, LeaseMode::Exclusive).await
+    }
+
+    async fn with_mode(client: Client, mode: LeaseMode) -> Self {
         let session = client.open_session("holder").await.unwrap();
         client.read_as(session.id());
         let mut holder = Self { session, position: LogPosition::default() };
-        let acquire = Change::AcquireLeases { directories: vec![Lin::ROOT], mode: LeaseMode::Exclusive };
+        let acquire = Change::AcquireLeases { directories: vec![Lin::ROOT], mode };
         assert_eq!(holder.log(vec![acquire]).await, [Ok(Outcome::Leases(vec![Lin::ROOT]))]);
         holder
     }
@@ -238,6 +242,23 @@ async fn free_space_is_reported_without_asking_a_stopped_node() {
     }
     let surveyed = surveys().await - before;
     assert!(surveyed < 50, "{surveyed} surveys: only background tasks may make them");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn update_of_an_export_waits_for_the_holders_of_shared_leases() {
+    let daemons = Daemons::start(1);
+    daemons.form().await;
+    let admin = daemons.client(0).await;
+    let name = "all".to_owned();
+    let path = "/".to_owned();
+    let request = wire::v1::CreateExportRequest { name: name.clone(), root: Lin::ROOT.0, path, ..Default::default() };
+    admin.create_export(request).await.unwrap();
+    let mut holder = Holder::with_mode(daemons.client(0).await, LeaseMode::Shared).await;
+    let export = Some(wire::v1::Export { name, read_only: true, ..Default::default() });
+    let update_mask = Some(wire::mask(&["read_only"]));
+    let update = admin.update_export(wire::v1::UpdateExportRequest { export, update_mask, validate_only: false });
+    let recall = Recall { directory: Some(Lin::ROOT), keep_shared: false };
+    assert!(holder.answer(update, recall, Vec::new()).await.unwrap().read_only);
 }
 
 #[tokio::test(flavor = "multi_thread")]
