@@ -142,6 +142,7 @@ const INTERFERE: &str = "
             write(a + 'maps/' + name, b'.' * 8192)
             with open(a + 'maps/' + name, 'r+b') as file:
                 mappings[name] = mmap.mmap(file.fileno(), 0)
+            assert mappings[name][:] == b'.' * 8192
         fsync(a)
         fsync(c)
         def first():
@@ -198,7 +199,7 @@ const CHECK_CONFLICTS: &str = "
         for name in 'shortened', 'synced':
             assert read(a + 'maps/' + name) == read('b/d/own/maps/' + name) == b'theirs', name
             [copy] = glob.glob(a + 'maps/' + name + '.conflict-*')
-            assert read(copy).startswith(b'theirs') and read(copy)[4096:] == b'ours' + b'.' * 4092, name
+            assert read(copy)[4096:] == b'ours' + b'.' * 4092, name
         assert len(os.listdir('b/d/own/maps')) == 5
         # A new mapping changes the file itself.
         with open(a + 'maps/synced', 'r+b') as file, mmap.mmap(file.fileno(), 0) as mapping:

@@ -184,6 +184,8 @@ impl Vfs {
             let is_writable = file.writes.lock().mappings.is_writable;
             let mut local = self.local.lock();
             if is_writable && local.may_lose_lease_on(file.lin) {
+                // Keeps the previous record from absorbing the probe.
+                self.append_control(&mut local, NO_CHANGE);
                 let probe = Change::SetAttributes { lin: file.lin, changes: AttributeChanges::default() };
                 self.append_for(&mut local, file.opener.clone(), Body::Change(probe), self.now(), vec![file.lin]);
             }
