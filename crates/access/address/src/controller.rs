@@ -98,13 +98,13 @@ impl Controller {
                 // Every assignment rewrites the address's own record, so of two that are based on one view, only one applies.
                 let as_read = Condition::as_read(table.addresses.iter().find(|stored| stored.value == address));
                 let update = table.update(node, &host).put(&address.ip.to_string(), &address, as_read);
-                self.state.propose(update.into()).await?;
+                self.state.propose(update).await?;
                 tracing::info!(%address, %node, "assigned a floating address");
             }
             Step::Recall(address, node) => {
                 let mut host = table.host(node);
                 host.held.iter_mut().for_each(|holding| holding.is_recalled |= holding.address == address);
-                self.state.propose(table.update(node, &host).into()).await?;
+                self.state.propose(table.update(node, &host)).await?;
             }
         }
         Ok(())
@@ -131,7 +131,7 @@ impl Task for Controller {
         let is_removed = |node: &NodeId, host: &Host| !modes.contains_key(node) && host.held.is_empty();
         if let Some((_, host)) = table.hosts.iter().find(|(node, host)| is_removed(node, &host.value)) {
             let update = RecordUpdate::default().delete::<Host>(&host.name, Condition::Unchanged(host.modified));
-            self.state.propose(update.into()).await?;
+            self.state.propose(update).await?;
             return Ok(Duration::ZERO);
         }
 

@@ -230,7 +230,7 @@ impl Task for Holder {
         let committing = async {
             match host.held.len() < before.held.len() {
                 true => host::free(&self.state, node, &host.held, update).await,
-                false => self.state.propose(update.into()).await.map(drop),
+                false => self.state.propose(update).await.map(drop),
             }
         };
         // A later answer would be of no use.

@@ -185,7 +185,7 @@ impl Smb {
             for account in batch {
                 update = update.delete::<DomainAccount>(&account.name, Condition::Any);
             }
-            self.state.propose(changed(update).into()).await?;
+            self.state.propose(changed(update)).await?;
         }
         Ok(())
     }
@@ -204,7 +204,7 @@ impl Task for DomainCopier {
     type Error = ClusterError;
 
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        let (node, is_leader) = (self.0.state.node, State::is_leader(&self.0.state));
+        let (node, is_leader) = (self.0.state.node, self.0.state.consensus.is_leader());
         let is_responsible = move |view: View| -> Result<bool, ClusterError> {
             if domain_to_copy(&view).is_err() {
                 return Ok(false);

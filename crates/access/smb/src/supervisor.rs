@@ -147,7 +147,7 @@ impl Task for Servers {
 
         let host = Host { obstacle, servers: reports.borrow().clone() };
         if published.as_ref() != Some(&host) {
-            state.propose(RecordUpdate::default().put(&node.to_string(), &host, Condition::Any).into()).await?;
+            state.propose(RecordUpdate::default().put(&node.to_string(), &host, Condition::Any)).await?;
         }
         Ok(POLL_INTERVAL)
     }
@@ -336,7 +336,7 @@ impl Context {
 
     async fn close(&self, sessions: Vec<SessionId>) -> Result<(), ClusterError> {
         let closings = sessions.into_iter().map(|session| Operation::CloseSession { session }).collect();
-        control::State::submit_all(&self.state, closings).await?;
+        <dyn control::State>::submit_all(&self.state, closings).await?;
         Ok(())
     }
 }

@@ -221,7 +221,7 @@ pub async fn cluster_status(
 /// Returns whether the local state includes everything that was committed before the call.
 async fn confirm(state: &ReplicatedState) -> bool {
     state.consensus.status().leader.is_some()
-        && matches!(state.clock.timeout(CONFIRMATION_TIMEOUT, state.consensus.read()).await, Ok(Ok(_)))
+        && matches!(state.clock.timeout(CONFIRMATION_TIMEOUT, state.latest()).await, Ok(Ok(_)))
 }
 
 /// The parts of the replicated state that the status shows.

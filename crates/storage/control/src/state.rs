@@ -5,6 +5,7 @@ use namespace::{StoreError, View};
 use thiserror::Error;
 use types::{
     Action, AuditEvent, Condition, ErrorKind, Operation, OperationError, Outcome, Principal, Record, RecordUpdate,
+    Request,
 };
 use wire::{ErrorCode, Failure, RequestId};
 
@@ -14,20 +15,29 @@ const ATTEMPTS_MAX: u32 = 64;
 
 type Outcomes = Vec<Result<Outcome, OperationError>>;
 
-/// Access to the replicated state.
-pub trait State: Send + Sync + 'static {
+/// The only access to the replicated state. Callers mostly use the methods of `dyn State`, which build on these.
+///
+/// `E` is the type of the errors. Code that depends on the implementation can choose a more detailed one than the default.
+pub trait State<E = StateError>: Send + Sync + 'static
+where
+    E: From<StateError> + Into<StateError> + Send + 'static,
+{
     /// Proposes an operation on behalf of `principal`, or else of this node.
-    fn submit(&self, principal: Option<Principal>, operation: Operation) -> BoxFuture<'_, Result<Outcome, StateError>>;
+    fn submit(&self, principal: Option<Principal>, operation: Operation) -> BoxFuture<'_, Result<Outcome, E>>;
 
-    /// Proposes operations in order, on this node's own behalf, and returns the result of each. They must be safe to
-    /// repeat, since some may have been applied when this fails.
-    fn submit_all(&self, operations: Vec<Operation>) -> BoxFuture<'_, Result<Outcomes, StateError>> {
+    /// Proposes requests in order, and returns the result of each. They must be safe to repeat, since some may have been
+    /// applied when this fails.
+    ///
+    /// The provided method drops session keys, so an implementation that serves sessions must override it.
+    fn propose_all(&self, requests: Vec<Request>) -> BoxFuture<'_, Result<Outcomes, E>> {
         Box::pin(async move {
             let mut outcomes = Vec::new();
-            for operation in operations {
-                outcomes.push(match self.submit(None, operation).await {
+            for Request { author, operation, .. } in requests {
+                let result = self.submit(author.map(|author| author.principal), operation).await;
+                outcomes.push(match result.map_err(Into::<StateError>::into) {
+                    Ok(outcome) => Ok(outcome),
                     Err(StateError::Rejected(error)) => Err(error),
-                    result => Ok(result?),
+                    Err(error) => return Err(E::from(error)),
                 });
             }
             Ok(outcomes)
@@ -35,10 +45,16 @@ pub trait State: Send + Sync + 'static {
     }
 
     /// Returns a linearizable view. Decisions must be based on it, since this node may lag behind the leader.
-    fn latest(&self) -> BoxFuture<'_, Result<View, StateError>>;
+    fn latest(&self) -> BoxFuture<'_, Result<View, E>>;
+
+    /// Like [`Self::latest`], but may rely on the leader's lease. The view can be briefly stale after the leader's machine
+    /// was paused, so it suits data that clients cache anyway.
+    fn latest_leased(&self) -> BoxFuture<'_, Result<View, E>> {
+        self.latest()
+    }
 
     /// Returns the locally applied state, which may be stale.
-    fn view(&self) -> Result<View, StateError>;
+    fn view(&self) -> Result<View, E>;
 
     /// Waits until this node has applied a log entry after `index`. It may return early or never, so callers also poll.
     fn applied_after(&self, _index: u64) -> BoxFuture<'_, ()> {
@@ -71,35 +87,67 @@ impl By {
     }
 }
 
-impl dyn State {
+impl<E> dyn State<E>
+where
+    E: From<StateError> + Into<StateError> + Send + 'static,
+{
     /// Proposes an operation on this node's own behalf.
-    pub fn propose(&self, operation: impl Into<Operation>) -> BoxFuture<'_, Result<Outcome, StateError>> {
+    pub fn propose(&self, operation: impl Into<Operation>) -> BoxFuture<'_, Result<Outcome, E>> {
         self.submit(None, operation.into())
     }
 
+    /// Proposes an operation on behalf of `principal`.
+    ///
+    /// The request has no session key, so the operation must be safe to repeat or its caller must handle an unknown
+    /// outcome. Audited actions are deduplicated by the current request ID.
+    pub fn propose_for(&self, principal: Principal, operation: Operation) -> BoxFuture<'_, Result<Outcome, E>> {
+        self.submit(Some(principal), operation)
+    }
+
+    /// Like [`State::propose_all`], for operations without a session or an author.
+    pub fn submit_all(&self, operations: Vec<Operation>) -> BoxFuture<'_, Result<Outcomes, E>> {
+        let requests = operations.into_iter().map(|operation| Request { key: None, author: None, operation });
+        self.propose_all(requests.collect())
+    }
+
     /// Runs `read` on a linearizable view, on a blocking thread.
-    pub async fn read<T, E>(&self, read: impl FnOnce(View) -> Result<T, E> + Send + 'static) -> Result<T, StateError>
+    pub async fn read<T, R>(&self, read: impl FnOnce(View) -> Result<T, R> + Send + 'static) -> Result<T, E>
     where
         T: Send + 'static,
-        E: Into<StateError> + Send + 'static,
+        R: Into<E> + Send + 'static,
     {
         let view = self.latest().await?;
         runtime::blocking(move || read(view)).await.map_err(Into::into)
     }
 
-    /// Runs `read` on the locally applied state, which may be stale, on a blocking thread.
-    pub async fn read_local<T, E>(
-        &self,
-        read: impl FnOnce(View) -> Result<T, E> + Send + 'static,
-    ) -> Result<T, StateError>
+    /// Runs `read` on a view from [`State::latest_leased`], on a blocking thread.
+    pub async fn read_leased<T, R>(&self, read: impl FnOnce(View) -> Result<T, R> + Send + 'static) -> Result<T, E>
     where
         T: Send + 'static,
-        E: Into<StateError> + Send + 'static,
+        R: Into<E> + Send + 'static,
+    {
+        let view = self.latest_leased().await?;
+        runtime::blocking(move || read(view)).await.map_err(Into::into)
+    }
+
+    /// Runs `read` on the locally applied state, which may be stale, on a blocking thread.
+    pub async fn read_local<T, R>(&self, read: impl FnOnce(View) -> Result<T, R> + Send + 'static) -> Result<T, E>
+    where
+        T: Send + 'static,
+        R: Into<E> + Send + 'static,
     {
         let view = self.view()?;
         runtime::blocking(move || read(view)).await.map_err(Into::into)
     }
 
+    /// Like `read_local`, on the calling thread. Only for a few lookups of rows that are normally cached, which
+    /// take less time than a round trip to the blocking pool.
+    pub fn peek<T, R: Into<E>>(&self, read: impl FnOnce(View) -> Result<T, R>) -> Result<T, E> {
+        read(self.view()?).map_err(Into::into)
+    }
+}
+
+impl dyn State {
     /// Changes one record, which starts as its default, and returns the result of `change`.
     ///
     /// `change` runs again if the record was modified meanwhile. Nothing is proposed if it changes nothing, unless the

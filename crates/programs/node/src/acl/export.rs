@@ -64,7 +64,7 @@ fn root_inode(allow: &[Grant]) -> NewInode {
 async fn create(member: &Member, parent: Lin, name: &Name, inode: NewInode) -> Result<Lin, ClusterError> {
     let request = request(Change::Create(Create::new(parent, name.clone(), inode)));
     member.metadata_space.check(std::slice::from_ref(&request))?;
-    match Box::pin(member.state.propose(request.operation)).await? {
+    match member.state.propose(request.operation).await? {
         Outcome::Inode(created) => Ok(created.lin),
         other => Err(ClusterError::unexpected("creating a directory", &other)),
     }

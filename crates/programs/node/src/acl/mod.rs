@@ -59,7 +59,7 @@ async fn commit(member: &Member, files: Vec<Vec<Change>>) -> Result<Vec<Rejectio
             return Ok(rejections);
         }
         member.metadata_space.check(&requests)?;
-        for (index, result) in indexes.into_iter().zip(Box::pin(member.state.propose_all(requests)).await?) {
+        for (index, result) in indexes.into_iter().zip(member.state.propose_all(requests).await?) {
             if let Some(error) = result.err().filter(|error| error.kind() != ErrorKind::NotFound) {
                 rejections.push(Rejection { index, error });
                 if let Some(file) = files.get_mut(index) {

@@ -155,8 +155,8 @@ async fn register(
     labels: &Labels,
 ) -> Result<(), NodeError> {
     register_in_raft(member, principal.clone(), prepared.fingerprint.clone()).await?;
-    member.state.propose(RecordUpdate::default().put(&FIRST_NODE.to_string(), labels, Condition::Any).into()).await?;
-    member.state.propose(cluster::format_level::initial(FIRST_NODE, crate::FORMAT_LEVEL).into()).await?;
+    member.state.propose(RecordUpdate::default().put(&FIRST_NODE.to_string(), labels, Condition::Any)).await?;
+    member.state.propose(cluster::format_level::initial(FIRST_NODE, crate::FORMAT_LEVEL)).await?;
     let file = daemon.identity_file();
     let identity = prepared.identity.clone().into_member();
     blocking(move || file.write(&identity)).await?;

@@ -266,6 +266,6 @@ async fn catch_up(member: &Member) -> Result<(), NodeError> {
     let timed_out = |_| NodeError::CatchUpTimeout { node, limit: CATCH_UP_TIMEOUT };
     clock.timeout(CATCH_UP_TIMEOUT, member.state.consensus.wait_status(is_member)).await.map_err(timed_out)??;
     // A linearizable read waits for all earlier commits to be applied.
-    clock.timeout(CATCH_UP_TIMEOUT, member.state.consensus.read()).await.map_err(timed_out)??;
+    clock.timeout(CATCH_UP_TIMEOUT, member.state.latest()).await.map_err(timed_out)??;
     Ok(member.peers.registry.refresh(&member.state).await?)
 }

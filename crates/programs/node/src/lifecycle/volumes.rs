@@ -50,7 +50,7 @@ pub async fn add(daemon: &Arc<Daemon>, principal: Principal, dir: PathBuf) -> Re
     let register = Registration::AddVolume { node: member.node(), volume: id };
     member.state.propose_for(principal, Operation::Register(register)).await?;
     // Wait until it is applied locally, so that this node lists it.
-    member.state.consensus.read().await?;
+    member.state.latest().await?;
     tracing::info!(volume = %id, "added volume");
     Ok(id)
 }

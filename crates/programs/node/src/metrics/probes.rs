@@ -25,7 +25,7 @@ async fn readiness(daemon: Arc<Daemon>) -> (StatusCode, &'static str) {
     let Some(member) = daemon.started_member().filter(|_| is_serving) else {
         return (StatusCode::SERVICE_UNAVAILABLE, "starting, stopping or not a member of a cluster\n");
     };
-    let reading = Box::pin(member.state.consensus.read());
+    let reading = member.state.latest();
     let has_read = matches!(daemon.platform.clock.timeout(READ_TIMEOUT, reading).await, Ok(Ok(_)));
     if has_read {
         (StatusCode::OK, "ready\n")

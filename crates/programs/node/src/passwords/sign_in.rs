@@ -131,7 +131,7 @@ impl PendingCode {
         }
         let used = Login { last_step: step, ..login.value };
         let update = RecordUpdate::default().put(&login.name, &used, Condition::Unchanged(login.modified));
-        let proposal = Box::pin(member.state.propose(update.into()));
+        let proposal = member.state.propose(update);
         let Ok(Err(error)) = member.platform.clock.timeout(COMMIT_TIMEOUT, proposal).await else { return Ok(()) };
         // An admin needs the console most when the cluster cannot commit.
         let is_rejected = matches!(Failure::from(error).kind, ErrorKind::Conflict | ErrorKind::NotFound);

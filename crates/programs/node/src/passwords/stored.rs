@@ -185,7 +185,7 @@ impl Task for PasswordConverter {
         let accounts = member.state.read_local(move |view| unconverted(&view, &*secrets)).await?;
         for Account { user, credential, secret } in accounts {
             let login = NewLogin::distribute(member, &user, Some(&credential), &secret, 0).await?;
-            member.state.propose(login.update.into()).await?;
+            member.state.propose(login.update).await?;
         }
         Ok(CONVERSION_INTERVAL)
     }

@@ -44,7 +44,7 @@ impl Balancer {
         for batch in operations.chunks(BATCH_SIZE) {
             let request = |operation| Request { key: None, author: None, operation: Operation::Pool(operation) };
             let requests: Vec<_> = batch.iter().cloned().map(request).collect();
-            for error in self.state.consensus.propose(requests).await?.into_iter().filter_map(Result::err) {
+            for error in self.state.propose_all(requests).await?.into_iter().filter_map(Result::err) {
                 tracing::debug!(%error, "placement change was rejected");
             }
         }
@@ -76,7 +76,7 @@ impl Task for Balancer {
         let fingerprint = topology.fingerprint();
         if plan.is_complete && topology.balanced.as_ref() != Some(&fingerprint) {
             let update = RecordUpdate::default().put(Balanced::NAME, &Balanced { fingerprint }, Condition::Any);
-            self.state.propose(update.into()).await?;
+            self.state.propose(update).await?;
         }
         self.idle = Some((layout, clock.now() + if plan.is_complete { IDLE_INTERVAL } else { BUSY_INTERVAL }));
         Ok(INTERVAL)

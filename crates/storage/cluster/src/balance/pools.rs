@@ -106,7 +106,7 @@ pub async fn update_pool(
         state.propose_for(principal, update.into()).await?;
     }
     // A listing that follows shows the change.
-    state.consensus.read().await?;
+    state.latest().await?;
     Ok(())
 }
 

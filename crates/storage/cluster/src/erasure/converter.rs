@@ -225,7 +225,7 @@ impl Converter {
         if update.writes.is_empty() {
             return Ok(());
         }
-        match self.context.state.propose(update.into()).await {
+        match self.context.state.propose(update).await {
             Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => Ok(()),
             result => result.map(drop),
         }

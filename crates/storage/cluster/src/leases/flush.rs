@@ -95,7 +95,7 @@ impl ReplicatedState {
             sessions.retain(|session| unasked.remove(session));
             if !sessions.is_empty() {
                 self.propose_lease_operation(LeaseOperation::FlushSessions(sessions.clone())).await?;
-                let issued = self.consensus.local_view()?.revision();
+                let issued = self.view()?.revision();
                 awaited.extend(sessions.into_iter().map(|session| (session, issued)));
             }
         }

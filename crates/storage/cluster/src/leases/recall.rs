@@ -22,12 +22,12 @@ const POLL_MAX: Duration = Duration::from_secs(1);
 const POLLED_MAX: usize = 1024;
 
 impl ReplicatedState {
-    /// Proposes requests and returns their results. When one conflicts with a lease, it recalls the lease and proposes the
+    /// Implements [`control::State::propose_all`]. When a request conflicts with a lease, it recalls the lease and proposes the
     /// request again, with all that follow it, which must be safe to repeat.
     ///
     /// # Errors
     /// Raft failed, or a holder is slow ([`OperationError::Leased`]). Some requests may have been applied.
-    pub async fn propose_all(
+    pub(crate) async fn propose_recalling(
         &self,
         mut requests: Vec<Request>,
     ) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
@@ -85,7 +85,7 @@ impl ReplicatedState {
     /// Raft failed, or the session has expired.
     pub async fn poll_recalls(&self, session: SessionId) -> Result<(u64, Vec<Recall>), ClusterError> {
         let deadline = self.clock.now() + POLL_MAX;
-        self.consensus.read().await?;
+        self.latest().await?;
         let read = move |view: &View| -> Result<(u64, Vec<Recall>), ClusterError> {
             let state = view.session(session)?.filter(|state| !state.has_expired);
             let epoch = state.ok_or(OperationError::NoSession { session })?.log.epoch;
@@ -117,7 +117,7 @@ impl ReplicatedState {
     pub(super) async fn propose_lease_operation(&self, operation: LeaseOperation) -> Result<(), ClusterError> {
         let request = Request { key: None, author: None, operation: Operation::Lease(operation) };
         self.consensus.propose(vec![request]).await?;
-        self.consensus.read().await?;
+        self.latest().await?;
         Ok(())
     }
 
@@ -131,7 +131,7 @@ impl ReplicatedState {
     ) -> Result<T, ClusterError> {
         let mut changes = self.lease_counts.subscribe();
         loop {
-            let view = self.consensus.local_view()?;
+            let view = self.view()?;
             let read = read.clone();
             let result = blocking(move || read(&view)).await?;
             let remaining = deadline.saturating_duration_since(self.clock.now());

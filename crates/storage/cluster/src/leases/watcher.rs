@@ -42,7 +42,7 @@ impl Task for RecallWatcher {
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         loop {
-            let view = self.state.consensus.local_view()?;
+            let view = self.state.view()?;
             let counts = view.lease_counts();
             let next_index = view.applied_index() + 1;
             drop(view);

@@ -96,7 +96,7 @@ impl RequestedScrub {
     async fn find_missing(&self, volume: VolumeId, totals: &Mutex<v1::NodeScrub>) -> Result<(), ClusterError> {
         let node = self.state.node;
         // The damage that was just reported must not be counted again.
-        self.state.consensus.read().await?;
+        self.state.latest().await?;
         let mut after = None;
         loop {
             let read = move |view: View| view.next_expected_replicas(node, volume, after, PAGE);

@@ -54,7 +54,7 @@ impl SpaceMeter {
 
     /// Makes a complete measurement. Each step takes a new view, so that none is held for long.
     pub(super) async fn measure(&self) -> Result<RetainedSpace, ClusterError> {
-        let time = self.state.consensus.local_view()?.state_time();
+        let time = self.state.view()?.state_time();
         let mut walk = SpaceWalk::default();
         while !walk.is_finished() {
             walk = self.state.read_local(move |view| advance(&view, walk)).await?;

@@ -132,7 +132,7 @@ impl MembershipController {
                 consensus.add_learner(node, &address).await?
             }
             Step::RemoveLearner { node } => {
-                self.state.propose(forget(node).into()).await?;
+                self.state.propose(forget(node)).await?;
                 consensus.remove(node).await?;
             }
             // The audit log derives these events from the membership entries.

@@ -108,7 +108,7 @@ impl Task for FailureDetector {
             if after.health == Health::Out {
                 update = update.audited(Action::MarkNodeOut, node.name.clone());
             }
-            self.state.propose(update.into()).await?;
+            self.state.propose(update).await?;
             if after.health != before.health {
                 tracing::warn!(node = %node.id, name = node.name, health = ?after.health, "node health changed");
             }

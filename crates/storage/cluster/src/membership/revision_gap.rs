@@ -4,7 +4,6 @@
 //! and repositories outlive the metadata, and would take a new object for the old one with the same ID.
 
 use blockstore::volumes::Volumes;
-use control::State as _;
 use futures::future::join_all;
 use types::{
     BlockId, Condition, Import, ImportLock, ImportStep, Operation, RecordUpdate, Revision, SessionId, VolumeId,
@@ -45,15 +44,15 @@ pub async fn skip_past_volumes(
     volumes: &Volumes,
     ids: &[VolumeId],
 ) -> Result<(), ClusterError> {
-    let mut revision = state.consensus.local_view()?.revision();
+    let mut revision = state.view()?.revision();
     while let Some(session) = later_session(volumes, ids, revision).await {
         // This read follows the listing, so it includes every session of this history that the listing has found.
-        revision = state.consensus.read().await?.revision();
+        revision = state.latest().await?.revision();
         if session.0 <= revision.0 {
             continue;
         }
         tracing::error!(%session, %revision, "a volume is newer than the metadata; its newer blocks will be deleted");
-        for result in state.submit_all(skip(session.0 - revision.0 + GAP)).await? {
+        for result in <dyn control::State>::submit_all(state, skip(session.0 - revision.0 + GAP)).await? {
             result?;
         }
         revision = Revision(session.0 + GAP);

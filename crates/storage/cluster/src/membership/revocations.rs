@@ -88,7 +88,7 @@ pub async fn close_sessions_without_owner(state: &ReplicatedState, now: Timestam
     };
     let sessions = state.read_local(find).await?;
     let closings = sessions.iter().map(|session| Operation::CloseSession { session: session.id }).collect();
-    control::State::submit_all(state, closings).await.map_err(wire::Failure::from)?;
+    <dyn control::State>::submit_all(state, closings).await.map_err(wire::Failure::from)?;
     Ok(())
 }
 

@@ -90,7 +90,7 @@ impl TakeBack<'_> {
                 return self.update_states(self.has_blocks.then_some(node)).await;
             }
             for batch in operations.chunks(BATCH_SIZE) {
-                self.state.submit_all(batch.to_vec()).await?;
+                <dyn State>::submit_all(self.state, batch.to_vec()).await?;
             }
         }
         let text = "the placement groups of the volumes keep changing: repeat the command";

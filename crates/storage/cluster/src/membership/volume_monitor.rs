@@ -57,7 +57,7 @@ impl Task for VolumeMonitor {
         let lost: BTreeSet<VolumeId> = lost.map(|(volume, _)| *volume).collect();
         if lost != state.lost {
             tracing::warn!(?lost, "the set of lost volumes has changed");
-            self.state.propose(states.update(node, &NodeState { lost, ..state.clone() }).into()).await?;
+            self.state.propose(states.update(node, &NodeState { lost, ..state.clone() })).await?;
         }
         Ok(INTERVAL)
     }

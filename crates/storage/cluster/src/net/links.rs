@@ -158,7 +158,7 @@ impl Task for DistancePublisher {
             current.micros.extend(micros.map(|micros| (peer.id, micros)));
         }
         if current != published {
-            self.state.propose(RecordUpdate::default().put(&node.to_string(), &current, Condition::Any).into()).await?;
+            self.state.propose(RecordUpdate::default().put(&node.to_string(), &current, Condition::Any)).await?;
         }
         Ok(PUBLISH_INTERVAL)
     }

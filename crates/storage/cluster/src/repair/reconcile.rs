@@ -74,7 +74,7 @@ impl Reconciler {
             tracing::warn!(%volume, %error, "failed to record the volume's cluster");
         }
         // Catch up on blocks published while this node was offline.
-        self.state.consensus.read().await?;
+        self.state.latest().await?;
         skip_past_volumes(&self.state, volumes, &[volume]).await?;
         // The pass consults the index, which does not know about deleted segment files.
         volumes.detect_lost_segments(volume).await?;

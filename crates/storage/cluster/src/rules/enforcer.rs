@@ -74,7 +74,7 @@ impl RuleEnforcer {
             error if error == check.value.error => return Ok(()),
             error => RecordUpdate::default().put(name, &PlacementCheck { error }, unchanged),
         };
-        match self.state.propose(update.into()).await {
+        match self.state.propose(update).await {
             // The check has been requested again, and runs in the next round.
             Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => Ok(()),
             result => result.map(drop),
@@ -136,7 +136,7 @@ impl RuleEnforcer {
     async fn remove_unused(&mut self, now: Instant) -> Result<(), ClusterError> {
         let (rules, pools) = self.state.read_local(|view| unused(&view)).await?;
         if !rules.writes.is_empty() {
-            self.state.propose(rules.into()).await?;
+            self.state.propose(rules).await?;
         }
         self.unused_since.retain(|pool, _| pools.contains(pool));
         for pool in pools {

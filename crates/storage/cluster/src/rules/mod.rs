@@ -65,7 +65,7 @@ pub async fn set(
             return Ok(());
         }
         pool = current;
-        state.propose(put(pool).into()).await?;
+        state.propose(put(pool)).await?;
     }
     Err(control::StateError::Contended.into())
 }

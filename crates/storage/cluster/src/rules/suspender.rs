@@ -54,7 +54,7 @@ impl Task for RuleSuspender {
             if !is_suspended {
                 update = update.put(&stored.name, &PlacementCheck::default(), Condition::Any);
             }
-            match self.state.propose(update.into()).await {
+            match self.state.propose(update).await {
                 // An administrator has changed the rule, and the next step sees that.
                 Ok(_) | Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => {}
                 Err(error) => return Err(error),

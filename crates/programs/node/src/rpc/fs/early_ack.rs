@@ -38,7 +38,7 @@ pub fn execute(member: &Member, requests: &[Request]) -> Option<v1::ExecuteRespo
     }
     let state = member.state.clone();
     let requests = requests.to_vec();
-    later(member, async move { drop(state.consensus.propose(requests).await) });
+    later(member, async move { drop(state.propose_all(requests).await) });
     Some(v1::ExecuteResponse { results: vec![Ok::<_, types::OperationError>(Outcome::Done).into()] })
 }
 

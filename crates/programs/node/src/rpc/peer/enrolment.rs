@@ -59,7 +59,7 @@ impl Enrolment for EnrolmentService {
         Box::pin(take_back.complete(node.id)).await?;
         let id = node.id.to_string();
         let update = RecordUpdate::default().put(&id, &labels, Condition::Any).put(&id, &invitation, Condition::Any);
-        member.state.propose(update.into()).await?;
+        member.state.propose(update).await?;
         let level = format_level::declare(&member.state, node.id, request.format_level).await.map_err(Failure::from)?;
         format_level::admit(level, request.format_level)?;
         let own = member.credentials.borrow().clone();

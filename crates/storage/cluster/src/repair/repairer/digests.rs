@@ -35,7 +35,7 @@ impl DigestSearch {
         after: Option<Repair>,
         clock: &Clock,
     ) -> Result<BTreeMap<BlockId, Digest>, ClusterError> {
-        let view = state.consensus.local_view()?;
+        let view = state.view()?;
         let cached = |repair: &Repair| Some((repair.block, view.cached_digest(repair.block)?));
         let started = clock.now();
         if repairs.iter().any(|repair| cached(repair).is_none()) && self.due.is_none_or(|due| started >= due) {
