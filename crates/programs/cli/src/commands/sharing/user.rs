@@ -340,7 +340,8 @@ async fn create(arguments: Create, client: &Client, invocation: &mut Invocation)
 impl NewRole {
     /// Makes the checks that the cluster would make only after the identity has been created.
     async fn check(&self, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
-        let now = runtime::Clock::real().wall();
+        let runtime::WallTime { seconds, nanoseconds } = runtime::Clock::real().wall();
+        let now = Timestamp { seconds, nanoseconds };
         if self.role != UserRole::Client && (!self.exports.is_empty() || self.run_as.is_some()) {
             return Err(CliError::usage("only a client can be limited to exports or to a user ID: use --role client"));
         }
