@@ -72,6 +72,7 @@ fn password_admits_only_its_user_and_guesses_are_limited() {
     assert!(console.offers_passwords(&[]));
 
     check_refusals(&console);
+    check_plain_http(&console);
     check_sessions(&console);
     check_without_role(&console);
     check_codes(&console);
@@ -96,6 +97,19 @@ fn check_refusals(console: &Console) {
     };
     let log = wait_for("the failure to be audited", DEADLINE, audited).unwrap();
     assert!(log.contains("user.passwd") && !log.contains("nobody") && !log.contains(FIRST), "{log}");
+}
+
+fn check_plain_http(console: &Console) {
+    let cookie = console.session("ada", FIRST);
+    let csrf = console.request("/account", &["-b", &cookie]).between("name=\"csrf\" value=\"", '"');
+    let proxied = ["-b", cookie.as_str(), "-H", "Host: proxy.example"];
+    let form = format!("csrf={csrf}&section=password&name=eve&password={SECOND}&password_again={SECOND}");
+    for path in ["/users", "/users/accounts/vera", "/users/domain"] {
+        let page = console.request(path, &proxied);
+        assert!(page.status == 200 && !page.text.contains("type=\"password\""), "{}", page.text);
+        let reply = console.request(path, &[&proxied[..], &["-d", form.as_str()][..]].concat());
+        assert!(reply.status == 403 && reply.text.contains("only over HTTPS"), "{}", reply.text);
+    }
 }
 
 fn check_sessions(console: &Console) {

@@ -15,12 +15,13 @@ use types::UserRole;
 use wire::{Connection, Endpoint};
 
 use crate::sessions::Login;
-use crate::{App, Channel, PageError, layout};
+use crate::{App, Channel, PageError, guard, layout};
 
 /// The form field that carries the CSRF token.
 pub const CSRF_FIELD: &str = "csrf";
 /// Marks the requests that `console.js` makes in the background.
 const REFRESH_HEADER: &str = "x-holdfast-refresh";
+const NEEDS_HTTPS: &str = "Passwords are accepted only over HTTPS, or at a loopback address such as localhost.";
 /// Outlasts a leader election, but not the deadline of a page.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -31,11 +32,28 @@ pub struct Page {
     pub(crate) session: Arc<Login>,
     pub(crate) uri: Uri,
     is_refresh: bool,
+    is_confidential: bool,
 }
 
 impl Page {
     pub(crate) fn new(app: App, session: Arc<Login>, request: &Request) -> Self {
-        Self { app, session, uri: request.uri().clone(), is_refresh: request.headers().contains_key(REFRESH_HEADER) }
+        let is_refresh = request.headers().contains_key(REFRESH_HEADER);
+        let is_confidential = guard::is_confidential(&app, request.headers());
+        Self { app, session, uri: request.uri().clone(), is_refresh, is_confidential }
+    }
+
+    /// Fails unless the request may carry a password.
+    pub(crate) fn require_confidential(&self) -> Result<(), PageError> {
+        if self.is_confidential { Ok(()) } else { Err(PageError::new(StatusCode::FORBIDDEN, NEEDS_HTTPS)) }
+    }
+
+    /// Returns the controls for a password, or the reason why none may be entered.
+    pub(crate) fn if_confidential(&self, controls: Markup) -> Markup {
+        if self.is_confidential {
+            controls
+        } else {
+            html! { p { (NEEDS_HTTPS) } }
+        }
     }
 
     /// Returns the transport for a gRPC client that acts as the user.

@@ -11,20 +11,18 @@ use wire::v1::ChangeConsolePasswordRequest;
 use wire::v1::users_client::UsersClient;
 
 use crate::prompts::PASSWORD_RULE;
-use crate::{App, Page, PageError, PageResult, guard, login, ui};
+use crate::{App, Page, PageError, PageResult, login, ui};
 
 const PATH: &str = "/account";
-const NEEDS_HTTPS: &str = "Passwords are accepted only over HTTPS, or at a loopback address such as localhost.";
 
 pub fn routes() -> Router<App> {
     Router::new().route(PATH, get(show).post(change_password))
 }
 
-async fn show(page: Page, headers: HeaderMap) -> Response {
+async fn show(page: Page) -> Response {
     let body = match page.caller() {
-        Caller::User { .. } if !guard::is_confidential(&page.app, &headers) => html! { p { (NEEDS_HTTPS) } },
         // Users' generations start at 1; the admin socket has none.
-        Caller::User { name, generation: 1.., .. } => password_form(&page, name),
+        Caller::User { name, generation: 1.., .. } => page.if_confidential(password_form(&page, name)),
         _ => {
             let text = "You signed in through a node's admin socket, which has no password. To sign in with one, create a \
                         user and run `holdfast user passwd NAME`.";
@@ -57,9 +55,7 @@ struct Change {
 }
 
 async fn change_password(page: Page, headers: HeaderMap, Form(change): Form<Change>) -> PageResult {
-    if !guard::is_confidential(&page.app, &headers) {
-        return Err(PageError::new(StatusCode::FORBIDDEN, NEEDS_HTTPS));
-    }
+    page.require_confidential()?;
     if change.new != change.confirmation {
         return Err(PageError::invalid("The two new passwords differ. Go back and enter them again."));
     }

@@ -73,6 +73,9 @@ async fn save_groups(page: &Page, name: String, fields: &Fields) -> Result<&'sta
 
 async fn save_password(page: &Page, name: String, fields: &Fields) -> Result<&'static str, PageError> {
     let is_removal = fields.is_checked("remove");
+    if !is_removal {
+        page.require_confidential()?;
+    }
     let password = if is_removal { None } else { Some(fields.new_secret("password")?.to_owned()) };
     page.client().await?.set_password(v1::SetPasswordRequest { name, password }).await?;
     Ok(if is_removal { "Removed the password." } else { "The password is set." })
@@ -154,7 +157,7 @@ fn password_card(page: &Page, action: &str, submitted: &Fields) -> Markup {
     };
     let controls = html! {
         (form::section(PASSWORD))
-        div.fields { (form::new_secret("password", "New password", PASSWORD_HINT)) }
+        div.fields { (page.if_confidential(form::new_secret("password", "New password", PASSWORD_HINT))) }
         (fields.checkbox("remove", "Remove the password instead, so that nobody can sign in with it"))
     };
     fields.card(page, &frame, controls)

@@ -31,6 +31,7 @@ async fn show(page: Page) -> PageResult {
 }
 
 async fn join(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    page.require_confidential()?;
     let request = v1::JoinDomainRequest {
         realm: fields.text("realm").to_owned(),
         computer: fields.text("computer").to_owned(),
@@ -103,7 +104,7 @@ fn join_card(page: &Page, fields: &Fields) -> Markup {
         }
         div.fields {
             (fields.required("user", "User", "An account that may add computers."))
-            (form::secret("password", "Password", "It is not stored."))
+            (page.if_confidential(form::secret("password", "Password", "It is not stored.")))
         }
         (fields.checkbox("replace_domain", "Replace an earlier domain, although the new one's users get the same IDs"))
     };

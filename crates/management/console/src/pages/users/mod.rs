@@ -74,6 +74,9 @@ async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
 
 async fn submit(page: &Page, fields: &Fields) -> Result<v1::UserAccount, PageError> {
     let password = fields.new_secret("password")?;
+    if !password.is_empty() {
+        page.require_confidential()?;
+    }
     let request = v1::CreateAccountRequest {
         name: fields.text("name").to_owned(),
         password: (!password.is_empty()).then(|| password.to_owned()),
@@ -94,7 +97,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let controls = html! {
         div.fields {
             (fields.required("name", "Name", ""))
-            (form::new_secret("password", "Password", PASSWORD_HINT))
+            (page.if_confidential(form::new_secret("password", "Password", PASSWORD_HINT)))
             (fields.select("role", "Role in the console", "", &ROLES))
         }
         (membership_controls(fields, &groups))
