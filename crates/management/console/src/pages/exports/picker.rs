@@ -2,7 +2,7 @@
 
 use client::Client;
 use maud::{Markup, html};
-use types::{FileKind, Lin, RelativePath};
+use types::{FileKind, Lin, Name, RelativePath};
 
 use crate::form::Fields;
 use crate::pages::browser::listing;
@@ -10,7 +10,9 @@ use crate::{Page, PageError, PageResult, ui};
 
 pub const PATH: &str = "/directories";
 /// The entries that are read, including files.
-const ENTRIES_MAX: u32 = 500;
+const ENTRIES_MAX: usize = 50_000;
+/// The directories that are offered.
+const CHOICES_MAX: usize = 500;
 /// The levels of a missing path that are tried before the root is shown instead.
 const LEVELS_MAX: usize = 8;
 
@@ -32,19 +34,39 @@ pub async fn show(page: Page) -> PageResult {
     let typed = RelativePath::parse(&page.query("path").unwrap_or_default()).map_err(PageError::invalid)?;
     let client = page.client().await?;
     let (path, lin) = Box::pin(nearest_directory(&client, typed)).await?;
-    let (entries, has_more) = client.read_entries(lin, None, ENTRIES_MAX, None).await?;
+    let Subdirectories { names, has_more } = Box::pin(subdirectories(&client, lin)).await?;
     let choices = html! {
         div.actions {
             span.muted { "In " (ui::name(&path.absolute())) ":" }
             @if let Some((parent, _)) = path.split() { (choice(&parent, b"Up")) }
-            @for entry in &entries {
-                @if entry.kind == FileKind::Directory { (choice(&path.join(&entry.name), entry.name.as_bytes())) }
-            }
-            @if has_more { span.muted { "There are more: type the path." } }
-            @if entries.is_empty() { span.muted { "nothing" } }
+            @for name in &names { (choice(&path.join(name), name.as_bytes())) }
+            @if has_more { span.muted { "There may be more: type the path." } }
+            @if names.is_empty() && !has_more { span.muted { "no directories" } }
         }
     };
     Ok(web::html(choices))
+}
+
+struct Subdirectories {
+    names: Vec<Name>,
+    has_more: bool,
+}
+
+async fn subdirectories(client: &Client, lin: Lin) -> Result<Subdirectories, PageError> {
+    let mut names = Vec::new();
+    let mut after: Option<Name> = None;
+    let mut read = 0;
+    loop {
+        let (entries, has_more) = client.read_directory(lin, after.as_ref(), None).await?;
+        read += entries.len();
+        after = entries.last().map(|entry| entry.name.clone());
+        names.extend(entries.into_iter().filter(|entry| entry.kind == FileKind::Directory).map(|entry| entry.name));
+        if !has_more || read >= ENTRIES_MAX || names.len() > CHOICES_MAX {
+            let has_more = has_more || names.len() > CHOICES_MAX;
+            names.truncate(CHOICES_MAX);
+            return Ok(Subdirectories { names, has_more });
+        }
+    }
 }
 
 async fn nearest_directory(client: &Client, mut path: RelativePath) -> Result<(RelativePath, Lin), PageError> {
