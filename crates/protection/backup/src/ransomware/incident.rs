@@ -6,7 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use control::{By, State, StateError};
 use namespace::{Failure, StoreError, View, Writer};
 use serde::{Deserialize, Serialize};
-use types::{Action, Change, Lin, Operation, Outcome, PolicyId, Principal, Record, SiteId, SnapshotId, Timestamp};
+use types::{
+    Action, Change, Directory, DirectoryRecords, Lin, Operation, Outcome, PolicyId, Principal, Record, SiteId,
+    SmbDomain, SnapshotId, Timestamp,
+};
 use wire::{AlertCode, v1};
 
 /// The most directories, and the most writers, that the alert names.
@@ -113,13 +116,14 @@ impl Evidence {
     pub fn of(view: &View, files: &[Lin]) -> Result<Self, Failure> {
         let mut directories = BTreeMap::<Lin, usize>::new();
         let mut writers = BTreeMap::<String, usize>::new();
+        let users = users(view)?;
         for &lin in files {
             let Some(links) = control::optional(view.links(lin))? else { continue };
             if let Some((directory, _)) = links.first() {
                 *directories.entry(*directory).or_default() += 1;
             }
-            *writers.entry(view.writer(lin)?.map_or_else(|| "an unknown writer".to_owned(), describe)).or_default() +=
-                1;
+            let writer = view.writer(lin)?.map(|writer| describe(writer, &users));
+            *writers.entry(writer.unwrap_or_else(|| "an unknown writer".to_owned())).or_default() += 1;
         }
         let path = |lin| {
             let path = view.directory_path(lin)?;
@@ -133,11 +137,23 @@ impl Evidence {
     }
 }
 
-fn describe(Writer { session, uid, owner, label }: Writer) -> String {
+/// Reads only what names a UID.
+fn users(view: &View) -> Result<Directory, StoreError> {
+    Ok(Directory::new(DirectoryRecords {
+        users: view.records()?,
+        domain: view.records::<SmbDomain>()?.pop().map(|stored| stored.value),
+        domain_accounts: view.records()?,
+        former_ids: view.records()?,
+        ..DirectoryRecords::default()
+    }))
+}
+
+fn describe(Writer { session, uid, owner, label }: Writer, users: &Directory) -> String {
     let owner = owner.map(|owner| format!(" of {owner}")).unwrap_or_default();
     let label = if label.is_empty() { label } else { format!(" [{}]", printable(&label)) };
-    let uid = uid.map(|uid| format!(" as uid {uid}")).unwrap_or_default();
-    format!("session {session}{owner}{label}{uid}")
+    let name = |uid: u32| users.user_name(uid).unwrap_or_else(|| format!("uid {uid}"));
+    let user = uid.map(|uid| format!(" as {}", printable(&name(uid)))).unwrap_or_default();
+    format!("session {session}{owner}{label}{user}")
 }
 
 /// The attacker chooses names and labels.
@@ -177,4 +193,17 @@ pub async fn dismiss(state: &(dyn State + 'static), principal: Principal) -> Res
         findings.dismissals.drain(..findings.dismissals.len().saturating_sub(DISMISSALS_MAX));
     };
     state.update(Findings::NAME, by, dismiss).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writer_is_named_if_its_uid_has_a_name() {
+        let users = Directory::new(DirectoryRecords::default());
+        let writer = |uid| Writer { session: types::SessionId(7), uid: Some(uid), owner: None, label: String::new() };
+        assert!(describe(writer(0), &users).ends_with(" as root"));
+        assert!(describe(writer(12), &users).ends_with(" as uid 12"));
+    }
 }

@@ -301,7 +301,8 @@ fn pinned_credentials(view: &View, export: &str, subject: &Subject) -> Result<St
     if who.owns(&file) || who.may(&file, access.as_ref(), Permissions::EXECUTE) {
         return Ok(who.to_string());
     }
-    let text = format!("user {} may not enter export {export:?}: see `holdfast export update --allow`", who.uid);
+    let user = cluster::accounts::read_directory(view)?.user_name(who.uid).unwrap_or_else(|| who.uid.to_string());
+    let text = format!("user {user} may not enter export {export:?}: see `holdfast export update --allow`");
     Err(Failure { errno: Some(Errno::EACCES), ..Failure::new(ErrorKind::Denied, ErrorCode::Denied, text) }.into())
 }
 
