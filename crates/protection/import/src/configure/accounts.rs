@@ -8,7 +8,7 @@ use backup::Configuration;
 use control::secrets::SharedSecret;
 use types::{
     Condition, DomainAccount, DomainMember, FormerId, Issuance, LocalGroup, LocalUser, Login, Record, RecordUpdate,
-    SignInPolicy, SmbDomain, User,
+    SignInPolicy, SmbDomain, Stored, User,
 };
 
 use super::Configurer;
@@ -31,7 +31,7 @@ impl Remaining {
     /// Returns `true` for kinds that have nothing to do with accounts.
     pub fn includes(&self, kind: &str) -> bool {
         match kind {
-            LocalUser::KIND | Login::KIND | SmbDomain::KIND => false,
+            LocalUser::KIND | LocalGroup::KIND | Login::KIND | SmbDomain::KIND => false,
             DomainAccount::KIND => self.is_level_2 && self.has_domain,
             _ => self.is_level_2 || !LEVEL_2_KINDS.contains(&kind),
         }
@@ -39,7 +39,7 @@ impl Remaining {
 }
 
 impl Configurer<'_> {
-    /// Adds the records that have a secret. The users with a role must have been restored.
+    /// Adds the groups, and the records that have a secret. The users with a role must have been restored.
     pub(super) async fn add_accounts(
         &mut self,
         saved: &Configuration,
@@ -48,6 +48,7 @@ impl Configurer<'_> {
         let is_level_2 = self.context.state.read(|view| cluster::format_level::current(&view)).await? >= 2;
         self.add_identities(saved, secrets, is_level_2).await?;
         if is_level_2 {
+            self.add_groups(saved).await?;
             self.add_logins(saved, secrets).await?;
         } else if saved.records.iter().any(|record| LEVEL_2_KINDS.contains(&record.kind.as_str())) {
             self.job.warn(
@@ -89,6 +90,17 @@ impl Configurer<'_> {
         }
         for (reason, count) in reset {
             self.job.warn(format!("SMB passwords were not restored ({count}): {reason}; see `holdfast user passwd`"));
+        }
+        Ok(())
+    }
+
+    async fn add_groups(&mut self, saved: &Configuration) -> Result<(), ImportError> {
+        let existing = self.context.state.read(|view| view.records::<LocalGroup>()).await?;
+        for (name, group) in Vec::from_iter(saved_records::<LocalGroup>(saved)) {
+            match group_collision(&existing, name, group.gid) {
+                Some(warning) => self.job.warn(warning),
+                None => self.add_record(name, group).await?,
+            }
         }
         Ok(())
     }
@@ -150,5 +162,35 @@ impl Configurer<'_> {
     async fn add_record<R: Record + Send>(&mut self, name: &str, record: R) -> Result<(), ImportError> {
         let update = RecordUpdate::default().put(name, &record, Condition::Absent);
         self.add(format!("{} {name:?}", R::KIND), update.into()).await
+    }
+}
+
+/// Returns a warning if another group has the GID or the name of a saved one.
+fn group_collision(existing: &[Stored<LocalGroup>], name: &str, gid: u32) -> Option<String> {
+    let reason = match existing.iter().find(|other| other.value.gid == gid) {
+        Some(other) if other.name == name => return None,
+        Some(other) => format!("this cluster's group {:?} has that GID, and now has its files and members", other.name),
+        None => {
+            let namesake = existing.iter().find(|other| other.name == name)?;
+            format!("this cluster's group of that name has the GID {}", namesake.value.gid)
+        }
+    };
+    Some(format!("group {name:?} with the GID {gid} was not restored: {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Revision;
+
+    use super::*;
+
+    #[test]
+    fn group_collides_by_name_or_by_gid() {
+        let value = LocalGroup { gid: 70_000 };
+        let existing = [Stored { name: "sales".to_owned(), created: Revision(1), modified: Revision(1), value }];
+        assert_eq!(group_collision(&existing, "sales", 70_000), None);
+        assert_eq!(group_collision(&existing, "finance", 70_001), None);
+        assert!(group_collision(&existing, "finance", 70_000).unwrap().contains("\"sales\" has that GID"));
+        assert!(group_collision(&existing, "sales", 70_001).unwrap().ends_with("has the GID 70000"));
     }
 }
