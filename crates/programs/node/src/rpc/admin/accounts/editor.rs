@@ -72,6 +72,8 @@ impl<'a> Editor<'a> {
             Ok(update)
         })
         .await?;
+        let former = catalog.directory.uid(&request.name).and_then(|uid| catalog.directory.user_name(uid));
+        warn_if_shadowed("user", &request.name, former.as_deref());
         let namesake = catalog.active_role(&request.name).filter(|user| user.role != UserRole::Client);
         if let Some(User { name, role, .. }) = namesake.filter(|_| scope == Scope::Account) {
             wire::warning::add(&format!(
@@ -222,8 +224,11 @@ impl<'a> Editor<'a> {
 
     pub async fn create_group(&self, request: &v1::CreateGroupRequest) -> Result<(), ClusterError> {
         self.require_level_2("creating a group").await?;
+        let directory = self.read().await?.directory;
         let result = self.commit(|catalog| catalog.group_creation(request)).await;
         self.unless_repeated(result, &request.name, &[Action::CreateGroup]).await?;
+        let former = directory.gid(&request.name).and_then(|gid| directory.group_name(gid));
+        warn_if_shadowed("group", &request.name, former.as_deref());
         self.settle().await
     }
 
@@ -317,4 +322,34 @@ fn pinned_clients(catalog: &Catalog, name: &str) -> Vec<String> {
 fn attempts(view: &View, request: &RequestId) -> Result<Vec<AuditRecord>, StoreError> {
     let ids = std::iter::once(request.clone()).chain((1..ATTEMPTS_MAX).map(|attempt| request.retry(attempt)));
     ids.filter_map(|id| view.audit_record_of_request(id.as_str()).transpose()).collect()
+}
+
+/// Warns if a new local account takes the bare name of one of the domain. `former` is the account that the name stood for.
+fn warn_if_shadowed(kind: &str, name: &str, former: Option<&str>) {
+    if let Some(former) = former.filter(|former| former.contains('\\')) {
+        wire::warning::add(&format!(
+            "the name {name} now means the new local {kind}, and no longer {former}: if you meant the domain's {kind}, undo \
+             this with `holdfast {kind} delete {name}`"
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::codegen::http::Response;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_namesake_in_the_domain_causes_a_warning() {
+        let handler = async {
+            warn_if_shadowed("user", "carol", Some("OFFICE\\carol"));
+            warn_if_shadowed("user", "ann", Some("ann"));
+            warn_if_shadowed("user", "bob", None);
+            Ok::<_, ()>(Response::new(()))
+        };
+        let response = wire::warning::collect(handler).await.unwrap();
+        let warnings: Vec<_> = response.headers().values().map(|value| value.to_str().unwrap()).collect();
+        assert!(matches!(warnings[..], [warning] if warning.contains("no longer OFFICE\\carol")), "{warnings:?}");
+    }
 }
