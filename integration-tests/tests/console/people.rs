@@ -42,6 +42,11 @@ fn one_form_makes_the_share_of_a_department() {
 
     check_export_forms(&admin);
     check_account_forms(&admin);
+
+    std::fs::create_dir_all(cli.dir().join("many/z")).unwrap();
+    (0..501).for_each(|number| std::fs::write(cli.dir().join(format!("many/{number}")), "").unwrap());
+    cli.ok("fs put -r DIR/many /many");
+    admin.expect("/directories?path=/many", &["value=\"/many/z\""]);
 }
 
 fn check_export_forms(admin: &Session) {
