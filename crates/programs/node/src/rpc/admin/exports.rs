@@ -66,19 +66,20 @@ impl Exports for AdminService {
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
         // Before, so that the new settings reject no buffered change; afterwards, so that no mount uses the old ones.
         member.state.flush_holders(Holders::Below(export.root)).await?;
+        // The record comes first, so that a request whose condition fails leaves the ACL alone.
+        let update = update.audited(Action::UpdateExport, summary(&export));
+        member.state.propose_for(principal.clone(), update.into()).await?;
         let acl_job = match allow {
             Some(allow) => {
-                Box::pin(acl::export::replace(member, principal.clone(), export.root, &allow, Inherited::Edited))
-                    .await?
+                Box::pin(acl::export::replace(member, principal, export.root, &allow, Inherited::Edited)).await
             }
-            None => None,
+            None => Ok(None),
         };
-        member.state.propose_for(principal, update.audited(Action::UpdateExport, summary(&export)).into()).await?;
         Box::pin(member.state.refresh_holders(export.root)).await?;
         if export.smb_address.or(former_address).is_some() {
             member.smb().settle().await?;
         }
-        show(member, export.name, acl_job).await
+        show(member, export.name, acl_job?).await
     }
 
     async fn get(&self, request: Request<v1::GetExportRequest>) -> RpcResult<v1::Export> {

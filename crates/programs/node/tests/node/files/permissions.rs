@@ -53,6 +53,7 @@ async fn existing_tree_gets_the_difference(admin: &Client) {
 
     let export = admin.create_export(creation("old", "/old", "user:5=write user:6=read")).await.unwrap();
     wait(admin, export.acl_job).await;
+    let etag = export.etag;
     assert_eq!(allowed(admin, "/old/inner/69", "1").await, "");
     assert_eq!(allowed(admin, "/old/inner/69", "5").await, "read edit create rename delete");
     assert_eq!(allowed(admin, "/old/inner/69", "6").await, "read");
@@ -71,6 +72,12 @@ async fn existing_tree_gets_the_difference(admin: &Client) {
     let parts = client::Parts { xattrs: true, content: false };
     let xattrs = admin.describe(inner, parts, None).await.unwrap().xattrs;
     assert!(xattrs.iter().any(|(name, _)| name == Acl::DEFAULT));
+
+    let stale = v1::Export { name: "old".to_owned(), etag, allow: entries("user:7=write"), ..Default::default() };
+    let update_mask = Some(wire::mask(&["allow"]));
+    let update = v1::UpdateExportRequest { export: Some(stale), update_mask, validate_only: false };
+    admin.update_export(update).await.unwrap_err();
+    assert_eq!(allowed(admin, "/old", "7").await, "", "a rejected update changes no ACL");
 }
 
 fn entries(text: &str) -> Vec<v1::AclEntry> {
