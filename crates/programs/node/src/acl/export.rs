@@ -105,7 +105,9 @@ pub async fn replace(
     let path = client::printable(&path.unwrap_or_default());
     let summary = format!("{path}: {}", edit.summary(&directory));
     // The job comes first: once the root has changed, a repeated request would find no difference.
-    let job = EditTree { root, path, edit, skips_exports: true }.start(member, principal.clone()).await?;
+    let job = EditTree { root, path, edit, skips_exports: true, repeats_root: false }
+        .start(member, principal.clone())
+        .await?;
     change_file(member, principal, summary, changes).await?;
     Ok(job)
 }

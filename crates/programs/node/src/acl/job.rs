@@ -1,10 +1,11 @@
 //! The job that applies an edit to everything below a directory. A later attempt starts again, and commits nothing for the
 //! files that have the new permissions already.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use cluster::ClusterError;
-use control::job::{JobError, JobKind, Progress};
+use control::job::{self, JobError, JobKind, Progress};
 use namespace::{Accessor, View};
 use serde::{Deserialize, Serialize};
 use types::{Action, Change, ErrorKind, Export, FileKind, Lin, Name, Principal};
@@ -16,7 +17,7 @@ use crate::daemon::Member;
 /// The files of one commit. Each may have an ACL of 64 KiB.
 const PAGE_ENTRIES: usize = 64;
 
-/// Applies an edit to the files and directories below a directory, but not to that directory.
+/// Applies an edit to the files and directories below a directory. The request changes that directory itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EditTree {
     pub root: Lin,
@@ -24,6 +25,8 @@ pub struct EditTree {
     pub edit: Edit,
     /// Whether the directories of other exports keep their permissions.
     pub skips_exports: bool,
+    /// Whether to edit the root again, because an earlier job may still change it. [`Self::start`] decides that.
+    pub repeats_root: bool,
 }
 
 /// The entries of a directory that remain to be visited.
@@ -35,7 +38,7 @@ struct Cursor {
 
 #[derive(Default)]
 struct Page {
-    /// The name of each file in `changes`.
+    /// The name of each file in `changes`. The root comes last, and has none.
     names: Vec<Name>,
     changes: Vec<Vec<Change>>,
     /// The rest of the directory, and then its subdirectories.
@@ -44,12 +47,18 @@ struct Page {
 
 impl EditTree {
     /// Starts the job and returns its number, unless it would have nothing to do.
-    pub async fn start(&self, member: &Member, principal: Principal) -> Result<Option<u64>, ClusterError> {
+    pub async fn start(mut self, member: &Member, principal: Principal) -> Result<Option<u64>, ClusterError> {
         let root = self.root;
-        if self.edit.is_empty() || !read(member, move |view| has_entries(view, root)).await? {
+        let now = member.jobs().now();
+        let (has_files, jobs) = read(member, move |view| Ok((has_entries(view, root)?, job::list(view, now)?))).await?;
+        let path = Path::new(&self.path);
+        let is_above = |other: &str| path != Path::new(other) && path.starts_with(other);
+        self.repeats_root =
+            jobs.iter().any(|job| job.kind == JobName::ACL && !job.has_ended() && is_above(&job.subject));
+        if self.edit.is_empty() || !(has_files || self.repeats_root) {
             return Ok(None);
         }
-        let job = member.jobs().start(principal, self).await?;
+        let job = member.jobs().start(principal, &self).await?;
         Ok(job.name.parse::<JobName>().ok().map(|name| name.number))
     }
 
@@ -75,6 +84,9 @@ impl EditTree {
             }
             page.changes.push(Acls::read(view, entry.lin)?.edited(&self.edit));
             page.names.push(entry.name);
+        }
+        if self.repeats_root && *directory == self.root && after.is_none() {
+            page.changes.push(Acls::read(view, self.root)?.edited(&self.edit));
         }
         Ok(page)
     }
@@ -114,6 +126,7 @@ impl EditTree {
 impl JobKind for EditTree {
     const NAME: &'static str = JobName::ACL;
     const ACTION: Action = Action::SetAcl;
+    const IS_SERIAL: bool = true;
 
     type Context = Arc<Member>;
     type Report = ();

@@ -48,6 +48,8 @@ pub trait JobKind: Serialize + DeserializeOwned + Send + Sync + 'static {
     const NAME: &'static str;
     /// How the audit log records the start of a job.
     const ACTION: Action;
+    /// Whether all jobs of this kind run one at a time and in order, because different subjects may overlap.
+    const IS_SERIAL: bool = false;
 
     /// The services of the node that a job uses.
     type Context: Send + Sync + 'static;

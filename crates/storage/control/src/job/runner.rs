@@ -1,6 +1,6 @@
 //! Runs the jobs that are assigned to this node. On the leader, it also takes over those of offline nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +43,8 @@ pub struct Runner {
     options: RunnerOptions,
     is_online: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
     handlers: BTreeMap<&'static str, Handler>,
+    /// The kinds with [`JobKind::IS_SERIAL`].
+    serial: BTreeSet<&'static str>,
 }
 
 /// Keeps an attempt running for each job that is next on this node. One that is cancelled or taken over is dropped.
@@ -64,7 +66,8 @@ impl Task for Dispatcher {
         let read = |view: View| Job::open(&view).map(|open| (view.applied_index(), open));
         let (index, open) = runner.jobs.state.read_local(read).await?;
         self.seen = index;
-        let is_next = |job: &&Job| job.node == runner.jobs.node && !open.iter().any(|earlier| job.follows(earlier));
+        let is_next =
+            |job: &&Job| job.node == runner.jobs.node && !open.iter().any(|earlier| runner.waits_for(job, earlier));
         let next = open.iter().filter(is_next).map(|job| (job.name(), Arc::clone(runner))).collect();
         self.attempts.reconcile(next, |name, runner| (name.to_string(), runner.attempt(name.clone())));
         runner.take_over(&open, &mut self.offline).await;
@@ -81,7 +84,7 @@ impl Task for Dispatcher {
 impl Runner {
     /// Creates a runner that knows no kind of job yet.
     pub fn new(jobs: Jobs, options: RunnerOptions, is_online: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
-        Self { jobs, options, is_online: Box::new(is_online), handlers: BTreeMap::new() }
+        Self { jobs, options, is_online: Box::new(is_online), handlers: BTreeMap::new(), serial: BTreeSet::new() }
     }
 
     /// Adds a kind of job.
@@ -98,7 +101,13 @@ impl Runner {
             })
         });
         self.handlers.insert(K::NAME, handler);
+        self.serial.extend(K::IS_SERIAL.then_some(K::NAME));
         self
+    }
+
+    fn waits_for(&self, job: &Job, other: &Job) -> bool {
+        let is_later = job.kind == other.kind && job.number > other.number;
+        job.follows(other) || (is_later && self.serial.contains(job.kind.as_str()))
     }
 
     /// Runs in `tasks` until they are shut down. The jobs stay open then.

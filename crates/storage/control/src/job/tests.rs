@@ -44,6 +44,26 @@ impl JobKind for Manual {
     }
 }
 
+#[derive(Serialize, Deserialize)]
+struct Serial(Manual);
+
+impl JobKind for Serial {
+    const NAME: &'static str = "serial";
+    const ACTION: Action = Manual::ACTION;
+    const IS_SERIAL: bool = true;
+
+    type Context = (u64, mpsc::Sender<Attempt>);
+    type Report = v1::PruneReport;
+
+    fn subject(&self) -> String {
+        self.0.subject()
+    }
+
+    async fn run(&self, context: &Self::Context, progress: &Progress) -> Result<Self::Report, JobError> {
+        self.0.run(context, progress).await
+    }
+}
+
 impl Attempt {
     fn succeed(self, bytes_live: u64) {
         self.outcome.send(Ok(v1::PruneReport { bytes_live, ..v1::PruneReport::default() })).unwrap();
@@ -78,7 +98,10 @@ impl Fixture {
         let cluster = self.cluster.clone();
         let runner = Runner::new(self.jobs(node), options, move |node| cluster.is_online(node));
         let tasks = self.tasks.child("node");
-        runner.register::<Manual>((node, self.sender.clone())).spawn(&tasks);
+        runner
+            .register::<Serial>((node, self.sender.clone()))
+            .register::<Manual>((node, self.sender.clone()))
+            .spawn(&tasks);
         tasks
     }
 
@@ -132,6 +155,23 @@ async fn job_shows_its_progress_and_then_its_report() {
     assert_eq!(ended.unpack::<v1::PruneReport>().unwrap().bytes_live, 7);
     assert_eq!(fixture.cluster.audited(), ["repo.prune cloud"]);
     assert!(Job::open(&fixture.cluster.view()).unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn serial_job_waits_for_those_of_other_subjects() {
+    let mut fixture = Fixture::new();
+    fixture.boot(1);
+    fixture.jobs(1).start(ADMIN, &Serial(Manual("/a".to_owned()))).await.unwrap();
+    let first = fixture.next_attempt().await;
+    let second = fixture.jobs(1).start(ADMIN, &Serial(Manual("/a/b".to_owned()))).await.unwrap();
+    fixture.start(1, "disk").await;
+    let other = fixture.next_attempt().await;
+    assert_eq!(
+        (other.subject.as_str(), fixture.job(&second.name.parse().unwrap()).state()),
+        ("disk", JobState::Queued)
+    );
+    first.succeed(0);
+    assert_eq!(fixture.next_attempt().await.subject, "/a/b");
 }
 
 #[tokio::test]
