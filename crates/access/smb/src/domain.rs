@@ -19,7 +19,10 @@ use crate::{NO_COMPUTER_ACCOUNT, Problem};
 
 /// Users, and security groups of any scope, by `sAMAccountType` (MS-SAMR 2.2.1.9).
 pub const FILTER: &str = "(|(sAMAccountType=805306368)(sAMAccountType=268435456)(sAMAccountType=536870912))";
-pub const ATTRIBUTES: [&str; 5] = ["distinguishedName", "sAMAccountName", "objectSid", "memberOf", "primaryGroupID"];
+pub const ATTRIBUTES: [&str; 6] =
+    ["distinguishedName", "sAMAccountName", "objectSid", "memberOf", "primaryGroupID", "userAccountControl"];
+/// `ADS_UF_ACCOUNTDISABLE` in `userAccountControl` (MS-ADTS 2.2.16).
+const DISABLED: i64 = 2;
 /// Every node keeps all of them in memory.
 const ACCOUNTS_MAX: usize = 20_000;
 /// So many records fit into a log entry, even if each has the most groups.
@@ -42,6 +45,7 @@ struct Entry<'a> {
     member_of: Vec<&'a str>,
     /// Only users have one.
     primary_rid: Option<&'a str>,
+    is_disabled: bool,
 }
 
 impl<'a> Entry<'a> {
@@ -55,6 +59,9 @@ impl<'a> Entry<'a> {
                 "objectSid" => entry.sid = value,
                 "memberOf" => entry.member_of.push(value),
                 "primaryGroupID" => entry.primary_rid = Some(value),
+                "userAccountControl" => {
+                    entry.is_disabled = value.parse::<i64>().is_ok_and(|flags| flags & DISABLED != 0)
+                }
                 _ => {}
             }
         }
@@ -95,7 +102,13 @@ pub fn parse(output: &str, domain_sid: &str) -> Result<Accounts, Problem> {
     let account = |id: u32, entry: &Entry<'_>| {
         let primary = entry.primary_rid.and_then(id_of);
         let groups = primary.map(|gid| other_groups(id, gid, &parents)).unwrap_or_default();
-        DomainAccount { name: entry.name.to_owned(), is_group: primary.is_none(), gid: primary.unwrap_or(id), groups }
+        DomainAccount {
+            name: entry.name.to_owned(),
+            is_group: primary.is_none(),
+            gid: primary.unwrap_or(id),
+            groups,
+            is_disabled: entry.is_disabled,
+        }
     };
     Ok(entries.iter().map(|(id, entry)| (*id, account(*id, entry))).collect())
 }
@@ -108,6 +121,17 @@ fn other_groups(uid: u32, primary: u32, parents: &BTreeMap<u32, Vec<u32>>) -> Ve
         pending.extend(parents.get(&member).into_iter().flatten().copied().filter(|group| found.insert(*group)));
     }
     found.into_iter().filter(|group| *group != primary).take(Credentials::GROUPS_MAX).collect()
+}
+
+/// Returns all groups of each user who may log in, by UID.
+pub fn enabled_users(view: &View) -> Result<BTreeMap<u32, BTreeSet<u32>>, ClusterError> {
+    let mut users = BTreeMap::new();
+    for Stored { name, value, .. } in view.records::<DomainAccount>()? {
+        if let (Ok(uid), false) = (name.parse::<u32>(), value.is_group || value.is_disabled) {
+            users.insert(uid, value.groups.into_iter().chain([value.gid]).collect());
+        }
+    }
+    Ok(users)
 }
 
 /// Returns the first [`BATCH`] changes that make the records match `found`. Removals come first, since they take rights away.
@@ -237,6 +261,7 @@ mod tests {
     const OUTPUT: &str = "Got 6 replies
 
 primaryGroupID: 513
+userAccountControl: 514
 objectSid: S-1-5-21-1-2-3-1103
 sAMAccountName: Zoë
 memberOf;range=0-1499: CN=Payroll,DC=ad
@@ -273,9 +298,17 @@ distinguishedName: CN=Users,CN=Builtin,DC=ad
     fn nested_groups_are_flattened() {
         let accounts = parse(OUTPUT, SID).unwrap();
         let groups = vec![100_001_200, 100_001_201, 100_001_202];
-        assert_eq!(accounts[&ZOE], DomainAccount { name: "Zoë".to_owned(), is_group: false, gid: 100_000_513, groups });
-        let payroll =
-            DomainAccount { name: "payroll".to_owned(), is_group: true, gid: 100_001_200, groups: Vec::new() };
+        assert_eq!(
+            accounts[&ZOE],
+            DomainAccount { name: "Zoë".to_owned(), is_group: false, gid: 100_000_513, groups, is_disabled: true }
+        );
+        let payroll = DomainAccount {
+            name: "payroll".to_owned(),
+            is_group: true,
+            gid: 100_001_200,
+            groups: Vec::new(),
+            is_disabled: false,
+        };
         assert_eq!(accounts[&100_001_200], payroll);
         assert_eq!(accounts.len(), 5);
     }

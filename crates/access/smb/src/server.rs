@@ -231,8 +231,12 @@ impl Server {
         let changed = old.users.iter().filter(|(name, user)| new.users.get(*name) != Some(user));
         let members = old.domain_members.keys().chain(new.domain_members.keys()).copied();
         let members = members.filter(|uid| old.domain_members.get(uid) != new.domain_members.get(uid));
-        let uids: Vec<_> =
-            changed.map(|(_, (user, _))| user.run_as.uid).chain(members).map(|uid| uid.to_string()).collect();
+        let uids: Vec<_> = changed
+            .map(|(_, (user, _))| user.run_as.uid)
+            .chain(members)
+            .chain(old.demoted_in(new))
+            .map(|uid| uid.to_string())
+            .collect();
         if !uids.is_empty() {
             for line in run("list the sessions", &mut samba("smbstatus", &["--processes", "--numeric"])).await?.lines()
             {

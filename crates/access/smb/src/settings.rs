@@ -41,6 +41,8 @@ pub struct Settings {
     pub domain: Option<(SmbDomain, String)>,
     /// By UID.
     pub domain_members: BTreeMap<u32, Membership>,
+    /// The groups in the domain of each of its enabled users, by UID.
+    pub domain_users: BTreeMap<u32, BTreeSet<u32>>,
     /// By the name of the share. A share without one is open to every user.
     pub audiences: BTreeMap<String, Audience>,
     pub lockouts: Lockouts,
@@ -275,6 +277,13 @@ shadow:sort = desc
         local.chain(rids.filter_map(|rid| Some(format!("{}-{rid}", self.domain_sid()?)))).collect()
     }
 
+    /// Returns the users of the domain who are disabled or deleted in `new`, or have lost a group.
+    pub fn demoted_in(&self, new: &Self) -> Vec<u32> {
+        let lost =
+            |uid: &u32, groups: &BTreeSet<u32>| new.domain_users.get(uid).is_none_or(|now| !groups.is_subset(now));
+        self.domain_users.iter().filter(|(uid, groups)| lost(uid, groups)).map(|(uid, _)| *uid).collect()
+    }
+
     pub fn domain_sid(&self) -> Option<&str> {
         self.domain.as_ref().map(|(domain, _)| domain.sid.as_str())
     }
@@ -354,6 +363,16 @@ pub mod tests {
 
     use super::*;
 
+    #[test]
+    fn only_domain_users_who_lose_rights_are_demoted() {
+        let users = |users: &[(u32, &[u32])]| Settings {
+            domain_users: users.iter().map(|(uid, groups)| (*uid, groups.iter().copied().collect())).collect(),
+            ..example()
+        };
+        let old = users(&[(1, &[7]), (2, &[7, 8]), (3, &[7])]);
+        assert_eq!(old.demoted_in(&users(&[(1, &[7, 8]), (2, &[7]), (4, &[7])])), [2, 3]);
+    }
+
     /// Returns one share, and a file admin who is in the group 2000.
     pub fn example() -> Settings {
         let share = Export {
@@ -381,6 +400,7 @@ pub mod tests {
             groups: BTreeMap::new(),
             domain: None,
             domain_members: BTreeMap::new(),
+            domain_users: BTreeMap::new(),
             audiences: BTreeMap::new(),
             lockouts: Lockouts::default(),
         }

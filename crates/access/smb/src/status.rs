@@ -64,6 +64,9 @@ pub struct Plan {
     /// By UID. Omitted while empty, for the same reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub domain_members: BTreeMap<u32, Membership>,
+    /// Changes with the copy of the domain's accounts, which is too large to read for every check. Omitted at format level 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub domain_revision: Option<u64>,
 }
 
 /// The local groups of a user of the domain.
@@ -90,7 +93,9 @@ impl Plan {
     pub fn read(view: &View, ip: IpAddr) -> Result<Self, ClusterError> {
         let shares: Vec<_> = shares(view)?.into_iter().filter(|share| share.smb_address == Some(ip)).collect();
         let mut audiences = BTreeMap::new();
+        let mut domain_revision = None;
         if format_level::current(view)? >= 2 {
+            domain_revision = view.record::<SmbDomain>(DOMAIN)?.map(|stored| stored.modified.0);
             for share in &shares {
                 audiences.extend(Audience::read(view, share.root)?.map(|audience| (share.name.clone(), audience)));
             }
@@ -98,6 +103,7 @@ impl Plan {
         Ok(Self {
             shares,
             audiences,
+            domain_revision,
             domain_members: domain_members(view)?,
             users: view.records()?.into_iter().map(|stored| (stored.name, stored.value)).collect(),
             groups: view.records::<LocalGroup>()?.into_iter().map(|stored| (stored.name, stored.value.gid)).collect(),

@@ -308,10 +308,12 @@ impl Context {
         plan: Plan,
         lockouts: Lockouts,
     ) -> Result<(Settings, Option<Problem>), Problem> {
+        let domain_users = self.state.read_local(|view| crate::domain::enabled_users(&view)).await;
+        let domain_users = domain_users.map_err(cannot("read the domain's users"))?;
         let secrets = Arc::clone(&self.secrets);
         blocking(move || {
             let secret = |id| String::from_utf8(secrets.export(SharedSecret::Smb(id)).ok()??).ok();
-            let Plan { shares, users, groups, domain, audiences, domain_members } = plan;
+            let Plan { shares, users, groups, domain, audiences, domain_members, .. } = plan;
             let mut settings = Settings {
                 address,
                 shares,
@@ -319,6 +321,7 @@ impl Context {
                 groups,
                 domain: None,
                 domain_members,
+                domain_users,
                 audiences,
                 lockouts,
             };

@@ -66,6 +66,9 @@ pub struct DomainAccount {
     pub gid: u32,
     /// The other groups of a user, including those reached through nested groups.
     pub groups: Vec<u32>,
+    /// Whether the domain refuses the user's logins.
+    #[serde(default)]
+    pub is_disabled: bool,
 }
 
 impl Record for DomainAccount {

@@ -156,7 +156,7 @@ impl Directory {
 
     fn add_domain_account(&mut self, workgroup: &str, stored: Stored<DomainAccount>) {
         let Ok(id) = stored.name.parse::<u32>() else { return };
-        let DomainAccount { name, is_group, gid, groups } = stored.value;
+        let DomainAccount { name, is_group, gid, groups, .. } = stored.value;
         let name = format!("{workgroup}\\{name}");
         if is_group {
             self.groups.add(name, id);
@@ -316,7 +316,10 @@ mod tests {
         let user = |name, ids, is_admin| stored(name, LocalUser { run_as: who(ids), is_admin, secret: None });
         let former = |key, name: &str| stored(key, FormerId { name: name.to_owned() });
         let account = |id: u32, name: &str, is_group, groups| {
-            stored(&id.to_string(), DomainAccount { name: name.to_owned(), is_group, gid: DOMAIN_USERS, groups })
+            stored(
+                &id.to_string(),
+                DomainAccount { name: name.to_owned(), is_group, gid: DOMAIN_USERS, groups, is_disabled: false },
+            )
         };
         DirectoryRecords {
             format_level: 2,
