@@ -107,6 +107,10 @@ fn sync_copies_only_what_changed() {
     cli.ok("fs sync DIR/small /small");
     shell(&cluster, "rm -r small/name; touch small/name");
     assert_eq!(cli.json("fs sync --delete DIR/small /small")["deleted"], 1);
+
+    shell(&cluster, "mkdir -p outer/share");
+    cli.all_ok(&["fs sync DIR/outer /outer", "export create nested /outer/share --allow user:5=write"]);
+    assert_eq!(cli.json("fs sync DIR/outer /outer")["updated"], 0, "a nested export keeps its ACL");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use client::{CHANGES_MAX, Client, ClientError, Inode, Parts, metadata_changes, printable};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::json;
-use types::{AttributeChanges, Change, Content, FileKind, Lin, Name, NewInode, Removal};
+use types::{AttributeChanges, Change, Content, ErrorKind, FileKind, Lin, Name, NewInode, Removal};
 
 use super::directories::{self, Directory, NewDirectory, is_unprivileged, times_of};
 use super::{InFlight, Report, Upload, WINDOW};
@@ -71,6 +71,14 @@ pub struct TreeSync<'a> {
     claimed: HashSet<Lin>,
     /// The modes of kept directories that their owner must make writable before changing an entry.
     read_only: BTreeMap<Lin, u32>,
+    /// The root directories of the exports, once they have been needed.
+    export_roots: Option<ExportRoots>,
+}
+
+enum ExportRoots {
+    Known(HashSet<Lin>),
+    /// The caller may not list them, so any directory may be one.
+    Hidden,
 }
 
 /// A directory to compare.
@@ -96,6 +104,7 @@ impl<'a> TreeSync<'a> {
             changes: Vec::new(),
             claimed: HashSet::new(),
             read_only: BTreeMap::new(),
+            export_roots: None,
         }
     }
 
@@ -217,9 +226,11 @@ impl<'a> TreeSync<'a> {
         match current {
             Some(current) if current.attributes.kind == FileKind::Directory => {
                 if is_directory {
-                    return self
-                        .keep_directory(path, current, found.inode, Some(&directory.inheritance))
-                        .map(|()| false);
+                    let is_top = !directory.inheritance.has_default_acl()
+                        && Inheritance::of(current).applies_to_copy(&found.inode)
+                        && self.may_be_export(current.attributes.lin).await?;
+                    let above = (!is_top).then_some(&directory.inheritance);
+                    return self.keep_directory(path, current, found.inode, above).map(|()| false);
                 }
                 if !self.make_room(&path, parent, &name, current, &found).await? {
                     return Ok(true);
@@ -254,8 +265,18 @@ impl<'a> TreeSync<'a> {
         Ok(true)
     }
 
-    /// `above` is what the directory inherits, and `None` for the top one. If the source has no ACL, a directory with a default ACL
-    /// keeps its permissions at the top and wherever copies inherit: a sync must not open a share to everyone.
+    async fn may_be_export(&mut self, lin: Lin) -> Result<bool, CliError> {
+        if self.export_roots.is_none() {
+            self.export_roots = Some(match Box::pin(self.upload.session.client().exports()).await {
+                Err(error) if error.kind() == ErrorKind::Denied => ExportRoots::Hidden,
+                exports => ExportRoots::Known(exports?.iter().map(|export| Lin(export.root)).collect()),
+            });
+        }
+        Ok(!matches!(&self.export_roots, Some(ExportRoots::Known(roots)) if !roots.contains(&lin)))
+    }
+
+    /// `above` is what the directory inherits, and `None` for the top one and for an export. If the source has no ACL, a directory
+    /// with a default ACL keeps its permissions there and wherever copies inherit: a sync must not open a share to everyone.
     fn keep_directory(
         &mut self,
         path: PathBuf,
