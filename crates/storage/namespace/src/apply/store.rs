@@ -66,6 +66,14 @@ pub struct Store {
     writer: Arc<Mutex<Writer>>,
     /// Locked separately, so that polling for it does not wait for apply.
     pending_check: Arc<Mutex<Option<PendingCheck>>>,
+    /// Shared by all readers until the next write, because background tasks poll the state many times a second.
+    latest: Arc<Mutex<Option<LatestView>>>,
+}
+
+struct LatestView {
+    /// The database's sequence number before the view was created.
+    sequence: u64,
+    view: View,
 }
 
 /// State owned by the apply path.
@@ -104,7 +112,7 @@ impl Store {
         }
         let progress = meta::progress(&*database)?;
         let writer = Arc::new(Mutex::new(Writer { state: ApplyState::new(progress), stopped: false }));
-        Ok(Self { database, writer, pending_check: Arc::default() })
+        Ok(Self { database, writer, pending_check: Arc::default(), latest: Arc::default() })
     }
 
     /// Applies log entries and returns each entry's results. Starts a new write batch when one is full, and after an
@@ -122,6 +130,8 @@ impl Store {
         }
         let applied = self.apply_batches(&mut writer, entries);
         writer.stopped = applied.is_err();
+        // An outdated view would keep compaction from reclaiming space.
+        *self.latest.lock() = None;
         applied
     }
 
@@ -206,7 +216,13 @@ impl Store {
 
     /// Returns a consistent read view of the current state.
     pub fn view(&self) -> Result<View, StoreError> {
-        View::new(Arc::clone(&self.database))
+        let sequence = self.database.sequence();
+        if let Some(latest) = self.latest.lock().as_ref().filter(|latest| latest.sequence == sequence) {
+            return Ok(latest.view.clone());
+        }
+        let view = View::new(Arc::clone(&self.database))?;
+        *self.latest.lock() = Some(LatestView { sequence, view: view.clone() });
+        Ok(view)
     }
 
     #[cfg(any(test, feature = "fuzzing"))]
@@ -219,7 +235,19 @@ impl Store {
 mod tests {
     use types::{Operation, Request};
 
+    use crate::Family;
     use crate::session::tests::{apply, store_with_session};
+
+    #[test]
+    fn views_are_shared_until_the_next_write() {
+        let (_dir, store, _) = store_with_session();
+        let before = store.view().unwrap();
+        before.take_rows_read(Family::Meta);
+        assert_eq!(store.view().unwrap().take_rows_read(Family::Meta), 0);
+        let operation = Operation::OpenSession { label: "later".into() };
+        apply(&store, 2, Request { key: None, author: None, operation }).0.unwrap();
+        assert_eq!((before.applied_index(), store.view().unwrap().applied_index()), (1, 2));
+    }
 
     /// The log is purged up to the returned index, so it must not include unflushed entries.
     #[test]

@@ -140,6 +140,11 @@ impl Database {
         self.db.write_opt(batch, &options).map_err(|cause| self.error("writing a batch", cause))
     }
 
+    /// Returns a number that grows with every write, at the moment when the write becomes visible to new snapshots.
+    pub fn sequence(&self) -> u64 {
+        self.db.latest_sequence_number()
+    }
+
     /// Atomically flushes all families to disk.
     pub fn flush(&self) -> Result<(), StoreError> {
         let mut options = FlushOptions::default();
