@@ -12,8 +12,6 @@ use super::{Cli, ClusterError, Daemon, Programs, wait_for};
 
 /// Time allowed for elections, catch-up and pool creation on a loaded machine.
 const FORM_DEADLINE: Duration = Duration::from_secs(120);
-/// Each request for the status starts a process and queries all nodes, which takes CPU time from the forming cluster.
-const STATUS_PAUSE: Duration = Duration::from_millis(100);
 
 /// Nodes on loopback, with a temporary directory.
 #[derive(Debug)]
@@ -96,7 +94,6 @@ impl Cluster {
             if status.get("ready") == Some(&Value::Bool(true)) {
                 return Ok(());
             }
-            std::thread::sleep(STATUS_PAUSE);
             Err(status.to_string())
         })
     }

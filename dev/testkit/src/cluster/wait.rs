@@ -8,6 +8,8 @@ use super::ClusterError;
 /// Polls often start a process, so they become rarer as the wait goes on.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);
+/// A pause lasts this many times as long as the poll before it, so that costly polls leave the CPU to what they wait for.
+const PAUSE_FACTOR: u32 = 4;
 
 /// Calls `poll` until it returns `Ok`. An `Err` describes the current state, which a timeout reports.
 pub fn wait_for<T, E: Display>(
@@ -17,6 +19,7 @@ pub fn wait_for<T, E: Display>(
 ) -> Result<T, ClusterError> {
     let start = Instant::now();
     loop {
+        let poll_start = Instant::now();
         let last_seen = match poll() {
             Ok(value) => return Ok(value),
             Err(seen) => seen.to_string(),
@@ -24,7 +27,8 @@ pub fn wait_for<T, E: Display>(
         if start.elapsed() >= deadline {
             return Err(ClusterError::Deadline { waiting_for: waiting_for.to_owned(), waited: deadline, last_seen });
         }
-        std::thread::sleep((start.elapsed() / 8).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
+        let pause = (start.elapsed() / 8).max(poll_start.elapsed() * PAUSE_FACTOR);
+        std::thread::sleep(pause.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
     }
 }
 
