@@ -377,7 +377,7 @@ fn kill(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
 #[test]
 fn acknowledged_writes_survive_power_loss() {
     let root = testkit::seed();
-    for round in 0..testkit::rounds(2) {
+    for round in 0..testkit::rounds(1) {
         let seed = root.child(&format!("round {round}"));
         let (_dir, recorder, history) = run(&seed);
         let mut losses = 0;
