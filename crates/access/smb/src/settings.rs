@@ -3,7 +3,7 @@
 //! Samba runs as root, and its configuration can name commands. So no path or free text goes into these files, and a server
 //! checks every name again, since a record may come from a backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
 use md4::{Digest as _, Md4};
