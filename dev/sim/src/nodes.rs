@@ -47,8 +47,13 @@ impl Nodes {
     ///
     /// `tables` must not contain `[network]`, `[admin]` or `[confinement]`. The console is off unless it has `[console]`.
     pub fn prepare(world: &World, count: usize, tables: &str) -> Self {
+        Self::prepare_in(world, "", count, tables)
+    }
+
+    /// Like [`Nodes::prepare`]. `prefix` is empty or `DIRECTORY/`, and precedes the names of the machines, but not those of the nodes.
+    pub(crate) fn prepare_in(world: &World, prefix: &str, count: usize, tables: &str) -> Self {
         let node = |number: usize| Node {
-            machine: world.add_machine(&format!("n{number}")),
+            machine: world.add_machine(&format!("{prefix}n{number}")),
             variables: RefCell::default(),
             running: RefCell::default(),
             failure: RefCell::default(),
@@ -254,7 +259,7 @@ fn configuration(machine: &Machine, tables: &str) -> String {
          [confinement]\ndirectories = [\"/\"]\nnetworks = [\"127.0.0.0/8\", \"::1\"]\nlend_credentials = true\n\
          [admin]\nsocket = \"admin.sock\"\n\
          {console}{tables}",
-        name = machine.name(),
+        name = machine.name().rsplit('/').next().unwrap_or_default(),
         ip = machine.ip(),
         port = Nodes::PORT,
     )

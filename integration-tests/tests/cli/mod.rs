@@ -3,5 +3,4 @@
 mod demo;
 mod every_command;
 mod guides;
-mod node_names;
 mod terminal;

@@ -9,10 +9,10 @@ use serde_json::Value;
 use testkit::cluster::{Cli, Cluster, PASSPHRASE, wait_for};
 use testkit::power::DeviceState;
 
-use super::fsck::plant_dangling_xattr;
 use super::runbooks::corrupt_replica;
 use crate::support::{
-    LossyDisk, PROMPT_ALERTS, Webhook, assert_complete, files_under, nodes_with_clocks, write_random,
+    LossyDisk, PROMPT_ALERTS, Webhook, assert_complete, files_under, nodes_with_clocks, plant_dangling_xattr,
+    write_random,
 };
 
 const DEADLINE: Duration = Duration::from_mins(2);

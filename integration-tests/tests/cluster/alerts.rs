@@ -36,10 +36,11 @@ fn every_code_is_documented() {
     assert_eq!(rows.count(), AlertCode::ALL.len(), "a documented code does not exist");
 }
 
-/// Some function of the integration tests must name each code, and look for firing alerts unless the code is never sent.
+/// Some function of the real or simulated tests must name each code, and look for firing alerts unless the code is never sent.
 #[test]
 fn every_code_has_a_test() {
-    let sources: Vec<_> = files_under("tests".as_ref()).iter().map(|path| fs::read_to_string(path).unwrap()).collect();
+    let paths = ["tests", "../dev/sim/tests/scripted"].into_iter().flat_map(|dir| files_under(dir.as_ref()));
+    let sources: Vec<_> = paths.map(|path| fs::read_to_string(path).unwrap()).collect();
     let functions: Vec<_> = sources.iter().flat_map(|source| source.split("\n}\n")).collect();
     let is_tested = |code: &AlertCode| {
         let is_sent = code.alert("", "").severity() > wire::v1::Severity::Info;

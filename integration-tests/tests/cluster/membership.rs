@@ -2,7 +2,6 @@
 //! (docs/protocols/storage-cluster.md#failure-detection).
 
 use std::fs;
-use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -96,62 +95,6 @@ fn cluster_grows_from_one_node_to_five_and_back() {
     assert_intact(&cluster, 5);
     cli.ok("cluster token");
     assert_eq!(cli.ok("audit").matches("node.remove").count(), 4);
-}
-
-/// Asks two of three voters to enter maintenance at the same time, and returns them to service.
-fn assert_only_one_may_stop(cluster: &Cluster) {
-    let ask = |node| {
-        let mut command = cluster.cli(node).command(&["node", "maintenance", &format!("n{node}")]);
-        command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
-    };
-    for _ in 0..3 {
-        let admitted = [2, 3].map(ask).map(|mut child| child.wait().unwrap().success());
-        assert_ne!(admitted, [true, true]);
-        cluster.cli(1).ok("node resume n2");
-        cluster.cli(1).ok("node resume n3");
-    }
-}
-
-#[test]
-fn lost_node_is_replaced_unless_it_is_in_maintenance() {
-    let mut cluster = Cluster::start(4).unwrap();
-    create(&cluster);
-    let cli = cluster.cli(1);
-    [2, 3].into_iter().for_each(|node| cluster.join(node, 1).unwrap());
-    until(&cli, "node list", "three voters", |nodes| voters(nodes) == 3);
-    cluster.join(4, 1).unwrap();
-    until_healthy(&cli);
-    assert_only_one_may_stop(&cluster);
-    wait_for("maintenance", DEADLINE, || cli.try_ok("node maintenance n3")).unwrap();
-    cli.fails("node maintenance n2", "no quorum");
-    cluster.node(3).kill().unwrap();
-    cli.ok("pool set default --down-timeout 1s");
-
-    // It is down only after two seconds of agreement, so the timeout has passed.
-    until(&cli, "node list", "the node to be down", |nodes| nodes[2]["health"] == "down");
-    assert_intact(&cluster, 1);
-    let node = &cli.run_json("node list").rows()[2];
-    assert!(node["health"] == "down" && node["role"] == "voter" && node["placement_groups"] != 0, "{node}");
-
-    cli.ok("node resume n3");
-    let is_replaced =
-        |node: &Value| node["health"] == "out" && node["role"] == "learner" && node["placement_groups"] == 0;
-    until(&cli, "node list", "the node to be replaced", |nodes| is_replaced(&nodes[2]) && voters(nodes) == 3);
-    wait_for("the new voter to have the CA key", DEADLINE, || cluster.cli(4).try_ok("cluster token")).unwrap();
-    cli.ok("pool set default --down-timeout 5s");
-    cluster.node(3).start().unwrap();
-    until(&cli, "node list", "the node to return", |nodes| {
-        nodes[2]["health"] == "up" && nodes[2]["placement_groups"] != 0
-    });
-
-    // The newest node, whose ID is the highest ever assigned, is removed while it is dead.
-    until_healthy(&cli);
-    cluster.node(4).kill().unwrap();
-    cli.ok("node remove n4");
-    cluster.node(4).start().unwrap();
-    until_told_of_removal(&cluster, 4);
-    until_healthy(&cli);
-    assert_intact(&cluster, 3);
 }
 
 #[test]

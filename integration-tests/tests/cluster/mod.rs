@@ -10,7 +10,6 @@ mod failing_disk;
 mod failover;
 mod failures;
 mod format_level;
-mod fsck;
 mod idle;
 mod mail;
 mod membership;

@@ -12,19 +12,6 @@ use testkit::compare::{CompareOptions, compare};
 use testkit::tree::{TreeOptions, make};
 
 #[test]
-fn file_written_on_one_node_is_readable_on_the_others() {
-    let cluster = Cluster::formed(3).unwrap();
-    let bytes: Vec<u8> = (0..3_000_000_u32).map(|number| (number % 251) as u8).collect();
-    fs::write(cluster.path("file"), &bytes).unwrap();
-    let local = cluster.path("file").display().to_string();
-
-    cluster.cli(1).ok(&["fs", "put", &local, "/file"]);
-
-    assert!(cluster.cli(2).bytes("fs cat /file") == bytes);
-    assert!(cluster.cli(3).bytes("fs cat /file") == bytes);
-}
-
-#[test]
 fn arbitrary_ranges_read_back_correctly() {
     let cluster = Cluster::formed(1).unwrap();
     let seed = testkit::seed();
@@ -150,20 +137,6 @@ fn rejected_hard_link_keeps_the_existing_file() {
     found.sort();
     assert_eq!(found, [b"new", b"old"], "one name is replaced and the other is unchanged");
     assert_eq!(cli.ok("fs ls /tree/a /tree/b"), "file\nfile\n", "no temporary names remain");
-}
-
-#[test]
-fn put_over_quota_exits_with_the_quota_code() {
-    let cluster = Cluster::formed(1).unwrap();
-    let cli = cluster.cli(1);
-    let local = cluster.path("file").display().to_string();
-    cli.ok(&["quota", "set", "--user", &rustix::process::geteuid().as_raw().to_string(), "--bytes", "10B"]);
-    // Small files are batched; large ones are streamed.
-    for size in [100, 3_000_000] {
-        fs::write(&local, vec![7; size]).unwrap();
-        let put = cli.run(&["fs", "put", &local, "/file"]);
-        assert_eq!(put.code, Some(12), "{}", put.stderr);
-    }
 }
 
 /// Enough files for their removal to take a while.

@@ -4,7 +4,6 @@ mod api;
 mod commands;
 mod leases;
 mod names;
-mod paths;
 mod sessions;
 mod sharing;
 mod trees;

@@ -1,7 +1,6 @@
 //! A minimal NFSv3 client that can also send what real clients do not.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -9,6 +8,8 @@ use nfs3_types::mount::{self, MOUNT_PROGRAM, dirpath, mountres3};
 use nfs3_types::nfs3::{self, NFS_PROGRAM, Nfs3Option, Nfs3Result, nfs_fh3, nfsstat3, sattr3, stable_how};
 use nfs3_types::rpc::{accept_stat_data, auth_unix, call_body, msg_body, opaque_auth, reply_body, rpc_msg};
 use nfs3_types::xdr_codec::{Opaque, Pack, Unpack};
+
+use super::TcpStream;
 
 pub type Result<T> = std::result::Result<T, nfsstat3>;
 

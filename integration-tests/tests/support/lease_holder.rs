@@ -3,10 +3,7 @@
 use client::{Client, FilePath, LastLink, Options, Session};
 use testkit::cluster::Cluster;
 use tokio::runtime::Runtime;
-use types::{
-    Change, Content, Create, FileKind, LeaseMode, Lin, Lock, LockKind, LockMode, LockRange, LogPosition, Name,
-    NewInode, Outcome, Timestamp,
-};
+use types::{Change, LeaseMode, Lin, Lock, LockKind, LockMode, LockRange, LogPosition, Outcome, Timestamp};
 
 /// A session of node 1's admin socket.
 pub struct Holder {
@@ -72,11 +69,4 @@ impl Holder {
         self.position.index += 1;
         self.runtime.block_on(results).unwrap().remove(0).unwrap()
     }
-}
-
-/// Returns the creation of a file that contains its name.
-pub fn create(parent: Lin, name: &'static str) -> Create {
-    let content = Content::Inline(name.into());
-    let inode = NewInode { content, size: name.len() as u64, ..NewInode::new(FileKind::File, 0o644) };
-    Create::new(parent, Name::new(name).unwrap(), inode)
 }

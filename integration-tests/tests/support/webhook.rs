@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use serde_json::{Value, json};
-use testkit::cluster::{Cli, wait_for};
+use serde_json::Value;
 
 const NO_ANSWER: u16 = 0;
 const LATE_ANSWER: u16 = 1;
@@ -57,13 +56,6 @@ impl Webhook {
         webhook
     }
 
-    /// Starts a receiver, and creates a notification for it.
-    pub fn subscribe(cli: &Cli, name: &str) -> Self {
-        let webhook = Self::start();
-        cli.ok(&["notify", "create", name, "--webhook", &webhook.url]);
-        webhook
-    }
-
     /// Accepts messages, but leaves their senders waiting.
     pub fn withhold_answers(&self) {
         self.answer_with(NO_ANSWER);
@@ -84,37 +76,6 @@ impl Webhook {
     pub fn accepted(&self) -> Vec<Value> {
         self.accepted.lock().unwrap().clone()
     }
-
-    /// Counts the messages without alerts. The total depends on the host, whose disk may be nearly full.
-    pub fn test_messages(&self) -> usize {
-        let has_no_alerts = |body: &&Value| ["firing", "resolved"].iter().all(|state| body[state] == json!([]));
-        self.accepted().iter().filter(has_no_alerts).count()
-    }
-
-    /// Returns each report of the alert with this code and subject as `firing` or `resolved`.
-    pub fn reports(&self, state: &str, key: &str) -> Vec<Value> {
-        let alerts = self.accepted().into_iter().flat_map(|body| body[state].as_array().cloned().unwrap_or_default());
-        let key_of =
-            |alert: &Value| format!("{} {}", alert["code"].as_str().unwrap(), alert["subject"].as_str().unwrap());
-        alerts.filter(|alert| key_of(alert).starts_with(key)).collect()
-    }
-
-    /// Waits for a report, which must say since when, what is at risk and what to do.
-    #[track_caller]
-    pub fn wait_for(&self, state: &str, key: &str) -> Value {
-        let find = || self.reports(state, key).pop().ok_or_else(|| format!("{:?}", self.accepted()));
-        let alert = wait_for(&format!("{key} to be {state}"), Duration::from_mins(2), find).unwrap();
-        assert_complete(&alert);
-        alert
-    }
-}
-
-/// Asserts that an alert has all its texts, and a start time.
-#[track_caller]
-pub fn assert_complete(alert: &Value) {
-    let text = |field: &str| alert[field].as_str().unwrap_or_default();
-    assert!(["summary", "risk", "remedy"].iter().all(|field| text(field).ends_with('.')), "{alert}");
-    assert!(text("since").parse::<jiff::Timestamp>().is_ok_and(|since| since.as_second() > 0), "{alert}");
 }
 
 fn read_body(stream: &TcpStream) -> Value {

@@ -69,6 +69,21 @@ impl Command {
         &self.process
     }
 
+    /// Returns whether the command has neither exited nor been killed.
+    pub fn is_running(&self) -> bool {
+        self.process.is_running()
+    }
+
+    /// Ends the command, as SIGKILL does.
+    pub fn kill(&self) {
+        self.process.kill(|| ());
+    }
+
+    /// Returns what the command has written to standard error so far.
+    pub fn stderr(&self) -> String {
+        String::from_utf8_lossy(&self.streams.errors.lock()).into_owned()
+    }
+
     /// Advances the world until the command has exited or has been killed.
     ///
     /// # Errors

@@ -1,6 +1,9 @@
 //! One `holdfastd` under test.
 
+use std::ffi::OsString;
 use std::fs;
+use std::io::{self, Write as _};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
@@ -9,23 +12,95 @@ use std::time::Duration;
 use runtime::Clock;
 
 use super::image::Image;
+use super::tcp::{TcpStream, free_port};
 use crate::{Failure, Machine, Nodes, World};
 
 /// Time allowed for the admin socket to accept connections.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const LOG_LINES_SHOWN: usize = 30;
 
 /// A node under test. Its methods take `&mut self` where those of a real process do.
 pub struct Daemon {
-    pub(super) world: World,
-    pub(super) nodes: Nodes,
-    pub(super) index: usize,
+    world: World,
+    nodes: Nodes,
+    index: usize,
+    address: SocketAddr,
+    metrics_port: u16,
 }
 
 impl Daemon {
+    /// Gives the node ports that are unique in the world, by which [`TcpStream::connect`] finds its machine.
+    pub(super) fn new(world: &World, nodes: &Nodes, index: usize) -> Result<Self, Failure> {
+        let address = SocketAddr::new(nodes.machine(index).ip(), Nodes::PORT);
+        let metrics_port = free_port();
+        let mut daemon = Self { world: world.clone(), nodes: nodes.clone(), index, address, metrics_port };
+        daemon.move_to_another_port()?;
+        daemon.configure(&format!("[metrics]\nlisten = \"127.0.0.1:{metrics_port}\"\n"))?;
+        Ok(daemon)
+    }
+
+    /// Appends TOML tables to the configuration for subsequent starts. The console is off unless they have `[console]`.
+    pub fn configure(&mut self, tables: &str) -> Result<(), Failure> {
+        let path = self.nodes.configuration(self.index);
+        let mut text = fs::read_to_string(&path).map_err(file_failure)?;
+        if tables.contains("[console]") {
+            text = text.replace("[console]\nenabled = false\n", "");
+        }
+        fs::write(&path, text + tables).map_err(file_failure)
+    }
+
+    /// Assigns a new port for subsequent starts.
+    pub fn move_to_another_port(&mut self) -> Result<(), Failure> {
+        self.move_to(SocketAddr::new(self.address.ip(), free_port()))
+    }
+
+    /// Assigns an address for subsequent starts, such as that of a lost node. Its traffic comes to this machine from now on.
+    pub fn move_to(&mut self, address: SocketAddr) -> Result<(), Failure> {
+        if address.ip() != self.machine().ip() {
+            self.machine().add_address(address.ip());
+        }
+        self.reconfigure(&format!("\"0.0.0.0:{}\"", self.port()), &format!("\"0.0.0.0:{}\"", address.port()))?;
+        self.reconfigure(&format!("advertise = \"{}\"", self.address), &format!("advertise = \"{address}\""))?;
+        self.address = address;
+        Ok(())
+    }
+
+    /// Returns the address at which peers and clients reach the node from any machine.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns the port for peers and clients.
+    pub fn port(&self) -> u16 {
+        self.address.port()
+    }
+
+    /// Returns the loopback port of the Prometheus endpoint.
+    pub fn metrics_port(&self) -> u16 {
+        self.metrics_port
+    }
+
+    /// Scrapes all metrics.
+    pub fn metrics(&self) -> io::Result<String> {
+        self.http_get("/metrics")
+    }
+
+    /// Requests a path from the metrics port, and returns the response with its status line and headers.
+    pub fn http_get(&self, path: &str) -> io::Result<String> {
+        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.metrics_port))?;
+        stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").as_bytes())?;
+        io::read_to_string(stream)
+    }
+
+    /// Scrapes one metric, or returns `None` if the node does not export it.
+    pub fn metric(&self, name: &str) -> Option<u64> {
+        self.metrics().ok()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    }
+
     /// Sets an environment variable for subsequent starts.
-    pub fn set_variable(&mut self, name: &str, value: impl AsRef<str>) {
-        self.nodes.set_variable(self.index, name, value.as_ref());
+    pub fn set_variable(&mut self, name: &str, value: impl Into<OsString>) {
+        self.nodes.set_variable(self.index, name, &value.into().to_string_lossy());
     }
 
     /// Replaces text in the configuration for subsequent starts.
@@ -41,7 +116,28 @@ impl Daemon {
 
     /// Starts the process and waits for its admin socket.
     pub fn start(&mut self) -> Result<(), Failure> {
+        self.start_with(&[])
+    }
+
+    /// Starts the process without waiting for it.
+    pub fn launch(&mut self) -> Result<(), Failure> {
         self.nodes.start(self.index);
+        Ok(())
+    }
+
+    /// Returns whether the process has neither exited nor been killed.
+    pub fn is_running(&self) -> bool {
+        self.nodes.is_running(self.index)
+    }
+
+    /// Returns the code and message with which the process has failed since its last start. They are not in its log.
+    pub fn failure(&self) -> Option<Failure> {
+        self.nodes.failure(self.index)
+    }
+
+    /// Like [`Daemon::start`], with further arguments for `holdfastd`.
+    pub fn start_with(&mut self, arguments: &[&str]) -> Result<(), Failure> {
+        self.nodes.start_with(self.index, arguments);
         let (nodes, index, socket) = (self.nodes.clone(), self.index, self.socket());
         let probe = self.world.spawn(self.machine(), &[], async move {
             while nodes.is_running(index) && !runtime::net::is_listening(&socket) {
@@ -109,12 +205,26 @@ impl Daemon {
         self.nodes.log(self.index)
     }
 
+    /// Returns the last lines of the log.
+    pub fn log_tail(&self) -> String {
+        let log = self.log();
+        log.lines().skip(log.lines().count().saturating_sub(LOG_LINES_SHOWN)).collect::<Vec<_>>().join("\n")
+    }
+
     /// Returns the node's number, starting at 1.
     pub fn number(&self) -> usize {
         self.index + 1
     }
 }
 
-fn file_failure(error: std::io::Error) -> Failure {
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.nodes.kill(self.index, || ());
+        }
+    }
+}
+
+fn file_failure(error: io::Error) -> Failure {
     Failure::new("file", error)
 }

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{Cli, Daemon, wait_for, world};
+use super::{CLUSTERS, Cli, Daemon, wait_for, world};
 use crate::{Failure, Nodes};
 
 /// Time allowed for elections, catch-up and pool creation.
 const FORM_DEADLINE: Duration = Duration::from_secs(120);
 
-/// Nodes on machines of their own, and a machine `admin`. A world has at most one such cluster.
+/// Nodes on machines of their own, and a machine `admin`. Dropping it kills the nodes.
+///
+/// The first cluster of a world works in the world's directory, and the second in `cluster2` below it.
 pub struct Cluster {
     daemons: Vec<Daemon>,
     cli: Cli,
@@ -24,8 +26,29 @@ impl Cluster {
     }
 
     /// Like [`Cluster::start`], but calls `prepare` on each node before starting it.
-    pub fn start_prepared(nodes: usize, prepare: impl FnMut(&mut Daemon)) -> Result<Self, Failure> {
-        Self::start_with(nodes, "", prepare)
+    pub fn start_prepared(nodes: usize, mut prepare: impl FnMut(&mut Daemon)) -> Result<Self, Failure> {
+        let mut cluster = Self::prepare(nodes)?;
+        for daemon in &mut cluster.daemons {
+            prepare(daemon);
+            daemon.start()?;
+        }
+        Ok(cluster)
+    }
+
+    /// Creates the machines and configurations of nodes, without starting them.
+    pub fn prepare(count: usize) -> Result<Self, Failure> {
+        let world = world();
+        let number = CLUSTERS.with_borrow(Vec::len) + 1;
+        let (prefix, dir) = match number {
+            1 => (String::new(), world.dir().to_owned()),
+            _ => (format!("cluster{number}/"), world.dir().join(format!("cluster{number}"))),
+        };
+        let nodes = Nodes::prepare_in(&world, &prefix, count, "");
+        CLUSTERS
+            .with_borrow_mut(|clusters| clusters.push((0..count).map(|index| nodes.machine(index).clone()).collect()));
+        let daemons = (0..count).map(|index| Daemon::new(&world, &nodes, index)).collect::<Result<_, _>>()?;
+        let admin = world.add_machine(&format!("{prefix}admin"));
+        Ok(Self { daemons, cli: Cli::without_socket(&world, &admin).based_in(&dir) })
     }
 
     /// Starts processes and forms a writable cluster.
@@ -35,22 +58,13 @@ impl Cluster {
 
     /// Like [`Cluster::formed`], with TOML tables appended to each node's configuration.
     pub fn formed_with(nodes: usize, tables: &str) -> Result<Self, Failure> {
-        let cluster = Self::start_with(nodes, tables, |_| ())?;
+        let mut cluster = Self::prepare(nodes)?;
+        for daemon in &mut cluster.daemons {
+            daemon.configure(tables)?;
+            daemon.start()?;
+        }
         cluster.form()?;
         Ok(cluster)
-    }
-
-    fn start_with(count: usize, tables: &str, mut prepare: impl FnMut(&mut Daemon)) -> Result<Self, Failure> {
-        let world = world();
-        let nodes = Nodes::prepare(&world, count, tables);
-        let mut daemons = Vec::new();
-        for index in 0..count {
-            let mut daemon = Daemon { world: world.clone(), nodes: nodes.clone(), index };
-            prepare(&mut daemon);
-            daemon.start()?;
-            daemons.push(daemon);
-        }
-        Ok(Self { daemons, cli: Cli::without_socket(&world, &world.add_machine("admin")) })
     }
 
     /// Forms a writable cluster from the started processes.
@@ -84,8 +98,7 @@ impl Cluster {
     /// # Panics
     /// There is no such node.
     pub fn cli(&self, node: usize) -> Cli {
-        let daemon = self.daemons.iter().find(|daemon| daemon.number() == node).expect("no such node");
-        Cli::new(&daemon.world, daemon.machine(), daemon.socket())
+        self.cli.on(&self.path(&format!("n{node}/admin.sock")))
     }
 
     /// Returns a CLI on the machine `admin`, which reaches the nodes only through a context.
@@ -114,5 +127,15 @@ impl Cluster {
     /// Returns the cluster's directory.
     pub fn dir(&self) -> &Path {
         self.cli.dir()
+    }
+
+    /// Kills every node and deletes its data, leaving only the test's own files.
+    pub fn destroy(&mut self) -> Result<(), Failure> {
+        for daemon in std::mem::take(&mut self.daemons) {
+            let dir = daemon.dir().to_owned();
+            drop(daemon);
+            std::fs::remove_dir_all(dir).map_err(|error| Failure::new("file", error))?;
+        }
+        Ok(())
     }
 }

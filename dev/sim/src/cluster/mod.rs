@@ -6,9 +6,11 @@
 
 mod command;
 mod daemon;
+mod executor;
 mod fixture;
 mod image;
 mod runner;
+mod tcp;
 mod wait;
 
 use std::cell::RefCell;
@@ -17,14 +19,18 @@ pub use testkit::cluster::{Arguments, ClusterError, Output, PASSPHRASE};
 
 pub use self::command::Command;
 pub use self::daemon::Daemon;
+pub use self::executor::Runtime;
 pub use self::fixture::Cluster;
 pub use self::runner::Cli;
+pub use self::tcp::{TcpStream, free_ports};
 pub use self::wait::{eventually, sleep, wait_for};
 use crate::services::Sites;
-use crate::{Failure, World};
+use crate::{Failure, Machine, World};
 
 thread_local! {
     static CURRENT: RefCell<Option<World>> = const { RefCell::new(None) };
+    /// The machines of the nodes of each cluster, oldest cluster first.
+    static CLUSTERS: RefCell<Vec<Vec<Machine>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Runs a test in a world of its own, whose seed depends on the test's name and on `testkit::seed`.
@@ -36,6 +42,7 @@ pub fn simulate(test: impl FnOnce() + Send) {
     impl Drop for Leave {
         fn drop(&mut self) {
             CURRENT.set(None);
+            CLUSTERS.set(Vec::new());
         }
     }
     let seed = testkit::seed().child(std::thread::current().name().unwrap_or_default()).u64();

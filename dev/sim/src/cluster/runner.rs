@@ -7,13 +7,13 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::command::Launch;
-use super::{Arguments, ClusterError, Command, Output, PASSPHRASE};
+use super::{Arguments, CLUSTERS, ClusterError, Command, Output, PASSPHRASE};
 use crate::{Machine, World};
 
 /// The virtual time after which a command is considered to hang.
 const COMMAND_DEADLINE: Duration = Duration::from_mins(10);
 
-/// Runs `holdfast` on a machine. All machines share one home directory, and so their contexts.
+/// Runs `holdfast` on a machine. The runners of a cluster share one home directory, and so their contexts.
 ///
 /// Methods that do not return a `Result` panic if the command ends otherwise than they say. All that wait panic if it hangs, or if
 /// any process has panicked. Log lines go to the trace, and not to standard error.
@@ -21,6 +21,7 @@ const COMMAND_DEADLINE: Duration = Duration::from_mins(10);
 pub struct Cli {
     world: World,
     machine: Machine,
+    home: PathBuf,
     dir: PathBuf,
     socket: Option<PathBuf>,
     variables: Vec<(String, String)>,
@@ -38,11 +39,27 @@ impl Cli {
         Self {
             world: world.clone(),
             machine: machine.clone(),
+            home: world.dir().join("home"),
             dir: world.dir().to_owned(),
             socket: None,
             variables: Vec::new(),
             input: Vec::new(),
         }
+    }
+
+    /// Moves the working directory to `dir`, and the home directory into it.
+    pub(super) fn based_in(self, dir: &Path) -> Self {
+        Self { home: dir.join("home"), dir: dir.to_owned(), ..self }
+    }
+
+    /// Returns a runner that connects to a node's admin socket, on that node's machine.
+    ///
+    /// # Panics
+    /// The socket is not in the directory of a node.
+    pub fn on(&self, socket: &Path) -> Self {
+        let has_socket = |machine: &&Machine| socket.starts_with(machine.dir());
+        let machine = CLUSTERS.with_borrow(|clusters| clusters.iter().flatten().find(has_socket).cloned());
+        Self { machine: machine.expect("the socket is a node's"), socket: Some(socket.to_owned()), ..self.clone() }
     }
 
     /// Returns a runner with another working directory. Commands that run at the same time must have the same one.
@@ -72,7 +89,7 @@ impl Cli {
     pub fn start(&self, arguments: &(impl Arguments + ?Sized)) -> Command {
         let socket = self.socket.iter().flat_map(|socket| [OsString::from("--socket"), socket.into()]);
         let words = socket.chain(arguments.to_words(&self.dir)).collect();
-        let home = self.world.dir().join("home").display().to_string();
+        let home = self.home.display().to_string();
         let mut variables = vec![("XDG_CONFIG_HOME", format!("{home}/config")), ("HOME", home)];
         variables.extend(self.variables.iter().map(|(name, value)| (name.as_str(), value.clone())));
         Command::start(&self.world, &self.machine, Launch { words, variables, dir: &self.dir, input: &self.input })

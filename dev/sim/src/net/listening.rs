@@ -133,6 +133,12 @@ impl State {
         Some(listening.owner)
     }
 
+    /// Returns a machine that listens on a TCP port.
+    pub(crate) fn machine_with_port(&self, port: u16) -> Option<MachineId> {
+        let has_port = |listening: &&Listening| matches!(listening.name, Name::Tcp(address) if address.port() == port);
+        self.listeners.values().find(has_port).map(|listening| listening.owner.machine)
+    }
+
     fn find_listener(&self, machine: MachineId, name: &Name) -> Option<SocketId> {
         self.listeners_where(|listening| listening.owner.machine == machine && listening.name.overlaps(name)).pop()
     }

@@ -100,7 +100,7 @@ impl Routes {
             return Some(from);
         }
         let announced = || self.floating.iter().rfind(|address| address.ip == ip).map(|address| address.machine);
-        self.primary.get(&ip).copied().or_else(announced)
+        announced().or_else(|| self.primary.get(&ip).copied())
     }
 
     /// Returns whether traffic passes in this direction.

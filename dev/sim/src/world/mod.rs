@@ -12,14 +12,17 @@ mod thread;
 
 use std::any::{Any, TypeId};
 use std::cell::{Cell, RefCell};
-use std::fmt;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use runtime::Seed;
+use runtime::host::Socket;
 
 use self::dir::RunDir;
 use self::host::{ServiceKey, Shared};
@@ -27,7 +30,7 @@ pub use self::machine::Machine;
 use self::process::Control;
 pub use self::process::Process;
 pub use self::thread::Options;
-use crate::net::Network;
+use crate::net::{Network, Owner};
 use crate::{Trace, interpose};
 
 /// The resolution of Tokio's timers.
@@ -35,6 +38,8 @@ const STEP_MIN: Duration = Duration::from_millis(1);
 const STEP_MAX: Duration = Duration::from_millis(16);
 /// Lower process IDs have a meaning of their own.
 const FIRST_PID: u32 = 100;
+/// Owns the sockets that a test opens outside any process.
+const TEST_PID: u32 = 1;
 
 /// Why a run has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -236,6 +241,20 @@ impl World {
     pub fn set_latency(&self, from: &Machine, to: &Machine, latency: Duration) {
         self.record(format_args!("the link from {from:?} to {to:?} has a latency of {latency:?}"));
         self.0.shared.network.with(|state| state.routes.set_latency(from.id(), to.id(), latency));
+    }
+
+    /// Connects on behalf of the test itself: from a machine, or else from the one that listens on the port.
+    pub(crate) fn connect(
+        &self,
+        from: Option<&Machine>,
+        to: SocketAddr,
+    ) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
+        let network = self.0.shared.network.clone();
+        let machine = from.map(Machine::id).or_else(|| network.with(|state| state.machine_with_port(to.port())));
+        Box::pin(async move {
+            let machine = machine.ok_or(io::ErrorKind::ConnectionRefused)?;
+            network.connect(Owner { machine, pid: TEST_PID }, to.to_string()).await
+        })
     }
 
     fn new_pid(&self) -> u32 {

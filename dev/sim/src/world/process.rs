@@ -113,6 +113,15 @@ impl<T> Process<T> {
         self.result.take()
     }
 
+    /// Runs `work` as this process, within its Tokio runtime, between steps.
+    pub(crate) fn enter<R>(&self, work: impl FnOnce() -> R) -> R {
+        let executor = self.control.executor.borrow();
+        let executor = executor.as_ref().expect("the process is running");
+        let _runtime = executor.runtime.enter();
+        let _local = executor.local.enter();
+        self.control.enter(work)
+    }
+
     /// Sets what runs, outside any process, after this one has ended by itself.
     pub(crate) fn on_exit(&self, action: impl FnOnce() + 'static) {
         self.control.on_exit.set(Some(Box::new(action)));

@@ -1,21 +1,11 @@
 //! `holdfast fsck` on a live cluster.
 
-use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
-use namespace::{Family, damage};
 use serde_json::{Value, json};
 use sim::cluster::{Cluster, simulate, wait_for};
 
-/// Writes an extended attribute of an inode that does not exist into the state store of a stopped node.
-fn plant_dangling_xattr(node: &Path) {
-    let stores = node.join("data/raft/state");
-    let current = fs::read_to_string(stores.join("CURRENT")).unwrap();
-    let key = [&0xdead_u64.to_be_bytes()[..], b"x\0"].concat();
-    // Row version 1, the mask of both fields, revision 1, empty value.
-    damage::put_row(&stores.join(current.trim()), Family::Xattr, &key, &[1, 0b11, 1, 0]).unwrap();
-}
+use crate::support::plant_dangling_xattr;
 
 #[test]
 fn reports_inconsistency_only_on_the_damaged_node() {

@@ -25,7 +25,7 @@ fn put_over_quota_exits_with_the_quota_code() {
         let cluster = Cluster::formed(1).unwrap();
         let cli = cluster.cli(1);
         let local = cluster.path("file").display().to_string();
-        cli.ok(&["quota", "set", "--user", &rustix::process::geteuid().as_raw().to_string(), "--bytes", "10"]);
+        cli.ok(&["quota", "set", "--user", &rustix::process::geteuid().as_raw().to_string(), "--bytes", "10B"]);
         // Small files are batched; large ones are streamed.
         for size in [100, 3_000_000] {
             fs::write(&local, vec![7; size]).unwrap();

@@ -1,0 +1,1 @@
+//! Backups: what they contain, when they run and where they go.

@@ -1,0 +1,1 @@
+//! Disaster recovery, and restores into a running cluster.

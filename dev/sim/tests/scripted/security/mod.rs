@@ -1,0 +1,1 @@
+//! The attacks of each role in `SECURITY.md`.
