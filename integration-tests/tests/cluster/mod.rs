@@ -3,7 +3,6 @@
 mod alert_codes;
 mod alerts;
 mod billing;
-mod clocks;
 mod damaged_metadata;
 mod erasure;
 mod failing_disk;

@@ -1,5 +1,6 @@
 //! Nodes and disks: failures, growth, placement and monitoring.
 
+mod clocks;
 mod failures;
 mod fsck;
 mod membership;
