@@ -9,7 +9,6 @@ mod failing_disk;
 mod failover;
 mod failures;
 mod format_level;
-mod idle;
 mod mail;
 mod membership;
 mod monitoring;

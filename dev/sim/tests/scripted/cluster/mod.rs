@@ -3,4 +3,5 @@
 mod clocks;
 mod failures;
 mod fsck;
+mod idle;
 mod membership;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-use testkit::cluster::{Cli, Cluster, PASSPHRASE, wait_for};
+use sim::cluster::{Cli, Cluster, PASSPHRASE, simulate, sleep, wait_for};
 
 const DEADLINE: Duration = Duration::from_mins(4);
 /// The files in each directory. Reading any one row for each of them exceeds what the test allows.
@@ -45,7 +45,7 @@ fn listed_blocks(cluster: &Cluster) -> Vec<u64> {
 /// Waits until each of some counters is above its earlier value.
 fn wait_until_grown(what: &str, before: &[u64], counters: impl Fn() -> Vec<u64>) {
     let check = || {
-        std::thread::sleep(Duration::from_millis(200));
+        sleep(Duration::from_millis(200));
         let now = counters();
         if now.iter().zip(before).all(|(now, before)| now > before) { Ok(()) } else { Err(format!("{now:?}")) }
     };
@@ -89,7 +89,7 @@ fn put_files(cluster: &Cluster, path: &str) {
 #[track_caller]
 fn wait_until_tiered(cli: &Cli, path: &str) {
     let check = || {
-        std::thread::sleep(Duration::from_millis(200));
+        sleep(Duration::from_millis(200));
         let stat = cli.json(&format!("fs stat {path}"));
         if stat["tiered_bytes"] == LENGTH { Ok(()) } else { Err(stat) }
     };
@@ -98,36 +98,38 @@ fn wait_until_tiered(cli: &Cli, path: &str) {
 
 #[test]
 fn idle_cluster_scans_no_files_or_blocks_and_still_notices_changes() {
-    let cluster = Cluster::formed_with(3, SHORT_INTERVALS).unwrap();
-    let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
-    fs::create_dir(cluster.path("repository")).unwrap();
-    cli.add_site(&format!("file://{}", cluster.path("repository").display()));
-    (1..=3).for_each(|node| drop(cli.ok(&format!("node update {node} --rank B"))));
-    cli.all_ok(&[
-        "fs mkdir /data /ruled",
-        "placement set /ruled --rank B",
-        "billing update --enable --interval 1s",
-        "pool set default --erasure 2+1 --erasure-after 0s",
-        "policy create p --site cloud /data --tier-after 1s",
-    ]);
-    put_files(&cluster, "/data/cold");
-    put_files(&cluster, "/ruled/uncovered");
-    cli.ok("backup run p");
-    // These wait for a backup, and so does their erasure coding.
-    put_files(&cluster, "/data/unprotected");
-    wait_until_tiered(&cli, "/data/cold/0");
-    wait_until_idle(&cluster);
+    simulate(|| {
+        let cluster = Cluster::formed_with(3, SHORT_INTERVALS).unwrap();
+        let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
+        fs::create_dir(cluster.path("repository")).unwrap();
+        cli.add_site(&format!("file://{}", cluster.path("repository").display()));
+        (1..=3).for_each(|node| drop(cli.ok(&format!("node update {node} --rank B"))));
+        cli.all_ok(&[
+            "fs mkdir /data /ruled",
+            "placement set /ruled --rank B",
+            "billing update --enable --interval 1s",
+            "pool set default --erasure 2+1 --erasure-after 0s",
+            "policy create p --site cloud /data --tier-after 1s",
+        ]);
+        put_files(&cluster, "/data/cold");
+        put_files(&cluster, "/ruled/uncovered");
+        cli.ok("backup run p");
+        // These wait for a backup, and so does their erasure coding.
+        put_files(&cluster, "/data/unprotected");
+        wait_until_tiered(&cli, "/data/cold/0");
+        wait_until_idle(&cluster);
 
-    let before = listed_blocks(&cluster);
-    cli.ok("fs put DIR/source/0 /one");
-    wait_until_grown("the new block to be checked", &before, || listed_blocks(&cluster));
-    assert!(largest_growth(&before, &listed_blocks(&cluster)) < FILES);
+        let before = listed_blocks(&cluster);
+        cli.ok("fs put DIR/source/0 /one");
+        wait_until_grown("the new block to be checked", &before, || listed_blocks(&cluster));
+        assert!(largest_growth(&before, &listed_blocks(&cluster)) < FILES);
 
-    // None of these changes the files that it makes eligible.
-    cli.all_ok(&["fs mv /ruled/uncovered /data/moved", "backup run p"]);
-    wait_until_tiered(&cli, "/data/moved/0");
-    cli.ok("fs recall /data/cold/0");
-    wait_until_tiered(&cli, "/data/cold/0");
-    cli.all_ok(&["fs pin /data/cold/1", "fs unpin /data/cold/1"]);
-    wait_until_tiered(&cli, "/data/cold/1");
+        // None of these changes the files that it makes eligible.
+        cli.all_ok(&["fs mv /ruled/uncovered /data/moved", "backup run p"]);
+        wait_until_tiered(&cli, "/data/moved/0");
+        cli.ok("fs recall /data/cold/0");
+        wait_until_tiered(&cli, "/data/cold/0");
+        cli.all_ok(&["fs pin /data/cold/1", "fs unpin /data/cold/1"]);
+        wait_until_tiered(&cli, "/data/cold/1");
+    });
 }
