@@ -8,7 +8,6 @@ mod erasure;
 mod failing_disk;
 mod failover;
 mod failures;
-mod format_level;
 mod mail;
 mod membership;
 mod monitoring;

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod failures;
+mod format_level;
 mod fsck;
 mod idle;
 mod membership;
