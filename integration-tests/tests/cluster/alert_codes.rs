@@ -6,17 +6,12 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::Value;
-use testkit::cluster::{Cli, Cluster, PASSPHRASE, wait_for};
+use testkit::cluster::{Cli, Cluster, wait_for};
 use testkit::power::DeviceState;
 
-use super::runbooks::corrupt_replica;
-use crate::support::{
-    LossyDisk, PROMPT_ALERTS, Webhook, assert_complete, files_under, nodes_with_clocks, plant_dangling_xattr,
-    write_random,
-};
+use crate::support::{LossyDisk, PROMPT_ALERTS, Webhook, assert_complete, plant_dangling_xattr, write_random};
 
 const DEADLINE: Duration = Duration::from_mins(2);
-const MIB: usize = 1 << 20;
 
 /// Waits until `status` lists an alert that is not sent, with `text` in its summary.
 #[track_caller]
@@ -33,103 +28,6 @@ fn wait_for_info(cli: &Cli, code: &str, text: &str) {
 fn put(cli: &Cli, name: &str, length: usize) {
     write_random(&cli.dir().join(name), length);
     cli.all_ok(&[&format!("fs mkdir /{name}"), &format!("fs put DIR/{name} /{name}/file")]);
-}
-
-/// Adds a site in the directory `NAME`, with the kit `NAME.kit`.
-fn add_site(cli: &Cli, name: &str) {
-    fs::create_dir(cli.dir().join(name)).unwrap();
-    cli.all_ok(&[&format!("site add {name} file://DIR/{name}"), &format!("repo kit {name} --output DIR/{name}.kit")]);
-}
-
-#[test]
-fn problems_of_backups_and_tasks_are_sent() {
-    // Nothing listens there, so the task that forwards the audit log fails throughout.
-    let settings = format!("{PROMPT_ALERTS}[audit]\nsyslog = \"tcp://127.0.0.1:1\"\n");
-    let cluster = Cluster::formed_with(1, &settings).unwrap();
-    let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
-    let webhook = Webhook::subscribe(&cli, "hook");
-    assert!(!cli.run_json("status").text().contains("no_policy"), "there are no files");
-    put(&cli, "slow", MIB);
-    wait_for_info(&cli, "no_policy", "No backup policies: 1.00 MiB");
-    ["near", "far"].into_iter().for_each(|site| add_site(&cli, site));
-    // Its first run takes hours, and is overdue after half a minute.
-    let create = "policy create slow /slow --site far --bandwidth-limit 100 --schedule".split(' ');
-    cli.ok(&create.chain(["@every 1s"]).collect::<Vec<_>>());
-
-    put(&cli, "data", 300_000);
-    cli.ok("policy create p /data --site near");
-    wait_for_info(&cli, "backup_waiting", "first backup of policy p");
-    cli.ok("policy update p --continuous 1s");
-    webhook.wait_for("firing", "protection_lagging p at near");
-    cli.ok("backup run p");
-    webhook.wait_for("resolved", "protection_lagging p at near");
-
-    cli.ok("policy update p --clear continuous");
-    fs::remove_file(cluster.path("near/mirror/holdfast.json")).unwrap();
-    cli.ok("backup run p");
-    webhook.wait_for("firing", "backup_warning p");
-    cli.ok("backup run p");
-    webhook.wait_for("resolved", "backup_warning p");
-
-    tiering_loses_its_site(&cli, &webhook);
-    only_replica_is_corrupt(&cluster, &cli, &webhook);
-
-    // An intact replica would heal the site.
-    corrupt_replica(&cluster, "data");
-    files_under(&cluster.path("near/objects")).iter().for_each(|object| fs::remove_file(object).unwrap());
-    cli.run("site rebuild near --kit DIR/far.kit");
-    webhook.wait_for("firing", "job_partial rebuild-1");
-    webhook.wait_for("firing", "site_damaged near");
-
-    webhook.wait_for("firing", "backup_overdue slow");
-    cli.ok("policy pause slow");
-    webhook.wait_for("resolved", "backup_overdue slow");
-    search_for_uncovered_files_stops(&cli);
-    failing_task_is_named(&cli, &webhook);
-}
-
-fn failing_task_is_named(cli: &Cli, webhook: &Webhook) {
-    webhook.wait_for("firing", "task_failing n1");
-    let tasks = cli.run_json("node tasks").rows();
-    let task = |name: &str| tasks.iter().find(|task| task["task"] == name).unwrap();
-    assert_eq!(task("syslog")["state"], "failing");
-    assert!(task("syslog")["last_error"].as_str().unwrap().contains("refused"), "{}", task("syslog"));
-    assert_eq!(task("heartbeat")["state"], "ok");
-}
-
-fn tiering_loses_its_site(cli: &Cli, webhook: &Webhook) {
-    let site = cli.dir().join("near");
-    let unmounted = cli.dir().join("unmounted");
-    cli.ok("policy update p --tier-after 90d");
-    fs::rename(&site, &unmounted).unwrap();
-    cli.ok("policy update p --tier-after 1s");
-    webhook.wait_for("firing", "tiering_failing policy p");
-    cli.ok("policy update p --clear tier-after");
-    webhook.wait_for("resolved", "tiering_failing policy p");
-    fs::rename(&unmounted, &site).unwrap();
-}
-
-fn only_replica_is_corrupt(cluster: &Cluster, cli: &Cli, webhook: &Webhook) {
-    put(cli, "rotten", 100_000);
-    corrupt_replica(cluster, "rotten");
-    cli.ok("policy create q /rotten --site near");
-    cli.exits(13, "backup run q");
-    webhook.wait_for("firing", "backup_partial q");
-    webhook.wait_for("firing", "blocks_corrupt n1");
-    webhook.wait_for("firing", "blocks_lost");
-    cli.all_ok(&["fs rm /rotten/file", "backup run q"]);
-    webhook.wait_for("resolved", "backup_partial q");
-    webhook.wait_for("resolved", "blocks_lost");
-}
-
-/// The search reads 2,000 names, level by level, and does not get to the first file.
-fn search_for_uncovered_files_stops(cli: &Cli) {
-    (0..2000).for_each(|number| fs::create_dir_all(cli.dir().join(format!("wide/{number}"))).unwrap());
-    fs::write(cli.dir().join("wide/0/file"), "unprotected").unwrap();
-    cli.ok("fs put -r DIR/wide /wide");
-    wait_for_info(cli, "no_policy", "Directories in no policy: at least");
-    cli.ok("fs put DIR/wide/0/file /file");
-    wait_for_info(cli, "no_policy", "Files in no policy: at least 1, with at least 11 B,");
 }
 
 #[test]
@@ -191,31 +89,6 @@ fn problems_of_nodes_are_sent() {
 }
 
 #[test]
-fn problems_of_placement_are_sent() {
-    let prepared = Cluster::start_prepared(2, |node| {
-        node.configure(PROMPT_ALERTS).unwrap();
-        if node.number() == 2 {
-            node.configure("[blocks]\ncapacity_mib = 1\n").unwrap();
-        }
-    });
-    let cluster = prepared.unwrap();
-    let cli = cluster.cli(1);
-    cli.all_ok(&["cluster init --bootstrap-expect 1 --rank A", "cluster status --wait", "fs mkdir /ranked"]);
-    let webhook = Webhook::subscribe(&cli, "hook");
-    cli.all_ok(&["pool set default --replicas 1", "placement set /ranked --rank A", "node update n1 --rank B"]);
-    webhook.wait_for("firing", "placement_unmet /ranked");
-    cli.ok("placement delete /ranked");
-    webhook.wait_for("resolved", "placement_unmet /ranked");
-
-    put(&cli, "large", 8 * MIB);
-    cluster.join(2, 1).unwrap();
-    cli.ok("pool set default --replicas 2");
-    webhook.wait_for("firing", "no_space_for_replicas");
-    cli.ok("pool set default --replicas 1");
-    webhook.wait_for("resolved", "no_space_for_replicas");
-}
-
-#[test]
 fn problems_of_disks_are_sent() {
     let disk = match LossyDisk::new() {
         Err(error) if error.is_unavailable() => return testkit::skip(&error.to_string()),
@@ -245,25 +118,4 @@ fn problems_of_disks_are_sent() {
     webhook.wait_for("firing", "disk_failed n1:");
     writer.kill().unwrap();
     writer.wait().unwrap();
-}
-
-#[test]
-fn expiring_certificates_are_sent() {
-    const YEAR_HOURS: i32 = 365 * 24;
-    let Some((cluster, clocks)) = nodes_with_clocks(1, PROMPT_ALERTS) else { return };
-    let webhook = Webhook::subscribe(&cluster.cli(1), "hook");
-    let key = cluster.path("n1/data/keystore/authority.key");
-    fs::rename(&key, cluster.path("key")).unwrap();
-    webhook.wait_for("firing", "secrets_missing n1");
-
-    clocks[0].set_offset(10 * YEAR_HOURS - 48);
-    let alert = webhook.wait_for("firing", "node_certificate_expiring n1");
-    assert!(alert["summary"].as_str().unwrap().contains("expires at"), "{alert}");
-    fs::rename(cluster.path("key"), &key).unwrap();
-    webhook.wait_for("resolved", "secrets_missing n1");
-    webhook.wait_for("resolved", "node_certificate_expiring n1");
-
-    assert!(webhook.reports("firing", "authority_expiring").is_empty());
-    clocks[0].set_offset(29 * YEAR_HOURS + 48);
-    webhook.wait_for("firing", "authority_expiring");
 }

@@ -1,5 +1,6 @@
 //! Nodes and disks: failures, growth, placement and monitoring.
 
+mod alert_codes;
 mod alerts;
 mod clocks;
 mod failures;
