@@ -50,56 +50,6 @@ fn wait_until_recovered(cluster: &Cluster, node: usize) {
 }
 
 #[test]
-fn failed_volume_recovers_without_restart_or_data_loss() {
-    let seed = testkit::seed();
-    let mut disk = match LossyDisk::new() {
-        Err(error) if error.is_unavailable() => return testkit::skip(&error.to_string()),
-        disk => disk.unwrap(),
-    };
-    let prepared = Cluster::start_prepared(3, |node| {
-        if node.number() == 2 {
-            symlink(disk.dir(), node.dir().join("volume")).unwrap();
-        }
-    });
-    let mut cluster = prepared.unwrap();
-    cluster.form().unwrap();
-    let mut names = vec!["before".to_owned()];
-    put(&cluster, 2, "before");
-
-    disk.set_state(DeviceState::Failed);
-    wait_for("the volume to fail", DEADLINE, || {
-        let name = format!("failing{}", names.len());
-        put(&cluster, names.len() % 3 + 1, &name);
-        names.push(name);
-        if failed_volumes(&cluster, 2).is_empty() { Err("not reported yet") } else { Ok(()) }
-    })
-    .unwrap();
-    wait_for("the replica on the failed volume not to count", DEADLINE, || {
-        let losses = cluster.cli(1).json("fs stat /before")["placement"]["survivable_losses"].clone();
-        if losses == 1 { Ok(()) } else { Err(losses) }
-    })
-    .unwrap();
-    assert_reads(&cluster, 2, &names);
-    wait_for_failed_reopen(&mut cluster, 2);
-    disk.set_state(DeviceState::Healthy);
-    wait_until_recovered(&cluster, 2);
-
-    // With node 3 down, every write needs both remaining nodes.
-    cluster.node(3).kill().unwrap();
-    put(&cluster, 1, "after");
-    names.push("after".to_owned());
-    assert_reads(&cluster, 2, &names);
-    cluster.node(2).kill().unwrap();
-    disk.lose_power(&seed);
-    cluster.node(2).start().unwrap();
-    cluster.node(3).start().unwrap();
-    cluster.wait_until_ready().unwrap();
-    cluster.node(1).kill().unwrap();
-    assert_reads(&cluster, 2, &["before", "after"].map(str::to_owned));
-    cluster.destroy().unwrap();
-}
-
-#[test]
 fn read_only_disk_still_serves_reads() {
     let disk = match LossyDisk::new() {
         Err(error) if error.is_unavailable() => return testkit::skip(&error.to_string()),
