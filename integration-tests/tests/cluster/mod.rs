@@ -3,14 +3,11 @@
 mod alert_codes;
 mod alerts;
 mod billing;
-mod clocks;
 mod damaged_metadata;
 mod erasure;
 mod failing_disk;
 mod failover;
 mod failures;
-mod format_level;
-mod idle;
 mod mail;
 mod membership;
 mod monitoring;

@@ -1,5 +1,12 @@
 //! Nodes and disks: failures, growth, placement and monitoring.
 
+mod alert_codes;
+mod alerts;
+mod clocks;
+mod erasure;
+mod failing_disk;
 mod failures;
+mod format_level;
 mod fsck;
+mod idle;
 mod membership;
