@@ -12,7 +12,6 @@ mod failures;
 mod format_level;
 mod idle;
 mod mail;
-mod membership;
 mod monitoring;
 mod placement;
 mod power;
