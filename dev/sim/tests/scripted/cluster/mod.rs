@@ -3,3 +3,4 @@
 mod failures;
 mod fsck;
 mod membership;
+mod placement;
