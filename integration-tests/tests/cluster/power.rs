@@ -150,32 +150,6 @@ fn check_nodes(cluster: &mut Cluster) {
 
 #[test]
 fn power_loss_on_all_nodes_loses_no_acknowledged_write() {
-    lose_power("", |_| Acknowledged::new());
-}
-
-#[test]
-fn power_loss_during_erasure_coding_loses_no_acknowledged_write() {
-    // Short ticks end the quarantine of freed replicas soon.
-    lose_power("[sessions]\nlease_seconds = 30\n", |cluster| {
-        let cli = cluster.cli(1);
-        let path = "/coded";
-        let length = 200_000;
-        fs::write(cluster.path("local"), content(path, length)).unwrap();
-        cli.ok("pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup");
-        cli.ok("fs put DIR/local /coded");
-        // Once its replicas are gone, this file survives only if its shards were synced.
-        let has_only_shards = || {
-            let status = cli.json("cluster status");
-            let has_shard = |node: &Value| (1..length as u64).contains(&node["block_bytes"].as_u64().unwrap());
-            if status["nodes"].as_array().unwrap().iter().all(has_shard) { Ok(()) } else { Err(status.to_string()) }
-        };
-        wait_for("the conversion", RECOVERY_DEADLINE, has_only_shards).unwrap();
-        Acknowledged::from([(path.to_owned(), length)])
-    });
-}
-
-/// `prepare` runs on the new cluster, and returns the files that it has written.
-fn lose_power(settings: &str, prepare: impl FnOnce(&Cluster) -> Acknowledged) {
     let seed = testkit::seed();
     // Two disks for each node: its data directory and its volume.
     let mut disks = match (0..2 * NODES).map(|_| LossyDisk::new()).collect::<Result<Vec<_>, _>>() {
@@ -184,7 +158,7 @@ fn lose_power(settings: &str, prepare: impl FnOnce(&Cluster) -> Acknowledged) {
     };
     let mut unused = disks.iter();
     let mut cluster = Cluster::start_prepared(NODES, |node| {
-        node.configure(&format!("{SETTINGS}{settings}")).unwrap();
+        node.configure(SETTINGS).unwrap();
         for name in ["data", "volume"] {
             symlink(unused.next().unwrap().dir(), node.dir().join(name)).unwrap();
         }
@@ -192,7 +166,7 @@ fn lose_power(settings: &str, prepare: impl FnOnce(&Cluster) -> Acknowledged) {
     .unwrap();
     cluster.form().unwrap();
     let rounds = testkit::rounds(ROUNDS);
-    let mut acknowledged = prepare(&cluster);
+    let mut acknowledged = Acknowledged::new();
     for round in 1..=rounds {
         if round == 2 {
             write_until_the_logs_are_purged(&mut cluster);

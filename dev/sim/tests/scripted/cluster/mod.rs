@@ -4,3 +4,4 @@ mod failures;
 mod fsck;
 mod membership;
 mod placement;
+mod power;
