@@ -5,3 +5,4 @@ mod fsck;
 mod membership;
 mod placement;
 mod power;
+mod runbooks;
