@@ -16,7 +16,6 @@ mod monitoring;
 mod placement;
 mod power;
 mod rebalancing;
-mod rollbacks;
 mod runbooks;
 mod scrub;
 mod space;

@@ -60,11 +60,6 @@ pub fn assert_stored(cli: &Cli, name: &str) {
     assert!(cli.bytes(&format!("fs cat /{name}")) == fs::read(cli.dir().join(name)).unwrap(), "{name}");
 }
 
-/// Returns a file's LIN, which is the revision that created or reserved it.
-pub fn lin(cli: &Cli, path: &str) -> u64 {
-    cli.json(&format!("fs stat {path}"))["lin"].as_u64().unwrap()
-}
-
 fn until_healthy(cli: &Cli, names: &[&str]) {
     let poll = || {
         let nodes = cli.run_json("node list").rows();

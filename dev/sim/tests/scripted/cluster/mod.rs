@@ -5,4 +5,5 @@ mod fsck;
 mod membership;
 mod placement;
 mod power;
+mod rollbacks;
 mod runbooks;
