@@ -17,6 +17,5 @@ mod placement;
 mod power;
 mod rebalancing;
 mod runbooks;
-mod scrub;
 mod space;
 mod take_back;

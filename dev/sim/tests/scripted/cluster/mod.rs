@@ -7,3 +7,4 @@ mod placement;
 mod power;
 mod rollbacks;
 mod runbooks;
+mod scrub;

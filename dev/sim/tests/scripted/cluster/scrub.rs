@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use testkit::cluster::{Cli, Cluster, wait_for};
+use sim::cluster::{Cli, Cluster, simulate, wait_for};
 
 use super::erasure::corrupt;
 use crate::support::{PROMPT_ALERTS, Webhook, nodes_with_clocks, write_random};
@@ -30,29 +30,34 @@ fn wait_for_status(cli: &Cli, what: &str, is_reached: impl Fn(&Value) -> bool) {
 
 #[test]
 fn status_states_what_survives_and_lost_blocks_are_named_and_given_up() {
-    let mut cluster = Cluster::formed_with(3, PROMPT_ALERTS).unwrap();
-    let cli = cluster.cli(1);
-    let webhook = Webhook::subscribe(&cli, "hook");
-    let kept = put(&cli, "kept");
-    let gone = put(&cli, "gone");
-    cli.all_ok(&["snapshot create before", "snapshot lock before --for 30d", "fs rm /gone"]);
-    too_few_locations_are_reported_beforehand(&cli, &webhook);
+    simulate(|| {
+        let mut cluster = Cluster::formed_with(3, PROMPT_ALERTS).unwrap();
+        let cli = cluster.cli(1);
+        let webhook = Webhook::subscribe(&cli, "hook");
+        let kept = put(&cli, "kept");
+        let gone = put(&cli, "gone");
+        cli.all_ok(&["snapshot create before", "snapshot lock before --for 30d", "fs rm /gone"]);
+        too_few_locations_are_reported_beforehand(&cli, &webhook);
 
-    corrupt(&cluster, &gone[1000..1032]);
-    let report = cli.run_json("pool scrub default").assert_code(10).last_row();
-    assert!(report["errors"] == 3 && report["repaired"] == 0 && report["lost_blocks"] == 1, "{report}");
-    let alert = webhook.wait_for("firing", "blocks_lost");
-    assert!(alert["remedy"].as_str().unwrap().contains("holdfast fs damaged"), "{alert}");
-    let file = cli.run_json("fs damaged").assert_code(10).rows().remove(0);
-    assert!(file["path"] == "/gone" && file["current"] == false && file["snapshots"] == json!(["before"]), "{file}");
+        corrupt(&cluster, &gone[1000..1032]);
+        let report = cli.run_json("pool scrub default").assert_code(10).last_row();
+        assert!(report["errors"] == 3 && report["repaired"] == 0 && report["lost_blocks"] == 1, "{report}");
+        let alert = webhook.wait_for("firing", "blocks_lost");
+        assert!(alert["remedy"].as_str().unwrap().contains("holdfast fs damaged"), "{alert}");
+        let file = cli.run_json("fs damaged").assert_code(10).rows().remove(0);
+        assert!(
+            file["path"] == "/gone" && file["current"] == false && file["snapshots"] == json!(["before"]),
+            "{file}"
+        );
 
-    loss_is_accepted_only_when_all_nodes_answer(&mut cluster, &cli);
-    cluster.node(3).terminate(DEADLINE).unwrap();
-    cli.exits(6, "pool scrub default").assert_stdout("! n3: not checked").assert_stderr("on n3");
+        loss_is_accepted_only_when_all_nodes_answer(&mut cluster, &cli);
+        cluster.node(3).terminate(DEADLINE).unwrap();
+        cli.exits(6, "pool scrub default").assert_stdout("! n3: not checked").assert_stderr("on n3");
 
-    survivor_says_that_it_has_one_replica(&mut cluster, &cli, &webhook);
-    assert!(cli.bytes("fs cat /kept") == kept);
-    cli.exits(7, "fs cat /gone --at before");
+        survivor_says_that_it_has_one_replica(&mut cluster, &cli, &webhook);
+        assert!(cli.bytes("fs cat /kept") == kept);
+        cli.exits(7, "fs cat /gone --at before");
+    });
 }
 
 /// Also waits until all replicas are on the disks.
@@ -80,10 +85,7 @@ fn loss_is_accepted_only_when_all_nodes_answer(cluster: &mut Cluster, cli: &Cli)
 
 fn survivor_says_that_it_has_one_replica(cluster: &mut Cluster, cli: &Cli, webhook: &Webhook) {
     [2, 1].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
-    let script = cluster.path("force");
-    fs::write(&script, "exec \"$@\" --force-new-cluster\n").unwrap();
-    cluster.node(1).run_through(&format!("sh {}", script.display()));
-    cluster.node(1).start().unwrap();
+    cluster.node(1).start_with(&["--force-new-cluster"]).unwrap();
     webhook.wait_for("firing", "no_redundancy default");
     wait_for_status(cli, "one replica", |status| status["health"] == "healthy" && status["survival"]["nodes"] == 0);
     cli.ok("pool set default --replicas 1");
@@ -93,17 +95,19 @@ fn survivor_says_that_it_has_one_replica(cluster: &mut Cluster, cli: &Cli, webho
 
 #[test]
 fn overdue_scrub_is_sent_until_a_scrub_has_run() {
-    let tables = format!("{PROMPT_ALERTS}[blocks]\nscrub_days = 1\n");
-    let Some((cluster, clocks)) = nodes_with_clocks(1, &tables) else { return };
-    let cli = cluster.cli(1);
-    let webhook = Webhook::subscribe(&cli, "hook");
-    put(&cli, "file");
-    let status = cli.ok("cluster status");
-    assert!(!status.contains("scrub_overdue") && !status.contains("no_redundancy"), "{status}");
-    cli.fails("pool scrub missing", "missing");
+    simulate(|| {
+        let tables = format!("{PROMPT_ALERTS}[blocks]\nscrub_days = 1\n");
+        let (cluster, clocks) = nodes_with_clocks(1, &tables);
+        let cli = cluster.cli(1);
+        let webhook = Webhook::subscribe(&cli, "hook");
+        put(&cli, "file");
+        let status = cli.ok("cluster status");
+        assert!(!status.contains("scrub_overdue") && !status.contains("no_redundancy"), "{status}");
+        cli.fails("pool scrub missing", "missing");
 
-    clocks[0].set_offset(48);
-    webhook.wait_for("firing", "scrub_overdue n1:");
-    assert_eq!(cli.json("pool scrub")["nodes"][0]["blocks"], 1);
-    webhook.wait_for("resolved", "scrub_overdue n1:");
+        clocks[0].set_offset(48);
+        webhook.wait_for("firing", "scrub_overdue n1:");
+        assert_eq!(cli.json("pool scrub")["nodes"][0]["blocks"], 1);
+        webhook.wait_for("resolved", "scrub_overdue n1:");
+    });
 }
