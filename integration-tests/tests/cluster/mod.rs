@@ -17,5 +17,4 @@ mod placement;
 mod power;
 mod rebalancing;
 mod runbooks;
-mod space;
 mod take_back;

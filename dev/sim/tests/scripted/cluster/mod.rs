@@ -8,3 +8,4 @@ mod power;
 mod rollbacks;
 mod runbooks;
 mod scrub;
+mod space;

@@ -1,0 +1,134 @@
+//! Background work and failed writes on small volumes.
+
+use std::fs;
+use std::time::Duration;
+
+use sim::cluster::{Cli, Cluster, simulate, wait_for};
+
+use crate::support::{PROMPT_ALERTS, Webhook, write_random};
+
+const DEADLINE: Duration = Duration::from_mins(2);
+const MIB: usize = 1 << 20;
+const CAPACITY_MIB: usize = 24;
+
+/// Sessions have the default lease, so no quarantine ends during a test.
+fn small_volumes(mebibytes: usize) -> String {
+    format!("{PROMPT_ALERTS}[blocks]\nreserve_mib = 8\ncapacity_mib = {mebibytes}\n")
+}
+
+/// Waits until the bytes of blocks on every node satisfy a condition.
+#[track_caller]
+fn wait_until_stored(cli: &Cli, what: &str, is_reached: impl Fn(usize) -> bool) {
+    let probe = || {
+        let status = cli.try_json("cluster status").map_err(|error| error.to_string())?;
+        let nodes = status["nodes"].as_array().unwrap().iter();
+        let stored: Vec<_> = nodes.map(|node| node["block_bytes"].as_u64().unwrap_or(u64::MAX) as usize).collect();
+        if stored.iter().copied().all(&is_reached) { Ok(()) } else { Err(format!("{stored:?}")) }
+    };
+    wait_for(what, DEADLINE, probe).unwrap();
+}
+
+#[test]
+fn full_cluster_converts_its_way_out_and_never_fills_itself() {
+    simulate(|| {
+        let mut cluster = Cluster::formed_with(3, &small_volumes(CAPACITY_MIB)).unwrap();
+        let cli = cluster.cli(1);
+        let webhook = Webhook::subscribe(&cli, "hook");
+        write_random(&cluster.path("too-large"), 32 * MIB);
+        cli.fails("fs put DIR/too-large /too-large", "full");
+        wait_until_stored(&cli, "the failed write to be released", |bytes| bytes == 0);
+
+        // That leaves less than the reserve, and less than the shards of a batch.
+        write_random(&cluster.path("large"), 23 * MIB);
+        cli.all_ok(&[
+            "fs put DIR/large /large",
+            "pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup",
+        ]);
+        wait_until_stored(&cli, "the conversion to free space", |bytes| bytes < 18 * MIB);
+        write_random(&cluster.path("more"), 2 * MIB);
+        cli.ok("fs put DIR/more /more");
+        wait_until_stored(&cli, "the conversion to end", |bytes| bytes < 14 * MIB);
+
+        // 25 MiB of replicas do not fit.
+        cli.ok("pool set default --erasure off");
+        let alert = webhook.wait_for("firing", "conversion_waiting default:2+1");
+        assert!(alert["summary"].as_str().unwrap().contains("too little free space"), "{alert}");
+        write_random(&cluster.path("small"), MIB);
+        cli.ok("fs put DIR/small /small");
+        assert!(cli.bytes("fs cat /large") == fs::read(cluster.path("large")).unwrap());
+        cli.ok("fs rm /large");
+        webhook.wait_for("resolved", "conversion_waiting default:2+1");
+
+        assert_conversion_waits_for_one_full_volume(&mut cluster, &webhook);
+    });
+}
+
+/// Expects a cluster that stores 3 MiB of files, and has no erasure coding.
+fn assert_conversion_waits_for_one_full_volume(cluster: &mut Cluster, webhook: &Webhook) {
+    let cli = cluster.cli(1);
+    let is_replicated = |bytes: usize| (11 * MIB..12 * MIB).contains(&bytes);
+    write_random(&cluster.path("waiting"), 8 * MIB);
+    wait_until_stored(&cli, "the deleted file to be freed", |bytes| bytes < 4 * MIB);
+    cli.ok("fs put DIR/waiting /waiting");
+    wait_until_stored(&cli, "all replicas", is_replicated);
+
+    // The volume is so far above its capacity that not even a shard which replaces a replica fits.
+    cluster.node(3).kill().unwrap();
+    cluster.node(3).reconfigure(&format!("capacity_mib = {CAPACITY_MIB}"), "capacity_mib = 4").unwrap();
+    cluster.node(3).start().unwrap();
+    cluster.wait_until_ready().unwrap();
+    wait_until_stored(&cli, "the node to return", is_replicated);
+    cli.ok("pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup");
+    let find = || {
+        let mut alerts = webhook.reports("firing", "conversion_waiting default");
+        alerts.retain(|alert| alert["subject"] == "default");
+        alerts.pop().ok_or_else(|| "no alert".to_owned())
+    };
+    let alert = wait_for("the conversion to wait", DEADLINE, find).unwrap();
+    assert!(alert["summary"].as_str().unwrap().contains("too little free space"), "{alert}");
+
+    cli.ok("fs put DIR/small /written-meanwhile");
+    wait_until_stored(&cli, "the other volumes to have no shards", |bytes| (11 * MIB..13 * MIB).contains(&bytes));
+    assert!(cli.bytes("fs cat /waiting") == fs::read(cluster.path("waiting")).unwrap());
+}
+
+#[test]
+fn recovery_fits_where_the_coded_data_fitted() {
+    simulate(|| {
+        // 85 % of three volumes with 2+1.
+        const LENGTH: usize = CAPACITY_MIB * MIB * 2 * 85 / 100;
+        let mut old = Cluster::formed(3).unwrap();
+        let admin = old.cli(1);
+        fs::create_dir(old.path("bucket")).unwrap();
+        admin.add_site("file://DIR/bucket");
+        write_random(&old.path("file"), LENGTH);
+        let content = fs::read(old.path("file")).unwrap();
+        admin.all_ok(&[
+            "fs put DIR/file /file",
+            "pool set default --erasure 2+1",
+            "policy create p --site cloud /",
+            "backup run p",
+        ]);
+        (1..=3).for_each(|node| old.node(node).kill().unwrap());
+
+        let too_small = Cluster::formed_with(1, &small_volumes(CAPACITY_MIB)).unwrap();
+        let cli = too_small.cli(1).in_dir(old.dir());
+        for command in ["cluster recover --kit DIR/kit", "cluster recover --kit DIR/kit --instant"] {
+            cli.finds(command, "need at least 40.");
+        }
+        assert!(cli.rows("site list").is_empty());
+        drop(too_small);
+
+        for options in ["--no-adopt", "--instant"] {
+            let new = Cluster::formed_with(3, &small_volumes(CAPACITY_MIB)).unwrap();
+            let cli = new.cli(1).in_dir(old.dir());
+            cli.ok(&format!("cluster recover --kit DIR/kit {options}"));
+            cli.ok("job wait restore-1");
+            let coded = cli.json("fs stat /file")["placement"]["coded_bytes"]["2+1"].as_u64().unwrap() as usize;
+            assert!(coded + (128 << 10) > LENGTH, "{coded} bytes are coded");
+            assert!(new.cli(2).bytes("fs cat /file") == content);
+            write_random(&old.path("new"), MIB);
+            cli.all_ok(&["fs put DIR/new /new", "fsck"]);
+        }
+    });
+}
