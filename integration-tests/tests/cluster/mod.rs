@@ -17,4 +17,3 @@ mod placement;
 mod power;
 mod rebalancing;
 mod runbooks;
-mod take_back;

@@ -71,14 +71,6 @@ fn until_healthy(cli: &Cli, names: &[&str]) {
     wait_for("a healthy cluster", DEADLINE, poll).unwrap();
 }
 
-pub fn until_error(cli: &Cli, message: &str) {
-    let poll = || {
-        let stderr = cli.run("fs ls /").stderr;
-        if stderr.contains(message) { Ok(()) } else { Err(stderr) }
-    };
-    wait_for(message, DEADLINE, poll).unwrap();
-}
-
 #[test]
 fn forcing_survives_crashes_and_ends_sessions_and_fences_sites_before_it_serves() {
     if !Command::new("strace").arg("true").output().is_ok_and(|output| output.status.success()) {

@@ -9,3 +9,4 @@ mod rollbacks;
 mod runbooks;
 mod scrub;
 mod space;
+mod take_back;

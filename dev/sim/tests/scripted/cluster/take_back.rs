@@ -1,12 +1,11 @@
 //! Volumes that return to their cluster, or serve its recovery (docs/protocols/storage-cluster.md#returning-volumes).
 
 use std::fs;
-use std::os::unix::fs::FileExt as _;
 
 use serde_json::Value;
-use testkit::cluster::{Cli, Cluster, eventually};
+use sim::cluster::{Cli, Cluster, eventually, simulate};
 
-use super::runbooks::{blocks, set_options, shell, start, stop, until_error};
+use super::runbooks::{blocks, corrupt_replica, form, shell, start, stop, until_error};
 use crate::support::{files_under, write_random};
 
 const MIB: u64 = 1 << 20;
@@ -18,12 +17,6 @@ fn three_of_four() -> Cluster {
     let cluster = Cluster::start_prepared(4, |node| node.configure(SHORT_TICKS).unwrap()).unwrap();
     form(&cluster);
     cluster
-}
-
-fn form(cluster: &Cluster) {
-    cluster.cli(1).ok("cluster init --bootstrap-expect 3");
-    [2, 3].into_iter().for_each(|node| cluster.join(node, 1).unwrap());
-    cluster.wait_until_ready().unwrap();
 }
 
 /// Writes a file of random bytes to the local tree.
@@ -69,61 +62,64 @@ fn join_again(cluster: &Cluster, node: usize) {
 
 #[test]
 fn second_survivor_brings_the_blocks_that_a_forced_cluster_lacks() {
-    let mut cluster = three_of_four();
-    let survivor = cluster.cli(1);
-    cluster.join(4, 1).unwrap();
-    eventually("placement groups without the survivor", || {
-        let nodes = survivor.rows("node list");
-        let groups: Vec<_> = nodes.iter().map(|node| node["placement_groups"].as_u64().unwrap()).collect();
-        groups[0] * 10 <= groups.iter().sum::<u64>() * 3
+    simulate(|| {
+        let mut cluster = three_of_four();
+        let survivor = cluster.cli(1);
+        cluster.join(4, 1).unwrap();
+        eventually("placement groups without the survivor", || {
+            let nodes = survivor.rows("node list");
+            let groups: Vec<_> = nodes.iter().map(|node| node["placement_groups"].as_u64().unwrap()).collect();
+            groups[0] * 10 <= groups.iter().sum::<u64>() * 3
+        });
+        // Small files are placed by their directories.
+        (0..96).for_each(|number| write(&cluster, &format!("{number}/file-{number}"), 10_000));
+        survivor.ok("fs put -r DIR/tree /tree");
+        until_status(&survivor, "all replicas", |status, _| is_settled(status));
+        // The second survivor gets blocks of a session that the first never hears of.
+        stop(&mut cluster, &[1]);
+        write_random(&cluster.path("late"), 50_000);
+        eventually("a write without the survivor", || cluster.cli(2).try_ok("fs put DIR/late /late").is_ok());
+        (2..=4).for_each(|node| cluster.node(node).kill().unwrap());
+
+        cluster.node(1).start_with(&["--force-new-cluster"]).unwrap();
+        eventually("the forced cluster", || survivor.try_ok("fs ls /").is_ok());
+        until_status(&survivor, "blocks to be reported as lost", |status, _| status["health"] == "unavailable");
+        start(&mut cluster, &[2]);
+        until_error(&cluster.cli(2), "restart holdfastd and join again");
+        stop(&mut cluster, &[2]);
+        start(&mut cluster, &[2]);
+        join_again(&cluster, 2);
+        assert!(cluster.path("n2/data/former/raft").is_dir());
+
+        until_status(&survivor, "all blocks", |status, nodes| status["health"] != "unavailable" && nodes.len() == 2);
+        put(&cluster, 1, "after-1");
+        put(&cluster, 2, "after-2");
+        assert_readable(&cluster, &[1, 2]);
+        survivor.ok("fsck");
     });
-    // Small files are placed by their directories.
-    (0..96).for_each(|number| write(&cluster, &format!("{number}/file-{number}"), 10_000));
-    survivor.ok("fs put -r DIR/tree /tree");
-    until_status(&survivor, "all replicas", |status, _| is_settled(status));
-    // The second survivor gets blocks of a session that the first never hears of.
-    stop(&mut cluster, &[1]);
-    write_random(&cluster.path("late"), 50_000);
-    eventually("a write without the survivor", || cluster.cli(2).try_ok("fs put DIR/late /late").is_ok());
-    (2..=4).for_each(|node| cluster.node(node).kill().unwrap());
-
-    set_options(&mut cluster, 1, "--force-new-cluster");
-    start(&mut cluster, &[1]);
-    eventually("the forced cluster", || survivor.try_ok("fs ls /").is_ok());
-    until_status(&survivor, "blocks to be reported as lost", |status, _| status["health"] == "unavailable");
-    start(&mut cluster, &[2]);
-    until_error(&cluster.cli(2), "restart holdfastd and join again");
-    stop(&mut cluster, &[2]);
-    start(&mut cluster, &[2]);
-    join_again(&cluster, 2);
-    assert!(cluster.path("n2/data/former/raft").is_dir());
-
-    until_status(&survivor, "all blocks", |status, nodes| status["health"] != "unavailable" && nodes.len() == 2);
-    put(&cluster, 1, "after-1");
-    put(&cluster, 2, "after-2");
-    assert_readable(&cluster, &[1, 2]);
-    survivor.ok("fsck");
 }
 
 #[test]
 fn volumes_outlive_the_data_directory_of_one_node_and_then_of_all() {
-    let mut cluster = three_of_four();
-    let cli = cluster.cli(1);
-    write(&cluster, "coded", 8 * MIB);
-    write(&cluster, "replicated", 100_000);
-    write(&cluster, "damaged", 100_000);
-    cli.all_ok(&[
-        "fs put -r DIR/tree /tree",
-        "pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup",
-    ]);
-    until_status(&cli, "shards instead of replicas", |status, nodes| {
-        is_settled(status) && nodes.iter().all(|node| node["block_bytes"].as_u64().unwrap() < 5 * MIB)
-    });
+    simulate(|| {
+        let mut cluster = three_of_four();
+        let cli = cluster.cli(1);
+        write(&cluster, "coded", 8 * MIB);
+        write(&cluster, "replicated", 100_000);
+        write(&cluster, "damaged", 100_000);
+        cli.all_ok(&[
+            "fs put -r DIR/tree /tree",
+            "pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup",
+        ]);
+        until_status(&cli, "shards instead of replicas", |status, nodes| {
+            is_settled(status) && nodes.iter().all(|node| node["block_bytes"].as_u64().unwrap() < 5 * MIB)
+        });
 
-    refuse_copy_of_live_volume(&cluster);
-    stop(&mut cluster, &[4]);
-    take_back_volume(&mut cluster);
-    recover_from_volumes(&mut cluster);
+        refuse_copy_of_live_volume(&cluster);
+        stop(&mut cluster, &[4]);
+        take_back_volume(&mut cluster);
+        recover_from_volumes(&mut cluster);
+    });
 }
 
 fn refuse_copy_of_live_volume(cluster: &Cluster) {
@@ -158,12 +154,11 @@ fn recover_from_volumes(cluster: &mut Cluster) {
     for node in 1..=3 {
         cluster.node(node).kill().unwrap();
         fs::remove_dir_all(cluster.path(&format!("n{node}/data"))).unwrap();
-        damage_replica(cluster, node, "tree/damaged");
-        set_options(cluster, node, "--reuse-volumes");
+        corrupt_replica(cluster, node, "tree/damaged");
     }
     // The context of the lost cluster.
     drop(fs::remove_dir_all(cluster.path("home")));
-    start(cluster, &[1, 2, 3]);
+    (1..=3).for_each(|node| cluster.node(node).start_with(&["--reuse-volumes"]).unwrap());
     form(cluster);
     let previous = [1, 2, 3].map(|node| cluster.path(&format!("n{node}/volume/previous")));
     assert!(previous.iter().all(|dir| dir.is_dir()));
@@ -175,13 +170,4 @@ fn recover_from_volumes(cluster: &mut Cluster) {
     put(cluster, 2, "after-recovering");
     assert_readable(cluster, &[1, 2, 3]);
     cli.ok("fsck");
-}
-
-fn damage_replica(cluster: &Cluster, node: usize, name: &str) {
-    let content = fs::read(cluster.path(name)).unwrap();
-    for path in files_under(&cluster.path(&format!("n{node}/volume/segments"))) {
-        if let Some(at) = fs::read(&path).unwrap().windows(32).position(|window| window == &content[1000..1032]) {
-            fs::File::options().write(true).open(path).unwrap().write_all_at(&[0; 32], at as u64).unwrap();
-        }
-    }
 }
