@@ -6,7 +6,6 @@ mod copies;
 mod outages;
 mod restores;
 mod schedules;
-mod sets;
 mod sites;
 mod space;
 mod tiering;

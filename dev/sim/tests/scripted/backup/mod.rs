@@ -1,1 +1,3 @@
 //! Backups: what they contain, when they run and where they go.
+
+mod sets;
