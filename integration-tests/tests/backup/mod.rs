@@ -5,7 +5,6 @@ mod continuous;
 mod copies;
 mod outages;
 mod restores;
-mod schedules;
 mod sites;
 mod space;
 mod tiering;

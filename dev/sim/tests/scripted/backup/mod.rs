@@ -1,3 +1,4 @@
 //! Backups: what they contain, when they run and where they go.
 
+mod schedules;
 mod sets;
