@@ -6,5 +6,4 @@ mod copies;
 mod outages;
 mod restores;
 mod sites;
-mod space;
 mod tiering;
