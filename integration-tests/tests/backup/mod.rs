@@ -4,6 +4,5 @@ mod apply;
 mod continuous;
 mod copies;
 mod outages;
-mod restores;
 mod sites;
 mod tiering;
