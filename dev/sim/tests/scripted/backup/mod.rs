@@ -1,5 +1,6 @@
 //! Backups: what they contain, when they run and where they go.
 
+mod apply;
 mod restores;
 mod schedules;
 mod sets;
