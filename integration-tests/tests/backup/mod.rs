@@ -3,6 +3,5 @@
 mod apply;
 mod continuous;
 mod copies;
-mod outages;
 mod sites;
 mod tiering;

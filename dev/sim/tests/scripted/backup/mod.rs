@@ -1,7 +1,9 @@
 //! Backups: what they contain, when they run and where they go.
 
 mod apply;
+mod bucket;
 mod copies;
+mod outages;
 mod restores;
 mod schedules;
 mod sets;

@@ -1,0 +1,141 @@
+//! A simulated bucket that records its requests, and refuses those that a rule selects.
+
+use std::fs;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use sim::cluster::{Cli, Runtime, world};
+use sim::services::Sites;
+use site::{Backend, Connector, Listed, Location, Operation, Put, Reply, SiteError};
+use types::ErrorKind;
+
+const URL: &str = "s3://backups/nas";
+const CREDENTIALS: &str = "[default]\naws_access_key_id = simulated\naws_secret_access_key = simulated\n";
+
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub operation: Operation,
+    /// The object, or the prefix of a listing.
+    pub name: String,
+    /// The bytes of a put or of a range, and otherwise zero.
+    pub length: u64,
+}
+
+/// The classes of an object store's errors.
+#[derive(Clone, Copy, Debug)]
+pub enum Refusal {
+    Unavailable,
+    Denied,
+    NotFound,
+    OverQuota,
+}
+
+type Rule = Box<dyn FnMut(&Request) -> Option<Refusal> + Send>;
+
+/// The only site of a world. Clones share it.
+#[derive(Clone, derive_more::Debug)]
+#[debug("Bucket")]
+pub struct Bucket {
+    objects: Arc<dyn Backend>,
+    rule: Arc<Mutex<Rule>>,
+    requests: Arc<Mutex<Vec<Request>>>,
+}
+
+impl Bucket {
+    /// Creates the bucket, and adds it as the site `cloud` with further `options`.
+    pub fn add(cli: &Cli, options: &str) -> Self {
+        let objects = Sites::install(&world()).connect(&URL.parse().unwrap()).unwrap();
+        let rule: Rule = Box::new(|_| None);
+        let bucket = Self { objects, rule: Arc::new(Mutex::new(rule)), requests: Arc::default() };
+        world().provide::<dyn Connector>(None, Arc::new(bucket.clone()));
+        fs::write(cli.dir().join("credentials"), CREDENTIALS).unwrap();
+        cli.add_site(format!("{URL} --region us-east-1 --credentials-file DIR/credentials {options}").trim_end());
+        bucket
+    }
+
+    /// Replaces the rule.
+    pub fn refuse(&self, rule: impl FnMut(&Request) -> Option<Refusal> + Send + 'static) {
+        *self.rule.lock() = Box::new(rule);
+    }
+
+    pub fn accept_all(&self) {
+        self.refuse(|_| None);
+    }
+
+    /// Returns the requests since the last call, including the refused ones.
+    pub fn take_requests(&self) -> Vec<Request> {
+        std::mem::take(&mut *self.requests.lock())
+    }
+
+    /// Deletes an object, whatever the rule.
+    pub fn lose(&self, name: &str) {
+        Runtime::new().unwrap().block_on(self.objects.delete(name)).unwrap();
+    }
+
+    fn send<'a, T: 'a>(&self, operation: Operation, name: &str, length: u64, reply: Reply<'a, T>) -> Reply<'a, T> {
+        let request = Request { operation, name: name.to_owned(), length };
+        self.requests.lock().push(request.clone());
+        let Some(refusal) = (*self.rule.lock())(&request) else { return reply };
+        Box::pin(async move {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            Err(refusal.into_error(request))
+        })
+    }
+}
+
+impl Refusal {
+    fn into_error(self, request: Request) -> SiteError {
+        let Request { operation, name, .. } = request;
+        let site = URL.to_owned();
+        let (kind, reason) = match self {
+            Self::Unavailable => (ErrorKind::Unavailable, "HTTP 503"),
+            Self::Denied => (ErrorKind::Denied, "HTTP 403"),
+            Self::NotFound if matches!(operation, Operation::Put | Operation::List) => {
+                (ErrorKind::NotFound, "HTTP 404")
+            }
+            Self::NotFound => return SiteError::NotFound { site, name },
+            Self::OverQuota => return SiteError::Full { site, name, reason: "HTTP 403 QuotaExceeded".to_owned() },
+        };
+        SiteError::Request { site, name, operation, kind, reason: reason.to_owned() }
+    }
+}
+
+impl Connector for Bucket {
+    fn connect(&self, location: &Location) -> Result<Arc<dyn Backend>, SiteError> {
+        assert_eq!(location.to_string().trim_end_matches('/'), URL);
+        Ok(Arc::new(self.clone()))
+    }
+}
+
+impl Backend for Bucket {
+    fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
+        self.send(Operation::Put, name, bytes.len() as u64, self.objects.put_new(name, bytes))
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
+        self.send(Operation::Get, name, 0, self.objects.get(name))
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
+        self.send(Operation::GetRange, name, range.end - range.start, self.objects.get_range(name, range))
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {
+        self.send(Operation::Size, name, 0, self.objects.size(name))
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
+        self.send(Operation::List, prefix, 0, self.objects.list(prefix, after, limit))
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
+        self.send(Operation::Delete, name, 0, self.objects.delete(name))
+    }
+
+    fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
+        self.send(Operation::Put, name, bytes.len() as u64, self.objects.overwrite(name, bytes))
+    }
+}
