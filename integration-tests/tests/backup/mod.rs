@@ -4,4 +4,3 @@ mod apply;
 mod continuous;
 mod copies;
 mod sites;
-mod tiering;

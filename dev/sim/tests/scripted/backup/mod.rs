@@ -8,3 +8,4 @@ mod restores;
 mod schedules;
 mod sets;
 mod space;
+mod tiering;

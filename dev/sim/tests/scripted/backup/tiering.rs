@@ -1,11 +1,13 @@
-//! Tiering to an S3 server, behind a proxy that counts requests. `mount` and `nfs` read tiered files too.
+//! Tiering to a bucket that counts requests. `mount` and `nfs` read tiered files too.
 
 use std::fs;
 use std::time::Duration;
 
 use runtime::Seed;
-use testkit::cloud::{Action, FaultProxy, ObjectStore, Response};
-use testkit::cluster::{Cli, Cluster, PASSPHRASE, wait_for};
+use sim::cluster::{Cli, Cluster, PASSPHRASE, simulate, wait_for};
+use site::Operation;
+
+use super::bucket::{Bucket, Refusal};
 
 const DEADLINE: Duration = Duration::from_mins(2);
 const MIB: usize = 1 << 20;
@@ -14,27 +16,17 @@ const MIB: usize = 1 << 20;
 struct Fixture {
     cluster: Cluster,
     cli: Cli,
-    proxy: FaultProxy,
-    store: ObjectStore,
+    bucket: Bucket,
     seed: Seed,
 }
 
 impl Fixture {
-    fn new(nodes: usize, configuration: &str) -> Option<Self> {
-        let store = ObjectStore::s3()?;
+    fn new(nodes: usize, configuration: &str) -> Self {
         let cluster = Cluster::formed_with(nodes, configuration).unwrap();
-        let mut variables = store.variables.clone();
-        variables.push(("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned()));
-        let cli = cluster.cli(1).with_variables(&variables);
-        let url = store.url("nas");
-        let proxy = FaultProxy::start(&store.endpoint);
-        let fixture = Self { cluster, cli, proxy, store, seed: testkit::seed() };
-        let endpoint = fixture.proxy.endpoint();
-        fixture.cli.ok(&format!("site add cloud {url} --endpoint {endpoint} --allow-http --soft-delete 0s"));
-        fixture.cli.ok("repo kit cloud --output DIR/kit");
-        fixture.cli.ok("fs mkdir /data");
-        fixture.cli.ok("policy create p --site cloud /data");
-        Some(fixture)
+        let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
+        let bucket = Bucket::add(&cli, "--endpoint http://127.0.0.1:9000 --allow-http");
+        cli.all_ok(&["fs mkdir /data", "policy create p --site cloud /data"]);
+        Self { cluster, cli, bucket, seed: testkit::seed() }
     }
 
     /// Writes a file of random bytes, and returns them.
@@ -58,15 +50,11 @@ impl Fixture {
 
     /// Returns the requests for ranges of upload objects since the last call, and the bytes that they asked for.
     fn downloads(&self) -> (usize, usize) {
-        let requests = self.proxy.take_requests();
+        let requests = self.bucket.take_requests();
         let downloads = requests
             .iter()
-            .filter(|request| request.target.contains("/objects/") && !request.header("range").is_empty());
-        let length = |range: &str| {
-            let (first, last) = range.strip_prefix("bytes=").unwrap().split_once('-').unwrap();
-            last.parse::<usize>().unwrap() + 1 - first.parse::<usize>().unwrap()
-        };
-        downloads.fold((0, 0), |(count, bytes), request| (count + 1, bytes + length(request.header("range"))))
+            .filter(|request| request.name.starts_with("objects/") && request.operation == Operation::GetRange);
+        downloads.fold((0, 0), |(count, bytes), request| (count + 1, bytes + request.length as usize))
     }
 
     /// Waits until no node stores more than `bytes` of blocks.
@@ -100,42 +88,44 @@ impl Fixture {
 
 #[test]
 fn tiered_files_stay_readable_and_keep_their_only_copy() {
-    let Some(fixture) = Fixture::new(3, "[sessions]\nlease_seconds = 30\n") else { return };
-    let big = fixture.put("/data/big", 12 * MIB);
-    let small = fixture.put("/data/small", 50_000);
-    fixture.put("/data/doomed", 6 * MIB);
-    fixture.cli.fails("fs tier /data", "not in a backup yet");
-    fixture.cli.ok("backup run p");
-    fixture.cli.ok("snapshot create before");
-    assert_eq!(fixture.cli.json("fs tier /data")["tiered_bytes"], 18 * MIB + small.len());
-    fixture.wait_for_tiering_keys(3);
-    fixture.wait_until_stored(0);
-    assert_eq!(fixture.tiered("/data/big"), big.len());
+    simulate(|| {
+        let fixture = Fixture::new(3, "[sessions]\nlease_seconds = 30\n");
+        let big = fixture.put("/data/big", 12 * MIB);
+        let small = fixture.put("/data/small", 50_000);
+        fixture.put("/data/doomed", 6 * MIB);
+        fixture.cli.fails("fs tier /data", "not in a backup yet");
+        fixture.cli.ok("backup run p");
+        fixture.cli.ok("snapshot create before");
+        assert_eq!(fixture.cli.json("fs tier /data")["tiered_bytes"], 18 * MIB + small.len());
+        fixture.wait_for_tiering_keys(3);
+        fixture.wait_until_stored(0);
+        assert_eq!(fixture.tiered("/data/big"), big.len());
 
-    cold_reads_cost_few_requests(&fixture, &big);
-    backups_do_not_recall(&fixture);
-    outage_is_an_error(&fixture);
-    pins_keep_data_local(&fixture, &small);
-    prune_keeps_the_only_copy(&fixture, &big);
+        cold_reads_cost_few_requests(&fixture, &big);
+        backups_do_not_recall(&fixture);
+        outage_is_an_error(&fixture);
+        pins_keep_data_local(&fixture, &small);
+        prune_keeps_the_only_copy(&fixture, &big);
 
-    fixture.cli.ok("policy delete p");
-    fixture.cli.fails("site remove cloud", "fs recall /");
-    assert_eq!(fixture.cli.json("fs recall /")["recalled_bytes"], big.len(), "only the snapshot has these blocks");
-    fixture.wait_for_tiering_keys(0);
-    fixture.cli.ok("site remove cloud");
-    fixture.downloads();
-    fixture.assert_reads(2, "--at kept /data/big", &big);
-    assert_eq!(fixture.downloads(), (0, 0));
-    fixture.cli.ok("fsck");
-    fixture.cli.ok("snapshot delete kept");
-    fixture.cli.ok("fs rm -r /data");
-    fixture.wait_until_stored(MIB);
+        fixture.cli.ok("policy delete p");
+        fixture.cli.fails("site remove cloud", "fs recall /");
+        assert_eq!(fixture.cli.json("fs recall /")["recalled_bytes"], big.len(), "only the snapshot has these blocks");
+        fixture.wait_for_tiering_keys(0);
+        fixture.cli.ok("site remove cloud");
+        fixture.downloads();
+        fixture.assert_reads(2, "--at kept /data/big", &big);
+        assert_eq!(fixture.downloads(), (0, 0));
+        fixture.cli.ok("fsck");
+        fixture.cli.ok("snapshot delete kept");
+        fixture.cli.ok("fs rm -r /data");
+        fixture.wait_until_stored(MIB);
+    });
 }
 
 fn cold_reads_cost_few_requests(fixture: &Fixture, big: &[u8]) {
-    fixture.proxy.take_requests();
+    fixture.bucket.take_requests();
     fixture.assert_reads(2, "--offset 5000000 --length 4096 /data/big", &big[5_000_000..][..4096]);
-    let requests = fixture.proxy.take_requests();
+    let requests = fixture.bucket.take_requests();
     assert!((1..=2).contains(&requests.len()), "{requests:?}");
     fixture.assert_reads(2, "/data/big", big);
     let check = || fixture.cli.json("fs stat /data/big").get("last_read").map(drop).ok_or("no access");
@@ -151,8 +141,9 @@ fn backups_do_not_recall(fixture: &Fixture) {
     fixture.cli.ok("policy create q --site cloud /data");
     for backup in ["backup run p", "backup run p --full", "backup run q"] {
         fixture.cli.ok(backup);
-        let requests = fixture.proxy.take_requests();
-        let uploaded: u64 = requests.iter().map(|request| request.length()).sum();
+        let requests = fixture.bucket.take_requests();
+        let uploaded: u64 =
+            requests.iter().filter(|request| request.operation == Operation::Put).map(|request| request.length).sum();
         assert!(uploaded < MIB as u64, "{backup} uploaded {uploaded} bytes");
     }
     assert_eq!(fixture.tiered("/data/clone"), 12 * MIB);
@@ -165,11 +156,11 @@ fn backups_do_not_recall(fixture: &Fixture) {
 }
 
 fn outage_is_an_error(fixture: &Fixture) {
-    for status in [503, 403, 404] {
-        fixture.proxy.set(move |_| Action::Reply(Response::error(status, "Injected")));
+    for refusal in [Refusal::Unavailable, Refusal::Denied, Refusal::NotFound] {
+        fixture.bucket.refuse(move |_| Some(refusal));
         assert_eq!(fixture.cli.fails("fs cat --length 4096 /data/doomed", "tiered data").stdout, b"");
     }
-    fixture.proxy.set(|_| Action::Forward);
+    fixture.bucket.accept_all();
     let problems = || fixture.cli.run_json("status").last_row()["sites"][0]["problems"].to_string();
     assert!(problems().contains("a read of tiered data failed"), "{}", problems());
     fixture.cli.ok("repo verify cloud");
@@ -205,64 +196,71 @@ fn prune_keeps_the_only_copy(fixture: &Fixture, big: &[u8]) {
     assert!(pruned["bytes_freed"].as_u64().unwrap() > 4 * MIB as u64, "{pruned}");
     fixture.cli.ok("repo sweep --kit DIR/kit --grace 0s");
     fixture.cli.ok("repo check --kit DIR/kit --deep");
-    fixture.proxy.take_requests();
+    fixture.bucket.take_requests();
     fixture.assert_reads(3, "--at kept --offset 9000000 --length 4096 /data/big", &big[9_000_000..][..4096]);
-    assert!((1..=2).contains(&fixture.proxy.take_requests().len()), "the new addresses are recorded");
+    assert!((1..=2).contains(&fixture.bucket.take_requests().len()), "the new addresses are recorded");
     fixture.assert_reads(3, "--at kept /data/big", big);
 }
 
 #[test]
 fn policies_tier_by_age_and_hold_three_times_the_capacity() {
-    const CAPACITY: usize = 12 * MIB;
-    let configuration = "[blocks]\nreserve_mib = 1\ncapacity_mib = 12\nsegment_mib = 4\n[tiering]\ncache_mib = 12\n";
-    let Some(mut fixture) = Fixture::new(1, configuration) else { return };
-    fixture.cli.ok("policy update p --tier-after 90d --tier-watermark 45");
-    let mut files = Vec::new();
-    while files.len() * 6 * MIB < 3 * CAPACITY {
-        files.push(fixture.put(&format!("/data/{}", files.len()), 6 * MIB));
-        fixture.cli.ok("backup run p");
-        fixture.wait_until_stored(CAPACITY * 45 / 100);
-    }
-    let newest = format!("/data/{}", files.len() - 1);
-    assert!(fixture.tiered(&newest) < 6 * MIB, "the most recently used data stays");
-    fixture.cli.ok("policy update p --tier-after 1s --clear tier-watermark");
-    fixture.wait_until_tiered(&newest, 6 * MIB);
+    simulate(|| {
+        const CAPACITY: usize = 12 * MIB;
+        let configuration =
+            "[blocks]\nreserve_mib = 1\ncapacity_mib = 12\nsegment_mib = 4\n[tiering]\ncache_mib = 12\n";
+        let mut fixture = Fixture::new(1, configuration);
+        fixture.cli.ok("policy update p --tier-after 90d --tier-watermark 45");
+        let mut files = Vec::new();
+        while files.len() * 6 * MIB < 3 * CAPACITY {
+            files.push(fixture.put(&format!("/data/{}", files.len()), 6 * MIB));
+            fixture.cli.ok("backup run p");
+            fixture.wait_until_stored(CAPACITY * 45 / 100);
+        }
+        let newest = format!("/data/{}", files.len() - 1);
+        assert!(fixture.tiered(&newest) < 6 * MIB, "the most recently used data stays");
+        fixture.cli.ok("policy update p --tier-after 1s --clear tier-watermark");
+        fixture.wait_until_tiered(&newest, 6 * MIB);
 
-    fixture.cluster.node(1).kill().unwrap();
-    fixture.cluster.node(1).start().unwrap();
-    fixture.cluster.wait_until_ready().unwrap();
-    files.iter().enumerate().for_each(|(name, data)| fixture.assert_reads(1, &format!("/data/{name}"), data));
-    fixture.downloads();
-    fixture.assert_reads(1, "/data/0 /data/1 /data/2", &files[..3].concat());
-    assert!(fixture.downloads().1 >= 6 * MIB, "the cache is bounded");
-    let check = || fixture.cli.json("fs stat /data/0").get("last_read").map(drop).ok_or("no access");
-    wait_for("the access to be recorded", DEADLINE, check).unwrap();
-    fixture.cli.ok("policy update p --clear tier-after");
-    fixture.cli.fails("fs recall /data", "too full to recall /data: it needs at least");
-    fixture.cli.ok("fsck");
+        fixture.cluster.node(1).kill().unwrap();
+        fixture.cluster.node(1).start().unwrap();
+        fixture.cluster.wait_until_ready().unwrap();
+        files.iter().enumerate().for_each(|(name, data)| fixture.assert_reads(1, &format!("/data/{name}"), data));
+        fixture.downloads();
+        fixture.assert_reads(1, "/data/0 /data/1 /data/2", &files[..3].concat());
+        assert!(fixture.downloads().1 >= 6 * MIB, "the cache is bounded");
+        let check = || fixture.cli.json("fs stat /data/0").get("last_read").map(drop).ok_or("no access");
+        wait_for("the access to be recorded", DEADLINE, check).unwrap();
+        fixture.cli.ok("policy update p --clear tier-after");
+        fixture.cli.fails("fs recall /data", "too full to recall /data: it needs at least");
+        fixture.cli.ok("fsck");
+    });
 }
 
 #[test]
 fn data_of_a_locked_snapshot_is_not_tiered_to_a_new_endpoint() {
-    let Some(fixture) = Fixture::new(1, "") else { return };
-    let cli = &fixture.cli;
-    for path in ["/data/before", "/data/after"] {
-        fixture.put(path, 20_000);
-    }
-    cli.all_ok(&["backup run p", "snapshot create monday", "snapshot lock monday --for 30d"]);
-    cli.all_ok(&["site update cloud --organization other", "fs tier /data/before --kit DIR/kit"]);
-    assert_eq!(fixture.tiered("/data/before"), 20_000);
+    simulate(|| {
+        let fixture = Fixture::new(1, "");
+        let cli = &fixture.cli;
+        for path in ["/data/before", "/data/after"] {
+            fixture.put(path, 20_000);
+        }
+        cli.all_ok(&["backup run p", "snapshot create monday", "snapshot lock monday --for 30d"]);
+        cli.all_ok(&["site update cloud --organization other", "fs tier /data/before --kit DIR/kit"]);
+        assert_eq!(fixture.tiered("/data/before"), 20_000);
 
-    cli.ok(&format!("site update cloud --endpoint {}", fixture.store.endpoint));
-    cli.exits(0, "fs tier /data/after --kit DIR/kit").assert_stderr("snapshot lock");
-    assert_eq!(fixture.tiered("/data/after"), 0);
+        cli.ok("site update cloud --endpoint http://127.0.0.1:9001 --credentials-file DIR/credentials");
+        cli.exits(0, "fs tier /data/after --kit DIR/kit").assert_stderr("snapshot lock");
+        assert_eq!(fixture.tiered("/data/after"), 0);
+    });
 }
 
 /// Like shards, the replicas of a recalled block have another ID than the block.
 #[test]
 fn block_that_has_moved_is_tiered_without_a_quarantine() {
-    let Some(fixture) = Fixture::new(1, "") else { return };
-    fixture.put("/data/file", 20_000);
-    fixture.cli.all_ok(&["backup run p", "fs tier /data", "fs recall /data", "fs tier /data"]);
-    fixture.wait_until_stored(0);
+    simulate(|| {
+        let fixture = Fixture::new(1, "");
+        fixture.put("/data/file", 20_000);
+        fixture.cli.all_ok(&["backup run p", "fs tier /data", "fs recall /data", "fs tier /data"]);
+        fixture.wait_until_stored(0);
+    });
 }
