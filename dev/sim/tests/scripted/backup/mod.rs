@@ -2,6 +2,7 @@
 
 mod apply;
 mod bucket;
+mod continuous;
 mod copies;
 mod outages;
 mod restores;
