@@ -171,6 +171,10 @@ fn mistakes_are_reported_with_node_and_cause() {
     });
     fixture.cli.fails("backup run daily", "node 1").assert_stderr("AccessDenied");
     assert!(proxy.take_requests().into_iter().filter(is_data_upload).count() <= 6);
+    proxy.set(|request| {
+        if is_data_upload(request) { Action::Reply(Response::error(403, "QuotaExceeded")) } else { Action::Forward }
+    });
+    fixture.cli.fails("backup run daily", "is full");
     proxy.set(|_| Action::Reply(Response::error(403, "InvalidAccessKeyId")));
     fixture.cli.fails("backup run daily", "node 1").assert_stderr("InvalidAccessKeyId");
 }

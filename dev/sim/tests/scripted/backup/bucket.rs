@@ -78,7 +78,7 @@ impl Bucket {
     fn send<'a, T: 'a>(&self, operation: Operation, name: &str, length: u64, reply: Reply<'a, T>) -> Reply<'a, T> {
         let request = Request { operation, name: name.to_owned(), length };
         self.requests.lock().push(request.clone());
-        let Some(refusal) = (*self.rule.lock())(&request) else { return reply };
+        let Some(refusal) = self.rule.lock().as_mut()(&request) else { return reply };
         Box::pin(async move {
             tokio::time::sleep(Duration::from_millis(10)).await;
             Err(refusal.into_error(request))
