@@ -3,10 +3,4 @@
 mod apply;
 mod continuous;
 mod copies;
-mod outages;
-mod restores;
-mod schedules;
-mod sets;
 mod sites;
-mod space;
-mod tiering;

@@ -1,1 +1,12 @@
 //! Backups: what they contain, when they run and where they go.
+
+mod apply;
+mod bucket;
+mod continuous;
+mod copies;
+mod outages;
+mod restores;
+mod schedules;
+mod sets;
+mod space;
+mod tiering;
