@@ -1,7 +1,6 @@
 //! Repositories made by the CLI survive damage and clutter, and restore faithfully on an ordinary machine.
 
 mod browse;
-mod damage;
 mod jobs;
 mod retention;
 mod transfer;
@@ -77,11 +76,6 @@ impl Fixture {
         let warnings = self.cli.exits(0, &format!("restore {options} out")).stderr;
         self.assert_restored();
         warnings
-    }
-
-    #[track_caller]
-    fn restore_by_passphrase(&self) -> String {
-        self.restore(&format!("--url file://{} --passphrase-file passphrase", self.repository.display()))
     }
 
     #[track_caller]

@@ -1,5 +1,7 @@
 //! Repositories made by the CLI survive damage and clutter, and restore faithfully on an ordinary machine.
 
+mod damage;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
