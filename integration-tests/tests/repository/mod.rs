@@ -1,7 +1,6 @@
 //! Repositories made by the CLI survive damage and clutter, and restore faithfully on an ordinary machine.
 
 mod browse;
-mod jobs;
 mod retention;
 mod transfer;
 mod upgrades;
@@ -26,11 +25,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        Self::with_nodes(1)
-    }
-
-    fn with_nodes(count: usize) -> Self {
-        let cluster = Cluster::formed(count).unwrap();
+        let cluster = Cluster::formed(1).unwrap();
         let fixture =
             Self { tree: cluster.path("tree"), repository: cluster.path("repository"), cli: cluster.cli(1), cluster };
         fixture.shell("mkdir tree repository; echo correct horse battery > passphrase");

@@ -1,6 +1,7 @@
 //! Repositories made by the CLI survive damage and clutter, and restore faithfully on an ordinary machine.
 
 mod damage;
+mod jobs;
 
 use std::fs;
 use std::path::{Path, PathBuf};
