@@ -2,6 +2,7 @@
 
 mod damage;
 mod jobs;
+mod verification;
 
 use std::fs;
 use std::path::{Path, PathBuf};
