@@ -2,6 +2,7 @@
 
 mod damage;
 mod jobs;
+mod retention;
 mod verification;
 
 use std::fs;
