@@ -64,15 +64,6 @@ impl Fixture {
         assert!(status.success(), "{script}");
     }
 
-    /// Restores into a fresh `out`, compares it with the source, and returns the warnings.
-    #[track_caller]
-    fn restore(&self, options: &str) -> String {
-        self.shell("rm -rf out");
-        let warnings = self.cli.exits(0, &format!("restore {options} out")).stderr;
-        self.assert_restored();
-        warnings
-    }
-
     #[track_caller]
     fn assert_restored(&self) {
         let comparison = compare(&self.tree, &self.cluster.path("out/tree"), CompareOptions::default()).unwrap();

@@ -1,5 +1,6 @@
 //! Repositories made by the CLI survive damage and clutter, and restore faithfully on an ordinary machine.
 
+mod browse;
 mod damage;
 mod jobs;
 mod retention;
