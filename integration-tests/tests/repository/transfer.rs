@@ -3,12 +3,12 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use rustix::fs::XattrFlags;
 use serde_json::Value;
 
-use super::{Fixture, assert_contains, text};
+use super::{Fixture, assert_contains};
 
 #[test]
 fn restore_needs_few_descriptors_and_few_requests() {
@@ -76,21 +76,6 @@ fn unprivileged_restore_sets_exactly_the_saved_xattrs_and_acls() {
 }
 
 #[test]
-fn overwrite_replaces_any_file_type_with_any_other() {
-    let fixture = Fixture::new();
-    let kinds = ["echo x >", "touch", "mkdir", "ln -s nowhere", "mkfifo", "ln original"];
-    fixture.shell("mkdir -p out/tree; echo saved > tree/original; echo present > out/tree/original");
-    for (row, saved) in kinds.iter().enumerate() {
-        for (column, present) in kinds.iter().enumerate() {
-            fixture.shell(&format!("cd tree; {saved} {row}-{column}; cd ../out/tree; {present} {row}-{column}"));
-        }
-    }
-    fixture.put_and_back_up();
-    fixture.cli.ok("restore --overwrite --kit kit out");
-    fixture.assert_restored();
-}
-
-#[test]
 fn restore_whose_sync_fails_is_not_a_success() {
     if !Command::new("strace").arg("true").output().is_ok_and(|output| output.status.success()) {
         return testkit::skip("strace is not available");
@@ -100,36 +85,4 @@ fn restore_whose_sync_fails_is_not_a_success() {
     assert_contains(&failed.stderr, "cannot sync");
     // The sync comes after every write.
     fixture.assert_restored();
-}
-
-#[test]
-fn paths_longer_than_path_max_round_trip() {
-    let fixture = Fixture::new();
-    let descend = format!("for _ in $(seq 45); do mkdir -p {0}; cd {0}; done", "d".repeat(200));
-    fixture.shell(&format!("cd tree; {descend}; echo x > small; seq 400000 > large; ln small hard; ln -s small soft"));
-    assert_eq!(fixture.cli.exits(0, "fs put -r tree /").stderr, "");
-    fixture.cli.ok("backup run p");
-    fixture.cli.ok("restore --kit kit out");
-    fixture.cli.ok("fs get -r /tree copy");
-    for copy in ["out/tree", "copy"] {
-        fixture.shell(&format!(
-            "cd {copy}; {descend}; seq 400000 | cmp - large; echo x | cmp - soft; test small -ef hard"
-        ));
-    }
-}
-
-#[test]
-fn put_warns_when_a_file_changes_with_constant_mtime() {
-    let fixture = Fixture::new();
-    fixture.shell("head -c 32M /dev/urandom > large");
-    let file = File::options().write(true).open(fixture.cluster.path("large")).unwrap();
-    let mtime = file.metadata().unwrap().modified().unwrap();
-    let mut put =
-        fixture.cli.command("fs put large /tree").stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    while put.try_wait().unwrap().is_none() {
-        file.write_all_at(b"rewritten", 0).unwrap();
-        file.set_modified(mtime).unwrap();
-        std::thread::sleep(std::time::Duration::from_millis(2));
-    }
-    assert_contains(&text(&put.wait_with_output().unwrap().stderr), "changed while it was read");
 }

@@ -4,6 +4,7 @@ mod browse;
 mod damage;
 mod jobs;
 mod retention;
+mod transfer;
 mod verification;
 
 use std::fs;
