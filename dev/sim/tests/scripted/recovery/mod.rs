@@ -1,5 +1,7 @@
 //! Disaster recovery, and restores into a running cluster.
 
+mod into_cluster;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
