@@ -2,7 +2,6 @@
 
 mod adoption;
 mod configuration;
-mod overwrites;
 mod resumption;
 mod unreadable_objects;
 

@@ -1,6 +1,7 @@
 //! Disaster recovery, and restores into a running cluster.
 
 mod into_cluster;
+mod overwrites;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use testkit::cluster::Cluster;
+use sim::cluster::{Cluster, Runtime, simulate};
 
 use crate::support::write_random;
 
@@ -18,7 +18,7 @@ fn overwrite_pages(socket: PathBuf, local: &Path) {
         local.write_all_at(&bytes, number * 4096).unwrap();
         client::Piece { offset: number * 4096, bytes: bytes.into() }
     };
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
+    Runtime::new().unwrap().block_on(async {
         let endpoints = vec![wire::Endpoint::Unix(socket)];
         let client =
             client::Client::connect(client::Options::new(endpoints, runtime::Tasks::new("test"))).await.unwrap();
@@ -35,22 +35,24 @@ fn overwrite_pages(socket: PathBuf, local: &Path) {
 
 #[test]
 fn packed_blocks_and_patches_are_restored_and_recovered() {
-    let mut old_cluster = Cluster::formed(1).unwrap();
-    let old = old_cluster.cli(1);
-    write_random(&old.dir().join("image"), 6 << 20);
-    fs::create_dir(old.dir().join("bucket")).unwrap();
-    old.add_site("file://DIR/bucket");
-    old.all_ok(&["fs put DIR/image /image", "policy create all --site cloud /", "backup run all"]);
-    overwrite_pages(old_cluster.node(1).socket(), &old.dir().join("image"));
-    old.ok("backup run all");
-    old.ok("fsck");
-    let expected = fs::read(old.dir().join("image")).unwrap();
-    assert!(fs::read(old.download("restore --kit DIR/kit").join("image")).unwrap() == expected);
-    for option in ["--no-adopt", "--instant"] {
-        let cluster = Cluster::formed(1).unwrap();
-        let new = cluster.cli(1).in_dir(old.dir());
-        new.ok(&format!("cluster recover --kit DIR/kit {option}"));
-        assert!(fs::read(new.download("fs get /image")).unwrap() == expected, "{option}");
-        new.ok("fsck");
-    }
+    simulate(|| {
+        let mut old_cluster = Cluster::formed(1).unwrap();
+        let old = old_cluster.cli(1);
+        write_random(&old.dir().join("image"), 6 << 20);
+        fs::create_dir(old.dir().join("bucket")).unwrap();
+        old.add_site("file://DIR/bucket");
+        old.all_ok(&["fs put DIR/image /image", "policy create all --site cloud /", "backup run all"]);
+        overwrite_pages(old_cluster.node(1).socket(), &old.dir().join("image"));
+        old.ok("backup run all");
+        old.ok("fsck");
+        let expected = fs::read(old.dir().join("image")).unwrap();
+        assert!(fs::read(old.download("restore --kit DIR/kit").join("image")).unwrap() == expected);
+        for option in ["--no-adopt", "--instant"] {
+            let cluster = Cluster::formed(1).unwrap();
+            let new = cluster.cli(1).in_dir(old.dir());
+            new.ok(&format!("cluster recover --kit DIR/kit {option}"));
+            assert!(fs::read(new.download("fs get /image")).unwrap() == expected, "{option}");
+            new.ok("fsck");
+        }
+    });
 }
