@@ -2,6 +2,7 @@
 
 mod into_cluster;
 mod overwrites;
+mod unreadable_objects;
 
 use std::collections::BTreeMap;
 use std::fs;
