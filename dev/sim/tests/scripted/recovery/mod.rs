@@ -1,5 +1,6 @@
 //! Disaster recovery, and restores into a running cluster.
 
+mod adoption;
 mod into_cluster;
 mod overwrites;
 mod unreadable_objects;
