@@ -1,7 +1,6 @@
 //! Disaster recovery, and restores into a running cluster.
 
 mod adoption;
-mod configuration;
 mod resumption;
 mod unreadable_objects;
 

@@ -1,6 +1,7 @@
 //! Disaster recovery, and restores into a running cluster.
 
 mod adoption;
+mod configuration;
 mod into_cluster;
 mod overwrites;
 mod unreadable_objects;
