@@ -2,3 +2,4 @@
 
 mod node_names;
 mod streams;
+mod terminal;
