@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use testkit::cluster::{Cli, Cluster, Daemon, Output, free_ports};
+use sim::cluster::{Cli, Cluster, Daemon, Output, free_ports, simulate};
 
 /// Commands whose output is raw text or bytes even with `--json`.
 const RAW: [&str; 4] = ["generate fish", "fs cat", "repo cat", "repo show --duckdb"];
@@ -236,74 +236,77 @@ fn objects(line: &str, output: &Output, fields: &[&str]) -> Option<serde_json::V
 
 #[test]
 fn every_command_succeeds_and_prints_json() {
-    let share = format!("[share]\nlisten = \"127.0.0.1:{}\"\n", free_ports(1).unwrap()[0]);
-    let configure = |node: &mut Daemon| node.configure(if node.number() == 1 { &share } else { "" }).unwrap();
-    let cluster = Cluster::start_prepared(2, configure).unwrap();
-    let dir = cluster.dir().display().to_string();
-    let all = commands(cluster.cli_without_cluster(), &[]);
-    fs::create_dir(cluster.path("tree")).unwrap();
-    fs::create_dir(cluster.path("bucket")).unwrap();
-    fs::create_dir(cluster.path("disk")).unwrap();
-    fs::write(cluster.path("passphrase"), "correct horse battery staple\n").unwrap();
-    fs::write(cluster.path("tree/file"), b"content").unwrap();
-    // With the bandwidth limit, this makes the first backup slow enough to be cancelled.
-    let mut big = vec![0; 4 << 20];
-    testkit::seed().fill(&mut big);
-    fs::write(cluster.path("tree/big"), big).unwrap();
+    simulate(|| {
+        let tables = format!("[console]\n[share]\nlisten = \"127.0.0.1:{}\"\n", free_ports(1).unwrap()[0]);
+        let configure = |node: &mut Daemon| node.configure(if node.number() == 1 { &tables } else { "" }).unwrap();
+        let cluster = Cluster::start_prepared(2, configure).unwrap();
+        let dir = cluster.dir().display().to_string();
+        let all = commands(cluster.cli_without_cluster(), &[]);
+        fs::create_dir(cluster.path("tree")).unwrap();
+        fs::create_dir(cluster.path("bucket")).unwrap();
+        fs::create_dir(cluster.path("disk")).unwrap();
+        fs::write(cluster.path("passphrase"), "correct horse battery staple\n").unwrap();
+        fs::write(cluster.path("tree/file"), b"content").unwrap();
+        // With the bandwidth limit, this makes the first backup slow enough to be cancelled.
+        let mut big = vec![0; 4 << 20];
+        testkit::seed().fill(&mut big);
+        fs::write(cluster.path("tree/big"), big).unwrap();
 
-    let webhook = crate::support::Webhook::start();
-    let mut ran = BTreeSet::new();
-    let mut token = String::new();
-    let mut job = String::new();
-    let mut key = String::new();
-    let mut backup = String::new();
-    let mut booking = String::new();
-    for &(node, line, fields) in STEPS {
-        let expanded = line.replace("DIR", &dir).replace("TOKEN", &token).replace("JOB", &job);
-        let expanded = expanded.replace("KEY_ID", &key).replace("BACKUP", &backup).replace("BOOKING", &booking);
-        let expanded = expanded.replace("WEBHOOK", &webhook.url);
-        let arguments: Vec<&str> = std::iter::once("--json").chain(expanded.split(' ')).collect();
-        let output = cluster.cli(node).run(&arguments);
-        let gives_advice = matches!(line, "site test cloud" | "cluster rotate-ca" | "node remove n2");
-        let is_advice = |text: &&str| gives_advice && text.starts_with(r#"{"warning":"#);
-        let complaint = output.stderr.lines().find(|text| !is_advice(text));
-        assert_eq!((output.code, complaint), (Some(0), None), "{line}");
-        let command = command_of(line, &all);
-        if RAW.iter().any(|raw| line.starts_with(raw)) {
-            assert!(!output.stdout.is_empty(), "{line}");
-        } else if let Some(first) = objects(line, &output, fields) {
-            token = first["tokens"][0].as_str().map_or(token, str::to_owned);
-            key = first["id"].as_str().map_or(key, str::to_owned);
-            booking = first["booking"].as_str().map_or(booking, str::to_owned);
-            backup = first["backup"].as_u64().map_or(backup, |number| number.to_string());
-            job = first["job"].as_str().map_or(job, str::to_owned);
+        let webhook = crate::support::Webhook::start();
+        let mut ran = BTreeSet::new();
+        let mut token = String::new();
+        let mut job = String::new();
+        let mut key = String::new();
+        let mut backup = String::new();
+        let mut booking = String::new();
+        for &(node, line, fields) in STEPS {
+            let expanded = line.replace("DIR", &dir).replace("TOKEN", &token).replace("JOB", &job);
+            let expanded = expanded.replace("KEY_ID", &key).replace("BACKUP", &backup).replace("BOOKING", &booking);
+            let expanded = expanded.replace("WEBHOOK", &webhook.url);
+            let arguments: Vec<&str> = std::iter::once("--json").chain(expanded.split(' ')).collect();
+            let output = cluster.cli(node).run(&arguments);
+            let gives_advice = matches!(line, "site test cloud" | "cluster rotate-ca" | "node remove n2");
+            let is_advice = |text: &&str| gives_advice && text.starts_with(r#"{"warning":"#);
+            let complaint = output.stderr.lines().find(|text| !is_advice(text));
+            assert_eq!((output.code, complaint), (Some(0), None), "{line}");
+            let command = command_of(line, &all);
+            if RAW.iter().any(|raw| line.starts_with(raw)) {
+                assert!(!output.stdout.is_empty(), "{line}");
+            } else if let Some(first) = objects(line, &output, fields) {
+                token = first["tokens"][0].as_str().map_or(token, str::to_owned);
+                key = first["id"].as_str().map_or(key, str::to_owned);
+                booking = first["booking"].as_str().map_or(booking, str::to_owned);
+                backup = first["backup"].as_u64().map_or(backup, |number| number.to_string());
+                job = first["job"].as_str().map_or(job, str::to_owned);
+            }
+            ran.insert(command);
         }
-        ran.insert(command);
-    }
-    for command in &all {
-        let page = fs::read_to_string(cluster.path(&format!("man/holdfast-{}.1", command.replace(' ', "-")))).unwrap();
-        assert!(page.contains(".SH EXAMPLES\n.nf\n"), "{command}: {page}");
-    }
-    // `mount` needs FUSE and runs until it is unmounted; the tests in `mount/` cover it.
-    ran.insert("mount".to_owned());
-    ran.insert("repo mount".to_owned());
-    // It prints the objects of several commands; see `guides.rs`.
-    ran.insert("protect".to_owned());
-    // It needs an empty cluster; see `recovery.rs`.
-    ran.insert("cluster recover".to_owned());
-    // They need network interfaces; see `addresses/`.
-    ran.extend(["address create", "address show", "address delete"].map(str::to_owned));
-    // They need a domain controller; see `scripts/conformance --smb`.
-    ran.extend(["smb join", "smb leave", "smb refresh"].map(str::to_owned));
-    // It needs a download; see `console/`.
-    ran.insert("context import".to_owned());
-    // It needs several sites; see `copies.rs`.
-    ran.insert("site rebuild".to_owned());
-    // `mount` does not return, and has its own tests.
-    let missing: Vec<_> = all.into_iter().filter(|command| !ran.contains(command) && command != "mount").collect();
-    assert_eq!(missing, [] as [String; 0], "commands without a step");
-    for copy in ["monday/file", "one/second", "all/a/b/second"] {
-        assert_eq!(fs::read(cluster.path(copy)).unwrap(), b"content", "{copy}");
-    }
-    assert!(!cluster.path("nothing").exists(), "a dry run restores nothing");
+        for command in &all {
+            let page =
+                fs::read_to_string(cluster.path(&format!("man/holdfast-{}.1", command.replace(' ', "-")))).unwrap();
+            assert!(page.contains(".SH EXAMPLES\n.nf\n"), "{command}: {page}");
+        }
+        // `mount` needs FUSE and runs until it is unmounted; the tests in `mount/` cover it.
+        ran.insert("mount".to_owned());
+        ran.insert("repo mount".to_owned());
+        // It prints the objects of several commands; see `guides.rs`.
+        ran.insert("protect".to_owned());
+        // It needs an empty cluster; see `recovery.rs`.
+        ran.insert("cluster recover".to_owned());
+        // They need network interfaces; see `addresses/`.
+        ran.extend(["address create", "address show", "address delete"].map(str::to_owned));
+        // They need a domain controller; see `scripts/conformance --smb`.
+        ran.extend(["smb join", "smb leave", "smb refresh"].map(str::to_owned));
+        // It needs a download; see `console/`.
+        ran.insert("context import".to_owned());
+        // It needs several sites; see `copies.rs`.
+        ran.insert("site rebuild".to_owned());
+        // `mount` does not return, and has its own tests.
+        let missing: Vec<_> = all.into_iter().filter(|command| !ran.contains(command) && command != "mount").collect();
+        assert_eq!(missing, [] as [String; 0], "commands without a step");
+        for copy in ["monday/file", "one/second", "all/a/b/second"] {
+            assert_eq!(fs::read(cluster.path(copy)).unwrap(), b"content", "{copy}");
+        }
+        assert!(!cluster.path("nothing").exists(), "a dry run restores nothing");
+    });
 }
