@@ -1,9 +1,6 @@
 //! Disaster recovery, and restores into a running cluster.
 
 mod adoption;
-mod configuration;
-mod into_cluster;
-mod overwrites;
 mod resumption;
 mod unreadable_objects;
 

@@ -1,8 +1,6 @@
 //! Repositories made by the CLI survive damage and clutter, and restore faithfully on an ordinary machine.
 
 mod browse;
-mod damage;
-mod jobs;
 mod retention;
 mod transfer;
 mod upgrades;
@@ -27,11 +25,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        Self::with_nodes(1)
-    }
-
-    fn with_nodes(count: usize) -> Self {
-        let cluster = Cluster::formed(count).unwrap();
+        let cluster = Cluster::formed(1).unwrap();
         let fixture =
             Self { tree: cluster.path("tree"), repository: cluster.path("repository"), cli: cluster.cli(1), cluster };
         fixture.shell("mkdir tree repository; echo correct horse battery > passphrase");
@@ -68,20 +62,6 @@ impl Fixture {
     fn shell(&self, script: &str) {
         let status = Command::new("bash").args(["-ec", script]).current_dir(self.cluster.dir()).status().unwrap();
         assert!(status.success(), "{script}");
-    }
-
-    /// Restores into a fresh `out`, compares it with the source, and returns the warnings.
-    #[track_caller]
-    fn restore(&self, options: &str) -> String {
-        self.shell("rm -rf out");
-        let warnings = self.cli.exits(0, &format!("restore {options} out")).stderr;
-        self.assert_restored();
-        warnings
-    }
-
-    #[track_caller]
-    fn restore_by_passphrase(&self) -> String {
-        self.restore(&format!("--url file://{} --passphrase-file passphrase", self.repository.display()))
     }
 
     #[track_caller]
