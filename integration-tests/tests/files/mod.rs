@@ -2,7 +2,6 @@
 
 mod api;
 mod commands;
-mod leases;
 mod names;
 mod sessions;
 mod sharing;

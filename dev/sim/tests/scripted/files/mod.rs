@@ -1,4 +1,5 @@
 //! Files, through the CLI.
 
 mod commands;
+mod leases;
 mod paths;
