@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use namespace::{SessionState, Store};
 use rustix::process::{Pid, Signal, kill_process};
-use testkit::cluster::{Cli, Cluster, wait_for};
+use testkit::cluster::{Cli, Cluster};
 
 /// Starts an upload from standard input that holds a session open indefinitely.
 fn start_endless_put(cli: &Cli) -> Child {
@@ -64,27 +64,4 @@ fn session_is_closed_on_failure_or_interrupt_but_not_on_kill() {
 
     let labels: Vec<_> = open_sessions(cluster.node(1).dir()).into_iter().map(|session| session.label).collect();
     assert_eq!(labels, [format!("holdfast, process {}", killed.id())]);
-}
-
-/// A pinned snapshot cannot be deleted (docs/protocols/storage-data.md#deadlists).
-#[test]
-fn clone_pins_its_snapshot_while_running() {
-    let cluster = Cluster::formed(1).unwrap();
-    let cli = cluster.cli(1);
-    fs::write(cluster.path("file"), vec![7; 1 << 20]).unwrap();
-    cli.ok(&["fs", "put", &cluster.path("file").display().to_string(), "/file"]);
-    cli.ok("snapshot create monday");
-    // A clone may finish before the pin is observed, so retry.
-    wait_for("a pin", Duration::from_secs(60), || {
-        let clone = ["fs", "clone", "--replace", "--at", "monday", "/file", "/clone"];
-        let mut clone = cli.command(&clone).stdout(Stdio::null()).spawn().unwrap();
-        let mut pins = 0_u64;
-        while clone.try_wait().unwrap().is_none() {
-            pins = pins.max(cli.json("snapshot list")["pins"].as_u64().unwrap());
-        }
-        assert!(clone.wait().unwrap().success());
-        if pins > 0 { Ok(()) } else { Err("no pin observed") }
-    })
-    .unwrap();
-    cli.ok("snapshot delete monday");
 }

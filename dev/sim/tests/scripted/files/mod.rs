@@ -3,3 +3,4 @@
 mod commands;
 mod leases;
 mod paths;
+mod sessions;
