@@ -4,3 +4,4 @@ mod commands;
 mod leases;
 mod paths;
 mod sessions;
+mod trees;
