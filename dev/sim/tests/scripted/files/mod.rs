@@ -4,4 +4,5 @@ mod commands;
 mod leases;
 mod paths;
 mod sessions;
+mod sharing;
 mod trees;
