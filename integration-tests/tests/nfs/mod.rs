@@ -1,6 +1,5 @@
 //! The NFS server, through a protocol-level client and libnfs. `scripts/conformance --nfs` uses the Linux client.
 
-mod access;
 #[allow(dead_code, reason = "real and simulated tests each use a part of it")]
 pub mod client;
 #[allow(dead_code, reason = "real and simulated tests each use a part of it")]

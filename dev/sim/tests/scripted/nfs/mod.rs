@@ -1,5 +1,6 @@
 //! The NFS server, through protocol-level clients.
 
+mod access;
 #[allow(dead_code, reason = "real and simulated tests each use a part of it")]
 #[path = "../../../../../integration-tests/tests/nfs/client.rs"]
 pub mod client;

@@ -8,36 +8,41 @@ use nfs3_types::nfs3::stable_how::{FILE_SYNC, UNSTABLE};
 use nfs3_types::nfs3::{
     ACCESS3_EXTEND, ACCESS3_MODIFY, ACCESS3_READ, createhow3, createverf3, nfs_fh3, sattr3, set_mtime,
 };
+use sim::cluster::simulate;
 
 use super::Fixture;
 use super::client::mode;
 
 #[test]
 fn clients_are_confined_to_their_exports_and_permissions() {
-    let fixture = Fixture::new(1);
-    assert_eq!(fixture.client(1, 0).mount("/").unwrap_err(), "MNT3ERR_ACCES", "closed until an export exists");
-    let home = fixture.export("home");
-    let other = fixture.export("other");
-    handles_stay_inside(&fixture, &home, &other);
-    let secret = modes_are_enforced(&fixture, &home);
-    unprivileged_writes_clear_set_id(&fixture, &home);
-    snapshots_are_read_only(&fixture, &home, &secret);
-    export_changes_apply_at_once(&fixture, &home, &secret);
-    handles_outlast_the_permissions_of_ancestors(&fixture, &other);
-    new_files_inherit_whatever_the_umask(&fixture);
+    simulate(|| {
+        let fixture = Fixture::new(1);
+        assert_eq!(fixture.client(1, 0).mount("/").unwrap_err(), "MNT3ERR_ACCES", "closed until an export exists");
+        let home = fixture.export("home");
+        let other = fixture.export("other");
+        handles_stay_inside(&fixture, &home, &other);
+        let secret = modes_are_enforced(&fixture, &home);
+        unprivileged_writes_clear_set_id(&fixture, &home);
+        snapshots_are_read_only(&fixture, &home, &secret);
+        export_changes_apply_at_once(&fixture, &home, &secret);
+        handles_outlast_the_permissions_of_ancestors(&fixture, &other);
+        new_files_inherit_whatever_the_umask(&fixture);
+    });
 }
 
 #[test]
 fn permissions_reflect_the_buffered_changes_of_a_lease_holder() {
-    let mut fixture = Fixture::new(1);
-    let home = fixture.export("home");
-    let file = fixture.client(1, 1000).create(&home, "file", 0o644).unwrap();
-    let mut holder = crate::support::Holder::new(&mut fixture.cluster);
-    holder.lease(holder.lin("/home"));
-    let changes = types::AttributeChanges { mode: Some(0o600), ..Default::default() };
-    let chmod = types::Change::SetAttributes { lin: holder.lin("/home/file"), changes };
-    let bob = fixture.client(1, 1001);
-    assert_eq!(holder.while_buffering(chmod, move || bob.read(&file)), Err(NFS3ERR_ACCES));
+    simulate(|| {
+        let mut fixture = Fixture::new(1);
+        let home = fixture.export("home");
+        let file = fixture.client(1, 1000).create(&home, "file", 0o644).unwrap();
+        let mut holder = crate::support::Holder::new(&mut fixture.cluster);
+        holder.lease(holder.lin("/home"));
+        let changes = types::AttributeChanges { mode: Some(0o600), ..Default::default() };
+        let chmod = types::Change::SetAttributes { lin: holder.lin("/home/file"), changes };
+        let bob = fixture.client(1, 1001);
+        assert_eq!(holder.while_buffering(chmod, move || bob.read(&file)), Err(NFS3ERR_ACCES));
+    });
 }
 
 fn handles_stay_inside(fixture: &Fixture, home: &nfs_fh3, other: &nfs_fh3) {
