@@ -8,7 +8,6 @@ mod groups;
 mod nodes;
 mod protocol;
 mod recovery;
-mod tiering;
 mod version4;
 
 use std::net::TcpStream;
