@@ -5,16 +5,14 @@ pub mod client;
 #[allow(dead_code, reason = "real and simulated tests each use a part of it")]
 pub mod client4;
 mod groups;
-mod nodes;
 mod protocol;
 mod recovery;
 mod version4;
 
 use std::net::TcpStream;
-use std::time::Duration;
 
 use nfs3_types::nfs3::nfs_fh3;
-use testkit::cluster::{Cluster, free_ports, wait_for};
+use testkit::cluster::{Cluster, free_ports};
 
 use self::client::{Client, mode};
 
@@ -36,13 +34,6 @@ impl Fixture {
 
     pub fn client(&self, node: usize, uid: u32) -> Client {
         Client::connect(self.ports[node - 1], uid)
-    }
-
-    /// Connects as root to a node that may not be listening yet.
-    fn client_after_start(&self, node: usize) -> Client {
-        wait_for("the NFS port", Duration::from_secs(60), || TcpStream::connect(("127.0.0.1", self.ports[node - 1])))
-            .unwrap();
-        self.client(node, 0)
     }
 
     /// Exports a new, world-writable `/NAME` without root squashing, and returns its handle.

@@ -5,20 +5,23 @@ use std::time::Duration;
 use nfs3_types::nfs3::nfsstat3::NFS3ERR_EXIST;
 use nfs3_types::nfs3::stable_how::{FILE_SYNC, UNSTABLE};
 use nfs3_types::nfs3::{createhow3, createverf3, nfs_fh3};
+use sim::cluster::simulate;
 
 use super::Fixture;
 
 #[test]
 fn handles_cookies_and_data_are_valid_on_every_node() {
-    let mut fixture = Fixture::new(3);
-    let home = fixture.export("home");
-    let shown = fixture.cluster.cli(1).ok("export show home");
-    for port in &fixture.ports {
-        assert!(shown.contains(&format!("mount -t nfs -o port={port} 127.0.0.1:/home ")), "{shown}");
-    }
-    close_to_open(&fixture, &home);
-    listing_moves_between_nodes_while_entries_are_removed(&fixture, &home);
-    restarts_keep_handles_and_change_the_verifier(&mut fixture, &home);
+    simulate(|| {
+        let mut fixture = Fixture::new(3);
+        let home = fixture.export("home");
+        let shown = fixture.cluster.cli(1).ok("export show home");
+        for port in &fixture.ports {
+            assert!(shown.contains(&format!("mount -t nfs -o port={port} 127.0.0.1:/home ")), "{shown}");
+        }
+        close_to_open(&fixture, &home);
+        listing_moves_between_nodes_while_entries_are_removed(&fixture, &home);
+        restarts_keep_handles_and_change_the_verifier(&mut fixture, &home);
+    });
 }
 
 fn close_to_open(fixture: &Fixture, home: &nfs_fh3) {
