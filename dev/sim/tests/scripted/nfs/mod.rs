@@ -7,6 +7,7 @@ pub mod client;
 #[allow(dead_code, reason = "real and simulated tests each use a part of it")]
 #[path = "../../../../../integration-tests/tests/nfs/client4.rs"]
 pub mod client4;
+mod groups;
 mod nodes;
 mod tiering;
 
