@@ -9,6 +9,7 @@ pub mod client;
 pub mod client4;
 mod groups;
 mod nodes;
+mod protocol;
 mod tiering;
 
 use std::time::Duration;
