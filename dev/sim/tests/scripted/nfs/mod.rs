@@ -11,6 +11,7 @@ mod groups;
 mod nodes;
 mod protocol;
 mod tiering;
+mod version4;
 
 use std::time::Duration;
 
