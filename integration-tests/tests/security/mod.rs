@@ -6,7 +6,6 @@ mod confinement;
 mod credentials;
 mod history;
 mod limits;
-mod locks;
 mod nfs;
 mod nodes;
 mod ransomware;

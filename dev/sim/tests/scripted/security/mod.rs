@@ -1,1 +1,3 @@
 //! The attacks of each role in `SECURITY.md`.
+
+mod locks;
