@@ -14,12 +14,12 @@ use wire::{Endpoint, v1};
 use crate::support::{PROMPT_ALERTS, Webhook, assert_same, files_under, nodes_with_clocks, write_random};
 
 /// Adds the site `cloud` as a user would. Unlike [`Cli::add_site`], it leaves soft delete on.
-fn protect(cluster: &Cluster, site_options: &str, policy_options: &str) -> Cli {
+fn protect(cluster: &Cluster) -> Cli {
     let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
     fs::create_dir(cluster.path("bucket")).unwrap();
-    cli.ok(&format!("site add cloud file://DIR/bucket{site_options}"));
+    cli.ok("site add cloud file://DIR/bucket");
     cli.all_ok(&["repo kit cloud --output DIR/kit", "fs mkdir /data"]);
-    cli.ok(&format!("policy create p /data --site cloud{policy_options}"));
+    cli.ok("policy create p /data --site cloud");
     cli
 }
 
@@ -66,7 +66,7 @@ fn add_with_other_keys(cluster: &Cluster, directory: &str, repository: Repositor
 fn kit_restores_every_backup_after_the_worst_that_an_admin_can_do() {
     const JUMP_HOURS: i32 = 10 * 24;
     let Some((mut cluster, clocks)) = nodes_with_clocks(1, PROMPT_ALERTS) else { return };
-    let cli = protect(&cluster, "", "");
+    let cli = protect(&cluster);
     let kept = Webhook::subscribe(&cli, "kept");
     let silenced = Webhook::subscribe(&cli, "silenced");
     let trees = [1, 2, 3].map(|number| back_up(&cli, number));
@@ -130,57 +130,4 @@ fn kit_restores_every_backup_after_the_worst_that_an_admin_can_do() {
     new.ok(&format!("cluster recover --kit DIR/kit --deleted --at {}", deleted[1]["time"].as_str().unwrap()));
     assert!(new.bytes("fs cat /data/changing") == fs::read(trees[2].join("changing")).unwrap());
     assert_eq!(numbers(&new, "backup list"), [3]);
-}
-
-#[test]
-fn ordinary_expiry_raises_no_alert_and_frees_space_after_the_period() {
-    let cluster = Cluster::formed(1).unwrap();
-    let cli = protect(&cluster, " --soft-delete 1s", " --keep-last 1");
-    back_up(&cli, 1);
-    let first = data_objects(&cluster);
-    back_up(&cli, 2);
-    back_up(&cli, 3);
-    eventually("the purge", || {
-        cli.ok("repo prune cloud --grace 0");
-        first.is_disjoint(&data_objects(&cluster)) && numbers(&cli, "backup list --deleted").is_empty()
-    });
-    cli.exits(3, "backup undelete 1").assert_stderr("no backup 1");
-
-    // A longer period applies at once.
-    cli.ok("site update cloud --soft-delete 1h");
-    back_up(&cli, 4);
-    let newest = back_up(&cli, 5);
-    cli.exits(0, "repo prune cloud --grace 0").assert_stdout("soft-deleted: 2 backups");
-    cli.ok("status");
-
-    cli.all_ok(&["policy delete p", "backup delete 5"]);
-    cli.exits(1, "status").assert_stderr("backups_deleted cloud");
-    cli.all_ok(&["backup undelete 5", "status", "repo check --kit DIR/kit --deleted --deep"]);
-    assert_same(&newest, &cli.download("restore --kit DIR/kit --path /data"));
-}
-
-#[test]
-fn admin_cannot_shorten_history_unnoticed() {
-    let cluster = Cluster::formed(1).unwrap();
-    let cli = protect(&cluster, "", "");
-    (1..=4).for_each(|number| drop(back_up(&cli, number)));
-    // All of them are then older than the new rule.
-    std::thread::sleep(std::time::Duration::from_secs(3));
-    cli.all_ok(&["policy update p --keep-within 1s", "backup run p"]);
-    assert_eq!(numbers(&cli, "backup list"), [5]);
-    cli.exits(1, "status").assert_stderr("backups_deleted cloud");
-
-    for number in numbers(&cli, "backup list --deleted") {
-        cli.ok(&format!("backup undelete {number}"));
-    }
-    assert!(alert(&cli, "backups_deleted").is_none());
-    cli.ok("repo prune cloud");
-    cli.exits(1, "status").assert_stderr("backups_deleted cloud");
-
-    for [setting, lower] in [["policy update p --keep-within", "1d"], ["site update cloud --soft-delete", "0s"]] {
-        cli.all_ok(&[&format!("{setting} 30d"), &format!("{setting} {lower}")]);
-        assert!(alert(&cli, "protection_lowered").is_some(), "{setting}");
-        cli.ok(&format!("{setting} 30d"));
-        assert!(alert(&cli, "protection_lowered").is_none(), "{setting}");
-    }
 }

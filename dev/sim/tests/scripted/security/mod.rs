@@ -1,3 +1,4 @@
 //! The attacks of each role in `SECURITY.md`.
 
+mod history;
 mod locks;
