@@ -1,4 +1,4 @@
-//! Whoever has a node: its disk, or the credentials of a running one, such as its lender.
+//! Whoever has a node's disk.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,9 +8,7 @@ use repo::{Inventory, PrivateKey, RecoveryKit, Secret, SlotKey, WriterKeys};
 use runtime::Files;
 use site::Site;
 use testkit::cluster::{Cli, Cluster, eventually};
-use tonic::Code;
 use types::RepositoryId;
-use wire::{Authority, ClientTls, Endpoint, Identity, peer, v1};
 
 use crate::support::{files_under, write_random};
 
@@ -159,53 +157,4 @@ fn a_stolen_node_decrypts_only_the_backups_that_tiering_needs() {
     let stolen = Stolen::from(&recovered);
     assert_eq!(stolen.decrypts(dir, &["cold", "newer", "hot"]), ["cold", "newer"]);
     stolen.assert_lacks(&private);
-}
-
-#[test]
-fn a_lent_node_reads_live_files_until_it_is_removed() {
-    wire::install_crypto_provider();
-    let cluster = Cluster::start(2).unwrap();
-    let cli = cluster.cli(1);
-    cli.ok("cluster init --bootstrap-expect 1");
-    cluster.join(2, 1).unwrap();
-    cluster.wait_until_ready().unwrap();
-    fs::create_dir(cluster.path("site")).unwrap();
-    cli.add_site("file://DIR/site");
-    put(&cli, "file", FILE_BYTES, "/file");
-    cli.all_ok(&["policy create p --site cloud /", "backup run p", "fs tier /file --kit DIR/kit"]);
-    let repository = Stolen::from(&cluster).repository;
-    let read = |name: &str| fs::read_to_string(cluster.path("n2/data/keystore").join(name)).unwrap();
-    let tls = ClientTls {
-        server_name: format!("{}.holdfast", cli.json("cluster status")["cluster"].as_str().unwrap()),
-        authority: Authority(read("authority.crt")),
-        identity: Some(Identity::new(read("node.crt"), read("node.key").into())),
-    };
-    let endpoint = Endpoint::Tcp { address: format!("127.0.0.1:{}", cluster.nodes()[0].port()), tls };
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let to = runtime.block_on(endpoint.connect()).unwrap();
-    let fetch = |names: Vec<String>| {
-        let fetched = runtime.block_on(to.keys().fetch(peer::FetchKeysRequest { names }));
-        fetched.map(|fetched| fetched.into_inner().secrets.into_iter().map(|secret| secret.name).collect::<Vec<_>>())
-    };
-    fs::write(cluster.path("note"), "confidential").unwrap();
-    cli.ok("fs put DIR/note /note");
-    let lins = vec![cli.json("fs stat /note")["lin"].as_u64().unwrap()];
-    let read_file = || {
-        let request = v1::DescribeRequest { lins: lins.clone(), with_content: true, ..Default::default() };
-        runtime.block_on(to.namespace().describe(request)).map(|described| format!("{:?}", described.get_ref()))
-    };
-
-    let metadata_keys = format!("repository/{repository}");
-    let wanted = vec!["authority".to_owned(), format!("read-key/{repository}"), metadata_keys.clone()];
-    assert_eq!(fetch(wanted.clone()).unwrap(), [metadata_keys], "neither the CA's key nor the site's private key");
-    assert!(read_file().unwrap().contains("confidential"));
-    let denied = [
-        runtime.block_on(to.users().create(v1::CreateUserRequest::default())).map(drop),
-        runtime.block_on(to.sites().read_key_objects(v1::ReadKeyObjectsRequest::default())).map(drop),
-        runtime.block_on(to.tiering().grant_keys(v1::GrantKeysRequest::default())).map(drop),
-    ];
-    assert_eq!(denied.map(|result| result.unwrap_err().code()), [Code::PermissionDenied; 3]);
-
-    cli.all_ok(&["pool set default --replicas 1", "node remove n2"]);
-    eventually("the removed node to be refused", || fetch(wanted.clone()).is_err() && read_file().is_err());
 }
