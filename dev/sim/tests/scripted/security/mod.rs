@@ -1,5 +1,6 @@
 //! The attacks of each role in `SECURITY.md`.
 
+mod audit;
 mod history;
 mod locks;
 mod nodes;
