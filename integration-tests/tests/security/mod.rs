@@ -1,7 +1,6 @@
 //! The attacks of each role in `SECURITY.md`.
 
 mod audit;
-mod clients;
 mod confinement;
 mod credentials;
 mod history;

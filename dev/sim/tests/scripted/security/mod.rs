@@ -1,6 +1,7 @@
 //! The attacks of each role in `SECURITY.md`.
 
 mod audit;
+mod clients;
 mod history;
 mod locks;
 mod nodes;

@@ -4,14 +4,14 @@ use std::fs;
 
 use client::{ChangeResult, Client, FilePath, LastLink, Options};
 use runtime::Tasks;
-use testkit::cluster::{Cli, Cluster, eventually};
+use sim::cluster::{Cli, Cluster, Runtime, eventually, simulate};
 use types::{
     AttributeChanges, Attributes, BlockId, Change, Content, Create, Digest, Extent, FileKind, Lin, Name, NewExtent,
     NewInode, Outcome, PgId, PgVersion, Removal, ReplicaSet, Rewrite, SessionId, Timestamp, XattrMode,
 };
 use wire::{Connection, Failure, v1};
 
-use crate::access::Certificate;
+use crate::support::Certificate;
 
 const QUOTA: u64 = 1 << 20;
 
@@ -27,6 +27,7 @@ struct Attack {
     session: SessionId,
     changes: u64,
     blocks: u64,
+    runtime: Runtime,
 }
 
 fn name(text: &str) -> Name {
@@ -56,7 +57,7 @@ fn message(id: BlockId, plain: &[u8], digest: Digest) -> v1::StoredBlock {
 }
 
 impl Attack {
-    async fn prepare(tasks: &Tasks) -> Self {
+    fn prepare() -> Self {
         let cluster = Cluster::formed_with(5, "[sessions]\nunpublished_mib = 32").unwrap();
         let cli = cluster.cli_without_cluster().clone();
         let mut secret = vec![0; 50_000];
@@ -75,26 +76,36 @@ impl Attack {
         eventually("the quota is enforced", || cli.json("quota show /home/limited")["state"] == "enforced");
         let certificate = Certificate::create(&cluster, "mallory", "--role client --export home --run-as 0:0");
         let admin = Certificate::create(&cluster, "ada", "--role admin").endpoint(0);
-        let admin = Client::connect(Options::new(vec![admin], tasks.clone())).await.unwrap();
-        let to = certificate.endpoint(0).connect().await.unwrap();
-        let opened = to.namespace().open_session(v1::OpenSessionRequest::default()).await.unwrap();
+        let runtime = Runtime::new().unwrap();
+        let options = runtime.block_on(async { Options::new(vec![admin], Tasks::new("test")) });
+        let admin = runtime.block_on(Client::connect(options)).unwrap();
+        let to = runtime.block_on(certificate.endpoint(0).connect()).unwrap();
+        let opened = runtime.block_on(to.namespace().open_session(v1::OpenSessionRequest::default())).unwrap();
         let session = SessionId(opened.into_inner().session);
-        let groups = to.namespace().placement_groups(v1::PlacementGroupsRequest {}).await.unwrap().into_inner().groups;
-        Self { cluster, cli, admin, certificate, to, groups, secret, session, changes: 0, blocks: 0 }
+        let groups = runtime
+            .block_on(to.namespace().placement_groups(v1::PlacementGroupsRequest {}))
+            .unwrap()
+            .into_inner()
+            .groups;
+        Self { cluster, cli, admin, certificate, to, groups, secret, session, changes: 0, blocks: 0, runtime }
     }
 
-    async fn stat(&self, path: &'static str) -> Attributes {
-        self.admin.resolve(&FilePath::new(path).unwrap(), LastLink::Keep, None).await.unwrap()
+    fn stat(&self, path: &'static str) -> Attributes {
+        self.runtime.block_on(self.admin.resolve(&FilePath::new(path).unwrap(), LastLink::Keep, None)).unwrap()
     }
 
     /// Returns the result of each change, with the code of a rejection.
-    async fn execute_all(&mut self, changes: Vec<Change>) -> Vec<Result<Outcome, String>> {
+    fn execute_all(&mut self, changes: Vec<Change>) -> Vec<Result<Outcome, String>> {
         let low_water = self.changes + 1;
         self.changes += changes.len() as u64;
         let numbered =
             |(sequence, change): (u64, Change)| v1::NumberedChange { sequence, change: change.try_into().ok() };
         let changes = (low_water..).zip(changes).map(numbered).collect();
-        match self.to.namespace().execute(v1::ExecuteRequest { session: self.session.0, low_water, changes }).await {
+        match self.runtime.block_on(self.to.namespace().execute(v1::ExecuteRequest {
+            session: self.session.0,
+            low_water,
+            changes,
+        })) {
             Ok(response) => {
                 let results = response.into_inner().results.into_iter();
                 results
@@ -105,23 +116,23 @@ impl Attack {
         }
     }
 
-    async fn execute(&mut self, change: Change) -> Result<Outcome, String> {
-        self.execute_all(vec![change]).await.remove(0)
+    fn execute(&mut self, change: Change) -> Result<Outcome, String> {
+        self.execute_all(vec![change]).remove(0)
     }
 
     /// Executes changes of which some must exceed the quota, and returns how many succeeded.
-    async fn until_over_quota(&mut self, changes: impl Iterator<Item = Change>) -> usize {
+    fn until_over_quota(&mut self, changes: impl Iterator<Item = Change>) -> usize {
         let mut results = Vec::new();
         for batch in changes.collect::<Vec<_>>().chunks(20) {
-            results.extend(self.execute_all(batch.to_vec()).await);
+            results.extend(self.execute_all(batch.to_vec()));
         }
         assert_eq!(results.last(), Some(&Err("over_quota".to_owned())));
         results.iter().flatten().count()
     }
 
-    async fn create(&mut self, directory: &'static str, text: &str, inode: NewInode) -> Lin {
-        let create = Create::new(self.stat(directory).await.lin, name(text), inode);
-        match self.execute(Change::Create(create)).await {
+    fn create(&mut self, directory: &'static str, text: &str, inode: NewInode) -> Lin {
+        let create = Create::new(self.stat(directory).lin, name(text), inode);
+        match self.execute(Change::Create(create)) {
             Ok(Outcome::Inode(created)) => created.lin,
             other => panic!("cannot create {text}: {other:?}"),
         }
@@ -132,119 +143,121 @@ impl Attack {
         BlockId { session: self.session, sequence: self.blocks }
     }
 
-    async fn replicate(&self, group: usize, blocks: Vec<v1::StoredBlock>) -> Result<ReplicaSet, String> {
+    fn replicate(&self, group: usize, blocks: Vec<v1::StoredBlock>) -> Result<ReplicaSet, String> {
         let request =
             v1::ReplicateRequest { pg: self.groups[group].id, pg_version: self.groups[group].version, blocks };
-        let response =
-            self.to.blocks().replicate(request).await.map_err(|status| Failure::from(status).code.to_string())?;
+        let response = self
+            .runtime
+            .block_on(self.to.blocks().replicate(request))
+            .map_err(|status| Failure::from(status).code.to_string())?;
         Ok(ReplicaSet(response.into_inner().acknowledged.try_into().unwrap()))
     }
 
     /// Stores a block truthfully, and returns an extent for all of it.
-    async fn store(&mut self, group: usize, plain: &[u8]) -> Result<NewExtent, String> {
+    fn store(&mut self, group: usize, plain: &[u8]) -> Result<NewExtent, String> {
         let block = self.next_block();
         let digest = block::digest(plain);
-        let acknowledged = self.replicate(group, vec![message(block, plain, digest)]).await?;
+        let acknowledged = self.replicate(group, vec![message(block, plain, digest)])?;
         let length = plain.len().try_into().unwrap();
         let pg = PgId(self.groups[group].id);
         let extent = Extent { offset: 0, length, block, block_offset: 0, block_length: length, digest, pg };
         Ok(NewExtent { extent, pg_version: PgVersion(self.groups[group].version), acknowledged })
     }
 
-    async fn forge_digests_and_lengths(&mut self) {
+    fn forge_digests_and_lengths(&mut self) {
         let zeros = vec![0; self.secret.len()];
         let stolen = block::digest(&self.secret);
         for plain in [&zeros[..], &vec![0; 1 << 20]] {
             let forged = message(self.next_block(), plain, stolen);
-            assert_eq!(self.replicate(0, vec![forged]).await, Err("bad_block".to_owned()));
+            assert_eq!(self.replicate(0, vec![forged]), Err("bad_block".to_owned()));
         }
         let longest = vec![0; types::BLOCK_LENGTH_MAX as usize];
         let bomb = message(self.next_block(), &longest, block::digest(&longest));
-        assert_eq!(self.replicate(0, vec![bomb; 65]).await, Err("invalid_message".to_owned()));
+        assert_eq!(self.replicate(0, vec![bomb; 65]), Err("invalid_message".to_owned()));
 
-        let lin = self.create("/home", "zeros", empty_file()).await;
+        let lin = self.create("/home", "zeros", empty_file());
         let lies: [fn(Extent, Digest) -> Extent; 3] = [
             |extent, digest| Extent { digest, ..extent },
             |extent, _| Extent { length: 60_000, block_length: 60_000, ..extent },
             |extent, _| Extent { length: 1, block_length: 1, ..extent },
         ];
         for lie in lies {
-            let stored = self.store(0, &zeros).await.unwrap();
+            let stored = self.store(0, &zeros).unwrap();
             let forged = NewExtent { extent: lie(stored.extent.clone(), stolen), ..stored };
             // The first node remembers the block, and the second has to ask its replicas.
             for node in [0, 1] {
-                self.to = self.certificate.endpoint(node).connect().await.unwrap();
-                assert_eq!(self.execute(write(lin, vec![forged.clone()])).await, Err("too_few_replicas".to_owned()));
+                self.to = self.runtime.block_on(self.certificate.endpoint(node).connect()).unwrap();
+                assert_eq!(self.execute(write(lin, vec![forged.clone()])), Err("too_few_replicas".to_owned()));
             }
-            self.to = self.certificate.endpoint(0).connect().await.unwrap();
+            self.to = self.runtime.block_on(self.certificate.endpoint(0).connect()).unwrap();
         }
-        let stored = self.store(0, &zeros).await.unwrap();
-        self.execute(write(lin, vec![stored])).await.unwrap();
+        let stored = self.store(0, &zeros).unwrap();
+        self.execute(write(lin, vec![stored])).unwrap();
     }
 
     /// Gives each node a block with other bytes under the ID of a published one.
-    async fn store_conflicting_blocks(&mut self) {
+    fn store_conflicting_blocks(&mut self) {
         for node in 1..=5 {
             let has_node = |group: &v1::PlacementGroup| group.replicas.iter().any(|replica| replica.node == node);
             let without = self.groups.iter().position(|group| !has_node(group)).unwrap();
             let with = self.groups.iter().position(has_node).unwrap();
-            let stored = self.store(without, format!("published {node}").as_bytes()).await.unwrap();
+            let stored = self.store(without, format!("published {node}").as_bytes()).unwrap();
             let other = message(stored.extent.block, b"other bytes", block::digest(b"other bytes"));
             // This has a quorum only if the groups share a single node, but it leaves a replica either way.
-            let _ = self.replicate(with, vec![other]).await;
-            let lin = self.create("/home", &format!("conflict-{node}"), empty_file()).await;
-            self.execute(write(lin, vec![stored])).await.unwrap();
+            let _ = self.replicate(with, vec![other]);
+            let lin = self.create("/home", &format!("conflict-{node}"), empty_file());
+            self.execute(write(lin, vec![stored])).unwrap();
         }
     }
 
-    async fn rewrite_with_other_bytes(&mut self) {
-        let lin = self.create("/home", "rewritten", empty_file()).await;
-        let stored = self.store(0, b"before").await.unwrap();
-        self.execute(write(lin, vec![stored])).await.unwrap();
+    fn rewrite_with_other_bytes(&mut self) {
+        let lin = self.create("/home", "rewritten", empty_file());
+        let stored = self.store(0, b"before").unwrap();
+        self.execute(write(lin, vec![stored])).unwrap();
         self.cli.ok("backup run all");
-        let before = self.stat("/home/rewritten").await;
-        let extents = vec![self.store(0, b"after!").await.unwrap()];
+        let before = self.stat("/home/rewritten");
+        let extents = vec![self.store(0, b"after!").unwrap()];
         let rewrite = Rewrite { lin, offset: 0, length: 6, as_of: before.revision, extents };
-        let Ok(Outcome::Inode(after)) = self.execute(Change::Rewrite(rewrite)).await else { panic!("rejected") };
+        let Ok(Outcome::Inode(after)) = self.execute(Change::Rewrite(rewrite)) else { panic!("rejected") };
         assert!(after.ctime > before.ctime);
     }
 
-    async fn evade_quota(&mut self) {
-        let parent = self.stat("/home/limited").await.lin;
+    fn evade_quota(&mut self) {
+        let parent = self.stat("/home/limited").lin;
         let remove = |text| Change::Remove { parent, name: name(text), expect: Removal::NotDirectory };
-        let lin = self.create("/home/limited", "file", empty_file()).await;
-        let stored = self.store(0, &vec![0; 4 << 20]).await.unwrap();
+        let lin = self.create("/home/limited", "file", empty_file());
+        let stored = self.store(0, &vec![0; 4 << 20]).unwrap();
         let one_byte = NewExtent { extent: Extent { length: 1, ..stored.extent }, ..stored };
-        assert_eq!(self.execute(write(lin, vec![one_byte])).await, Err("invalid_message".to_owned()));
+        assert_eq!(self.execute(write(lin, vec![one_byte])), Err("invalid_message".to_owned()));
 
-        assert_eq!(self.until_over_quota((0..18).map(|number| set_xattr(lin, number))).await, 16);
+        assert_eq!(self.until_over_quota((0..18).map(|number| set_xattr(lin, number))), 16);
         let link = |number| Change::Link { lin, parent, name: name(&format!("link-{number}")) };
-        assert_eq!(self.until_over_quota((0..20).map(link)).await, 13);
+        assert_eq!(self.until_over_quota((0..20).map(link)), 13);
 
-        let open = self.create("/home/limited", "open", empty_file()).await;
-        self.execute(Change::OpenHandle { lin: open }).await.unwrap();
-        self.execute(remove("open")).await.unwrap();
-        assert_eq!(self.execute(resize(open, QUOTA)).await, Err("over_quota".to_owned()));
-        self.execute(Change::CloseHandle { lin: open }).await.unwrap();
+        let open = self.create("/home/limited", "open", empty_file());
+        self.execute(Change::OpenHandle { lin: open }).unwrap();
+        self.execute(remove("open")).unwrap();
+        assert_eq!(self.execute(resize(open, QUOTA)), Err("over_quota".to_owned()));
+        self.execute(Change::CloseHandle { lin: open }).unwrap();
 
         let create = |number| Change::Create(Create::new(parent, name(&format!("empty-{number}")), empty_file()));
-        assert_eq!(self.until_over_quota((0..1300).map(create)).await, 1024 + 256 - 1);
+        assert_eq!(self.until_over_quota((0..1300).map(create)), 1024 + 256 - 1);
         self.cli.ok("fs rm -r /home/limited");
     }
 
-    async fn hoard_unpublished_blocks(&mut self) {
+    fn hoard_unpublished_blocks(&mut self) {
         let blocks = (0..128).map(|_| message(self.next_block(), b"x", block::digest(b"x"))).collect();
-        self.replicate(0, blocks).await.unwrap();
-        assert_eq!(self.store(0, b"x").await, Err("session_full".to_owned()));
+        self.replicate(0, blocks).unwrap();
+        assert_eq!(self.store(0, b"x"), Err("session_full".to_owned()));
         let abandon = v1::RaiseBlockMarkRequest { session: self.session.0, mark: self.blocks + 1 };
-        self.to.namespace().raise_block_mark(abandon).await.unwrap();
-        self.store(0, b"x").await.unwrap();
+        self.runtime.block_on(self.to.namespace().raise_block_mark(abandon)).unwrap();
+        self.store(0, b"x").unwrap();
     }
 
-    async fn store_extreme_files(&mut self) {
-        let parent = self.stat("/home").await.lin;
-        let lin = self.create("/home", "scattered", empty_file()).await;
-        let stored = self.store(0, &[7; 2000]).await.unwrap();
+    fn store_extreme_files(&mut self) {
+        let parent = self.stat("/home").lin;
+        let lin = self.create("/home", "scattered", empty_file());
+        let stored = self.store(0, &[7; 2000]).unwrap();
         let byte = |block_offset: u32| {
             let extent = Extent { offset: 2 * u64::from(block_offset), length: 1, block_offset, ..stored.extent };
             NewExtent { extent, ..stored }
@@ -255,13 +268,13 @@ impl Attack {
         changes.extend((0..8).map(|number| set_xattr(lin, number)));
         let long_name = |number| Name::new([&[0xff; 254][..], &[number]].concat()).unwrap();
         changes.extend((100..200).map(|number| Change::Link { lin, parent, name: long_name(number) }));
-        let results = self.execute_all(changes).await;
+        let results = self.execute_all(changes);
         assert!(results.iter().all(Result::is_ok), "{results:?}");
         for seconds in [i64::MIN, i64::MAX] {
             let time = Some(Timestamp { seconds, nanoseconds: 999_999_999 });
-            self.create("/home", &seconds.to_string(), NewInode { atime: time, mtime: time, ..empty_file() }).await;
+            self.create("/home", &seconds.to_string(), NewInode { atime: time, mtime: time, ..empty_file() });
         }
-        self.create("/home", "nul", NewInode { target: "a\0b".into(), ..NewInode::new(FileKind::Symlink, 0) }).await;
+        self.create("/home", "nul", NewInode { target: "a\0b".into(), ..NewInode::new(FileKind::Symlink, 0) });
     }
 
     fn back_up_and_restore(&self) {
@@ -290,16 +303,17 @@ impl Attack {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn client_neither_forges_blocks_nor_evades_quotas_nor_stops_backups() {
-    let tasks = Tasks::new("test");
-    let mut attack = Box::pin(Attack::prepare(&tasks)).await;
-    Box::pin(attack.forge_digests_and_lengths()).await;
-    Box::pin(attack.evade_quota()).await;
-    Box::pin(attack.hoard_unpublished_blocks()).await;
-    Box::pin(attack.store_conflicting_blocks()).await;
-    Box::pin(attack.rewrite_with_other_bytes()).await;
-    Box::pin(attack.store_extreme_files()).await;
-    attack.back_up_and_restore();
-    attack.repair_conflicting_blocks();
+#[test]
+fn client_neither_forges_blocks_nor_evades_quotas_nor_stops_backups() {
+    simulate(|| {
+        let mut attack = Attack::prepare();
+        attack.forge_digests_and_lengths();
+        attack.evade_quota();
+        attack.hoard_unpublished_blocks();
+        attack.store_conflicting_blocks();
+        attack.rewrite_with_other_bytes();
+        attack.store_extreme_files();
+        attack.back_up_and_restore();
+        attack.repair_conflicting_blocks();
+    });
 }
