@@ -8,11 +8,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use testkit::cluster::Cluster;
-use tokio::net::TcpStream;
-use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::{TlsConnector, rustls};
 use tonic::transport;
 use wire::{Authority, ClientTls, Endpoint, Identity};
 
@@ -46,20 +41,6 @@ impl Certificate {
             .identity(transport::Identity::from_pem(self.read("user.pem"), self.read("user.key")));
         let endpoint = transport::Endpoint::from_shared(format!("https://{}", self.addresses[0])).unwrap();
         endpoint.tls_config(tls).unwrap().connect().await.unwrap()
-    }
-
-    /// Opens a data connection to the first node.
-    pub async fn data_connection(&self) -> TlsStream<TcpStream> {
-        let certificate = |file| CertificateDer::from_pem_slice(self.read(file).as_bytes()).unwrap();
-        let key = PrivateKeyDer::from_pem_slice(self.read("user.key").as_bytes()).unwrap();
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(certificate("authority.pem")).unwrap();
-        let config = rustls::ClientConfig::builder().with_root_certificates(roots);
-        let mut config = config.with_client_auth_cert(vec![certificate("user.pem")], key).unwrap();
-        config.alpn_protocols.push(wire::data::ALPN.to_vec());
-        let socket = TcpStream::connect(&self.addresses[0]).await.unwrap();
-        let name = self.server_name.clone().try_into().unwrap();
-        TlsConnector::from(std::sync::Arc::new(config)).connect(name, socket).await.unwrap()
     }
 
     fn read(&self, file: &str) -> String {

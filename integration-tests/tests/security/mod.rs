@@ -4,7 +4,6 @@ mod audit;
 mod confinement;
 mod credentials;
 mod history;
-mod limits;
 mod nfs;
 mod nodes;
 mod ransomware;

@@ -3,5 +3,6 @@
 mod audit;
 mod clients;
 mod history;
+mod limits;
 mod locks;
 mod nodes;
