@@ -2,6 +2,7 @@
 
 mod audit;
 mod clients;
+mod credentials;
 mod history;
 mod limits;
 mod locks;
