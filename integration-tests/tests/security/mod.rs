@@ -1,12 +1,9 @@
 //! The attacks of each role in `SECURITY.md`.
 
 mod audit;
-mod clients;
 mod confinement;
 mod credentials;
 mod history;
-mod limits;
-mod locks;
 mod nfs;
 mod nodes;
 mod ransomware;

@@ -1,4 +1,8 @@
 //! Files, through the CLI.
 
 mod commands;
+mod leases;
 mod paths;
+mod sessions;
+mod sharing;
+mod trees;

@@ -1,11 +1,17 @@
 //! The NFS server, through protocol-level clients.
 
+mod access;
 #[allow(dead_code, reason = "real and simulated tests each use a part of it")]
 #[path = "../../../../../integration-tests/tests/nfs/client.rs"]
 pub mod client;
 #[allow(dead_code, reason = "real and simulated tests each use a part of it")]
 #[path = "../../../../../integration-tests/tests/nfs/client4.rs"]
 pub mod client4;
+mod groups;
+mod nodes;
+mod protocol;
+mod tiering;
+mod version4;
 
 use std::time::Duration;
 

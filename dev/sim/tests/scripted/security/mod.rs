@@ -1,1 +1,9 @@
 //! The attacks of each role in `SECURITY.md`.
+
+mod audit;
+mod clients;
+mod credentials;
+mod history;
+mod limits;
+mod locks;
+mod nodes;
