@@ -89,7 +89,12 @@ impl Trace {
     /// Returns the events of all processes that have run on the named machine, including their logs.
     pub fn log_of(&self, machine: &str) -> String {
         let prefix = format!("{machine}/");
-        let is_wanted = |line: &&Line| line.process.as_ref().is_some_and(|process| process.starts_with(&prefix));
+        self.log_where(|process| process.starts_with(&prefix))
+    }
+
+    /// Returns the events of the processes whose names `is_chosen` accepts, including their logs.
+    pub fn log_where(&self, is_chosen: impl Fn(&str) -> bool) -> String {
+        let is_wanted = |line: &&Line| line.process.as_deref().is_some_and(&is_chosen);
         self.state.lock().lines.iter().filter(is_wanted).map(|line| line.text.as_str()).collect()
     }
 

@@ -1,62 +1,19 @@
-//! Drives a [`Cluster`] through the `client` crate instead of the CLI, and file helpers.
+//! The helpers that work on real and on simulated daemons. `dev/sim/tests/node` includes this file too.
 
-use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, ClientError, Options, Session, SmallFile};
-use runtime::{Clock, Files, Tasks};
-use rustix::process::Signal;
-use testkit::cluster::{Cluster, Daemon, Programs};
-pub use testkit::noise as content;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use types::{Change, Create, FileKind, Lin, Name, NewInode, Removal, SnapshotId};
+use repo::names::BOOTSTRAP_NAME;
+use repo::{Bootstrap, Secret, WriterKeys};
+use runtime::{Clock, Files};
+use types::{Change, Create, FileKind, Generation, Lin, Name, NewInode, Removal, RepositoryId, Site, SnapshotId};
 use wire::{Endpoint, v1};
 
-/// Generous, for loaded machines.
-const DEADLINE: Duration = Duration::from_secs(120);
-
-/// The nodes of a cluster, by index from 0. Each keeps its data and its volume in the directory `disk`.
-pub struct Daemons {
-    cluster: Cluster,
-    tasks: Tasks,
-}
+use super::{DEADLINE, Daemons};
 
 impl Daemons {
-    /// Starts unjoined daemons.
-    pub fn start(nodes: usize) -> Self {
-        Self::start_with(nodes, "")
-    }
-
-    /// Starts unjoined daemons with `more` appended to their configuration.
-    pub fn start_with(nodes: usize, more: &str) -> Self {
-        let mut daemons = Self::prepare(nodes, more);
-        (0..nodes).for_each(|number| daemons.spawn(number));
-        daemons
-    }
-
-    /// Creates directories and configuration files without starting the daemons.
-    pub fn prepare(nodes: usize, more: &str) -> Self {
-        let holdfastd = PathBuf::from(env!("CARGO_BIN_EXE_holdfastd"));
-        let programs = Programs { holdfast: holdfastd.with_file_name("holdfast"), holdfastd };
-        let mut daemons = Self { cluster: Cluster::prepare(nodes, &programs).unwrap(), tasks: Tasks::new("test") };
-        for number in 0..nodes {
-            daemons.reconfigure(number, "\"data\"", "\"disk/data\"");
-            daemons.reconfigure(number, "\"volume\"", "\"disk/volume\"");
-            daemons.node_mut(number).configure(more).unwrap();
-        }
-        daemons
-    }
-
-    pub fn node(&self, number: usize) -> &Daemon {
-        &self.cluster.nodes()[number]
-    }
-
-    pub fn node_mut(&mut self, number: usize) -> &mut Daemon {
-        self.cluster.node(number + 1)
-    }
-
     /// Returns a node's directory.
     pub fn home(&self, number: usize) -> PathBuf {
         self.node(number).dir().to_owned()
@@ -69,51 +26,13 @@ impl Daemons {
         dir.join(String::from_utf8(current).expect("the pointer is a name").trim())
     }
 
-    /// Edits a node's configuration, effective at its next start.
-    pub fn reconfigure(&self, number: usize, from: &str, to: &str) {
-        self.node(number).reconfigure(from, to).unwrap();
-    }
-
-    /// Starts a node without waiting for it.
-    pub fn spawn(&mut self, number: usize) {
-        self.node_mut(number).launch().unwrap();
-    }
-
-    /// Kills a node with SIGKILL.
-    pub fn kill(&mut self, number: usize) {
-        self.node_mut(number).kill().unwrap();
-    }
-
-    /// Sends SIGTERM to a node and waits for it to exit.
-    pub fn terminate(&mut self, number: usize) -> ExitStatus {
-        self.node_mut(number).terminate(DEADLINE).unwrap().expect("the node is running")
-    }
-
-    pub fn signal(&self, number: usize, signal: Signal) {
-        self.node(number).signal(signal).unwrap();
-    }
-
-    /// Waits for a node to exit, without blocking other tasks.
-    pub async fn wait_for_exit(&mut self, number: usize) -> ExitStatus {
-        loop {
-            if let Some(status) = self.node_mut(number).exit_status().unwrap() {
-                return status;
-            }
-            Clock::real().sleep(Duration::from_millis(25)).await;
-        }
-    }
-
     /// Connects to a node's admin socket, waiting until it is up.
     pub async fn client(&self, number: usize) -> Client {
         self.client_of([number]).await
     }
 
-    /// Connects a client that fails over between all nodes.
-    pub async fn client_of_all(&self) -> Client {
-        self.client_of(0..self.cluster.nodes().len()).await
-    }
-
-    async fn client_of(&self, nodes: impl IntoIterator<Item = usize>) -> Client {
+    /// Connects a client that fails over between the admin sockets of `nodes`.
+    pub async fn client_of(&self, nodes: impl IntoIterator<Item = usize>) -> Client {
         let socket = |number| Endpoint::Unix(self.node(number).socket());
         self.connect(nodes.into_iter().map(socket).collect()).await
     }
@@ -144,7 +63,7 @@ impl Daemons {
 
     /// Forms a cluster of all nodes and waits until it is ready.
     pub async fn form(&self) -> v1::InitializeResponse {
-        self.form_of(self.cluster.nodes().len()).await
+        self.form_of(self.count()).await
     }
 
     /// Forms a cluster of the first `nodes` nodes and waits until it is ready.
@@ -179,7 +98,7 @@ impl Daemons {
     /// Returns the index of the leader.
     pub async fn leader(&self) -> usize {
         let poll = || async {
-            for number in 0..self.cluster.nodes().len() {
+            for number in 0..self.count() {
                 let status = self.ready(number).await;
                 if status.leader == Some(status.answered_by) {
                     return Ok(number);
@@ -190,23 +109,6 @@ impl Daemons {
         self.until("a node is the leader", poll).await
     }
 
-    /// Scrapes a node's metrics.
-    pub async fn metrics(&self, number: usize) -> Result<String, String> {
-        let address = format!("127.0.0.1:{}", self.node(number).metrics_port());
-        let mut stream = runtime::net::connect(&address).await.map_err(|error| error.to_string())?;
-        stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").await.map_err(|error| error.to_string())?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await.map_err(|error| error.to_string())?;
-        Ok(text)
-    }
-
-    /// Returns the value of an unlabelled metric.
-    pub async fn metric(&self, number: usize, name: &str) -> Result<u64, String> {
-        let text = self.metrics(number).await?;
-        let value = text.lines().find_map(|line| line.strip_prefix(&format!("holdfast_{name} ")));
-        value.and_then(|value| value.parse().ok()).ok_or(text)
-    }
-
     /// Waits for a node to log a line that contains `wanted`, and returns it.
     pub async fn line(&self, number: usize, wanted: &str) -> String {
         let poll = || async {
@@ -214,11 +116,6 @@ impl Daemons {
             log.lines().find(|line| line.contains(wanted)).map(str::to_owned).ok_or_else(String::new)
         };
         self.until(wanted, poll).await
-    }
-
-    /// Returns a node's log.
-    pub fn log(&self, number: usize) -> String {
-        self.node(number).log()
     }
 }
 
@@ -282,13 +179,20 @@ pub fn small(name: &str, bytes: &'static [u8]) -> SmallFile {
     SmallFile { parent: Lin::ROOT, name, inode, pieces, replace: false }
 }
 
-/// Returns whether any file below `dir` contains `text`.
-pub fn contains_text(dir: &Path, text: &str) -> bool {
-    let entries = Files::real().list(dir).expect("the directory can be read");
-    entries.iter().any(|entry| match entry.kind {
-        runtime::EntryKind::Directory => contains_text(&entry.path, text),
-        _ => {
-            Files::real().read(&entry.path).is_ok_and(|bytes| bytes.windows(text.len()).any(|at| at == text.as_bytes()))
-        }
-    })
+/// Builds the request with which the CLI would add a site.
+pub fn site_request(daemons: &Daemons, name: &str, number: u128) -> v1::AddSiteRequest {
+    let repository = RepositoryId(uuid::Uuid::from_u128(number));
+    let keys = WriterKeys { data_public: [1; 32], metadata: Secret::new([2; 32]), digest: Secret::new([3; 32]) };
+    let dir = daemons.home(0).with_file_name(name);
+    Files::real().create_dirs(&dir).expect("the site's directory");
+    let url = format!("file://{}", dir.display());
+    let mut site = Site::proposed(name.to_owned(), url, repository, Generation(1));
+    (site.data_key_public, site.keys_fingerprint) = (keys.data_public, keys.fingerprint());
+    v1::AddSiteRequest {
+        site: Some(site.into()),
+        objects: vec![v1::NewObject { name: BOOTSTRAP_NAME.to_owned(), bytes: Bootstrap::new(repository).encode() }],
+        metadata_key: vec![2; 32].into(),
+        digest_key: vec![3; 32].into(),
+        ..Default::default()
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use runtime::net;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 
@@ -20,11 +21,11 @@ impl Proxy {
     /// Proxies a Unix socket and returns the path to connect to.
     pub fn to_socket(socket: PathBuf) -> (Self, PathBuf) {
         let front = socket.with_extension("slow");
-        let listener = tokio::net::UnixListener::bind(&front).expect("the socket is free");
+        let (listener, _) = net::listen_unix(&front, 0o600).expect("the socket is free");
         let (stalled, stalled_rx) = watch::channel(false);
         tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                let node = tokio::net::UnixStream::connect(&socket).await.expect("the node listens");
+            while let Ok(client) = listener.accept().await {
+                let node = net::connect_unix(&socket).await.expect("the node listens");
                 tokio::spawn(relay(client, node, stalled_rx.clone()));
             }
         });
@@ -33,13 +34,14 @@ impl Proxy {
 
     /// Proxies a TCP port and returns the port to connect to.
     pub async fn to_port(port: u16) -> (Self, u16) {
-        let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.expect("a free port");
+        let listener = net::listen(([127, 0, 0, 1], 0).into()).await.expect("a free port");
+        let address = format!("127.0.0.1:{port}");
         let front = listener.local_addr().expect("local address").port();
         let (stalled, stalled_rx) = watch::channel(false);
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 // The node may have exited; drop the connection then.
-                let Ok(node) = tokio::net::TcpStream::connect(("127.0.0.1", port)).await else { continue };
+                let Ok(node) = net::connect(&address).await else { continue };
                 tokio::spawn(relay(client, node, stalled_rx.clone()));
             }
         });

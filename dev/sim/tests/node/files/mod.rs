@@ -1,0 +1,14 @@
+//! Files, and the state that belongs to sessions.
+
+mod appending;
+mod headroom;
+mod kinds;
+mod leases;
+mod overwriting;
+mod permissions;
+mod quotas;
+mod replay;
+mod rescue;
+mod sessions;
+mod snapshots;
+mod updates;
