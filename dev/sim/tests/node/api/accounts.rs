@@ -5,7 +5,7 @@ use namespace::{Family, damage};
 use wire::v1::{IdChoice, UserRole};
 use wire::{Endpoint, ErrorCode, RequestId, v1};
 
-use crate::harness::Daemons;
+use crate::harness::{Daemons, simulate};
 
 const PASSWORD: &str = "correct horse battery";
 
@@ -39,16 +39,18 @@ fn code<T: std::fmt::Debug>(result: Result<T, ClientError>) -> ErrorCode {
     result.unwrap_err().code()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn accounts_keep_their_ids_and_refusals_change_nothing() {
-    let daemons = Daemons::start(1);
-    daemons.form().await;
-    let client = daemons.client(0).await;
-    Box::pin(check_memberships(&client)).await;
-    Box::pin(check_refusals(&client)).await;
-    Box::pin(check_former_ids(&client)).await;
-    Box::pin(check_roles(&client)).await;
-    Box::pin(check_retries(&daemons)).await;
+#[test]
+fn accounts_keep_their_ids_and_refusals_change_nothing() {
+    simulate(async || {
+        let daemons = Daemons::start(1);
+        daemons.form().await;
+        let client = daemons.client(0).await;
+        Box::pin(check_memberships(&client)).await;
+        Box::pin(check_refusals(&client)).await;
+        Box::pin(check_former_ids(&client)).await;
+        Box::pin(check_roles(&client)).await;
+        Box::pin(check_retries(&daemons)).await;
+    });
 }
 
 async fn check_memberships(client: &Client) {
@@ -146,68 +148,75 @@ fn put_records(daemons: &Daemons, records: &[(&str, &str)]) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn user_of_the_domain_joins_and_leaves_local_groups() {
-    let mut daemons = Daemons::start(1);
-    daemons.form().await;
-    daemons.terminate(0);
-    let domain =
-        r#"{"realm":"AD","workgroup":"OFFICE","sid":"S-1-5-21-1-2-3","computer":"NAS","server":null,"secret":1}"#;
-    put_records(
-        &daemons,
-        &[
-            ("SMB domain\0membership\0", domain),
-            ("domain account\x00100000513\0", r#"{"name":"staff","is_group":true,"gid":100000513,"groups":[]}"#),
-            ("domain account\x00100001103\0", r#"{"name":"zoe","is_group":false,"gid":100000513,"groups":[]}"#),
-        ],
-    );
-    daemons.spawn(0);
-    daemons.ready(0).await;
-    let client = daemons.client(0).await;
+#[test]
+fn user_of_the_domain_joins_and_leaves_local_groups() {
+    simulate(async || {
+        let mut daemons = Daemons::start(1);
+        daemons.form().await;
+        daemons.terminate(0).await;
+        let domain =
+            r#"{"realm":"AD","workgroup":"OFFICE","sid":"S-1-5-21-1-2-3","computer":"NAS","server":null,"secret":1}"#;
+        put_records(
+            &daemons,
+            &[
+                ("SMB domain\0membership\0", domain),
+                ("domain account\x00100000513\0", r#"{"name":"staff","is_group":true,"gid":100000513,"groups":[]}"#),
+                ("domain account\x00100001103\0", r#"{"name":"zoe","is_group":false,"gid":100000513,"groups":[]}"#),
+            ],
+        );
+        daemons.spawn(0);
+        daemons.ready(0).await;
+        let client = daemons.client(0).await;
 
-    client.create_group(group("finance")).await.unwrap();
-    let zoe = client.update_account(change("zoe", &["finance", "administrators"], &[])).await.unwrap();
-    assert_eq!((groups_of(&zoe), zoe.file_admin), (vec!["OFFICE\\staff", "finance"], true));
-    assert_eq!(client.all_groups("finance").await.unwrap()[0].members, ["OFFICE\\zoe"]);
-    assert_eq!(code(client.delete_group(named("finance")).await), ErrorCode::InUse);
-    for request in [change("zoe", &[], &["staff"]), change("zoe", &["root"], &[])] {
-        assert_eq!(code(client.update_account(request).await), ErrorCode::InvalidSetting);
-    }
-    let zoe = client.update_account(change("zoe", &[], &["finance", "administrators"])).await.unwrap();
-    assert_eq!((groups_of(&zoe), zoe.file_admin), (vec!["OFFICE\\staff"], false));
-    client.delete_group(named("finance")).await.unwrap();
+        client.create_group(group("finance")).await.unwrap();
+        let zoe = client.update_account(change("zoe", &["finance", "administrators"], &[])).await.unwrap();
+        assert_eq!((groups_of(&zoe), zoe.file_admin), (vec!["OFFICE\\staff", "finance"], true));
+        assert_eq!(client.all_groups("finance").await.unwrap()[0].members, ["OFFICE\\zoe"]);
+        assert_eq!(code(client.delete_group(named("finance")).await), ErrorCode::InUse);
+        for request in [change("zoe", &[], &["staff"]), change("zoe", &["root"], &[])] {
+            assert_eq!(code(client.update_account(request).await), ErrorCode::InvalidSetting);
+        }
+        let zoe = client.update_account(change("zoe", &[], &["finance", "administrators"])).await.unwrap();
+        assert_eq!((groups_of(&zoe), zoe.file_admin), (vec!["OFFICE\\staff"], false));
+        client.delete_group(named("finance")).await.unwrap();
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn format_level_one_has_only_the_users_of_the_previous_release() {
-    let mut daemons = Daemons::start(1);
-    daemons.form().await;
-    daemons.terminate(0);
-    put_records(
-        &daemons,
-        &[
-            ("format level\0cluster\0", r#"{"level":1}"#),
-            ("SMB user\0old\0", r#"{"run_as":{"uid":70003,"gid":100,"groups":[2000]},"is_admin":false,"secret":1}"#),
-            ("SMB next UID\0next\0", "70005"),
-        ],
-    );
-    daemons.spawn(0);
-    assert_eq!(daemons.ready(0).await.format_level, 1);
-    let client = daemons.client(0).await;
+#[test]
+fn format_level_one_has_only_the_users_of_the_previous_release() {
+    simulate(async || {
+        let mut daemons = Daemons::start(1);
+        daemons.form().await;
+        daemons.terminate(0).await;
+        put_records(
+            &daemons,
+            &[
+                ("format level\0cluster\0", r#"{"level":1}"#),
+                (
+                    "SMB user\0old\0",
+                    r#"{"run_as":{"uid":70003,"gid":100,"groups":[2000]},"is_admin":false,"secret":1}"#,
+                ),
+                ("SMB next UID\0next\0", "70005"),
+            ],
+        );
+        daemons.spawn(0);
+        assert_eq!(daemons.ready(0).await.format_level, 1);
+        let client = daemons.client(0).await;
 
-    let old = client.get_account(named("old")).await.unwrap();
-    assert_eq!((old.uid, groups_of(&old), old.has_password), (Some(70_003), vec!["users", "2000"], true));
-    assert_eq!(client.create_account(user("ann", &[])).await.unwrap().uid, Some(70_005));
-    client.delete_account(named("ann")).await.unwrap();
-    assert_eq!(client.create_account(user("ann", &[])).await.unwrap().uid, Some(70_006));
+        let old = client.get_account(named("old")).await.unwrap();
+        assert_eq!((old.uid, groups_of(&old), old.has_password), (Some(70_003), vec!["users", "2000"], true));
+        assert_eq!(client.create_account(user("ann", &[])).await.unwrap().uid, Some(70_005));
+        client.delete_account(named("ann")).await.unwrap();
+        assert_eq!(client.create_account(user("ann", &[])).await.unwrap().uid, Some(70_006));
 
-    let without_password = v1::CreateAccountRequest { password: None, ..user("bob", &[]) };
-    let refusals = [
-        code(client.create_account(without_password).await),
-        code(client.set_password(v1::SetPasswordRequest { name: "ann".to_owned(), password: None }).await),
-        code(client.update_account(change("ann", &["2000"], &[])).await),
-        code(client.create_group(group("finance")).await),
-        code(client.set_sign_in_policy(v1::SignInPolicy { requires_code: true }).await),
-    ];
-    assert!(refusals.iter().all(|code| *code == ErrorCode::FormatLevelNotRaised), "{refusals:?}");
+        let without_password = v1::CreateAccountRequest { password: None, ..user("bob", &[]) };
+        let refusals = [
+            code(client.create_account(without_password).await),
+            code(client.set_password(v1::SetPasswordRequest { name: "ann".to_owned(), password: None }).await),
+            code(client.update_account(change("ann", &["2000"], &[])).await),
+            code(client.create_group(group("finance")).await),
+            code(client.set_sign_in_policy(v1::SignInPolicy { requires_code: true }).await),
+        ];
+        assert!(refusals.iter().all(|code| *code == ErrorCode::FormatLevelNotRaised), "{refusals:?}");
+    });
 }
