@@ -4,8 +4,7 @@ use tonic::Code;
 use types::{PolicySpec, SiteId};
 use wire::{Connection, Endpoint, v1};
 
-use crate::backup::secrets;
-use crate::harness::Daemons;
+use crate::harness::{Daemons, simulate, site_request};
 
 fn uuid(number: u128) -> String {
     uuid::Uuid::from_u128(number).to_string()
@@ -20,7 +19,7 @@ async fn create_all(daemons: &Daemons, node: usize) -> (v1::Snapshot, u64, u64, 
     let to = connect(daemons, node).await;
     let snapshot = v1::CreateSnapshotRequest { name: "monday".to_owned(), request_id: uuid(1) };
     let snapshot = to.snapshots().create(snapshot).await.unwrap().into_inner();
-    let site = v1::AddSiteRequest { request_id: uuid(2), ..secrets::request(daemons, "cloud", 7) };
+    let site = v1::AddSiteRequest { request_id: uuid(2), ..site_request(daemons, "cloud", 7) };
     let site = to.sites().add(site).await.unwrap().into_inner().id;
     let spec = Some(PolicySpec::new("daily", SiteId(site), &["/"]).into());
     let policy = to.policies().create(v1::CreatePolicyRequest { spec, request_id: uuid(3) }).await.unwrap();
@@ -39,17 +38,21 @@ async fn create_all(daemons: &Daemons, node: usize) -> (v1::Snapshot, u64, u64, 
     (snapshot, site, policy, job.unwrap().into_inner().id)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn repeated_creates_return_the_first_result_on_any_node() {
-    let daemons = Daemons::start(3);
-    daemons.form().await;
-    assert_eq!(create_all(&daemons, 0).await, create_all(&daemons, 1).await);
+#[test]
+fn repeated_creates_return_the_first_result_on_any_node() {
+    simulate(async || {
+        let daemons = Daemons::start(3);
+        daemons.form().await;
+        assert_eq!(create_all(&daemons, 0).await, create_all(&daemons, 1).await);
 
-    let mut snapshots = connect(&daemons, 0).await.snapshots();
-    for (request_id, code) in
-        [(uuid(6), Code::AlreadyExists), (String::new(), Code::AlreadyExists), ("x".to_owned(), Code::InvalidArgument)]
-    {
-        let request = v1::CreateSnapshotRequest { name: "monday".to_owned(), request_id };
-        assert_eq!(snapshots.create(request).await.unwrap_err().code(), code);
-    }
+        let mut snapshots = connect(&daemons, 0).await.snapshots();
+        for (request_id, code) in [
+            (uuid(6), Code::AlreadyExists),
+            (String::new(), Code::AlreadyExists),
+            ("x".to_owned(), Code::InvalidArgument),
+        ] {
+            let request = v1::CreateSnapshotRequest { name: "monday".to_owned(), request_id };
+            assert_eq!(snapshots.create(request).await.unwrap_err().code(), code);
+        }
+    });
 }
