@@ -1,5 +1,5 @@
 //! The API as any client sees it: listeners, errors, retries, logs and audit.
 
 mod grpcurl;
-mod rejections;
+mod logs;
 mod requests;
