@@ -1,5 +1,4 @@
 //! Sites, their secrets, and backup jobs.
 
-pub mod jobs;
 pub mod secrets;
 mod sites;
