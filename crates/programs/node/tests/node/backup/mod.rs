@@ -1,4 +1,3 @@
 //! Sites, their secrets, and backup jobs.
 
-pub mod secrets;
 mod sites;
