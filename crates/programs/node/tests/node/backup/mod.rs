@@ -1,3 +1,2 @@
 //! Sites, their secrets, and backup jobs.
 
-mod sites;
