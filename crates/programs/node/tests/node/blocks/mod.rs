@@ -1,6 +1,5 @@
 //! The data path: writes to replicas, fetches, repair and garbage collection.
 
-mod fetching;
 mod full_disk;
 mod low_space;
 mod orphans;
