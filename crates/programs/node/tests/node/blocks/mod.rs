@@ -1,7 +1,6 @@
 //! The data path: writes to replicas, fetches, repair and garbage collection.
 
 mod full_disk;
-pub mod repair;
 mod replica_writes;
 mod routing;
 mod space;

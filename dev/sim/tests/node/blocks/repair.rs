@@ -4,7 +4,7 @@ use runtime::Files;
 use wire::v1;
 
 use super::failed_volumes::corrupt_block;
-use crate::harness::{Daemons, content, get, put};
+use crate::harness::{Daemons, content, get, put, simulate};
 
 pub const FILES: u64 = 6;
 pub const FILE_LENGTH: usize = 3 << 20;
@@ -33,7 +33,7 @@ pub async fn wait_until_repaired(daemons: &Daemons, asked: usize, number: usize)
 
 /// Restarts a node without its volume.
 pub async fn lose_volume(daemons: &mut Daemons, number: usize) {
-    assert!(daemons.terminate(number).success());
+    assert!(daemons.terminate(number).await.success());
     let volume = daemons.home(number).join("disk/volume");
     Files::real().rename(&volume, &daemons.home(number).join("lost")).unwrap();
     Files::real().create_dirs(&volume).unwrap();
@@ -57,32 +57,36 @@ pub async fn assert_readable(daemons: &Daemons, through: usize) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn offline_node_catches_up_on_missed_blocks() {
-    let mut daemons = Daemons::start(3);
-    daemons.form().await;
-    daemons.kill(2);
-    put_all(&daemons).await;
-    let offline = node(&daemons, 0, 2).await.unwrap();
-    assert!(offline.missing_replicas >= FILES && offline.missing_since.is_some(), "{offline:?}");
-    daemons.spawn(2);
-    wait_until_repaired(&daemons, 0, 2).await;
+#[test]
+fn offline_node_catches_up_on_missed_blocks() {
+    simulate(async || {
+        let mut daemons = Daemons::start(3);
+        daemons.form().await;
+        daemons.kill(2).await;
+        put_all(&daemons).await;
+        let offline = node(&daemons, 0, 2).await.unwrap();
+        assert!(offline.missing_replicas >= FILES && offline.missing_since.is_some(), "{offline:?}");
+        daemons.spawn(2);
+        wait_until_repaired(&daemons, 0, 2).await;
 
-    assert_readable_from_last_node(&mut daemons).await;
+        assert_readable_from_last_node(&mut daemons).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn corrupt_block_is_repaired() {
-    let mut daemons = Daemons::start(3);
-    daemons.form().await;
-    put_all(&daemons).await;
-    wait_until_repaired(&daemons, 0, 2).await;
-    assert!(daemons.terminate(2).success());
-    corrupt_block(&daemons, 2);
-    daemons.spawn(2);
-    repaired(&daemons, 2).await;
-    wait_until_repaired(&daemons, 0, 2).await;
-    assert_readable_from_last_node(&mut daemons).await;
+#[test]
+fn corrupt_block_is_repaired() {
+    simulate(async || {
+        let mut daemons = Daemons::start(3);
+        daemons.form().await;
+        put_all(&daemons).await;
+        wait_until_repaired(&daemons, 0, 2).await;
+        assert!(daemons.terminate(2).await.success());
+        corrupt_block(&daemons, 2);
+        daemons.spawn(2);
+        repaired(&daemons, 2).await;
+        wait_until_repaired(&daemons, 0, 2).await;
+        assert_readable_from_last_node(&mut daemons).await;
+    });
 }
 
 /// Waits until a node has repaired a replica since it started.
@@ -94,21 +98,23 @@ async fn repaired(daemons: &Daemons, number: usize) {
     daemons.until("a replica is repaired", poll).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn reconciliation_finds_and_repairs_lost_segments() {
-    let mut daemons = Daemons::start(3);
-    daemons.form().await;
-    put_all(&daemons).await;
-    wait_until_repaired(&daemons, 0, 2).await;
-    assert!(daemons.terminate(2).success());
-    let volume = daemons.home(2).join("disk/volume");
-    for dir in ["index", "segments"] {
-        Files::real().remove_dir_all(&volume.join(dir)).unwrap();
-    }
-    daemons.spawn(2);
-    repaired(&daemons, 2).await;
-    wait_until_repaired(&daemons, 0, 2).await;
-    assert_readable_from_last_node(&mut daemons).await;
+#[test]
+fn reconciliation_finds_and_repairs_lost_segments() {
+    simulate(async || {
+        let mut daemons = Daemons::start(3);
+        daemons.form().await;
+        put_all(&daemons).await;
+        wait_until_repaired(&daemons, 0, 2).await;
+        assert!(daemons.terminate(2).await.success());
+        let volume = daemons.home(2).join("disk/volume");
+        for dir in ["index", "segments"] {
+            Files::real().remove_dir_all(&volume.join(dir)).unwrap();
+        }
+        daemons.spawn(2);
+        repaired(&daemons, 2).await;
+        wait_until_repaired(&daemons, 0, 2).await;
+        assert_readable_from_last_node(&mut daemons).await;
+    });
 }
 
 /// Returns a cluster in which the fourth node has replaced the third.
@@ -119,7 +125,7 @@ async fn with_a_replaced_node(more: &str) -> Daemons {
     let token = client.create_tokens(1).await.unwrap().remove(0);
     daemons.join(3, &token).await;
     put_all(&daemons).await;
-    daemons.kill(2);
+    daemons.kill(2).await;
     replace_third_by_fourth(&daemons).await;
     daemons
 }
@@ -147,52 +153,60 @@ async fn replace_third_by_fourth(daemons: &Daemons) {
     daemons.until("the new node has taken over", has_taken_over).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn replacement_node_backfills_all_blocks() {
-    let mut daemons = with_a_replaced_node("").await;
-    daemons.kill(1);
-    lose_volume(&mut daemons, 0).await;
-    assert_readable(&daemons, 3).await;
+#[test]
+fn replacement_node_backfills_all_blocks() {
+    simulate(async || {
+        let mut daemons = with_a_replaced_node("").await;
+        daemons.kill(1).await;
+        lose_volume(&mut daemons, 0).await;
+        assert_readable(&daemons, 3).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn wiped_machine_rejoins_and_replaces_itself() {
-    let mut daemons = Daemons::start(3);
-    daemons.form().await;
-    put_all(&daemons).await;
-    let token = daemons.client(0).await.create_tokens(1).await.unwrap().remove(0);
-    daemons.kill(2);
-    let home = daemons.home(2);
-    Files::real().rename(&home.join("disk"), &home.join("away")).unwrap();
-    daemons.spawn(2);
-    daemons.join(2, &token).await;
-    wait_until_repaired(&daemons, 0, 3).await;
-    replace_third_by_fourth(&daemons).await;
-    assert_readable_from_last_node(&mut daemons).await;
+#[test]
+fn wiped_machine_rejoins_and_replaces_itself() {
+    simulate(async || {
+        let mut daemons = Daemons::start(3);
+        daemons.form().await;
+        put_all(&daemons).await;
+        let token = daemons.client(0).await.create_tokens(1).await.unwrap().remove(0);
+        daemons.kill(2).await;
+        let home = daemons.home(2);
+        Files::real().rename(&home.join("disk"), &home.join("away")).unwrap();
+        daemons.spawn(2);
+        daemons.join(2, &token).await;
+        wait_until_repaired(&daemons, 0, 3).await;
+        replace_third_by_fourth(&daemons).await;
+        assert_readable_from_last_node(&mut daemons).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn stray_replicas_are_kept_while_a_replica_volume_is_failed() {
-    let mut daemons = with_a_replaced_node("[sessions]\nlease_seconds = 6\n").await;
-    lose_volume(&mut daemons, 3).await;
-    daemons.spawn(2);
-    // The collector needs less time than this to delete them in the next test.
-    for _ in 0..20 {
-        let responds = || async { node(&daemons, 2, 2).await };
-        let node = daemons.until("the node responds", responds).await;
-        assert!(node.block_bytes > 0, "{node:?}");
-        runtime::Clock::real().sleep(std::time::Duration::from_millis(500)).await;
-    }
+#[test]
+fn stray_replicas_are_kept_while_a_replica_volume_is_failed() {
+    simulate(async || {
+        let mut daemons = with_a_replaced_node("[sessions]\nlease_seconds = 6\n").await;
+        lose_volume(&mut daemons, 3).await;
+        daemons.spawn(2);
+        // The collector needs less time than this to delete them in the next test.
+        for _ in 0..20 {
+            let responds = || async { node(&daemons, 2, 2).await };
+            let node = daemons.until("the node responds", responds).await;
+            assert!(node.block_bytes > 0, "{node:?}");
+            runtime::Clock::real().sleep(std::time::Duration::from_millis(500)).await;
+        }
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn returning_replaced_node_deletes_stray_replicas() {
-    let mut daemons = with_a_replaced_node("[sessions]\nlease_seconds = 6\n").await;
-    daemons.spawn(2);
-    let is_empty = || async {
-        let node = node(&daemons, 0, 2).await?;
-        if node.reachable && node.block_bytes == 0 { Ok(()) } else { Err(format!("{node:?}")) }
-    };
-    daemons.until("the stray replicas are deleted", is_empty).await;
-    assert_readable(&daemons, 2).await;
+#[test]
+fn returning_replaced_node_deletes_stray_replicas() {
+    simulate(async || {
+        let mut daemons = with_a_replaced_node("[sessions]\nlease_seconds = 6\n").await;
+        daemons.spawn(2);
+        let is_empty = || async {
+            let node = node(&daemons, 0, 2).await?;
+            if node.reachable && node.block_bytes == 0 { Ok(()) } else { Err(format!("{node:?}")) }
+        };
+        daemons.until("the stray replicas are deleted", is_empty).await;
+        assert_readable(&daemons, 2).await;
+    });
 }
