@@ -1,7 +1,6 @@
 //! The data path: writes to replicas, fetches, repair and garbage collection.
 
 mod full_disk;
-mod replica_writes;
 mod routing;
 mod space;
 mod two_volumes;

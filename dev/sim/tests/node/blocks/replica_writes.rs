@@ -9,7 +9,7 @@ use wire::{ErrorCode, Failure, Identity, peer, v1};
 use zeroize::Zeroizing;
 
 use crate::api::listeners::endpoint_at;
-use crate::harness::Daemons;
+use crate::harness::{Daemons, simulate};
 
 /// The node that sends the blocks.
 const WRITER: usize = 1;
@@ -44,26 +44,29 @@ async fn put(
     put.map(drop).map_err(Failure::from)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn put_requires_replica_in_current_placement() {
-    let daemons = Daemons::start(4);
-    let cluster = daemons.form_of(3).await;
-    put(&daemons, &cluster, 0, 1).await.unwrap();
-    let token = daemons.client(0).await.create_tokens(1).await.unwrap().remove(0);
-    daemons.join(3, &token).await;
-    super::repair::drain_third(&daemons).await;
+#[test]
+fn put_requires_replica_in_current_placement() {
+    simulate(async || {
+        let daemons = Daemons::start(4);
+        let cluster = daemons.form_of(3).await;
+        put(&daemons, &cluster, 0, 1).await.unwrap();
+        let token = daemons.client(0).await.create_tokens(1).await.unwrap().remove(0);
+        daemons.join(3, &token).await;
+        super::repair::drain_third(&daemons).await;
 
-    let moved = || async {
-        let rejected = put(&daemons, &cluster, 0, 1).await.err().ok_or_else(|| "the put was accepted".to_owned())?;
-        assert_eq!(rejected.code, ErrorCode::StalePlacement, "{rejected}");
-        let current = rejected.fields["current"].parse().unwrap();
-        for target in [0, 3] {
-            put(&daemons, &cluster, target, current).await.map_err(|failure| failure.to_string())?;
-        }
-        match put(&daemons, &cluster, 2, current).await {
-            Err(failure) if failure.code.as_str() == "no_replica" => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    };
-    daemons.until("the replica has moved from the third node to the fourth", moved).await;
+        let moved = || async {
+            let rejected =
+                put(&daemons, &cluster, 0, 1).await.err().ok_or_else(|| "the put was accepted".to_owned())?;
+            assert_eq!(rejected.code, ErrorCode::StalePlacement, "{rejected}");
+            let current = rejected.fields["current"].parse().unwrap();
+            for target in [0, 3] {
+                put(&daemons, &cluster, target, current).await.map_err(|failure| failure.to_string())?;
+            }
+            match put(&daemons, &cluster, 2, current).await {
+                Err(failure) if failure.code.as_str() == "no_replica" => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        };
+        daemons.until("the replica has moved from the third node to the fourth", moved).await;
+    });
 }
