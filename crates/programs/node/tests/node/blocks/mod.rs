@@ -1,6 +1,5 @@
 //! The data path: writes to replicas, fetches, repair and garbage collection.
 
 mod full_disk;
-mod routing;
 mod space;
 mod two_volumes;
