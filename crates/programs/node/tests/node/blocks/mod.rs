@@ -1,5 +1,4 @@
 //! The data path: writes to replicas, fetches, repair and garbage collection.
 
 mod full_disk;
-mod space;
 mod two_volumes;
