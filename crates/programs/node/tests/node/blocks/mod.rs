@@ -1,4 +1,3 @@
 //! The data path: writes to replicas, fetches, repair and garbage collection.
 
 mod full_disk;
-mod two_volumes;
