@@ -1,6 +1,5 @@
 //! Files, and the state that belongs to sessions.
 
-mod appending;
 mod headroom;
 mod kinds;
 mod leases;
