@@ -1,6 +1,5 @@
 //! Files, and the state that belongs to sessions.
 
-mod overwriting;
 mod permissions;
 mod quotas;
 mod replay;
