@@ -4,16 +4,18 @@ use client::{Client, FilePath, LastLink, Session};
 use types::{Acl, Attributes, Change, Create, ErrorKind, FileKind, Lin, Name, NewInode};
 use wire::{JobName, v1};
 
-use crate::harness::Daemons;
+use crate::harness::{Daemons, simulate};
 
-#[tokio::test(flavor = "multi_thread")]
-async fn allow_is_the_acl_of_the_root_and_reaches_existing_files() {
-    let daemons = Daemons::start(1);
-    daemons.form().await;
-    let admin = daemons.client(0).await;
-    Box::pin(invalid_requests_change_nothing(&admin)).await;
-    Box::pin(missing_directory_is_created(&admin)).await;
-    Box::pin(existing_tree_gets_the_difference(&admin)).await;
+#[test]
+fn allow_is_the_acl_of_the_root_and_reaches_existing_files() {
+    simulate(async || {
+        let daemons = Daemons::start(1);
+        daemons.form().await;
+        let admin = daemons.client(0).await;
+        Box::pin(invalid_requests_change_nothing(&admin)).await;
+        Box::pin(missing_directory_is_created(&admin)).await;
+        Box::pin(existing_tree_gets_the_difference(&admin)).await;
+    });
 }
 
 async fn invalid_requests_change_nothing(admin: &Client) {
