@@ -1,6 +1,5 @@
 //! Files, and the state that belongs to sessions.
 
-mod quotas;
 mod replay;
 mod rescue;
 mod sessions;
