@@ -1,6 +1,5 @@
 //! Files, and the state that belongs to sessions.
 
-mod replay;
 mod rescue;
 mod sessions;
 mod snapshots;
