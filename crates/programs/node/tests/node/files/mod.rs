@@ -1,5 +1,4 @@
 //! Files, and the state that belongs to sessions.
 
-mod sessions;
 mod snapshots;
 mod updates;
