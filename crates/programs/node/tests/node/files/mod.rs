@@ -1,4 +1,3 @@
 //! Files, and the state that belongs to sessions.
 
-mod snapshots;
 mod updates;
