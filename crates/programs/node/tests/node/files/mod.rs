@@ -1,3 +1,2 @@
 //! Files, and the state that belongs to sessions.
 
-mod updates;
