@@ -1,6 +1,5 @@
 //! Nodes that start, join, stop, crash and lose their state.
 
-mod bit_flips;
 mod bootstrap;
 mod consistency;
 mod joining;

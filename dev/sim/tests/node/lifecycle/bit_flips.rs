@@ -4,8 +4,7 @@ use std::path::{Path, PathBuf};
 
 use runtime::{EntryKind, Files};
 
-use super::kills::assert_consistent;
-use crate::harness::{Daemons, content, get, put};
+use crate::harness::{Daemons, content, get, put, simulate};
 
 /// Logged once for each repair of the log or state.
 const REPAIRING: &str = "the metadata is damaged; ";
@@ -86,7 +85,7 @@ async fn wait_for_start(daemons: &Daemons, repairs: usize) {
         let log = daemons.log(0);
         let latest = log.rsplit("rejecting new requests").next().unwrap();
         let is_started = log.matches(REPAIRING).count() == repairs && latest.contains("scrubbed the metadata");
-        if is_started { Ok(()) } else { Err(daemons.node(0).log_tail()) }
+        if is_started { Ok(()) } else { Err(latest.to_owned()) }
     };
     daemons.until("the node has repaired itself", started).await;
 }
@@ -98,7 +97,7 @@ async fn survives(daemons: &mut Daemons, rounds: &[Round], is_alone: bool) {
     let mut repairs = 0;
     for (number, &round) in rounds.iter().enumerate() {
         put(&daemons.client(0).await.open_session("test").await.unwrap(), &number.to_string(), &bytes(number)).await;
-        assert!(daemons.terminate(0).success());
+        assert!(daemons.terminate(0).await.success());
         let flipped = flip(daemons, round, is_alone);
         daemons.spawn(0);
         repairs += usize::from(!matches!(round, Round::Small | Round::Copies));
@@ -117,23 +116,29 @@ async fn survives(daemons: &mut Daemons, rounds: &[Round], is_alone: bool) {
         assert_eq!((status.answered_by, status.nodes.len()), (formed.answered_by, formed.nodes.len()));
         assert!(status.nodes.iter().all(|node| node.metadata_damage.is_empty()), "{status:?}");
     }
-    assert!(daemons.terminate(0).success());
-    assert_consistent(daemons, 0);
+    assert!(daemons.terminate(0).await.success());
+    let store = namespace::Store::open(daemons.state_store(0)).expect("the state opens");
+    let faults = store.view().expect("open a view").check().expect("run the check");
+    assert!(faults.is_empty(), "{faults:?}");
 }
 
 /// What a lone node cannot repair by itself is in the test of the runbooks.
-#[tokio::test(flavor = "multi_thread")]
-async fn lone_node_repairs_a_flipped_bit_in_each_kind_of_file() {
-    let mut daemons = Daemons::start(1);
-    daemons.form().await;
-    survives(&mut daemons, &[Round::Small, Round::Copies, Round::Tables, Round::Manifest, Round::Log], true).await;
+#[test]
+fn lone_node_repairs_a_flipped_bit_in_each_kind_of_file() {
+    simulate(async || {
+        let mut daemons = Daemons::start(1);
+        daemons.form().await;
+        survives(&mut daemons, &[Round::Small, Round::Copies, Round::Tables, Round::Manifest, Round::Log], true).await;
+    });
 }
 
 /// The repair of the log shortens it, so the state must then come from the other nodes.
-#[tokio::test(flavor = "multi_thread")]
-async fn node_with_peers_repairs_a_flipped_bit_in_each_kind_of_file() {
-    let mut daemons = Daemons::start(3);
-    daemons.form().await;
-    survives(&mut daemons, &[Round::Small, Round::Copies, Round::Manifest, Round::Log, Round::Tables], false).await;
-    assert!(daemons.log(0).contains("fetching it again from the other nodes"));
+#[test]
+fn node_with_peers_repairs_a_flipped_bit_in_each_kind_of_file() {
+    simulate(async || {
+        let mut daemons = Daemons::start(3);
+        daemons.form().await;
+        survives(&mut daemons, &[Round::Small, Round::Copies, Round::Manifest, Round::Log, Round::Tables], false).await;
+        assert!(daemons.log(0).contains("fetching it again from the other nodes"));
+    });
 }
