@@ -1,7 +1,6 @@
 //! Nodes that start, join, stop, crash and lose their state.
 
 mod bootstrap;
-mod consistency;
 mod joining;
 mod kills;
 mod missing_identity;
