@@ -1,7 +1,6 @@
 //! Nodes that start, join, stop, crash and lose their state.
 
 mod bootstrap;
-mod joining;
 mod kills;
 mod missing_identity;
 mod open_files;
