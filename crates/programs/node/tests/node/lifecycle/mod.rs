@@ -2,7 +2,6 @@
 
 mod bootstrap;
 mod kills;
-mod missing_identity;
 mod open_files;
 mod paused_leader;
 pub mod shutdown;
