@@ -3,5 +3,4 @@
 mod bootstrap;
 mod kills;
 mod open_files;
-mod paused_leader;
 pub mod shutdown;
