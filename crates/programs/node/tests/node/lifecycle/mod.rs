@@ -3,4 +3,3 @@
 mod bootstrap;
 mod kills;
 mod open_files;
-pub mod shutdown;

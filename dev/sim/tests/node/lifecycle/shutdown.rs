@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 use client::{Client, Options, Session};
-use rustix::process::Signal;
 use types::{Change, Create, ErrorKind, FileKind, Lin, Name, NewInode};
 use wire::{Endpoint, Failure, v1};
 
 use crate::api::listeners::{admin, endpoint_at};
-use crate::harness::Daemons;
+use crate::harness::{Daemons, simulate};
 use crate::proxy::Proxy;
 
 /// Returns a batch of changes too large to pass a stalled proxy.
@@ -42,7 +41,7 @@ async fn shut_down_during_request(daemons: &mut Daemons, listener: &str, proxy: 
     let call = tokio::spawn(async move { session.execute(large_batch()).await });
     wait_for_request(daemons, 0, listener).await;
 
-    daemons.signal(0, Signal::TERM);
+    daemons.node(0).request_stop();
     daemons.line(0, "rejecting new requests").await;
     let other = Endpoint::Unix(daemons.node(0).socket()).connect().await.expect("the socket is still open");
     let asked = other.cluster().status(v1::ClusterStatusRequest {}).await;
@@ -57,54 +56,60 @@ async fn shut_down_during_request(daemons: &mut Daemons, listener: &str, proxy: 
     assert!(status.success(), "{status:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn shutdown_drains_admin_socket() {
-    let mut daemons = Daemons::start(1);
-    daemons.form().await;
-    let (proxy, socket) = Proxy::to_socket(daemons.node(0).socket());
-    let session = session_at(Endpoint::Unix(socket)).await;
+#[test]
+fn shutdown_drains_admin_socket() {
+    simulate(async || {
+        let mut daemons = Daemons::start(1);
+        daemons.form().await;
+        let (proxy, socket) = Proxy::to_socket(daemons.node(0).socket());
+        let session = session_at(Endpoint::Unix(socket)).await;
 
-    shut_down_during_request(&mut daemons, "admin", proxy, session).await;
+        shut_down_during_request(&mut daemons, "admin", proxy, session).await;
 
-    daemons.spawn(0);
-    daemons.ready(0).await;
-    let found = daemons.client(0).await.lookup(Lin::ROOT, &[Name::new("link-7".to_owned()).unwrap()], None).await;
-    assert!(found.is_ok(), "{found:?}");
+        daemons.spawn(0);
+        daemons.ready(0).await;
+        let found = daemons.client(0).await.lookup(Lin::ROOT, &[Name::new("link-7".to_owned()).unwrap()], None).await;
+        assert!(found.is_ok(), "{found:?}");
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn shutdown_drains_network_port() {
-    let mut daemons = Daemons::start(1);
-    let made = daemons.form().await;
-    let (proxy, port) = Proxy::to_port(daemons.node(0).port()).await;
-    let session = session_at(endpoint_at(port, &made, Some(admin(&made)))).await;
+#[test]
+fn shutdown_drains_network_port() {
+    simulate(async || {
+        let mut daemons = Daemons::start(1);
+        let made = daemons.form().await;
+        let (proxy, port) = Proxy::to_port(daemons.node(0).port()).await;
+        let session = session_at(endpoint_at(port, &made, Some(admin(&made)))).await;
 
-    shut_down_during_request(&mut daemons, "network", proxy, session).await;
+        shut_down_during_request(&mut daemons, "network", proxy, session).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn leader_drains_then_transfers_leadership() {
-    let mut daemons = Daemons::start(3);
-    daemons.form().await;
-    let term_before = daemons.ready(0).await.term;
-    let leader = daemons.leader().await;
-    let (proxy, socket) = Proxy::to_socket(daemons.node(leader).socket());
-    let session = session_at(Endpoint::Unix(socket)).await;
-    proxy.stall();
-    let call = tokio::spawn(async move { session.execute(large_batch()).await });
-    wait_for_request(&daemons, leader, "admin").await;
+#[test]
+fn leader_drains_then_transfers_leadership() {
+    simulate(async || {
+        let mut daemons = Daemons::start(3);
+        daemons.form().await;
+        let term_before = daemons.ready(0).await.term;
+        let leader = daemons.leader().await;
+        let (proxy, socket) = Proxy::to_socket(daemons.node(leader).socket());
+        let session = session_at(Endpoint::Unix(socket)).await;
+        proxy.stall();
+        let call = tokio::spawn(async move { session.execute(large_batch()).await });
+        wait_for_request(&daemons, leader, "admin").await;
 
-    daemons.signal(leader, Signal::TERM);
-    daemons.line(leader, "rejecting new requests").await;
-    assert!(!daemons.log(leader).contains("transferred leadership"), "draining comes first");
-    proxy.release();
+        daemons.node(leader).request_stop();
+        daemons.line(leader, "rejecting new requests").await;
+        assert!(!daemons.log(leader).contains("transferred leadership"), "draining comes first");
+        proxy.release();
 
-    call.await.unwrap().unwrap_or_else(|error| panic!("{error}"));
-    assert!(daemons.wait_for_exit(leader).await.success());
-    let line = daemons.line(leader, "transferred leadership").await;
-    let term =
-        line.split("term=").nth(1).and_then(|term| term.trim().parse::<u64>().ok()).expect("the line has the term");
-    let after = daemons.ready((leader + 1) % 3).await;
-    // The departing node saw its successor, so no election timeout elapsed.
-    assert!(term_before < term && term <= after.term, "{term_before}, {line}, {}", after.term);
+        call.await.unwrap().unwrap_or_else(|error| panic!("{error}"));
+        assert!(daemons.wait_for_exit(leader).await.success());
+        let line = daemons.line(leader, "transferred leadership").await;
+        let term =
+            line.split("term=").nth(1).and_then(|term| term.trim().parse::<u64>().ok()).expect("the line has the term");
+        let after = daemons.ready((leader + 1) % 3).await;
+        // The departing node saw its successor, so no election timeout elapsed.
+        assert!(term_before < term && term <= after.term, "{term_before}, {line}, {}", after.term);
+    });
 }
