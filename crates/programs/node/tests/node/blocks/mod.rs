@@ -1,3 +1,3 @@
-//! The data path: writes to replicas, fetches, repair and garbage collection.
+//! The data path on a real file system.
 
 mod full_disk;

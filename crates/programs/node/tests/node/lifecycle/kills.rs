@@ -64,7 +64,7 @@ async fn kill_and_restart(daemons: &mut Daemons, kills: u64, seed: &Seed) {
 }
 
 /// Runs the namespace check on the state store of a stopped node.
-pub fn assert_consistent(daemons: &Daemons, number: usize) {
+fn assert_consistent(daemons: &Daemons, number: usize) {
     let store = namespace::Store::open(daemons.state_store(number)).expect("the state opens");
     let faults = store.view().expect("open a view").check().expect("run the check");
     assert!(faults.is_empty(), "node {number}: {faults:?}");

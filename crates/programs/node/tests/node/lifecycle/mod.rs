@@ -1,4 +1,4 @@
-//! Nodes that start, join, stop, crash and lose their state.
+//! Nodes that start, stop and crash.
 
 mod bootstrap;
 mod kills;

@@ -1,2 +1,0 @@
-//! Sites, their secrets, and backup jobs.
-

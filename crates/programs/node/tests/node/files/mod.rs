@@ -1,2 +1,0 @@
-//! Files, and the state that belongs to sessions.
-
