@@ -1,4 +1,4 @@
-//! The API as any client sees it: listeners, errors, retries, logs and audit.
+//! The API as any client sees it: listeners, errors, retries and audit.
 
 mod accounts;
 mod audit;
