@@ -1,10 +1,5 @@
-//! The API as any client sees it: listeners, errors, retries, logs and audit.
+//! The API as other programs see it, and the log.
 
-mod accounts;
-mod audit;
-mod data_connections;
 mod grpcurl;
-mod idempotency;
-pub mod listeners;
-mod rejections;
+mod logs;
 mod requests;

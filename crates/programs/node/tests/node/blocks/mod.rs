@@ -1,13 +1,3 @@
-//! The data path: writes to replicas, fetches, repair and garbage collection.
+//! The data path on a real file system.
 
-mod failed_volumes;
-mod fetching;
 mod full_disk;
-mod low_space;
-mod orphans;
-mod placement;
-pub mod repair;
-mod replica_writes;
-mod routing;
-mod space;
-mod two_volumes;

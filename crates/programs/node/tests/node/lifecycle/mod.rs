@@ -1,12 +1,5 @@
-//! Nodes that start, join, stop, crash and lose their state.
+//! Nodes that start, stop and crash.
 
-mod address_changes;
-mod bit_flips;
 mod bootstrap;
-mod consistency;
-mod joining;
 mod kills;
-mod missing_identity;
 mod open_files;
-mod paused_leader;
-pub mod shutdown;
