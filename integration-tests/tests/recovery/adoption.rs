@@ -1,5 +1,6 @@
 //! A recovered cluster takes over the repository: which backup sets it may continue.
 
+use serde_json::Value;
 use testkit::cluster::Cluster;
 
 use super::start_old;
