@@ -71,26 +71,46 @@ pub async fn prefetch(client: &Client, uids: &[u32], gids: &[u32]) {
 
 /// Returns the UID for a number, or for the name of a user of the cluster or else of this host.
 pub async fn resolve_user(client: &Client, text: &str) -> Result<u32, CliError> {
-    if let Ok(uid) = text.parse() {
-        return Ok(uid);
-    }
-    let request = v1::ResolveRequest { users: vec![text.to_owned()], ..Default::default() };
-    match or_unknown(Box::pin(client.resolve_accounts(request)).await)?.users.first() {
-        Some(user) => Ok(user.id),
-        None => parse_user(text).map_err(|reason| unknown("user", &reason)),
-    }
+    cluster_uid(client, text).await?.map_or_else(|| parse_user(text).map_err(|reason| unknown("user", &reason)), Ok)
 }
 
 /// Like [`resolve_user`], for a group.
 pub async fn resolve_group(client: &Client, text: &str) -> Result<u32, CliError> {
+    cluster_gid(client, text).await?.map_or_else(|| parse_group(text).map_err(|reason| unknown("group", &reason)), Ok)
+}
+
+/// Like [`resolve_user`], without this host's names.
+pub async fn require_user(client: &Client, text: &str) -> Result<u32, CliError> {
+    cluster_uid(client, text).await?.ok_or_else(|| not_in_cluster("user", text, parse_user(text).ok()))
+}
+
+/// Like [`resolve_group`], without this host's names.
+pub async fn require_group(client: &Client, text: &str) -> Result<u32, CliError> {
+    cluster_gid(client, text).await?.ok_or_else(|| not_in_cluster("group", text, parse_group(text).ok()))
+}
+
+async fn cluster_uid(client: &Client, text: &str) -> Result<Option<u32>, CliError> {
+    if let Ok(uid) = text.parse() {
+        return Ok(Some(uid));
+    }
+    let request = v1::ResolveRequest { users: vec![text.to_owned()], ..Default::default() };
+    Ok(or_unknown(Box::pin(client.resolve_accounts(request)).await)?.users.first().map(|user| user.id))
+}
+
+async fn cluster_gid(client: &Client, text: &str) -> Result<Option<u32>, CliError> {
     if let Ok(gid) = text.parse() {
-        return Ok(gid);
+        return Ok(Some(gid));
     }
     let request = v1::ResolveRequest { groups: vec![text.to_owned()], ..Default::default() };
-    match or_unknown(Box::pin(client.resolve_accounts(request)).await)?.groups.first() {
-        Some(group) => Ok(group.id),
-        None => parse_group(text).map_err(|reason| unknown("group", &reason)),
-    }
+    Ok(or_unknown(Box::pin(client.resolve_accounts(request)).await)?.groups.first().map(|group| group.id))
+}
+
+fn not_in_cluster(kind: &str, name: &str, host_id: Option<u32>) -> CliError {
+    let hint =
+        host_id.map(|id| format!(". For this host's {kind} of that name, give its ID, {id}")).unwrap_or_default();
+    CliError::usage(format!(
+        "there is no {kind} {name:?}: see `holdfast {kind} list`, or in a domain run `holdfast smb refresh`{hint}"
+    ))
 }
 
 /// Like [`parse_credentials`], with the cluster's names first. An account of the cluster alone gets only its primary group,

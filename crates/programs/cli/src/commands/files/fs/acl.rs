@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use wire::{JobName, v1};
 
 use super::path;
-use crate::accounts::{resolve_group, resolve_user};
+use crate::accounts::{require_group, require_user, resolve_group, resolve_user};
 use crate::commands::cluster::job;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -81,10 +81,14 @@ pub async fn resolve_trustee(client: &Client, who: &str) -> Result<String, CliEr
     })
 }
 
-/// Applies [`resolve_trustee`] to each entry.
+/// Like [`resolve_trustee`], for each entry. It refuses this host's names, such as `staff`, which no account of the cluster would match.
 pub async fn resolve_entries(client: &Client, mut entries: Vec<v1::AclEntry>) -> Result<Vec<v1::AclEntry>, CliError> {
     for entry in &mut entries {
-        entry.who = resolve_trustee(client, &entry.who).await?;
+        entry.who = match entry.who.split_once(':') {
+            Some(("user", name)) => format!("user:{}", require_user(client, name).await?),
+            Some(("group", name)) => format!("group:{}", require_group(client, name).await?),
+            _ => continue,
+        };
     }
     Ok(entries)
 }
