@@ -23,6 +23,8 @@ use crate::sites::{GrantedKey, SavedCommit, SiteHistory, SiteSpace, TieringKey, 
 const VERSION: u32 = 4;
 /// The kind of the record that turns billing on. Its crate is above this one, like those of the other literals.
 pub const BILLING_SETTINGS: &str = "billing settings";
+/// The kind of the record of the lowest UID that has never been allocated.
+pub const NEXT_UID: &str = "SMB next UID";
 /// The kind of the records of notifications.
 pub const NOTIFICATION: &str = "notification";
 /// The kind of the records of share links.
@@ -53,7 +55,8 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (Login::KIND, Recovery::Copied),
     (SignInPolicy::KIND, Recovery::Copied),
     (SmbDomain::KIND, Recovery::Copied),
-    ("SMB next UID", Recovery::Copied),
+    (NEXT_UID, Recovery::Copied),
+    ("first ID", Recovery::Copied),
     ("SMB last domain", Recovery::Copied),
     (RecoverySettings::KIND, Recovery::Copied),
     (NOTIFICATION, Recovery::Copied),

@@ -43,7 +43,8 @@ pub mod verify;
 pub use alerts::{AlertCache, alerts};
 pub use catalog::CatalogService;
 pub use configuration::{
-    BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedPool, SavedQuota, SavedRecord,
+    BILLING_SETTINGS, Configuration, NEXT_UID, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedPool, SavedQuota,
+    SavedRecord,
 };
 pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites};
 pub use coverage::VerifiedCoverage;

@@ -34,6 +34,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 
+pub use configure::FirstId;
 pub use context::{Host, ImportContext};
 pub use error::ImportError;
 pub use job::{get_job, is_recovered, is_recovering, list_jobs};

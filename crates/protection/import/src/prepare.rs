@@ -15,9 +15,9 @@ use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, S
 use crate::grant::Grant;
 use crate::job::{Job, SPARE_LINS, Source};
 use crate::journal::{self, Promoted};
-use crate::{ImportContext, ImportError, space};
+use crate::{ImportContext, ImportError, configure, space};
 
-/// Checks that the data fits, adopts the repository if the job asks for it, chooses the backups and reserves their LINs.
+/// Checks that the accounts and the data fit, adopts the repository if the job asks for it, chooses the backups and reserves their LINs.
 pub async fn run(
     context: &ImportContext,
     scratch: &Path,
@@ -30,6 +30,7 @@ pub async fn run(
     runtime::blocking(move || check_empty(&view)).await?;
     job.sources = choose_sources(&repository, job.scope.until())?;
     let settings = read_configuration(&repository, &job.sources).await?;
+    Box::pin(configure::check_ids(context, &settings)).await?;
     Box::pin(space::check_recovery(context, job, &repository, &settings)).await?;
     if job.scope.adopts() {
         // A kit that was exported before the checksum was chosen lacks it, and so does a plain URL.

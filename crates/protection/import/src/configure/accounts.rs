@@ -11,8 +11,8 @@ use types::{
     SignInPolicy, SmbDomain, Stored, User,
 };
 
-use super::Configurer;
 use super::records::{UNTRUSTED, saved_records};
+use super::{Configurer, FirstId};
 use crate::ImportError;
 
 /// The kinds that need format level 2.
@@ -31,7 +31,7 @@ impl Remaining {
     /// Returns `true` for kinds that have nothing to do with accounts.
     pub fn includes(&self, kind: &str) -> bool {
         match kind {
-            LocalUser::KIND | LocalGroup::KIND | Login::KIND | SmbDomain::KIND => false,
+            LocalUser::KIND | LocalGroup::KIND | Login::KIND | SmbDomain::KIND | FirstId::KIND => false,
             DomainAccount::KIND => self.is_level_2 && self.has_domain,
             _ => self.is_level_2 || !LEVEL_2_KINDS.contains(&kind),
         }
@@ -46,6 +46,7 @@ impl Configurer<'_> {
         secrets: &Secrets,
     ) -> Result<Remaining, ImportError> {
         let is_level_2 = self.context.state.read(|view| cluster::format_level::current(&view)).await? >= 2;
+        Box::pin(self.reserve_ids(saved)).await?;
         self.add_identities(saved, secrets, is_level_2).await?;
         if is_level_2 {
             self.add_groups(saved).await?;

@@ -3,6 +3,7 @@
 //! Each step skips what an earlier attempt has done.
 
 mod accounts;
+mod ids;
 mod placement;
 mod records;
 mod users;
@@ -20,6 +21,7 @@ use types::{
     QuotaOperation, RecordUpdate, Registration, ScheduleOperation, Site, SiteId, SiteSettings, SiteState, Target,
 };
 
+pub use self::ids::{FirstId, check_ids};
 use crate::context::import;
 use crate::grant::Grant;
 use crate::job::{Job, Scope, Source};

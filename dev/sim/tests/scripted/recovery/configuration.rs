@@ -286,3 +286,39 @@ fn revocations_and_a_new_authority_lock_out_old_certificates() {
         clients.ok(&as_user("renewed", "cluster status"));
     });
 }
+
+#[test]
+fn recovered_files_never_go_to_other_accounts() {
+    simulate(|| {
+        let (mut lost, old) = start_old(&[
+            "group create finance",
+            "user create ann --group finance --no-password",
+            "user create gone --no-password",
+            "user delete gone",
+            "policy create p / --site cloud --continuous 50ms",
+            "backup run p",
+        ]);
+        let late_gid = old.json("group create hr")["gid"].as_u64().unwrap();
+        let late_uid = old.json("user create hanna --no-password")["uid"].as_u64().unwrap();
+        old.ok("fs mkdir /late");
+        eventually("the journal", || old.try_ok("repo ls --kit DIR/kit /late").is_ok());
+        lost.node(1).kill().unwrap();
+
+        let recovered = Cluster::formed(1).unwrap();
+        let new = recovered.cli(1).in_dir(lost.dir());
+        new.all_ok(&["group create it", "user create ian --no-password", "user create ivy --no-password"]);
+        for advice in ["user delete ian", "user delete ivy", "group delete it"] {
+            new.fails("cluster recover --kit DIR/kit", advice);
+            new.ok(advice);
+        }
+        new.all_ok(&["cluster recover --kit DIR/kit", "fs stat /late"]);
+        assert_eq!(new.json("user show ann")["uid"], 70_000);
+        assert_eq!(new.json("user create gone --no-password --reuse-id")["uid"], 70_001);
+        assert!(new.json("user create ivy --no-password")["uid"].as_u64().unwrap() > late_uid);
+        assert!(new.json("group create interns")["gid"].as_u64().unwrap() > late_gid);
+
+        // Every host has this group, but no account of the cluster is in it.
+        new.fails("fs acl /late --set group:daemon=write", "give its ID");
+        new.fails("export create other /other --allow group:daemon=write", "give its ID");
+    });
+}

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::{ClusterError, ReplicatedState, format_level};
+use import::FirstId;
 use namespace::{StoreError, View};
 use types::{
     AccountsVersion, Condition, Directory, FormerId, LocalGroup, LocalUser, Record, RecordUpdate, Stored, Timestamp,
@@ -32,6 +33,8 @@ pub struct Catalog {
     pub groups: BTreeMap<String, Stored<LocalGroup>>,
     pub former_ids: Vec<Stored<FormerId>>,
     pub next_uid: Option<Stored<NextUid>>,
+    /// See [`FirstId`].
+    pub first_id: u32,
     version: Condition,
 }
 
@@ -46,6 +49,7 @@ impl Catalog {
             groups: by_name(view)?,
             former_ids: view.records()?,
             next_uid: view.record(NextUid::NAME)?,
+            first_id: view.record::<FirstId>(FirstId::NAME)?.map_or(FirstId::DEFAULT.0, |first| first.value.0),
             version: Condition::as_read(view.record::<AccountsVersion>(AccountsVersion::NAME)?.as_ref()),
         })
     }

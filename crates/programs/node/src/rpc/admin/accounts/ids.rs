@@ -10,8 +10,6 @@ use wire::{ErrorCode, Failure};
 use super::catalog::Catalog;
 use crate::rpc::invalid_setting;
 
-/// Above the IDs of Debian's accounts.
-const FIRST_ID: u32 = 70_000;
 /// The start of the range that Samba and the built-in groups use.
 const FIRST_RESERVED_ID: u32 = 99_999_000;
 /// The RID of a larger one would overflow.
@@ -49,7 +47,8 @@ impl Catalog {
     pub fn allocate_uid(&self, wish: &Wish<'_>) -> Result<Allocation, Failure> {
         let former = self.former(FormerId::uid);
         let used = self.used_credentials().map(|ids| ids.uid).chain(former.iter().map(|(id, _)| *id));
-        let free = first_free(self.next_uid.as_ref().map_or(FIRST_ID, |next| next.value.0), &used.collect())?;
+        let start = self.next_uid.as_ref().map_or(0, |next| next.value.0).max(self.first_id);
+        let free = first_free(start, &used.collect())?;
         let id = wish.choose("user", &former)?.unwrap_or(free);
         if let Some(other) = self.identities.values().find(|user| user.value.run_as.uid == id) {
             return Err(invalid_setting(format!("the user {} has the UID {id}: choose another", other.name)));
@@ -65,7 +64,7 @@ impl Catalog {
         let mut used: BTreeSet<u32> = self.groups.values().map(|group| group.value.gid).collect();
         used.extend(former.iter().map(|(id, _)| *id));
         used.extend(self.used_credentials().flat_map(|ids| ids.groups.iter().copied().chain([ids.gid])));
-        let id = wish.choose("group", &former)?.map_or_else(|| first_free(FIRST_ID, &used), Ok)?;
+        let id = wish.choose("group", &former)?.map_or_else(|| first_free(self.first_id, &used), Ok)?;
         if let Some(other) = self.groups.values().find(|group| group.value.gid == id) {
             return Err(invalid_setting(format!("the group {} has the GID {id}: choose another", other.name)));
         }
