@@ -63,6 +63,12 @@ def export(b):
     b.click("#directories button[value='/team']", navigates=False)
     assert value(b, "path") == "/team"
     b.shot("exports")
+    b.emulate(width=390)
+    b.goto("/exports")
+    for css in [".sidebar [aria-current]", ".account a"]:
+        box = b.eval(f"document.querySelector('{css}').getBoundingClientRect().toJSON()")
+        assert 0 <= box["left"] < box["right"] <= 390, f"a phone does not show {css}"
+    b.emulate()
     b.goto("/files/permissions?path=/team")
     fill(b, user="ann")
     b.press("Check access")

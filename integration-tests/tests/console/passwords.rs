@@ -104,12 +104,24 @@ fn check_plain_http(console: &Console) {
     let csrf = console.request("/account", &["-b", &cookie]).between("name=\"csrf\" value=\"", '"');
     let proxied = ["-b", cookie.as_str(), "-H", "Host: proxy.example"];
     let form = format!("csrf={csrf}&section=password&name=eve&password={SECOND}&password_again={SECOND}");
-    for path in ["/users", "/users/accounts/vera", "/users/domain"] {
+    let form = format!("{form}&smtp_password={SECOND}");
+    let refused = |path: &str, options: &[&str]| {
+        let reply = console.request(path, &[&proxied[..], options].concat());
+        assert!(reply.status == 403 && reply.text.contains("only over HTTPS"), "{path}: {}", reply.text);
+    };
+    for path in ["/users", "/users/accounts/vera", "/users/domain", "/sites", "/notifications"] {
         let page = console.request(path, &proxied);
         assert!(page.status == 200 && !page.text.contains("type=\"password\""), "{}", page.text);
-        let reply = console.request(path, &[&proxied[..], &["-d", form.as_str()][..]].concat());
-        assert!(reply.status == 403 && reply.text.contains("only over HTTPS"), "{}", reply.text);
+        refused(path, &["-d", &form]);
     }
+    for path in ["/notifications/mail", "/sites/1/kit"] {
+        refused(path, &["-d", &form]);
+    }
+    refused("/sites/1/edit", &["-d", &form, "-d", "secret=key"]);
+    for path in ["/recover", "/sites/1/kit/confirm", "/restores/new?path=/a"] {
+        refused(path, &["-F", &format!("csrf={csrf}"), "-F", "destination=/a", "-F", "kit=key"]);
+    }
+    assert!(!console.request("/recover", &proxied).text.contains("type=\"file\""));
 }
 
 fn check_sessions(console: &Console) {

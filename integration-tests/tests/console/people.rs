@@ -23,13 +23,16 @@ fn one_form_makes_the_share_of_a_department() {
     let cluster = Cluster::formed(1).unwrap();
     let cli = cluster.cli(1);
     let admin = Session::open(cli.ok("console").trim());
-    admin.expect("/", &["href=\"/recover\""]);
+    admin.expect("/", &["href=\"/recover\"", "Create groups and users</a>", "Add an address</a>"]);
     let refusal = admin.request("/recover", &["-F", &admin.csrf, "-F", "kit=junk", "-F", "secret=hunter2"]);
     assert!(refusal.status == 400 && refusal.text.contains("not a recovery kit"), "{}", refusal.text);
     assert!(!refusal.text.contains("hunter2"));
     post(&admin, "/users/groups", "name=finance", 303);
     post(&admin, "/users", &format!("name=ann&group.finance=on&{PASSWORD}"), 303);
     post(&admin, "/users", "name=carl", 303);
+    admin.expect("/", &["Create groups and users <span class=\"badge good\">"]);
+    admin.expect("/users/groups/finance", &["<option value=\"carl\">", "remove its members first"]);
+    admin.expect("/users?filter=zoe", &["No user matches"]);
 
     let refusal = post(&admin, "/exports", "name=finance&path=/finance&who0=finanse&level0=write", 400);
     assert!(refusal.contains("no user or group <code>finanse</code>"), "{refusal}");
@@ -59,6 +62,9 @@ fn check_export_forms(admin: &Session) {
     post(admin, "/exports/finance", &format!("section=settings&etag={etag}&read_only=on"), 303);
     post(admin, "/exports/finance", &format!("section=settings&etag={etag}"), 409);
     admin.expect("/exports/finance", &["Group finance", "of 2.00 GiB", "; read-only", "in no policy"]);
+    post(admin, "/exports", "name=vault&path=/vault&who0=carl&level0=read", 303);
+    post(admin, "/exports/vault", "section=access&entry.user:carl=remove", 303);
+    admin.expect("/exports/vault", &["only the directory"]);
 }
 
 fn check_account_forms(admin: &Session) {

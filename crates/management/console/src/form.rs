@@ -165,6 +165,14 @@ impl Fields {
         ui::card(frame.title, form)
     }
 
+    /// Like [`Self::card`], for a form that is of no use without its secrets.
+    pub fn confidential_card(&self, page: &Page, frame: &Frame<'_>, controls: Markup) -> Markup {
+        match page.require_confidential() {
+            Err(refusal) if page.may(frame.method) => ui::card(frame.title, html! { p { (refusal.message) } }),
+            _ => self.card(page, frame, controls),
+        }
+    }
+
     /// Gives the page that shows this form the status of its error.
     pub fn respond(&self, response: Response) -> Response {
         match &self.error {

@@ -77,6 +77,7 @@ fn navigation(page: &Page) -> Markup {
 fn account(page: &Page) -> Markup {
     let name = match page.caller() {
         Caller::User { name, .. } => name.clone(),
+        Caller::Local { uid: 0 } => "root".to_owned(),
         Caller::Local { uid } => format!("uid {uid}"),
         other => other.to_string(),
     };

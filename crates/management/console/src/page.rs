@@ -21,7 +21,8 @@ use crate::{App, Channel, PageError, guard, layout};
 pub const CSRF_FIELD: &str = "csrf";
 /// Marks the requests that `console.js` makes in the background.
 const REFRESH_HEADER: &str = "x-holdfast-refresh";
-const NEEDS_HTTPS: &str = "Passwords are accepted only over HTTPS, or at a loopback address such as localhost.";
+const NEEDS_HTTPS: &str =
+    "Passwords and keys are accepted only over HTTPS, or at a loopback address such as localhost.";
 /// Outlasts a leader election, but not the deadline of a page.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -42,12 +43,12 @@ impl Page {
         Self { app, session, uri: request.uri().clone(), is_refresh, is_confidential }
     }
 
-    /// Fails unless the request may carry a password.
+    /// Fails unless the request may carry a password or a key.
     pub(crate) fn require_confidential(&self) -> Result<(), PageError> {
         if self.is_confidential { Ok(()) } else { Err(PageError::new(StatusCode::FORBIDDEN, NEEDS_HTTPS)) }
     }
 
-    /// Returns the controls for a password, or the reason why none may be entered.
+    /// Returns the controls for a secret, or the reason why none may be entered.
     pub(crate) fn if_confidential(&self, controls: Markup) -> Markup {
         if self.is_confidential {
             controls

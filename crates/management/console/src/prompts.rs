@@ -156,7 +156,7 @@ fn code_page(prompt: &dyn CodePrompt, ticket: &str, problem: Option<&str>) -> Re
     let fields = html! {
         @if let Some(key) = prompt.new_key() {
             p { "This cluster requires a one-time code. Add this time-based key to an authenticator app:" }
-            (ui::command(&key))
+            (ui::command(&in_groups(&key)))
             p { a href=(format!("otpauth://totp/Holdfast:{}?secret={key}&issuer=Holdfast", prompt.user())) {
                 "Open it in an app on this device"
             } }
@@ -165,6 +165,11 @@ fn code_page(prompt: &dyn CodePrompt, ticket: &str, problem: Option<&str>) -> Re
         p { button.primary { "Sign in" } }
     };
     form_page("One-time code", CODE_PATH, ticket, problem, &fields)
+}
+
+/// Separates groups of four characters, for typing. Authenticator apps ignore the spaces.
+fn in_groups(key: &str) -> String {
+    key.as_bytes().chunks(4).map(String::from_utf8_lossy).collect::<Vec<_>>().join(" ")
 }
 
 fn password_page(user: &str, ticket: &str, problem: Option<&str>) -> Response {

@@ -5,7 +5,7 @@
 use maud::{Markup, html};
 use wire::v1;
 
-use super::names::{self, Namesakes};
+use super::names::{self, Namesakes, SUGGESTIONS_MAX};
 use crate::form::Fields;
 use crate::{Page, PageError, ui};
 
@@ -13,8 +13,6 @@ use crate::{Page, PageError, ui};
 const ENTRY_PREFIX: &str = "entry.";
 const REMOVE: &str = "remove";
 const NEW_ROWS: usize = 3;
-/// For groups, and again for users. Other names can still be typed.
-const SUGGESTIONS_MAX: u32 = 500;
 const LEVELS: [(&str, &str); 3] = [("write", "Read and write"), ("read", "Read"), ("none", "No access")];
 /// The entries that every ACL has, and their labels.
 const CLASSES: [(&str, &str); 3] =
@@ -87,12 +85,16 @@ pub async fn suggestions(page: &Page) -> Result<Markup, PageError> {
 /// A choice for each existing entry, and rows for new ones.
 pub fn controls(fields: &Fields, entries: &[v1::AclEntry]) -> Markup {
     html! {
-        @if !entries.is_empty() { div.entries { @for entry in entries { (entry_control(fields, entry)) } } }
+        @if !entries.is_empty() {
+            div.entries { @for entry in entries { (entry_control(fields, entry)) } }
+            p.muted { "A user's own entry decides. Otherwise the user gets the most that any of their groups allows." }
+        }
         @for row in 0..NEW_ROWS {
             @let who = format!("who{row}");
             div.grant {
-                (ui::field("Add a group or user", "", html! {
-                    input name=(who) value=(fields.exact(&who)) list="trustees" autocomplete="off" spellcheck="false";
+                (ui::field("Group or user", "", html! {
+                    input name=(who) value=(fields.exact(&who)) list="trustees" placeholder="Add a name"
+                        autocomplete="off" spellcheck="false";
                 }))
                 (fields.select(&format!("level{row}"), "Access", "", &LEVELS))
             }

@@ -22,23 +22,23 @@ pub fn routes() -> Router<App> {
 async fn show(page: Page) -> Response {
     let body = match page.caller() {
         // Users' generations start at 1; the admin socket has none.
-        Caller::User { name, generation: 1.., .. } => page.if_confidential(password_form(&page, name)),
+        Caller::User { generation: 1.., .. } => page.if_confidential(password_form(&page)),
         _ => {
             let text = "You signed in through a node's admin socket, which has no password. To sign in with one, create a \
-                        user and run `holdfast user passwd NAME`.";
+                        user with a role and a password under Users.";
             html! { p { (ui::message(text)) } }
         }
     };
     page.render("Account", ui::card("Password", body))
 }
 
-fn password_form(page: &Page, user: &str) -> Markup {
+fn password_form(page: &Page) -> Markup {
     let input =
         |name: &str, purpose: &str| html! { input type="password" name=(name) autocomplete=(purpose) required; };
-    let first = format!("If you have none, an admin sets it with `holdfast user passwd {user}`.");
+    let first = "If you have none, an admin sets it under Users.";
     let fields = html! {
         div.fields {
-            (ui::field("Current password", &first, input("current", "current-password")))
+            (ui::field("Current password", first, input("current", "current-password")))
             (ui::field("New password", PASSWORD_RULE, input("new", "new-password")))
             (ui::field("New password again", "", input("confirmation", "new-password")))
         }

@@ -7,6 +7,9 @@ use wire::v1;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError};
 
+/// The accounts that are searched for one that can use files. Others have only a role.
+const ACCOUNTS_MAX: u32 = 100;
+
 struct Step {
     is_done: bool,
     path: &'static str,
@@ -30,8 +33,13 @@ pub async fn render(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Resu
     let has_kit = sites.iter().any(|site| site.state.kit_exported);
     let has_export = !client.exports().await?.is_empty();
     let is_empty = sites.is_empty() && !has_export && client.read_entries(Lin::ROOT, None, 1, None).await?.0.is_empty();
+    let has_address = !client.floating_addresses().await?.is_empty();
+    let first = v1::ListAccountsRequest { page_size: ACCOUNTS_MAX, ..Default::default() };
+    let has_user = client.list_accounts(first).await?.accounts.iter().any(|account| account.uid.is_some());
     let steps = [
-        step(has_export, "/exports", "Export a directory", "Optional: an admin can mount all files without one."),
+        step(has_user, "/users/groups", "Create groups and users", "Optional: make a group for each department."),
+        step(has_address, "/addresses", "Add an address", "Optional: SMB shares, for Windows and macOS, need one."),
+        step(has_export, "/exports", "Export a directory", "Optional: it becomes a share for SMB, NFS or mounts."),
         step(has_schedule, "/schedules", "Schedule snapshots", "They bring back a deleted file at once."),
         step(!sites.is_empty(), "/sites", "Add a site", "It is the bucket or directory that stores the backups."),
         step(has_kit, "/sites", "Save its recovery kit", "It restores the backups if the cluster is lost."),

@@ -2,12 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use maud::{Markup, html};
 use wire::v1;
 
-use crate::{Page, PageError};
+use crate::form::Fields;
+use crate::{Page, PageError, ui};
 
 /// The limit of `Accounts/Resolve`, for each list.
 const IDS_PER_REQUEST: usize = 1000;
+/// For groups, and again for users. Other names can still be typed.
+pub const SUGGESTIONS_MAX: u32 = 500;
 
 /// The names of some IDs. An ID without one is shown as a number.
 #[derive(Default)]
@@ -57,6 +61,19 @@ pub async fn look_up(page: &Page, name: &str) -> Result<Namesakes, PageError> {
         v1::ResolveRequest { users: vec![name.to_owned()], groups: vec![name.to_owned()], ..Default::default() };
     let found = page.client().await?.resolve_accounts(request).await?;
     Ok(Namesakes { uid: found.users.first().map(|user| user.id), gid: found.groups.first().map(|group| group.id) })
+}
+
+/// Returns the control `user`, which suggests the names of users.
+pub async fn user_control(page: &Page, fields: &Fields) -> Result<Markup, PageError> {
+    let request = v1::ListAccountsRequest { page_size: SUGGESTIONS_MAX, ..Default::default() };
+    let users = page.client().await?.list_accounts(request).await?.accounts;
+    let input = html! {
+        input name="user" value=(fields.exact("user")) list="users" autocomplete="off" spellcheck="false" required;
+    };
+    Ok(html! {
+        (ui::field("User", "A local user, or a user of the domain.", input))
+        datalist #users { @for user in &users { @if user.uid.is_some() { option value=(user.name) {} } } }
+    })
 }
 
 /// Rejects a name that no account has. `kind` is a noun, such as `user`.

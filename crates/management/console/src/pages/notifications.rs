@@ -34,7 +34,8 @@ async fn list(page: Page) -> PageResult {
 }
 
 async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
-    let created = NotificationsClient::new(page.api()).create(request(&fields)).await.map(tonic::Response::into_inner);
+    let request = request(&page, &fields)?;
+    let created = NotificationsClient::new(page.api()).create(request).await.map(tonic::Response::into_inner);
     match created {
         Ok(created) => {
             let notice = format!("Added notification {}; {} accepted a test message.", created.name, created.server);
@@ -55,7 +56,7 @@ async fn edit(page: Page, Path(name): Path<String>) -> PageResult {
 }
 
 async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
-    let request = v1::CreateNotificationRequest { name: name.clone(), replace: true, ..request(&fields) };
+    let request = v1::CreateNotificationRequest { name: name.clone(), replace: true, ..request(&page, &fields)? };
     let replaced = NotificationsClient::new(page.api()).create(request).await.map(drop);
     Ok(match replaced {
         Ok(()) => page.redirect("/notifications", format!("Updated notification {name}.")),
@@ -66,7 +67,8 @@ async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>
 fn render_editor(page: &Page, name: &str, fields: &Fields) -> Response {
     let action = format!("/notifications/{}", web::name::encode(name.as_bytes()));
     let frame = Frame { title: name, action: &action, button: "Test and save", ..ADD_NOTIFICATION };
-    let controls = html! { p.muted { "The URL and the login are secret, so enter them again." } (controls(fields)) };
+    let controls =
+        html! { p.muted { "The URL and the login are secret, so enter them again." } (controls(page, fields)) };
     fields.respond(page.render("Edit notification", fields.card(page, &frame, controls)))
 }
 
@@ -84,7 +86,10 @@ async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     Ok(page.redirect("/notifications", format!("Removed notification {name}.")))
 }
 
-fn request(fields: &Fields) -> v1::CreateNotificationRequest {
+fn request(page: &Page, fields: &Fields) -> Result<v1::CreateNotificationRequest, PageError> {
+    if !fields.exact("smtp_password").is_empty() {
+        page.require_confidential()?;
+    }
     let kind = match fields.text("kind") {
         "email" => NotificationKind::Email,
         "webhook" => NotificationKind::Webhook,
@@ -104,7 +109,7 @@ fn request(fields: &Fields) -> v1::CreateNotificationRequest {
         request.smtp_user = fields.text("smtp_user").to_owned();
         request.smtp_password = fields.exact("smtp_password").to_owned();
     }
-    request
+    Ok(request)
 }
 
 /// `test_form` holds the error of a test, and `fields` is the form for a new notification. The list is not live, because a
@@ -119,12 +124,12 @@ async fn render(page: &Page, test_form: &Fields, fields: &Fields) -> PageResult 
         } @else {
             (ui::table(&["Name", "Kind", "Server", "Recipients", "Status", ""], rows))
         }
-        (fields.card(page, &ADD_NOTIFICATION, html! { (fields.required("name", "Name", "")) (controls(fields)) }))
+        (fields.card(page, &ADD_NOTIFICATION, html! { (fields.required("name", "Name", "")) (controls(page, fields)) }))
     };
     Ok(test_form.respond(fields.respond(page.render("Notifications", body))))
 }
 
-fn controls(fields: &Fields) -> Markup {
+fn controls(page: &Page, fields: &Fields) -> Markup {
     let url_hint = "For e-mail, `smtps://HOST`, `smtp://HOST` for STARTTLS, or `smtp+plain://HOST` without TLS.";
     let kind_hint = "A webhook gets alerts as JSON. A heartbeat is requested every minute.";
     html! {
@@ -137,7 +142,7 @@ fn controls(fields: &Fields) -> Markup {
             (fields.input("recipients", "Recipients", "Separate them with commas."))
             (fields.input("sender", "Sender", "By default, the first recipient."))
             (fields.input("smtp_user", "User", "If the mail server needs a login."))
-            (form::secret("smtp_password", "Password", ""))
+            (page.if_confidential(form::secret("smtp_password", "Password", "")))
         }
     }
 }

@@ -7,6 +7,7 @@ use wire::v1;
 use super::location::{Location, Source};
 use crate::form::{Fields, Frame};
 use crate::pages::access::{self, Changes};
+use crate::pages::names;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
 
@@ -90,12 +91,13 @@ async fn check_card(page: &Page, location: &Location) -> Result<Markup, PageErro
             Err(error) => fields = fields.rejected(error.into()),
         }
     }
+    let user_control = names::user_control(page, &fields).await?;
     let rows = html! { @for verdict in &verdicts { (verdict_row(verdict)) } };
     let body = html! {
         form method="post" action=(location.url("/files/access")) {
             (page.csrf())
             (fields.error())
-            (fields.required("user", "User", ""))
+            (user_control)
             button { "Check access" }
         }
         @if !verdicts.is_empty() { (ui::table(&["Action", "Result", "Decided at", "Reason"], rows)) }

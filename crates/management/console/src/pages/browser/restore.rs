@@ -64,6 +64,9 @@ async fn show(page: Page) -> PageResult {
 async fn submit(page: Page, form: Multipart) -> PageResult {
     let location = Location::of(&page)?;
     let fields = Fields::read(form).await?;
+    if fields.kit.is_some() {
+        page.require_confidential()?;
+    }
     match Box::pin(start(&page, &location, &fields)).await {
         Ok(url) => Ok(page.redirect(&url, "")),
         Err(error) => {
@@ -147,7 +150,7 @@ async fn render(page: &Page, location: &Location, destination: &str, notice: Mar
     let listing = Listing::read(page, location, &[], 0).await?;
     let version = listing.version.ok_or_else(|| PageError::invalid(NOT_EARLIER))?;
     let key = match location.source {
-        Source::Backup(..) => key_fields(),
+        Source::Backup(..) => page.if_confidential(key_fields()),
         _ => Markup::default(),
     };
     let facts = [

@@ -94,7 +94,7 @@ fn overview(page: &Page, export: &v1::Export, nfs_servers: &[String]) -> Markup 
         @if export.read_only { "; read-only" } @else { "; read-write" }
         @if export.root_squash { "; root is squashed" } @else { "; root is trusted" }
     };
-    let access = access::summary(&export.allow);
+    let access = super::access_summary(export);
     let mut facts = vec![("Directory", super::path(export)), ("Access", access), ("Clients", clients)];
     if !export.current_path.is_empty() {
         facts.extend(mounts(page, export, &MountCommands::new(export, nfs_servers)));
@@ -106,7 +106,7 @@ fn mounts(page: &Page, export: &v1::Export, commands: &MountCommands) -> [(&'sta
     let fuse = html! {
         (ui::command(&commands.fuse))
         @if page.may("Users/Create") {
-            small.muted { "The machine needs the credentials of a " a href="/users/certificates" { "user" } "." }
+            small.muted { "The machine needs a " a href="/users/certificates" { "certificate" } "." }
         }
     };
     let nfs = html! {
@@ -119,10 +119,12 @@ fn mounts(page: &Page, export: &v1::Export, commands: &MountCommands) -> [(&'sta
     };
     let smb = html! {
         @if let Some(share) = &commands.smb {
+            small.muted { "Windows" }
             (ui::command(&super::unc_path(export)))
+            small.muted { "macOS and Linux desktops" }
             (ui::command(&share.url))
+            small.muted { "Linux shell" }
             (ui::command(&share.mount))
-            small.muted { "For Windows, for macOS and Linux desktops, and for a Linux shell." }
         } @else {
             span.muted { "off" }
         }
@@ -185,7 +187,11 @@ fn settings_card(page: &Page, export: &v1::Export, submitted: &Fields, addresses
     let action = super::url(&export.name);
     let frame =
         Frame { title: "Clients", action: &action, method: "Exports/Update", button: "Save settings", confirm: None };
-    let controls =
-        html! { (form::section(SETTINGS)) (fields.hidden("etag")) (super::settings_controls(fields, addresses)) };
+    let controls = html! {
+        (form::section(SETTINGS))
+        (fields.hidden("etag"))
+        (super::address_advice(addresses))
+        (super::settings_controls(fields, addresses))
+    };
     fields.card(page, &frame, controls)
 }

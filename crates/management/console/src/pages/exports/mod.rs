@@ -130,11 +130,11 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
 
 fn controls(fields: &Fields, addresses: &[String]) -> Markup {
     html! {
+        (address_advice(addresses))
         div.fields {
             (fields.required("name", "Name", "Also the name of the SMB share. A final `$` hides it from lists."))
-            (picker::control(fields))
+            div { (picker::control(fields)) (picker::choices()) }
         }
-        (picker::choices())
         h3 { "Who has access" }
         p.muted {
             "Only those named here get access. If you name nobody, every account may read and write a new directory, \
@@ -155,7 +155,6 @@ fn settings_controls(fields: &Fields, addresses: &[String]) -> Markup {
             (fields.select("smb_address", "SMB", "The floating address of the share.", &smb_choices))
             (fields.input("clients", "Client networks", clients_hint))
         }
-        @if addresses.is_empty() { p { "An SMB share needs a floating address. " a href="/addresses" { "Add one" } " first." } }
         (fields.checkbox("smb_encrypt", "Require SMB clients to encrypt"))
         (fields.checkbox("read_only", "Read-only"))
         (fields.checkbox("nfs", "Admit NFS clients from these networks, without authentication"))
@@ -164,13 +163,18 @@ fn settings_controls(fields: &Fields, addresses: &[String]) -> Markup {
     }
 }
 
+fn address_advice(addresses: &[String]) -> Markup {
+    let advice = html! { "An SMB share needs a floating address. " a href="/addresses" { "Add one" } " first." };
+    html! { @if addresses.is_empty() { (ui::alert(Tone::Info, advice)) } }
+}
+
 fn row(export: &v1::Export) -> Markup {
     html! {
         tr {
             td { a href=(url(&export.name)) { (ui::name(export.name.as_bytes())) } }
             td { (path(export)) }
             td.mono { @if export.smb_address.is_empty() { span.muted { "off" } } @else { (unc_path(export)) } }
-            td { (access::summary(&export.allow)) }
+            td { (access_summary(export)) }
             td {
                 @if export.nfs { (ui::badge(Tone::Neutral, "NFS")) " " }
                 @if export.read_only { (ui::badge(Tone::Neutral, "read-only")) " " }
@@ -178,6 +182,13 @@ fn row(export: &v1::Export) -> Markup {
                 @if !export.smb_problem.is_empty() { (ui::badge(Tone::Bad, "SMB problem")) }
             }
         }
+    }
+}
+
+fn access_summary(export: &v1::Export) -> Markup {
+    html! {
+        (access::summary(&export.allow))
+        @if export.allow.is_empty() && !export.current_path.is_empty() { span.muted { "only the directory's owner" } }
     }
 }
 

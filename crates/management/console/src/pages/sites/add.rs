@@ -21,6 +21,7 @@ pub async fn add(page: Page, Form(fields): Form<Fields>) -> PageResult {
     if !page.may(ADD_SITE.method) {
         return Err(PageError::new(StatusCode::FORBIDDEN, "Only an admin can add a site."));
     }
+    page.require_confidential()?;
     match Box::pin(submit(&page, &fields)).await {
         Ok((site, recovery_kit)) => Ok(kit::offer(&page, &site, &recovery_kit)),
         Err(error) => super::render(&page, &fields.rejected(error)).await,
@@ -99,5 +100,5 @@ pub fn card(page: &Page, fields: &Fields) -> Markup {
             code { "holdfast site add" } " on another machine instead."
         }
     };
-    fields.card(page, &ADD_SITE, controls)
+    fields.confidential_card(page, &ADD_SITE, controls)
 }

@@ -21,11 +21,18 @@ pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
 }
 
 pub async fn update(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
+    if has_key(&fields) {
+        page.require_confidential()?;
+    }
     let site = find(&page, id).await?;
     Ok(match Box::pin(submit(&page, site.clone(), &fields)).await {
         Ok(()) => page.redirect("/sites", format!("Updated site {}.", site.name)),
         Err(error) => render(&page, &site, &fields.rejected(error)),
     })
+}
+
+fn has_key(fields: &Fields) -> bool {
+    fields.optional("key_id").or_else(|| fields.optional("secret")).is_some()
 }
 
 async fn find(page: &Page, id: u64) -> Result<Site, PageError> {
@@ -35,8 +42,7 @@ async fn find(page: &Page, id: u64) -> Result<Site, PageError> {
 
 async fn submit(page: &Page, mut site: Site, fields: &Fields) -> Result<(), PageError> {
     let url: Location = site.url.parse().map_err(PageError::invalid)?;
-    let has_key = fields.optional("key_id").or_else(|| fields.optional("secret")).is_some();
-    let identity = if has_key { super::add::identity(url.provider(), fields)? } else { None };
+    let identity = if has_key(fields) { super::add::identity(url.provider(), fields)? } else { None };
     site.organization = fields.text("organization").to_owned();
     site.location = fields.text("location").to_owned();
     let request = v1::UpdateSiteRequest {
@@ -52,15 +58,16 @@ fn render(page: &Page, site: &Site, fields: &Fields) -> Response {
     let action = path(site);
     let frame =
         Frame { title: &site.name, action: &action, method: "Sites/Update", button: "Save site", confirm: None };
+    let credentials = html! {
+        (fields.input("key_id", "New access key ID", "Only for S3."))
+        (form::secret("secret", "New secret", "If empty, the credentials stay as they are."))
+    };
     let controls = html! {
         div.fields {
             (fields.input("organization", "Organization", "Who runs the storage."))
             (fields.input("location", "Location", "Where it is."))
         }
-        div.fields {
-            (fields.input("key_id", "New access key ID", "Only for S3."))
-            (form::secret("secret", "New secret", "If empty, the credentials stay as they are."))
-        }
+        div.fields { (page.if_confidential(credentials)) }
     };
     fields.respond(page.render("Edit site", fields.card(page, &frame, controls)))
 }

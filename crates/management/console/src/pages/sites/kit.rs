@@ -29,6 +29,7 @@ pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
 }
 
 pub async fn unlock(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
+    page.require_confidential()?;
     let site = find(&page, id).await?;
     let unlocked = Box::pin(from_passphrase(&page, &site, fields.exact("passphrase").to_owned())).await;
     Ok(match unlocked {
@@ -38,6 +39,7 @@ pub async fn unlock(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>)
 }
 
 pub async fn confirm(page: Page, Path(id): Path<u64>, upload: Multipart) -> PageResult {
+    page.require_confidential()?;
     let site = find(&page, id).await?;
     if let Err(error) = check_upload(&site, upload).await {
         return Ok(render(&page, &site, &Fields::default(), &Fields::default().rejected(error)));
@@ -100,7 +102,7 @@ fn render(page: &Page, site: &Site, passphrase: &Fields, upload: &Fields) -> Res
     let controls = html! { div.fields { (form::secret("passphrase", "Passphrase of the site", hint)) } };
     let body = html! {
         nav.crumbs { a href="/sites" { "All sites" } " / " (ui::name(site.name.as_bytes())) }
-        (passphrase.card(page, &frame, controls))
+        (passphrase.confidential_card(page, &frame, controls))
         (confirmation(page, site, upload))
     };
     upload.respond(passphrase.respond(page.render(TITLE, body)))
@@ -117,5 +119,5 @@ fn confirmation(page: &Page, site: &Site, upload: &Fields) -> Markup {
             button.primary { "Check kit" }
         }
     };
-    ui::card("Check the saved kit", form)
+    ui::card("Check the saved kit", page.if_confidential(form))
 }

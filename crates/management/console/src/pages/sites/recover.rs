@@ -22,6 +22,7 @@ pub async fn show(page: Page) -> PageResult {
 
 pub async fn submit(page: Page, upload: Multipart) -> PageResult {
     require_admin(&page)?;
+    page.require_confidential()?;
     let fields = read(upload).await?;
     Ok(match Box::pin(start(&page, &fields)).await {
         Ok(job) => page.redirect(&format!("/jobs/{}", job.name), "The recovery has started."),
@@ -95,5 +96,5 @@ fn render(page: &Page, fields: &Fields) -> Response {
             button.primary { "Start recovery" }
         }
     };
-    fields.respond(page.render("Recover from a backup", body))
+    fields.respond(page.render("Recover from a backup", page.if_confidential(body)))
 }

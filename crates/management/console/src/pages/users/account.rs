@@ -97,6 +97,7 @@ async fn render(page: &Page, name: String, submitted: &Fields) -> PageResult {
         @if !account.from_domain { (page.button(&format!("{action}/delete"), "Delete", Some(question.as_str()))) }
     };
     let body = html! {
+        nav.crumbs { a href="/users" { "All users" } " / " (ui::name(account.name.as_bytes())) }
         (overview(&account))
         @if account.from_domain {
             (groups_card(page, &account, submitted, groups))

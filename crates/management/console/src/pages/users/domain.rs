@@ -104,9 +104,9 @@ fn join_card(page: &Page, fields: &Fields) -> Markup {
         }
         div.fields {
             (fields.required("user", "User", "An account that may add computers."))
-            (page.if_confidential(form::secret("password", "Password", "It is not stored.")))
+            (form::secret("password", "Password", "It is not stored."))
         }
         (fields.checkbox("replace_domain", "Replace an earlier domain, although the new one's users get the same IDs"))
     };
-    fields.card(page, &JOIN, controls)
+    fields.confidential_card(page, &JOIN, controls)
 }

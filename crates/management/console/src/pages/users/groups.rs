@@ -9,6 +9,7 @@ use wire::v1;
 
 use super::{account, with_tabs};
 use crate::form::{Fields, Frame};
+use crate::pages::names;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
@@ -127,14 +128,22 @@ async fn render_group(page: &Page, name: &str, fields: &Fields) -> PageResult {
             (page.button(&format!("{action}/delete"), "Delete", Some("Delete this group?")))
         }
     };
+    let user_control = names::user_control(page, fields).await?;
+    let next_step = html! {
+        @if is_local(group) && page.may(UPDATE) { "Add one below, or " a href="/users" { "create a user" } "." }
+    };
     let body = html! {
+        nav.crumbs { a href=(PATH) { "All groups" } " / " (ui::name(name.as_bytes())) }
         @if group.members.is_empty() {
-            (ui::empty("No members", ""))
+            (ui::empty("No members", next_step))
         } @else {
             (ui::table(&["Member", ""], html! { @for member in &group.members { (member_row(page, group, member)) } }))
         }
         @if is_local(group) {
-            (fields.card(page, &frame, fields.required("user", "User", "The name of a local user, or of one of the domain.")))
+            (fields.card(page, &frame, user_control))
+            @if !group.members.is_empty() && page.may("Accounts/DeleteGroup") {
+                p.muted { "To delete the group, remove its members first." }
+            }
         } @else {
             (fields.error())
             p.muted { @if group.from_domain { "Change its members in the domain." } @else { "Its members are automatic." } }

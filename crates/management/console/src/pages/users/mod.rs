@@ -96,7 +96,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let rows = html! { @for account in &listed.accounts { (row(page, account)) } };
     let controls = html! {
         div.fields {
-            (fields.required("name", "Name", ""))
+            (fields.required("name", "Name", "For signing in, such as `ann`."))
             (page.if_confidential(form::new_secret("password", "Password", PASSWORD_HINT)))
             (fields.select("role", "Role in the console", "", &ROLES))
         }
@@ -105,7 +105,9 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     };
     let body = html! {
         (search(page))
-        @if listed.accounts.is_empty() {
+        @if listed.accounts.is_empty() && !page.query_text("filter").is_empty() {
+            (ui::empty("No user matches", html! { a href="/users" { "Show all users" } }))
+        } @else if listed.accounts.is_empty() {
             (ui::empty("No users", "A user has one account for SMB, mounts, quotas and the console."))
         } @else {
             (ui::table(&["Name", "Groups", "Role", "#User ID", ""], rows))
@@ -143,8 +145,9 @@ fn badges(account: &v1::UserAccount) -> Markup {
 fn membership_controls(fields: &Fields, groups: &[String]) -> Markup {
     html! {
         h3 { "Groups" }
-        div.fields { @for group in groups { (fields.checkbox(&format!("{GROUP_PREFIX}{group}"), group)) } }
+        div.entries { @for group in groups { (fields.checkbox(&format!("{GROUP_PREFIX}{group}"), group)) } }
         @if groups.is_empty() { p.muted { "There are none yet. " a href=(groups::PATH) { "Create a group" } "." } }
+        h3 { "Special rights" }
         (fields.checkbox("file_admin", "File admin: acts as root in the shares that trust root"))
     }
 }
