@@ -60,6 +60,18 @@ impl Volumes {
         }
         found
     }
+
+    /// Returns those of `ids` that no volume has; none if a volume cannot be read.
+    pub async fn absent(&self, ids: &[BlockId]) -> BTreeSet<BlockId> {
+        let mut absent: BTreeSet<BlockId> = ids.iter().copied().collect();
+        for volume in &self.all() {
+            let Ok(present) = self.remaining_on(volume, ids).await else { return BTreeSet::new() };
+            for id in present {
+                absent.remove(&id);
+            }
+        }
+        absent
+    }
 }
 
 /// The threshold exceeds what can be written between two checks, and the reserve at which background work stops.

@@ -97,6 +97,7 @@ async fn only_blocks_on_full_volumes_are_reported() {
         Some([id(1)].into()),
         "the second volume has free space now"
     );
+    assert_eq!(fixture.volumes.absent(&blocks).await, [id(3)].into());
     fixture.close().await;
 }
 

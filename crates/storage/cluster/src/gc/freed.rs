@@ -77,8 +77,10 @@ impl Task for FreedCollector {
         {
             self.costly_pages += 1;
             last = freed.last().copied();
+            // The orphan collector deletes a full volume's new blocks as soon as they are freed, but does not acknowledge them.
+            let deleted = self.volumes.absent(&blocks(&freed)).await;
             replicas = freed;
-            replicas.retain(|replica| urgent.contains(&replica.block));
+            replicas.retain(|replica| urgent.contains(&replica.block) || deleted.contains(&replica.block));
         }
         self.after = last;
         if replicas.is_empty() {
