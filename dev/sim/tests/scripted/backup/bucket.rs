@@ -35,10 +35,12 @@ pub enum Refusal {
 
 type Rule = Box<dyn FnMut(&Request) -> Option<Refusal> + Send>;
 
-/// The only site of a world. Clones share it.
+/// The only bucket of a world. Clones share it.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Bucket")]
 pub struct Bucket {
+    /// Opens directories, such as those in which a restore builds tables.
+    sites: Sites,
     objects: Arc<dyn Backend>,
     rule: Arc<Mutex<Rule>>,
     requests: Arc<Mutex<Vec<Request>>>,
@@ -47,9 +49,10 @@ pub struct Bucket {
 impl Bucket {
     /// Creates the bucket, and adds it as the site `cloud` with further `options`.
     pub fn add(cli: &Cli, options: &str) -> Self {
-        let objects = Sites::install(&world()).connect(&URL.parse().unwrap()).unwrap();
+        let sites = Sites::install(&world());
+        let objects = sites.connect(&URL.parse().unwrap()).unwrap();
         let rule: Rule = Box::new(|_| None);
-        let bucket = Self { objects, rule: Arc::new(Mutex::new(rule)), requests: Arc::default() };
+        let bucket = Self { sites, objects, rule: Arc::new(Mutex::new(rule)), requests: Arc::default() };
         world().provide::<dyn Connector>(None, Arc::new(bucket.clone()));
         fs::write(cli.dir().join("credentials"), CREDENTIALS).unwrap();
         cli.add_site(format!("{URL} --region us-east-1 --credentials-file DIR/credentials {options}").trim_end());
@@ -105,6 +108,9 @@ impl Refusal {
 
 impl Connector for Bucket {
     fn connect(&self, location: &Location) -> Result<Arc<dyn Backend>, SiteError> {
+        if matches!(location, Location::File(_)) {
+            return self.sites.connect(location);
+        }
         assert_eq!(location.to_string().trim_end_matches('/'), URL);
         Ok(Arc::new(self.clone()))
     }

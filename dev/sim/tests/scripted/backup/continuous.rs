@@ -137,7 +137,7 @@ fn journal_survives_outage_failover_and_disaster() {
 
         let new_cluster = Cluster::formed(1).unwrap();
         let new = new_cluster.cli(1).in_dir(cluster.dir());
-        let job = new.json("cluster recover --kit DIR/kit");
+        let job = new.json("cluster recover --kit DIR/kit --credentials-file DIR/credentials");
         assert_eq!(job["sources"][0]["interval"], points.last().unwrap().time, "{job}");
         assert_eq!(new.ok("--json fs ls -lR /data"), admin.ok("--json fs ls -lR /data"));
         bucket.take_requests();

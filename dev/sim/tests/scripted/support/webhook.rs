@@ -16,7 +16,7 @@ const LATE_ANSWER: u16 = 1;
 const DELAY: Duration = Duration::from_secs(10);
 
 thread_local! {
-    /// By URL.
+    /// By URL. Each also answers at longer URLs, such as one with a rotated token.
     static RECEIVERS: RefCell<BTreeMap<String, Rc<Receiver>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -81,7 +81,10 @@ struct Dispatcher;
 
 impl notify::Sender for Dispatcher {
     fn send(&self, url: &str, message: Option<Value>) -> BoxFuture<'static, Result<(), String>> {
-        let status = RECEIVERS.with_borrow(|receivers| receivers.get(url).map(|receiver| receiver.receive(message)));
+        let status = RECEIVERS.with_borrow(|receivers| {
+            let found = receivers.iter().find(|(prefix, _)| url.starts_with(prefix.as_str()));
+            found.map(|(_, receiver)| receiver.receive(message))
+        });
         Box::pin(async move {
             match status {
                 None => Err("Connection refused".to_owned()),
