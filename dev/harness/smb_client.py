@@ -48,21 +48,31 @@ class Smbprotocol:
     """Logs in and connects to the share on first use, so that a refusal counts for the action."""
 
     def __init__(self, host, share, login, password):
-        self.connection = Connection(uuid.uuid4(), host)
-        self.session = Session(self.connection, login, password, require_encryption=False, auth_protocol="ntlm")
-        self.tree = TreeConnect(self.session, rf"\\{host}\{share}")
-        self.steps = [self.connection.connect, self.session.connect, self.tree.connect]
+        self.host = host
+        self.share = share
+        self.credentials = login, password
+        self.connection = self.session = self.tree = None
+
+    def connect(self):
+        """Starts again after a refusal, because Samba soon closes a connection that has no share."""
+        self.close()
+        self.connection = Connection(uuid.uuid4(), self.host)
+        self.connection.connect()
+        self.session = Session(self.connection, *self.credentials, require_encryption=False, auth_protocol="ntlm")
+        self.session.connect()
+        tree = TreeConnect(self.session, rf"\\{self.host}\{self.share}")
+        tree.connect()
+        self.tree = tree
 
     def close(self):
-        if self.connection.transport:
+        if self.connection and self.connection.transport:
             self.connection.disconnect(close=False)
 
     @contextmanager
     def opened(self, path, access, disposition=CreateDisposition.FILE_OPEN, options=0, version=None):
         try:
-            while self.steps:
-                self.steps[0]()
-                del self.steps[0]
+            if not self.tree:
+                self.connect()
             file = Open(self.tree, path.replace("/", "\\"))
             contexts = [timewarp(version)] if version else None
             file.create(ImpersonationLevel.Impersonation, access, 0, SHARE_ALL, disposition, options, contexts)

@@ -19,6 +19,7 @@ ACTIONS = ["read", "edit", "create", "rename", "delete", "change-permissions"]
 ROWS = {
     "owner": "    yes  yes  yes  yes  yes  yes",
     "colleague": "yes  yes  yes  yes  yes  no",
+    "partner": "  yes  yes  yes  yes  yes  no",
     "reader": "   yes  no   no   no   no   no",
     "outsider": " no   no   no   no   no   no",
 }
@@ -27,23 +28,29 @@ PROTOCOLS = ["smbclient", "smbprotocol", "nfs3", "nfs4.2", "mount"]
 ACCOUNTS = ["local", "domain"]
 ORIGINAL, EDITED = b"the original text", b"edited"
 EXIT_NOT_FOUND = 3
+LOCAL_SID = "S-1-5-21-1752132708-1717662580-1936548352"
 # MS-DTYP, section 2.4.3, and MS-SMB2, section 2.2.13.1.
 READ_DATA, WRITE_DATA, DELETE_CHILD, DELETE, WRITE_DAC, INHERIT_ONLY = 0x1, 0x2, 0x40, 0x10000, 0x40000, 0x8
 
 
 @dataclass
 class Department:
-    """A share for the group of the owner and the colleague, which the reader may read."""
+    """A share that its groups may write, and the reader may read. `users` and `groups` map roles to names."""
 
     accounts: str
     share: str
-    group: str
     users: dict
+    groups: dict
 
 
-LOCAL = Department("local", "finance", "finance", dict(owner="ann", colleague="bob", reader="carl", outsider="dora"))
+LOCAL = Department(
+    "local", "finance", dict(owner="ann", colleague="bob", reader="carl", outsider="dora"), dict(owner="finance", colleague="finance")
+)
 DOMAIN = Department(
-    "domain", "sales", r"OFFICE\sales", dict(owner=r"OFFICE\erin", colleague=r"OFFICE\fred", reader=r"OFFICE\gina", outsider=r"OFFICE\hugo")
+    "domain",
+    "sales",
+    dict(owner=r"OFFICE\erin", colleague=r"OFFICE\fred", partner=r"OFFICE\ivan", reader=r"OFFICE\gina", outsider=r"OFFICE\hugo"),
+    dict(owner=r"OFFICE\sales", colleague=r"OFFICE\sales", partner="partners"),
 )
 
 
@@ -93,9 +100,9 @@ def displayed_row(file, folder):
     return dict(zip(ACTIONS, map(bool, [file & READ_DATA, file & WRITE_DATA, folder & WRITE_DATA, removal, removal, file & WRITE_DAC])))
 
 
-def rid(number, is_group):
-    """Returns the last part of the SID for a UID or GID."""
-    return number - FIRST_DOMAIN_ID if number >= FIRST_DOMAIN_ID else 1000 + 2 * number + is_group
+def sid(number, is_group, domain_sid):
+    """Returns the SID for a UID or GID."""
+    return f"{domain_sid}-{number - FIRST_DOMAIN_ID}" if number >= FIRST_DOMAIN_ID else f"{LOCAL_SID}-{1000 + 2 * number + is_group}"
 
 
 class Trial:
@@ -137,13 +144,14 @@ class Trial:
     def connect(self, stack, protocol, shell):
         """Returns a client for each role, which lasts as long as `stack`."""
         if protocol == "smbclient":
-            return {role: self.smb(file_clients.Smbclient, role) for role in TABLE}
+            return {role: self.smb(file_clients.Smbclient, role) for role in self.accounts}
         if protocol == "smbprotocol":
             from harness.smb_client import Smbprotocol
 
-            return {role: stack.enter_context(closing(self.smb(Smbprotocol, role))) for role in TABLE}
+            return {role: stack.enter_context(closing(self.smb(Smbprotocol, role))) for role in self.accounts}
         if protocol == "mount":
-            return {role: stack.enter_context(file_clients.mounted(self.pinned_client(role), self.cluster.environment)) for role in TABLE}
+            mounts = {role: file_clients.mounted(self.pinned_client(role), self.cluster.environment) for role in self.accounts}
+            return {role: stack.enter_context(mount) for role, mount in mounts.items()}
         root = stack.enter_context(shell.mounted(self.department.share, protocol.removeprefix("nfs")))
         return {role: file_clients.Nfs(shell, root, account["uid"], account["gid"]) for role, account in self.accounts.items()}
 
@@ -172,7 +180,7 @@ class Trial:
     def check_files_of(self, creator):
         """The owner creates a folder, with one file for each protocol and role. So a wrong row does not affect another."""
         owner, folder = self.clients[creator]["owner"], f"by-{creator}"
-        rows = {f"{folder}/{protocol}-{role}": (protocol, role) for protocol in self.clients for role in TABLE}
+        rows = {f"{folder}/{protocol}-{role}": (protocol, role) for protocol in self.clients for role in self.accounts}
         sample = f"{folder}/sample"
         try:
             owner.mkdir(folder)
@@ -224,14 +232,13 @@ class Trial:
             descriptors = [client.run("smbcacls", name, "--numeric") for name in (path, folder)]
         except OSError as error:
             return self.record(subject, str(error))
-        prefix, owner = re.search(r"^OWNER:(\S+)-(\d+)$", descriptors[0], re.MULTILINE).groups()
-        self.record(subject, None if int(owner) == rid(self.accounts["owner"]["uid"], False) else f"the owner is {prefix}-{owner}")
-        group = rid(self.json("group", "show", self.department.group)["gid"], True)
+        owner, prefix = re.search(r"^OWNER:((\S+)-\d+)$", descriptors[0], re.MULTILINE).groups()
+        self.record(subject, None if owner == sid(self.accounts["owner"]["uid"], False, prefix) else f"the owner is {owner}")
+        groups = {role: [sid(self.json("group", "show", name)["gid"], True, prefix)] for role, name in self.department.groups.items()}
         evidence = " and, for the folder, ".join(" ".join(text.split()) for text in descriptors)
         for role, account in self.accounts.items():
             # 513 is `users` or Domain Users.
-            rids = [rid(account["uid"], False), 513] + [group] * (role in ("owner", "colleague"))
-            sids = {"S-1-1-0", "S-1-5-11", "S-1-5-32-545", *(f"{prefix}-{number}" for number in rids)}
+            sids = {"S-1-1-0", "S-1-5-11", "S-1-5-32-545", f"{prefix}-513", sid(account["uid"], False, prefix), *groups.get(role, [])}
             self.compare_row(subject, role, displayed_row(*(granted(text, sids) for text in descriptors)), lambda _: evidence)
 
     def check_previous_versions(self):
@@ -245,7 +252,7 @@ class Trial:
     def restore_deleted_folder(self):
         """The colleague deletes a folder, and its owner brings it back. The table holds for the restored files."""
         clients = self.clients["smbprotocol"]
-        files = {f"project/{path}": ORIGINAL for path in [*TABLE, "drafts/plan"]} | {"project/drafts/empty": b"", "project/notes": EDITED}
+        files = {f"project/{path}": ORIGINAL for path in [*clients, "drafts/plan"]} | {"project/drafts/empty": b"", "project/notes": EDITED}
         folders = ["project", "project/drafts"]
         for folder in folders:
             clients["owner"].mkdir(folder)
@@ -289,16 +296,16 @@ def cell(subject, role, action):
 def local_accounts(cluster):
     password = cluster.directory / "password"
     password.write_text(PASSWORD)
-    cluster.cli("group", "create", LOCAL.group)
+    cluster.cli("group", "create", LOCAL.groups["owner"])
     for role, name in LOCAL.users.items():
-        groups = ["--group", LOCAL.group] if role in ("owner", "colleague") else []
+        groups = ["--group", LOCAL.groups[role]] if role in LOCAL.groups else []
         cluster.cli("user", "create", name, *groups, "--password-file", password)
     yield LOCAL
 
 
 @contextmanager
 def domain_accounts(cluster):
-    """The colleague belongs to the department only through a nested group."""
+    """The colleague belongs to the department only through a nested group, and the partner only through a local one."""
     with samba.controller(cluster.directory) as samba_tool:
         names = {role: name.removeprefix("OFFICE\\") for role, name in DOMAIN.users.items()}
         for name in names.values():
@@ -308,13 +315,16 @@ def domain_accounts(cluster):
             samba_tool("group", "addmembers", group, members)
         cluster.cli(*samba.JOIN)
         cluster.cli("smb", "refresh")
+        cluster.cli("group", "create", DOMAIN.groups["partner"])
+        cluster.cli("group", "add", DOMAIN.groups["partner"], DOMAIN.users["partner"])
         yield DOMAIN
 
 
 def share(cluster, department):
     # QEMU relays the guest's connections from unprivileged ports on loopback.
     nfs = ["--nfs", "--insecure", "--clients", "127.0.0.0/8,192.0.2.0/24"]
-    allow = ["--allow", f"group:{department.group}=write", "--allow", f"user:{department.users['reader']}=read"]
+    writers = [f"--allow=group:{name}=write" for name in dict.fromkeys(department.groups.values())]
+    allow = [*writers, f"--allow=user:{department.users['reader']}=read"]
     cluster.cli("export", "create", department.share, f"/{department.share}", "--smb", "--address", ADDRESS, *nfs, *allow)
     # IPC$ admits every account, so a share that refuses its owner shows as wrong cells instead of a timeout.
     login = f"{department.users['owner']}%{PASSWORD}"

@@ -83,12 +83,15 @@ def controller(work):
     """Runs the controller of a new domain, and yields a function that runs `samba-tool` on it."""
     directory = work / "controller"
     directory.mkdir()
-    configuration = f"--configfile={directory}/etc/smb.conf"
+    settings = directory / "etc/smb.conf"
+    configuration = f"--configfile={settings}"
     options = [f"interfaces={CONTROLLER}/24", "bind interfaces only=yes", f"log file={directory}/log", "disable netbios=yes"]
     provision = ["samba-tool", "domain", "provision", f"--targetdir={directory}", configuration, f"--realm={REALM}", "--domain=OFFICE"]
-    (directory / "etc").mkdir()
-    (directory / "etc/smb.conf").touch()
+    settings.parent.mkdir()
+    settings.touch()
     run([*provision, "--host-name=dc", f"--host-ip={CONTROLLER}", f"--adminpass={PASSWORD}", *(f"--option={text}" for text in options)])
+    # Provisioning takes the forwarder from resolv.conf, so the controller would forward queries for foreign names to itself without end.
+    settings.write_text(re.sub(r".*dns forwarder.*\n", "", settings.read_text()))
     script = "for path in /run /var/lib/samba /var/log/samba; do mount -t tmpfs tmpfs $path; done; mkdir /run/samba; exec \"$@\""
     samba = ["samba", configuration, "--foreground", "--model=single", "--option=server services=-dnsupdate -kcc -drepl -ntp_signd"]
     command = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", script, "sh", *samba]
