@@ -68,8 +68,14 @@ def compare_with_local_share(cluster, work, suites):
         worse = [case for case in expected if ours.get(case) != "success"]
         count = list(ours.values()).count("success")
         print(f"smb2.{suite}: {count} of {len(ours)} pass, {len(expected)} on a local share", *worse, sep="\n  fails: ", flush=True)
+        # A wrong setting harms both shares, so these are for comparison with another release.
+        both = [case for case, outcome in local.items() if outcome in ("failure", "error") and ours.get(case) != "success"]
+        print("  fails on both:", *both or ["none"], flush=True)
         passed &= bool(expected) and not worse
-    return passed
+    crashes = (cluster.node(1) / "log").read_text(errors="replace").count("Samba: PANIC")
+    if crashes:
+        print(f"smbd has crashed {crashes} times", flush=True)
+    return passed and not crashes
 
 
 def smbclient(login, share, commands, *options, host=ADDRESS, environment=None):

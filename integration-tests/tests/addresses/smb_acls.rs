@@ -56,8 +56,12 @@ fn clients_may_do_what_the_permissions_show() {
     let output = Command::new("rpcclient").args(takeover).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).contains(DENIED), "{output:?}");
 
-    // Samba repeats a refused removal as root, which must not succeed even where admins act as root.
+    // A change of owner is a request without an ACL.
     cli.all_ok(&["fs mkdir -m 1777 /office/sticky", "export update office --no-root-squash"]);
+    boss.run("smbcacls", &["group/file", "--chown", "HOLDFAST\\ann"]).unwrap();
+    assert_eq!(cli.json("fs stat /office/group/file")["uid"], 70_000);
+
+    // Samba repeats a refused removal as root, which must not succeed even where admins act as root.
     ann.ok("put old sticky/file; mkdir sticky/subdir; mkdir final; put old final/file");
     ann.run("smbcacls", &["final", "--set", "ACL:HOLDFAST\\ann:ALLOWED/3/FULL,ACL:Everyone:ALLOWED/3/READ"]).unwrap();
     for (command, path) in [("del", "sticky/file"), ("rmdir", "sticky/subdir"), ("del", "final/file")] {

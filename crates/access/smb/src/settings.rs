@@ -249,12 +249,12 @@ create mask = 0666
 directory mask = 0777
 # Only a user can own a file here. One that a group owned on Windows goes to whoever copies it.
 force unknown acl user = yes
-# Windows has no mode bit that marks a program.
-acl allow execute always = yes
 # Characters that Windows forbids, such as `:`, are stored as Linux and macOS show them.
 fruit:encoding = native
 fruit:metadata = stream
 fruit:nfs_aces = no
+# Samba 4.22.6 would crash at a request without an ACL, such as a change of owner, and would ignore an empty ACL.
+fruit:ignore_zero_aces = no
 # Archives and disks from Macs contain `._` files, which could otherwise not be copied to a share.
 fruit:veto_appledouble = no
 shadow:snapdir = .snapshot
@@ -461,6 +461,12 @@ pub mod tests {
         settings.shares[0].root_squash = false;
         assert!(has_line(&settings, &format!("valid users = S-1-0-0 {LOCAL_SID}-141000")));
         assert!(has_line(&settings, "invalid users = S-1-0-0"));
+    }
+
+    #[test]
+    fn samba_neither_drops_nor_widens_windows_acls() {
+        let text = example().smb_conf();
+        assert!(text.contains("\nfruit:ignore_zero_aces = no\n") && !text.contains("acl allow execute always"));
     }
 
     #[test]

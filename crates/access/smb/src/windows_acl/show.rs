@@ -68,7 +68,9 @@ impl View<'_> {
             return None;
         }
         if ndr::version(value) == Some(MAPPED_BY_SAMBA) {
-            self.reserve_control_for_owner(&mut stored.dacl.as_mut()?.aces);
+            let aces = &mut stored.dacl.as_mut()?.aces;
+            self.reserve_control_for_owner(aces);
+            self.let_readers_execute(aces);
         }
         if let Some(dacl) = &mut stored.dacl {
             self.name_inherited_group(&mut dacl.aces);
@@ -82,6 +84,15 @@ impl View<'_> {
         let owners = [Identity::User(self.file.uid), Identity::CreatorOwner].map(|owner| self.sids.sid(owner));
         for ace in aces.iter_mut().filter(|ace| !ace.is_deny && !owners.contains(&ace.sid)) {
             ace.mask = specific(ace.mask) & !CHANGE_PERMISSIONS;
+        }
+    }
+
+    /// Samba has mapped the execute bit, which files from Windows lack.
+    fn let_readers_execute(&self, aces: &mut [Ace]) {
+        for ace in aces.iter_mut().filter(|ace| !ace.is_deny && !self.file.is_directory) {
+            if permissions_of(ace.mask).contains(Permissions::READ) {
+                ace.mask |= mask_of(Permissions::EXECUTE);
+            }
         }
     }
 

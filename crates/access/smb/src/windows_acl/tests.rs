@@ -195,6 +195,16 @@ fn acls_that_samba_has_mapped_give_only_the_owner_control() {
 }
 
 #[test]
+fn readers_may_execute_unless_a_client_has_set_otherwise() {
+    let aces = [allow("ann", 0, FULL), allow("everyone", 0, READ & !0x20)];
+    let file = set(&plain(false, 0o644), &aces, &[]).unwrap();
+    assert_eq!(shown(&file), aces);
+    let mapped = [&golden(4)[..0xd4], &value(&aces)[84..]].concat();
+    let file = FileAcls { windows: Some(mapped.into()), ..file };
+    assert_eq!(shown(&file), [allow("ann", 0, FULL), allow("everyone", 0, READ)]);
+}
+
+#[test]
 fn only_a_current_windows_acl_gives_control_to_others() {
     let controls = |file: &FileAcls| super::grants_control(file, None, &Credentials::new(CARL, FINANCE));
     let with = |aces: &[Ace]| set(&plain(true, 0o700), aces, &[]).unwrap();
