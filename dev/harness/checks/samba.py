@@ -68,8 +68,14 @@ def compare_with_local_share(cluster, work, suites):
         worse = [case for case in expected if ours.get(case) != "success"]
         count = list(ours.values()).count("success")
         print(f"smb2.{suite}: {count} of {len(ours)} pass, {len(expected)} on a local share", *worse, sep="\n  fails: ", flush=True)
+        # A wrong setting harms both shares, so these are for comparison with another release.
+        both = [case for case, outcome in local.items() if outcome in ("failure", "error") and ours.get(case) != "success"]
+        print("  fails on both:", *both or ["none"], flush=True)
         passed &= bool(expected) and not worse
-    return passed
+    crashes = (cluster.node(1) / "log").read_text(errors="replace").count("Samba: PANIC")
+    if crashes:
+        print(f"smbd has crashed {crashes} times", flush=True)
+    return passed and not crashes
 
 
 def smbclient(login, share, commands, *options, host=ADDRESS, environment=None):
@@ -83,12 +89,15 @@ def controller(work):
     """Runs the controller of a new domain, and yields a function that runs `samba-tool` on it."""
     directory = work / "controller"
     directory.mkdir()
-    configuration = f"--configfile={directory}/etc/smb.conf"
+    settings = directory / "etc/smb.conf"
+    configuration = f"--configfile={settings}"
     options = [f"interfaces={CONTROLLER}/24", "bind interfaces only=yes", f"log file={directory}/log", "disable netbios=yes"]
     provision = ["samba-tool", "domain", "provision", f"--targetdir={directory}", configuration, f"--realm={REALM}", "--domain=OFFICE"]
-    (directory / "etc").mkdir()
-    (directory / "etc/smb.conf").touch()
+    settings.parent.mkdir()
+    settings.touch()
     run([*provision, "--host-name=dc", f"--host-ip={CONTROLLER}", f"--adminpass={PASSWORD}", *(f"--option={text}" for text in options)])
+    # Provisioning takes the forwarder from resolv.conf, so the controller would forward queries for foreign names to itself without end.
+    settings.write_text(re.sub(r".*dns forwarder.*\n", "", settings.read_text()))
     script = "for path in /run /var/lib/samba /var/log/samba; do mount -t tmpfs tmpfs $path; done; mkdir /run/samba; exec \"$@\""
     samba = ["samba", configuration, "--foreground", "--model=single", "--option=server services=-dnsupdate -kcc -drepl -ntp_signd"]
     command = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", script, "sh", *samba]
