@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 use parking_lot::Mutex;
-use sim::{Bug, FAULT_NAMES, Failure, Options, World, scenarios};
+use sim::{Bug, FAULT_NAMES, Failure, Length, Options, World, scenarios};
 
 /// Begins each line of a run's coverage report.
 const COVERAGE: &str = "fired ";
@@ -57,6 +57,8 @@ struct Arguments {
 enum Scenario {
     /// Apply random faults to random workloads, heal them and check the results
     Random,
+    /// Like random, with 15 s of faults rather than two minutes
+    Brief,
     /// Store and read 200 small files
     Store,
     /// Leave a cluster idle for a minute
@@ -68,7 +70,8 @@ enum Scenario {
 impl Scenario {
     fn run(self, world: &World, bug: Option<Bug>) -> Result<(), Failure> {
         match self {
-            Self::Random => sim::random(world, bug),
+            Self::Random => sim::random(world, Length::Full, bug),
+            Self::Brief => sim::random(world, Length::Brief, bug),
             Self::Store => scenarios::store(world),
             Self::Idle => scenarios::idle(world),
             Self::Restart => scenarios::restart(world),

@@ -17,7 +17,7 @@ use wire::{Authority, ClientTls, Endpoint, Identity, v1};
 
 pub use self::plan::FAULT_NAMES;
 pub use self::planted::Bug;
-pub use self::random::random;
+pub use self::random::{Length, random};
 use crate::{Drive, Failure, Image, Machine, Nodes, World};
 
 /// A formed cluster, on which workloads and faults act. Clones share it.

@@ -9,9 +9,19 @@ use crate::faults::OlderMetadata;
 use crate::{Bug, Failure, Fault, Nodes, Run, Workload, World};
 
 const FAULT_TIME: Duration = Duration::from_secs(120);
+const BRIEF_FAULT_TIME: Duration = Duration::from_secs(15);
 const TICK: Duration = Duration::from_millis(100);
 /// Upper bounds of a fault's duration: within an election timeout, beyond it, and beyond a directory lease.
 const DURATIONS_MS: [u64; 3] = [1000, 8000, 30_000];
+
+/// How long a run lasts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Length {
+    /// Two minutes of faults, for a search.
+    Full,
+    /// 15 s of faults and no wait for the quarantine, for CI.
+    Brief,
+}
 
 /// A fault of this run.
 struct Scheduled {
@@ -24,7 +34,7 @@ struct Scheduled {
 ///
 /// # Errors
 /// A checker has found a broken promise, or a process has panicked.
-pub fn random(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
+pub fn random(world: &World, length: Length, bug: Option<Bug>) -> Result<(), Failure> {
     let seed = world.seed("plan");
     // This loses data by design, so it cannot share a run with the workloads.
     if seed.below(12) == 0 {
@@ -34,7 +44,8 @@ pub fn random(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
     let run = form(world, nodes, &tables, bug)?;
     let mut workloads: Vec<_> = workloads.into_iter().map(|create| create(&run)).collect();
     workloads.iter_mut().try_for_each(|workload| workload.start(&run))?;
-    inject_faults(&run, faults, &mut workloads)?;
+    let time = if length == Length::Full { FAULT_TIME } else { BRIEF_FAULT_TIME };
+    inject_faults(&run, time, faults, &mut workloads)?;
     world.record(format_args!("all faults are healed"));
     consistent::converge(&run)?;
     if seed.below(5) == 0 {
@@ -43,7 +54,7 @@ pub fn random(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
     workloads.iter_mut().try_for_each(|workload| workload.check(&run))?;
     consistent::check(&run)?;
     // The quarantine takes minutes, so most runs leave it out.
-    if seed.below(4) == 0 { reclaim(&run, &mut workloads) } else { Ok(()) }
+    if length == Length::Full && seed.below(4) == 0 { reclaim(&run, &mut workloads) } else { Ok(()) }
 }
 
 fn form(world: &World, count: usize, tables: &str, bug: Option<Bug>) -> Result<Run, Failure> {
@@ -59,11 +70,16 @@ fn form(world: &World, count: usize, tables: &str, bug: Option<Bug>) -> Result<R
     Ok(run)
 }
 
-fn inject_faults(run: &Run, faults: Vec<Box<dyn Fault>>, workloads: &mut [Box<dyn Workload>]) -> Result<(), Failure> {
+fn inject_faults(
+    run: &Run,
+    time: Duration,
+    faults: Vec<Box<dyn Fault>>,
+    workloads: &mut [Box<dyn Workload>],
+) -> Result<(), Failure> {
     let mut faults: Vec<_> = faults.into_iter().map(|fault| Scheduled { fault, until: None }).collect();
     FAULT_POINTS.iter().for_each(|name| run.world.enable_fault_point(name, run.pick(&[0, 0, 20, 200])));
     let ticks_per_fault = run.pick(&[20, 50, 100]);
-    let end = run.world.now() + FAULT_TIME;
+    let end = run.world.now() + time;
     while run.world.now() < end {
         faults.iter_mut().for_each(|fault| fault.heal_if_due(run, run.world.now()));
         let chosen = run.seed.below(faults.len() as u64 * ticks_per_fault) as usize;

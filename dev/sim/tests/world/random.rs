@@ -10,12 +10,12 @@ fn simulate(arguments: &str) -> (bool, String) {
 
 #[test]
 fn fixed_seeds_pass() {
-    let (has_passed, report) = simulate("--seed 111 --seeds 5 --jobs 1");
+    let (has_passed, report) = simulate("--scenario brief --seed 111 --seeds 5 --jobs 1");
     assert!(has_passed, "{report}");
 }
 
 #[test]
 fn random_run_has_equal_traces() {
-    let (has_passed, report) = simulate("--seed 116 --twice");
+    let (has_passed, report) = simulate("--scenario brief --seed 116 --twice");
     assert!(has_passed, "{report}");
 }
