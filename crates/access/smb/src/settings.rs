@@ -250,7 +250,8 @@ directory mask = 0777
 # Only a user can own a file here. One that a group owned on Windows goes to whoever copies it.
 force unknown acl user = yes
 # Characters that Windows forbids, such as `:`, are stored as Linux and macOS show them.
-fruit:encoding = native
+# The mappings also apply to the names of streams, where Windows allows `*`, `?` and control characters. So those are left out.
+catia:mappings = 0x22:0xf020,0x3a:0xf022,0x3c:0xf023,0x3e:0xf024,0x5c:0xf026,0x7c:0xf027
 fruit:metadata = stream
 fruit:nfs_aces = no
 # Samba 4.22.6 would crash at a request without an ACL, such as a change of owner, and would ignore an empty ACL.
