@@ -12,6 +12,8 @@ from pathlib import Path
 from harness.cluster import Cluster, run, wait_until
 
 SUITES = ["create", "read", "rename", "lock", "streams", "dir", "acls"]
+# The cluster ignores a DACL without entries, for the sake of macOS. This case expects such a DACL to deny access.
+KNOWN_DIFFERENCES = {("create", "nulldacl")}
 ADDRESS = "192.0.2.51"
 CONTROLLER = "192.0.2.10"
 REALM = "AD.EXAMPLE.ORG"
@@ -50,7 +52,7 @@ def torture(work, share, suite):
 
 
 def compare_with_local_share(cluster, work, suites):
-    """Every case that passes on a local directory, under the same smbd and settings, must pass on Holdfast."""
+    """Every case that passes on a local directory, under the same smbd and settings, must pass on Holdfast, except `KNOWN_DIFFERENCES`."""
     cluster.cli("smb", "user", "create", "tester")
     for share in "cluster", "local":
         cluster.cli("fs", "mkdir", "-m", "777", f"/{share}")
@@ -71,7 +73,7 @@ def compare_with_local_share(cluster, work, suites):
         # A wrong setting harms both shares, so these are for comparison with another release.
         both = [case for case, outcome in local.items() if outcome in ("failure", "error") and ours.get(case) != "success"]
         print("  fails on both:", *both or ["none"], flush=True)
-        passed &= bool(expected) and not worse
+        passed &= bool(expected) and all((suite, case) in KNOWN_DIFFERENCES for case in worse)
     crashes = (cluster.node(1) / "log").read_text(errors="replace").count("Samba: PANIC")
     if crashes:
         print(f"smbd has crashed {crashes} times", flush=True)

@@ -254,7 +254,7 @@ force unknown acl user = yes
 catia:mappings = 0x22:0xf020,0x3a:0xf022,0x3c:0xf023,0x3e:0xf024,0x5c:0xf026,0x7c:0xf027
 fruit:metadata = stream
 fruit:nfs_aces = no
-# Samba 4.22.6 would crash at a request without an ACL, such as a change of owner, and would ignore an empty ACL.
+# Samba 4.22.6 would crash at a request without an ACL, such as a change of owner. The mounts ignore an empty ACL instead.
 fruit:ignore_zero_aces = no
 # Archives and disks from Macs contain `._` files, which could otherwise not be copied to a share.
 fruit:veto_appledouble = no

@@ -76,7 +76,9 @@ impl WindowsAcls for Sids {
     fn translate(&self, file: &FileAcls, value: &[u8], users: &[u32]) -> Result<Option<AclUpdate>, String> {
         let new = Descriptor::decode(value).ok_or_else(|| Refusal::Unsupported.to_string())?;
         let view = View { sids: self, file };
-        if view.is_implied(&new) {
+        // Recent versions of macOS send a DACL without entries, which would lock everyone out.
+        let is_empty = new.dacl.as_ref().is_some_and(|dacl| dacl.aces.is_empty());
+        if is_empty || view.is_implied(&new) {
             return Ok(None);
         }
         let rights = Translator::new(self, file, users).translate(&new).map_err(|refusal| refusal.to_string())?;

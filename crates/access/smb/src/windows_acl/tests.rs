@@ -159,6 +159,17 @@ fn inheritance_by_samba_changes_nothing() {
 }
 
 #[test]
+fn empty_dacl_changes_nothing_but_a_missing_one_allows_everything() {
+    let stored = set(&plain(false, 0o600), &[allow("users", 0, MODIFY)], &[]).unwrap();
+    for file in [plain(false, 0o664), department(), stored] {
+        assert!(sids().translate(&file, &value(&[]), &[]).unwrap().is_none());
+    }
+    let missing = Descriptor { control: 0x8004, dacl: None, sacl: None }.encode(&sid("ann"), &sid("users")).unwrap();
+    let update = sids().translate(&plain(true, 0o700), &missing, &[]).unwrap().unwrap();
+    assert_eq!(update.access.mode(), 0o777);
+}
+
+#[test]
 fn stored_acl_is_shown_until_the_posix_acl_changes() {
     let aces = [allow("S-1-5-18", 0, FULL), allow("users", 0, MODIFY), allow("everyone", 0, READ)];
     let file = set(&plain(false, 0o600), &aces, &[]).unwrap();
