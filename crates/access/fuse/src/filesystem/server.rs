@@ -17,6 +17,8 @@ use super::inodes::Stale;
 const UMASK: u32 = 0o002;
 /// Macs send these characters, which Windows forbids, as U+F020 and its successors.
 const RESERVED: &str = "\"*:<>?\\|";
+/// The characters that Samba's `catia:mappings` produce. It passes all others on as the client sent them.
+const MAPPED: &str = "\":<>\\|";
 /// How the extended attribute of a named stream ends.
 const STREAM_SUFFIX: &str = ":$DATA";
 
@@ -67,10 +69,7 @@ impl State {
 
     /// Returns the attribute that holds a named stream, which may have been stored as a Mac spells it.
     pub(super) async fn stored_xattr_name(&self, node: Node, name: Bytes) -> Result<Bytes> {
-        let stream = str::from_utf8(&name).ok().and_then(|text| text.strip_suffix(STREAM_SUFFIX));
-        let other =
-            stream.filter(|_| self.is_for_server).map(|stream| Bytes::from(private_use(stream) + STREAM_SUFFIX));
-        let Some(other) = other.filter(|other| *other != name) else { return Ok(name) };
+        let Some(other) = private_use_stream(&name).filter(|_| self.is_for_server) else { return Ok(name) };
         Ok(if Box::pin(self.vfs.find_xattr(node, &other)).await?.is_some() { other } else { name })
     }
 
@@ -107,11 +106,20 @@ fn other_spellings(name: &str) -> BTreeSet<String> {
 
 /// Returns a name as Macs send it. Release 0.2.0 stored it like that.
 fn private_use(name: &str) -> String {
-    let replace = |letter: char| {
-        let offset = if letter < ' ' { Some(letter as usize) } else { RESERVED.find(letter).map(|index| 0x20 + index) };
-        offset.and_then(|offset| char::from_u32(0xf000 + offset as u32)).unwrap_or(letter)
-    };
-    name.chars().map(replace).collect()
+    name.chars().map(private_use_letter).collect()
+}
+
+fn private_use_letter(letter: char) -> char {
+    let offset = if letter < ' ' { Some(letter as usize) } else { RESERVED.find(letter).map(|index| 0x20 + index) };
+    offset.and_then(|offset| char::from_u32(0xf000 + offset as u32)).unwrap_or(letter)
+}
+
+/// Returns the name under which release 0.2.0 stored the attribute of a named stream, if that is a different one.
+fn private_use_stream(name: &[u8]) -> Option<Bytes> {
+    let stream = str::from_utf8(name).ok()?.strip_suffix(STREAM_SUFFIX)?;
+    let restore = |letter: char| if MAPPED.contains(letter) { private_use_letter(letter) } else { letter };
+    let stored: String = stream.chars().map(restore).collect();
+    (stored != stream).then(|| Bytes::from(stored + STREAM_SUFFIX))
 }
 
 #[cfg(test)]
@@ -126,5 +134,19 @@ mod tests {
         assert_eq!(of("cafe\u{301}"), ["caf\u{e9}"]);
         assert_eq!(of("11:05|\r"), ["11\u{f022}05\u{f027}\u{f00d}"]);
         assert_eq!(of("\u{e9}?"), ["e\u{301}?", "e\u{301}\u{f025}", "\u{e9}\u{f025}"]);
+    }
+
+    #[test]
+    fn streams_are_found_under_their_private_use_names() {
+        let attribute = |stream: &str| Bytes::from(format!("user.DosStream.{stream}:$DATA"));
+        for (asked, stored) in [
+            ("com.apple.metadata:_kMDItemUserTags", "com.apple.metadata\u{f022}_kMDItemUserTags"),
+            ("\":<>\\|", "\u{f020}\u{f022}\u{f023}\u{f024}\u{f026}\u{f027}"),
+            ("\u{5}a:*?\u{f025}", "\u{5}a\u{f022}*?\u{f025}"),
+        ] {
+            assert_eq!(private_use_stream(&attribute(asked)), Some(attribute(stored)));
+        }
+        assert_eq!(private_use_stream(&attribute("\u{5}SummaryInformation")), None);
+        assert_eq!(private_use_stream(b"user.a:b"), None);
     }
 }
