@@ -102,13 +102,20 @@ impl Nodes {
     /// A node has failed or refused, or the cluster was not ready in time.
     pub fn form(&self) -> Result<v1::InitializeResponse, Failure> {
         (0..self.count()).for_each(|index| self.start(index));
-        let bootstrap_expect = u32::try_from(self.count()).expect("a cluster has few nodes");
+        // A cluster starts with an odd number of nodes.
+        let founders = self.count() - usize::from(self.count().is_multiple_of(2));
+        let bootstrap_expect = u32::try_from(founders).expect("a cluster has few nodes");
         let request = v1::InitializeRequest { bootstrap_expect, admin: "test".to_owned(), labels: None };
         let made = self.call(0, move |client| async move { client.initialize(request).await })?;
         for (index, token) in (1..).zip(made.tokens.clone()) {
             self.call(index, move |client| async move { client.join(token, None).await })?;
         }
-        (0..self.count()).try_for_each(|index| self.wait_until_ready(index))?;
+        (0..founders).try_for_each(|index| self.wait_until_ready(index))?;
+        for index in founders..self.count() {
+            let token = self.call(0, |client| async move { client.create_tokens(1).await })?.concat();
+            self.call(index, move |client| async move { client.join(token, None).await })?;
+            self.wait_until_ready(index)?;
+        }
         Ok(made)
     }
 
