@@ -25,6 +25,8 @@ const CREATE_OTHER: &str = "export create other /other --smb --address 192.0.2.5
 const ANN: &str = "ann%sécret number one";
 const LOGON_FAILURE: &str = "NT_STATUS_LOGON_FAILURE";
 const DENIED: &str = "NT_STATUS_ACCESS_DENIED";
+/// Samba has dropped the connection. The rest of the message differs between versions of `smbclient`.
+const REFUSED: &str = " negotiation ";
 
 /// Samba changes its user, which a user namespace with one ID does not allow.
 fn is_isolated(test: &str) -> bool {
@@ -241,7 +243,7 @@ fn shares_follow_exports() {
     finish(connected, "mkdir late");
     cli.exits(3, "fs stat /office/late");
     cli.ok("export update office --read-write --clients 198.51.100.0/24,2001:db8::1");
-    ann.fails("ls", "protocol negotiation failed");
+    ann.fails("ls", REFUSED);
     cli.ok(CREATE_OTHER);
     let other = Share { name: "other", ..ann };
     other.wait();
@@ -342,7 +344,7 @@ fn check_guess_limit(cli: &Cli, user: Share<'_>) {
     let established = user.connect();
     let guesser = Share { login: "ann%a wrong guess", ..user };
     let is_blocked = |share: Share<'_>| {
-        share.run("smbclient", &["-c", "ls"]).is_err_and(|text| text.contains("protocol negotiation failed"))
+        share.run("smbclient", &["-c", "ls"]).is_err_and(|text| text.contains(REFUSED))
     };
     assert!((0..100).any(|_| is_blocked(guesser)) && is_blocked(user));
     finish(established, "mkdir in-spite-of-the-block");
