@@ -343,9 +343,7 @@ fn check_connection_limit(user: Share<'_>) {
 fn check_guess_limit(cli: &Cli, user: Share<'_>) {
     let established = user.connect();
     let guesser = Share { login: "ann%a wrong guess", ..user };
-    let is_blocked = |share: Share<'_>| {
-        share.run("smbclient", &["-c", "ls"]).is_err_and(|text| text.contains(REFUSED))
-    };
+    let is_blocked = |share: Share<'_>| share.run("smbclient", &["-c", "ls"]).is_err_and(|text| text.contains(REFUSED));
     assert!((0..100).any(|_| is_blocked(guesser)) && is_blocked(user));
     finish(established, "mkdir in-spite-of-the-block");
     cli.ok("fs stat /office/in-spite-of-the-block");
