@@ -1,4 +1,4 @@
-//! Listening sockets, which are real or belong to a simulated [host](crate::host).
+//! Listening sockets, which are real or belong to a simulated [host].
 
 use std::future::poll_fn;
 use std::io;
