@@ -138,12 +138,17 @@ const INTERFERE: &str = "
         buffered = os.open(a + 'buffered', os.O_RDWR)
         os.mkdir(a + 'maps')
         mappings = dict()
-        for name in 'alone', 'shortened', 'synced':
+        mapped = dict()
+        shortened = ['shortened', 'synced', 'chmod', 'link', 'truncate', 'fault']
+        for name in ['alone', *shortened]:
             write(a + 'maps/' + name, b'.' * 8192)
-            with open(a + 'maps/' + name, 'r+b') as file:
-                mappings[name] = mmap.mmap(file.fileno(), 0)
+            mapped[name] = os.open(a + 'maps/' + name, os.O_RDWR)
+            mappings[name] = mmap.mmap(mapped[name], 0)
             assert mappings[name][:] == b'.' * 8192
         fsync(a)
+        # The next access to this page has to read it.
+        mappings['fault'].madvise(mmap.MADV_DONTNEED, 0, 4096)
+        os.posix_fadvise(mapped['fault'], 0, 4096, os.POSIX_FADV_DONTNEED)
         fsync(c)
         def first():
             os.mkdir(a + 'first')
@@ -174,7 +179,7 @@ const INTERFERE: &str = "
             for name, content in contents.items():
                 assert os.write(big[name], content) == len(content)
         def interfere():
-            for name in ['open', 'patched', 'buffered', 'changed', 'target', 'both', 'big/held', 'big/started', 'maps/shortened', 'maps/synced']:
+            for name in ['open', 'patched', 'buffered', 'changed', 'target', 'both', 'big/held', 'big/started'] + ['maps/' + name for name in shortened]:
                 write('b/d/own/' + name, b'theirs')
             for name in logs:
                 with open('b/d/own/logs/' + name, 'ab') as log:
@@ -194,13 +199,23 @@ const CHECK_CONFLICTS: &str = "
         fails(errno.EIO, mappings['synced'].flush)
         fails(errno.EIO, os.fsync, buffered)
         fsync('a')
+        # Each of these calls is the first to tell the kernel the size of the other version.
+        os.fchmod(mapped['chmod'], 0o600)
+        os.link(str(mapped['link']), a + 'maps/link2', src_dir_fd=os.open('/proc/self/fd', os.O_RDONLY))
+        os.ftruncate(mapped['truncate'], 8192)
+        try:
+            # In a system call, a page fault that fails raises no signal.
+            os.write(os.pipe()[1], memoryview(mappings['fault'])[:1])
+        except OSError as error:
+            assert error.errno == errno.EFAULT, error
         mappings['alone'].flush()
         assert read('b/d/own/maps/alone') == b'.' * 4096 + b'ours' + b'.' * 4092
-        for name in 'shortened', 'synced':
-            assert read(a + 'maps/' + name) == read('b/d/own/maps/' + name) == b'theirs', name
-            [copy] = glob.glob(a + 'maps/' + name + '.conflict-*')
+        for name in shortened:
+            theirs = b'theirs'.ljust(8192 if name == 'truncate' else 0, bytes(1))
+            assert read(a + 'maps/' + name) == read('b/d/own/maps/' + name) == theirs, name
+            [copy] = glob.glob(a + 'maps/' + name + '*.conflict-*')
             assert read(copy)[4096:] == b'ours' + b'.' * 4092, name
-        assert len(os.listdir('b/d/own/maps')) == 5
+        assert len(os.listdir('b/d/own/maps')) == 2 * len(shortened) + 2
         # A new mapping changes the file itself.
         with open(a + 'maps/synced', 'r+b') as file, mmap.mmap(file.fileno(), 0) as mapping:
             mapping[:] = b'merged'

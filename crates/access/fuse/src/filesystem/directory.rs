@@ -59,12 +59,13 @@ impl State {
             result => result?,
         };
         let entries = entries.iter().take(limit.max(1)).map(|entry| (entry.name.clone(), entry.clone())).collect();
-        Ok(Listing { directory: self.attr(&self.stat(ino).await?)?, offset, entries })
+        let stat = self.stat(ino).await?;
+        Ok(Listing { directory: self.attr(&stat).await?, offset, entries })
     }
 
     /// Like [`Self::list`], with current attributes.
     pub(super) async fn list_plus(
-        self: &Arc<Self>,
+        &self,
         ino: INodeNo,
         handle: fuser::FileHandle,
         offset: u64,
@@ -80,12 +81,16 @@ impl State {
                 stat => stat?,
             });
         }
+        let mut attrs = Vec::with_capacity(stats.len());
         for stat in &stats {
-            self.collect_conflicting_pages(stat).await;
+            attrs.push(self.attr(stat).await?);
         }
         // Only now, so that no wait comes between granting a name's lifetime and the reply.
-        let found = |((name, _), stat): ((Name, _), _)| Ok((name.clone(), self.found(parent, &name, stat)?));
-        let entries = listed.into_iter().zip(stats).map(found).collect::<Result<_>>()?;
+        let mut entries = Vec::with_capacity(listed.len());
+        for (((name, _), stat), attr) in listed.into_iter().zip(stats).zip(attrs) {
+            let found = self.found_with(parent, &name, stat, attr);
+            entries.push((name, found));
+        }
         Ok(Listing { directory, offset, entries })
     }
 

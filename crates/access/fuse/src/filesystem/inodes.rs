@@ -15,6 +15,8 @@ struct KernelInode {
     lookups: u64,
     /// The version of the attributes that it received last.
     attributes: Version,
+    /// The size in those attributes, or the end of a later write if that is larger. In bytes.
+    size: u64,
     /// Its cached pages are at least this new. `None` if the file has never been opened.
     pages: Option<Version>,
     handles: u32,
@@ -43,6 +45,7 @@ pub enum Stale {
 impl KernelInode {
     fn report(&mut self, stat: &Stat) {
         self.attributes = stat.version;
+        self.size = stat.attributes.size;
         if stat.attributes.kind != FileKind::File || self.handles > 0 {
             self.last_seen = Some(Box::new(stat.clone()));
         }
@@ -55,6 +58,7 @@ impl KernelInodes {
         let new = || KernelInode {
             lookups: 0,
             attributes: stat.version,
+            size: 0,
             pages: None,
             handles: 0,
             writers: 0,
@@ -84,6 +88,16 @@ impl KernelInodes {
     /// Records that the kernel has been given an inode's attributes.
     pub fn report(&self, ino: INodeNo, stat: &Stat) {
         self.with(ino, |inode| inode.report(stat));
+    }
+
+    /// Records a write that ends at the byte offset `end`, up to which the kernel extends the file by itself.
+    pub fn extend(&self, ino: INodeNo, end: u64) {
+        self.with(ino, |inode| inode.size = inode.size.max(end));
+    }
+
+    /// Returns whether the kernel's size of a file may be above `size` bytes.
+    pub fn extends_beyond(&self, ino: INodeNo, size: u64) -> bool {
+        self.with(ino, |inode| inode.size > size).unwrap_or(false)
     }
 
     pub fn locate(&self, ino: INodeNo, location: Location) {
@@ -145,8 +159,12 @@ impl KernelInodes {
 
     /// Returns the attributes of a deleted inode that is still in use.
     pub fn deleted(&self, ino: INodeNo) -> Option<Stat> {
-        let mut stat = *self.with(ino, |inode| inode.last_seen.clone())??;
+        let inodes = self.0.lock();
+        let inode = inodes.get(&ino)?;
+        let mut stat = inode.last_seen.as_deref()?.clone();
         stat.attributes.nlink = 0;
+        // The kernel would discard the dirty pages beyond an earlier size.
+        stat.attributes.size = stat.attributes.size.max(inode.size);
         Some(stat)
     }
 }

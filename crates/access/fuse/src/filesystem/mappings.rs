@@ -1,29 +1,66 @@
 //! The dirty pages of shared mappings, after a conflict and at the end of a mount.
+//!
+//! The kernel discards dirty pages beyond a file's size, so it must write them before it learns the size of another client's
+//! version. It learns a size from the attributes in a reply ([`State::attr`]) and from a short read ([`State::read`]).
+//! An invalidation loses nothing, because the kernel writes each dirty page before it drops it.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use fuser::{FileAttr, INodeNo};
 use runtime::Clock;
-use vfs::Stat;
+use rustix::io::Errno;
+use vfs::{Node, Result, Stat};
 
 use super::inodes::Stale;
 use super::{Filesystem, State};
+use crate::convert;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The kernel writes one page at a time, and in an outage each would wait for the whole timeout.
 const CHECKS_WITHOUT_CONTACT: u32 = 120;
 
 impl State {
-    /// Makes the kernel write the dirty pages that belong in a conflict copy, before an entry tells it the size of the other
-    /// client's version. It would discard those beyond that size.
-    pub(super) async fn collect_conflicting_pages(self: &Arc<Self>, stat: &Stat) {
-        if self.vfs.may_divert_pages(stat.node)
-            && let Ok(ino) = self.numbers.number(stat.node)
-            && self.inodes.is_open_for_writing(ino)
-        {
-            self.revalidate(ino, stat).await;
+    /// Returns the attributes for a reply, once the kernel has written the dirty pages that belong in a conflict copy.
+    ///
+    /// This would deadlock in a truncation, during which the kernel writes no pages. Other requests hold at most the inode's
+    /// lock, which writing pages does not need.
+    pub(super) async fn attr(&self, stat: &Stat) -> Result<FileAttr> {
+        let ino = self.numbers.number(stat.node)?;
+        if self.may_have_conflicting_pages(ino, stat.node) {
+            Box::pin(self.revalidate(ino, stat)).await;
         }
+        Ok(convert::file_attr(ino, &stat.attributes, stat.device))
+    }
+
+    /// Reads from a file. A read that fills the page cache fails with `EIO` if it would cut off pages that belong in a conflict
+    /// copy. It cannot wait until they have been written, because the kernel keeps the pages of the read locked.
+    pub(super) async fn read(
+        self: &Arc<Self>,
+        ino: INodeNo,
+        handle: fuser::FileHandle,
+        offset: u64,
+        length: u32,
+        fills_cache: bool,
+    ) -> Result<Vec<Bytes>> {
+        let file = self.files.get(handle)?;
+        let parts = self.vfs.read(&file.handle, offset, length).await?;
+        let returned: u64 = parts.iter().map(|part| part.len() as u64).sum();
+        let shrinks = fills_cache && returned < u64::from(length) && self.inodes.extends_beyond(ino, offset + returned);
+        if shrinks && self.may_have_conflicting_pages(ino, file.handle.node()) {
+            let stat = Box::pin(self.stat(ino)).await?;
+            if self.inodes.is_open_with_stale_pages(ino, stat.version) {
+                self.revalidate_later(ino, stat);
+                return Err(Errno::IO.into());
+            }
+        }
+        Ok(parts)
+    }
+
+    fn may_have_conflicting_pages(&self, ino: INodeNo, node: Node) -> bool {
+        self.inodes.is_open_for_writing(ino) && self.vfs.may_divert_pages(node)
     }
 }
 

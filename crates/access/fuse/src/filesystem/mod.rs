@@ -172,18 +172,14 @@ impl State {
         self.numbers.node(ino)
     }
 
-    fn attr(&self, stat: &Stat) -> Result<FileAttr> {
-        Ok(convert::file_attr(self.numbers.number(stat.node)?, &stat.attributes, stat.device))
+    async fn found(&self, parent: Node, name: &Name, stat: Stat) -> Result<Found> {
+        let attr = self.attr(&stat).await?;
+        Ok(self.found_with(parent, name, stat, attr))
     }
 
-    fn found(&self, parent: Node, name: &Name, stat: Stat) -> Result<Found> {
+    fn found_with(&self, parent: Node, name: &Name, stat: Stat, attr: FileAttr) -> Found {
         let location = (stat.attributes.kind == FileKind::Directory).then(|| Location { parent, name: name.clone() });
-        Ok(Found {
-            attr: self.attr(&stat)?,
-            name_ttl: self.vfs.name_ttl(parent, name, Some(stat.node)),
-            location,
-            stat,
-        })
+        Found { attr, name_ttl: self.vfs.name_ttl(parent, name, Some(stat.node)), location, stat }
     }
 
     /// Records that the kernel is being given an entry.
@@ -195,9 +191,7 @@ impl State {
         }
         // The entry renews the kernel's attributes, so it may never ask for them itself.
         if self.inodes.is_open_with_stale_pages(ino, found.stat.version) {
-            let state = Arc::clone(self);
-            let stat = found.stat.clone();
-            self.tasks.spawn("invalidate", OnError::Log, async move { state.revalidate(ino, &stat).await });
+            self.revalidate_later(ino, found.stat.clone());
         }
     }
 
@@ -213,8 +207,7 @@ impl State {
                 return match self.lookup_for(thread, parent, &name).await.map_err(in_removed_directory) {
                     Ok(stat) => {
                         self.drop_former_entry(&stat, parent).await;
-                        self.collect_conflicting_pages(&stat).await;
-                        self.found(parent, &name, stat).map(Ok)
+                        self.found(parent, &name, stat).await.map(Ok)
                     }
                     // The kernel would not notice that another spelling is created.
                     Err(error) if error.0 == Errno::NOENT && !self.other_spellings(&name).is_empty() => {
@@ -226,7 +219,7 @@ impl State {
             }
         };
         let stat = Box::pin(self.vfs.stat(node)).await?;
-        Ok(Ok(Found { attr: self.attr(&stat)?, name_ttl: Duration::ZERO, location: None, stat }))
+        Ok(Ok(Found { attr: self.attr(&stat).await?, name_ttl: Duration::ZERO, location: None, stat }))
     }
 
     /// Makes the kernel forget where it last saw a directory that another client has moved. It keeps only one entry for each
@@ -246,12 +239,14 @@ impl State {
     async fn create(&self, parent: INodeNo, name: Name, new: NewFile) -> Result<Found> {
         let parent = self.node(parent)?;
         let new = self.with_umask(new);
-        self.found(parent, &name, self.vfs.create(parent, name.clone(), new).await.map_err(in_removed_directory)?)
+        let stat = self.vfs.create(parent, name.clone(), new).await.map_err(in_removed_directory)?;
+        self.found(parent, &name, stat).await
     }
 
     async fn link(&self, ino: INodeNo, parent: INodeNo, name: Name) -> Result<Found> {
         let parent = self.node(parent)?;
-        self.found(parent, &name, self.vfs.link(self.node(ino)?, parent, name.clone()).await?)
+        let stat = self.vfs.link(self.node(ino)?, parent, name.clone()).await?;
+        self.found(parent, &name, stat).await
     }
 
     async fn rename(&self, from: Location, to: Location, mode: RenameMode) -> Result<()> {
@@ -340,7 +335,7 @@ impl State {
         }
     }
 
-    async fn get_attributes(self: &Arc<Self>, ino: INodeNo, handle: Option<fuser::FileHandle>) -> Result<FileAttr> {
+    async fn get_attributes(&self, ino: INodeNo, handle: Option<fuser::FileHandle>) -> Result<FileAttr> {
         // A request with a handle is only the kernel's revalidation before a read.
         if handle.is_none() {
             self.vfs.settle_times(self.node(ino)?).await;
@@ -349,8 +344,14 @@ impl State {
         if self.inodes.is_open_with_stale_pages(ino, stat.version) {
             self.revalidate(ino, &stat).await;
         }
-        self.inodes.report(ino, &stat);
-        self.attr(&stat)
+        self.report(ino, &stat).await
+    }
+
+    /// Returns the attributes for a reply, and records that the kernel is being given them.
+    async fn report(&self, ino: INodeNo, stat: &Stat) -> Result<FileAttr> {
+        let attr = self.attr(stat).await?;
+        self.inodes.report(ino, stat);
+        Ok(attr)
     }
 
     /// `clears_set_id` says that the caller lacks `CAP_FSETID`.
@@ -365,8 +366,7 @@ impl State {
         let node = self.node(ino)?;
         if self.keep_group(node, &mut changes, caller).await? {
             let stat = self.stat(ino).await?;
-            self.inodes.report(ino, &stat);
-            return self.attr(&stat);
+            return self.report(ino, &stat).await;
         }
         // The kernel announces `fallocate` and `copy_file_range` on a privileged file with an empty request, for which it has
         // checked no permission: `chown(file, -1, -1)` looks the same.
@@ -391,17 +391,26 @@ impl State {
             }
             result => result?,
         };
+        if changes.size.is_none() {
+            return self.report(ino, &stat).await;
+        }
+        // The kernel writes no pages during a truncation. It discards only those that the caller has cut off.
         self.inodes.report(ino, &stat);
-        self.attr(&stat)
+        Ok(convert::file_attr(ino, &stat.attributes, stat.device))
     }
 
     /// Makes the kernel drop what it has cached of other versions of a file.
-    async fn revalidate(self: &Arc<Self>, ino: INodeNo, stat: &Stat) {
+    async fn revalidate(&self, ino: INodeNo, stat: &Stat) {
         let stale = self.inodes.stale(ino, stat.version);
         self.invalidate(ino, stale).await;
         if stale == Stale::AttributesAndPages {
             self.inodes.pages_dropped(ino, stat.version);
         }
+    }
+
+    fn revalidate_later(self: &Arc<Self>, ino: INodeNo, stat: Stat) {
+        let state = Arc::clone(self);
+        self.tasks.spawn("invalidate", OnError::Log, async move { state.revalidate(ino, &stat).await });
     }
 
     async fn invalidate(&self, ino: INodeNo, stale: Stale) {

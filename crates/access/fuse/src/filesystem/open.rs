@@ -145,7 +145,7 @@ impl State {
                     Err(error) => return Err(error),
                 },
             };
-            return Ok((self.found(parent, &name, opened.stat.clone())?, opened));
+            return Ok((self.found(parent, &name, opened.stat.clone()).await?, opened));
         }
         self.retries.expect(caller.thread);
         Err(Errno::STALE.into())

@@ -11,7 +11,7 @@ use fuser::{
     Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
     ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
-use rustix::fs::OFlags;
+use rustix::fs::{FallocateFlags, OFlags};
 use rustix::io::Errno;
 use types::{AttributeChanges, FileKind, Lock, LockKind, LockRange, Permissions, Removal};
 use vfs::{CACHE_TTL, DirectoryReader, NewFile, Result};
@@ -224,16 +224,18 @@ impl fuser::Filesystem for Filesystem {
     fn read(
         &self,
         request: &Request,
-        _: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         size: u32,
         _: OpenFlags,
-        _: Option<LockOwner>,
+        owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
         let call = self.opener(request, fh);
-        serve!(call, reply, |fs| fs.vfs.read(&fs.files.get(fh)?.handle, offset, size).await, |parts| {
+        // Only direct reads have an owner.
+        let fills_cache = owner.is_none();
+        serve!(call, reply, |fs| fs.read(ino, fh, offset, size, fills_cache).await, |parts| {
             reply.data_vectored(&parts.iter().map(|part| IoSlice::new(part)).collect::<Vec<_>>());
         });
     }
@@ -241,7 +243,7 @@ impl fuser::Filesystem for Filesystem {
     fn write(
         &self,
         request: &Request,
-        _: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         data: &[u8],
@@ -258,6 +260,7 @@ impl fuser::Filesystem for Filesystem {
             serve!(call, reply, |fs| fs.vfs.write_pages(&file.handle, offset, pages).await, |()| reply.written(length));
             return;
         }
+        self.0.inodes.extend(ino, offset.saturating_add(length.into()));
         let flags = oflags(flags.0);
         let mode = file.write_mode(offset, data.len(), flags.contains(OFlags::APPEND));
         // After a write through the page cache, the kernel sends an `fsync` of its own.
@@ -429,13 +432,16 @@ impl fuser::Filesystem for Filesystem {
     fn fallocate(
         &self,
         request: &Request,
-        _: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         length: u64,
         mode: i32,
         reply: ReplyEmpty,
     ) {
+        if !FallocateFlags::from_bits_retain(mode.cast_unsigned()).contains(FallocateFlags::KEEP_SIZE) {
+            self.0.inodes.extend(ino, offset.saturating_add(length));
+        }
         serve!(self.opener(request, fh).changing(), reply, |fs| match convert::fallocate_mode(mode)? {
             Some(mode) => fs.vfs.fallocate(&fs.files.get(fh)?.handle, offset, length, mode).await,
             None => Ok(()),
@@ -457,7 +463,7 @@ impl fuser::Filesystem for Filesystem {
         _: INodeNo,
         from: FileHandle,
         from_offset: u64,
-        _: INodeNo,
+        to_ino: INodeNo,
         to: FileHandle,
         to_offset: u64,
         length: u64,
@@ -472,7 +478,10 @@ impl fuser::Filesystem for Filesystem {
                 let target = fs.files.get(to)?;
                 fs.vfs.clone_range((&source.handle, from_offset), (&target.handle, to_offset), length).await
             },
-            |copied| reply.written(copied as u32)
+            |copied| {
+                fs.inodes.extend(to_ino, to_offset.saturating_add(copied));
+                reply.written(copied as u32);
+            }
         );
     }
 }
