@@ -45,7 +45,7 @@ impl Holders {
             }
             Self::Of(user) => {
                 for writer in view.writers_below(Lin::ROOT)? {
-                    if view.session(writer)?.is_some_and(|session| session.owner.as_ref() == Some(user)) {
+                    if is_opened_by(view, writer, user)? {
                         sessions.insert(writer);
                     }
                 }
@@ -55,7 +55,29 @@ impl Holders {
     }
 }
 
-/// The holders of leases of either mode in a tree, at a revision.
+fn is_opened_by(view: &View, session: SessionId, user: &Principal) -> Result<bool, StoreError> {
+    Ok(view.session(session)?.is_some_and(|session| session.owner.as_ref() == Some(user)))
+}
+
+/// Whose settings have changed.
+#[derive(Clone, Debug)]
+pub enum Updated {
+    /// Those of the export with this root.
+    Export(Lin),
+    /// Those of this user.
+    User(Principal),
+}
+
+impl Updated {
+    fn concerns(&self, view: &View, holder: SessionId, directory: Lin) -> Result<bool, Failure> {
+        Ok(match self {
+            Self::Export(root) => view.is_beneath(directory, *root)?,
+            Self::User(user) => is_opened_by(view, holder, user)?,
+        })
+    }
+}
+
+/// The holders of leases of either mode that an update concerns, at a revision.
 struct Audience {
     revision: Revision,
     /// Those with an exclusive lease anywhere.
@@ -65,12 +87,12 @@ struct Audience {
 }
 
 impl Audience {
-    fn read(view: &View, top: Lin) -> Result<Self, Failure> {
+    fn read(view: &View, updated: &Updated) -> Result<Self, Failure> {
         let mut holders = BTreeSet::new();
         let mut page = view.leases(Lin(0), LEASE_PAGE)?;
         while let Some(last) = page.last().map(|lease| lease.directory) {
             for lease in page {
-                if !holders.contains(&lease.session) && view.is_beneath(lease.directory, top)? {
+                if !holders.contains(&lease.session) && updated.concerns(view, lease.session, lease.directory)? {
                     holders.insert(lease.session);
                 }
             }
@@ -96,13 +118,14 @@ impl ReplicatedState {
         self.warn_about(silent).await
     }
 
-    /// Makes the holders of leases on or below `top` read their export's settings again, which they do before they answer
+    /// Makes the holders of leases read the settings of their export and user again, which they do before they answer
     /// any request or recall. Like [`Self::flush_holders`], but also recalls the leases of those that have only shared ones.
     ///
     /// # Errors
     /// Raft failed.
-    pub async fn refresh_holders(&self, top: Lin) -> Result<(), ClusterError> {
-        let Audience { revision, writers, readers } = self.read(move |view: View| Audience::read(&view, top)).await?;
+    pub async fn refresh_holders(&self, updated: Updated) -> Result<(), ClusterError> {
+        let Audience { revision, writers, readers } =
+            self.read(move |view: View| Audience::read(&view, &updated)).await?;
         let flushed = Box::pin(self.flush(revision, writers));
         let (silent, ()) = futures::future::try_join(flushed, Box::pin(self.recall_sessions(readers))).await?;
         self.warn_about(silent).await

@@ -14,7 +14,7 @@ mod watcher;
 
 pub use self::delays::DelayLimiter;
 pub(crate) use self::delays::Delays;
-pub use self::flush::Holders;
+pub use self::flush::{Holders, Updated};
 pub use self::revoker::Revoker;
 pub use self::watcher::RecallWatcher;
 

@@ -10,6 +10,7 @@ use types::{
 };
 use wire::ErrorCode;
 
+use crate::api::listeners;
 use crate::harness::{Daemons, new_file, simulate};
 
 const FLUSH: Recall = Recall { directory: None, keep_shared: false };
@@ -283,6 +284,22 @@ fn update_of_an_export_waits_for_the_holders_of_shared_leases() {
         let update = admin.update_export(wire::v1::UpdateExportRequest { export, update_mask, validate_only: false });
         let recall = Recall { directory: Some(Lin::ROOT), keep_shared: false };
         assert!(holder.answer(update, recall, Vec::new()).await.unwrap().read_only);
+    });
+}
+
+#[test]
+fn update_of_a_user_waits_for_its_shared_leases() {
+    simulate(async || {
+        let daemons = Daemons::start(1);
+        let cluster = daemons.form().await;
+        let admin = daemons.client(0).await;
+        let endpoint = listeners::endpoint_at(daemons.node(0).port(), &cluster, Some(listeners::admin(&cluster)));
+        let mut holder = Holder::with_mode(daemons.connect(vec![endpoint]).await, LeaseMode::Shared).await;
+        let user = admin.users().await.unwrap().pop();
+        let update_mask = Some(wire::mask(&["run_as"]));
+        let update = admin.update_user(wire::v1::UpdateUserRequest { user, update_mask });
+        let recall = Recall { directory: Some(Lin::ROOT), keep_shared: false };
+        holder.answer(update, recall, Vec::new()).await.unwrap();
     });
 }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use cluster::ClusterError;
 use cluster::accounts::require_level_2;
-use cluster::leases::Holders;
+use cluster::leases::{Holders, Updated};
 use namespace::View;
 use tonic::{Request, Response};
 use types::{
@@ -75,7 +75,7 @@ impl Exports for AdminService {
             }
             None => Ok(None),
         };
-        Box::pin(member.state.refresh_holders(export.root)).await?;
+        Box::pin(member.state.refresh_holders(Updated::Export(export.root))).await?;
         if export.smb_address.or(former_address).is_some() {
             member.smb().settle().await?;
         }

@@ -3,7 +3,7 @@
 use auth::Caller;
 use cluster::ClusterError;
 use cluster::accounts::require_level_2;
-use cluster::leases::Holders;
+use cluster::leases::{Holders, Updated};
 use cluster::membership::close_sessions_without_owner;
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
@@ -113,7 +113,7 @@ impl<'a> Editor<'a> {
             false => RecordUpdate::default(),
         };
         let clients = pinned_clients(&catalog, &name);
-        // Before, so that the new groups reject no buffered change; afterwards, so that none is buffered under the old ones.
+        // Before, so that the new groups reject no buffered change; afterwards, so that no mount uses the old ones.
         self.flush(&clients).await?;
         self.commit(|catalog| {
             let mut update = catalog.change(&name, request)?;
@@ -121,7 +121,7 @@ impl<'a> Editor<'a> {
             Ok(update)
         })
         .await?;
-        self.flush(&clients).await?;
+        self.refresh(&clients).await?;
         self.settle().await
     }
 
@@ -134,7 +134,7 @@ impl<'a> Editor<'a> {
         let clients: Vec<_> = catalog.pinned_to(uid).into_iter().map(|client| client.name.clone()).collect();
         self.flush(&clients).await?;
         self.commit(|catalog| catalog.domain_change(uid, request)).await?;
-        self.flush(&clients).await?;
+        self.refresh(&clients).await?;
         self.settle().await
     }
 
@@ -284,6 +284,13 @@ impl<'a> Editor<'a> {
     async fn flush(&self, clients: &[String]) -> Result<(), ClusterError> {
         for name in clients {
             Box::pin(self.member.state.flush_holders(Holders::Of(Principal::Client(name.clone())))).await?;
+        }
+        Ok(())
+    }
+
+    async fn refresh(&self, clients: &[String]) -> Result<(), ClusterError> {
+        for name in clients {
+            Box::pin(self.member.state.refresh_holders(Updated::User(Principal::Client(name.clone())))).await?;
         }
         Ok(())
     }
