@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use control::Task;
 use namespace::View;
-use runtime::Clock;
+use runtime::{Clock, blocking};
 use tokio::time::Instant;
 use types::{Condition, Distances, Labels, Node, NodeId, Operation, RecordUpdate, Registration, RoundTrips, VolumeId};
 use wire::v1;
@@ -47,7 +47,14 @@ impl Task for MembershipController {
             return Ok(INTERVAL);
         }
         let is_settled = clock.now() - *self.changed.get_or_insert_with(|| clock.now()) >= SETTLING_TIME;
-        let observed = self.observe(is_settled).await?;
+        // The local view spares an idle cluster the quorum round. If it is stale, a later step sees the change.
+        let view = self.state.view()?;
+        let observed = self.observe(view, is_settled).await?;
+        if next_step(&observed).is_none() {
+            return Ok(INTERVAL);
+        }
+        let view = self.state.latest().await?;
+        let observed = self.observe(view, is_settled).await?;
         let step = match next_step(&observed) {
             Some(
                 Step::Promote { .. }
@@ -70,11 +77,11 @@ impl MembershipController {
         Self { state, peers, survey, bootstrap_expect, changed: None }
     }
 
-    async fn observe(&self, is_settled: bool) -> Result<Observation, ClusterError> {
+    async fn observe(&self, view: View, is_settled: bool) -> Result<Observation, ClusterError> {
         let consensus = self.state.consensus.clone();
         let peers = self.peers.clone();
         let bootstrap_expect = self.bootstrap_expect;
-        let read = move |view: View| {
+        let read = move || {
             let status = consensus.status();
             let nodes = view.nodes()?;
             let states = NodeStates::read(&view)?;
@@ -102,7 +109,7 @@ impl MembershipController {
                 nodes,
             })
         };
-        self.state.read(read).await
+        blocking(read).await
     }
 
     /// Plans again with the nodes that respond right now. Heartbeats are seconds old, and a vote for a node that has just
