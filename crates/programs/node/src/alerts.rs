@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Identity, Roots};
+use cluster::health::HealthMonitor;
 use cluster::net::Survey;
 use cluster::status::{Scope, cluster_status};
 use cluster::{ClusterError, ReplicatedState};
@@ -138,6 +139,8 @@ fn expiry(owner: &str, expires: Timestamp, now: Timestamp) -> String {
 pub struct AlertMonitor {
     alerts: Alerts,
     notifier: Notifier,
+    /// Gets each status too, which spares it a survey of its own.
+    health: HealthMonitor,
     interval: Duration,
     gauges: Family<Labels, Gauge>,
     exported: BTreeSet<Labels>,
@@ -145,9 +148,15 @@ pub struct AlertMonitor {
 
 impl AlertMonitor {
     /// Creates the task and registers its metric.
-    pub fn new(alerts: Alerts, notifier: Notifier, interval: Duration, metrics: &Metrics) -> Self {
+    pub fn new(
+        alerts: Alerts,
+        notifier: Notifier,
+        health: HealthMonitor,
+        interval: Duration,
+        metrics: &Metrics,
+    ) -> Self {
         let gauges = metrics.gauges("alert", "1 for each alert that holdfast status lists");
-        Self { alerts, notifier, interval, gauges, exported: BTreeSet::new() }
+        Self { alerts, notifier, health, interval, gauges, exported: BTreeSet::new() }
     }
 
     fn export(&mut self, alerts: &[v1::Alert]) {
@@ -174,6 +183,7 @@ impl Task for AlertMonitor {
         let status = self.alerts.evaluate().await?;
         self.alerts.history.remember(&status.alerts);
         self.export(&status.alerts);
+        self.health.export(&status);
         self.notifier.notify(&status, role(&status)).await?;
         Ok(self.interval)
     }

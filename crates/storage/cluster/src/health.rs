@@ -5,14 +5,17 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use auth::Identity;
 use control::Task;
 use namespace::View;
+use parking_lot::Mutex;
 use placement::{Plan, Redundancy, Topology};
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
+use tokio::time::Instant;
 use types::PoolId;
 use wire::AlertCode;
 use wire::v1::{self, ClusterHealth, Severity};
@@ -30,8 +33,8 @@ const REPAIR_GRACE_SECONDS: u64 = 10;
 const REPAIR_GRACE_BYTES: u64 = 64 << 20;
 /// The repairs of a placement group that are checked for a block without an online replica, most urgent first.
 const REPAIRS_CHECKED_MAX: usize = 100;
-/// Below the usual scrape interval of 15 seconds.
-const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// Below the usual scrape interval of 15 seconds. Above the default interval of the alerts, whose survey then suffices.
+const IDLE_INTERVAL: Duration = Duration::from_secs(6);
 /// During recovery, bounds how long repair takes to notice the clients of other nodes.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -146,13 +149,17 @@ fn progress(nodes: &[v1::NodeStatus], redundancy: Redundancy, plan: &Plan) -> v1
     }
 }
 
-/// The task that exports the cluster's health, and tells repair whether other nodes are serving clients.
+/// The task that exports the cluster's health, and tells repair whether other nodes are serving clients. Clones share
+/// their metrics and their schedule.
+#[derive(Clone)]
 pub struct HealthMonitor {
     state: ReplicatedState,
     survey: Survey,
     identity: Identity,
     activity: Activity,
     gauges: [Gauge; 5],
+    /// Until when the exported status needs no refresh.
+    fresh_until: Arc<Mutex<Option<Instant>>>,
 }
 
 impl HealthMonitor {
@@ -172,17 +179,13 @@ impl HealthMonitor {
             metrics
                 .gauge("cluster_recovery_seconds_left", "Estimated time until recovery ends, or -1 if it is stalled"),
         ];
-        Self { state, survey, identity, activity, gauges }
+        Self { state, survey, identity, activity, gauges, fresh_until: Arc::default() }
     }
-}
 
-impl Task for HealthMonitor {
-    type Error = ClusterError;
-
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        let status = cluster_status(&self.state, &self.survey, &self.identity, Scope::AllNodes).await?;
+    /// Exports a new status of all nodes, which postpones the task's own survey. Ignores one that was not assessed.
+    pub fn export(&self, status: &v1::ClusterStatus) {
+        let Some(recovery) = status.recovery else { return };
         self.activity.set_peers_serve_clients(status.nodes.iter().any(|node| node.serves_clients));
-        let recovery = status.recovery.unwrap_or_default();
         let health = match status.health() {
             ClusterHealth::Healthy => 0,
             ClusterHealth::Degraded => 1,
@@ -195,6 +198,19 @@ impl Task for HealthMonitor {
             gauge.set(value.map_or(-1, |value| i64::try_from(value).unwrap_or(i64::MAX)));
         }
         let is_recovering = recovery.moving_groups > 0 || recovery.bytes_per_second > 0;
-        Ok(if is_recovering { RECOVERY_INTERVAL } else { IDLE_INTERVAL })
+        *self.fresh_until.lock() = (!is_recovering).then(|| self.state.clock.now() + IDLE_INTERVAL);
+    }
+}
+
+impl Task for HealthMonitor {
+    type Error = ClusterError;
+
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        let is_fresh = self.fresh_until.lock().is_some_and(|until| clock.now() < until);
+        if !is_fresh {
+            let status = cluster_status(&self.state, &self.survey, &self.identity, Scope::AllNodes).await?;
+            self.export(&status);
+        }
+        Ok(RECOVERY_INTERVAL)
     }
 }

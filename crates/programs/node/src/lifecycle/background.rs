@@ -94,12 +94,6 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("clock monitor", ClockMonitor { state: state.clone(), tracker: Arc::clone(&member.clock_tracker) });
     runner.spawn("balancer", Balancer::new(state.clone(), survey.clone()));
     runner.spawn("backfill", Backfiller { state: state.clone() });
-    let identity = member.identity.clone();
-    let activity = member.activity.clone();
-    runner.spawn(
-        "health",
-        HealthMonitor::new(state.clone(), survey.clone(), identity, activity, &member.platform.metrics),
-    );
     runner.spawn("recall watcher", RecallWatcher::new(state.clone(), &member.platform.metrics));
     runner.spawn("lease revoker", Revoker::new(state.clone()));
     runner.spawn("lease delay limiter", DelayLimiter::new(state.clone()));
@@ -135,9 +129,13 @@ pub fn spawn_addresses(
 }
 
 fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {
+    let Member { state, survey, identity, activity, .. } = member;
+    let metrics = &member.platform.metrics;
+    let health = HealthMonitor::new(state.clone(), survey.clone(), identity.clone(), activity.clone(), metrics);
+    runner.spawn("health", health.clone());
     let notifier = notify::Notifier::new(member.notifications(), runner, member.platform.files.clone(), dir.notified());
     let interval = Duration::from_secs(member.config.alerts.interval_seconds.into());
-    runner.spawn("alerts", AlertMonitor::new(member.alerts(), notifier, interval, &member.platform.metrics));
+    runner.spawn("alerts", AlertMonitor::new(member.alerts(), notifier, health, interval, metrics));
 }
 
 fn spawn_storage(runner: &TaskRunner, member: &Member) {
