@@ -18,7 +18,7 @@ pub struct Options {
     pub objects: ObjectOptions,
     /// Concurrent block reads per worker; enough to hide disk and network latency.
     pub reads_max: usize,
-    /// Longest time for which the runner waits for a change of the state, and a pull for a unit.
+    /// Longest time for which a runner with jobs waits for a change of the state, and a pull for a unit.
     pub poll: Duration,
     /// Shortest interval between two reads of the state by the runner.
     pub poll_min: Duration,

@@ -43,6 +43,8 @@ struct BackupTask {
     runner: Runner,
     /// The log index of the state that was read last.
     seen: u64,
+    /// Whether that state had no runnable job.
+    is_idle: bool,
     worker_starts: u64,
     coordinators: Supervisor<(JobId, Fence)>,
     workers: Supervisor<JobId>,
@@ -100,6 +102,7 @@ impl Runner {
         let backups = BackupTask {
             runner: self,
             seen: 0,
+            is_idle: false,
             worker_starts: 0,
             coordinators: tasks.supervisor(pause),
             workers: tasks.supervisor(pause),
@@ -146,10 +149,14 @@ impl Task for BackupTask {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, StateError> {
         let runner = &self.runner;
         let Runner { context, options, .. } = runner;
+        if self.is_idle {
+            context.state.idle_after(self.seen).await;
+        }
         let _elapsed = clock.timeout(options.poll, context.state.applied_after(self.seen)).await;
         let read = |view: View| Ok::<_, StateError>((view.applied_index(), runnable_jobs(&view)?));
         let (index, jobs) = context.state.read_local(read).await?;
         self.seen = index;
+        self.is_idle = jobs.is_empty();
         self.count_finished(&jobs).await;
 
         let own = jobs.iter().filter(|job| job.coordinator == context.node).map(|job| ((job.id, job.fence), job));

@@ -39,12 +39,14 @@ pub struct ImportTask {
     scratch: PathBuf,
     runners: Supervisor<u64>,
     is_scratch_empty: bool,
+    /// The log index of the state that was read last, if it left nothing to do.
+    idle_at: Option<u64>,
 }
 
 impl ImportTask {
     /// Creates the task. Runners are spawned by `tasks`, and keep their plans in the directory `scratch`.
     pub fn new(context: ImportContext, tasks: &TaskRunner, scratch: PathBuf) -> Self {
-        Self { context, scratch, runners: tasks.supervisor(RETRY_DELAY), is_scratch_empty: false }
+        Self { context, scratch, runners: tasks.supervisor(RETRY_DELAY), is_scratch_empty: false, idle_at: None }
     }
 
     async fn delete_grants(&self, running: &BTreeMap<u64, bool>) -> Result<(), ClusterError> {
@@ -72,7 +74,11 @@ impl Task for ImportTask {
             blocking(move || files.remove_dir_all(&dir)).await?;
             self.is_scratch_empty = true;
         }
-        let running = self.context.state.read_local(running_jobs).await?;
+        if let Some(index) = self.idle_at.take() {
+            self.context.state.idle_after(index).await;
+        }
+        let read = |view: View| Ok::<_, StoreError>((view.applied_index(), running_jobs(view)?));
+        let (index, running) = self.context.state.read_local(read).await?;
         self.runners.reconcile(running.clone(), |&id, _| {
             let runner = Runner {
                 context: self.context.clone(),
@@ -84,6 +90,7 @@ impl Task for ImportTask {
             (JobName::restore(id).to_string(), runner.run().map(Ok::<_, Infallible>))
         });
         self.delete_grants(&running).await?;
+        self.idle_at = running.is_empty().then_some(index);
         Ok(if running.values().any(|is_importing| *is_importing) { POLL_BUSY } else { POLL_IDLE })
     }
 }

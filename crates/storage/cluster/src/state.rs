@@ -108,6 +108,11 @@ where
         self.consensus.wait_applied(index + 1).map(drop).boxed()
     }
 
+    fn idle_after(&self, index: u64) -> BoxFuture<'_, ()> {
+        // The request deadline ends the wait.
+        <Self as State<E>>::applied_after(self, index)
+    }
+
     fn is_leader(&self) -> bool {
         self.consensus.is_leader()
     }

@@ -61,6 +61,12 @@ where
         Box::pin(std::future::pending())
     }
 
+    /// Like [`Self::applied_after`], for a task that has no work until the state changes. It returns within seconds even
+    /// without a change. The provided method returns at once, which leaves the task polling.
+    fn idle_after(&self, _index: u64) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Returns whether this node is the Raft leader.
     fn is_leader(&self) -> bool;
 }

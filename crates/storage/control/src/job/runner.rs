@@ -27,7 +27,7 @@ type Handler =
 /// The timing of a [`Runner`].
 #[derive(Clone, Copy, Debug)]
 pub struct RunnerOptions {
-    /// Longest wait for a change between reads of the local state.
+    /// Longest wait for a change between reads of the local state, while a job is open.
     pub poll: Duration,
     /// Shortest interval between two saves of a job's progress, each of which is a Raft entry.
     pub progress: Duration,
@@ -53,6 +53,8 @@ struct Dispatcher {
     attempts: Supervisor<JobName>,
     /// The log index of the state that was read last.
     seen: u64,
+    /// Whether that state had no open job.
+    is_idle: bool,
     /// Since when each node that has a job has been offline.
     offline: BTreeMap<NodeId, Instant>,
 }
@@ -62,10 +64,14 @@ impl Task for Dispatcher {
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, StateError> {
         let runner = &self.runner;
+        if self.is_idle {
+            runner.jobs.state.idle_after(self.seen).await;
+        }
         let _elapsed = clock.timeout(runner.options.poll, runner.jobs.state.applied_after(self.seen)).await;
         let read = |view: View| Job::open(&view).map(|open| (view.applied_index(), open));
         let (index, open) = runner.jobs.state.read_local(read).await?;
         self.seen = index;
+        self.is_idle = open.is_empty();
         let is_next =
             |job: &&Job| job.node == runner.jobs.node && !open.iter().any(|earlier| runner.waits_for(job, earlier));
         let next = open.iter().filter(is_next).map(|job| (job.name(), Arc::clone(runner))).collect();
@@ -114,7 +120,8 @@ impl Runner {
     pub fn spawn(self, tasks: &Tasks) {
         let tasks = TaskRunner { tasks: tasks.clone(), clock: self.jobs.clock.clone() };
         let attempts = tasks.supervisor(self.options.restart_pause);
-        tasks.spawn("job runner", Dispatcher { runner: Arc::new(self), attempts, seen: 0, offline: BTreeMap::new() });
+        let runner = Arc::new(self);
+        tasks.spawn("job runner", Dispatcher { runner, attempts, seen: 0, is_idle: false, offline: BTreeMap::new() });
     }
 
     /// Assigns to the leader the jobs whose node has been offline for the grace period. `offline` remembers since when.
