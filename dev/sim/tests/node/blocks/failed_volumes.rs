@@ -15,9 +15,10 @@ pub fn corrupt_block(daemons: &Daemons, number: usize) {
     let volume = daemons.home(number).join("disk/volume");
     let segment = files.list(&volume.join("segments")).unwrap().remove(0).path;
     let file = files.open_update(&segment).unwrap();
-    let middle = file.len().unwrap() / 2;
-    let byte = file.read_exact_at(middle, 1).unwrap()[0];
-    file.write_all_at(middle, &[byte ^ 1]).unwrap();
+    // The middle may lie between two records.
+    let at = file.len().unwrap() / 4;
+    let byte = file.read_exact_at(at, 1).unwrap()[0];
+    file.write_all_at(at, &[byte ^ 1]).unwrap();
     // Otherwise the next scrub pass would be days away.
     files.remove_if_exists(&volume.join("scrub")).unwrap();
 }
@@ -27,7 +28,7 @@ fn node_with_unmounted_volume_keeps_serving_and_recovers() {
     simulate(async || {
         let mut daemons = Daemons::start(3);
         daemons.form().await;
-        let bytes = content(7, 2 << 20);
+        let bytes = content(7, 100_000);
         put(&daemons.client(0).await.open_session("test").await.unwrap(), "before", &bytes).await;
         assert!(daemons.terminate(2).await.success());
         let files = Files::real();

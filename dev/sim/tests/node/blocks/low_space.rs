@@ -1,6 +1,6 @@
 //! Repair when a replica node lacks free space.
 
-use super::repair::{node, put_all, wait_until_repaired};
+use super::repair::{node, put_all_with_length, wait_until_repaired};
 use crate::harness::{Daemons, simulate_with_log};
 
 const ENOUGH: &str = "capacity_mib = 1024";
@@ -13,7 +13,7 @@ fn full_volume_defers_repair_without_wasted_fetches() {
         let mut daemons = Daemons::start_with(3, &more);
         daemons.form().await;
         daemons.kill(2).await;
-        put_all(&daemons).await;
+        put_all_with_length(&daemons, 3 << 20).await;
         daemons.reconfigure(2, ENOUGH, TOO_LITTLE);
         daemons.spawn(2);
 

@@ -5,9 +5,9 @@ use types::{Change, Create, FileKind, Lin, Name};
 
 use crate::harness::{Daemons, content, get, new_file, put, simulate};
 
-/// Enough for two 8 MiB puts before the client dies.
-const UNPUBLISHED: usize = 20 << 20;
-const PUBLISHED: usize = 3 << 20;
+/// The writer puts at least 9 MiB of these, in two requests. It holds back a last chunk of up to 4 MiB.
+const UNPUBLISHED: usize = 13 << 20;
+const PUBLISHED: usize = 300_000;
 
 /// Returns the stored block bytes of each node.
 async fn stored(client: &Client) -> Result<Vec<u64>, String> {

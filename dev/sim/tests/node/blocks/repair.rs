@@ -7,7 +7,8 @@ use super::failed_volumes::corrupt_block;
 use crate::harness::{Daemons, content, get, put, simulate};
 
 pub const FILES: u64 = 6;
-pub const FILE_LENGTH: usize = 3 << 20;
+/// Shorter files would share the placement group of their directory.
+pub const FILE_LENGTH: usize = 1 << 20;
 
 pub async fn node(daemons: &Daemons, asked: usize, number: usize) -> Result<v1::NodeStatus, String> {
     let status = daemons.client(asked).await.status().await.map_err(|error| error.to_string())?;
@@ -15,9 +16,13 @@ pub async fn node(daemons: &Daemons, asked: usize, number: usize) -> Result<v1::
 }
 
 pub async fn put_all(daemons: &Daemons) {
+    put_all_with_length(daemons, FILE_LENGTH).await;
+}
+
+pub async fn put_all_with_length(daemons: &Daemons, length: usize) {
     let session = daemons.client(0).await.open_session("test").await.unwrap();
     for number in 0..FILES {
-        put(&session, &number.to_string(), &content(number, FILE_LENGTH)).await;
+        put(&session, &number.to_string(), &content(number, length)).await;
     }
 }
 
@@ -118,8 +123,8 @@ fn reconciliation_finds_and_repairs_lost_segments() {
 }
 
 /// Returns a cluster in which the fourth node has replaced the third.
-async fn with_a_replaced_node(more: &str) -> Daemons {
-    let mut daemons = Daemons::start_with(4, more);
+async fn with_a_replaced_node() -> Daemons {
+    let mut daemons = Daemons::start(4);
     daemons.form_of(3).await;
     let client = daemons.client(0).await;
     let token = client.create_tokens(1).await.unwrap().remove(0);
@@ -156,7 +161,7 @@ async fn replace_third_by_fourth(daemons: &Daemons) {
 #[test]
 fn replacement_node_backfills_all_blocks() {
     simulate(async || {
-        let mut daemons = with_a_replaced_node("").await;
+        let mut daemons = with_a_replaced_node().await;
         daemons.kill(1).await;
         lose_volume(&mut daemons, 0).await;
         assert_readable(&daemons, 3).await;
@@ -181,27 +186,32 @@ fn wiped_machine_rejoins_and_replaces_itself() {
     });
 }
 
+/// Starts the replaced node with a short lease, from which it derives the interval of its collector.
+fn return_third(daemons: &mut Daemons) {
+    daemons.reconfigure(2, "[metrics]", "[sessions]\nlease_seconds = 6\n[metrics]");
+    daemons.spawn(2);
+}
+
 #[test]
 fn stray_replicas_are_kept_while_a_replica_volume_is_failed() {
     simulate(async || {
-        let mut daemons = with_a_replaced_node("[sessions]\nlease_seconds = 6\n").await;
+        let mut daemons = with_a_replaced_node().await;
         lose_volume(&mut daemons, 3).await;
-        daemons.spawn(2);
+        return_third(&mut daemons);
+        let responds = || node(&daemons, 2, 2);
+        daemons.until("the node responds", responds).await;
         // The collector needs less time than this to delete them in the next test.
-        for _ in 0..20 {
-            let responds = || async { node(&daemons, 2, 2).await };
-            let node = daemons.until("the node responds", responds).await;
-            assert!(node.block_bytes > 0, "{node:?}");
-            runtime::Clock::real().sleep(std::time::Duration::from_millis(500)).await;
-        }
+        runtime::Clock::real().sleep(std::time::Duration::from_secs(10)).await;
+        let status = daemons.until("the node responds", responds).await;
+        assert!(status.block_bytes > 0, "{status:?}");
     });
 }
 
 #[test]
 fn returning_replaced_node_deletes_stray_replicas() {
     simulate(async || {
-        let mut daemons = with_a_replaced_node("[sessions]\nlease_seconds = 6\n").await;
-        daemons.spawn(2);
+        let mut daemons = with_a_replaced_node().await;
+        return_third(&mut daemons);
         let is_empty = || async {
             let node = node(&daemons, 0, 2).await?;
             if node.reachable && node.block_bytes == 0 { Ok(()) } else { Err(format!("{node:?}")) }

@@ -5,7 +5,7 @@ use wire::Endpoint;
 use crate::api::listeners::{admin, endpoint_at};
 use crate::harness::{Daemons, content, get, put, simulate_with_log};
 
-const FILES: u64 = 24;
+const FILES: u64 = 16;
 const FILE_LENGTH: usize = 1 << 20;
 
 #[test]

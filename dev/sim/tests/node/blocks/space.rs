@@ -44,7 +44,8 @@ fn reader_finishes_file_removed_during_read() {
         daemons.form().await;
         let client = daemons.client(0).await;
         let session = client.open_session("test").await.unwrap();
-        let bytes = content(1, 64 << 20);
+        // A reader has at most four fetches of 8 MiB under way or done by its first piece.
+        let bytes = content(1, 40 << 20);
         put(&session, "file", &bytes).await;
         let mut reader = client.read_file(find(&client, "file").await, None).await.unwrap();
         let mut read = reader.next().await.unwrap().unwrap().bytes.to_vec();

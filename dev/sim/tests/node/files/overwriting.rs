@@ -52,7 +52,8 @@ fn random_overwrites_keep_extent_count_bounded() {
         let lin = find(session.client(), "file").await;
         let snapshot = session.client().create_snapshot("before").await.unwrap();
         let mut expected = first.clone();
-        for write_number in 0..200 {
+        // About 90 writes bring a window to its limit.
+        for write_number in 0..130 {
             let offset = usize::try_from(seed.below(expected.len() as u64)).unwrap();
             write(&session, lin, &mut expected, offset, content(write_number, 4096)).await;
             assert_merged(&session, lin, expected.len(), &format!("write {write_number}")).await;

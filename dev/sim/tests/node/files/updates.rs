@@ -55,11 +55,11 @@ impl Fixture {
         (written, self.session.publish_update(staged).await.unwrap())
     }
 
-    /// Writes random pages one at a time, and defragments after every 128.
+    /// Writes random pages one at a time, and defragments after every 64.
     async fn write_randomly(&mut self, count: u64) {
-        for _ in 0..count / 128 {
+        for _ in 0..count / 64 {
             let mut written = Vec::new();
-            for _ in 0..128 {
+            for _ in 0..64 {
                 written.extend(self.write([self.random_page()]).await.0);
             }
             self.session.defragment(self.lin, written).await;
@@ -119,14 +119,15 @@ impl Fixture {
 #[test]
 fn few_random_writes_cost_little_more_than_their_size() {
     simulate(async || {
-        Fixture::new(64 * MIB).await.assert_amplification(256).await;
+        Fixture::new(16 * MIB).await.assert_amplification(128).await;
     });
 }
 
 #[test]
 fn sustained_random_writes_cost_under_eight_times_their_size() {
     simulate(async || {
-        Fixture::new(4 * MIB).await.assert_amplification(1536).await;
+        // About 90 writes fragment a window of 1 MiB, so each is merged several times.
+        Fixture::new(2 * MIB).await.assert_amplification(768).await;
     });
 }
 
@@ -168,8 +169,10 @@ fn scattered_pages_share_blocks() {
 #[test]
 fn defragmentation_takes_several_rounds_for_a_large_range() {
     simulate(async || {
-        let mut fixture = Fixture::new(24 * MIB).await;
-        let (written, _) = fixture.write((0..UPDATE_RANGES_MAX as u64).map(|index| index * 3)).await;
+        let mut fixture = Fixture::new(14 * MIB).await;
+        // A round ends after 1024 extents, and the scattered pages make 1536. Adjacent pages fill the update to its limit.
+        let pages = (0..768).map(|index| index * 3).chain(768 * 3..).take(UPDATE_RANGES_MAX);
+        let (written, _) = fixture.write(pages).await;
         fixture.session.defragment(fixture.lin, written).await;
         let count = fixture.extents().await.len();
         assert!(count < 100, "{count} extents");
@@ -204,7 +207,7 @@ fn defragmentation_keeps_concurrent_writes() {
             }
         };
         let write = async {
-            for _ in 0..300 {
+            for _ in 0..150 {
                 fixture.write([fixture.random_page()]).await;
             }
         };

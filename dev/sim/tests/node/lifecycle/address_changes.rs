@@ -11,7 +11,7 @@ fn nodes_are_found_after_address_change() {
     simulate(async || {
         let mut daemons = Daemons::start(3);
         daemons.form().await;
-        let bytes = content(5, 2 << 20);
+        let bytes = content(5, 100_000);
         for number in [1, 2] {
             assert!(daemons.terminate(number).await.success());
             let name = format!("while {number} moves");

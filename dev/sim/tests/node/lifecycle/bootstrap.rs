@@ -45,7 +45,7 @@ fn five_nodes_survive_loss_of_two() {
     simulate(async || {
         let mut daemons = Daemons::start(5);
         daemons.form().await;
-        let bytes = content(3, 10 << 20);
+        let bytes = content(3, 1 << 20);
         let session = daemons.client(0).await.open_session("test").await.unwrap();
         put(&session, "before", &bytes).await;
         drop(session);

@@ -15,14 +15,14 @@ fn divergent(status: &v1::ClusterStatus) -> Vec<usize> {
     (0..).zip(&status.nodes).filter(|(_, node)| node.diverged).map(|(number, _)| number).collect()
 }
 
-/// Waits until three nodes have completed a consistency check since they started.
-async fn wait_for_check(daemons: &Daemons) -> v1::ClusterStatus {
+/// Waits until `count` nodes have completed a consistency check since they started.
+async fn wait_for_check(daemons: &Daemons, count: usize) -> v1::ClusterStatus {
     let client = daemons.client(0).await;
     let checked = || async {
         let status = client.status().await.map_err(|error| error.to_string())?;
         // The second check carries the verdict of the first.
         let nodes = status.nodes.iter().filter(|node| node.state_samples.len() > 1).count();
-        if nodes == 3 { Ok(status) } else { Err(format!("{status:?}")) }
+        if nodes == count { Ok(status) } else { Err(format!("{status:?}")) }
     };
     daemons.until("a consistency check completes", checked).await
 }
@@ -38,11 +38,13 @@ async fn wait_for_divergent(daemons: &Daemons, expected: &[usize]) -> v1::Cluste
 }
 
 #[test]
-fn only_divergent_node_is_reported() {
+fn only_divergent_node_is_reported_until_it_is_replaced() {
     simulate(async || {
-        let mut daemons = Daemons::start(3);
-        daemons.form().await;
-        let untouched = wait_for_check(&daemons).await;
+        let mut daemons = Daemons::prepare(4, "");
+        (0..3).for_each(|number| daemons.spawn(number));
+        daemons.form_of(3).await;
+        let token = daemons.client(0).await.create_tokens(1).await.unwrap().remove(0);
+        let untouched = wait_for_check(&daemons, 3).await;
         assert!(divergent(&untouched).is_empty(), "{untouched:?}");
 
         assert!(daemons.terminate(2).await.success());
@@ -56,29 +58,17 @@ fn only_divergent_node_is_reported() {
             if metrics.contains(r#"holdfast_alert{code="node_diverged""#) { Ok(()) } else { Err(metrics) }
         };
         daemons.until("the metric reports it", counted).await;
-    });
-}
 
-/// The divergent node stays offline, so the verdict must come from the replicated state.
-#[test]
-fn divergence_survives_restart_until_node_is_replaced() {
-    simulate(async || {
-        let mut daemons = Daemons::start(4);
-        daemons.form_of(3).await;
-        let token = daemons.client(0).await.create_tokens(1).await.unwrap().remove(0);
-        daemons.join(3, &token).await;
-        assert!(daemons.terminate(2).await.success());
-        corrupt_state(&daemons, 2);
-        daemons.spawn(2);
-        wait_for_divergent(&daemons, &[2]).await;
-
-        for number in [2, 0, 1, 3] {
+        // The divergent node stays offline, so the verdict must come from the replicated state.
+        for number in [2, 0, 1] {
             daemons.terminate(number).await;
         }
-        [0, 1, 3].iter().for_each(|number| daemons.spawn(*number));
-        let restarted = wait_for_check(&daemons).await;
+        (0..2).for_each(|number| daemons.spawn(number));
+        let restarted = wait_for_check(&daemons, 2).await;
         assert_eq!(divergent(&restarted), [2], "{restarted:?}");
 
+        daemons.spawn(3);
+        daemons.join(3, &token).await;
         crate::blocks::repair::drain_third(&daemons).await;
         wait_for_divergent(&daemons, &[]).await;
     });
