@@ -109,7 +109,7 @@ fn journal_survives_outage_failover_and_disaster() {
     simulate(|| {
         let mut cluster = Cluster::formed(3).unwrap();
         let admin = cluster.cli(1);
-        make(&cluster.path("tree"), TreeOptions { entries: 40, bytes_max: 1 << 20 }, &testkit::seed()).unwrap();
+        make(&cluster.path("tree"), TreeOptions { entries: 15, bytes_max: 256 << 10 }, &testkit::seed()).unwrap();
         write_random(&admin.dir().join("block"), 300_000);
         let bucket = Bucket::add(&admin, "");
         admin.all_ok(&[

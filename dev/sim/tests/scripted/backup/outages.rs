@@ -12,7 +12,8 @@ use site::Operation;
 use super::bucket::{Bucket, Refusal, Request};
 use crate::support::{PROMPT_ALERTS, Webhook, files_under, write_random};
 
-const MIB: u64 = 1 << 20;
+/// Half of the smallest object. Under a bandwidth limit, an object holds what is sent in two seconds.
+const FILE_LENGTH: u64 = 512 << 10;
 
 /// A cluster with a policy for `/tree`.
 struct Fixture {
@@ -32,8 +33,8 @@ impl Fixture {
         Self { cluster, cli, bucket }
     }
 
-    fn put(&self, name: &str, mebibytes: usize) {
-        write_random(&self.cluster.path("tree").join(name), mebibytes << 20);
+    fn put(&self, name: &str) {
+        write_random(&self.cluster.path("tree").join(name), FILE_LENGTH as usize);
         self.cli.ok(&format!("fs put DIR/tree/{name} /tree/{name}"));
     }
 
@@ -100,9 +101,9 @@ fn is_data(request: &Request, operation: Operation) -> bool {
 fn backup_resumes_from_failed_and_cancelled_jobs_unless_their_objects_are_gone() {
     simulate(|| {
         let mut fixture = Fixture::new(3);
-        (0..16).for_each(|number| fixture.put(&format!("f{number}"), 1));
+        (0..16).for_each(|number| fixture.put(&format!("f{number}")));
         // The limit makes objects small.
-        fixture.cli.ok("policy update daily --bandwidth-limit 1536KiB");
+        fixture.cli.ok("policy update daily --bandwidth-limit 768KiB");
         let first = fixture.accept(2, Refusal::Denied);
         fixture.cli.fails("backup run daily", "403");
         let first = first.load(Ordering::Relaxed);
@@ -114,11 +115,11 @@ fn backup_resumes_from_failed_and_cancelled_jobs_unless_their_objects_are_gone()
 
         // The failed job's object describes this file, which must not return.
         fixture.remove("f0");
-        fixture.put("new", 1);
+        fixture.put("new");
         fixture.cli.ok("policy update daily --bandwidth-limit 1GiB");
         let third = fixture.back_up();
-        assert!(first >= 6 * MIB && second >= 3 * MIB, "{first}, {second}");
-        assert!(first + second + third < 17 * MIB + MIB / 4, "{first} + {second} + {third}");
+        assert!(first >= 6 * FILE_LENGTH && second >= 3 * FILE_LENGTH, "{first}, {second}");
+        assert!(first + second + third < 17 * FILE_LENGTH + FILE_LENGTH / 4, "{first} + {second} + {third}");
         fixture.assert_restores("");
         let report = fixture.cli.ok("--json repo check --kit DIR/kit");
         assert!(!report.contains("uncommitted"), "{report}");
@@ -126,24 +127,24 @@ fn backup_resumes_from_failed_and_cancelled_jobs_unless_their_objects_are_gone()
         fixture.assert_restores(" --rebuild-tables");
 
         // A prune keeps the resumed objects. It releases those of a cancelled job, which a sweep may then delete at any time.
-        (16..20).for_each(|number| fixture.put(&format!("f{number}"), 1));
-        fixture.cli.ok("policy update daily --bandwidth-limit 1MiB");
+        (16..20).for_each(|number| fixture.put(&format!("f{number}")));
+        fixture.cli.ok("policy update daily --bandwidth-limit 512KiB");
         fixture.cancel_after_an_object("backup-4");
         fixture.accept(u32::MAX, Refusal::Unavailable);
         fixture.cli.all_ok(&["repo prune cloud", "policy update daily --bandwidth-limit 1GiB"]);
-        assert!(fixture.back_up() > 4 * MIB);
+        assert!(fixture.back_up() > 4 * FILE_LENGTH);
         fixture.cli.ok("repo sweep --kit DIR/kit --grace 0s");
         fixture.assert_restores("");
 
         // An object that has disappeared is not referenced.
-        (20..24).for_each(|number| fixture.put(&format!("f{number}"), 1));
-        fixture.cli.ok("policy update daily --bandwidth-limit 1MiB");
+        (20..24).for_each(|number| fixture.put(&format!("f{number}")));
+        fixture.cli.ok("policy update daily --bandwidth-limit 512KiB");
         fixture.bucket.take_requests();
         fixture.cancel_after_an_object("backup-6");
         let lost = fixture.bucket.take_requests().into_iter().find(|request| is_data(request, Operation::Put)).unwrap();
         fixture.bucket.lose(&lost.name);
         fixture.cli.ok("policy update daily --bandwidth-limit 1GiB");
-        assert!(fixture.back_up() > 4 * MIB);
+        assert!(fixture.back_up() > 4 * FILE_LENGTH);
         fixture.assert_restores("");
         fixture.cli.ok("repo check --kit DIR/kit");
     });
@@ -155,11 +156,11 @@ fn bucket_over_its_quota_raises_an_alert_and_can_be_pruned() {
         let fixture = Fixture::new(1);
         let webhook = Webhook::subscribe(&fixture.cli, "ops");
         for name in ["a", "b", "c"] {
-            fixture.put(name, 1);
+            fixture.put(name);
             fixture.back_up();
             fixture.remove(name);
         }
-        fixture.put("d", 1);
+        fixture.put("d");
         fixture.exceed_quota_by(2);
         fixture.bucket.take_requests();
         fixture.cli.fails("backup run daily", "is full");
@@ -188,11 +189,11 @@ fn full_bucket_keeps_deleted_backups_and_says_until_when() {
         let fixture = Fixture::new(1);
         fixture.cli.all_ok(&["site update cloud --soft-delete 7d", "policy update daily --keep-last 1"]);
         for name in ["a", "b"] {
-            fixture.put(name, 1);
+            fixture.put(name);
             fixture.back_up();
             fixture.remove(name);
         }
-        fixture.put("c", 1);
+        fixture.put("c");
         fixture.exceed_quota_by(2);
         fixture.bucket.take_requests();
         fixture.cli.fails("backup run daily", "backup list --deleted");

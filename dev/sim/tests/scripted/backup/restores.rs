@@ -9,6 +9,8 @@ use testkit::tree::{TreeOptions, make};
 
 use crate::support::files_under;
 
+const SMALL_TREE: TreeOptions = TreeOptions { entries: 20, bytes_max: 256 << 10 };
+
 /// A cluster with a tree at `/tree`, a site and a policy, plus the recovery kit and passphrase.
 struct Fixture {
     cluster: Cluster,
@@ -20,10 +22,14 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let cluster = Cluster::formed(3).unwrap();
+        Self::with(1, SMALL_TREE)
+    }
+
+    fn with(nodes: usize, options: TreeOptions) -> Self {
+        let cluster = Cluster::formed(nodes).unwrap();
         let [tree, repository, kit, passphrase] =
             ["tree", "repository", "kit", "passphrase"].map(|name| cluster.path(name));
-        make(&tree, TreeOptions { entries: 200, bytes_max: 16 << 20 }, &testkit::seed()).unwrap();
+        make(&tree, options, &testkit::seed()).unwrap();
         fs::create_dir(&repository).unwrap();
         fs::write(&passphrase, "correct horse battery staple\n").unwrap();
         let url = format!("file://{}", repository.display());
@@ -41,7 +47,7 @@ impl Fixture {
     }
 
     fn back_up(&self) {
-        self.cluster.cli(2).ok("backup run daily");
+        self.cluster.cli(self.cluster.nodes().len()).ok("backup run daily");
     }
 }
 
@@ -50,10 +56,14 @@ fn arg(path: &Path) -> String {
 }
 
 #[test]
-fn backup_restores_after_the_cluster_is_destroyed() {
+fn backup_of_an_unchanged_tree_is_small_and_restores_after_the_cluster_is_destroyed() {
     simulate(|| {
-        let mut fixture = Fixture::new();
+        let mut fixture = Fixture::with(3, TreeOptions { entries: 200, bytes_max: 16 << 20 });
         fixture.back_up();
+        let first = bytes_under(&fixture.repository);
+        fixture.back_up();
+        let added = bytes_under(&fixture.repository) - first;
+        assert!(added < 64 << 10, "{added} bytes added to {first}");
         fixture.cluster.destroy().unwrap();
 
         let target = fixture.cluster.path("restored");
@@ -62,18 +72,6 @@ fn backup_restores_after_the_cluster_is_destroyed() {
 
         let comparison = compare(&fixture.tree, &target.join("tree"), CompareOptions::default()).unwrap();
         assert_eq!(comparison.differences, []);
-    });
-}
-
-#[test]
-fn backup_of_an_unchanged_tree_is_small() {
-    simulate(|| {
-        let fixture = Fixture::new();
-        fixture.back_up();
-        let first = bytes_under(&fixture.repository);
-        fixture.back_up();
-        let added = bytes_under(&fixture.repository) - first;
-        assert!(added < 64 << 10, "{added} bytes added to {first}");
     });
 }
 
@@ -87,7 +85,7 @@ fn append(cluster: &Cluster, path: &str, bytes: &[u8]) {
 #[test]
 fn appended_file_matches_each_snapshot_and_backup() {
     simulate(|| {
-        let mut fixture = Fixture::new();
+        let mut fixture = Fixture::with(3, SMALL_TREE);
         let seed = testkit::seed();
         let mut log = Vec::new();
         let mut versions = Vec::new();

@@ -103,7 +103,6 @@ fn tiered_files_stay_readable_and_keep_their_only_copy() {
 
         cold_reads_cost_few_requests(&fixture, &big);
         backups_do_not_recall(&fixture);
-        outage_is_an_error(&fixture);
         pins_keep_data_local(&fixture, &small);
         prune_keeps_the_only_copy(&fixture, &big);
 
@@ -155,18 +154,6 @@ fn backups_do_not_recall(fixture: &Fixture) {
     fixture.cli.ok("fs rm /data/clone");
 }
 
-fn outage_is_an_error(fixture: &Fixture) {
-    for refusal in [Refusal::Unavailable, Refusal::Denied, Refusal::NotFound] {
-        fixture.bucket.refuse(move |_| Some(refusal));
-        assert_eq!(fixture.cli.fails("fs cat --length 4096 /data/doomed", "tiered data").stdout, b"");
-    }
-    fixture.bucket.accept_all();
-    let problems = || fixture.cli.run_json("status").last_row()["sites"][0]["problems"].to_string();
-    assert!(problems().contains("a read of tiered data failed"), "{}", problems());
-    fixture.cli.ok("repo verify cloud");
-    assert_eq!(problems(), "[]");
-}
-
 fn pins_keep_data_local(fixture: &Fixture, small: &[u8]) {
     assert_eq!(fixture.cli.json("fs pin /data/small")["recalled_bytes"], small.len());
     fixture.cli.ok("fs clone /data/small /data/twin");
@@ -200,6 +187,25 @@ fn prune_keeps_the_only_copy(fixture: &Fixture, big: &[u8]) {
     fixture.assert_reads(3, "--at kept --offset 9000000 --length 4096 /data/big", &big[9_000_000..][..4096]);
     assert!((1..=2).contains(&fixture.bucket.take_requests().len()), "the new addresses are recorded");
     fixture.assert_reads(3, "--at kept /data/big", big);
+}
+
+#[test]
+fn outage_is_an_error() {
+    simulate(|| {
+        let fixture = Fixture::new(1, "");
+        fixture.put("/data/file", 300_000);
+        fixture.cli.all_ok(&["backup run p", "fs tier /data"]);
+        fixture.wait_until_stored(0);
+        for refusal in [Refusal::Unavailable, Refusal::Denied, Refusal::NotFound] {
+            fixture.bucket.refuse(move |_| Some(refusal));
+            assert_eq!(fixture.cli.fails("fs cat --length 4096 /data/file", "tiered data").stdout, b"");
+        }
+        fixture.bucket.accept_all();
+        let problems = || fixture.cli.run_json("status").last_row()["sites"][0]["problems"].to_string();
+        assert!(problems().contains("a read of tiered data failed"), "{}", problems());
+        fixture.cli.ok("repo verify cloud");
+        assert_eq!(problems(), "[]");
+    });
 }
 
 #[test]

@@ -281,7 +281,7 @@ fn rollback_that_loses_its_node_finishes_with_one_undo_snapshot() {
         let cli = cluster.cli(1);
         shell(
             &cluster,
-            "for tree in old new; do mkdir $tree; head -c 1000000 /dev/urandom | split -b 5000 - $tree/$tree-; done",
+            "for tree in old new; do mkdir $tree; head -c 400000 /dev/urandom | split -b 5000 - $tree/$tree-; done",
         );
         cli.all_ok(&["fs sync DIR/old /tree", "snapshot create monday", "fs sync --delete DIR/new /tree"]);
         set_disk_delay(&cluster, SLOW);
@@ -305,9 +305,11 @@ fn cancelled_rollback_leaves_no_file_missing() {
     simulate(|| {
         let cluster = Cluster::formed(1).unwrap();
         let cli = cluster.cli(1);
+        // The 600 files of each tree put `z` into a later step. Those with blocks take long enough to be interrupted.
         shell(
             &cluster,
-            "for tree in old new; do mkdir -p $tree/z; head -c 3000000 /dev/urandom | split -b 5000 - $tree/file-; done
+            "for tree in old new; do mkdir -p $tree/z; head -c 750000 /dev/urandom | split -b 5000 - $tree/file-
+        head -c 45000 /dev/urandom | split -b 100 - $tree/small-; done
         echo kept > old/z/before; cp -p old/z/before new/after",
         );
         cli.all_ok(&["fs sync DIR/old /tree", "snapshot create monday", "fs sync --delete DIR/new /tree"]);

@@ -13,7 +13,7 @@ use crate::support::{assert_same, write_random};
 /// Backs up three policies. `home` and `data` share only `/`; `old` overlaps `data`, and has a file that was
 /// deleted and one that `data` excludes.
 fn populate(old: &Cli) {
-    make(&old.dir().join("tree"), TreeOptions { entries: 150, bytes_max: 4 << 20 }, &testkit::seed()).unwrap();
+    make(&old.dir().join("tree"), TreeOptions { entries: 50, bytes_max: 1 << 20 }, &testkit::seed()).unwrap();
     write_random(&old.dir().join("block"), 300_000);
     write_random(&old.dir().join("note"), 3000);
     fs::create_dir(old.dir().join("bucket")).unwrap();

@@ -25,7 +25,7 @@ fn delete(path: &Path) {
 #[test]
 fn no_single_object_destroys_more_than_the_file_data_inside_it() {
     simulate(|| {
-        let mut fixture = Fixture::with_backups(3);
+        let mut fixture = Fixture::with_backups(2);
         fixture.cluster.destroy().unwrap();
         let damages = [("flip", flip as fn(&Path)), ("truncate", truncate), ("delete", delete)];
         // Each round adds one kind of damage for every object, starting with a random one.
@@ -41,7 +41,7 @@ fn no_single_object_destroys_more_than_the_file_data_inside_it() {
                 if name.starts_with("objects/") {
                     fixture.shell("rm -rf out");
                     fixture.cli.exits(7, "restore --kit kit out").assert_stderr(&name);
-                    fixture.shell("cd out/tree; test $(ls -A | wc -l) = 2; for f in *; do cmp $f ../../tree/$f; done");
+                    fixture.shell("cd out/tree; test $(ls -A | wc -l) = 1; for f in *; do cmp $f ../../tree/$f; done");
                 } else {
                     fixture.restore("--kit kit");
                 }

@@ -26,7 +26,7 @@ impl Fixture {
 
     /// Starts a backup that does not end, so that prunes wait for it.
     fn start_endless_backup(&self) {
-        self.shell("head -c 4M /dev/urandom > tree/large");
+        self.shell("head -c 100K /dev/urandom > tree/large");
         self.cli.ok("fs put tree/large /tree");
         self.cli.ok("policy update p --bandwidth-limit 1");
         self.cli.ok("backup run p --detach");
@@ -152,7 +152,8 @@ fn tiering_recalls_and_restores_from_snapshots_are_audited_jobs() {
 fn snapshot_restore_that_loses_its_node_leaves_neither_temporary_files_nor_a_pin() {
     simulate(|| {
         let mut fixture = Fixture::new();
-        fixture.shell("head -c 2000000 /dev/urandom | split -b 5000 - tree/file-");
+        // Files with blocks are restored under temporary names. The others extend the directory beyond a page of 256.
+        fixture.shell("head -c 400000 /dev/urandom | split -b 5000 - tree/file-; touch tree/small-{1..200}");
         fixture.cli.all_ok(&["fs put -r tree /", "snapshot create monday"]);
         // Computation takes no time, so only a slow disk keeps the job running until the node is killed.
         fixture.cluster.node(1).machine().set_disk_delay(Duration::from_millis(20));

@@ -62,11 +62,11 @@ fn data_that_a_site_already_has_is_neither_read_nor_uploaded() {
         let mut fixture = Fixture::new();
         // Large files, bundled files and inline files.
         fixture.shell(
-            "mkdir tree/a; cd tree/a; head -c 12M /dev/urandom > large
+            "mkdir tree/a; cd tree/a; head -c 3M /dev/urandom > large
             head -c 2560K /dev/urandom | split -b 64K - small-; head -c 1536K /dev/urandom | split -b 4K - inline-",
         );
         fixture.cli.ok("fs put -r tree /");
-        assert!(fixture.growth("p") > 16 * MIB);
+        assert!(fixture.growth("p") > 7 * MIB);
         let read = fixture.cluster.node(1).metric("holdfast_backup_read_bytes_total").unwrap();
 
         fixture.cli.ok("fs put -r tree/a /tree/b");
@@ -81,8 +81,8 @@ fn data_that_a_site_already_has_is_neither_read_nor_uploaded() {
         // Nobody has noticed this loss, and the policy does not depend on the objects yet.
         fixture.shell("rm repository/objects/*; rm -r out");
         fixture.cli.ok("policy create r --site cloud /tree/a/large");
-        assert!(fixture.growth("r") > 12 * MIB);
-        assert!(fixture.growth("r --full") > 12 * MIB);
+        assert!(fixture.growth("r") > 3 * MIB);
+        assert!(fixture.growth("r --full") > 3 * MIB);
         fixture.cli.ok("restore --kit kit --policy r --backup 4 out");
         fixture.shell("cmp tree/a/large out/tree/a/large");
     });

@@ -57,8 +57,8 @@ fn message(id: BlockId, plain: &[u8], digest: Digest) -> v1::StoredBlock {
 }
 
 impl Attack {
-    fn prepare() -> Self {
-        let cluster = Cluster::formed_with(5, "[sessions]\nunpublished_mib = 32").unwrap();
+    fn prepare(nodes: usize) -> Self {
+        let cluster = Cluster::formed_with(nodes, "[sessions]\nunpublished_mib = 32").unwrap();
         let cli = cluster.cli_without_cluster().clone();
         let mut secret = vec![0; 50_000];
         testkit::seed().fill(&mut secret);
@@ -123,7 +123,7 @@ impl Attack {
     /// Executes changes of which some must exceed the quota, and returns how many succeeded.
     fn until_over_quota(&mut self, changes: impl Iterator<Item = Change>) -> usize {
         let mut results = Vec::new();
-        for batch in changes.collect::<Vec<_>>().chunks(20) {
+        for batch in changes.collect::<Vec<_>>().chunks(100) {
             results.extend(self.execute_all(batch.to_vec()));
         }
         assert_eq!(results.last(), Some(&Err("over_quota".to_owned())));
@@ -304,11 +304,15 @@ impl Attack {
 }
 
 #[test]
-fn client_neither_forges_blocks_nor_evades_quotas_nor_stops_backups() {
+fn client_does_not_evade_quotas() {
+    simulate(|| Attack::prepare(1).evade_quota());
+}
+
+#[test]
+fn client_neither_forges_blocks_nor_stops_backups() {
     simulate(|| {
-        let mut attack = Attack::prepare();
+        let mut attack = Attack::prepare(5);
         attack.forge_digests_and_lengths();
-        attack.evade_quota();
         attack.hoard_unpublished_blocks();
         attack.store_conflicting_blocks();
         attack.rewrite_with_other_bytes();
