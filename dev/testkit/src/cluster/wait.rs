@@ -8,6 +8,8 @@ use super::ClusterError;
 /// Polls often start a process, so they become rarer as the wait goes on.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(25);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);
+/// A long wait pauses for a sixteenth of its duration so far, up to this limit.
+const LONG_WAIT_INTERVAL_MAX: Duration = Duration::from_secs(3);
 /// A pause lasts this many times as long as the poll before it, so that costly polls leave the CPU to what they wait for.
 const PAUSE_FACTOR: u32 = 4;
 
@@ -28,7 +30,8 @@ pub fn wait_for<T, E: Display>(
             return Err(ClusterError::Deadline { waiting_for: waiting_for.to_owned(), waited: deadline, last_seen });
         }
         let pause = (start.elapsed() / 8).max(poll_start.elapsed() * PAUSE_FACTOR);
-        std::thread::sleep(pause.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
+        let pause_max = (start.elapsed() / 16).clamp(POLL_INTERVAL_MAX, LONG_WAIT_INTERVAL_MAX);
+        std::thread::sleep(pause.clamp(POLL_INTERVAL_MIN, pause_max));
     }
 }
 
