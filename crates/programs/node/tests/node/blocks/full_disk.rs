@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use client::{Client, ClientError, Session};
 use testkit::SmallDisk;
-use types::{Create, ErrorKind, Lin, Name};
+use types::{Change, Create, ErrorKind, Lin, Name, Removal};
 
 use crate::harness::{self, Daemons, content, find, get, get_at, new_file, small};
 
@@ -77,12 +77,14 @@ async fn node_recovers_from_full_disk_without_loss() {
     remove(&session, 0).await.expect("files can be removed");
     assert_readable(&client, 1..files).await;
 
-    // Once Raft cannot write either, the process exits.
+    // Once Raft cannot write either, the process exits. Its log has up to 256 KiB allocated, which large entries use up soon.
+    let name = Name::new("x".repeat(250)).expect("a name");
+    let absent = Change::Remove { parent: Lin::ROOT, name, expect: Removal::NotDirectory };
     let removing = async {
         loop {
             // Take the space that deleted blocks have freed.
             disk.fill_until_free(0);
-            let _not_found = remove(&session, files).await;
+            let _not_found = session.execute(vec![absent.clone(); 32]).await;
         }
     };
     let ended = tokio::select! {

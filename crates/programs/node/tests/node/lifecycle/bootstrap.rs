@@ -15,7 +15,8 @@ async fn three_nodes_survive_restarts_and_leader_loss() {
         status.alerts
     );
 
-    let large = content(1, 20 << 20);
+    // A client writes and reads at most 8 MiB in one request.
+    let large = content(1, 9 << 20);
     let session = daemons.client(1).await.open_session("test").await.unwrap();
     put(&session, "large", &large).await;
     session.create_small_files(vec![small("small", b"a few bytes")]).await.unwrap();

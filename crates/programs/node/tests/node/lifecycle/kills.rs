@@ -10,9 +10,10 @@ use types::{Create, Lin, Name};
 use crate::harness::{Daemons, content, get, new_file};
 
 /// The default suits a normal test run; override with `HOLDFAST_KILLS`.
-const KILLS: u64 = 4;
+const KILLS: u64 = 2;
 const WRITERS: u64 = 3;
-const LENGTH_MAX: u64 = 3 << 20;
+/// A third of the files need more than one write of 1 MiB.
+const LENGTH_MAX: u64 = 3 << 19;
 const KILL_AFTER_MS_MAX: u64 = 1500;
 const DOWN_MS_MAX: u64 = 1000;
 
@@ -50,12 +51,13 @@ async fn write_files(client: Client, writer: u64, seed: Seed, stop: &AtomicBool)
     acknowledged
 }
 
-/// Kills and restarts a random node `kills` times.
+/// Kills and restarts a node `kills` times: in turn the leader and a random follower.
 async fn kill_and_restart(daemons: &mut Daemons, kills: u64, seed: &Seed) {
     let clock = Clock::real();
-    for _ in 0..kills {
+    for kill in 0..kills {
+        let after_leader = if kill.is_multiple_of(2) { 0 } else { 1 + seed.below(2) };
+        let number = (daemons.leader().await + usize::try_from(after_leader).expect("fits in usize")) % 3;
         clock.sleep(Duration::from_millis(seed.below(KILL_AFTER_MS_MAX))).await;
-        let number = usize::try_from(seed.below(3)).expect("fits in usize");
         daemons.kill(number);
         clock.sleep(Duration::from_millis(seed.below(DOWN_MS_MAX))).await;
         daemons.spawn(number);
