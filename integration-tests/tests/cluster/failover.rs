@@ -16,15 +16,16 @@ fn cluster() -> (Cluster, Cli) {
     (cluster, cli)
 }
 
+/// Returns well over the three requests of 8 MiB that a client has in flight.
 fn bytes() -> Vec<u8> {
-    testkit::noise(0, 60_000_000)
+    testkit::noise(0, 45_000_000)
 }
 
 #[test]
 fn put_survives_loss_of_the_connected_node() {
     let (mut cluster, cli) = cluster();
     let bytes = bytes();
-    let (first, second) = bytes.split_at(bytes.len() / 2);
+    let (first, second) = bytes.split_at(bytes.len() * 2 / 3);
     let mut put = cli.command("fs put - /file");
     let mut put = put.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut input = put.stdin.take().unwrap();

@@ -18,8 +18,8 @@ const NODES: usize = 3;
 /// Default number of power losses; `HOLDFAST_ROUNDS` overrides it. The second one follows a purge of the Raft logs.
 const ROUNDS: u64 = 1;
 const RECOVERY_DEADLINE: Duration = Duration::from_secs(120);
-/// Files acknowledged per node before each power loss, so that there is data to lose.
-const FILES_PER_ROUND: usize = 12;
+/// Files acknowledged per node before each power loss, so that there is data to lose: two of each length.
+const FILES_PER_ROUND: usize = 6;
 
 /// Small segments force frequent block index flushes, and a short Raft log forces purges.
 const SETTINGS: &str = "[blocks]\nsegment_mib = 1\n[metadata]\nlog_entries = 1000\n";

@@ -12,6 +12,9 @@ use testkit::cluster::{Cli, Cluster, wait_for};
 use super::DEADLINE;
 use crate::support::{assert_same, write_random};
 
+/// A work unit has at most 1,024 files.
+const SMALL_FILES: u64 = 1100;
+
 /// Returns the length of a request for file data, or 0.
 fn data_length(request: &Request) -> u64 {
     let range = request.header("range").trim_start_matches("bytes=").split_once('-');
@@ -21,13 +24,14 @@ fn data_length(request: &Request) -> u64 {
 
 /// Backs up a large sparse file and enough small ones for several work units, and returns the length of their data.
 fn back_up_large_file(old: &Cli, site: &str) -> u64 {
-    const LARGE: usize = 72 << 20;
+    // Parts have 16 MiB and two are fetched at a time, so the first is complete within three quarters of this.
+    const LARGE: usize = 52 << 20;
     write_random(&old.dir().join("random"), LARGE);
     fs::create_dir(old.dir().join("tree")).unwrap();
     let large = fs::File::create(old.dir().join("tree/large")).unwrap();
     large.write_all_at(&fs::read(old.dir().join("random")).unwrap(), 1 << 20).unwrap();
     large.set_len(1 << 30).unwrap();
-    (0..2100).for_each(|number| fs::write(old.dir().join(format!("tree/{number}")), format!("file {number}")).unwrap());
+    (0..SMALL_FILES).for_each(|number| fs::write(old.dir().join(format!("tree/{number}")), format!("file {number}")).unwrap());
     old.add_site(site);
     old.all_ok(&["fs put -r DIR/tree /tree", "policy create daily --site cloud /tree", "backup run daily"]);
     LARGE as u64
@@ -60,7 +64,7 @@ fn recovery_resumes_after_losing_the_cli_and_every_node() {
     let mut cli = first.command("cluster recover --kit DIR/kit").stderr(Stdio::null()).spawn().unwrap();
     let stalled = wait_for("the job to stall", DEADLINE, || {
         let job = second.try_json("job list").unwrap_or_default();
-        if job["problem"].to_string().contains("AccessDenied") && job["files"] == 2100 { Ok(job) } else { Err(job) }
+        if job["problem"].to_string().contains("AccessDenied") && job["files"] == SMALL_FILES { Ok(job) } else { Err(job) }
     });
     assert!(stalled.unwrap()["bytes"].as_u64().unwrap() >= 16 << 20);
     cli.kill().unwrap();
@@ -81,7 +85,7 @@ fn recovery_resumes_after_losing_the_cli_and_every_node() {
     let job = second.json("job wait restore-1");
     assert_eq!(
         (&job["job"], &job["files"], &job["phase"]),
-        (&json!("restore-1"), &json!(2101), &json!("succeeded")),
+        (&json!("restore-1"), &json!(SMALL_FILES + 1), &json!("succeeded")),
         "{job}"
     );
     let downloaded: u64 = proxy.take_requests().iter().map(data_length).sum();

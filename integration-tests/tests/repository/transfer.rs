@@ -14,12 +14,13 @@ use super::{Fixture, assert_contains};
 fn restore_needs_few_descriptors_and_few_requests() {
     let fixture = Fixture::new();
     let seed = testkit::seed();
-    for number in 0..1500 {
+    // 150 directories and 90 sparse files each exceed the limit below. A restore keeps at most 128 directories open.
+    for number in 0..450 {
         let directory = fixture.tree.join((number / 3).to_string());
         fs::create_dir_all(&directory).unwrap();
         let file = File::create(directory.join(number.to_string())).unwrap();
         file.write_all_at(&seed.bytes::<9000>(), 0).unwrap();
-        if number % 15 == 0 {
+        if number % 5 == 0 {
             // A file with several extents stays open while they are fetched.
             file.write_all_at(&seed.bytes::<9000>(), 500_000).unwrap();
         }
@@ -32,8 +33,9 @@ fn restore_needs_few_descriptors_and_few_requests() {
     }
     let report = fixture.cli.through("prlimit --nofile=4096:4096").exits(0, "--json restore --kit kit again").stdout;
     let report: Value = serde_json::from_slice(&report).unwrap();
+    // The files have 4,860,000 bytes of data.
     assert!(
-        report["requests"].as_u64().unwrap() <= 4 && report["bytes_fetched"].as_u64().unwrap() < 16 << 20,
+        report["requests"].as_u64().unwrap() <= 4 && report["bytes_fetched"].as_u64().unwrap() < 5_660_000,
         "{report}"
     );
 }

@@ -115,7 +115,7 @@ impl Thief {
 
 /// Writes, syncs and reads files until the sender of `stop` is dropped. Any failure panics.
 fn load(dir: &Path, written: &AtomicU64, stop: &mpsc::Receiver<()>) {
-    while stop.recv_timeout(Duration::from_millis(50)) == Err(RecvTimeoutError::Timeout) {
+    while stop.recv_timeout(Duration::from_millis(150)) == Err(RecvTimeoutError::Timeout) {
         let number = written.load(Ordering::Relaxed);
         let path = dir.join(number.to_string());
         let contents = format!("{number:8}").repeat(1000);

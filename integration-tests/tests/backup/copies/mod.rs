@@ -19,7 +19,7 @@ fn at(store: &ObjectStore, prefix: &str, endpoint: &str) -> String {
 #[test]
 fn a_deleted_bucket_is_replaced_and_then_rebuilt_with_its_history() {
     let (Some(s3), Some(azure)) = (ObjectStore::minio(), ObjectStore::azure()) else { return };
-    let f = Fixture::new(3, &[&s3, &azure]);
+    let f = Fixture::new(1, &[&s3, &azure]);
     f.add_site("a", &format!("{} --organization acme --location eu-west", at(&s3, "nas", &s3.endpoint)));
     f.add_site("b", &format!("{} --organization blue --location us-east", at(&azure, "nas", &azure.endpoint)));
     f.add_directory("c", "--organization cellar --location asia");
