@@ -5,6 +5,7 @@ use std::time::Duration;
 use testkit::cluster::{Cli, wait_for};
 
 use crate::mount;
+use crate::support::write_random;
 
 const DEADLINE: Duration = Duration::from_mins(3);
 
@@ -37,6 +38,18 @@ fn write_that_a_rule_refuses_costs_a_mount_no_other_changes() {
     set_rank(&cli, &[1, 2], "B");
     wait_for_rule(&cli, "met");
     refusal_costs_a_mount_no_other_changes(&mut fixture, "none_allowed", &[3]);
+    new_rule_moves_existing_data(&cli);
+}
+
+/// Expects that only node 3 has rank A, and that the pool of that rank has one replica.
+fn new_rule_moves_existing_data(cli: &Cli) {
+    let file = cli.dir().join("file");
+    write_random(&file, 100_000);
+    cli.all_ok(&["fs mkdir /old", "fs put DIR/file /old/file", "placement set /old --rank A --wait"]);
+    let placement = &cli.json("fs stat /old/file")["placement"];
+    let holders: Vec<_> = placement["nodes"].as_array().unwrap().iter().map(|node| &node["name"]).collect();
+    assert!(placement["complies"] == true && holders.len() == 1 && holders[0] == "n3", "{placement}");
+    assert!(cli.bytes("fs cat /old/file") == std::fs::read(file).unwrap());
 }
 
 /// Makes the rule strict and excludes some nodes, for the lifetime of a mount called `name`.

@@ -91,11 +91,13 @@ fn one_node_grows_heals_and_shrinks() {
     assert!(held.abs_diff(share) <= share * 15 / 100 && moved <= share * 13 / 10, "{held} and {moved} for {share}");
     assert_eq!(cli.json("fs df")["capacity_bytes"], 4 * CAPACITY / 3);
 
+    drain_and_resume(&cli, share);
     heal(&mut cluster);
     assert_tree_is_intact(&cluster, "healed");
 
     cli.json("pool set default --replicas 1");
     settle(&cli, 1);
+    replace_disk(&cluster);
     assert_tree_is_intact(&cluster, "shrunk");
     assert!(cli.run("pool set default --replicas 4").text().contains("needs 4 nodes for its replicas, but has 3"));
     assert_eq!(cli.run("cluster status --check").code, Some(1));
@@ -103,6 +105,26 @@ fn one_node_grows_heals_and_shrinks() {
     [3, 4].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
     let status = wait_for_status(&cli, "the loss of quorum", |status| status["health"] == "unavailable");
     assert!(status["ready"] == false && status["alerts"].to_string().contains("No quorum"), "{status}");
+}
+
+/// Empties node 4, and lets it take its share again.
+fn drain_and_resume(cli: &Cli, share: u64) {
+    let held = |status: &Value| status["nodes"][3]["block_bytes"].as_u64();
+    cli.ok("node drain n4");
+    wait_for_status(cli, "an empty node", |status| held(status) == Some(0));
+    cli.ok("node resume n4");
+    wait_for_status(cli, "data on the resumed node", |status| held(status) > Some(share / 2));
+    settle(cli, 3);
+}
+
+/// Gives node 1 a new disk, and retires its old one.
+fn replace_disk(cluster: &Cluster) {
+    let cli = cluster.cli(1);
+    fs::create_dir(cluster.path("new-disk")).unwrap();
+    cli.all_ok(&["disk add DIR/new-disk", "disk remove n1 DIR/n1/volume"]);
+    let disks: Vec<_> = cli.rows("disk list").into_iter().filter(|disk| disk["name"] == "n1").collect();
+    assert!(disks.len() == 1 && disks[0]["directory"].as_str().unwrap().ends_with("/new-disk"), "{disks:?}");
+    settle(&cli, 1);
 }
 
 /// Kills node 2, whose replicas are rebuilt on the others, but only after the timeout.

@@ -97,6 +97,7 @@ fn encryption_raises_an_alert_and_ordinary_work_does_not() {
         &cli,
         &["in /home/ada (", "client \"laptop\" [holdfast, process", "last clean snapshot, monday.", &backup],
     );
+    cli.exits(4, "snapshot lock monday --for 1s").assert_stderr("can only be extended");
     cli.exits(4, "snapshot delete monday").assert_stderr("it is locked");
     assert_eq!(held(&cli), [clean_backup]);
 
