@@ -31,7 +31,8 @@ fn back_up_large_file(old: &Cli, site: &str) -> u64 {
     let large = fs::File::create(old.dir().join("tree/large")).unwrap();
     large.write_all_at(&fs::read(old.dir().join("random")).unwrap(), 1 << 20).unwrap();
     large.set_len(1 << 30).unwrap();
-    (0..SMALL_FILES).for_each(|number| fs::write(old.dir().join(format!("tree/{number}")), format!("file {number}")).unwrap());
+    (0..SMALL_FILES)
+        .for_each(|number| fs::write(old.dir().join(format!("tree/{number}")), format!("file {number}")).unwrap());
     old.add_site(site);
     old.all_ok(&["fs put -r DIR/tree /tree", "policy create daily --site cloud /tree", "backup run daily"]);
     LARGE as u64
@@ -64,7 +65,11 @@ fn recovery_resumes_after_losing_the_cli_and_every_node() {
     let mut cli = first.command("cluster recover --kit DIR/kit").stderr(Stdio::null()).spawn().unwrap();
     let stalled = wait_for("the job to stall", DEADLINE, || {
         let job = second.try_json("job list").unwrap_or_default();
-        if job["problem"].to_string().contains("AccessDenied") && job["files"] == SMALL_FILES { Ok(job) } else { Err(job) }
+        if job["problem"].to_string().contains("AccessDenied") && job["files"] == SMALL_FILES {
+            Ok(job)
+        } else {
+            Err(job)
+        }
     });
     assert!(stalled.unwrap()["bytes"].as_u64().unwrap() >= 16 << 20);
     cli.kill().unwrap();
