@@ -1,6 +1,7 @@
 //! A fixture that assigns request sequence numbers.
 
-use types::{Change, Operation, RequestKey, SessionId};
+use namespace::Results;
+use types::{Change, Operation, Request, RequestKey, SessionId};
 
 use crate::fixture::{Fixture, OperationResult};
 
@@ -18,8 +19,17 @@ impl Clients {
 
     /// Applies a change as a session request.
     pub fn call(&mut self, session: SessionId, change: Change) -> OperationResult {
-        self.sequence += 1;
-        let key = RequestKey { session, sequence: self.sequence, low_water: self.sequence };
-        self.fixture.run_in(key, Operation::Change(change))
+        self.call_all(session, [change]).remove(0)
+    }
+
+    /// Applies changes as session requests, in as few entries as possible.
+    pub fn call_all(&mut self, session: SessionId, changes: impl IntoIterator<Item = Change>) -> Results {
+        let requests = changes.into_iter().map(|change| {
+            self.sequence += 1;
+            let key = RequestKey { session, sequence: self.sequence, low_water: self.sequence };
+            Request { key: Some(key), author: None, operation: Operation::Change(change) }
+        });
+        let requests = requests.collect();
+        self.fixture.apply_all(requests)
     }
 }

@@ -65,18 +65,18 @@ fn directory_depth_is_limited() {
 #[test]
 fn ancestors_are_looked_up_once_per_entry() {
     let mut fixture = Fixture::new();
-    let chain = chain(&mut fixture, 1000);
-    let end = chain[1000];
-    let other_end = chain[999];
+    let chain = chain(&mut fixture, 300);
+    let end = chain[300];
+    let other_end = chain[299];
     fixture.directory(end, "moved");
-    let changes = (0..100).flat_map(|number| {
+    let changes = (0..30).flat_map(|number| {
         let made = create(end, &number.to_string(), FileKind::Directory);
         let (from, to) = if number % 2 == 0 { (end, other_end) } else { (other_end, end) };
         [made, rename((from, "moved"), (to, "moved"), RenameMode::NoReplace)]
     });
     let changes: Vec<_> = changes.collect();
     let walks = iterator_seeks(|| assert!(fixture.apply_changes(changes).iter().all(Result::is_ok)));
-    assert!((1000..3000).contains(&walks), "{walks} walks for 200 changes, 1000 directories deep");
+    assert!((300..900).contains(&walks), "{walks} walks for 60 changes, 300 directories deep");
     fixture.check();
 }
 

@@ -10,8 +10,8 @@ use crate::fixture::{Fixture, count_freed, extent, part, resize};
 
 /// Bytes per extent.
 const SLOT: u32 = 10;
-/// Extents in the large file.
-const SLOTS: u64 = 5000;
+/// Extents in the large file: enough to leave orphans for several entries after [`DROPPED_PER_ENTRY`].
+const SLOTS: u64 = 3600;
 /// Extents that one entry can drop: 1024 in the operation, then as many plus 256 as deferred work.
 const DROPPED_PER_ENTRY: usize = 1024 + 1024 + 256;
 
@@ -65,7 +65,7 @@ fn write_past_truncation_is_not_orphaned() {
     resize(&mut fixture, lin, 10);
     let between = fixture.snapshot("between");
     // Partly overlaps orphan extents.
-    let offset = (SLOTS - 500) * u64::from(SLOT) + 3;
+    let offset = (SLOTS - 20) * u64::from(SLOT) + 3;
     fixture.write(lin, Content::Extents(vec![extent(session, SLOTS, offset, 17)])).unwrap();
     let later = fixture.snapshot("later");
     let layout = |fixture: &Fixture| {
@@ -75,6 +75,7 @@ fn write_past_truncation_is_not_orphaned() {
     assert_eq!(layout(&fixture), [(0, 0), (offset, SLOTS)]);
     assert_eq!(fixture.view().extents(lin, offset - 1, 1).unwrap()[0].extent.offset, offset);
     // Truncate again while the first truncation is pending.
+    assert_eq!(rows_in(&fixture, "orphan"), 1);
     resize(&mut fixture, lin, offset + 7);
     fixture.check();
     let seen = |fixture: &Fixture, snapshot: &Snapshot| {

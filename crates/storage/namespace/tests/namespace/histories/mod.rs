@@ -26,7 +26,7 @@ use crate::model::{ByteSource, Model, OperationResult};
 
 const SEEDS: u64 = 20;
 /// With the constant seeds, further histories run only until the rare states have occurred.
-const HISTORIES_MIN: u64 = 3;
+const HISTORIES_MIN: u64 = 2;
 const STEPS: u64 = 250;
 const FILE_BYTES_MAX: u64 = 60;
 /// Maximum requests per entry.

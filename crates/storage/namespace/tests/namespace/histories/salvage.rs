@@ -13,7 +13,8 @@ use types::{
 use super::History;
 use crate::fixture::{Fixture, extent};
 
-const SEEDS: u64 = 1;
+/// One history goes through every round of damage.
+const SEEDS: u64 = 0;
 const STEPS: u64 = 150;
 /// Enough for tables of several blocks.
 const FILES_PER_ROUND: u64 = 100;

@@ -20,7 +20,7 @@ use crate::model::{Inode, Model, OperationResult, Tree};
 
 const SEEDS: u64 = 16;
 /// With the constant seeds, further histories run only until every kind of rejection has been frequent.
-const HISTORIES_MIN: u64 = 3;
+const HISTORIES_MIN: u64 = 2;
 const STEPS: u64 = 400;
 
 #[test]

@@ -194,10 +194,10 @@ fn lock_beyond_the_limit_of_a_session_fails_with_enolck() {
     // 65 locks on each of 1,008 files, and 16 on one more. Each shared lock splits the exclusive one, adding two.
     for number in 0..1008 {
         let lin = clients.fixture.file(Lin::ROOT, &format!("{number}"));
-        clients.lock(session, lin, exclusive(1, range(0, 100))).unwrap();
-        for index in 0..32 {
-            clients.lock(session, lin, shared(1, range(2 * index + 1, 2 * index + 2))).unwrap();
-        }
+        let splits = (0..32).map(|index| shared(1, range(2 * index + 1, 2 * index + 2)));
+        let locks = std::iter::once(exclusive(1, range(0, 100))).chain(splits);
+        let results = clients.call_all(session, locks.map(|lock| Change::Lock { lin, lock }));
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
     }
     let lin = clients.fixture.file(Lin::ROOT, "last");
     for owner in 0..16 {

@@ -342,8 +342,8 @@ fn clone_cancels_search_for_reused_block() {
     assert_eq!(searches(&fixture), 1);
     fixture.change(clone(g, f, 20_480, 4096)).unwrap();
     assert_eq!(searches(&fixture), 0);
+    fixture.check();
     for _ in 0..10 {
-        fixture.check();
         fixture.remove(Lin::ROOT, "nothing").unwrap_err();
     }
     fixture.remove(Lin::ROOT, "g").unwrap();

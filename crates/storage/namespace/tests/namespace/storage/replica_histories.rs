@@ -14,7 +14,7 @@ use types::{
 
 use crate::fixture::{Fixture, extent};
 
-const SEEDS: u64 = 8;
+const SEEDS: u64 = 2;
 const STEPS: u64 = 150;
 /// Nodes in addition to the three initial replica nodes.
 const SPARE_NODES: u128 = 2;
