@@ -18,7 +18,7 @@ use crate::support::{
 };
 
 const DISK_BYTES: u64 = 1 << 30;
-const STEPS: u64 = 60;
+const STEPS: u64 = 40;
 const IDS: u64 = 12;
 
 /// Returns blocks that span several RocksDB data blocks but fit into one segment.

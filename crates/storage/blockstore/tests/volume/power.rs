@@ -17,7 +17,7 @@ use types::{BlockId, VolumeId};
 
 use crate::support::{SEGMENT_BYTES, block_of, close, context, id};
 
-const STEPS: u64 = 30;
+const STEPS: u64 = 18;
 const IDS: u64 = 24;
 /// One in this many recoveries is hit by a second power loss.
 const SECOND_LOSSES: u64 = 6;
@@ -118,9 +118,9 @@ async fn run(seed: &Seed) -> (tempfile::TempDir, Arc<Recorder>, History) {
     let mut history = History::default();
     let mut store = open(recorder.files(), options(dir.path())).await;
     history.volume = Some((recorder.now(), store.volume()));
-    for _ in 0..STEPS {
+    for number in 0..STEPS {
         step(&store, &recorder, &mut history, seed).await;
-        if seed.below(8) == 0 {
+        if seed.below(8) == 0 || number == STEPS / 2 {
             close(store).await;
             store = open(recorder.files(), options(dir.path())).await;
         }

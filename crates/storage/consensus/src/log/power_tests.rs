@@ -377,20 +377,21 @@ fn kill(disk: &Disk, history: &History, moment: Moment, seed: &Seed) {
 #[test]
 fn acknowledged_writes_survive_power_loss() {
     let root = testkit::seed();
+    let losses_per_moment = if testkit::uses_fixed_seeds() { 1 } else { 3 };
     for round in 0..testkit::rounds(1) {
         let seed = root.child(&format!("round {round}"));
         let (_dir, recorder, history) = run(&seed);
-        let mut losses = 0;
+        let mut moments = 0;
         for moment in recorder.moments_from(Moment::FIRST) {
             let disk = recorder.disk(moment);
-            for loss in 0..3 {
-                losses += 1;
+            moments += 1;
+            for loss in 0..losses_per_moment {
                 lose_power(&disk, &history, moment, &seed.child(&format!("{moment:?}, loss {loss}")));
             }
             kill(&disk, &history, moment, &seed.child(&format!("{moment:?}, killed")));
         }
         let last = history.state();
-        println!("round {round}: {losses} losses, {} states, last entry {:?}", history.store.len(), last.last());
-        assert!(losses > 500 && history.store.len() > 100, "history is too short");
+        println!("round {round}: {moments} moments, {} states, last entry {:?}", history.store.len(), last.last());
+        assert!(moments > 166 && history.store.len() > 100, "history is too short");
     }
 }

@@ -50,7 +50,7 @@ impl Register {
                 assert!(seen, "HOLDFAST_SEED={seed}: stale read lacks acknowledged file {before}");
                 reads += 1;
             }
-            Clock::real().sleep(Duration::from_millis(1)).await;
+            Clock::real().sleep(Duration::from_millis(4)).await;
         }
         reads
     }

@@ -171,6 +171,7 @@ async fn uninformed_removed_member_cannot_disrupt_group() {
     while clock.now() < end {
         create_file(first, &format!("file {number}")).await;
         number += 1;
+        clock.sleep(Duration::from_millis(100)).await;
     }
     let status = first.handle.status();
     assert_eq!((status.leader, status.term), (Some(first.id), term), "no election");

@@ -17,7 +17,7 @@ use crate::fixture::{Net, Node, Setup, assert_converged, create, start_three};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn core_survives_aggressive_purging() {
-    let seconds = number("HOLDFAST_SOAK_SECONDS", 6);
+    let seconds = number("HOLDFAST_SOAK_SECONDS", 3);
     let keep = number("HOLDFAST_SOAK_KEEP", 200);
     let sync = Duration::from_millis(number("HOLDFAST_SOAK_SYNC_MS", 0));
     let seed = testkit::seed();

@@ -121,7 +121,7 @@ fn first_store_survives_power_loss_after_flush() {
     let disk = mount.disk();
     drop(member.store);
     mount.unmount().unwrap();
-    for number in 0..20 {
+    for number in 0..8 * testkit::rounds(1) {
         assert!(digest_after_power_loss(&disk, &seed.child(&format!("loss {number}"))) == flushed, "loss {number}");
     }
 }

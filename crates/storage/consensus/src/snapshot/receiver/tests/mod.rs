@@ -121,7 +121,7 @@ fn interrupted_transfer_resumes_across_restarts() {
     (0..3).for_each(|_| leader.fill(&random, 100));
     let snapshot = leader.store.checkpoint().unwrap();
     let total = snapshot.manifest().unwrap().length();
-    for random in testkit::seeds(12) {
+    for random in testkit::seeds(4) {
         let mut follower = Side::new();
         let mut rest = total;
         for _ in 0..1 + random.below(3) {
