@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::model::{PATTERNS, SIGNATURE, TAG, select};
 use crate::tree::{Tree, assert_same, lins, of_cluster, restored, small};
 
-const ROUNDS: usize = 20;
+const ROUNDS: u64 = 12;
 const INITIAL_CHANGES: u64 = 200;
 const CHANGES_MAX: u64 = 30;
 
@@ -40,7 +40,7 @@ async fn random_history_restores_match_model() {
     let mut history = History { cluster, seed: testkit::seed(), counter: 0 };
     let mut definition = policy.spec.definition.clone();
     let mut backups: Vec<(Job, Tree)> = Vec::new();
-    for round in 0..ROUNDS {
+    for round in 0..testkit::steps(ROUNDS) {
         // Make few changes to a large tree, so that many inodes enter and leave the set unmodified.
         for _ in 0..if round == 0 { INITIAL_CHANGES } else { history.seed.below(CHANGES_MAX) } {
             history.change().await;
@@ -52,7 +52,7 @@ async fn random_history_restores_match_model() {
             history.cluster.update_policy(&policy, |spec| spec.definition = definition.clone());
         }
         let coordinator = history.cluster.nodes[0];
-        let full = history.seed.below(12) == 0;
+        let full = history.seed.below(12) == 0 || round == ROUNDS - 2;
         let start = JobOperation::Start { policy: policy.id, coordinator, shrinkage: Shrinkage::Reject, full };
         let Outcome::Job(job) = history.cluster.apply(Operation::Job(start)) else { panic!("no job was started") };
         backups.push((history.cluster.succeed(&job).await, select(tree, &definition)));

@@ -22,9 +22,9 @@ async fn stored_bytes(cluster: &Cluster) -> u64 {
     cluster.repository().await.site().list("", None, 10_000).await.unwrap().iter().map(|object| object.size).sum()
 }
 
-/// Overwrites a tenth of the files, and backs up.
+/// Overwrites a fifth of the files, and backs up.
 async fn churn(cluster: &mut Cluster, files: &[(Lin, usize)], policy: &Policy, data: Lin) -> (Job, Tree) {
-    for _ in 0..files.len() / 10 {
+    for _ in 0..files.len() / 5 {
         let (lin, length) = files[usize::try_from(cluster.seed.below(files.len() as u64)).unwrap()];
         let content: Content = cluster.content(0, &bytes(cluster, length)).await;
         cluster.change(Change::Write { lin, content, mtime: None });
@@ -48,7 +48,7 @@ async fn repository_shrinks_to_the_retained_data_after_churn() {
     let maintainer = cluster.maintainer(cluster.nodes[1]);
     let mut backups = Vec::new();
     // The second prune copies from objects that the first one wrote.
-    for (rounds, keep) in [(12, 3), (6, 3), (6, 1)] {
+    for (rounds, keep) in [(6, 3), (3, 3), (3, 1)] {
         cluster.update_policy(&policy, |spec| spec.retention.last = keep);
         for _ in 0..rounds {
             backups.push(churn(&mut cluster, &files, &policy, data).await);

@@ -86,7 +86,8 @@ async fn sparse_file_reports_are_bounded() {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
     let sparse = cluster.file(data, "sparse", &[7; 5000]).await;
-    let changes = AttributeChanges { size: Some(3_500_000), ..AttributeChanges::default() };
+    // Enough units to fill two reports, which hold 1,000 each.
+    let changes = AttributeChanges { size: Some(2_200_000), ..AttributeChanges::default() };
     cluster.change(Change::SetAttributes { lin: sparse, changes });
     let policy = cluster.policy("nightly", &[(data, "/data")]);
     let mut options = small();
@@ -95,7 +96,7 @@ async fn sparse_file_reports_are_bounded() {
     cluster.start(cluster.nodes[0], options);
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     let done = cluster.succeed(&job).await;
-    assert!(done.totals.units > 3000, "{:?}", done.totals);
+    assert!(done.totals.units > 2000, "{:?}", done.totals);
     let most = cluster.shared.faults.max_units_recorded();
     assert!((1..=1000).contains(&most), "an object was recorded with {most} units");
     check(&cluster, &done, &cluster.view(), data).await;

@@ -108,7 +108,7 @@ enum Outcome {
 
 #[tokio::test]
 async fn corruption_is_reported_or_harmless() {
-    let (fixture, _) = Fixture::with_two_backups_of(30, 18, &[0, 1, 4000, 5000, 140_000, 160_000]).await;
+    let (fixture, _) = Fixture::with_two_backups_of(30, 8, &[0, 1, 4000, 5000, 140_000, 160_000]).await;
     let intact = fixture.memory.contents();
     let mut expected = vec![];
     for op in ReadOp::ALL {

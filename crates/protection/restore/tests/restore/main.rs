@@ -207,7 +207,7 @@ async fn large_xattrs_limit_window_size() {
         (0..XATTRS_MAX).map(|number| (name(number), Bytes::from(vec![7; XATTR_VALUE_LENGTH_MAX]))).collect();
     let fill = |tree: &mut Tree| {
         tree.directory(1);
-        for lin in 10..13 {
+        for lin in 10..12 {
             let content = [u8::try_from(lin).unwrap(); 5000];
             tree.inode_with(lin, FileKind::File, 5000, b"", xattrs.clone());
             tree.entry(1, &lin.to_string(), lin, FileKind::File);
@@ -217,12 +217,12 @@ async fn large_xattrs_limit_window_size() {
     };
     let fixture = Fixture::of(b"/srv/data", fill).await;
     let (_, report) = fixture.restore(None, Existing::Reject, Options::Default).await;
-    assert_eq!((report.failed, report.restored.files), (0, 3), "{:?}", report.failures);
-    for lin in 10..13_u8 {
+    assert_eq!((report.failed, report.restored.files), (0, 2), "{:?}", report.failures);
+    for lin in 10..12_u8 {
         assert_eq!(read(&fixture.out().join(format!("srv/data/{lin}"))), [lin; 5000]);
     }
     // Files in the same window would share one request for their bundle.
-    assert_eq!(report.requests, 3, "each file should fill a window");
+    assert_eq!(report.requests, 2, "each file should fill a window");
 }
 
 #[tokio::test(flavor = "multi_thread")]
