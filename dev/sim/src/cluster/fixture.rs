@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{CLUSTERS, Cli, Daemon, wait_for, world};
+use super::{CLUSTERS, Cli, Daemon, patient, wait_for, world};
 use crate::{Failure, Nodes};
 
 /// Time allowed for elections, catch-up and pool creation.
@@ -75,7 +75,7 @@ impl Cluster {
         for (node, token) in (2..=nodes).zip(tokens.iter().filter_map(Value::as_str)) {
             self.cli(node).try_ok(&["cluster", "join", token])?;
         }
-        self.wait_until_ready()
+        patient::wait_for("the cluster to be ready", FORM_DEADLINE, || self.check_ready()).map_err(Failure::from)
     }
 
     /// Joins a started node to the cluster, with a token from the member `through`.
@@ -86,11 +86,12 @@ impl Cluster {
 
     /// Waits until the first node reports the cluster as ready.
     pub fn wait_until_ready(&self) -> Result<(), Failure> {
-        let poll = || {
-            let status = self.cli(1).try_json("cluster status").map_err(|error| error.to_string())?;
-            if status.get("ready") == Some(&Value::Bool(true)) { Ok(()) } else { Err(status.to_string()) }
-        };
-        wait_for("the cluster to be ready", FORM_DEADLINE, poll).map_err(Failure::from)
+        wait_for("the cluster to be ready", FORM_DEADLINE, || self.check_ready()).map_err(Failure::from)
+    }
+
+    fn check_ready(&self) -> Result<(), String> {
+        let status = self.cli(1).try_json("cluster status").map_err(|error| error.to_string())?;
+        if status.get("ready") == Some(&Value::Bool(true)) { Ok(()) } else { Err(status.to_string()) }
     }
 
     /// Returns a CLI on the machine of a node, numbered from 1, and connected to it.

@@ -9,6 +9,7 @@ mod daemon;
 mod executor;
 mod fixture;
 mod image;
+pub mod patient;
 mod runner;
 mod tcp;
 mod wait;
