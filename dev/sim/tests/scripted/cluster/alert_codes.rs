@@ -5,7 +5,8 @@ use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use serde_json::Value;
-use sim::cluster::{Cli, Cluster, PASSPHRASE, simulate, wait_for};
+use sim::cluster::patient::wait_for;
+use sim::cluster::{Cli, Cluster, PASSPHRASE, simulate};
 
 use crate::support::{PROMPT_ALERTS, Webhook, assert_complete, files_under, nodes_with_clocks, write_random};
 
@@ -33,7 +34,7 @@ fn put(cli: &Cli, name: &str, length: usize) {
 fn corrupt_replica(cluster: &Cluster, name: &str) {
     let content = fs::read(cluster.path(name)).unwrap();
     for path in files_under(&cluster.path("n1/volume")).into_iter().filter(|path| path.is_file()) {
-        if let Some(at) = fs::read(&path).unwrap().windows(32).position(|window| window == &content[1000..1032]) {
+        if let Some(at) = memchr::memmem::find(&fs::read(&path).unwrap(), &content[1000..1032]) {
             fs::File::options().write(true).open(path).unwrap().write_all_at(&[0; 32], at as u64).unwrap();
         }
     }

@@ -5,7 +5,8 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::Value;
-use sim::cluster::{Cluster, eventually, simulate, wait_for};
+use sim::cluster::patient::{eventually, wait_for};
+use sim::cluster::{Cluster, simulate};
 
 use crate::support::{cluster_with_clocks, snapshots};
 

@@ -6,7 +6,8 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sim::cluster::{Cli, Cluster, PASSPHRASE, free_ports, simulate, sleep, wait_for};
+use sim::cluster::patient::wait_for;
+use sim::cluster::{Cli, Cluster, PASSPHRASE, free_ports, simulate};
 
 use crate::nfs::client::Client as NfsClient;
 use crate::support::{PROMPT_ALERTS, Webhook, files_under, write_random};
@@ -15,8 +16,8 @@ const DEADLINE: Duration = Duration::from_mins(3);
 const MIB: u64 = 1 << 20;
 /// Shorter than any chunk, so such a file is one block.
 const ONE_BLOCK: u64 = 200_000;
-/// Short ticks end the quarantine of freed replicas soon.
-const SHORT_TICKS: &str = "[sessions]\nlease_seconds = 30\n";
+/// Short ticks end the quarantine of freed replicas after two seconds.
+const SHORT_TICKS: &str = "[sessions]\nlease_seconds = 12\n";
 const RARE_SCRUB: &str = "scrub_days = 365\n";
 
 /// Waits until the JSON output of a command satisfies a condition, and returns it.
@@ -24,12 +25,7 @@ const RARE_SCRUB: &str = "scrub_days = 365\n";
 fn wait_until(cli: &Cli, command: &str, what: &str, is_reached: impl Fn(&Value) -> bool) -> Value {
     let probe = || {
         let found = cli.try_json(command).map_err(|error| error.to_string());
-        if found.as_ref().is_ok_and(&is_reached) {
-            return found;
-        }
-        // Each probe starts a process and may query all nodes.
-        sleep(Duration::from_millis(250));
-        Err(format!("{found:?}"))
+        if found.as_ref().is_ok_and(&is_reached) { found } else { Err(format!("{found:?}")) }
     };
     wait_for(what, DEADLINE, probe).unwrap()
 }
@@ -91,7 +87,7 @@ pub fn corrupt(cluster: &Cluster, bytes: &[u8]) {
         // Compaction may delete a segment meanwhile.
         let Ok(file) = fs::File::options().read(true).write(true).open(&path) else { continue };
         let stored = fs::read(&path).unwrap_or_default();
-        for (at, _) in stored.windows(bytes.len()).enumerate().filter(|(_, window)| *window == bytes) {
+        for at in memchr::memmem::find_iter(&stored, bytes) {
             file.write_all_at(&vec![0; bytes.len()], at as u64).unwrap();
             found += 1;
         }

@@ -4,7 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::Value;
-use sim::cluster::{Cluster, simulate, wait_for, world};
+use sim::cluster::patient::wait_for;
+use sim::cluster::{Cluster, simulate, world};
 use sim::{Drive, Trouble};
 
 /// The third attempt to reopen a volume happens after one minute.

@@ -3,7 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use sim::cluster::{Cluster, simulate, wait_for};
+use sim::cluster::patient::wait_for;
+use sim::cluster::{Cluster, simulate};
 
 const RECOVERY_DEADLINE: Duration = Duration::from_secs(60);
 

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-use sim::cluster::{Cli, Cluster, PASSPHRASE, simulate, sleep, wait_for};
+use sim::cluster::patient::wait_for;
+use sim::cluster::{Cli, Cluster, PASSPHRASE, simulate};
 
 const DEADLINE: Duration = Duration::from_mins(4);
-/// The files in each directory. Reading any one row for each of them exceeds what the test allows.
-const FILES: u64 = 100;
+/// The files in each directory. Reading any one row for each of them exceeds what the test allows. An idle node reads
+/// about 25 rows of a table in each period.
+const FILES: u64 = 50;
 /// Just enough for erasure coding.
 const LENGTH: usize = 128 << 10;
 /// Orphan collection and the alerts run at least once between two updates of the counters.
@@ -45,7 +47,6 @@ fn listed_blocks(cluster: &Cluster) -> Vec<u64> {
 /// Waits until each of some counters is above its earlier value.
 fn wait_until_grown(what: &str, before: &[u64], counters: impl Fn() -> Vec<u64>) {
     let check = || {
-        sleep(Duration::from_millis(200));
         let now = counters();
         if now.iter().zip(before).all(|(now, before)| now > before) { Ok(()) } else { Err(format!("{now:?}")) }
     };
@@ -89,7 +90,6 @@ fn put_files(cluster: &Cluster, path: &str) {
 #[track_caller]
 fn wait_until_tiered(cli: &Cli, path: &str) {
     let check = || {
-        sleep(Duration::from_millis(200));
         let stat = cli.json(&format!("fs stat {path}"));
         if stat["tiered_bytes"] == LENGTH { Ok(()) } else { Err(stat) }
     };

@@ -5,7 +5,8 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::Value;
-use sim::cluster::{Cli, Cluster, simulate, sleep, wait_for};
+use sim::cluster::patient::wait_for;
+use sim::cluster::{Cli, Cluster, simulate, sleep};
 
 const DEADLINE: Duration = Duration::from_mins(2);
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 use client::{Client, FilePath, LastLink, Options};
 use nfs3_types::nfs3::{nfsstat3, stable_how};
 use serde_json::{Value, json};
-use sim::cluster::{Cli, Cluster, Daemon, PASSPHRASE, Runtime, simulate, wait_for, world};
+use sim::cluster::patient::wait_for;
+use sim::cluster::{Cli, Cluster, Daemon, PASSPHRASE, Runtime, simulate, world};
 
 use crate::nfs;
 
@@ -29,7 +30,7 @@ fn put(cluster: &Cluster, path: &str, bytes: &[u8]) {
 fn contains(path: &Path, needle: &[u8]) -> bool {
     match fs::read_dir(path) {
         Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), needle)),
-        Err(_) => fs::read(path).is_ok_and(|bytes| bytes.windows(needle.len()).any(|window| window == needle)),
+        Err(_) => fs::read(path).is_ok_and(|bytes| memchr::memmem::find(&bytes, needle).is_some()),
     }
 }
 
@@ -51,13 +52,12 @@ fn wait_until_placed(cluster: &Cluster, file: &str, content: &[u8], allowed: &[u
         if is_placed && nodes.is_subset(&disks_with(cluster, content)) {
             return Ok(nodes);
         }
-        Err(format!(
-            "{found}\non the disks of {:?}\n{}",
-            disks_with(cluster, content),
-            cluster.cli(1).ok("cluster status")
-        ))
+        Err(found.to_string())
     });
-    placed.unwrap()
+    placed.unwrap_or_else(|error| {
+        let status = cluster.cli(1).run("cluster status");
+        panic!("{error}\non the disks of {:?}\n{status}", disks_with(cluster, content))
+    })
 }
 
 /// Node 1 has rank C. Nodes 2 to 5 have rank A, and join after the cluster has stored its first files.

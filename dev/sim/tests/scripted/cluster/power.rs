@@ -8,7 +8,7 @@ use std::time::Duration;
 use runtime::Seed;
 use serde_json::{Value, json};
 use sim::Drive;
-use sim::cluster::{Cluster, Command, simulate, wait_for, world};
+use sim::cluster::{Cluster, Command, patient, simulate, wait_for, world};
 
 const NODES: usize = 3;
 const RECOVERY_DEADLINE: Duration = Duration::from_secs(120);
@@ -16,7 +16,7 @@ const RECOVERY_DEADLINE: Duration = Duration::from_secs(120);
 const FILES_PER_NODE: usize = 12;
 
 /// Small segments force frequent block index flushes. Short ticks end the quarantine of freed replicas soon.
-const SETTINGS: &str = "[blocks]\nsegment_mib = 1\n[metadata]\nlog_entries = 1000\n[sessions]\nlease_seconds = 30\n";
+const SETTINGS: &str = "[blocks]\nsegment_mib = 1\n[metadata]\nlog_entries = 1000\n[sessions]\nlease_seconds = 12\n";
 /// The exit code after which a request may be retried.
 const UNAVAILABLE: i32 = 6;
 
@@ -87,7 +87,7 @@ fn put_coded_file(cluster: &Cluster) -> Acknowledged {
         let has_shard = |node: &Value| (1..length as u64).contains(&node["block_bytes"].as_u64().unwrap());
         if status["nodes"].as_array().unwrap().iter().all(has_shard) { Ok(()) } else { Err(status.to_string()) }
     };
-    wait_for("the conversion", RECOVERY_DEADLINE, has_only_shards).unwrap();
+    patient::wait_for("the conversion", RECOVERY_DEADLINE, has_only_shards).unwrap();
     Acknowledged::from([(path.to_owned(), length)])
 }
 
@@ -107,7 +107,7 @@ fn check_files(cluster: &Cluster, acknowledged: &Acknowledged) {
 
 /// Checks that all nodes have the same state and no missing replicas.
 fn check_nodes(cluster: &mut Cluster) {
-    let healthy = wait_for("healthy volumes", RECOVERY_DEADLINE, || {
+    let healthy = patient::wait_for("healthy volumes", RECOVERY_DEADLINE, || {
         let status = cluster.cli(1).try_json("cluster status").map_err(|error| error.to_string())?;
         let is_healthy = |node: &Value| {
             let has_none = |what: &str| node[what] == 0 || node[what] == json!([]);
@@ -119,7 +119,7 @@ fn check_nodes(cluster: &mut Cluster) {
         if status["nodes"].as_array().unwrap().iter().all(is_healthy) { Ok(()) } else { Err(status.to_string()) }
     });
     healthy.unwrap();
-    let equal = wait_for("equal states", RECOVERY_DEADLINE, || {
+    let equal = patient::wait_for("equal states", RECOVERY_DEADLINE, || {
         let digests: Vec<_> = (1..=NODES).map(|node| cluster.node(node).metric("holdfast_raft_state_digest")).collect();
         let are_equal = digests.iter().all(|digest| digest.is_some() && *digest == digests[0]);
         if are_equal { Ok(()) } else { Err(format!("{digests:?}")) }

@@ -6,7 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
-use sim::cluster::{Cli, Cluster, eventually, simulate};
+use sim::cluster::patient::eventually;
+use sim::cluster::{Cli, Cluster, simulate};
 
 use super::runbooks::lin;
 use crate::support::{Webhook, write_random};
@@ -39,7 +40,8 @@ fn is_third_node_checking(status: &Value) -> bool {
 /// Waits until the third node has checked its volume and the cluster is healthy, and returns how many files the third node then has.
 fn files_when_healthy(cli: &Cli) -> u64 {
     let is_healthy = |status: &Value| status["health"] == "healthy" && !is_third_node_checking(status);
-    eventually("a healthy cluster", || cli.run_json("cluster status").rows().iter().any(is_healthy));
+    // Polls eagerly, because a cluster that claims health too early does so only briefly.
+    sim::cluster::eventually("a healthy cluster", || cli.run_json("cluster status").rows().iter().any(is_healthy));
     cli.json("node show n3")["block_bytes"].as_u64().unwrap() / FILE_BYTES as u64
 }
 

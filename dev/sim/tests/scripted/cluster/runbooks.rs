@@ -7,9 +7,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use sim::cluster::{Cli, Cluster, eventually, simulate, sleep, wait_for};
+use sim::cluster::patient::{eventually, wait_for};
+use sim::cluster::{Cli, Cluster, simulate, sleep};
 
-use crate::support::{PROMPT_ALERTS, Webhook, cluster_with_clocks, files_under, snapshots, write_random};
+use crate::support::{PROMPT_ALERTS, Webhook, files_under, nodes_with_clocks, snapshots, write_random};
 
 const RUNBOOKS: &str = include_str!("../../../../../docs/runbooks.md");
 const DEADLINE: Duration = Duration::from_mins(2);
@@ -94,7 +95,7 @@ pub fn until_error(cli: &Cli, message: &str) {
 pub fn corrupt_replica(cluster: &Cluster, node: usize, name: &str) {
     let content = fs::read(cluster.path(name)).unwrap();
     for path in files_under(&cluster.path(&format!("n{node}/volume/segments"))) {
-        if let Some(at) = fs::read(&path).unwrap().windows(32).position(|window| window == &content[1000..1032]) {
+        if let Some(at) = memchr::memmem::find(&fs::read(&path).unwrap(), &content[1000..1032]) {
             fs::File::options().write(true).open(path).unwrap().write_all_at(&[0; 32], at as u64).unwrap();
         }
     }
@@ -206,7 +207,7 @@ fn wrong_clock_expires_nothing_and_cluster_time_is_set_back() {
     simulate(|| {
         const AHEAD_HOURS: i32 = 400 * 24;
         let [accept, rewind, renew] = blocks("A wrong clock");
-        let (mut cluster, clocks) = cluster_with_clocks();
+        let (mut cluster, clocks) = nodes_with_clocks(3, PROMPT_ALERTS);
         let cli = cluster.cli(1);
         let set_clocks = |hours| clocks.iter().for_each(|clock| clock.set_offset(hours));
         let time =

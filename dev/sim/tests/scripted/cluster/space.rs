@@ -3,13 +3,17 @@
 use std::fs;
 use std::time::Duration;
 
-use sim::cluster::{Cli, Cluster, simulate, wait_for};
+use sim::cluster::patient::wait_for;
+use sim::cluster::{Cli, Cluster, simulate};
 
 use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 
 const DEADLINE: Duration = Duration::from_mins(2);
 const MIB: usize = 1 << 20;
-const CAPACITY_MIB: usize = 24;
+/// Holds one request of a client, which has 8 MiB and at most one more block. Background work leaves 5 % of it to clients.
+const CAPACITY_MIB: usize = 12;
+/// A little less than that reserve.
+const UNIT: usize = CAPACITY_MIB * MIB / 24;
 
 /// Sessions have the default lease, so no quarantine ends during a test.
 fn small_volumes(mebibytes: usize) -> String {
@@ -34,26 +38,26 @@ fn full_cluster_converts_its_way_out_and_never_fills_itself() {
         let mut cluster = Cluster::formed_with(3, &small_volumes(CAPACITY_MIB)).unwrap();
         let cli = cluster.cli(1);
         let webhook = Webhook::subscribe(&cli, "hook");
-        write_random(&cluster.path("too-large"), 32 * MIB);
+        write_random(&cluster.path("too-large"), 32 * UNIT);
         cli.fails("fs put DIR/too-large /too-large", "full");
         wait_until_stored(&cli, "the failed write to be released", |bytes| bytes == 0);
 
         // That leaves less than the reserve, and less than the shards of a batch.
-        write_random(&cluster.path("large"), 23 * MIB);
+        write_random(&cluster.path("large"), 23 * UNIT);
         cli.all_ok(&[
             "fs put DIR/large /large",
             "pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup",
         ]);
-        wait_until_stored(&cli, "the conversion to free space", |bytes| bytes < 18 * MIB);
-        write_random(&cluster.path("more"), 2 * MIB);
+        wait_until_stored(&cli, "the conversion to free space", |bytes| bytes < 18 * UNIT);
+        write_random(&cluster.path("more"), 2 * UNIT);
         cli.ok("fs put DIR/more /more");
-        wait_until_stored(&cli, "the conversion to end", |bytes| bytes < 14 * MIB);
+        wait_until_stored(&cli, "the conversion to end", |bytes| bytes < 14 * UNIT);
 
-        // 25 MiB of replicas do not fit.
+        // 25 units of replicas do not fit.
         cli.ok("pool set default --erasure off");
         let alert = webhook.wait_for("firing", "conversion_waiting default:2+1");
         assert!(alert["summary"].as_str().unwrap().contains("too little free space"), "{alert}");
-        write_random(&cluster.path("small"), MIB);
+        write_random(&cluster.path("small"), UNIT);
         cli.ok("fs put DIR/small /small");
         assert!(cli.bytes("fs cat /large") == fs::read(cluster.path("large")).unwrap());
         cli.ok("fs rm /large");
@@ -63,18 +67,18 @@ fn full_cluster_converts_its_way_out_and_never_fills_itself() {
     });
 }
 
-/// Expects a cluster that stores 3 MiB of files, and has no erasure coding.
+/// Expects a cluster that stores 3 units of files, and has no erasure coding.
 fn assert_conversion_waits_for_one_full_volume(cluster: &mut Cluster, webhook: &Webhook) {
     let cli = cluster.cli(1);
-    let is_replicated = |bytes: usize| (11 * MIB..12 * MIB).contains(&bytes);
-    write_random(&cluster.path("waiting"), 8 * MIB);
-    wait_until_stored(&cli, "the deleted file to be freed", |bytes| bytes < 4 * MIB);
+    let is_replicated = |bytes: usize| (11 * UNIT..12 * UNIT).contains(&bytes);
+    write_random(&cluster.path("waiting"), 8 * UNIT);
+    wait_until_stored(&cli, "the deleted file to be freed", |bytes| bytes < 4 * UNIT);
     cli.ok("fs put DIR/waiting /waiting");
     wait_until_stored(&cli, "all replicas", is_replicated);
 
     // The volume is so far above its capacity that not even a shard which replaces a replica fits.
     cluster.node(3).kill().unwrap();
-    cluster.node(3).reconfigure(&format!("capacity_mib = {CAPACITY_MIB}"), "capacity_mib = 4").unwrap();
+    cluster.node(3).reconfigure(&format!("capacity_mib = {CAPACITY_MIB}"), "capacity_mib = 1").unwrap();
     cluster.node(3).start().unwrap();
     cluster.wait_until_ready().unwrap();
     wait_until_stored(&cli, "the node to return", is_replicated);
@@ -88,7 +92,7 @@ fn assert_conversion_waits_for_one_full_volume(cluster: &mut Cluster, webhook: &
     assert!(alert["summary"].as_str().unwrap().contains("too little free space"), "{alert}");
 
     cli.ok("fs put DIR/small /written-meanwhile");
-    wait_until_stored(&cli, "the other volumes to have no shards", |bytes| (11 * MIB..13 * MIB).contains(&bytes));
+    wait_until_stored(&cli, "the other volumes to have no shards", |bytes| (11 * UNIT..13 * UNIT).contains(&bytes));
     assert!(cli.bytes("fs cat /waiting") == fs::read(cluster.path("waiting")).unwrap());
 }
 
@@ -114,7 +118,7 @@ fn recovery_fits_where_the_coded_data_fitted() {
         let too_small = Cluster::formed_with(1, &small_volumes(CAPACITY_MIB)).unwrap();
         let cli = too_small.cli(1).in_dir(old.dir());
         for command in ["cluster recover --kit DIR/kit", "cluster recover --kit DIR/kit --instant"] {
-            cli.finds(command, "need at least 40.");
+            cli.finds(command, "need at least 20.");
         }
         assert!(cli.rows("site list").is_empty());
         drop(too_small);
@@ -127,7 +131,7 @@ fn recovery_fits_where_the_coded_data_fitted() {
             let coded = cli.json("fs stat /file")["placement"]["coded_bytes"]["2+1"].as_u64().unwrap() as usize;
             assert!(coded + (128 << 10) > LENGTH, "{coded} bytes are coded");
             assert!(new.cli(2).bytes("fs cat /file") == content);
-            write_random(&old.path("new"), MIB);
+            write_random(&old.path("new"), UNIT);
             cli.all_ok(&["fs put DIR/new /new", "fsck"]);
         }
     });

@@ -3,7 +3,8 @@
 use std::fs;
 
 use serde_json::Value;
-use sim::cluster::{Cli, Cluster, eventually, simulate};
+use sim::cluster::patient::eventually;
+use sim::cluster::{Cli, Cluster, simulate};
 
 use super::runbooks::{blocks, corrupt_replica, form, shell, start, stop, until_error};
 use crate::support::{files_under, write_random};
@@ -104,7 +105,7 @@ fn volumes_outlive_the_data_directory_of_one_node_and_then_of_all() {
     simulate(|| {
         let mut cluster = three_of_four();
         let cli = cluster.cli(1);
-        write(&cluster, "coded", 8 * MIB);
+        write(&cluster, "coded", 4 * MIB);
         write(&cluster, "replicated", 100_000);
         write(&cluster, "damaged", 100_000);
         cli.all_ok(&[
@@ -112,7 +113,7 @@ fn volumes_outlive_the_data_directory_of_one_node_and_then_of_all() {
             "pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup",
         ]);
         until_status(&cli, "shards instead of replicas", |status, nodes| {
-            is_settled(status) && nodes.iter().all(|node| node["block_bytes"].as_u64().unwrap() < 5 * MIB)
+            is_settled(status) && nodes.iter().all(|node| node["block_bytes"].as_u64().unwrap() < 3 * MIB)
         });
 
         refuse_copy_of_live_volume(&cluster);
