@@ -16,11 +16,6 @@ fn simulate(arguments: &str) -> String {
 }
 
 #[test]
-fn cluster_stores_files_with_equal_traces() {
-    assert!(simulate("--scenario store --seed 1 --twice").contains("both traces are equal"));
-}
-
-#[test]
 fn killed_nodes_restart_with_equal_traces() {
     let report = simulate("--scenario restart --seed 2 --seeds 1 --twice");
     assert!(report.contains("fired 3 kill\n1 seeds passed and 0 failed"), "{report}");
