@@ -4,6 +4,8 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line program")]
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::Path;
 use std::process::{Command, ExitCode, Output};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -16,6 +18,11 @@ use sim::{Bug, FAULT_NAMES, Failure, Length, Options, World, scenarios};
 const COVERAGE: &str = "fired ";
 /// The events that are shown before a failure or a difference.
 const CONTEXT_LINES: usize = 40;
+const CAUSE_LINES: usize = 3;
+/// The real time after which a run fails. The world's own watchdog sees neither a checker that hangs nor an endless run.
+const RUN_LIMIT: Duration = Duration::from_mins(30);
+/// Holds the directory and the lock of each run.
+const RUNS: &str = "/dev/shm/holdfast-sim";
 
 /// Run whole clusters on virtual time. The same program and seed give the same trace
 #[derive(Debug, Parser)]
@@ -114,6 +121,11 @@ fn main() -> ExitCode {
 
 /// Standard output is repeatable. Real times go to standard error.
 fn run_once(arguments: &Arguments, seed: u64) -> bool {
+    std::thread::spawn(move || {
+        std::thread::sleep(RUN_LIMIT);
+        eprintln!("seed {seed} has not ended within {RUN_LIMIT:?} of real time");
+        std::process::abort();
+    });
     let options =
         Options { seed, print_trace: arguments.trace, log: arguments.log.clone(), keep_files: arguments.keep };
     let (result, trace) = World::run_with(&options, |world| {
@@ -140,6 +152,10 @@ fn run_twice(arguments: &Arguments, seed: u64) -> bool {
     let runs = [(); 2].map(|()| run_child(arguments, seed, &["--trace"]));
     let [first, second] = runs.each_ref().map(|run| String::from_utf8_lossy(&run.stdout));
     runs.iter().for_each(|run| eprint!("{}", String::from_utf8_lossy(&run.stderr)));
+    if let Some(crashed) = runs.iter().find(|run| !matches!(run.status.code(), Some(0 | 1))) {
+        println!("seed {seed} failed: {}", crashed.status);
+        return false;
+    }
     if first != second {
         let line = print_difference(&first, &second);
         println!("seed {seed} failed: the traces differ in line {line}");
@@ -164,7 +180,22 @@ fn run_child(arguments: &Arguments, seed: u64, more: &[&str]) -> Output {
     // Unlike the program's path, this stays valid when the program is rebuilt during a long search.
     let mut command = Command::new("/proc/self/exe");
     command.args(arguments.selection(seed).split(' ')).args(["--log", &arguments.log]);
-    command.args(more).output().expect("this program can start itself")
+    let run = command.args(more).output().expect("this program can start itself");
+    if run.status.code().is_none() {
+        remove_files(seed);
+    }
+    run
+}
+
+/// Frees the memory that the files of an aborted run take, unless another run of the seed has begun.
+fn remove_files(seed: u64) {
+    let dir = Path::new(RUNS).join(seed.to_string());
+    if let Ok(lock) = File::open(dir.with_extension("lock"))
+        && lock.try_lock().is_ok()
+    {
+        // The run may have removed them already.
+        let _removed = std::fs::remove_dir_all(dir);
+    }
 }
 
 fn explore(arguments: &Arguments, first: u64) -> bool {
@@ -192,6 +223,15 @@ fn explore(arguments: &Arguments, first: u64) -> bool {
     failed == 0 && passed > 0
 }
 
+/// Returns the lines of a crashed run's standard error that name the cause.
+fn cause(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    let lines: Vec<_> = text.lines().filter(|line| !line.is_empty()).collect();
+    let first_panic = lines.iter().position(|line| line.contains("panicked at"));
+    let start = first_panic.unwrap_or(lines.len().saturating_sub(CAUSE_LINES));
+    lines.iter().skip(start).take(CAUSE_LINES).map(|line| format!("  | {line}")).collect::<Vec<_>>().join("\n")
+}
+
 fn try_seed(arguments: &Arguments, seed: u64, totals: &Mutex<Totals>) {
     let more: &[&str] = if arguments.twice { &["--twice"] } else { &[] };
     let run = run_child(arguments, seed, more);
@@ -205,8 +245,11 @@ fn try_seed(arguments: &Arguments, seed: u64, totals: &Mutex<Totals>) {
         return;
     }
     totals.failed += 1;
-    let crashed = || format!("seed {seed} failed: {}", run.status);
-    println!("{}", report.lines().rfind(|line| line.starts_with("seed ")).map_or_else(crashed, str::to_owned));
+    let prefix = format!("seed {seed} failed: ");
+    match report.lines().rfind(|line| line.starts_with(&prefix)) {
+        Some(verdict) => println!("{verdict}"),
+        None => println!("{prefix}{}\n{}", run.status, cause(&run.stderr)),
+    }
     let option = if arguments.twice { "--twice" } else { "--trace" };
     println!("  scripts/simulate {} {option}", arguments.selection(seed));
 }
