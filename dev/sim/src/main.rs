@@ -58,6 +58,9 @@ struct Arguments {
     /// Leave the machines' files in /dev/shm/holdfast-sim/SEED
     #[arg(long, conflicts_with_all = ["minutes", "seeds", "twice"])]
     keep: bool,
+    /// Make scripts/simulate build and run an optimized program. A seed repeats only in the same program
+    #[arg(long)]
+    optimized: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -90,7 +93,8 @@ impl Arguments {
     /// Returns the options that select the run of `seed`.
     fn selection(&self, seed: u64) -> String {
         let plant = self.plant.map(|bug| format!(" --plant {}", name_of(&bug))).unwrap_or_default();
-        format!("--scenario {} --seed {seed}{plant}", name_of(&self.scenario))
+        let optimized = if self.optimized { "--optimized " } else { "" };
+        format!("{optimized}--scenario {} --seed {seed}{plant}", name_of(&self.scenario))
     }
 }
 
