@@ -15,7 +15,7 @@ const CHECKER: &str = "consistent";
 /// The virtual time within which the cluster must recover, or reclaim space.
 const BOUND: Duration = Duration::from_secs(600);
 const STATUS_LIMIT: Duration = Duration::from_secs(15);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Advances the world until every node reports that the cluster is healthy.
 ///
@@ -33,9 +33,16 @@ pub fn converge(run: &Run) -> Result<(), Failure> {
 /// They are not.
 pub fn check(run: &Run) -> Result<(), Failure> {
     converge(run)?;
-    (0..run.nodes.count()).try_for_each(|node| {
+    let count = run.nodes.count();
+    run.ask(CHECKER, 0, BOUND, move |client| async move {
+        // A node that has just started has no sample yet.
+        while count > 1 && compare_states(&client.status().await?.nodes)? < count {
+            Clock::real().sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    })?;
+    (0..count).try_for_each(|node| {
         run.ask(CHECKER, node, BOUND, |client| async move {
-            compare_states(&client.status().await?.nodes)?;
             let report = client.fsck().await?;
             ensure!(report.complete && report.total == 0, "fsck has found {:?}", report.inconsistencies);
             Ok(())
@@ -88,8 +95,10 @@ async fn require_healthy(client: Client) -> Result<()> {
     bail!("the cluster is {:?}, with the alerts {alerts:?}", status.health())
 }
 
-fn compare_states(nodes: &[v1::NodeStatus]) -> Result<()> {
+/// Returns the most nodes that have hashed their rows at one log entry, and so were compared in full.
+fn compare_states(nodes: &[v1::NodeStatus]) -> Result<usize> {
     let mut first_seen = BTreeMap::new();
+    let mut compared = BTreeMap::<u64, usize>::new();
     for node in nodes {
         ensure!(!node.diverged, "{} has diverged", name(node));
         for sample in &node.state_samples {
@@ -101,11 +110,31 @@ fn compare_states(nodes: &[v1::NodeStatus]) -> Result<()> {
                 name(node),
                 sample.index
             );
+            *compared.entry(sample.index).or_default() += usize::from(!sample.rows.is_empty());
         }
     }
-    Ok(())
+    Ok(compared.into_values().max().unwrap_or(0))
 }
 
 fn name(status: &v1::NodeStatus) -> &str {
     status.node.as_ref().map_or("a node", |node| node.name.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn node(index: u64, rows: &'static str) -> v1::NodeStatus {
+        let sample = v1::StateSample { index, written: Bytes::new(), rows: rows.into() };
+        v1::NodeStatus { state_samples: vec![sample], ..v1::NodeStatus::default() }
+    }
+
+    #[test]
+    fn only_readable_samples_of_one_entry_count_as_compared() {
+        assert_eq!(compare_states(&[node(1, "a"), node(1, "a")]).unwrap(), 2);
+        assert_eq!(compare_states(&[node(1, "a"), node(2, "b"), node(1, "")]).unwrap(), 1);
+        compare_states(&[node(1, "a"), node(1, "b")]).unwrap_err();
+    }
 }
