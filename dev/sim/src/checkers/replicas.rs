@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::cluster::Output;
-use crate::workloads::operator::{Operator, number, text};
+use crate::workloads::operator::{Operator, text};
 use crate::{Failure, Run, Workload};
 
 const PATH: &str = "/probes";
@@ -25,6 +25,7 @@ const DETECTION_TIME: Duration = Duration::from_secs(20);
 pub struct Replicas {
     writer: Operator,
     watcher: Operator,
+    /// The default pool grows to this. Its own report is not trusted.
     promised: usize,
     /// The number of the probe that was begun last.
     last_probe: u64,
@@ -40,7 +41,7 @@ impl Replicas {
         Self {
             writer: Operator::new(run, "probes", Duration::from_secs(5)),
             watcher: Operator::new(run, "status", Duration::from_secs(2)),
-            promised: 0,
+            promised: run.nodes.count().min(3),
             last_probe: 0,
             probes: BTreeMap::new(),
             healthy_since: None,
@@ -114,9 +115,12 @@ fn found(segments: &Path, samples: &BTreeMap<Vec<u8>, u64>) -> BTreeSet<u64> {
 }
 
 impl Workload for Replicas {
-    fn start(&mut self, _: &Run) -> Result<(), Failure> {
-        self.promised = number(&self.writer.require("pool list")?.last_row(), "replicas") as usize;
-        self.writer.require(&format!("fs mkdir -p {PATH}")).map(drop)
+    fn start(&mut self, run: &Run) -> Result<(), Failure> {
+        self.writer.require(&format!("fs mkdir -p {PATH}"))?;
+        // The faults may fail all later probes.
+        self.writer.insist(&format!("fs put - {PATH}/0"), &content(0))?;
+        self.probes.insert(0, run.world.now());
+        Ok(())
     }
 
     fn tick(&mut self, run: &Run) -> Result<(), Failure> {

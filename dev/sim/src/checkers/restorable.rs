@@ -64,7 +64,10 @@ impl History {
         if let Some(backup) = self.backups.keys().find(is_lost) {
             return Err(Failure::new(CHECKER, format!("backup {backup} is gone; the site has {numbers:?}")));
         }
-        for row in listed.iter().filter(|row| row.get("partial") != Some(&Value::Bool(true))) {
+        let must_restore = |row: &&Value| {
+            row.get("partial") != Some(&Value::Bool(true)) || self.backups.contains_key(&number(row, "backup"))
+        };
+        for row in listed.iter().filter(must_restore) {
             let backup = number(row, "backup");
             let target = machine.dir().join(backup.to_string());
             offline(&cli, &format!("restore --backup {backup} --path {path} {}", target.display()))?;

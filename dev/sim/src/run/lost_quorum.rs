@@ -85,9 +85,10 @@ fn join_again(run: &Run, survivor: usize, node: usize) -> Result<(), Failure> {
 }
 
 fn check_distinct(lost: &[Ids], issued: &[Ids]) -> Result<(), Failure> {
-    let repeats = |new: &&Ids| lost.iter().any(|old| old.session == new.session || old.lin == new.lin);
+    // IDs are revisions. The lost history has also used those between the IDs of its files.
+    let repeats = |new: &&Ids| lost.iter().any(|old| new.session.0 <= old.session.0 || new.lin.0 <= old.lin.0);
     match issued.iter().find(repeats) {
-        Some(ids) => Err(Failure::new("durable", format!("a new file has an ID of a lost one: {ids:?}"))),
+        Some(ids) => Err(Failure::new("durable", format!("a new file has an ID from the lost history: {ids:?}"))),
         None => Ok(()),
     }
 }

@@ -46,6 +46,8 @@ struct Shared {
     seed: Seed,
     registers: Vec<Register>,
     last_value: Cell<u64>,
+    /// How many writes have succeeded.
+    acknowledged: Cell<u64>,
 }
 
 struct Register {
@@ -57,7 +59,13 @@ impl Workload for Registers {
     fn start(&mut self, run: &Run) -> Result<(), Failure> {
         let registers = run.ask(CHECKER, 0, CALL_LIMIT, create_registers)?;
         let seed = run.world.seed("registers");
-        let shared = Rc::new(Shared { world: run.world.clone(), seed, registers, last_value: Cell::new(0) });
+        let shared = Rc::new(Shared {
+            world: run.world.clone(),
+            seed,
+            registers,
+            last_value: Cell::new(0),
+            acknowledged: Cell::new(0),
+        });
         let count = run.nodes.count();
         let pinned = (0..count).map(|node| run.endpoints([node]));
         let endpoints: Vec<_> = pinned.chain((0..FAILOVER_CLIENTS).map(|_| run.endpoints(0..count))).collect();
@@ -71,6 +79,10 @@ impl Workload for Registers {
 
     fn check(&mut self, run: &Run) -> Result<(), Failure> {
         let Started { shared, clients } = self.started.take().expect("the workload has started");
+        // Otherwise a run in which every operation has failed would pass.
+        let acknowledged = shared.acknowledged.get();
+        let has_written = || shared.acknowledged.get() > acknowledged || !clients.is_running();
+        run.world.advance_until("a write to a register", CALL_LIMIT, has_written)?;
         clients.kill(|| ());
         let state = Rc::clone(&shared);
         // Finds the loss of a register's last write.
@@ -157,6 +169,7 @@ impl Shared {
         let change = Change::SetXattr { lin: register.lin, name: ATTRIBUTE.into(), value: text, mode: XattrMode::Any };
         session.execute_one("write a register", change).await?;
         register.history.borrow_mut().get_mut(index).expect("histories only grow").returned_us = Some(self.now_us());
+        self.acknowledged.set(self.acknowledged.get() + 1);
         Ok(())
     }
 

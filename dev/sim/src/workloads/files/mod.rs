@@ -10,6 +10,8 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
+use rustix::io::Errno;
+
 use self::writer::Mount;
 use crate::checkers::durable::History;
 use crate::{Failure, Machine, Process, Run, Workload};
@@ -49,7 +51,7 @@ struct Journal {
     directory: Cell<u64>,
     should_unmount: Cell<bool>,
     /// The error that has ended it.
-    error: RefCell<Option<String>>,
+    error: Cell<Option<vfs::Error>>,
     /// The path of a file that it has read back with other content than it had written.
     misread: RefCell<Option<String>>,
 }
@@ -127,10 +129,8 @@ impl Slot {
 impl Journal {
     /// Returns why the mount has refused or rescued a change, if it has.
     fn refusal(&self) -> Option<String> {
-        self.error
-            .borrow()
-            .clone()
-            .or_else(|| self.rescue_directory.exists().then(|| "changes were rescued".to_owned()))
+        let failed = self.error.get().map(|error| format!("an operation has failed: {error}"));
+        failed.or_else(|| self.rescue_directory.exists().then(|| "changes were rescued".to_owned()))
     }
 
     /// A mount waits out any outage, so only a failed or full disk can excuse an error.
@@ -143,6 +143,12 @@ impl Journal {
 
     fn check(&self, run: &Run) -> Result<(), Failure> {
         self.check_errors(run)?;
+        // No disk excuses this: the mount is the only writer of its tree.
+        if let Some(error) = self.error.get().filter(|error| [Errno::NOENT, Errno::EXIST].contains(&error.0))
+            && !self.rescue_directory.exists()
+        {
+            return Err(self.failure(&format!("it has silently lost a change: {error}")));
+        }
         let root = self.root.clone();
         let found = run.ask(CHECKER, run.any_node(), LIMIT, move |client| tree::read_files(client, root))?;
         let history = self.history.borrow();

@@ -59,7 +59,7 @@ impl Mount {
         let write = async {
             if let Err(error) = Box::pin(self.write(&vfs, &seed)).await {
                 self.run.world.record(format_args!("{} fails: {error}", self.journal.root));
-                self.journal.error.replace(Some(format!("an operation has failed: {error}")));
+                self.journal.error.set(Some(error));
             }
         };
         select(Box::pin(write), Box::pin(self.visit_others(&vfs, &seed))).await;

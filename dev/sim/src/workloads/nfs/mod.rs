@@ -107,7 +107,8 @@ impl Writer {
     }
 
     async fn run(mut self, stop: Shutdown) -> Result<(), Failure> {
-        while !stop.is_cancelled() {
+        // Writes may fail during the faults, but not for good.
+        while !stop.is_cancelled() || self.committed != self.version {
             self.version += 1;
             if self.write().await.is_ok() {
                 self.committed = self.version;
