@@ -88,7 +88,7 @@ impl Plan {
 }
 
 fn workloads() -> Vec<NewWorkload> {
-    let all: [NewWorkload; 2] = [|_| Box::new(Registers::default()), |_| Box::new(Files::default())];
+    let all: [NewWorkload; 2] = [|_| Box::new(Registers::default()), |run| Box::new(Files::new(run))];
     all.into()
 }
 

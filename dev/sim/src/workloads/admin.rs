@@ -13,7 +13,6 @@ use crate::{Failure, Run, Workload};
 
 const PATH: &str = "/admin";
 const SNAPSHOT_PREFIX: &str = "admin-";
-const LEASES: &str = "fs leases";
 const ROTATE: &str = "cluster rotate-ca";
 /// The nodes that 2+2 needs. One parity shard would not survive what three replicas do.
 const ERASURE_NODES: usize = 4;
@@ -21,8 +20,6 @@ const ERASURE_NODES: usize = 4;
 /// The workload.
 pub struct Admin {
     operator: Operator,
-    /// Lists the leases.
-    watcher: Operator,
     seed: Seed,
     /// The node that may be drained. It is the same throughout, so that the others keep a quorum.
     drained: String,
@@ -35,13 +32,7 @@ impl Admin {
     pub fn new(run: &Run) -> Self {
         let seed = run.world.seed("admin");
         let drained = run.nodes.machine(seed.below(run.nodes.count() as u64) as usize).name().to_owned();
-        Self {
-            operator: Operator::new(run, "admin", Duration::from_secs(2)),
-            watcher: Operator::new(run, "leases", Duration::from_secs(2)),
-            seed,
-            drained,
-            failure: None,
-        }
+        Self { operator: Operator::new(run, "admin", Duration::from_secs(2)), seed, drained, failure: None }
     }
 
     fn next_command(&self, run: &Run) -> String {
@@ -78,19 +69,12 @@ impl Workload for Admin {
             let line = self.next_command(run);
             self.operator.begin(&line, &[]);
         }
-        if let Some(Ok(output)) = self.watcher.poll() {
-            exclusive::leases(&output.rows())?;
-        }
-        if self.watcher.is_ready() {
-            self.watcher.begin(LEASES, &[]);
-        }
         Ok(())
     }
 
     /// Ends the drain, which the remaining nodes may be too few to finish.
     fn heal(&mut self, _: &Run) {
         self.operator.interrupt();
-        self.watcher.interrupt();
         self.failure = self.operator.insist(&format!("node resume {}", self.drained), &[]).err();
     }
 

@@ -13,7 +13,9 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use self::writer::Mount;
+use super::operator::Operator;
 use crate::checkers::durable::History;
+use crate::checkers::exclusive;
 use crate::{Failure, Machine, Process, Run, Workload};
 
 const CHECKER: &str = "durable";
@@ -25,8 +27,9 @@ const PAUSE_MS_MAX: u64 = 30_000;
 const LIMIT: Duration = Duration::from_secs(600);
 
 /// Checks what mounts promise about durability.
-#[derive(Default)]
 pub struct Files {
+    /// Lists the leases.
+    watcher: Operator,
     slots: Vec<Slot>,
     journals: Rc<RefCell<Vec<Rc<Journal>>>>,
 }
@@ -56,6 +59,24 @@ struct Journal {
     misread: RefCell<Option<String>>,
 }
 
+impl Files {
+    /// Creates the workload.
+    pub fn new(run: &Run) -> Self {
+        let watcher = Operator::new(run, "leases", Duration::from_secs(4));
+        Self { watcher, slots: Vec::new(), journals: Rc::default() }
+    }
+
+    fn check_leases(&mut self) -> Result<(), Failure> {
+        if let Some(Ok(output)) = self.watcher.poll() {
+            exclusive::leases(&output.rows())?;
+        }
+        if self.watcher.is_ready() {
+            self.watcher.begin("fs leases", &[]);
+        }
+        Ok(())
+    }
+}
+
 impl Workload for Files {
     fn start(&mut self, run: &Run) -> Result<(), Failure> {
         let machines = (1..=MOUNTS).map(|number| run.add_client_machine(&format!("c{number}")));
@@ -72,10 +93,11 @@ impl Workload for Files {
                 *slot = Slot::mount(run, slot.machine.clone(), &self.journals);
             }
         }
-        Ok(())
+        self.check_leases()
     }
 
     fn heal(&mut self, _run: &Run) {
+        self.watcher.interrupt();
         self.slots.iter().for_each(|slot| slot.process.resume());
     }
 
