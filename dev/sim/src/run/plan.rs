@@ -10,17 +10,20 @@ use crate::faults::{
     SlowDisk, SlowLink,
 };
 use crate::services::{SiteFault, SiteProblem, Sites};
-use crate::workloads::{Admin, Backups, Files, Nfs, Registers, Rotations};
+use crate::workloads::{Admin, Backups, Files, Nfs, Registers, Rotations, Snapshots};
 use crate::{Fault, Run, Workload, World};
 
-/// The names under which faults are counted. A search reports those that have never fired.
+/// The names under which faults, and events that must meet them, are counted. A search reports those that have never fired.
 pub const FAULT_NAMES: &[&str] = &[
+    "backup",
     "blackout",
     "clock-jump",
     "cut-link",
     "cut-off-client",
     "disk-error",
+    "drain",
     "dropped-idle-connection",
+    "erasure-coded-file",
     "flipped-bit",
     "full-disk",
     "kill",
@@ -34,9 +37,11 @@ pub const FAULT_NAMES: &[&str] = &[
     "pause",
     "paused-mount",
     "power-loss",
+    "prune",
     "site-error",
     "slow-disk",
     "slow-link",
+    "snapshot",
 ];
 
 /// The places in product code that can take a rare but legal path.
@@ -79,8 +84,12 @@ impl Plan {
         if seed.below(2) == 0 {
             plan.workloads.push(|run| Box::new(Replicas::new(run)));
         }
-        // It comes last, because its healing waits for the cluster.
-        if seed.below(3) == 0 {
+        if seed.below(2) == 0 {
+            plan.workloads.push(|run| Box::new(Snapshots::new(run)));
+        }
+        // It comes last, because its healing waits for the cluster. Drains and erasure coding need a fourth node.
+        let admin_percent = if plan.nodes > 3 { 70 } else { 25 };
+        if seed.below(100) < admin_percent {
             plan.workloads.push(|run| Box::new(Admin::new(run)));
         }
         plan

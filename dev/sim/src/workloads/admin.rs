@@ -1,4 +1,4 @@
-//! An admin who keeps changing the cluster: snapshots, quotas, exports, drains, erasure coding, scrubs and the CA.
+//! An admin who keeps changing the cluster: quotas, exports, drains, erasure coding and scrubs.
 //!
 //! Any command may fail during the faults. The other workloads show whether it has done harm.
 
@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use runtime::Seed;
 
-use super::operator::{Operator, text};
+use super::operator::Operator;
 use crate::checkers::exclusive;
 use crate::services::Inbox;
 use crate::{Failure, Run, Workload};
 
 const PATH: &str = "/admin";
-const SNAPSHOT_PREFIX: &str = "admin-";
 const ROTATE: &str = "cluster rotate-ca";
 /// The nodes that 2+2 needs. One parity shard would not survive what three replicas do.
 const ERASURE_NODES: usize = 4;
@@ -37,21 +36,18 @@ impl Admin {
 
     fn next_command(&self, run: &Run) -> String {
         let has_spare_node = run.nodes.count() >= ERASURE_NODES;
-        let snapshot = format!("{SNAPSHOT_PREFIX}{}", self.seed.below(3));
-        match self.seed.below(16) {
-            0..3 => format!("snapshot create {snapshot}"),
-            3..5 => format!("snapshot delete {snapshot}"),
+        match self.seed.below(if has_spare_node { 12 } else { 7 }) {
             // These cover the files of all workloads, and are never reached.
-            5 => format!("quota set / --bytes {}GiB", 10 + self.seed.below(10)),
-            6 => "quota delete /".to_owned(),
-            7 => format!("export create spare {PATH}"),
-            8 => "export update spare --read-only".to_owned(),
-            9 => "export delete spare".to_owned(),
-            10 if has_spare_node => format!("node drain {} --detach", self.drained),
-            11 | 12 => format!("node resume {}", self.drained),
-            13 if has_spare_node => "pool set default --erasure 2+2 --erasure-after 0s".to_owned(),
-            14 if has_spare_node => "pool set default --erasure off".to_owned(),
-            _ => "pool scrub --detach".to_owned(),
+            0 => format!("quota set / --bytes {}GiB", 10 + self.seed.below(10)),
+            1 => "quota delete /".to_owned(),
+            2 => format!("export create spare {PATH}"),
+            3 => "export update spare --read-only".to_owned(),
+            4 => "export delete spare".to_owned(),
+            5 => "pool scrub --detach".to_owned(),
+            6 => format!("node resume {}", self.drained),
+            7 => format!("node drain {} --detach", self.drained),
+            8 => "pool set default --erasure off".to_owned(),
+            _ => "pool set default --erasure 2+2 --erasure-after 0s".to_owned(),
         }
     }
 }
@@ -64,7 +60,9 @@ impl Workload for Admin {
     }
 
     fn tick(&mut self, run: &Run) -> Result<(), Failure> {
-        self.operator.poll();
+        if self.operator.poll().is_some_and(|result| result.is_ok_and(|output| output.line.contains("node drain"))) {
+            run.world.count("drain");
+        }
         if self.operator.is_ready() {
             let line = self.next_command(run);
             self.operator.begin(&line, &[]);
@@ -83,10 +81,6 @@ impl Workload for Admin {
     }
 
     fn remove_data(&mut self, _: &Run) -> Result<bool, Failure> {
-        let snapshots = self.operator.insist("snapshot list", &[])?.rows();
-        for name in snapshots.iter().map(|row| text(row, "name")).filter(|name| name.starts_with(SNAPSHOT_PREFIX)) {
-            self.operator.delete(&format!("snapshot delete {name}"))?;
-        }
         Ok(true)
     }
 }

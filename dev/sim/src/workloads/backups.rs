@@ -101,8 +101,13 @@ impl Workload for Backups {
         self.operator.require(&format!("policy create nightly {PATH} --site cloud --keep-last {KEPT}")).map(drop)
     }
 
-    fn tick(&mut self, _: &Run) -> Result<(), Failure> {
+    fn tick(&mut self, run: &Run) -> Result<(), Failure> {
         if let Some(result) = self.operator.poll() {
+            match &result {
+                Ok(output) if output.line.contains(BACKUP) => run.world.count("backup"),
+                Ok(output) if output.line.contains(PRUNE) => run.world.count("prune"),
+                _ => {}
+            }
             self.ended(result);
         }
         if self.operator.is_ready() {

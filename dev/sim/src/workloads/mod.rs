@@ -6,12 +6,14 @@ mod files;
 mod nfs;
 pub(crate) mod operator;
 mod registers;
+mod snapshots;
 
 pub use admin::{Admin, Rotations};
 pub use backups::Backups;
 pub use files::Files;
 pub use nfs::Nfs;
 pub use registers::Registers;
+pub use snapshots::Snapshots;
 use types::Name;
 
 fn name(text: &str) -> Name {

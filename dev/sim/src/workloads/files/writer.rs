@@ -23,8 +23,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const OPERATIONS_PER_DIRECTORY: usize = 30;
 const NAMES: u64 = 6;
 const NEW: &str = "new";
-/// Upper bounds of a write, for content in the namespace and in blocks.
-const WRITE_BYTES: [u64; 4] = [100, 4000, 20_000, 100_000];
+/// Upper bounds of a write, for content in the namespace, in blocks, and in blocks that can be erasure-coded.
+const WRITE_BYTES: [u64; 4] = [100, 4000, 20_000, 200_000];
 /// Operations that follow within 20 ms share a request of the change log.
 const PAUSES_MS: [u64; 4] = [1, 5, 100, 500];
 const VISIT_MS_MAX: u64 = 12_000;
