@@ -5,20 +5,26 @@ mod plan;
 mod planted;
 mod random;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::Client;
-use runtime::Seed;
+use runtime::{Clock, Seed};
 use wire::{Authority, ClientTls, Endpoint, Identity, v1};
 
 pub use self::plan::FAULT_NAMES;
 pub use self::planted::Bug;
 pub use self::random::{Length, random};
 use crate::{Drive, Failure, Image, Machine, Nodes, World};
+
+/// Workloads run at full speed from this long before a fault.
+const BURST_BEFORE: Duration = Duration::from_millis(700);
+const BURST_AFTER: Duration = Duration::from_millis(300);
+/// How many times longer workloads pause between bursts.
+const CALM_FACTOR: u32 = 5;
 
 /// A formed cluster, on which workloads and faults act. Clones share it.
 #[derive(Clone)]
@@ -38,6 +44,8 @@ struct Shared {
     clients: RefCell<Vec<Machine>>,
     /// The nodes that have a fault.
     claimed: RefCell<BTreeSet<usize>>,
+    /// The end of the burst. Outside random runs, it never ends.
+    busy_until: Cell<Duration>,
 }
 
 /// Something that goes wrong for a while. Its methods run between steps, outside any process.
@@ -102,13 +110,37 @@ impl Run {
     pub fn form_from(world: &World, nodes: Nodes) -> Result<Self, Failure> {
         let drives = (0..nodes.count()).map(|node| Drive::attach(world, nodes.machine(node))).collect();
         let formed = nodes.form()?;
-        let shared = Shared { drives, formed, clients: RefCell::default(), claimed: RefCell::default() };
+        let shared = Shared {
+            drives,
+            formed,
+            clients: RefCell::default(),
+            claimed: RefCell::default(),
+            busy_until: Cell::new(Duration::MAX),
+        };
         Ok(Self { world: world.clone(), nodes, seed: world.seed("faults"), shared: Rc::new(shared) })
     }
 
     /// Returns a random one of `choices`, which must not be empty.
     pub fn pick<T: Clone>(&self, choices: &[T]) -> T {
         pick(&self.seed, choices)
+    }
+
+    /// Pauses a workload's process for `time`, and longer unless a fault is near. Operations take most of a run's CPU time, and
+    /// find the most when a fault interrupts them.
+    pub async fn think(&self, time: Duration) {
+        for _ in 0..CALM_FACTOR {
+            Clock::real().sleep(time).await;
+            if self.world.now() < self.shared.busy_until.get() {
+                return;
+            }
+        }
+    }
+
+    /// Makes the workloads run at full speed for a moment, and returns the time at which to inject a fault.
+    pub fn begin_burst(&self) -> Duration {
+        let due = self.world.now() + BURST_BEFORE;
+        self.shared.busy_until.set(self.shared.busy_until.get().max(due + BURST_AFTER));
+        due
     }
 
     /// Returns the index of a random node.

@@ -26,6 +26,8 @@ pub enum Length {
 /// A fault of this run.
 struct Scheduled {
     fault: Box<dyn Fault>,
+    /// When it will be injected, if it has been chosen.
+    due: Option<Duration>,
     /// When it will be healed, if it is active.
     until: Option<Duration>,
 }
@@ -76,16 +78,18 @@ fn inject_faults(
     faults: Vec<Box<dyn Fault>>,
     workloads: &mut [Box<dyn Workload>],
 ) -> Result<(), Failure> {
-    let mut faults: Vec<_> = faults.into_iter().map(|fault| Scheduled { fault, until: None }).collect();
+    let mut faults: Vec<_> = faults.into_iter().map(|fault| Scheduled { fault, due: None, until: None }).collect();
     FAULT_POINTS.iter().for_each(|name| run.world.enable_fault_point(name, run.pick(&[0, 0, 20, 200])));
     let ticks_per_fault = run.pick(&[20, 50, 100]);
     let end = run.world.now() + time;
+    run.shared.busy_until.set(Duration::ZERO);
     while run.world.now() < end {
         faults.iter_mut().for_each(|fault| fault.heal_if_due(run, run.world.now()));
         let chosen = run.seed.below(faults.len() as u64 * ticks_per_fault) as usize;
         if let Some(fault) = faults.get_mut(chosen) {
-            fault.inject(run);
+            fault.choose(run);
         }
+        faults.iter_mut().for_each(|fault| fault.inject_if_due(run));
         run.world.advance(TICK);
         run.supervise()?;
         workloads.iter_mut().try_for_each(|workload| workload.tick(run))?;
@@ -97,8 +101,14 @@ fn inject_faults(
 }
 
 impl Scheduled {
-    fn inject(&mut self, run: &Run) {
-        if self.until.is_none() && self.fault.inject(run) {
+    fn choose(&mut self, run: &Run) {
+        if self.due.is_none() && self.until.is_none() {
+            self.due = Some(run.begin_burst());
+        }
+    }
+
+    fn inject_if_due(&mut self, run: &Run) {
+        if self.due.take_if(|due| *due <= run.world.now()).is_some() && self.fault.inject(run) {
             self.until = Some(run.world.now() + Duration::from_millis(run.seed.below(run.pick(&DURATIONS_MS))));
         }
     }

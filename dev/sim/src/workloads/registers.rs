@@ -16,7 +16,7 @@ use wire::{Endpoint, ErrorCode};
 
 use super::name;
 use crate::checkers::linearizable::{self, Operation};
-use crate::{Failure, Process, Run, Workload, World};
+use crate::{Failure, Process, Run, Workload};
 
 const CHECKER: &str = "linearizable";
 const ATTRIBUTE: &[u8] = b"user.value";
@@ -42,7 +42,7 @@ struct Started {
 }
 
 struct Shared {
-    world: World,
+    run: Run,
     seed: Seed,
     registers: Vec<Register>,
     last_value: Cell<u64>,
@@ -59,13 +59,8 @@ impl Workload for Registers {
     fn start(&mut self, run: &Run) -> Result<(), Failure> {
         let registers = run.ask(CHECKER, 0, CALL_LIMIT, create_registers)?;
         let seed = run.world.seed("registers");
-        let shared = Rc::new(Shared {
-            world: run.world.clone(),
-            seed,
-            registers,
-            last_value: Cell::new(0),
-            acknowledged: Cell::new(0),
-        });
+        let shared =
+            Rc::new(Shared { run: run.clone(), seed, registers, last_value: Cell::new(0), acknowledged: Cell::new(0) });
         let count = run.nodes.count();
         let pinned = (0..count).map(|node| run.endpoints([node]));
         let endpoints: Vec<_> = pinned.chain((0..FAILOVER_CLIENTS).map(|_| run.endpoints(0..count))).collect();
@@ -133,7 +128,7 @@ impl Shared {
             if matches!(outcome, Ok(Err(error)) if error.code() == ErrorCode::NoSession) {
                 session = None;
             }
-            clock.sleep(Duration::from_millis(1 + self.seed.below(PAUSE_MS_MAX))).await;
+            self.run.think(Duration::from_millis(1 + self.seed.below(PAUSE_MS_MAX))).await;
         }
     }
 
@@ -188,6 +183,6 @@ impl Shared {
 
     /// Events of one step have the same time, so the checker takes them to be concurrent.
     fn now_us(&self) -> u64 {
-        u64::try_from(self.world.now().as_micros()).unwrap_or(u64::MAX)
+        u64::try_from(self.run.world.now().as_micros()).unwrap_or(u64::MAX)
     }
 }

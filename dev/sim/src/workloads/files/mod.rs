@@ -20,8 +20,8 @@ use crate::{Failure, Machine, Process, Run, Workload};
 
 const CHECKER: &str = "durable";
 const MOUNTS: usize = 2;
-/// The mean number of ticks between two kills of a mount, and between two pauses.
-const TICKS_PER_FAULT: u64 = 800;
+/// The mean number of ticks between two kills or pauses of a mount.
+const TICKS_PER_FAULT: u64 = 400;
 /// A pause may outlast a lease.
 const PAUSE_MS_MAX: u64 = 30_000;
 const LIMIT: Duration = Duration::from_secs(600);
@@ -39,6 +39,8 @@ struct Slot {
     machine: Machine,
     process: Process<()>,
     journal: Rc<Journal>,
+    /// When it will be killed or paused.
+    fault_due: Option<Duration>,
     paused_until: Option<Duration>,
 }
 
@@ -126,24 +128,26 @@ impl Slot {
         journals.borrow_mut().push(Rc::clone(&journal));
         let mount = Mount { run: run.clone(), journal: Rc::clone(&journal), all: Rc::clone(journals) };
         let process = run.world.spawn(&machine, &[], mount.serve());
-        Self { machine, process, journal, paused_until: None }
+        Self { machine, process, journal, fault_due: None, paused_until: None }
     }
 
     fn inject_faults(&mut self, run: &Run) {
         if self.paused_until.take_if(|until| *until <= run.world.now()).is_some() {
             self.process.resume();
         }
-        match run.seed.below(TICKS_PER_FAULT) {
-            0 if self.process.is_running() => {
-                self.process.kill(|| ());
-                run.world.count("killed-mount");
-            }
-            1 if self.process.is_running() => {
-                self.process.pause();
-                self.paused_until = Some(run.world.now() + Duration::from_millis(run.seed.below(PAUSE_MS_MAX)));
-                run.world.count("paused-mount");
-            }
-            _ => {}
+        if run.seed.below(TICKS_PER_FAULT) == 0 {
+            self.fault_due = Some(run.begin_burst());
+        }
+        if self.fault_due.take_if(|due| *due <= run.world.now()).is_none() || !self.process.is_running() {
+            return;
+        }
+        if run.seed.below(2) == 0 {
+            self.process.kill(|| ());
+            run.world.count("killed-mount");
+        } else {
+            self.process.pause();
+            self.paused_until = Some(run.world.now() + Duration::from_millis(run.seed.below(PAUSE_MS_MAX)));
+            run.world.count("paused-mount");
         }
     }
 }

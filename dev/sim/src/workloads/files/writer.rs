@@ -82,10 +82,10 @@ impl Mount {
             let directory = create_directory(vfs, root, &number.to_string()).await?;
             journal.directory.set(number);
             let writer = Writer { vfs, journal, seed, directory };
-            for _ in 0..OPERATIONS_PER_DIRECTORY {
+            for _ in (0..OPERATIONS_PER_DIRECTORY).take_while(|_| !journal.should_unmount.get()) {
                 let done = Box::pin(writer.step()).await?;
                 self.run.world.record(format_args!("{}/{number}: {done}", journal.root));
-                Clock::real().sleep(Duration::from_millis(pick(seed, &PAUSES_MS))).await;
+                self.run.think(Duration::from_millis(pick(seed, &PAUSES_MS))).await;
             }
         }
         Box::pin(vfs.commit_all()).await;

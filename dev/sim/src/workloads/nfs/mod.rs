@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use nfs3_types::nfs3::{nfs_fh3, nfsstat3, stable_how};
-use runtime::{Clock, Seed, Shutdown};
+use runtime::{Seed, Shutdown};
 
 use self::client::Client;
 use super::operator::Operator;
@@ -56,7 +56,7 @@ impl Workload for Nfs {
         self.operator.require(&format!("export create nfs {PATH} {access}"))?;
         for ip in ADDRESSES {
             self.operator.require(&format!("address create {ip}/16 --interface eth0"))?;
-            let opening = Writer::open(ip, run.world.seed(&format!("nfs {ip}")));
+            let opening = Writer::open(run.clone(), ip);
             let writer = run.world.wait(run.world.spawn(&self.machine, &[], opening), DEADLINE)??;
             self.writers.push(run.world.spawn(&self.machine, &[], writer.run(self.stop.clone())));
         }
@@ -83,6 +83,7 @@ impl Workload for Nfs {
 }
 
 struct Writer {
+    run: Run,
     ip: IpAddr,
     client: Client,
     file: nfs_fh3,
@@ -96,14 +97,15 @@ struct Writer {
 
 impl Writer {
     /// Creates the file with version 0. Returns without a connection, so that another process can go on.
-    async fn open(ip: IpAddr, seed: Seed) -> Result<Self, Failure> {
+    async fn open(run: Run, ip: IpAddr) -> Result<Self, Failure> {
+        let seed = run.world.seed(&format!("nfs {ip}"));
         let mut client = Client::new(format!("{ip}:2049"), u32::from_le_bytes(seed.bytes()));
         let root = client.mount(PATH).await.map_err(|status| failure(ip, &format!("cannot mount: {status}")))?;
         let refused = |status: nfsstat3| failure(ip, &format!("cannot create its file: {status:?}"));
         let file = client.create(&root, &ip.to_string()).await.map_err(refused)?;
         client.write(&file, &content(0), stable_how::FILE_SYNC).await.map_err(refused)?;
         client.disconnect();
-        Ok(Self { ip, client, file, seed, version: 0, committed: 0, failed: BTreeSet::new() })
+        Ok(Self { run, ip, client, file, seed, version: 0, committed: 0, failed: BTreeSet::new() })
     }
 
     async fn run(mut self, stop: Shutdown) -> Result<(), Failure> {
@@ -140,7 +142,7 @@ impl Writer {
     }
 
     async fn think(&self) {
-        Clock::real().sleep(Duration::from_millis(self.seed.below(THINK_TIME_MAX_MILLISECONDS))).await;
+        self.run.think(Duration::from_millis(self.seed.below(THINK_TIME_MAX_MILLISECONDS))).await;
     }
 
     fn verify(&self, data: &[u8]) -> Result<(), Failure> {
