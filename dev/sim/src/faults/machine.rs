@@ -1,5 +1,7 @@
 //! Faults of processes, power and clocks.
 
+use std::time::Duration;
+
 use super::NodeFault;
 use crate::{Fault, Run, Trouble};
 
@@ -31,6 +33,33 @@ impl NodeFault for Pause {
 
     fn end(&mut self, run: &Run, node: usize) {
         run.nodes.resume(node);
+    }
+}
+
+/// Pauses a node that has a floating address, until another one has served there. Few other faults last that long.
+#[derive(Default)]
+pub struct Takeover {
+    node: usize,
+}
+
+impl Fault for Takeover {
+    fn inject(&mut self, run: &Run) -> bool {
+        let first = run.any_node();
+        let can_pause = |node: &usize| run.nodes.machine(*node).addresses().len() > 1 && run.claim(*node);
+        let Some(node) = (first..run.nodes.count()).chain(0..first).find(can_pause) else { return false };
+        self.node = node;
+        run.nodes.pause(node);
+        run.world.count("takeover");
+        true
+    }
+
+    fn heal(&mut self, run: &Run) {
+        run.nodes.resume(self.node);
+        run.release(self.node);
+    }
+
+    fn min_duration(&self) -> Duration {
+        Duration::from_secs(12)
     }
 }
 

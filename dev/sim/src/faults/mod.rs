@@ -5,7 +5,7 @@ mod machine;
 mod network;
 
 pub use disk::{DiskErrors, FlippedBit, FullDisk, OlderMetadata, SlowDisk};
-pub use machine::{Blackout, ClockJump, Kill, Pause, PowerLoss};
+pub use machine::{Blackout, ClockJump, Kill, Pause, PowerLoss, Takeover};
 pub use network::{CutOffClient, Partition, SlowLink};
 
 use crate::{Fault, Run};

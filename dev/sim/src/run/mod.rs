@@ -57,6 +57,11 @@ pub trait Fault {
 
     /// Ends the fault.
     fn heal(&mut self, run: &Run);
+
+    /// Returns the least time for which the fault must last in order to matter.
+    fn min_duration(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// Clients that use the cluster during the faults. Its methods run between steps, outside any process.

@@ -7,7 +7,7 @@ use super::pick;
 use crate::checkers::replicas::Replicas;
 use crate::faults::{
     Blackout, ClockJump, CutOffClient, DiskErrors, FlippedBit, FullDisk, Kill, OnNode, Partition, Pause, PowerLoss,
-    SlowDisk, SlowLink,
+    SlowDisk, SlowLink, Takeover,
 };
 use crate::services::{SiteFault, SiteProblem, Sites};
 use crate::workloads::{Admin, Backups, Files, Nfs, Registers, Rotations, Snapshots};
@@ -42,6 +42,7 @@ pub const FAULT_NAMES: &[&str] = &[
     "slow-disk",
     "slow-link",
     "snapshot",
+    "takeover",
 ];
 
 /// The places in product code that can take a rare but legal path.
@@ -75,6 +76,7 @@ impl Plan {
         }
         if seed.below(3) == 0 {
             plan.tables.push_str(Nfs::TABLES);
+            plan.faults.push(Box::new(Takeover::default()));
             plan.workloads.push(|run| Box::new(Nfs::new(run)));
         }
         if seed.below(3) == 0 {

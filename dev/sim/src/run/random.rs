@@ -109,7 +109,8 @@ impl Scheduled {
 
     fn inject_if_due(&mut self, run: &Run) {
         if self.due.take_if(|due| *due <= run.world.now()).is_some() && self.fault.inject(run) {
-            self.until = Some(run.world.now() + Duration::from_millis(run.seed.below(run.pick(&DURATIONS_MS))));
+            let duration = Duration::from_millis(run.seed.below(run.pick(&DURATIONS_MS)));
+            self.until = Some(run.world.now() + duration.max(self.fault.min_duration()));
         }
     }
 
