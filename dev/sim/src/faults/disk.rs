@@ -50,7 +50,7 @@ impl NodeFault for SlowDisk {
     }
 
     fn end(&mut self, run: &Run, node: usize) {
-        run.nodes.machine(node).set_disk_delay(Duration::ZERO);
+        run.nodes.machine(node).set_disk_delay(run.disk_delay());
     }
 }
 

@@ -46,6 +46,8 @@ struct Shared {
     claimed: RefCell<BTreeSet<usize>>,
     /// The end of the burst. Outside random runs, it never ends.
     busy_until: Cell<Duration>,
+    /// The delay of all disks that have no fault.
+    disk_delay: Cell<Duration>,
 }
 
 /// Something that goes wrong for a while. Its methods run between steps, outside any process.
@@ -121,6 +123,7 @@ impl Run {
             clients: RefCell::default(),
             claimed: RefCell::default(),
             busy_until: Cell::new(Duration::MAX),
+            disk_delay: Cell::default(),
         };
         Ok(Self { world: world.clone(), nodes, seed: world.seed("faults"), shared: Rc::new(shared) })
     }
@@ -171,6 +174,16 @@ impl Run {
     /// Returns a node's disk.
     pub fn drive(&self, node: usize) -> &Drive {
         self.shared.drives.get(node).expect("the index is that of a node")
+    }
+
+    /// Returns the delay of a disk that has no fault.
+    pub fn disk_delay(&self) -> Duration {
+        self.shared.disk_delay.get()
+    }
+
+    fn set_disk_delay(&self, delay: Duration) {
+        self.shared.disk_delay.set(delay);
+        (0..self.nodes.count()).for_each(|node| self.nodes.machine(node).set_disk_delay(delay));
     }
 
     /// Returns whether any disk has failed an operation, run out of space or corrupted a file.

@@ -13,6 +13,8 @@ const BRIEF_FAULT_TIME: Duration = Duration::from_secs(15);
 const TICK: Duration = Duration::from_millis(100);
 /// Upper bounds of a fault's duration: within an election timeout, beyond it, and beyond a directory lease.
 const DURATIONS_MS: [u64; 3] = [1000, 8000, 30_000];
+/// Upper bounds of the delay of all disks. Slow ones widen the windows of races throughout a run.
+const DISK_DELAYS_MS: [u64; 4] = [0, 0, 20, 100];
 
 /// How long a run lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +49,9 @@ pub fn random(world: &World, length: Length, bug: Option<Bug>) -> Result<(), Fai
     let mut workloads: Vec<_> = workloads.into_iter().map(|create| create(&run)).collect();
     workloads.iter_mut().try_for_each(|workload| workload.start(&run))?;
     let time = if length == Length::Full { FAULT_TIME } else { BRIEF_FAULT_TIME };
+    run.set_disk_delay(Duration::from_millis(run.pick(&DISK_DELAYS_MS)));
     inject_faults(&run, time, faults, &mut workloads)?;
+    run.set_disk_delay(Duration::ZERO);
     world.record(format_args!("all faults are healed"));
     consistent::converge(&run)?;
     if seed.below(5) == 0 {
