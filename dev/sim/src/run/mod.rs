@@ -82,6 +82,11 @@ pub trait Workload {
         Ok(())
     }
 
+    /// Returns whether the workload has waited for too long. No fault begins meanwhile, because a restart would hide a hang.
+    fn is_stalled(&self, _run: &Run) -> bool {
+        false
+    }
+
     /// Ends the faults that [`Workload::tick`] has injected, when all others end.
     fn heal(&mut self, _run: &Run) {}
 

@@ -17,6 +17,7 @@ use crate::{Fault, Run, Workload, World};
 pub const FAULT_NAMES: &[&str] = &[
     "backup",
     "blackout",
+    "ca-rotation",
     "clock-jump",
     "cut-link",
     "cut-off-client",
@@ -69,7 +70,7 @@ impl Plan {
             faults: subset(seed, 40, faults()),
         };
         // The certificates of the other workloads' clients do not follow a rotation.
-        if seed.below(5) == 0 {
+        if seed.below(4) == 0 {
             plan.workloads.push(|run| Box::new(Rotations::new(run)));
         } else {
             plan.workloads = subset(seed, 75, workloads());

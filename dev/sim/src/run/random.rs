@@ -90,7 +90,8 @@ fn inject_faults(
     while run.world.now() < end {
         faults.iter_mut().for_each(|fault| fault.heal_if_due(run, run.world.now()));
         let chosen = run.seed.below(faults.len() as u64 * ticks_per_fault) as usize;
-        if let Some(fault) = faults.get_mut(chosen) {
+        let is_stalled = workloads.iter().any(|workload| workload.is_stalled(run));
+        if let Some(fault) = faults.get_mut(chosen).filter(|_| !is_stalled) {
             fault.choose(run);
         }
         faults.iter_mut().for_each(|fault| fault.inject_if_due(run));

@@ -12,7 +12,6 @@ use crate::services::Inbox;
 use crate::{Failure, Run, Workload};
 
 const PATH: &str = "/admin";
-const ROTATE: &str = "cluster rotate-ca";
 /// The nodes that 2+2 needs. One parity shard would not survive what three replicas do.
 const ERASURE_NODES: usize = 4;
 
@@ -78,41 +77,6 @@ impl Workload for Admin {
 
     fn check(&mut self, _: &Run) -> Result<(), Failure> {
         self.failure.take().map_or_else(|| exclusive::jobs_end(&self.operator), Err)
-    }
-
-    fn remove_data(&mut self, _: &Run) -> Result<bool, Failure> {
-        Ok(true)
-    }
-}
-
-/// Replaces the CA again and again, so that faults hit rotations in progress.
-pub struct Rotations(Operator);
-
-impl Rotations {
-    /// Creates the workload.
-    pub fn new(run: &Run) -> Self {
-        Self(Operator::new(run, "rotations", Duration::from_secs(2)))
-    }
-}
-
-impl Workload for Rotations {
-    fn start(&mut self, _: &Run) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    fn tick(&mut self, _: &Run) -> Result<(), Failure> {
-        self.0.poll();
-        if self.0.is_ready() {
-            self.0.begin(ROTATE, &[]);
-        }
-        Ok(())
-    }
-
-    fn check(&mut self, _: &Run) -> Result<(), Failure> {
-        self.0.interrupt();
-        exclusive::jobs_end(&self.0)?;
-        // Only a voter accepts it, and only if the key has survived.
-        self.0.insist(ROTATE, &[]).map(drop)
     }
 
     fn remove_data(&mut self, _: &Run) -> Result<bool, Failure> {

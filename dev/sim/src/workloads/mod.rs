@@ -6,13 +6,15 @@ mod files;
 mod nfs;
 pub(crate) mod operator;
 mod registers;
+mod rotations;
 mod snapshots;
 
-pub use admin::{Admin, Rotations};
+pub use admin::Admin;
 pub use backups::Backups;
 pub use files::Files;
 pub use nfs::Nfs;
 pub use registers::Registers;
+pub use rotations::Rotations;
 pub use snapshots::Snapshots;
 use types::Name;
 
