@@ -7,20 +7,24 @@ use super::pick;
 use crate::checkers::replicas::Replicas;
 use crate::faults::{
     Blackout, ClockJump, CutOffClient, DiskErrors, FlippedBit, FullDisk, Kill, OnNode, Partition, Pause, PowerLoss,
-    SlowDisk, SlowLink,
+    SlowDisk, SlowLink, Takeover,
 };
 use crate::services::{SiteFault, SiteProblem, Sites};
-use crate::workloads::{Admin, Backups, Files, Nfs, Registers, Rotations};
+use crate::workloads::{Admin, Backups, Files, Nfs, Registers, Rotations, Snapshots};
 use crate::{Fault, Run, Workload, World};
 
-/// The names under which faults are counted. A search reports those that have never fired.
+/// The names under which faults, and events that must meet them, are counted. A search reports those that have never fired.
 pub const FAULT_NAMES: &[&str] = &[
+    "backup",
     "blackout",
+    "ca-rotation",
     "clock-jump",
     "cut-link",
     "cut-off-client",
     "disk-error",
+    "drain",
     "dropped-idle-connection",
+    "erasure-coded-file",
     "flipped-bit",
     "full-disk",
     "kill",
@@ -34,9 +38,12 @@ pub const FAULT_NAMES: &[&str] = &[
     "pause",
     "paused-mount",
     "power-loss",
+    "prune",
     "site-error",
     "slow-disk",
     "slow-link",
+    "snapshot",
+    "takeover",
 ];
 
 /// The places in product code that can take a rare but legal path.
@@ -63,13 +70,14 @@ impl Plan {
             faults: subset(seed, 40, faults()),
         };
         // The certificates of the other workloads' clients do not follow a rotation.
-        if seed.below(5) == 0 {
+        if seed.below(4) == 0 {
             plan.workloads.push(|run| Box::new(Rotations::new(run)));
         } else {
             plan.workloads = subset(seed, 75, workloads());
         }
         if seed.below(3) == 0 {
             plan.tables.push_str(Nfs::TABLES);
+            plan.faults.push(Box::new(Takeover::default()));
             plan.workloads.push(|run| Box::new(Nfs::new(run)));
         }
         if seed.below(3) == 0 {
@@ -79,8 +87,12 @@ impl Plan {
         if seed.below(2) == 0 {
             plan.workloads.push(|run| Box::new(Replicas::new(run)));
         }
-        // It comes last, because its healing waits for the cluster.
-        if seed.below(3) == 0 {
+        if seed.below(2) == 0 {
+            plan.workloads.push(|run| Box::new(Snapshots::new(run)));
+        }
+        // It comes last, because its healing waits for the cluster. Drains and erasure coding need a fourth node.
+        let admin_percent = if plan.nodes > 3 { 70 } else { 25 };
+        if seed.below(100) < admin_percent {
             plan.workloads.push(|run| Box::new(Admin::new(run)));
         }
         plan
@@ -88,7 +100,7 @@ impl Plan {
 }
 
 fn workloads() -> Vec<NewWorkload> {
-    let all: [NewWorkload; 2] = [|_| Box::new(Registers::default()), |_| Box::new(Files::default())];
+    let all: [NewWorkload; 2] = [|_| Box::new(Registers::default()), |run| Box::new(Files::new(run))];
     all.into()
 }
 

@@ -13,6 +13,8 @@ const BRIEF_FAULT_TIME: Duration = Duration::from_secs(15);
 const TICK: Duration = Duration::from_millis(100);
 /// Upper bounds of a fault's duration: within an election timeout, beyond it, and beyond a directory lease.
 const DURATIONS_MS: [u64; 3] = [1000, 8000, 30_000];
+/// Upper bounds of the delay of all disks. Slow ones widen the windows of races throughout a run.
+const DISK_DELAYS_MS: [u64; 4] = [0, 0, 20, 100];
 
 /// How long a run lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +28,8 @@ pub enum Length {
 /// A fault of this run.
 struct Scheduled {
     fault: Box<dyn Fault>,
+    /// When it will be injected, if it has been chosen.
+    due: Option<Duration>,
     /// When it will be healed, if it is active.
     until: Option<Duration>,
 }
@@ -45,7 +49,9 @@ pub fn random(world: &World, length: Length, bug: Option<Bug>) -> Result<(), Fai
     let mut workloads: Vec<_> = workloads.into_iter().map(|create| create(&run)).collect();
     workloads.iter_mut().try_for_each(|workload| workload.start(&run))?;
     let time = if length == Length::Full { FAULT_TIME } else { BRIEF_FAULT_TIME };
+    run.set_disk_delay(Duration::from_millis(run.pick(&DISK_DELAYS_MS)));
     inject_faults(&run, time, faults, &mut workloads)?;
+    run.set_disk_delay(Duration::ZERO);
     world.record(format_args!("all faults are healed"));
     consistent::converge(&run)?;
     if seed.below(5) == 0 {
@@ -76,16 +82,19 @@ fn inject_faults(
     faults: Vec<Box<dyn Fault>>,
     workloads: &mut [Box<dyn Workload>],
 ) -> Result<(), Failure> {
-    let mut faults: Vec<_> = faults.into_iter().map(|fault| Scheduled { fault, until: None }).collect();
+    let mut faults: Vec<_> = faults.into_iter().map(|fault| Scheduled { fault, due: None, until: None }).collect();
     FAULT_POINTS.iter().for_each(|name| run.world.enable_fault_point(name, run.pick(&[0, 0, 20, 200])));
     let ticks_per_fault = run.pick(&[20, 50, 100]);
     let end = run.world.now() + time;
+    run.shared.busy_until.set(Duration::ZERO);
     while run.world.now() < end {
         faults.iter_mut().for_each(|fault| fault.heal_if_due(run, run.world.now()));
         let chosen = run.seed.below(faults.len() as u64 * ticks_per_fault) as usize;
-        if let Some(fault) = faults.get_mut(chosen) {
-            fault.inject(run);
+        let is_stalled = workloads.iter().any(|workload| workload.is_stalled(run));
+        if let Some(fault) = faults.get_mut(chosen).filter(|_| !is_stalled) {
+            fault.choose(run);
         }
+        faults.iter_mut().for_each(|fault| fault.inject_if_due(run));
         run.world.advance(TICK);
         run.supervise()?;
         workloads.iter_mut().try_for_each(|workload| workload.tick(run))?;
@@ -97,9 +106,16 @@ fn inject_faults(
 }
 
 impl Scheduled {
-    fn inject(&mut self, run: &Run) {
-        if self.until.is_none() && self.fault.inject(run) {
-            self.until = Some(run.world.now() + Duration::from_millis(run.seed.below(run.pick(&DURATIONS_MS))));
+    fn choose(&mut self, run: &Run) {
+        if self.due.is_none() && self.until.is_none() {
+            self.due = Some(run.begin_burst());
+        }
+    }
+
+    fn inject_if_due(&mut self, run: &Run) {
+        if self.due.take_if(|due| *due <= run.world.now()).is_some() && self.fault.inject(run) {
+            let duration = Duration::from_millis(run.seed.below(run.pick(&DURATIONS_MS)));
+            self.until = Some(run.world.now() + duration.max(self.fault.min_duration()));
         }
     }
 

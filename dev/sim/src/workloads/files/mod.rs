@@ -10,21 +10,26 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
+use rustix::io::Errno;
+
 use self::writer::Mount;
+use super::operator::Operator;
 use crate::checkers::durable::History;
+use crate::checkers::exclusive;
 use crate::{Failure, Machine, Process, Run, Workload};
 
 const CHECKER: &str = "durable";
 const MOUNTS: usize = 2;
-/// The mean number of ticks between two kills of a mount, and between two pauses.
-const TICKS_PER_FAULT: u64 = 800;
+/// The mean number of ticks between two kills or pauses of a mount.
+const TICKS_PER_FAULT: u64 = 400;
 /// A pause may outlast a lease.
 const PAUSE_MS_MAX: u64 = 30_000;
 const LIMIT: Duration = Duration::from_secs(600);
 
 /// Checks what mounts promise about durability.
-#[derive(Default)]
 pub struct Files {
+    /// Lists the leases.
+    watcher: Operator,
     slots: Vec<Slot>,
     journals: Rc<RefCell<Vec<Rc<Journal>>>>,
 }
@@ -34,6 +39,8 @@ struct Slot {
     machine: Machine,
     process: Process<()>,
     journal: Rc<Journal>,
+    /// When it will be killed or paused.
+    fault_due: Option<Duration>,
     paused_until: Option<Duration>,
 }
 
@@ -49,9 +56,27 @@ struct Journal {
     directory: Cell<u64>,
     should_unmount: Cell<bool>,
     /// The error that has ended it.
-    error: RefCell<Option<String>>,
+    error: Cell<Option<vfs::Error>>,
     /// The path of a file that it has read back with other content than it had written.
     misread: RefCell<Option<String>>,
+}
+
+impl Files {
+    /// Creates the workload.
+    pub fn new(run: &Run) -> Self {
+        let watcher = Operator::new(run, "leases", Duration::from_secs(4));
+        Self { watcher, slots: Vec::new(), journals: Rc::default() }
+    }
+
+    fn check_leases(&mut self) -> Result<(), Failure> {
+        if let Some(Ok(output)) = self.watcher.poll() {
+            exclusive::leases(&output.rows())?;
+        }
+        if self.watcher.is_ready() {
+            self.watcher.begin("fs leases", &[]);
+        }
+        Ok(())
+    }
 }
 
 impl Workload for Files {
@@ -70,10 +95,11 @@ impl Workload for Files {
                 *slot = Slot::mount(run, slot.machine.clone(), &self.journals);
             }
         }
-        Ok(())
+        self.check_leases()
     }
 
     fn heal(&mut self, _run: &Run) {
+        self.watcher.interrupt();
         self.slots.iter().for_each(|slot| slot.process.resume());
     }
 
@@ -102,24 +128,26 @@ impl Slot {
         journals.borrow_mut().push(Rc::clone(&journal));
         let mount = Mount { run: run.clone(), journal: Rc::clone(&journal), all: Rc::clone(journals) };
         let process = run.world.spawn(&machine, &[], mount.serve());
-        Self { machine, process, journal, paused_until: None }
+        Self { machine, process, journal, fault_due: None, paused_until: None }
     }
 
     fn inject_faults(&mut self, run: &Run) {
         if self.paused_until.take_if(|until| *until <= run.world.now()).is_some() {
             self.process.resume();
         }
-        match run.seed.below(TICKS_PER_FAULT) {
-            0 if self.process.is_running() => {
-                self.process.kill(|| ());
-                run.world.count("killed-mount");
-            }
-            1 if self.process.is_running() => {
-                self.process.pause();
-                self.paused_until = Some(run.world.now() + Duration::from_millis(run.seed.below(PAUSE_MS_MAX)));
-                run.world.count("paused-mount");
-            }
-            _ => {}
+        if run.seed.below(TICKS_PER_FAULT) == 0 {
+            self.fault_due = Some(run.begin_burst());
+        }
+        if self.fault_due.take_if(|due| *due <= run.world.now()).is_none() || !self.process.is_running() {
+            return;
+        }
+        if run.seed.below(2) == 0 {
+            self.process.kill(|| ());
+            run.world.count("killed-mount");
+        } else {
+            self.process.pause();
+            self.paused_until = Some(run.world.now() + Duration::from_millis(run.seed.below(PAUSE_MS_MAX)));
+            run.world.count("paused-mount");
         }
     }
 }
@@ -127,10 +155,8 @@ impl Slot {
 impl Journal {
     /// Returns why the mount has refused or rescued a change, if it has.
     fn refusal(&self) -> Option<String> {
-        self.error
-            .borrow()
-            .clone()
-            .or_else(|| self.rescue_directory.exists().then(|| "changes were rescued".to_owned()))
+        let failed = self.error.get().map(|error| format!("an operation has failed: {error}"));
+        failed.or_else(|| self.rescue_directory.exists().then(|| "changes were rescued".to_owned()))
     }
 
     /// A mount waits out any outage, so only a failed or full disk can excuse an error.
@@ -143,6 +169,12 @@ impl Journal {
 
     fn check(&self, run: &Run) -> Result<(), Failure> {
         self.check_errors(run)?;
+        // No disk excuses this: the mount is the only writer of its tree.
+        if let Some(error) = self.error.get().filter(|error| [Errno::NOENT, Errno::EXIST].contains(&error.0))
+            && !self.rescue_directory.exists()
+        {
+            return Err(self.failure(&format!("it has silently lost a change: {error}")));
+        }
         let root = self.root.clone();
         let found = run.ask(CHECKER, run.any_node(), LIMIT, move |client| tree::read_files(client, root))?;
         let history = self.history.borrow();

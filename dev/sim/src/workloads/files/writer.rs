@@ -23,8 +23,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const OPERATIONS_PER_DIRECTORY: usize = 30;
 const NAMES: u64 = 6;
 const NEW: &str = "new";
-/// Upper bounds of a write, for content in the namespace and in blocks.
-const WRITE_BYTES: [u64; 4] = [100, 4000, 20_000, 100_000];
+/// Upper bounds of a write, for content in the namespace, in blocks, and in blocks that can be erasure-coded.
+const WRITE_BYTES: [u64; 4] = [100, 4000, 20_000, 200_000];
 /// Operations that follow within 20 ms share a request of the change log.
 const PAUSES_MS: [u64; 4] = [1, 5, 100, 500];
 const VISIT_MS_MAX: u64 = 12_000;
@@ -59,7 +59,7 @@ impl Mount {
         let write = async {
             if let Err(error) = Box::pin(self.write(&vfs, &seed)).await {
                 self.run.world.record(format_args!("{} fails: {error}", self.journal.root));
-                self.journal.error.replace(Some(format!("an operation has failed: {error}")));
+                self.journal.error.set(Some(error));
             }
         };
         select(Box::pin(write), Box::pin(self.visit_others(&vfs, &seed))).await;
@@ -82,10 +82,10 @@ impl Mount {
             let directory = create_directory(vfs, root, &number.to_string()).await?;
             journal.directory.set(number);
             let writer = Writer { vfs, journal, seed, directory };
-            for _ in 0..OPERATIONS_PER_DIRECTORY {
+            for _ in (0..OPERATIONS_PER_DIRECTORY).take_while(|_| !journal.should_unmount.get()) {
                 let done = Box::pin(writer.step()).await?;
                 self.run.world.record(format_args!("{}/{number}: {done}", journal.root));
-                Clock::real().sleep(Duration::from_millis(pick(seed, &PAUSES_MS))).await;
+                self.run.think(Duration::from_millis(pick(seed, &PAUSES_MS))).await;
             }
         }
         Box::pin(vfs.commit_all()).await;
