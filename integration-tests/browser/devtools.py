@@ -33,8 +33,9 @@ class Tab:
                 os.dup2(source, target)
 
         with open(directory / "chromium.log", "w") as log:
+            # The full browser takes twice the CPU time, because it draws its own interface even without a display.
             self.process = subprocess.Popen(
-                ["chromium", *FLAGS, f"--user-data-dir={directory / 'profile'}", "about:blank"],
+                ["chromium-headless-shell", *FLAGS, f"--user-data-dir={directory / 'profile'}", "about:blank"],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log,
                 close_fds=False, preexec_fn=use_descriptors_3_and_4, start_new_session=True,
             )

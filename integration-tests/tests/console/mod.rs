@@ -14,8 +14,8 @@ use testkit::cluster::{Cluster, Programs, free_ports};
 /// The steps are in `browser/steps`.
 #[test]
 fn browser_works_through_every_page() {
-    if !Command::new("chromium").arg("--version").output().is_ok_and(|output| output.status.success()) {
-        return testkit::skip("chromium is not installed");
+    if !Command::new("chromium-headless-shell").arg("--version").output().is_ok_and(|output| output.status.success()) {
+        return testkit::skip("chromium-headless-shell is not installed");
     }
     let port = free_ports(1).unwrap()[0];
     let config = format!("[share]\nlisten = \"127.0.0.1:{port}\"\nregions.office = [\"127.0.0.0/8\"]\n");
