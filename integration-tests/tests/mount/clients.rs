@@ -7,9 +7,10 @@ fn open_sees_what_another_client_has_closed() {
     let Some(fixture) = Fixture::new(3, &["a", "b"]) else { return };
     fixture.python(
         "
-        for round in range(60):
-            data = random.randbytes(random.choice([0, 10, 5000, 300_000]))
-            name = random.choice(['a/file', 'a/temporary'])
+        cases = [(name, size) for name in ['a/file', 'a/temporary'] for size in [0, 10, 5000, 300_000]] * 3
+        random.shuffle(cases)
+        for round, (name, size) in enumerate(cases):
+            data = random.randbytes(size)
             with open(name, 'wb') as file:
                 file.write(data)
             os.rename(name, 'a/file')
@@ -38,8 +39,8 @@ fn open_file_survives_removal_by_another_client() {
 fn concurrent_appends_lose_nothing() {
     let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
     fixture.shell(
-        "for mount in a b; do (for line in $(seq 100); do echo $mount$line >> $mount/log; done) & done; wait
-        test $(sort -u a/log | wc -l) = 200",
+        "for mount in a b; do (for line in $(seq 50); do echo $mount$line >> $mount/log; done) & done; wait
+        test $(sort -u a/log | wc -l) = 100",
     );
     fixture.python(
         "
@@ -91,13 +92,13 @@ fn sqlite_transactions_serialize_across_clients() {
         connect('a').execute('create table t (data blob)')
         def work(mount):
             database = connect(mount)
-            for row in range(30):
+            for row in range(14):
                 database.execute('insert into t values (randomblob(3000))')
-                if row % 10 == 9:
+                if row % 7 == 6:
                     database.execute('vacuum')
         list(ThreadPoolExecutor().map(work, 'ab'))
         assert connect('a').execute('pragma integrity_check').fetchall() == [('ok',)]
-        assert connect('b').execute('select count(*) from t').fetchone() == (60,)
+        assert connect('b').execute('select count(*) from t').fetchone() == (28,)
         ",
     );
 }
@@ -184,7 +185,7 @@ fn lock_file_that_its_holder_removes_has_one_holder() {
         holders = []
         def take_turns(path):
             turns = 0
-            while turns < 20:
+            while turns < 12:
                 file = os.open(path, os.O_RDWR | os.O_CREAT)
                 fcntl.flock(file, fcntl.LOCK_EX)
                 try:

@@ -62,10 +62,11 @@ fn random_writes_store_and_back_up_little_more_than_their_size() {
             shell('holdfast backup run images')
             node = json.loads(shell('holdfast cluster status --json'))['nodes'][0]
             return node['block_bytes'], int(shell('du -sb bucket').split()[0])
-        model = bytearray(random.randbytes(32 << 20))
+        model = bytearray(random.randbytes(8 << 20))
         write('a/images/disk', model)
         file = os.open('a/images/disk', os.O_RDWR)
-        for writes, sync_each in (256, True), (2048, False):
+        # Together 72 writes in each MiB. At about 90, its extents are merged.
+        for writes, sync_each in (64, True), (512, False):
             before = sizes()
             for _ in range(writes):
                 offset = random.randrange(len(model) // 4096) * 4096

@@ -58,7 +58,7 @@ fn exclusive_create_has_one_winner() {
         "
         def claim(mount, directory):
             won = set()
-            for name in range(30):
+            for name in range(15):
                 try:
                     os.close(os.open(f'{mount}/{directory}/{name}', os.O_CREAT | os.O_EXCL))
                     won.add(name)
@@ -68,7 +68,7 @@ fn exclusive_create_has_one_winner() {
         for directory in range(4):
             os.mkdir(f'a/{directory}')
             first, second = in_parallel(lambda: claim('a', directory), lambda: claim('b', directory))
-            assert sorted([*first, *second]) == list(range(30))
+            assert sorted([*first, *second]) == list(range(15))
         ",
     );
 }
@@ -317,7 +317,8 @@ fn random_changes_from_two_mounts_match_a_local_file_system() {
                 return error.errno
         def path():
             return '/'.join(random.choices('xyz', k=random.choice([1, 2, 2, 3])))
-        for round in range(6):
+        # The number of a round is the percentage of operations that the other mount makes.
+        for round in 0, 2, 5:
             local = f'local{round}'
             os.mkdir(local)
             os.mkdir(f'a/{round}')

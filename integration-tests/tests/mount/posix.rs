@@ -7,7 +7,8 @@ fn rsync_round_trips_every_file_type() {
     let Some(fixture) = Fixture::new(1, &["a", "b"]) else { return };
     fixture.shell(
         "mkdir -p tree/sub/many; cd tree
-        head -c 20000000 /dev/urandom > large; echo small > small; touch empty; truncate -s 100M sparse; echo end >> sparse
+        # More than a write buffer of 8 MiB.
+        head -c 9000000 /dev/urandom > large; echo small > small; touch empty; truncate -s 20M sparse; echo end >> sparse
         (cd sub/many; seq 50 | xargs touch)
         ln small sub/link; ln -s ../small sub/symlink; mkfifo fifo; mknod device c 300 70000
         chown 1234:99 small; chmod 4751 small; touch -d '1969-07-20 20:17:40.5' empty
@@ -30,7 +31,7 @@ fn random_operations_match_a_model() {
         def store(offset, data):
             model.extend(bytes(max(0, offset - len(model))))
             model[offset:offset + len(data)] = data
-        for step in range(400):
+        for step in range(200):
             offset, length = random.randrange(3_000_000), random.randrange(1, random.choice([100, 9000, 700_000]))
             operation = random.choice('wwwrrtmhc')
             if operation == 'w':

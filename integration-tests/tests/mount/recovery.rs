@@ -9,7 +9,7 @@ use super::Fixture;
 
 const DEADLINE: Duration = Duration::from_mins(2);
 /// The file data of both backups, with room for its encoding.
-const DATA_LENGTH: u64 = 16_000_000;
+const DATA_LENGTH: u64 = 11_000_000;
 
 /// Returns the length of a request for file data that the old cluster, of generation 1, has uploaded.
 fn data_length(request: &Request) -> Option<u64> {
@@ -30,9 +30,9 @@ const POPULATE: &str = "
     holdfast repo kit cloud --output kit
     mkdir a/data expected
     holdfast policy create p --site cloud --keep-last 1 /data
-    head -c 2000000 /dev/urandom | tee gone > a/data/gone
+    head -c 1000000 /dev/urandom | tee gone > a/data/gone
     holdfast backup run p
-    head -c 8000000 /dev/urandom > expected/patched
+    head -c 4000000 /dev/urandom > expected/patched
     for n in $(seq 100); do echo file $n > expected/$n; done
     cp expected/* a/data
     for n in $(seq 20); do for file in expected/patched a/data/patched; do

@@ -14,7 +14,7 @@ use super::Fixture;
 
 const DEADLINE: Duration = Duration::from_secs(120);
 /// Between two files, to leave the processor to other tests.
-const PAUSE: Duration = Duration::from_millis(250);
+const PAUSE: Duration = Duration::from_millis(500);
 
 /// Returns contents that are too long to be stored inline.
 fn contents(number: u64) -> Vec<u8> {

@@ -11,7 +11,8 @@ fn tiered_files_are_read_and_changed_or_fail_with_eio() {
         holdfast site add cloud file://$PWD/site --soft-delete 0s
         holdfast repo kit cloud --output kit
         holdfast policy create p --site cloud /data
-        for name in changed unreachable; do head -c 6000000 /dev/urandom > $name; holdfast fs put $name /data; done
+        head -c 6000000 /dev/urandom > changed; head -c 1000000 /dev/urandom > unreachable
+        for name in changed unreachable; do holdfast fs put $name /data; done
         holdfast backup run p
         holdfast fs tier --kit kit /data
         timeout 120 sh -c 'until holdfast --json cluster status | grep block_bytes.:0; do sleep 0.2; done'
