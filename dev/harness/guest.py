@@ -1,5 +1,6 @@
 """A Linux guest in QEMU, for testing with the kernel's NFS client on hosts that lack it or must not use it."""
 
+import lzma
 import re
 import shutil
 import subprocess
@@ -24,7 +25,7 @@ echo "guest exited with $?"
 poweroff -f
 """
 SUCCESS = "guest exited with 0"
-KERNEL_OPTIONS = "console=ttyS0 quiet panic=-1 mitigations=off"
+KERNEL_OPTIONS = "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests"
 
 
 def install_qemu():
@@ -37,7 +38,7 @@ def install_qemu():
 def prepare():
     """Installs QEMU, and returns a directory with Debian's kernel and `mount.nfs`. Needs the network the first time."""
     install_qemu()
-    directory = cache() / "guest-2"
+    directory = cache() / "guest-3"
     if not directory.exists():
         run(["apt-get", "update"])
         run(["apt-get", "install", "--yes", "--no-install-recommends", "libtirpc3"])
@@ -57,10 +58,17 @@ def unpack(scratch):
     (result / "modules").mkdir(parents=True)
     # The names sort in load order.
     for index, module in enumerate(dict.fromkeys(re.findall(r"insmod (\S+)", needed))):
-        shutil.copy(module, result / f"modules/{index:02}.ko")
-    shutil.copy(scratch / f"boot/vmlinuz-{kernel}", result / "kernel")
+        # This also drops the signature. The emulator would take seconds to verify both.
+        run(["objcopy", "--remove-section=.BTF", module, result / f"modules/{index:02}.ko"])
+    (result / "kernel").write_bytes(decompress_kernel((scratch / f"boot/vmlinuz-{kernel}").read_bytes()))
     shutil.copy(scratch / "sbin/mount.nfs", result)
     return result
+
+
+def decompress_kernel(image):
+    """Returns the ELF file in an image that is compressed with XZ, as Debian 12's is, which QEMU boots faster. Keeps other images."""
+    header = b"\xfd7zXZ\0\0\x01"
+    return lzma.LZMADecompressor().decompress(image[image.index(header) :]) if header in image else image
 
 
 def build_initramfs(guest, work, script, programs, files):
