@@ -125,21 +125,19 @@ class Client:
 class Sharing(Workload):
     """Hands directories over between two mounts.
 
-    The first turns have a healthy cluster: they tolerate no errors, and they measure the delay of each fault. Later turns
-    coincide with faults of the nodes, which can get any holder revoked, so `EIO` or `EROFS` only ends the turn. A
+    The turns coincide with faults of the nodes, which can get any holder revoked, so `EIO` or `EROFS` only ends the turn. A
     mount that has lost changes is read-only, and is mounted again before the next turn.
     """
 
-    record = [*Workload.record, "synced", "undisturbed_seconds", "durations", "interrupted"]
-    healthy_turns = [None, *FAULTS, None]
+    record = [*Workload.record, "synced", "durations", "interrupted"]
+    is_healthy = False
 
     def __init__(self, cluster, name, seed):
         super().__init__(cluster.directory, name, seed)
         self.cluster = cluster
         self.clients = [Client(cluster, host, name) for host in cluster.client_hosts]
         self.synced = {}
-        # What a hand-over takes without a fault is not a delay by the holder. On a busy machine, that is seconds.
-        self.undisturbed_seconds = 0
+        # The seconds that each hand-over took.
         self.durations = []
         self.interrupted = 0
 
@@ -151,41 +149,31 @@ class Sharing(Workload):
         self.cluster.cli("fs", "put", "-r", self.root, "/")
 
     def run(self, pipe):
-        self.pipe = pipe
         for client in self.clients:
             client.mount()
         super().run(pipe)
         for client in self.clients:
             client.unmount()
 
-    def wait_for_healthy_turns(self):
-        if not self.pipe.poll(300):
-            raise SystemExit(f"{self.name}: the first turns failed or hang")
-        self.pipe.recv()
+    def choose_fault(self, rng):
+        return rng.choice(FAULTS) if rng.random() < FAULT_PROBABILITY else None
 
     def step(self, rng):
-        is_healthy = self.steps < len(self.healthy_turns)
-        random_fault = rng.choice(FAULTS) if rng.random() < FAULT_PROBABILITY else None
-        fault = self.healthy_turns[self.steps] if is_healthy else random_fault
+        fault = self.choose_fault(rng)
         holder, other = rng.sample(self.clients, 2)
         try:
             self.race(rng, holder)
             seconds, is_revoked = self.hand_over(rng, holder, other, fault)
-            if self.steps == 0:
-                self.undisturbed_seconds = seconds
-            if is_healthy and fault:
-                self.durations.append(seconds)
-            if is_healthy and is_revoked and not fault:
+            self.durations.append(seconds)
+            if self.is_healthy and is_revoked and not fault:
                 self.report(f"{holder.name} was revoked without a fault")
-            if is_revoked and not self.mount_again_if_stopped(holder) and is_healthy:
+            if is_revoked and not self.mount_again_if_stopped(holder) and self.is_healthy:
                 self.report(f"{holder.name} accepts changes after it has lost some")
         except OSError as error:
             self.interrupted += 1
             stopped = [client for client in self.clients if self.mount_again_if_stopped(client)]
-            if is_healthy or error.errno not in (LOSS_ERRORS if stopped else [errno.EIO]):
+            if self.is_healthy or error.errno not in (LOSS_ERRORS if stopped else [errno.EIO]):
                 self.report(error)
-        if self.steps == len(self.healthy_turns) - 1:
-            self.pipe.send("the healthy turns are done")
 
     def mount_again_if_stopped(self, client):
         """Returns whether the mount had become read-only."""
@@ -297,15 +285,9 @@ class Sharing(Workload):
 
     def finish(self):
         super().finish()
-        slowest = max(self.durations, default=0)
-        longest = slowest - self.undisturbed_seconds
-        log(f"{self.name}: {self.interrupted} turns ended with an error; the longest delay by a dead holder was {longest:.1f} s")
-        if longest > DELAY_SECONDS_MAX:
-            self.problems.append(f"{self.name}: a dead holder delayed the other mount for {longest:.1f} s")
-        if slowest < LEASE_SECONDS:
-            self.problems.append(f"{self.name}: no holder had a lease when it failed")
-        if self.steps - self.interrupted <= len(self.healthy_turns):
-            self.problems.append(f"{self.name}: no turn succeeded during the faults")
+        log(f"{self.name}: {self.interrupted} turns ended with an error")
+        if self.steps <= self.interrupted:
+            self.problems.append(f"{self.name}: no turn succeeded")
 
     def expected(self):
         return self.synced
@@ -313,6 +295,43 @@ class Sharing(Workload):
     def differences(self, found):
         """Files that were never synced may hold anything."""
         return differences(self.synced, {path: data for path, data in found.items() if path in self.synced})
+
+
+class HealthySharing(Sharing):
+    """Measures the delay of each fault of the holder. The cluster is healthy, so the turns tolerate no errors."""
+
+    TURNS = [None, *FAULTS, None]
+    is_healthy = True
+
+    def run(self, pipe):
+        self.pipe = pipe
+        super().run(pipe)
+
+    def choose_fault(self, _rng):
+        return self.TURNS[self.steps]
+
+    def step(self, rng):
+        if self.steps < len(self.TURNS):
+            super().step(rng)
+        if self.steps == len(self.TURNS) - 1:
+            self.pipe.send("the turns are done")
+
+    def finish(self):
+        """Waits for all turns first."""
+        if not self.pipe.poll(300):
+            raise SystemExit(f"{self.name}: the turns failed or hang")
+        self.pipe.recv()
+        super().finish()
+        if self.interrupted:
+            return
+        # What a hand-over takes without a fault is not a delay by the holder. On a busy machine, that is seconds.
+        undisturbed, *disturbed, _ = self.durations
+        longest = max(disturbed) - undisturbed
+        log(f"{self.name}: the longest delay by a dead holder was {longest:.1f} s")
+        if longest > DELAY_SECONDS_MAX:
+            self.problems.append(f"{self.name}: a dead holder delayed the other mount for {longest:.1f} s")
+        if max(disturbed) < LEASE_SECONDS:
+            self.problems.append(f"{self.name}: no holder had a lease when it failed")
 
 
 def fails_with(codes, call):
