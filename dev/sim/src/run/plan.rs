@@ -11,6 +11,7 @@ use crate::faults::{
 };
 use crate::services::{SiteFault, SiteProblem, Sites};
 use crate::workloads::{Admin, Backups, Files, Nfs, Registers, Rotations, Snapshots};
+use crate::world::STALL;
 use crate::{Fault, Run, Workload, World};
 
 /// The names under which faults, and events that must meet them, are counted. A search reports those that have never fired.
@@ -43,6 +44,7 @@ pub const FAULT_NAMES: &[&str] = &[
     "slow-disk",
     "slow-link",
     "snapshot",
+    STALL,
     "takeover",
 ];
 

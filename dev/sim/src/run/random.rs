@@ -6,6 +6,7 @@ use super::lost_quorum;
 use super::plan::{self, FAULT_POINTS, Plan};
 use crate::checkers::consistent;
 use crate::faults::OlderMetadata;
+use crate::world::STALL;
 use crate::{Bug, Failure, Fault, Nodes, Run, Workload, World};
 
 const FAULT_TIME: Duration = Duration::from_secs(120);
@@ -84,6 +85,7 @@ fn inject_faults(
 ) -> Result<(), Failure> {
     let mut faults: Vec<_> = faults.into_iter().map(|fault| Scheduled { fault, due: None, until: None }).collect();
     FAULT_POINTS.iter().for_each(|name| run.world.enable_fault_point(name, run.pick(&[0, 0, 20, 200])));
+    run.world.enable_fault_point(STALL, run.pick(&[0, 2, 2, 4]));
     let ticks_per_fault = run.pick(&[20, 50, 100]);
     let end = run.world.now() + time;
     run.shared.busy_until.set(Duration::ZERO);
@@ -100,6 +102,7 @@ fn inject_faults(
         workloads.iter_mut().try_for_each(|workload| workload.tick(run))?;
     }
     FAULT_POINTS.iter().for_each(|name| run.world.enable_fault_point(name, 0));
+    run.world.enable_fault_point(STALL, 0);
     faults.iter_mut().for_each(|fault| fault.heal_if_due(run, Duration::MAX));
     workloads.iter_mut().for_each(|workload| workload.heal(run));
     Ok(())

@@ -20,6 +20,10 @@ use crate::net::{MachineId, Network, Owner};
 
 /// What a disk reports unless its hook decides. The real free space depends on other runs.
 const SPACE: Space = Space { free: 60 << 30, total: 64 << 30 };
+/// Exceeds the interval of most periodic tasks.
+const STALL_MS_MAX: u64 = 1000;
+/// The fault point that stalls a task after it has renamed a file.
+pub(crate) const STALL: &str = "stall-after-rename";
 
 /// Returns a boxed clone of a service's `Arc`.
 pub(super) type Provider = Box<dyn Fn() -> Box<dyn Any> + Send + Sync>;
@@ -45,11 +49,18 @@ pub(super) struct Life {
     machine: Machine,
     boot: u64,
     is_killed: AtomicBool,
+    /// Whether a file was renamed since the last delay was drawn.
+    has_renamed: AtomicBool,
 }
 
 impl Life {
     pub(super) fn new(machine: &Machine) -> Self {
-        Self { machine: machine.clone(), boot: machine.boot(), is_killed: AtomicBool::new(false) }
+        Self {
+            machine: machine.clone(),
+            boot: machine.boot(),
+            is_killed: AtomicBool::new(false),
+            has_renamed: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn is_alive(&self) -> bool {
@@ -74,6 +85,9 @@ impl FileHook for Life {
     }
 
     fn after(&self, change: FileChange<'_>) {
+        if matches!(change, FileChange::Renamed { .. }) {
+            self.has_renamed.store(true, Ordering::Relaxed);
+        }
         if let Some(hook) = self.machine.file_hook() {
             hook.after(change);
         }
@@ -99,7 +113,15 @@ impl ProcessHost {
         let usual = if self.seed.below(10) == 0 { 1 + self.seed.below(5) } else { 0 };
         let slow = if point == DelayPoint::AfterBlocking { Duration::ZERO } else { self.life.machine.disk_delay() };
         let added = self.seed.below(u64::try_from(slow.as_millis()).unwrap_or(u64::MAX).saturating_add(1));
-        Duration::from_millis(usual.saturating_add(added))
+        Duration::from_millis(usual.saturating_add(added)) + self.draw_stall(point)
+    }
+
+    /// Lets other tasks see a replaced file for a while, before its writer takes the next step. Renames are rare, so stalling
+    /// many of them slows a run less than stalling a few of all operations.
+    fn draw_stall(&self, point: DelayPoint) -> Duration {
+        let has_renamed = self.life.has_renamed.swap(false, Ordering::Relaxed);
+        let stalls = has_renamed && point == DelayPoint::AfterBlocking && self.fault_point(STALL);
+        Duration::from_millis(if stalls { self.seed.below(STALL_MS_MAX) } else { 0 })
     }
 }
 

@@ -25,6 +25,7 @@ use runtime::Seed;
 use runtime::host::Socket;
 
 use self::dir::RunDir;
+pub(crate) use self::host::STALL;
 use self::host::{ServiceKey, Shared};
 pub use self::machine::Machine;
 use self::process::Control;
