@@ -71,8 +71,9 @@ fn simulate<T>(options: &Options, dir: RunDir, trace: &Trace, test: impl FnOnce(
     let _log = trace.capture_log(&options.log);
     let world = World::new(options.seed, dir, trace.clone());
     let result = panic::catch_unwind(AssertUnwindSafe(|| test(&world)));
-    let unreported = first_panic().filter(|_| !world.0.is_panic_reported.get());
+    // The destructors of the remaining processes may panic too.
     world.end();
+    let unreported = first_panic().filter(|_| !world.0.is_panic_reported.get());
     let value = result.unwrap_or_else(|cause| panic::resume_unwind(cause));
     assert_eq!(unreported, None, "a simulated process has panicked");
     value

@@ -94,6 +94,24 @@ fn panic_in_a_detached_task_fails_the_run() {
 }
 
 #[test]
+#[should_panic(expected = "a simulated process has panicked")]
+fn panic_at_the_end_of_the_world_fails_the_run() {
+    struct PanicsOnDrop;
+    impl Drop for PanicsOnDrop {
+        fn drop(&mut self) {
+            panic!("late");
+        }
+    }
+    World::run(15, |world| {
+        world.spawn(&world.add_machine("a"), &[], async {
+            let _guard = PanicsOnDrop;
+            pending::<()>().await;
+        });
+        world.advance(SECOND);
+    });
+}
+
+#[test]
 fn services_and_fault_points_reach_processes() {
     World::run(14, |world| {
         let machines = ["a", "b"].map(|name| world.add_machine(name));
