@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode, Output};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +17,7 @@ use sim::{Bug, FAULT_NAMES, Failure, Length, Options, World, scenarios};
 
 /// Begins each line of a run's coverage report.
 const COVERAGE: &str = "fired ";
+const UNASKED: &str = "the fault point was never asked: ";
 /// The events that are shown before a failure or a difference.
 const CONTEXT_LINES: usize = 40;
 const CAUSE_LINES: usize = 3;
@@ -96,6 +98,13 @@ impl Arguments {
         let optimized = if self.optimized { "--optimized " } else { "" };
         format!("{optimized}--scenario {} --seed {seed}{plant}", name_of(&self.scenario))
     }
+
+    /// Says if the planted bug has never taken effect, in which case a pass means nothing.
+    fn report_unused_bug(&self, has_fired: impl Fn(&str) -> bool) {
+        if let Some(point) = self.plant.and_then(Bug::fault_point).filter(|point| !has_fired(point)) {
+            println!("{UNASKED}{point}. Either dev/sim/planted/bugs.patch is not applied, or that code has not run");
+        }
+    }
 }
 
 fn name_of(value: &impl ValueEnum) -> String {
@@ -142,6 +151,7 @@ fn run_once(arguments: &Arguments, seed: u64) -> bool {
     for (fault, count) in trace.counts() {
         println!("{COVERAGE}{count} {fault}");
     }
+    arguments.report_unused_bug(|point| trace.counts().contains_key(point));
     match &result {
         Ok(()) => println!("seed {seed} passed with trace {:016x}", trace.digest()),
         Err(failure) => println!("seed {seed} failed: {}", failure.to_string().replace('\n', " ")),
@@ -165,7 +175,10 @@ fn run_twice(arguments: &Arguments, seed: u64) -> bool {
         println!("seed {seed} failed: the traces differ in line {line}");
         return false;
     }
-    first.lines().filter(|line| line.starts_with(COVERAGE)).for_each(|line| println!("{line}"));
+    first
+        .lines()
+        .filter(|line| line.starts_with(COVERAGE) || line.starts_with(UNASKED))
+        .for_each(|line| println!("{line}"));
     println!("{}; both traces are equal", first.lines().last().unwrap_or_default());
     runs.iter().all(|run| run.status.success())
 }
@@ -196,9 +209,11 @@ fn remove_files(seed: u64) {
     let dir = Path::new(RUNS).join(seed.to_string());
     if let Ok(lock) = File::open(dir.with_extension("lock"))
         && lock.try_lock().is_ok()
+        && lock.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
     {
         // The run may have removed them already.
-        let _removed = std::fs::remove_dir_all(dir);
+        let _removed = std::fs::remove_dir_all(&dir);
+        let _removed = std::fs::remove_file(dir.with_extension("lock"));
     }
 }
 
@@ -223,6 +238,7 @@ fn explore(arguments: &Arguments, first: u64) -> bool {
         let missing = FAULT_NAMES.iter().filter(|fault| !faults.contains_key(**fault));
         missing.for_each(|fault| println!("never fired: {fault}"));
     }
+    arguments.report_unused_bug(|point| faults.contains_key(point));
     println!("{passed} seeds passed and {failed} failed, from seed {first}, in {} s", start.elapsed().as_secs());
     failed == 0 && passed > 0
 }

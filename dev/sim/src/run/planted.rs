@@ -30,14 +30,22 @@ impl Bug {
     }
 
     pub(super) fn plant(self, run: &Run) {
-        let enable = |name| run.world.enable_fault_point(name, 1);
+        if self == Self::UnsyncedLog {
+            (0..run.nodes.count()).for_each(|node| run.drive(node).ignore_log_syncs());
+        }
+        if let Some(point) = self.fault_point() {
+            run.world.enable_fault_point(point, 1);
+        }
+    }
+
+    /// Returns the fault point that the patch adds for this bug. It fires, and is counted, whenever it is asked.
+    pub const fn fault_point(self) -> Option<&'static str> {
         match self {
-            Self::EarlyAck => {}
-            Self::UnsyncedLog => (0..run.nodes.count()).for_each(|node| run.drive(node).ignore_log_syncs()),
-            Self::DiscardedLog => enable("planted-discarded-log"),
-            Self::RepeatedIds => enable("planted-repeated-ids"),
-            Self::RotationRace => enable("planted-rotation-race"),
-            Self::NoFence => enable("planted-no-fence"),
+            Self::EarlyAck | Self::UnsyncedLog => None,
+            Self::DiscardedLog => Some("planted-discarded-log"),
+            Self::RepeatedIds => Some("planted-repeated-ids"),
+            Self::RotationRace => Some("planted-rotation-race"),
+            Self::NoFence => Some("planted-no-fence"),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 const ROOT: &str = "/dev/shm/holdfast-sim";
@@ -17,8 +18,7 @@ impl RunDir {
     pub(super) fn create(seed: u64, is_kept: bool) -> io::Result<Self> {
         let path = Path::new(ROOT).join(seed.to_string());
         fs::create_dir_all(ROOT)?;
-        let lock = File::create(path.with_extension("lock"))?;
-        lock.lock()?;
+        let lock = lock(&path.with_extension("lock"))?;
         if path.exists() {
             fs::remove_dir_all(&path)?;
         }
@@ -41,6 +41,18 @@ impl Drop for RunDir {
         if !self.is_kept {
             // The next run of this seed removes what is left.
             let _removed = fs::remove_dir_all(&self.path);
+        }
+        let _removed = fs::remove_file(self.path.with_extension("lock"));
+    }
+}
+
+/// Waits for a lock file. Its holder removes it before unlocking, so a waiter must then lock a new one.
+fn lock(path: &Path) -> io::Result<File> {
+    loop {
+        let file = File::create(path)?;
+        file.lock()?;
+        if file.metadata()?.nlink() > 0 {
+            return Ok(file);
         }
     }
 }
