@@ -1,6 +1,6 @@
 //! Real nodes, each on a machine of its own.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -31,6 +31,7 @@ struct Node {
     machine: Machine,
     variables: RefCell<Vec<(String, String)>>,
     running: RefCell<Option<Running>>,
+    started: Cell<Duration>,
     failure: RefCell<Option<Failure>>,
 }
 
@@ -56,6 +57,7 @@ impl Nodes {
             machine: world.add_machine(&format!("{prefix}n{number}")),
             variables: RefCell::default(),
             running: RefCell::default(),
+            started: Cell::default(),
             failure: RefCell::default(),
         };
         let nodes = Self { world: world.clone(), nodes: (1..=count).map(node).collect() };
@@ -170,6 +172,7 @@ impl Nodes {
         if !self.is_running(index) {
             let mut arguments = vec![OsString::from("holdfastd"), "--config".into(), self.configuration(index).into()];
             arguments.extend(more.iter().map(OsString::from));
+            self.node(index).started.set(self.world.now());
             self.launch(index, arguments, None);
         }
     }
@@ -206,6 +209,11 @@ impl Nodes {
     /// Returns whether a node was started, and has neither exited nor been killed.
     pub fn is_running(&self, index: usize) -> bool {
         self.node(index).running.borrow().is_some()
+    }
+
+    /// Returns the virtual time of a node's last start. A restart in order to repair itself does not count.
+    pub(crate) fn started(&self, index: usize) -> Duration {
+        self.node(index).started.get()
     }
 
     /// Returns the error with which a node has exited since its last start.

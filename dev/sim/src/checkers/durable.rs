@@ -15,6 +15,7 @@ enum Step {
     },
     Grow {
         file: usize,
+        start: usize,
         length: usize,
     },
     /// The file is closed by then.
@@ -34,6 +35,8 @@ pub(crate) struct History {
     steps: Vec<Step>,
     /// How many steps are durable.
     synced: usize,
+    /// How many steps there were when the mount last accepted a write.
+    accepted: usize,
     /// All bytes that were ever written to each file.
     contents: Vec<Vec<u8>>,
     /// The state after all steps.
@@ -55,7 +58,7 @@ impl State {
             Step::Create { path, file } => {
                 self.names.insert(path.clone(), *file);
             }
-            Step::Grow { file, length } => {
+            Step::Grow { file, length, .. } => {
                 self.written.insert(*file, *length);
             }
             Step::Remove { path } => {
@@ -94,7 +97,7 @@ impl History {
         let content = self.contents.get_mut(file).expect("the file was created");
         let offset = content.len();
         content.extend_from_slice(bytes);
-        self.push(Step::Grow { file, length: offset + bytes.len() });
+        self.push(Step::Grow { file, start: offset, length: offset + bytes.len() });
         offset as u64
     }
 
@@ -105,6 +108,11 @@ impl History {
 
     pub(crate) fn remove(&mut self, path: &str) {
         self.push(Step::Remove { path: path.to_owned() });
+    }
+
+    /// Notes that the mount has accepted all writes so far.
+    pub(crate) fn accept(&mut self) {
+        self.accepted = self.steps.len();
     }
 
     /// Notes that all steps so far are durable.
@@ -148,6 +156,20 @@ impl History {
             }
         }
         state.names.keys().find_map(|path| self.difference(&state, path, found)).map_or(Ok(()), Err)
+    }
+
+    /// Checks that each accepted write to a file that still has a name is in the cluster or in a `rescued` file, at its offset.
+    /// Any file will do, because its creation or rename may have been rescued, or have made a conflict copy.
+    pub(crate) fn check_accepted(&self, found: &Tree, rescued: &[Vec<u8>]) -> Result<(), String> {
+        for step in self.steps.iter().take(self.accepted) {
+            let Step::Grow { file, start, length } = *step else { continue };
+            let Some((path, _)) = self.names().iter().find(|(_, named)| **named == file) else { continue };
+            let written = self.content(file).get(start..length);
+            if !found.values().chain(rescued).any(|bytes| bytes.get(start..length) == written) {
+                return Err(format!("bytes {start}..{length} of {path} are neither in the cluster nor rescued"));
+            }
+        }
+        Ok(())
     }
 
     fn synced_state(&self) -> State {
@@ -209,6 +231,20 @@ mod tests {
         history().check_prefix(&tree(&[("a", "ol")])).unwrap_err();
         history().check_prefix(&tree(&[("a", "new")])).unwrap_err();
         history().check_prefix(&tree(&[("a", ""), ("b", "")])).unwrap_err();
+    }
+
+    #[test]
+    fn accepted_writes_are_in_the_cluster_or_rescued() {
+        let mut history = History::default();
+        let file = history.create("a");
+        history.append(file, b"one");
+        history.append(file, b"two");
+        history.accept();
+        history.append(file, b"refused");
+        let rescued = [b"\0\0\0two".to_vec()];
+        history.check_accepted(&tree(&[("a", "one")]), &rescued).unwrap();
+        history.check_accepted(&tree(&[("a", "one")]), &[]).unwrap_err();
+        history.check_accepted(&tree(&[("a", "")]), &rescued).unwrap_err();
     }
 
     #[test]

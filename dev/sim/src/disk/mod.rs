@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use runtime::{FileChange, FileHook, FileOperation, Seed, Space};
@@ -58,7 +59,10 @@ pub struct Drive {
 struct State {
     mirror: Mirror,
     trouble: Option<Trouble>,
-    has_failed: bool,
+    /// When an operation has last failed with `EIO`.
+    failed_at: Option<Duration>,
+    /// When a process has last found no space.
+    full_at: Option<Duration>,
     ignores_log_syncs: bool,
 }
 
@@ -73,7 +77,13 @@ impl Drive {
             machine: machine.clone(),
             trace: world.trace().clone(),
             seed: world.seed(&format!("drive of {}", machine.name())),
-            state: Mutex::new(State { mirror, trouble: None, has_failed: false, ignores_log_syncs: false }),
+            state: Mutex::new(State {
+                mirror,
+                trouble: None,
+                failed_at: None,
+                full_at: None,
+                ignores_log_syncs: false,
+            }),
         });
         machine.set_file_hook(Arc::<Self>::clone(&drive));
         drive
@@ -85,9 +95,14 @@ impl Drive {
         self.state.lock().trouble = trouble;
     }
 
-    /// Returns whether the drive has ever failed an operation, run out of space or corrupted a file.
-    pub fn has_failed(&self) -> bool {
-        self.state.lock().has_failed
+    /// Returns whether the drive has failed an operation or run out of space, at the virtual `time` or later.
+    pub fn has_failed_since(&self, time: Duration) -> bool {
+        self.was_full_since(time) || self.state.lock().failed_at >= Some(time)
+    }
+
+    /// Returns whether the drive has run out of space, at the virtual `time` or later.
+    pub fn was_full_since(&self, time: Duration) -> bool {
+        self.state.lock().full_at >= Some(time)
     }
 
     /// Plants a bug: syncs of the Raft log have no effect.
@@ -155,9 +170,7 @@ impl Drive {
         let file = std::fs::OpenOptions::new().write(true).open(path).expect(ACCESSIBLE);
         file.write_all_at(bytes, offset).expect(ACCESSIBLE);
         self.trace.record(format_args!("a bit flips in byte {offset} of {}", path.display()));
-        let mut state = self.state.lock();
-        state.has_failed = true;
-        state.mirror.apply(FileChange::Wrote { path, offset, bytes });
+        self.state.lock().mirror.apply(FileChange::Wrote { path, offset, bytes });
         true
     }
 
@@ -180,11 +193,13 @@ impl Drive {
                 if operation == Sync {
                     self.state.lock().mirror.fail_sync(path);
                 }
+                self.state.lock().failed_at = Some(self.trace.now());
                 return Err(self.fail("disk-error", libc::EIO));
             }
             Some(Trouble::Full { dir })
                 if path.starts_with(dir) && matches!(operation, Write | Allocate | CreateDir) =>
             {
+                self.state.lock().full_at = Some(self.trace.now());
                 return Err(self.fail("full-disk", libc::ENOSPC));
             }
             _ => {}
@@ -193,7 +208,6 @@ impl Drive {
     }
 
     fn fail(&self, fault: &'static str, errno: i32) -> io::Error {
-        self.state.lock().has_failed = true;
         self.trace.count(fault);
         io::Error::from_raw_os_error(errno)
     }
@@ -221,13 +235,15 @@ impl FileHook for Drive {
         let mut state = self.state.lock();
         let Some(Trouble::Full { dir }) = state.trouble else { return None };
         let is_full = state.mirror.relative(path)?.starts_with(dir);
-        state.has_failed |= is_full;
+        if is_full {
+            state.full_at = Some(self.trace.now());
+        }
         is_full.then_some(FULL)
     }
 }
 
 /// Returns the files in a directory and its subdirectories, in order.
-fn files_below(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn files_below(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut files: Vec<_> =
         entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect();

@@ -191,9 +191,9 @@ impl Run {
         (0..self.nodes.count()).for_each(|node| self.nodes.machine(node).set_disk_delay(delay));
     }
 
-    /// Returns whether any disk has failed an operation, run out of space or corrupted a file.
-    pub fn has_disk_failed(&self) -> bool {
-        self.shared.drives.iter().any(|drive| drive.has_failed())
+    /// Returns the disks of all nodes.
+    pub fn drives(&self) -> impl Iterator<Item = &Drive> {
+        self.shared.drives.iter().map(|drive| &**drive)
     }
 
     /// Kills a node, and leaves its files as SIGKILL would, or as the loss of its power has.
@@ -219,12 +219,13 @@ impl Run {
     /// Restarts the nodes that have exited with an error and have no fault now, as a service manager would.
     ///
     /// # Errors
-    /// A process has panicked, or a node has failed although its disk never has.
+    /// A process has panicked, or a node has failed although its disk has not since its start. Damage is no excuse either,
+    /// because a node repairs that from the other voters.
     pub fn supervise(&self) -> Result<(), Failure> {
         self.world.check()?;
         for node in 0..self.nodes.count() {
             match self.nodes.failure(node) {
-                Some(failure) if !self.drive(node).has_failed() => return Err(failure),
+                Some(failure) if !self.drive(node).has_failed_since(self.nodes.started(node)) => return Err(failure),
                 Some(_) if !self.shared.claimed.borrow().contains(&node) => self.reboot(node),
                 _ => {}
             }

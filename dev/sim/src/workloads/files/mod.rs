@@ -14,8 +14,9 @@ use rustix::io::Errno;
 
 use self::writer::Mount;
 use super::operator::Operator;
-use crate::checkers::durable::History;
+use crate::checkers::durable::{History, Tree};
 use crate::checkers::exclusive;
+use crate::disk::files_below;
 use crate::{Failure, Machine, Process, Run, Workload};
 
 const CHECKER: &str = "durable";
@@ -24,6 +25,8 @@ const MOUNTS: usize = 2;
 const TICKS_PER_FAULT: u64 = 400;
 /// A pause may outlast a lease.
 const PAUSE_MS_MAX: u64 = 30_000;
+/// How long a disk's trouble may still affect the cluster after it has ended.
+const RECOVERY_TIME: Duration = Duration::from_secs(30);
 const LIMIT: Duration = Duration::from_secs(600);
 
 /// Checks what mounts promise about durability.
@@ -55,6 +58,10 @@ struct Journal {
     /// The number of the subdirectory in which it works.
     directory: Cell<u64>,
     should_unmount: Cell<bool>,
+    /// Whether it has lived until it had committed or rescued all changes.
+    is_unmounted: Cell<bool>,
+    /// When it was started, or its last successful sync began. That sync would have reported any earlier rescue.
+    intact_at: Cell<Duration>,
     /// The error that has ended it.
     error: Cell<Option<vfs::Error>>,
     /// The path of a file that it has read back with other content than it had written.
@@ -125,6 +132,7 @@ impl Slot {
         let rescue_directory = machine.dir().join(format!("rescued-{root}"));
         let journal =
             Rc::new(Journal { root, machine: machine.name().to_owned(), rescue_directory, ..Journal::default() });
+        journal.intact_at.set(run.world.now());
         journals.borrow_mut().push(Rc::clone(&journal));
         let mount = Mount { run: run.clone(), journal: Rc::clone(&journal), all: Rc::clone(journals) };
         let process = run.world.spawn(&machine, &[], mount.serve());
@@ -153,34 +161,65 @@ impl Slot {
 }
 
 impl Journal {
+    fn note_sync(&self, began: Duration) {
+        self.history.borrow_mut().sync();
+        self.intact_at.set(began);
+    }
+
+    /// Returns the time from which the trouble of a disk can explain an error or a rescue.
+    fn exposed_since(&self) -> Duration {
+        self.intact_at.get().saturating_sub(RECOVERY_TIME)
+    }
+
     /// Returns why the mount has refused or rescued a change, if it has.
     fn refusal(&self) -> Option<String> {
         let failed = self.error.get().map(|error| format!("an operation has failed: {error}"));
         failed.or_else(|| self.rescue_directory.exists().then(|| "changes were rescued".to_owned()))
     }
 
-    /// A mount waits out any outage, so only a failed or full disk can excuse an error.
+    /// A mount waits out any outage, so only a disk that has recently failed or been full can excuse an error or a rescue.
     fn check_errors(&self, run: &Run) -> Result<(), Failure> {
         if let Some(path) = self.misread.borrow().as_ref() {
             return Err(self.failure(&format!("it has read other content from {path} than it had written")));
         }
-        self.refusal().filter(|_| !run.has_disk_failed()).map_or(Ok(()), |refusal| Err(self.failure(&refusal)))
+        let is_excused = run.drives().any(|drive| drive.has_failed_since(self.exposed_since()));
+        self.refusal().filter(|_| !is_excused).map_or(Ok(()), |refusal| Err(self.failure(&refusal)))
+    }
+
+    /// Checks the error of a mount that has rescued nothing. In particular, it has then neither stopped nor lost a name.
+    fn check_error_number(&self, run: &Run) -> Result<(), String> {
+        let was_full = run.drives().any(|drive| drive.was_full_since(self.exposed_since()));
+        let is_explained = |error: &vfs::Error| error.0 == Errno::IO || (error.0 == Errno::NOSPC && was_full);
+        let unexplained = self.error.get().filter(|error| !is_explained(error));
+        unexplained.map_or(Ok(()), |error| Err(format!("no disk explains its error: {error}")))
+    }
+
+    /// Returns the content of the files in its rescue directory.
+    fn rescued(&self) -> Vec<Vec<u8>> {
+        let mut paths = files_below(&self.rescue_directory);
+        paths.retain(|path| !path.ends_with("CHANGES.txt"));
+        paths.iter().map(|path| std::fs::read(path).expect("a rescued file is readable")).collect()
     }
 
     fn check(&self, run: &Run) -> Result<(), Failure> {
         self.check_errors(run)?;
-        // No disk excuses this: the mount is the only writer of its tree.
-        if let Some(error) = self.error.get().filter(|error| [Errno::NOENT, Errno::EXIST].contains(&error.0))
-            && !self.rescue_directory.exists()
-        {
-            return Err(self.failure(&format!("it has silently lost a change: {error}")));
-        }
         let root = self.root.clone();
         let found = run.ask(CHECKER, run.any_node(), LIMIT, move |client| tree::read_files(client, root))?;
+        self.check_tree(run, &found).map_err(|difference| self.failure(&difference))
+    }
+
+    fn check_tree(&self, run: &Run, found: &Tree) -> Result<(), String> {
         let history = self.history.borrow();
-        let verdict =
-            if self.refusal().is_some() { history.check_synced(&found) } else { history.check_prefix(&found) };
-        verdict.map_err(|difference| self.failure(&difference))
+        if !self.is_unmounted.get() {
+            // After an error, it may have been killed before it had written a rescue.
+            return if self.refusal().is_some() { history.check_synced(found) } else { history.check_prefix(found) };
+        }
+        history.check_accepted(found, &self.rescued())?;
+        if self.rescue_directory.exists() {
+            return history.check_synced(found);
+        }
+        self.check_error_number(run)?;
+        history.check_prefix(found)
     }
 
     fn failure(&self, message: &str) -> Failure {

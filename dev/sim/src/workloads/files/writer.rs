@@ -38,6 +38,7 @@ pub(super) struct Mount {
 
 /// Changes the files of one directory.
 struct Writer<'a> {
+    run: &'a Run,
     vfs: &'a Arc<Vfs>,
     journal: &'a Journal,
     seed: &'a Seed,
@@ -57,10 +58,9 @@ impl Mount {
             clock.sleep(Duration::from_secs(1)).await;
         };
         let write = async {
-            if let Err(error) = Box::pin(self.write(&vfs, &seed)).await {
-                self.run.world.record(format_args!("{} fails: {error}", self.journal.root));
-                self.journal.error.set(Some(error));
-            }
+            let written = Box::pin(self.write(&vfs, &seed)).await;
+            self.note_error(written);
+            Box::pin(self.unmount(&vfs)).await;
         };
         select(Box::pin(write), Box::pin(self.visit_others(&vfs, &seed))).await;
     }
@@ -81,17 +81,32 @@ impl Mount {
             let number = journal.directory.get() + 1;
             let directory = create_directory(vfs, root, &number.to_string()).await?;
             journal.directory.set(number);
-            let writer = Writer { vfs, journal, seed, directory };
+            let writer = Writer { run: &self.run, vfs, journal, seed, directory };
             for _ in (0..OPERATIONS_PER_DIRECTORY).take_while(|_| !journal.should_unmount.get()) {
                 let done = Box::pin(writer.step()).await?;
                 self.run.world.record(format_args!("{}/{number}: {done}", journal.root));
                 self.run.think(Duration::from_millis(pick(seed, &PAUSES_MS))).await;
             }
         }
-        Box::pin(vfs.commit_all()).await;
-        Box::pin(vfs.shutdown()).await?;
-        journal.history.borrow_mut().sync();
         Ok(())
+    }
+
+    /// Commits or rescues all accepted changes, also after an error.
+    async fn unmount(&self, vfs: &Arc<Vfs>) {
+        Box::pin(vfs.commit_all()).await;
+        let closed = Box::pin(vfs.shutdown()).await;
+        self.note_error(closed);
+        if self.journal.error.get().is_none() {
+            self.journal.note_sync(self.run.world.now());
+        }
+        self.journal.is_unmounted.set(true);
+    }
+
+    fn note_error(&self, result: vfs::Result<()>) {
+        if let Err(error) = result {
+            self.run.world.record(format_args!("{} fails: {error}", self.journal.root));
+            self.journal.error.set(self.journal.error.get().or(Some(error)));
+        }
     }
 
     /// Recalls the leases of other mounts, or revokes them if those do not answer. Never returns.
@@ -137,8 +152,9 @@ impl Writer<'_> {
     }
 
     async fn sync(&self) -> vfs::Result<()> {
+        let began = self.run.world.now();
         Box::pin(self.vfs.sync_directory(self.directory)).await?;
-        self.journal.history.borrow_mut().sync();
+        self.journal.note_sync(began);
         Ok(())
     }
 
@@ -169,9 +185,11 @@ impl Writer<'_> {
         let offset = self.journal.history.borrow_mut().append(file, &bytes);
         let mode = pick(self.seed, &[WriteMode::At(offset), WriteMode::Append]);
         Box::pin(self.vfs.write(handle, mode, &bytes)).await?;
+        self.journal.history.borrow_mut().accept();
         if self.seed.below(10) == 0 {
+            let began = self.run.world.now();
             Box::pin(self.vfs.sync(handle)).await?;
-            self.journal.history.borrow_mut().sync();
+            self.journal.note_sync(began);
         }
         Box::pin(self.vfs.flush(handle)).await?;
         Box::pin(self.vfs.release(handle)).await;
