@@ -6,3 +6,4 @@ pub(crate) mod exclusive;
 pub(crate) mod linearizable;
 pub mod replicas;
 pub(crate) mod restorable;
+pub(crate) mod shared;

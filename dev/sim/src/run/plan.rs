@@ -20,6 +20,7 @@ pub const FAULT_NAMES: &[&str] = &[
     "blackout",
     "ca-rotation",
     "clock-jump",
+    "conflict-copy",
     "cut-link",
     "cut-off-client",
     "disk-error",

@@ -1,7 +1,9 @@
 //! Two mounts that change files under leases, and read each other's directories. They are paused and killed at random.
 //!
-//! Each mount is the only writer of its tree, so there are no conflicts. Its successor after a kill starts a new tree.
+//! Each mount is the only writer of its tree, except for one file in each directory, where the mounts can conflict. Its
+//! successor after a kill starts a new tree.
 
+mod shared;
 mod tree;
 mod writer;
 
@@ -16,6 +18,7 @@ use self::writer::Mount;
 use super::operator::Operator;
 use crate::checkers::durable::{History, Tree};
 use crate::checkers::exclusive;
+use crate::checkers::shared::Versions;
 use crate::disk::files_below;
 use crate::{Failure, Machine, Process, Run, Workload};
 
@@ -35,6 +38,7 @@ pub struct Files {
     watcher: Operator,
     slots: Vec<Slot>,
     journals: Rc<RefCell<Vec<Rc<Journal>>>>,
+    versions: Rc<RefCell<Versions>>,
 }
 
 /// A machine and its current mount.
@@ -55,6 +59,10 @@ struct Journal {
     machine: String,
     rescue_directory: PathBuf,
     history: RefCell<History>,
+    /// What all mounts have written to shared files.
+    versions: Rc<RefCell<Versions>>,
+    /// When it has last completed an operation.
+    active_at: Cell<Duration>,
     /// The number of the subdirectory in which it works.
     directory: Cell<u64>,
     should_unmount: Cell<bool>,
@@ -72,7 +80,7 @@ impl Files {
     /// Creates the workload.
     pub fn new(run: &Run) -> Self {
         let watcher = Operator::new(run, "leases", Duration::from_secs(4));
-        Self { watcher, slots: Vec::new(), journals: Rc::default() }
+        Self { watcher, slots: Vec::new(), journals: Rc::default(), versions: Rc::default() }
     }
 
     fn check_leases(&mut self) -> Result<(), Failure> {
@@ -89,7 +97,7 @@ impl Files {
 impl Workload for Files {
     fn start(&mut self, run: &Run) -> Result<(), Failure> {
         let machines = (1..=MOUNTS).map(|number| run.add_client_machine(&format!("c{number}")));
-        self.slots = machines.map(|machine| Slot::mount(run, machine, &self.journals)).collect();
+        self.slots = machines.map(|machine| Slot::mount(run, machine, &self.journals, &self.versions)).collect();
         Ok(())
     }
 
@@ -99,7 +107,7 @@ impl Workload for Files {
             slot.inject_faults(run);
             // A mount that keeps failing is not restarted at once.
             if !slot.process.is_running() && run.seed.below(20) == 0 {
-                *slot = Slot::mount(run, slot.machine.clone(), &self.journals);
+                *slot = Slot::mount(run, slot.machine.clone(), &self.journals, &self.versions);
             }
         }
         self.check_leases()
@@ -114,7 +122,14 @@ impl Workload for Files {
         self.slots.iter().for_each(|slot| slot.journal.should_unmount.set(true));
         run.world
             .advance_until("the mounts to end", LIMIT, || self.slots.iter().all(|slot| !slot.process.is_running()))?;
-        self.journals.borrow().iter().try_for_each(|journal| journal.check(run))
+        let mut found = Tree::new();
+        let mut rescued = Vec::new();
+        for journal in self.journals.borrow().iter() {
+            found.extend(journal.check(run)?);
+            rescued.extend(journal.rescued());
+        }
+        found.keys().filter(|path| path.contains(".conflict-")).for_each(|_| run.world.count("conflict-copy"));
+        self.versions.borrow().check(&found, &rescued).map_err(|message| Failure::new(CHECKER, message))
     }
 
     fn remove_data(&mut self, run: &Run) -> Result<bool, Failure> {
@@ -127,12 +142,23 @@ impl Workload for Files {
 }
 
 impl Slot {
-    fn mount(run: &Run, machine: Machine, journals: &Rc<RefCell<Vec<Rc<Journal>>>>) -> Self {
+    fn mount(
+        run: &Run,
+        machine: Machine,
+        journals: &Rc<RefCell<Vec<Rc<Journal>>>>,
+        versions: &Rc<RefCell<Versions>>,
+    ) -> Self {
         let root = format!("mount-{}", journals.borrow().len());
         let rescue_directory = machine.dir().join(format!("rescued-{root}"));
-        let journal =
-            Rc::new(Journal { root, machine: machine.name().to_owned(), rescue_directory, ..Journal::default() });
-        journal.intact_at.set(run.world.now());
+        let journal = Rc::new(Journal {
+            root,
+            machine: machine.name().to_owned(),
+            rescue_directory,
+            versions: Rc::clone(versions),
+            active_at: Cell::new(run.world.now()),
+            intact_at: Cell::new(run.world.now()),
+            ..Journal::default()
+        });
         journals.borrow_mut().push(Rc::clone(&journal));
         let mount = Mount { run: run.clone(), journal: Rc::clone(&journal), all: Rc::clone(journals) };
         let process = run.world.spawn(&machine, &[], mount.serve());
@@ -163,6 +189,7 @@ impl Slot {
 impl Journal {
     fn note_sync(&self, began: Duration) {
         self.history.borrow_mut().sync();
+        self.versions.borrow_mut().settle(&self.root);
         self.intact_at.set(began);
     }
 
@@ -201,11 +228,14 @@ impl Journal {
         paths.iter().map(|path| std::fs::read(path).expect("a rescued file is readable")).collect()
     }
 
-    fn check(&self, run: &Run) -> Result<(), Failure> {
+    /// Checks its own files, and returns the shared ones in its tree, by their paths from the root directory.
+    fn check(&self, run: &Run) -> Result<Tree, Failure> {
         self.check_errors(run)?;
         let root = self.root.clone();
         let found = run.ask(CHECKER, run.any_node(), LIMIT, move |client| tree::read_files(client, root))?;
-        self.check_tree(run, &found).map_err(|difference| self.failure(&difference))
+        let (common, own): (Tree, Tree) = found.into_iter().partition(|(path, _)| shared::is_shared(path));
+        self.check_tree(run, &own).map_err(|difference| self.failure(&difference))?;
+        Ok(common.into_iter().map(|(path, bytes)| (format!("{}/{path}", self.root), bytes)).collect())
     }
 
     fn check_tree(&self, run: &Run, found: &Tree) -> Result<(), String> {

@@ -11,6 +11,7 @@ use runtime::{Clock, Seed, Tasks};
 use types::{FileKind, LeaseMode, Lin, Removal, RenameMode};
 use vfs::{Creator, FileHandle, NewFile, Node, OpenMode, Vfs, WriteMode};
 
+use super::shared::SharedWrite;
 use super::{Journal, tree};
 use crate::Run;
 use crate::run::pick;
@@ -28,7 +29,9 @@ const WRITE_BYTES: [u64; 4] = [100, 4000, 20_000, 200_000];
 /// Operations that follow within 20 ms share a request of the change log.
 const PAUSES_MS: [u64; 4] = [1, 5, 100, 500];
 const VISIT_MS_MAX: u64 = 12_000;
-const ROOT_USER: Creator = Creator { uid: 0, gid: 0 };
+/// A mount that has completed no operation for this long is probably paused or cut off.
+const SILENCE: Duration = Duration::from_secs(4);
+pub(super) const ROOT_USER: Creator = Creator { uid: 0, gid: 0 };
 
 pub(super) struct Mount {
     pub(super) run: Run,
@@ -83,12 +86,30 @@ impl Mount {
             journal.directory.set(number);
             let writer = Writer { run: &self.run, vfs, journal, seed, directory };
             for _ in (0..OPERATIONS_PER_DIRECTORY).take_while(|_| !journal.should_unmount.get()) {
-                let done = Box::pin(writer.step()).await?;
+                let done = match seed.below(6) {
+                    0 => Box::pin(self.write_shared(vfs, seed)).await?,
+                    _ => Box::pin(writer.step()).await?,
+                };
+                journal.active_at.set(self.run.world.now());
                 self.run.world.record(format_args!("{}/{number}: {done}", journal.root));
                 self.run.think(Duration::from_millis(pick(seed, &PAUSES_MS))).await;
             }
         }
         Ok(())
+    }
+
+    /// Such a write ends the exclusive lease of the directory's mount. So it goes to the other mount's directory mostly while
+    /// that is silent, and may have changes to replay.
+    async fn write_shared(&self, vfs: &Arc<Vfs>, seed: &Seed) -> vfs::Result<String> {
+        let now = self.run.world.now();
+        let other = self.other().filter(|other| now >= other.active_at.get() + SILENCE || seed.below(8) == 0);
+        let write = SharedWrite { vfs, seed, journal: &self.journal };
+        write.run(other.as_ref().unwrap_or(&self.journal)).await
+    }
+
+    /// Returns the latest mount on another machine.
+    fn other(&self) -> Option<Rc<Journal>> {
+        self.all.borrow().iter().rfind(|other| other.machine != self.journal.machine).cloned()
     }
 
     /// Commits or rescues all accepted changes, also after an error.
@@ -99,6 +120,7 @@ impl Mount {
         if self.journal.error.get().is_none() {
             self.journal.note_sync(self.run.world.now());
         }
+        self.journal.versions.borrow_mut().settle(&self.journal.root);
         self.journal.is_unmounted.set(true);
     }
 
@@ -113,8 +135,7 @@ impl Mount {
     async fn visit_others(&self, vfs: &Arc<Vfs>, seed: &Seed) {
         loop {
             Clock::real().sleep(Duration::from_millis(1 + seed.below(VISIT_MS_MAX))).await;
-            let other = self.all.borrow().iter().rfind(|other| other.machine != self.journal.machine).cloned();
-            if let Some(other) = other {
+            if let Some(other) = self.other() {
                 // The other mount may remove a file meanwhile.
                 let _outcome = Box::pin(visit(vfs, &other)).await;
             }
