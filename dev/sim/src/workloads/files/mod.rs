@@ -1,7 +1,9 @@
 //! Two mounts that change files under leases, and read each other's directories. They are paused and killed at random.
 //!
-//! Each mount is the only writer of its tree, so there are no conflicts. Its successor after a kill starts a new tree.
+//! Each mount is the only writer of its tree, except for one file in each directory, where the mounts can conflict. Its
+//! successor after a kill starts a new tree.
 
+mod shared;
 mod tree;
 mod writer;
 
@@ -14,8 +16,10 @@ use rustix::io::Errno;
 
 use self::writer::Mount;
 use super::operator::Operator;
-use crate::checkers::durable::History;
+use crate::checkers::durable::{History, Tree};
 use crate::checkers::exclusive;
+use crate::checkers::shared::Versions;
+use crate::disk::files_below;
 use crate::{Failure, Machine, Process, Run, Workload};
 
 const CHECKER: &str = "durable";
@@ -24,6 +28,8 @@ const MOUNTS: usize = 2;
 const TICKS_PER_FAULT: u64 = 400;
 /// A pause may outlast a lease.
 const PAUSE_MS_MAX: u64 = 30_000;
+/// How long a disk's trouble may still affect the cluster after it has ended.
+const RECOVERY_TIME: Duration = Duration::from_secs(30);
 const LIMIT: Duration = Duration::from_secs(600);
 
 /// Checks what mounts promise about durability.
@@ -32,6 +38,7 @@ pub struct Files {
     watcher: Operator,
     slots: Vec<Slot>,
     journals: Rc<RefCell<Vec<Rc<Journal>>>>,
+    versions: Rc<RefCell<Versions>>,
 }
 
 /// A machine and its current mount.
@@ -52,9 +59,17 @@ struct Journal {
     machine: String,
     rescue_directory: PathBuf,
     history: RefCell<History>,
+    /// What all mounts have written to shared files.
+    versions: Rc<RefCell<Versions>>,
+    /// When it has last completed an operation.
+    active_at: Cell<Duration>,
     /// The number of the subdirectory in which it works.
     directory: Cell<u64>,
     should_unmount: Cell<bool>,
+    /// Whether it has lived until it had committed or rescued all changes.
+    is_unmounted: Cell<bool>,
+    /// When it was started, or its last successful sync began. That sync would have reported any earlier rescue.
+    intact_at: Cell<Duration>,
     /// The error that has ended it.
     error: Cell<Option<vfs::Error>>,
     /// The path of a file that it has read back with other content than it had written.
@@ -65,7 +80,7 @@ impl Files {
     /// Creates the workload.
     pub fn new(run: &Run) -> Self {
         let watcher = Operator::new(run, "leases", Duration::from_secs(4));
-        Self { watcher, slots: Vec::new(), journals: Rc::default() }
+        Self { watcher, slots: Vec::new(), journals: Rc::default(), versions: Rc::default() }
     }
 
     fn check_leases(&mut self) -> Result<(), Failure> {
@@ -82,7 +97,7 @@ impl Files {
 impl Workload for Files {
     fn start(&mut self, run: &Run) -> Result<(), Failure> {
         let machines = (1..=MOUNTS).map(|number| run.add_client_machine(&format!("c{number}")));
-        self.slots = machines.map(|machine| Slot::mount(run, machine, &self.journals)).collect();
+        self.slots = machines.map(|machine| Slot::mount(run, machine, &self.journals, &self.versions)).collect();
         Ok(())
     }
 
@@ -92,7 +107,7 @@ impl Workload for Files {
             slot.inject_faults(run);
             // A mount that keeps failing is not restarted at once.
             if !slot.process.is_running() && run.seed.below(20) == 0 {
-                *slot = Slot::mount(run, slot.machine.clone(), &self.journals);
+                *slot = Slot::mount(run, slot.machine.clone(), &self.journals, &self.versions);
             }
         }
         self.check_leases()
@@ -107,7 +122,14 @@ impl Workload for Files {
         self.slots.iter().for_each(|slot| slot.journal.should_unmount.set(true));
         run.world
             .advance_until("the mounts to end", LIMIT, || self.slots.iter().all(|slot| !slot.process.is_running()))?;
-        self.journals.borrow().iter().try_for_each(|journal| journal.check(run))
+        let mut found = Tree::new();
+        let mut rescued = Vec::new();
+        for journal in self.journals.borrow().iter() {
+            found.extend(journal.check(run)?);
+            rescued.extend(journal.rescued());
+        }
+        found.keys().filter(|path| path.contains(".conflict-")).for_each(|_| run.world.count("conflict-copy"));
+        self.versions.borrow().check(&found, &rescued).map_err(|message| Failure::new(CHECKER, message))
     }
 
     fn remove_data(&mut self, run: &Run) -> Result<bool, Failure> {
@@ -120,11 +142,23 @@ impl Workload for Files {
 }
 
 impl Slot {
-    fn mount(run: &Run, machine: Machine, journals: &Rc<RefCell<Vec<Rc<Journal>>>>) -> Self {
+    fn mount(
+        run: &Run,
+        machine: Machine,
+        journals: &Rc<RefCell<Vec<Rc<Journal>>>>,
+        versions: &Rc<RefCell<Versions>>,
+    ) -> Self {
         let root = format!("mount-{}", journals.borrow().len());
         let rescue_directory = machine.dir().join(format!("rescued-{root}"));
-        let journal =
-            Rc::new(Journal { root, machine: machine.name().to_owned(), rescue_directory, ..Journal::default() });
+        let journal = Rc::new(Journal {
+            root,
+            machine: machine.name().to_owned(),
+            rescue_directory,
+            versions: Rc::clone(versions),
+            active_at: Cell::new(run.world.now()),
+            intact_at: Cell::new(run.world.now()),
+            ..Journal::default()
+        });
         journals.borrow_mut().push(Rc::clone(&journal));
         let mount = Mount { run: run.clone(), journal: Rc::clone(&journal), all: Rc::clone(journals) };
         let process = run.world.spawn(&machine, &[], mount.serve());
@@ -153,34 +187,69 @@ impl Slot {
 }
 
 impl Journal {
+    fn note_sync(&self, began: Duration) {
+        self.history.borrow_mut().sync();
+        self.versions.borrow_mut().settle(&self.root);
+        self.intact_at.set(began);
+    }
+
+    /// Returns the time from which the trouble of a disk can explain an error or a rescue.
+    fn exposed_since(&self) -> Duration {
+        self.intact_at.get().saturating_sub(RECOVERY_TIME)
+    }
+
     /// Returns why the mount has refused or rescued a change, if it has.
     fn refusal(&self) -> Option<String> {
         let failed = self.error.get().map(|error| format!("an operation has failed: {error}"));
         failed.or_else(|| self.rescue_directory.exists().then(|| "changes were rescued".to_owned()))
     }
 
-    /// A mount waits out any outage, so only a failed or full disk can excuse an error.
+    /// A mount waits out any outage, so only a disk that has recently failed or been full can excuse an error or a rescue.
     fn check_errors(&self, run: &Run) -> Result<(), Failure> {
         if let Some(path) = self.misread.borrow().as_ref() {
             return Err(self.failure(&format!("it has read other content from {path} than it had written")));
         }
-        self.refusal().filter(|_| !run.has_disk_failed()).map_or(Ok(()), |refusal| Err(self.failure(&refusal)))
+        let is_excused = run.drives().any(|drive| drive.has_failed_since(self.exposed_since()));
+        self.refusal().filter(|_| !is_excused).map_or(Ok(()), |refusal| Err(self.failure(&refusal)))
     }
 
-    fn check(&self, run: &Run) -> Result<(), Failure> {
+    /// Checks the error of a mount that has rescued nothing. In particular, it has then neither stopped nor lost a name.
+    fn check_error_number(&self, run: &Run) -> Result<(), String> {
+        let was_full = run.drives().any(|drive| drive.was_full_since(self.exposed_since()));
+        let is_explained = |error: &vfs::Error| error.0 == Errno::IO || (error.0 == Errno::NOSPC && was_full);
+        let unexplained = self.error.get().filter(|error| !is_explained(error));
+        unexplained.map_or(Ok(()), |error| Err(format!("no disk explains its error: {error}")))
+    }
+
+    /// Returns the content of the files in its rescue directory.
+    fn rescued(&self) -> Vec<Vec<u8>> {
+        let mut paths = files_below(&self.rescue_directory);
+        paths.retain(|path| !path.ends_with("CHANGES.txt"));
+        paths.iter().map(|path| std::fs::read(path).expect("a rescued file is readable")).collect()
+    }
+
+    /// Checks its own files, and returns the shared ones in its tree, by their paths from the root directory.
+    fn check(&self, run: &Run) -> Result<Tree, Failure> {
         self.check_errors(run)?;
-        // No disk excuses this: the mount is the only writer of its tree.
-        if let Some(error) = self.error.get().filter(|error| [Errno::NOENT, Errno::EXIST].contains(&error.0))
-            && !self.rescue_directory.exists()
-        {
-            return Err(self.failure(&format!("it has silently lost a change: {error}")));
-        }
         let root = self.root.clone();
         let found = run.ask(CHECKER, run.any_node(), LIMIT, move |client| tree::read_files(client, root))?;
+        let (common, own): (Tree, Tree) = found.into_iter().partition(|(path, _)| shared::is_shared(path));
+        self.check_tree(run, &own).map_err(|difference| self.failure(&difference))?;
+        Ok(common.into_iter().map(|(path, bytes)| (format!("{}/{path}", self.root), bytes)).collect())
+    }
+
+    fn check_tree(&self, run: &Run, found: &Tree) -> Result<(), String> {
         let history = self.history.borrow();
-        let verdict =
-            if self.refusal().is_some() { history.check_synced(&found) } else { history.check_prefix(&found) };
-        verdict.map_err(|difference| self.failure(&difference))
+        if !self.is_unmounted.get() {
+            // After an error, it may have been killed before it had written a rescue.
+            return if self.refusal().is_some() { history.check_synced(found) } else { history.check_prefix(found) };
+        }
+        history.check_accepted(found, &self.rescued())?;
+        if self.rescue_directory.exists() {
+            return history.check_synced(found);
+        }
+        self.check_error_number(run)?;
+        history.check_prefix(found)
     }
 
     fn failure(&self, message: &str) -> Failure {

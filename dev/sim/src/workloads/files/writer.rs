@@ -11,6 +11,7 @@ use runtime::{Clock, Seed, Tasks};
 use types::{FileKind, LeaseMode, Lin, Removal, RenameMode};
 use vfs::{Creator, FileHandle, NewFile, Node, OpenMode, Vfs, WriteMode};
 
+use super::shared::SharedWrite;
 use super::{Journal, tree};
 use crate::Run;
 use crate::run::pick;
@@ -28,7 +29,9 @@ const WRITE_BYTES: [u64; 4] = [100, 4000, 20_000, 200_000];
 /// Operations that follow within 20 ms share a request of the change log.
 const PAUSES_MS: [u64; 4] = [1, 5, 100, 500];
 const VISIT_MS_MAX: u64 = 12_000;
-const ROOT_USER: Creator = Creator { uid: 0, gid: 0 };
+/// A mount that has completed no operation for this long is probably paused or cut off.
+const SILENCE: Duration = Duration::from_secs(4);
+pub(super) const ROOT_USER: Creator = Creator { uid: 0, gid: 0 };
 
 pub(super) struct Mount {
     pub(super) run: Run,
@@ -38,6 +41,7 @@ pub(super) struct Mount {
 
 /// Changes the files of one directory.
 struct Writer<'a> {
+    run: &'a Run,
     vfs: &'a Arc<Vfs>,
     journal: &'a Journal,
     seed: &'a Seed,
@@ -57,10 +61,9 @@ impl Mount {
             clock.sleep(Duration::from_secs(1)).await;
         };
         let write = async {
-            if let Err(error) = Box::pin(self.write(&vfs, &seed)).await {
-                self.run.world.record(format_args!("{} fails: {error}", self.journal.root));
-                self.journal.error.set(Some(error));
-            }
+            let written = Box::pin(self.write(&vfs, &seed)).await;
+            self.note_error(written);
+            Box::pin(self.unmount(&vfs)).await;
         };
         select(Box::pin(write), Box::pin(self.visit_others(&vfs, &seed))).await;
     }
@@ -81,25 +84,58 @@ impl Mount {
             let number = journal.directory.get() + 1;
             let directory = create_directory(vfs, root, &number.to_string()).await?;
             journal.directory.set(number);
-            let writer = Writer { vfs, journal, seed, directory };
+            let writer = Writer { run: &self.run, vfs, journal, seed, directory };
             for _ in (0..OPERATIONS_PER_DIRECTORY).take_while(|_| !journal.should_unmount.get()) {
-                let done = Box::pin(writer.step()).await?;
+                let done = match seed.below(6) {
+                    0 => Box::pin(self.write_shared(vfs, seed)).await?,
+                    _ => Box::pin(writer.step()).await?,
+                };
+                journal.active_at.set(self.run.world.now());
                 self.run.world.record(format_args!("{}/{number}: {done}", journal.root));
                 self.run.think(Duration::from_millis(pick(seed, &PAUSES_MS))).await;
             }
         }
-        Box::pin(vfs.commit_all()).await;
-        Box::pin(vfs.shutdown()).await?;
-        journal.history.borrow_mut().sync();
         Ok(())
+    }
+
+    /// Such a write ends the exclusive lease of the directory's mount. So it goes to the other mount's directory mostly while
+    /// that is silent, and may have changes to replay.
+    async fn write_shared(&self, vfs: &Arc<Vfs>, seed: &Seed) -> vfs::Result<String> {
+        let now = self.run.world.now();
+        let other = self.other().filter(|other| now >= other.active_at.get() + SILENCE || seed.below(8) == 0);
+        let write = SharedWrite { vfs, seed, journal: &self.journal };
+        write.run(other.as_ref().unwrap_or(&self.journal)).await
+    }
+
+    /// Returns the latest mount on another machine.
+    fn other(&self) -> Option<Rc<Journal>> {
+        self.all.borrow().iter().rfind(|other| other.machine != self.journal.machine).cloned()
+    }
+
+    /// Commits or rescues all accepted changes, also after an error.
+    async fn unmount(&self, vfs: &Arc<Vfs>) {
+        Box::pin(vfs.commit_all()).await;
+        let closed = Box::pin(vfs.shutdown()).await;
+        self.note_error(closed);
+        if self.journal.error.get().is_none() {
+            self.journal.note_sync(self.run.world.now());
+        }
+        self.journal.versions.borrow_mut().settle(&self.journal.root);
+        self.journal.is_unmounted.set(true);
+    }
+
+    fn note_error(&self, result: vfs::Result<()>) {
+        if let Err(error) = result {
+            self.run.world.record(format_args!("{} fails: {error}", self.journal.root));
+            self.journal.error.set(self.journal.error.get().or(Some(error)));
+        }
     }
 
     /// Recalls the leases of other mounts, or revokes them if those do not answer. Never returns.
     async fn visit_others(&self, vfs: &Arc<Vfs>, seed: &Seed) {
         loop {
             Clock::real().sleep(Duration::from_millis(1 + seed.below(VISIT_MS_MAX))).await;
-            let other = self.all.borrow().iter().rfind(|other| other.machine != self.journal.machine).cloned();
-            if let Some(other) = other {
+            if let Some(other) = self.other() {
                 // The other mount may remove a file meanwhile.
                 let _outcome = Box::pin(visit(vfs, &other)).await;
             }
@@ -137,8 +173,9 @@ impl Writer<'_> {
     }
 
     async fn sync(&self) -> vfs::Result<()> {
+        let began = self.run.world.now();
         Box::pin(self.vfs.sync_directory(self.directory)).await?;
-        self.journal.history.borrow_mut().sync();
+        self.journal.note_sync(began);
         Ok(())
     }
 
@@ -169,9 +206,11 @@ impl Writer<'_> {
         let offset = self.journal.history.borrow_mut().append(file, &bytes);
         let mode = pick(self.seed, &[WriteMode::At(offset), WriteMode::Append]);
         Box::pin(self.vfs.write(handle, mode, &bytes)).await?;
+        self.journal.history.borrow_mut().accept();
         if self.seed.below(10) == 0 {
+            let began = self.run.world.now();
             Box::pin(self.vfs.sync(handle)).await?;
-            self.journal.history.borrow_mut().sync();
+            self.journal.note_sync(began);
         }
         Box::pin(self.vfs.flush(handle)).await?;
         Box::pin(self.vfs.release(handle)).await;
