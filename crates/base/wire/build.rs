@@ -24,6 +24,7 @@ const PUBLIC: &[&str] = &[
     "console",
     "diagnosis",
     "exports",
+    "file_audit",
     "files",
     "jobs",
     "labels",

@@ -78,12 +78,27 @@ pub fn batch() -> Batch {
         Operation::ChangeAs { subject: Box::new(subject()), change: Change::CloseHandle { lin: FILE } },
         Operation::CheckConsistency(consistency_check()),
     ]);
+    operations.extend(file_audit(lin));
     operations.extend(leases());
     let requests = (1..).zip(operations).map(|(sequence, operation)| {
         let key = RequestKey { session: SESSION, sequence, low_water: sequence.saturating_sub(2) };
         Request { key: (sequence > bootstrapped).then_some(key), author: Some(author(sequence)), operation }
     });
     Batch { proposed_at: TIME, requests: requests.collect() }
+}
+
+fn file_audit(lin: Lin) -> [Operation; 3] {
+    let address = Some([192, 0, 2, 7].into());
+    let origin = types::Origin { protocol: types::Protocol::Nfs, uid: Some(7), address, is_verified: false };
+    let actor = types::Actor { principal: None, origin };
+    let access = types::FileAccess { actor, is_denied: true, lin: Lin::ROOT, below: "secret".into() };
+    let expected = vec![types::Expected::Entry { parent: Lin::ROOT, name: name("unused"), lin: None }];
+    let change = Change::SetAttributes { lin, changes: AttributeChanges::default() };
+    [
+        Operation::FileAudit(Box::new(types::FileAuditOperation::Resize { bytes: 1 << 20 })),
+        Operation::FileAudit(Box::new(types::FileAuditOperation::Observe { access, count: 2 })),
+        Operation::Guarded(Box::new(types::Guarded { expected, change })),
+    ]
 }
 
 fn leases() -> [Operation; 5] {
@@ -269,7 +284,7 @@ fn author(request: u64) -> Author {
         2 => Principal::Token("0a1b2c3d".to_owned()),
         _ => Principal::Node(NodeId(1)),
     };
-    Author { principal, node: NodeId(1), request_id: Some(format!("0123456789ab-{request}")) }
+    Author { principal, node: NodeId(1), request_id: Some(format!("0123456789ab-{request}")), origin: None }
 }
 
 /// Returns one change of each kind.
@@ -528,6 +543,8 @@ mod tests {
         Operation::Import(_),
         Operation::Relocate(_),
         Operation::ChangeAs { .. },
+        Operation::FileAudit(_),
+        Operation::Guarded(_),
         Operation::Logged(_),
         Operation::Lease(_),
         Operation::Change(Change::ReserveLins { .. }),

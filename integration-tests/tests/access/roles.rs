@@ -23,7 +23,8 @@ const VIEWER: &str = "Cluster/Status Alerts/List Notifications/List Pools/List E
     Smb/ListUsers Smb/GetDomain Activity/Get Users/ChangeConsolePassword \
     Addresses/List Tiering/Status Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";
 const OPERATOR: &str = "Cluster/Fsck Snapshots/Create Snapshots/Diff Snapshots/Lock Schedules/* Backups/Run \
-    Jobs/Cancel Pools/Scrub Verification/Verify Catalog/Browse Shares/BookSlot Shares/CancelBooking";
+    Jobs/Cancel Pools/Scrub Verification/Verify Catalog/Browse Shares/BookSlot Shares/CancelBooking \
+    FileAudit/List FileAudit/ListOpenFiles FileAudit/GetIncident";
 const NOT_ADMIN: &str = "Cluster/Initialize Cluster/Join Nodes/AddVolume Diagnosis/DiagnoseCandidate Probes/* \
     Liveness/* Replicas/* Raft/* Work/* Keys/*";
 

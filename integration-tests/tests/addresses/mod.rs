@@ -1,5 +1,6 @@
 //! Floating addresses, on real interfaces.
 
+mod incident;
 mod lan;
 mod smb;
 

@@ -110,7 +110,7 @@ impl Gateway {
         let subject = export.subject(credentials.clone());
         let subject =
             self.state.peek(|view| self.state.complete_subject(&view, subject, uses_handles)).map_err(errno)?;
-        self.access_as(Some((subject, Requester { export: export.name.clone(), credentials }))).await
+        self.access_as(Some((subject, Requester { export: export.name.clone(), credentials, relay: None }))).await
     }
 
     /// Starts an administrator's request, which may do anything in the whole file system.

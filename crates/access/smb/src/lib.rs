@@ -24,6 +24,8 @@ mod connections;
 mod domain;
 mod groups;
 mod logins;
+mod open_files;
+mod peers;
 mod process;
 mod sandbox;
 mod server;

@@ -388,6 +388,9 @@ pub mod tests {
             insecure: false,
             smb_address: None,
             smb_encrypt: false,
+            audit_reads: false,
+            blocked: Vec::new(),
+            blocks_suspects: false,
         };
         let boss = LocalUser { run_as: "70000:100:2000".parse().unwrap(), is_admin: true, secret: Some(1) };
         Settings {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, OperationError, Revision, Timestamp};
+use crate::{NodeId, OperationError, Origin, Revision, Timestamp};
 
 /// The authenticated origin of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +15,9 @@ pub struct Author {
     pub node: NodeId,
     /// The request ID, which appears in node logs and is the same across retries.
     pub request_id: Option<String>,
+    /// The user and host of a change that modifies or opens files. Needs format level 2.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub origin: Option<Origin>,
 }
 
 /// An authenticated identity.
@@ -289,6 +292,14 @@ actions! {
     SetAcl = "fs.acl",
     /// An SMB client failed to log in.
     SmbLogIn = "smb.login",
+    /// The size limit of the file audit was changed.
+    ResizeFileAudit = "audit.resize",
+    /// A user was blocked from accessing files.
+    BlockUser = "user.block",
+    /// A user was unblocked.
+    UnblockUser = "user.unblock",
+    /// A session or an SMB connection was ended, to close its files.
+    CloseFile = "fs.close",
 }
 
 /// An action and the resource that it targets.

@@ -11,6 +11,7 @@ mod backup;
 mod cluster;
 pub mod encoding;
 mod error;
+mod file_audit;
 mod fs;
 mod id;
 mod operation;
@@ -23,6 +24,7 @@ pub use access::account::{
     FormerId, LocalGroup, LocalUser, Login, SYSTEM_GID, SignInPolicy, USERS_GID,
 };
 pub use access::acl::{Acl, Grant, Trustee};
+pub use access::blocklist::{BlockedUser, Blocklist};
 pub use access::credentials::{Credentials, ParseCredentialsError};
 pub use access::directory::{Directory, DirectoryRecords, UnknownAccount};
 pub use access::export::{Export, FIRST_UNPRIVILEGED_PORT, NfsRefusal, Subject};
@@ -64,6 +66,10 @@ pub use error::detail::{
 pub use error::errno::Errno;
 pub use error::kind::ErrorKind;
 pub use error::operation::OperationError;
+pub use file_audit::{
+    Actor, ActorFilter, EventPlace, Expected, FileAccess, FileAction, FileAuditOperation, FileAuditor, FileEvent,
+    FileEventFilter, Guarded, Origin, Protocol,
+};
 pub use fs::allowance::{
     ALLOWANCE_BYTES, ALLOWANCE_CHANGES, ALLOWANCE_FORMAT_LEVEL, AllowanceOperation, AllowanceRequest, ExportTerms,
     NAME_CHARGE, Place, Reservation, xattr_length,
@@ -88,6 +94,7 @@ pub use fs::name::{
 pub use fs::path::{RelativePath, path_components, paths_overlap};
 pub use fs::quota::{Account, FileOwner, Limits, Quota, QuotaOperation, QuotaState, Resource};
 pub use fs::range::{Append, CLONE_ALIGNMENT, Clearing, CloneRange, Rewrite};
+pub use fs::removed::RemovedDirectory;
 pub use fs::snapshot::{Snapshot, SnapshotState};
 pub use id::{
     BlockId, ClusterId, Digest, Epoch, Fence, Generation, Incarnation, JobId, Lin, NodeId, PgId, PgVersion, PolicyId,

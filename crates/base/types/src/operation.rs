@@ -25,7 +25,7 @@ pub struct Batch {
 pub struct Request {
     /// The deduplication key; `None` for internal operations that are idempotent.
     pub key: Option<RequestKey>,
-    /// The origin to record in the audit log, or as the owner of a new session; not needed for file operations.
+    /// The origin to record in the audit log or the file audit, or as the owner of a new session.
     pub author: Option<Author>,
     /// The operation.
     pub operation: Operation,
@@ -44,6 +44,7 @@ impl Operation {
         match self {
             Self::Change(change) | Self::ChangeAs { change, .. } => Some(change),
             Self::Logged(logged) => Some(&logged.change),
+            Self::Guarded(guarded) => Some(&guarded.change),
             _ => None,
         }
     }
@@ -170,6 +171,10 @@ pub enum Operation {
         /// The records to write, without an audit event.
         update: crate::RecordUpdate,
     },
+    /// An operation on the file audit. Needs format level 2. Returns [`Outcome::Done`].
+    FileAudit(Box<crate::FileAuditOperation>),
+    /// A file system mutation that is rejected with `RangeChanged` unless its conditions hold. Needs format level 2.
+    Guarded(Box<crate::Guarded>),
 }
 
 /// A change to the cluster's configuration: nodes, pools, sites and policies.

@@ -155,6 +155,15 @@ alert_codes! {
     SiteNearlyFull = "site_nearly_full", Warning,
         "Backups to the site will fail when it is full.",
         "Enlarge the site, or keep fewer backups and run `holdfast repo prune SUBJECT`.";
+    QuotaNearlyFull = "quota_nearly_full", Warning,
+        "Writes fail when the quota is full.",
+        "See `holdfast quota list`. Delete files, or raise the limit with `holdfast quota set`.";
+    ExportMissing = "export_missing", Warning,
+        "Clients cannot use the export.",
+        "Restore its directory with `holdfast snapshot restore`, or remove the export with `holdfast export delete`.";
+    FileAuditShort = "file_audit_short", Warning,
+        "Older changes cannot be looked up, or undone for one user.",
+        "Enlarge the file audit with `holdfast audit --files --set-size`.";
     NoRedundancy = "no_redundancy", Warning,
         "The loss of one disk destroys data.",
         "Join more nodes. If one replica is intended, run `holdfast pool set SUBJECT --replicas 1`.";

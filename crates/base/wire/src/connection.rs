@@ -78,6 +78,7 @@ clients! {
     work: peer::work_client::WorkClient,
     keys: peer::keys_client::KeysClient,
     audit: v1::audit_client::AuditClient,
+    file_audit: v1::file_audit_client::FileAuditClient,
     replicas: peer::replicas_client::ReplicasClient,
     liveness: peer::liveness_client::LivenessClient,
 }

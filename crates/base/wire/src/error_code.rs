@@ -69,6 +69,7 @@ error_codes! {
     NotANode = "not_a_node", "Only nodes may call the method.";
     Confined = "confined", "The node's configuration does not let a remote caller name this directory or address.";
     Revoked = "revoked", "The user or certificate has been revoked.";
+    Blocked = "blocked", "The user, certificate or address has been blocked from accessing files.";
     AccountEnded = "account_ended", "The user's account has ended.";
     WrongPassword = "wrong_password", "The user name or password is wrong.";
     CodeRequired = "code_required", "The sign-in needs a one-time code.";
@@ -147,6 +148,7 @@ error_codes! {
     CrossesQuota = "crosses_quota", "An inode with contents or several links would move between directory quotas.";
     QuotaTooDeep = "quota_too_deep", "A directory quota would be nested too deeply.";
     NoQuota = "no_quota", "The account has no quota.";
+    AuditGap = "audit_gap", "The file audit lacks some of the changes that the request depends on.";
     SnapshotPinned = "snapshot_pinned", "A session has pinned the snapshot.";
 
     // Sessions, locks and leases

@@ -34,6 +34,7 @@ pub mod warning;
 pub use alert::AlertCode;
 pub use connection::{BULK_LENGTH_MAX, Connection, MESSAGE_LENGTH_MAX, REQUEST_LENGTH_MAX};
 pub use convert::Numbered;
+pub use convert::file_audit::{actor_message, event_message};
 pub use convert::time::{duration_message, seconds_message, whole_seconds};
 pub use endpoint::{ConnectError, Endpoint, FRAME_LENGTH_MAX, REQUEST_TIMEOUT_MAX};
 pub use error_code::ErrorCode;
@@ -46,7 +47,7 @@ pub use page::{PAGE_SIZE_MAX, Page};
 pub use pool::ChannelPool;
 pub use reading_session::{read_as, reading_session};
 pub use request_id::{HEADER as REQUEST_HEADER, RequestId, RequestIdChannel};
-pub use requester::{CREDENTIALS_HEADER, EXPORT_HEADER, Requester};
+pub use requester::{CREDENTIALS_HEADER, EXPORT_HEADER, RELAY_HEADER, Relay, Requester};
 pub use transport::{Handler, Transport};
 pub use update::{apply_mask, etag_revision, mask};
 

@@ -1,15 +1,21 @@
 //! The export and the POSIX credentials under which a file request is made. They travel as gRPC metadata.
 
 use std::future::Future;
+use std::net::IpAddr;
+use std::str::FromStr;
 
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
-use types::Credentials;
+use types::{Credentials, Origin, Protocol};
 
 /// The gRPC metadata key that carries the export's name.
 pub const EXPORT_HEADER: &str = "holdfast-export";
 /// The gRPC metadata key that carries the [`Credentials`], in their text form.
 pub const CREDENTIALS_HEADER: &str = "holdfast-credentials";
+/// The gRPC metadata key that carries a [`Relay`], as `PROTOCOL UID ADDRESS` with `-` for an absent value.
+pub const RELAY_HEADER: &str = "holdfast-relay";
+
+const ABSENT: &str = "-";
 
 tokio::task_local! {
     static CURRENT: Option<Requester>;
@@ -22,9 +28,76 @@ pub struct Requester {
     pub export: String,
     /// The credentials before squashing.
     pub credentials: Credentials,
+    /// Set if a server on the node makes the request for one of its own clients.
+    pub relay: Option<Relay>,
+}
+
+/// The client for which a server on a node, such as the NFS server, makes a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Relay {
+    /// The client's protocol.
+    pub protocol: Protocol,
+    /// The UID to which the request is attributed.
+    pub uid: Option<u32>,
+    /// The client's address.
+    pub address: Option<IpAddr>,
+    /// Whether the requester's export and credentials apply. Otherwise the request is only attributed.
+    pub is_confined: bool,
+}
+
+impl Relay {
+    /// Returns the origin in a request's metadata, or `None` if it is absent or malformed.
+    ///
+    /// Any client can send the header, so the caller must check that the request comes from the node itself.
+    pub fn origin_in(metadata: &MetadataMap) -> Option<Origin> {
+        let mut words = metadata.get(RELAY_HEADER)?.to_str().ok()?.split(' ');
+        let protocol = Protocol::from_name(words.next()?)?;
+        let uid = parse_optional::<u32>(words.next()?).ok()?;
+        let address = parse_optional::<IpAddr>(words.next()?).ok()?;
+        words.next().is_none().then(|| Self { protocol, uid, address, is_confined: false }.origin())
+    }
+
+    /// Returns the origin of the relayed requests. Only SMB authenticates its users.
+    pub fn origin(self) -> Origin {
+        let Self { protocol, uid, address, .. } = self;
+        let is_verified = protocol == Protocol::Smb && uid.is_some();
+        Origin { protocol, uid, address: address.map(|address| address.to_canonical()), is_verified }
+    }
+
+    fn header(self) -> String {
+        let uid = self.uid.map_or_else(|| ABSENT.to_owned(), |uid| uid.to_string());
+        let address = self.address.map_or_else(|| ABSENT.to_owned(), |address| address.to_string());
+        format!("{} {uid} {address}", self.protocol)
+    }
+}
+
+fn parse_optional<T: FromStr>(word: &str) -> Result<Option<T>, T::Err> {
+    (word != ABSENT).then(|| word.parse()).transpose()
 }
 
 impl Requester {
+    /// Returns a requester without an export, whose requests are attributed to `relay` and not confined.
+    pub fn attributed(relay: Relay) -> Self {
+        let relay = Some(Relay { is_confined: false, ..relay });
+        Self { export: String::new(), credentials: Credentials::NOBODY, relay }
+    }
+
+    /// Returns whether the export and the credentials apply to the requests.
+    pub fn is_confined(&self) -> bool {
+        self.relay.is_none_or(|relay| relay.is_confined)
+    }
+
+    /// Like [`Self::current`], but returns `None` for a requester that is not confined. Use it to decide access.
+    pub fn confining() -> Option<Self> {
+        Self::current().filter(Self::is_confined)
+    }
+
+    /// Returns a requester that attributes in the same way without confining, or `None` if there is no relay.
+    pub fn unconfined(self) -> Option<Self> {
+        let relay = Some(Relay { is_confined: false, ..self.relay? });
+        Some(Self { relay, ..self })
+    }
+
     /// Returns the requester that the current task works for, if any.
     pub fn current() -> Option<Self> {
         CURRENT.try_with(Clone::clone).ok().flatten()
@@ -52,10 +125,56 @@ impl Requester {
 
     /// Adds the metadata to a request. Fails rather than send a request that would be unconfined.
     pub(crate) fn attach(&self, metadata: &mut MetadataMap) -> Result<(), Status> {
+        if let Some(relay) = self.relay {
+            let value = MetadataValue::try_from(relay.header().as_str());
+            metadata.insert(RELAY_HEADER, value.map_err(|_| Status::internal("invalid relay header"))?);
+        }
+        if !self.is_confined() {
+            return Ok(());
+        }
         for (key, text) in [(EXPORT_HEADER, &self.export), (CREDENTIALS_HEADER, &self.credentials.to_string())] {
             let invalid = |_| Status::invalid_argument(format!("invalid export name {:?}", self.export));
             metadata.insert(key, MetadataValue::try_from(text.as_str()).map_err(invalid)?);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sent(requester: &Requester) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        requester.attach(&mut metadata).unwrap();
+        metadata
+    }
+
+    #[test]
+    fn unconfined_relay_sends_only_its_origin() {
+        let address = "::ffff:192.0.2.7".parse().ok();
+        let relay = Some(Relay { protocol: Protocol::Smb, uid: Some(7), address, is_confined: true });
+        let confined = Requester { export: "home".to_owned(), credentials: Credentials::ROOT, relay };
+        let address = "192.0.2.7".parse().ok();
+        let origin = Some(Origin { protocol: Protocol::Smb, uid: Some(7), address, is_verified: true });
+        for (requester, headers) in [(confined.clone(), 3), (confined.clone().unconfined().unwrap(), 1)] {
+            let metadata = sent(&requester);
+            assert_eq!((metadata.len(), Relay::origin_in(&metadata)), (headers, origin));
+            assert_eq!(Requester::scope_sync(Some(requester), Requester::confining).is_some(), headers == 3);
+        }
+        let direct = Requester { relay: None, ..confined };
+        assert_eq!(sent(&direct).len(), 2);
+        assert_eq!(direct.unconfined(), None);
+    }
+
+    #[test]
+    fn relay_header_has_exactly_three_valid_words() {
+        let parse = |text: &'static str| {
+            let mut metadata = MetadataMap::new();
+            metadata.insert(RELAY_HEADER, MetadataValue::from_static(text));
+            Relay::origin_in(&metadata)
+        };
+        assert_eq!(parse("nfs - -"), Some(Origin { protocol: Protocol::Nfs, ..Origin::INTERNAL }));
+        assert_eq!(["", "nfs 7", "ftp 7 -", "nfs x -", "nfs 7 host", "nfs 7 - -"].map(parse), [None; 6]);
     }
 }

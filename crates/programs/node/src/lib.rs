@@ -35,6 +35,7 @@ mod metadata_scrub;
 mod metrics;
 mod mount_losses;
 mod passwords;
+mod quota_alerts;
 mod rotation;
 mod rpc;
 mod scrub;

@@ -12,9 +12,10 @@ use runtime::Seed;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use types::{
-    Account, AccountsVersion, ClusterId, DomainAccount, DomainMember, Export, FloatingAddress, FormerId, Job, Labels,
-    Limits, Lin, LocalGroup, LocalUser, Login, PlacementRule, Policy, Pool, Quota, Record as _, RecoverySettings,
-    RepositoryId, Revision, SignInPolicy, SmbDomain, SnapshotSchedule, Target, User,
+    Account, AccountsVersion, Blocklist, ClusterId, DomainAccount, DomainMember, Export, FloatingAddress, FormerId,
+    Job, Labels, Limits, Lin, LocalGroup, LocalUser, Login, PlacementRule, Policy, Pool, Quota, Record as _,
+    RecoverySettings, RemovedDirectory, RepositoryId, Revision, SignInPolicy, SmbDomain, SnapshotSchedule, Target,
+    User,
 };
 
 use crate::BackupContext;
@@ -47,6 +48,7 @@ enum Recovery {
 const RECORD_KINDS: &[(&str, Recovery)] = &[
     (User::KIND, Recovery::Copied),
     (Export::KIND, Recovery::Copied),
+    (Blocklist::KIND, Recovery::Copied),
     (FloatingAddress::KIND, Recovery::Copied),
     (LocalUser::KIND, Recovery::Copied),
     (LocalGroup::KIND, Recovery::Copied),
@@ -98,6 +100,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("placement check", Recovery::Dropped),
     ("ransomware findings", Recovery::Dropped),
     ("read key", Recovery::Dropped),
+    (RemovedDirectory::KIND, Recovery::Dropped),
     ("reset of last accesses", Recovery::Dropped),
     ("restore job", Recovery::Dropped),
     ("round trips", Recovery::Dropped),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use namespace::{StoreError, View};
 use parking_lot::Mutex;
 use types::{
-    AccountsVersion, Condition, Credentials, Directory, DirectoryRecords, ErrorKind, RecordUpdate, Revision, SmbDomain,
-    Subject,
+    AccountsVersion, ActorFilter, Blocklist, Condition, Credentials, Directory, DirectoryRecords, ErrorKind, Network,
+    RecordUpdate, Revision, SmbDomain, Subject,
 };
 use wire::{ErrorCode, Failure};
 
@@ -90,6 +90,32 @@ pub fn changed(update: RecordUpdate) -> RecordUpdate {
     update.put(AccountsVersion::NAME, &AccountsVersion, Condition::Any)
 }
 
+/// Returns the blocked users.
+pub fn blocklist(view: &View) -> Result<Blocklist, StoreError> {
+    Ok(view.record::<Blocklist>(Blocklist::NAME)?.map(|stored| stored.value).unwrap_or_default())
+}
+
+/// Returns the filter for a user and a network, either of which may be empty to select all.
+///
+/// A number is a UID. A name selects its UID and the client certificate of that name. If it has no UID, the caller must check
+/// that a [`types::User`] has the name.
+///
+/// # Errors
+/// `InvalidRequest` if `address` is neither an IP address nor a network.
+pub fn actor_filter(directory: &Directory, user: &str, address: &str) -> Result<ActorFilter, Failure> {
+    let network = (!address.is_empty()).then(|| address.parse::<Network>()).transpose();
+    let network = network
+        .map_err(|error| Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, error.to_string()))?;
+    if user.is_empty() {
+        return Ok(ActorFilter { uid: None, client: None, network });
+    }
+    let uid = directory.uid(user);
+    let is_number = uid.is_some() && user.parse::<u32>().is_ok();
+    // The directory ignores case, but a certificate has the account's own spelling.
+    let spelling = uid.and_then(|uid| directory.user_name(uid)).filter(|name| name.eq_ignore_ascii_case(user));
+    Ok(ActorFilter { uid, client: (!is_number).then(|| spelling.unwrap_or_else(|| user.to_owned())), network })
+}
+
 /// Checks that the cluster may use a feature, which is a singular noun phrase such as `creating a group`.
 ///
 /// # Errors
@@ -113,6 +139,22 @@ mod tests {
     fn creation(name: &str, uid: u32) -> RecordUpdate {
         let user = LocalUser { run_as: Credentials::new(uid, 100), is_admin: false, secret: Some(1) };
         RecordUpdate::default().put(name, &user, Condition::Absent)
+    }
+
+    #[test]
+    fn actor_filter_resolves_names_numbers_and_networks() {
+        let directory = Directory::new(DirectoryRecords::default());
+        for (user, uid, client) in [
+            ("", None, None),
+            ("Root", Some(0), Some("root")),
+            ("1000", Some(1000), None),
+            ("laptop", None, Some("laptop")),
+        ] {
+            let filter = actor_filter(&directory, user, "").unwrap();
+            assert_eq!((filter.uid, filter.client.as_deref(), filter.network), (uid, client, None), "{user}");
+        }
+        assert_eq!(actor_filter(&directory, "", "192.0.2.7").unwrap().network, "192.0.2.7/32".parse().ok());
+        assert_eq!(actor_filter(&directory, "", "host").unwrap_err().code, ErrorCode::InvalidSetting);
     }
 
     #[test]

@@ -61,7 +61,7 @@ impl ReplicatedState {
             rate.admit(&principal, self.clock.now())?;
         }
         let request_id = RequestId::current().map(|request| request.to_string());
-        let author = Some(Author { principal, node: self.node, request_id });
+        let author = Some(Author { principal, node: self.node, request_id, origin: None });
         let results = self.propose_recalling(vec![Request { key: None, author, operation }]).await?;
         let result = results.into_iter().next().ok_or_else(|| ClusterError::InvalidResponse {
             peer: "the leader".to_owned(),

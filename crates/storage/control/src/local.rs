@@ -87,7 +87,12 @@ impl State for Node {
         Box::pin(async move {
             self.view()?;
             let request_id = RequestId::current().map(|request| request.to_string());
-            let author = Author { principal: principal.unwrap_or(Principal::Node(self.id)), node: self.id, request_id };
+            let author = Author {
+                principal: principal.unwrap_or(Principal::Node(self.id)),
+                node: self.id,
+                request_id,
+                origin: None,
+            };
             Ok(self.cluster.apply(Some(author), operation)?)
         })
     }

@@ -42,6 +42,7 @@ mod backup;
 mod blocks;
 mod check;
 mod error;
+mod file_audit;
 mod fs;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;

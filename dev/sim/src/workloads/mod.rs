@@ -8,6 +8,7 @@ pub(crate) mod operator;
 mod registers;
 mod rotations;
 mod snapshots;
+mod undo;
 
 pub use admin::Admin;
 pub use backups::Backups;

@@ -6,6 +6,7 @@ mod addresses;
 mod alerts;
 pub(crate) mod audit;
 mod billing;
+mod file_audit;
 mod jobs;
 pub(crate) mod mount_commands;
 mod nodes;

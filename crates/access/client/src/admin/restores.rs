@@ -1,7 +1,7 @@
 //! Jobs that restore from a repository or a snapshot into the cluster.
 
-use types::SnapshotId;
-use wire::v1;
+use types::{ErrorKind, SnapshotId};
+use wire::{ErrorCode, Failure, v1};
 
 use crate::file::restore_paths::check_destination;
 use crate::{Client, ClientError, FilePath};
@@ -27,8 +27,30 @@ impl Client {
     ) -> Result<v1::Job, ClientError> {
         // A mistyped path should not leave a failed job behind.
         self.find_in_snapshot(path, snapshot).await?;
-        let request = v1::StartRollbackRequest { snapshot: snapshot.0, path: path.as_bytes().to_vec().into(), dry_run };
+        let request = v1::StartRollbackRequest {
+            snapshot: snapshot.0,
+            path: path.as_bytes().to_vec().into(),
+            dry_run,
+            ..Default::default()
+        };
         call!(self, "start the rollback", restores.start_rollback(request)).await
+    }
+
+    /// Starts a job that undoes the changes of one user or network since a snapshot.
+    ///
+    /// # Errors
+    /// `InvalidRequest` if the request names neither; `Conflict` at format level 1, or if the file audit has a gap.
+    pub async fn start_undo(&self, request: v1::StartRollbackRequest) -> Result<v1::Job, ClientError> {
+        let action = "start the undo";
+        if request.changed_by.is_empty() && request.changed_from.is_empty() {
+            let message = "name the user or the address whose changes are to be undone";
+            let failure = Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message);
+            return Err(ClientError::Rejected { action, failure });
+        }
+        // An older node would ignore the filter and roll back everyone's changes. This call fails if there can be one.
+        let probe = v1::ListFileEventsRequest { path: request.path.clone(), page_size: 1, ..Default::default() };
+        Box::pin(self.file_events(probe)).await?;
+        call!(self, action, restores.start_rollback(request)).await
     }
 
     /// Starts a job that restores `source` of a snapshot as `destination`.

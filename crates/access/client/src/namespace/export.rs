@@ -95,7 +95,7 @@ impl Client {
 
     async fn describe_export(&self, name: &str) -> Result<Attachment, ClientError> {
         let action = "access the export";
-        let v1::AttachResponse { root, read_only, root_squash, run_as, cluster, addresses } =
+        let v1::AttachResponse { root, read_only, root_squash, run_as, cluster, addresses, .. } =
             call!(self, action, exports.attach(v1::AttachRequest {})).await?;
         let invalid = |_| ClientError::missing(action, "run_as");
         let run_as = run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(invalid)?;

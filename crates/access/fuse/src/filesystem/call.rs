@@ -39,7 +39,10 @@ impl Filesystem {
     pub(super) fn caller(&self, request: &fuser::Request) -> Call {
         let credentials =
             || if self.is_server_itself(request) { Credentials::NOBODY } else { Process::of(request).credentials() };
-        self.call(request, self.0.export.clone().map(|export| Requester { export, credentials: credentials() }))
+        self.call(
+            request,
+            self.0.export.clone().map(|export| Requester { export, credentials: credentials(), relay: None }),
+        )
     }
 
     /// Like [`Self::caller`], for a request that concerns only the attributes of an inode. A file server itself is unrestricted here: it

@@ -38,6 +38,15 @@ pub struct Export {
     /// Whether SMB clients must encrypt. Needs format level 2.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub smb_encrypt: bool,
+    /// Whether the file audit records reads. Needs format level 2.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub audit_reads: bool,
+    /// The networks that are refused even if `clients` has them; at most 256. Needs format level 2.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub blocked: Vec<Network>,
+    /// Whether a writer that is suspected of being ransomware is blocked automatically. Needs format level 2.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub blocks_suspects: bool,
 }
 
 /// Why an export does not admit an NFS client.
@@ -52,6 +61,9 @@ pub enum NfsRefusal {
     /// Any user of the client machine could have sent the call.
     #[error("the source port is not privileged: mount with `resvport`, or see `holdfast export update --insecure`")]
     Port,
+    /// The address is in one of the blocked networks.
+    #[error("the address is blocked: see `holdfast export update --unblock`")]
+    Blocked,
 }
 
 impl Record for Export {
@@ -64,12 +76,19 @@ impl Export {
         self.clients.iter().any(|network| network.contains(address))
     }
 
+    /// Returns whether an address is in one of the blocked networks.
+    pub fn blocks(&self, address: IpAddr) -> bool {
+        self.blocked.iter().any(|network| network.contains(address))
+    }
+
     /// Checks whether an NFS call from `client` is admitted.
     pub fn check_nfs(&self, client: SocketAddr) -> Result<(), NfsRefusal> {
         if !self.nfs {
             Err(NfsRefusal::Disabled)
         } else if !self.admits(client.ip()) {
             Err(NfsRefusal::Address)
+        } else if self.blocks(client.ip()) {
+            Err(NfsRefusal::Blocked)
         } else if !self.insecure && client.port() >= FIRST_UNPRIVILEGED_PORT {
             Err(NfsRefusal::Port)
         } else {
@@ -99,4 +118,19 @@ pub struct Subject {
     /// an NFS file handle. Needs format level 2.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub skips_ancestors: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocked_network_overrides_the_client_networks() {
+        let stored = r#"{"name":"a","id":1,"root":2,"path":"/a","clients":["192.0.2.0/24"],"read_only":false,
+            "root_squash":true,"nfs":true}"#;
+        let open: Export = serde_json::from_str(stored).unwrap();
+        let export = Export { blocked: vec!["192.0.2.7".parse().unwrap()], ..open };
+        assert_eq!(export.check_nfs("192.0.2.7:700".parse().unwrap()), Err(NfsRefusal::Blocked));
+        assert_eq!(export.check_nfs("192.0.2.8:700".parse().unwrap()), Ok(()));
+    }
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod account;
 pub(crate) mod acl;
+pub(crate) mod blocklist;
 pub(crate) mod credentials;
 pub(crate) mod directory;
 pub(crate) mod export;

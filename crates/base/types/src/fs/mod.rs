@@ -10,4 +10,5 @@ pub(crate) mod name;
 pub(crate) mod path;
 pub(crate) mod quota;
 pub(crate) mod range;
+pub(crate) mod removed;
 pub(crate) mod snapshot;

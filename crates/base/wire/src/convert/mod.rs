@@ -11,6 +11,7 @@ mod cluster;
 mod credentials;
 mod enumeration;
 mod extent;
+pub(crate) mod file_audit;
 mod labels;
 mod lock;
 mod outcome;

@@ -1,5 +1,6 @@
 //! What reaches the audit log from outside the state machine, and its copy to syslog (docs/audit.md).
 
+mod accesses;
 mod observations;
 mod origin;
 mod syslog;

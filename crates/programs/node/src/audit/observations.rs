@@ -187,7 +187,7 @@ impl Observations {
 fn request(Observation { principal, address, event, denial }: Observation, count: u64, node: types::NodeId) -> Request {
     let address = address.map(|address| address.to_canonical().to_string());
     let operation = Operation::Observed { event, occurrences: Box::new(Occurrences { count, address, denial }) };
-    Request { key: None, author: Some(Author { principal, node, request_id: None }), operation }
+    Request { key: None, author: Some(Author { principal, node, request_id: None, origin: None }), operation }
 }
 
 impl Auditor for Observations {

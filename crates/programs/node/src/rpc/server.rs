@@ -262,6 +262,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::repositories_server::RepositoriesServer(AdminService::new(daemon())),
         v1::catalog_server::CatalogServer(catalog(daemon())),
         v1::audit_server::AuditServer(AdminService::new(daemon())),
+        v1::file_audit_server::FileAuditServer(AdminService::new(daemon())),
         peer::raft_server::RaftServer(RaftService::new(daemon())),
         peer::work_server::WorkServer(daemon().work.clone()),
         peer::replicas_server::ReplicasServer(ReplicasService::new(daemon())),

@@ -4,6 +4,8 @@
 mod comparison;
 mod moves;
 mod rollback;
+mod settings;
+mod undo;
 
 pub use rollback::Rollback;
 

@@ -8,6 +8,7 @@
 mod analysis;
 mod changes;
 mod incident;
+mod signature;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use backup::Configuration;
 use control::secrets::SharedSecret;
 use types::{
-    Condition, DomainAccount, DomainMember, FormerId, Issuance, LocalGroup, LocalUser, Login, Record, RecordUpdate,
-    SignInPolicy, SmbDomain, Stored, User,
+    Blocklist, Condition, DomainAccount, DomainMember, FormerId, Issuance, LocalGroup, LocalUser, Login, Record,
+    RecordUpdate, SignInPolicy, SmbDomain, Stored, User,
 };
 
 use super::records::{UNTRUSTED, saved_records};
@@ -16,8 +16,15 @@ use super::{Configurer, FirstId};
 use crate::ImportError;
 
 /// The kinds that need format level 2.
-const LEVEL_2_KINDS: [&str; 6] =
-    [LocalGroup::KIND, FormerId::KIND, Login::KIND, SignInPolicy::KIND, DomainAccount::KIND, DomainMember::KIND];
+const LEVEL_2_KINDS: [&str; 7] = [
+    LocalGroup::KIND,
+    FormerId::KIND,
+    Login::KIND,
+    SignInPolicy::KIND,
+    DomainAccount::KIND,
+    DomainMember::KIND,
+    Blocklist::KIND,
+];
 
 type Secrets = BTreeMap<SharedSecret, String>;
 

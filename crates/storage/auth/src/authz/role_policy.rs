@@ -24,6 +24,8 @@ pub enum Access {
     Member,
     /// An operator or an admin.
     Operator,
+    /// A node, or whoever [`Self::Operator`] admits.
+    OperatorOrNode,
     /// A viewer, an operator or an admin.
     Viewer,
     /// A node, or whoever [`Self::Viewer`] admits.
@@ -230,6 +232,12 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Catalog/ListRetained", Access::Viewer),
     rule("/holdfast.v1.Catalog/Browse", Access::Operator),
     rule("/holdfast.v1.Audit/List", Access::Viewer),
+    rule("/holdfast.v1.FileAudit/List", Access::Operator),
+    rule("/holdfast.v1.FileAudit/Resize", Access::Admin),
+    rule("/holdfast.v1.FileAudit/ListOpenFiles", Access::OperatorOrNode),
+    rule("/holdfast.v1.FileAudit/CloseOpenFile", Access::Member),
+    rule("/holdfast.v1.FileAudit/BlockUser", Access::Admin),
+    rule("/holdfast.v1.FileAudit/GetIncident", Access::Operator),
     rule("/holdfast.peer.v1.Enrolment/Join", Access::Anyone),
     rule("/holdfast.peer.v1.Enrolment/Renew", Access::Anyone),
     rule("/holdfast.peer.v1.Enrolment/Diagnose", Access::Anyone),
@@ -296,6 +304,7 @@ impl Access {
             Self::Operator => matches!(role, Some(UserRole::Admin | UserRole::Operator)),
             Self::Viewer => matches!(role, Some(UserRole::Admin | UserRole::Operator | UserRole::Viewer)),
             Self::Member => Self::Node.admits(caller) || Self::Admin.admits(caller),
+            Self::OperatorOrNode => Self::Node.admits(caller) || Self::Operator.admits(caller),
             Self::Monitor => Self::Node.admits(caller) || Self::Viewer.admits(caller),
             Self::Client => Self::Member.admits(caller) || matches!(role, Some(UserRole::Client)),
             Self::Authenticated => !matches!(caller, Caller::Anonymous),

@@ -279,7 +279,7 @@ fn store_entry(entry: &Entry, membership: &mut Option<MembershipRecord>) -> Resu
 fn membership_change(set: &MembershipRecord, before: Option<&MembershipRecord>, leader: NodeId) -> MembershipChange {
     MembershipChange {
         record: position::encode(set).into(),
-        author: Some(Author { principal: Principal::Node(leader), node: leader, request_id: None }),
+        author: Some(Author { principal: Principal::Node(leader), node: leader, request_id: None, origin: None }),
         events: before.map(|before| set.audit_events_since(before)).unwrap_or_default(),
     }
 }

@@ -106,7 +106,11 @@ impl Stopped {
 }
 
 fn request(node: NodeId, operation: Operation) -> Request {
-    Request { key: None, author: Some(Author { principal: Principal::Node(node), node, request_id: None }), operation }
+    Request {
+        key: None,
+        author: Some(Author { principal: Principal::Node(node), node, request_id: None, origin: None }),
+        operation,
+    }
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "for `map_err`")]

@@ -11,7 +11,6 @@ use std::path::PathBuf;
 
 use namespace::ClosedStore;
 use runtime::Files;
-use types::{Change, Operation};
 
 use super::{Findings, Incomplete};
 use crate::apply::store_entries;
@@ -122,7 +121,7 @@ impl Salvage {
         let mut paths = BTreeSet::new();
         log.visit_batches(kept, |bytes| {
             let requests = payload::decode(bytes).map(|batch| batch.requests).unwrap_or_default();
-            let changes = requests.iter().filter_map(|request| change_of(&request.operation));
+            let changes = requests.iter().filter_map(|request| request.operation.change());
             let room = PATHS_MAX.saturating_sub(paths.len());
             paths.extend(changes.filter_map(|change| state.as_ref()?.path_of(change)).take(room));
         })?;
@@ -185,13 +184,5 @@ impl Findings {
         });
         store.flush()?;
         applied
-    }
-}
-
-fn change_of(operation: &Operation) -> Option<&Change> {
-    match operation {
-        Operation::Change(change) | Operation::ChangeAs { change, .. } => Some(change),
-        Operation::Logged(logged) => Some(&logged.change),
-        _ => None,
     }
 }

@@ -36,6 +36,13 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
             true => perform_change_as(tx, logged.subject.as_ref(), &logged.change),
             false => Ok(Outcome::Done),
         },
+        Operation::Guarded(guarded) => {
+            // Leases come first, because a holder's buffered changes may invalidate the conditions.
+            tx.check_leases(None, &guarded.change)?;
+            crate::file_audit::check_expected(tx, &guarded.expected)?;
+            perform_change(tx, &guarded.change)
+        }
+        Operation::FileAudit(operation) => crate::file_audit::perform(tx, operation),
         Operation::Lease(operation) => leases::perform(tx, operation),
         Operation::Register(registration) => perform_registration(tx, registration),
         Operation::Job(operation) => job::perform(tx, operation),

@@ -1,8 +1,8 @@
 //! Maps admin operations to audit events.
 
 use types::{
-    Account, Action, AuditEvent, Change, JobId, JobOperation, Lin, NewLocation, NodeId, Operation, PolicyId,
-    PoolOperation, QuotaOperation, Registration, ScheduleOperation, SiteId, Snapshot, SnapshotId,
+    Account, Action, AuditEvent, Change, FileAuditOperation, JobId, JobOperation, Lin, NewLocation, NodeId, Operation,
+    PolicyId, PoolOperation, QuotaOperation, Registration, ScheduleOperation, SiteId, Snapshot, SnapshotId,
 };
 
 use crate::error::StoreError;
@@ -64,6 +64,10 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         Operation::Relocate(moves) if moves.iter().any(|relocation| relocation.to == NewLocation::Lost) => {
             (Action::AcceptLoss, format!("lost blocks: {}", moves.len()))
         }
+        Operation::FileAudit(operation) => match **operation {
+            FileAuditOperation::Resize { bytes } => (Action::ResizeFileAudit, format!("{bytes} bytes")),
+            FileAuditOperation::Observe { .. } => return Ok(None),
+        },
         Operation::Audit(event) | Operation::Observed { event, .. } => return Ok(Some(event.clone())),
         Operation::OpenSession { .. }
         | Operation::CloseSession { .. }
@@ -72,6 +76,7 @@ pub fn audit_event(tx: &Transaction<'_>, operation: &Operation) -> Result<Option
         | Operation::Change(_)
         | Operation::ChangeAs { .. }
         | Operation::Logged(_)
+        | Operation::Guarded(_)
         | Operation::Lease(_)
         | Operation::Job(_)
         | Operation::Quota(QuotaOperation::Count { .. } | QuotaOperation::Exempt { .. })

@@ -455,7 +455,7 @@ pub mod tests {
         let mut index = 0;
         let mut opens = |principal| {
             index += 1;
-            let author = Some(types::Author { principal, node: types::NodeId(1), request_id: None });
+            let author = Some(types::Author { principal, node: types::NodeId(1), request_id: None, origin: None });
             let operation = Operation::OpenSession { label: String::new() };
             apply(&store, index, Request { key: None, author, operation }).0.is_ok()
         };

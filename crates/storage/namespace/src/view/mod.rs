@@ -8,6 +8,7 @@ mod changed_ranges;
 mod changes;
 mod digests;
 mod erasure;
+mod file_audit;
 mod labels;
 mod leases;
 mod locations;

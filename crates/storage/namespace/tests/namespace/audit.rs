@@ -15,7 +15,7 @@ use crate::fixture::{Fixture, OperationResult, create};
 const MANY: u64 = 100_000;
 
 fn admin(name: &str, request: &str) -> Author {
-    Author { principal: Principal::Admin(name.into()), node: NodeId(1), request_id: Some(request.into()) }
+    Author { principal: Principal::Admin(name.into()), node: NodeId(1), request_id: Some(request.into()), origin: None }
 }
 
 fn take(name: &str) -> Operation {
@@ -114,7 +114,7 @@ fn routine_operations_are_not_audited() {
 #[test]
 fn membership_changes_are_audited() {
     let mut fixture = Fixture::new();
-    let leader = Author { principal: Principal::Node(NodeId(1)), node: NodeId(1), request_id: None };
+    let leader = Author { principal: Principal::Node(NodeId(1)), node: NodeId(1), request_id: None, origin: None };
     let event = |action, resource: &str| AuditEvent { action, resource: resource.into() };
     let change = MembershipChange {
         record: Bytes::from_static(b"members"),

@@ -15,6 +15,7 @@ mod cluster;
 mod consistency_checks;
 mod data;
 mod durability;
+mod file_audit;
 mod fixture;
 mod format_doc;
 mod histories;

@@ -1,6 +1,7 @@
 //! Files, and the state that belongs to sessions.
 
 mod appending;
+mod attribution;
 mod headroom;
 mod kinds;
 mod leases;

@@ -6,3 +6,4 @@ mod paths;
 mod sessions;
 mod sharing;
 mod trees;
+mod undo;

@@ -3,7 +3,9 @@
 mod audit;
 mod clients;
 mod credentials;
+mod file_audit;
 mod history;
 mod limits;
 mod locks;
 mod nodes;
+mod ransomware;

@@ -61,7 +61,8 @@ impl Compound<'_> {
         }
         // The client has not named an export yet, so report the one that comes closest to admitting it.
         let refusals = exports.iter().filter_map(|export| Some((export, export.check_nfs(self.peer).err()?)));
-        match refusals.max_by_key(|(_, refusal)| (*refusal == NfsRefusal::Port, *refusal == NfsRefusal::Address)) {
+        let closest_last = [NfsRefusal::Address, NfsRefusal::Port, NfsRefusal::Blocked];
+        match refusals.max_by_key(|(_, refusal)| closest_last.iter().position(|other| other == refusal)) {
             Some((export, refusal)) => self.server.refusals.record(self.peer, export, refusal),
             None => self.server.refusals.record_unknown_path(self.peer, b"/"),
         }

@@ -234,7 +234,7 @@ async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1
         smb_address: smb.address(),
         smb_encrypt: encrypt,
         allow: acl::resolve_entries(client, allow).await?,
-        validate_only: false,
+        ..Default::default()
     };
     let export = client.create_export(request).await.map_err(CliError::at(&path))?;
     if root.is_none() && format != Format::Json {

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use cluster::ClusterError;
-use cluster::accounts::require_level_2;
+use cluster::accounts::{blocklist, require_level_2};
 use cluster::leases::{Holders, Updated};
 use namespace::View;
 use tonic::{Request, Response};
@@ -129,6 +129,7 @@ impl Exports for AdminService {
             pinned.as_ref().map(|subject| pinned_credentials(view, &name, subject)).transpose()
         })
         .await?;
+        let blocked = check(member, |view| Ok::<_, ClusterError>(blocklist(view)?)).await?;
         Ok(Response::new(v1::AttachResponse {
             root: root.0,
             read_only,
@@ -136,6 +137,7 @@ impl Exports for AdminService {
             run_as,
             cluster: member.identity.cluster.to_string(),
             addresses: node_addresses(member),
+            blocked_uids: blocked.users.iter().filter_map(|user| user.uid).collect(),
         }))
     }
 
@@ -232,8 +234,20 @@ impl Update {
         let modified = wire::etag_revision(&update.etag, stored.modified)?;
         // A client that does not know the field must not lock everyone out by replacing all fields.
         let names_allow = request.update_mask.iter().flat_map(|mask| &mask.paths).any(|path| path == "allow");
-        let v1::Export { clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt, allow, .. } =
-            wire::apply_mask(&current, update, request.update_mask)?;
+        let v1::Export {
+            clients,
+            read_only,
+            root_squash,
+            nfs,
+            insecure,
+            smb_address,
+            smb_encrypt,
+            allow,
+            audit_reads,
+            blocked,
+            block_suspects,
+            ..
+        } = wire::apply_mask(&current, update, request.update_mask)?;
         let changes_allow = allow != current.allow && (names_allow || !allow.is_empty());
         let former_address = stored.value.smb_address;
         let export = Export {
@@ -244,6 +258,9 @@ impl Update {
             insecure,
             smb_address: parse_smb_address(&smb_address)?,
             smb_encrypt,
+            audit_reads,
+            blocked: networks(&blocked)?,
+            blocks_suspects: block_suspects,
             ..stored.value
         };
         check_nfs_settings(&export)?;
@@ -267,6 +284,9 @@ fn new_export(request: &v1::CreateExportRequest, id: u64) -> Result<Export, Fail
         insecure: request.insecure,
         smb_address: parse_smb_address(&request.smb_address)?,
         smb_encrypt: request.smb_encrypt,
+        audit_reads: request.audit_reads,
+        blocked: Vec::new(),
+        blocks_suspects: request.block_suspects,
     };
     check_nfs_settings(&export)?;
     Ok(export)
@@ -287,6 +307,9 @@ fn check_format_level(view: &View, export: &Export, changes_allow: bool) -> Resu
     let features = [
         (export.name.contains([' ', '$']), "an export name with a blank or `$`"),
         (export.smb_encrypt, "requiring SMB encryption"),
+        (export.audit_reads, "auditing reads"),
+        (!export.blocked.is_empty(), "blocking an address"),
+        (export.blocks_suspects, "blocking suspects"),
         (changes_allow, "choosing who may use an export"),
     ];
     features.into_iter().filter(|(is_used, _)| *is_used).try_for_each(|(_, feature)| require_level_2(view, feature))
@@ -315,8 +338,9 @@ async fn show(member: &Member, name: String, acl_job: Option<u64>) -> RpcResult<
 
 fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result<v1::Export, ClusterError> {
     let smb = smb::ShareStatus::read(view, &export.value)?;
-    let Export { name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt } =
-        export.value;
+    let Export {
+        name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt, ..
+    } = export.value;
     let current_path = match view.directory_path(root) {
         Err(namespace::Failure::Rejected(_)) => None,
         found => found?,
@@ -340,6 +364,9 @@ fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result
         smb_encrypt,
         smb_warning: smb.warning.unwrap_or_default(),
         allow: acl::export::allowed(view, directory, root)?,
+        audit_reads: export.value.audit_reads,
+        blocked: export.value.blocked.into_iter().map(Into::into).collect(),
+        block_suspects: export.value.blocks_suspects,
         acl_job: None,
         etag: export.modified.to_string(),
     })
@@ -355,7 +382,11 @@ fn summary(export: &Export) -> String {
     let insecure = if *insecure { ",insecure" } else { "" };
     let smb = smb_address.map(|ip| format!(",smb={ip}")).unwrap_or_default();
     let encrypt = if *smb_encrypt { ",encrypt" } else { "" };
-    format!("{name}: {path} {}({access}{squash}{nfs}{insecure}{smb}{encrypt})", clients.join(","))
+    let reads = if export.audit_reads { ",audit_reads" } else { "" };
+    let suspects = if export.blocks_suspects { ",block_suspects" } else { "" };
+    let blocked: Vec<_> = export.blocked.iter().map(|network| format!(",block={network}")).collect();
+    let options = format!("{access}{squash}{nfs}{insecure}{smb}{encrypt}{reads}{suspects}{}", blocked.concat());
+    format!("{name}: {path} {}({options})", clients.join(","))
 }
 
 fn parse_smb_address(text: &str) -> Result<Option<IpAddr>, Failure> {
@@ -410,7 +441,9 @@ fn check_path(path: &str) -> Result<(), Failure> {
 
 fn networks(texts: &[String]) -> Result<Vec<Network>, Failure> {
     if texts.len() > NETWORKS_MAX {
-        return Err(invalid_setting(format!("an export can have at most {NETWORKS_MAX} client networks")));
+        return Err(invalid_setting(format!(
+            "an export can have at most {NETWORKS_MAX} client networks, and as many blocked ones"
+        )));
     }
     texts.iter().map(|text| text.parse().map_err(invalid_setting)).collect()
 }

@@ -9,6 +9,7 @@ mod billing;
 mod cluster;
 mod diagnosis;
 mod exports;
+mod file_audit;
 mod fsck;
 mod jobs;
 mod nodes;

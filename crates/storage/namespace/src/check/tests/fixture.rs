@@ -105,7 +105,8 @@ impl Driver {
 
     /// Records an audit note under a request id.
     fn note(&mut self, request: &str) {
-        let author = Author { principal: Principal::User(0), node: NodeId(1), request_id: Some(request.into()) };
+        let author =
+            Author { principal: Principal::User(0), node: NodeId(1), request_id: Some(request.into()), origin: None };
         let event = AuditEvent { action: Action::CreateTokens, resource: "0a1b2c3d".into() };
         self.send(Request { key: None, author: Some(author), operation: Operation::Audit(event) });
     }

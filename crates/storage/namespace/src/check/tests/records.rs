@@ -38,7 +38,7 @@ fn put_records(rows: &mut Rows<'_>, creations: &[(u64, Action)]) {
         let revision = Revision(created);
         let event = AuditEvent { action, resource: String::new() };
         let principal = types::Principal::Operator(String::new());
-        let author = Some(types::Author { principal, node: NodeId(1), request_id: None });
+        let author = Some(types::Author { principal, node: NodeId(1), request_id: None, origin: None });
         let record = AuditRecord { at: Timestamp::default(), author, event, error: None, observed: None };
         rows.put::<AuditLog>(&revision, &record);
         rows.edit_progress(|progress| progress.revision = revision);

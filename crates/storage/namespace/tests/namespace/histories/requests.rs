@@ -74,7 +74,7 @@ impl History {
     fn author(&self) -> Option<Author> {
         let principal = Principal::User(u32::try_from(self.below(2)).unwrap());
         let request = (self.below(4) > 0).then(|| format!("r{}", self.below(6)));
-        (self.below(4) > 0).then_some(Author { principal, node: NodeId(1), request_id: request })
+        (self.below(4) > 0).then_some(Author { principal, node: NodeId(1), request_id: request, origin: None })
     }
 
     fn operation(&mut self) -> Operation {

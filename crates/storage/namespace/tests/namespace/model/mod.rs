@@ -209,6 +209,8 @@ impl Model {
             | Operation::Schedule(_)
             | Operation::Records(_)
             | Operation::FenceSessions { .. }
+            | Operation::FileAudit(_)
+            | Operation::Guarded(_)
             | Operation::Import(_)
             | Operation::Relocate(_)
             | Operation::ChangeAs { .. }

@@ -62,7 +62,12 @@ fn log_resumes_after_its_session_has_been_closed() {
 fn ended_logs_displace_only_those_of_their_owner() {
     let (mut fixture, other) = at_level(2);
     let open = |fixture: &mut Fixture| {
-        let author = Some(Author { principal: Principal::Client("eve".into()), node: NodeId(1), request_id: None });
+        let author = Some(Author {
+            principal: Principal::Client("eve".into()),
+            node: NodeId(1),
+            request_id: None,
+            origin: None,
+        });
         let request = Request { key: None, author, operation: Operation::OpenSession { label: String::new() } };
         let Ok(Outcome::Session(session)) = fixture.apply(vec![request]).remove(0) else { panic!() };
         session

@@ -98,7 +98,18 @@ pub async fn plan_exports(
                     None => export::directory(client, path).await.map_err(|error| invalid(error.to_string()))?.0,
                 };
                 let v1::Export {
-                    name, path, clients, read_only, nfs, insecure, smb_address, allow, smb_encrypt, ..
+                    name,
+                    path,
+                    clients,
+                    read_only,
+                    nfs,
+                    insecure,
+                    smb_address,
+                    allow,
+                    smb_encrypt,
+                    audit_reads,
+                    block_suspects,
+                    ..
                 } = wanted;
                 let no_root_squash = *no_root_squash;
                 Desired::CreateExport(v1::CreateExportRequest {
@@ -113,6 +124,8 @@ pub async fn plan_exports(
                     smb_address,
                     allow,
                     smb_encrypt,
+                    audit_reads,
+                    block_suspects,
                     validate_only: false,
                 })
             }

@@ -16,6 +16,7 @@ mod link;
 mod list;
 mod locks;
 mod mkdir;
+mod open;
 mod put;
 mod remove;
 mod rename;

@@ -45,7 +45,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 
 /// Prints the result of a job, and fails if it had to leave a path out.
 pub fn print(job: &Job, report: &RollbackJob, output: &mut Output) -> Result<(), CliError> {
-    let RollbackJob { snapshot, changes, failed, failures } = report;
+    let RollbackJob { snapshot, changes, failed, failures, .. } = report;
     failures.iter().for_each(|failure| warn(output.format(), &printable(failure.as_bytes())));
     let changes = changes.clone().unwrap_or_default();
     let target = format!("{} to snapshot {snapshot}", printable(&changes.path));

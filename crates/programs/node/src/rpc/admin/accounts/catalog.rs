@@ -27,6 +27,7 @@ pub struct Catalog {
     pub now: Timestamp,
     pub is_level_2: bool,
     pub directory: Arc<Directory>,
+    pub blocklist: types::Blocklist,
     pub identities: BTreeMap<String, Stored<LocalUser>>,
     /// Includes the revoked ones.
     pub roles: BTreeMap<String, Stored<User>>,
@@ -44,6 +45,7 @@ impl Catalog {
             now,
             is_level_2: format_level::current(view)? >= 2,
             directory: state.directory(view)?,
+            blocklist: cluster::accounts::blocklist(view)?,
             identities: by_name(view)?,
             roles: by_name(view)?,
             groups: by_name(view)?,

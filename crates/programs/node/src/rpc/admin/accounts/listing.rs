@@ -17,9 +17,13 @@ const MEMBERS_PER_PAGE: usize = 30_000;
 
 pub fn account(view: &View, catalog: &Catalog, who: &Who) -> Result<v1::UserAccount, ClusterError> {
     let directory = &catalog.directory;
+    let blocklist = &catalog.blocklist;
     let name = match who {
         Who::Local(name) => name,
-        Who::Domain(uid) => return Ok(domain_account(directory, *uid)),
+        Who::Domain(uid) => {
+            let blocked = blocklist.find(Some(*uid), None).is_some();
+            return Ok(v1::UserAccount { blocked, ..domain_account(directory, *uid) });
+        }
     };
     let identity = catalog.identities.get(name).map(|stored| &stored.value);
     let role = catalog.role(name).map(|stored| &stored.value);
@@ -34,6 +38,7 @@ pub fn account(view: &View, catalog: &Catalog, who: &Who) -> Result<v1::UserAcco
         has_password: has_console_password || identity.is_some_and(|user| user.secret.is_some()),
         has_code: login.is_some_and(|login| login.has_code),
         from_domain: false,
+        blocked: blocklist.find(identity.map(|user| user.run_as.uid), Some(name.as_str())).is_some(),
     })
 }
 

@@ -50,7 +50,7 @@ impl Restores for AdminService {
     async fn start_rollback(&self, request: Request<v1::StartRollbackRequest>) -> RpcResult<v1::Job> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let v1::StartRollbackRequest { snapshot, path, dry_run } = request.into_inner();
+        let v1::StartRollbackRequest { snapshot, path, dry_run, .. } = request.into_inner();
         let in_place = v1::StartFromSnapshotRequest { snapshot, destination: path.clone(), path };
         let rollback = Rollback {
             restore: self.snapshot_restore(in_place).await?,

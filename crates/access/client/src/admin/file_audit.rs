@@ -1,0 +1,43 @@
+//! The file audit, open files, blocked users and ransomware incidents.
+
+use wire::v1;
+
+use crate::{Client, ClientError};
+
+impl Client {
+    rpcs! {
+        /// Lists one page of file events, newest first. A page may be empty although more follow.
+        file_events(ListFileEventsRequest) -> ListFileEventsResponse = file_audit.list, "read the file audit";
+        /// Lists the files that clients have open or locked.
+        open_files(ListOpenFilesRequest) -> ListOpenFilesResponse = file_audit.list_open_files, "list the open files";
+    }
+
+    /// Sets the size limit of the file audit, in bytes. 0 turns it off.
+    ///
+    /// # Errors
+    /// `Conflict` at format level 1.
+    pub async fn resize_file_audit(&self, bytes: u64) -> Result<v1::FileAuditStatus, ClientError> {
+        call!(self, "resize the file audit", file_audit.resize(v1::ResizeFileAuditRequest { bytes })).await
+    }
+
+    /// Ends the session or SMB connection that has an ID from [`Self::open_files`].
+    pub async fn close_open_file(&self, id: &str) -> Result<(), ClientError> {
+        let request = v1::CloseOpenFileRequest { id: id.to_owned() };
+        call!(self, "close the file", file_audit.close_open_file(request)).await.map(drop)
+    }
+
+    /// Blocks or unblocks a user. Returns warnings about what a block does not prevent.
+    ///
+    /// # Errors
+    /// `Conflict` at format level 1.
+    pub async fn block_user(&self, name: &str, blocked: bool) -> Result<Vec<String>, ClientError> {
+        let action = if blocked { "block the user" } else { "unblock the user" };
+        let request = v1::BlockUserRequest { name: name.to_owned(), blocked };
+        Ok(call!(self, action, file_audit.block_user(request)).await?.warnings)
+    }
+
+    /// Returns the suspected ransomware attack that has not been dismissed, if any.
+    pub async fn incident(&self) -> Result<Option<v1::Incident>, ClientError> {
+        Ok(call!(self, "get the incident", file_audit.get_incident(v1::GetIncidentRequest {})).await?.incident)
+    }
+}

@@ -1,0 +1,1 @@
+//! Lists the files that SMB clients have open, and ends their connections.

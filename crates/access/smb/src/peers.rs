@@ -1,0 +1,1 @@
+//! Finds the account and the address that an `smbd` process serves.

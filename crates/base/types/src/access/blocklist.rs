@@ -1,0 +1,57 @@
+//! The users who may not access files.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Record, Timestamp};
+
+/// The blocked users of the cluster. Needs format level 2.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Blocklist {
+    /// At most [`Self::USERS_MAX`] users.
+    pub users: Vec<BlockedUser>,
+}
+
+/// A user who may not access files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockedUser {
+    /// The account's name. A client certificate with this name is blocked too.
+    pub name: String,
+    /// The account's UID, if it has one.
+    pub uid: Option<u32>,
+    /// When the user was blocked.
+    pub since: Timestamp,
+}
+
+impl Record for Blocklist {
+    const KIND: &'static str = "blocklist";
+}
+
+impl Blocklist {
+    /// The name of the only record.
+    pub const NAME: &'static str = "cluster";
+    /// The most users that can be blocked at once.
+    pub const USERS_MAX: usize = 1024;
+
+    /// Returns the entry for the name in a client certificate, or else the one for the UID.
+    pub fn find(&self, uid: Option<u32>, client: Option<&str>) -> Option<&BlockedUser> {
+        let by_certificate = self.users.iter().find(|user| client == Some(user.name.as_str()));
+        by_certificate.or_else(|| self.users.iter().find(|user| uid.is_some() && user.uid == uid))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_is_found_by_certificate_or_uid() {
+        let user = |name: &str, uid| BlockedUser { name: name.to_owned(), uid, since: Timestamp::default() };
+        let list = Blocklist { users: vec![user("bob", Some(7)), user("laptop", None)] };
+        let find = |uid, client| list.find(uid, client).map(|user| user.name.as_str());
+        assert_eq!(find(Some(7), None), Some("bob"));
+        assert_eq!(find(Some(8), Some("bob")), Some("bob"));
+        assert_eq!(find(Some(7), Some("laptop")), Some("laptop"));
+        assert_eq!(find(Some(8), Some("eve")), None);
+        assert_eq!(find(None, None), None);
+    }
+}

@@ -1,0 +1,1 @@
+//! `holdfast fs open`: lists and closes open files.

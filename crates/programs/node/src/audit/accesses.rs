@@ -1,0 +1,1 @@
+//! Counts reads and denials, and commits them to the file audit.

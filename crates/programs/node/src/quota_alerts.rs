@@ -1,0 +1,1 @@
+//! Alerts for quotas that are nearly full.

@@ -1,0 +1,1 @@
+//! The `FileAudit` service: file events, open files, blocked users and incidents.

@@ -1,0 +1,1 @@
+//! Gives restored directories their exports, quotas and placement rules back.

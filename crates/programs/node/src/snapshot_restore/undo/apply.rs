@@ -1,0 +1,1 @@
+//! Applies the plan of an undo, without overwriting concurrent changes.

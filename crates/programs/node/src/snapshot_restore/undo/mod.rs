@@ -1,0 +1,4 @@
+//! Undoes the changes of one user since a snapshot.
+
+mod apply;
+mod plan;

@@ -1,0 +1,1 @@
+//! Recognizes file formats by their first bytes.

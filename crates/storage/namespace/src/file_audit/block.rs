@@ -1,0 +1,1 @@
+//! Encodes blocks of file events and their summaries.

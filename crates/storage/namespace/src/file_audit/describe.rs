@@ -1,0 +1,1 @@
+//! Maps changes to file events.

@@ -1,0 +1,1 @@
+//! Queries of the file audit and of open handles.

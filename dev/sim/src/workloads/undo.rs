@@ -1,0 +1,1 @@
+//! Two users change files, and the changes of one are undone.

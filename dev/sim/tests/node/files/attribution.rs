@@ -1,0 +1,1 @@
+//! To whom changes are attributed, and what blocked users may do.

@@ -1,0 +1,1 @@
+//! The commands for the file audit, open files and blocked users.

@@ -1,0 +1,1 @@
+//! The detection of ransomware, and automatic blocking.
