@@ -54,10 +54,12 @@ def drop_page_cache():
 
 
 @contextmanager
-def holdfast(work, role="admin"):
+def holdfast(work, role="admin", file_audit=True):
     cluster = Cluster(work)
     try:
         cluster.bootstrap()
+        if not file_audit:
+            cluster.cli("audit", "--files", "--set-size", "0")
         program = ["env", f"XDG_CONFIG_HOME={cluster.environment['XDG_CONFIG_HOME']}", programs() / "holdfast", "--quiet"]
         if role == "client":
             cluster.cli("export", "create", "bench", "/", "--no-root-squash")
@@ -68,9 +70,9 @@ def holdfast(work, role="admin"):
         cluster.stop()
 
 
-def holdfast_client(work):
+def holdfast_client(work, file_audit=True):
     """Mounts in the client role, whose blocks and permissions the nodes verify."""
-    return holdfast(work, role="client")
+    return holdfast(work, role="client", file_audit=file_audit)
 
 
 @contextmanager
@@ -124,10 +126,12 @@ def cephfs(work):
 
 
 @contextmanager
-def holdfast_nfs(work):
+def holdfast_nfs(work, file_audit=True):
     cluster = Cluster(work, nfs=True)
     try:
         cluster.bootstrap()
+        if not file_audit:
+            cluster.cli("audit", "--files", "--set-size", "0")
         cluster.cli("fs", "mkdir", "/bench")
         cluster.cli("export", "create", "bench", "/bench", "--nfs", "--clients", "127.0.0.0/8", "--no-root-squash")
         port = re.search(r"-o port=(\d+) ", cluster.cli("export", "show", "bench"))[1]

@@ -7,10 +7,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use types::{BLOCK_LENGTH_MAX, Batch, BlockId, Lin, PgId, Revision, SessionId};
 
+use crate::file_audit::{block, summary};
 use crate::schema::family::Family;
-use crate::schema::keys::{ContentKey, ExtentKey, Key, KeyRange, MappingKey, OrphanKey};
+use crate::schema::keys::{
+    ContentKey, EventBlockKey, ExtentKey, Key, KeyRange, MappingKey, OrphanKey, Stream, SummaryKey,
+};
 use crate::schema::rows::{self, LastConsistencyCheck, OrphanRow, ProgressRow, SearchRow, SearchTable, Stamped};
-use crate::schema::tables::{Orphans, Searches, Table, TableVisitor, visit_tables};
+use crate::schema::tables::{EventBlocks, EventSummaries, Orphans, Searches, Table, TableVisitor, visit_tables};
 use crate::storage::database::Rows;
 use crate::{Entry, Store, StoreError};
 
@@ -26,7 +29,16 @@ pub fn row(bytes: &[u8]) {
         read_row::<ProgressRow>(value);
         read_row::<LastConsistencyCheck>(value);
     }
+    if Family::from_tag(*tag) == Some(Family::AuditClass) {
+        read_events(value);
+    }
     let _ = rows::revision_and_rest(value);
+}
+
+fn read_events(value: &[u8]) {
+    if let Some(events) = rows::decode(value).ok().as_ref().and_then(block::unpack) {
+        assert_eq!(block::unpack(&block::pack(&events)), Some(events), "events do not round-trip");
+    }
 }
 
 /// Returns a seed corpus: all rows of a store after applying `batch` one request per entry, plus deferred-work rows
@@ -40,6 +52,7 @@ pub fn row_examples(dir: &Path, batch: &Batch) -> Result<Vec<Vec<u8>>, StoreErro
     }
     let database = store.database();
     let mut examples = deferred_work_rows();
+    examples.extend(sealed_event_rows(&store)?);
     for family in Family::ALL {
         for pair in database.scan(family, KeyRange::all()) {
             let (key, value) = pair?;
@@ -47,6 +60,20 @@ pub fn row_examples(dir: &Path, batch: &Batch) -> Result<Vec<Vec<u8>>, StoreErro
         }
     }
     Ok(examples)
+}
+
+/// Returns a block of the store's file events and its summary, which would otherwise take 256 events to produce.
+fn sealed_event_rows(store: &Store) -> Result<Vec<Vec<u8>>, StoreError> {
+    let view = store.view()?;
+    let events = view.file_events_after(Revision::default(), usize::MAX)?;
+    let stream = Stream::Changes;
+    let last = view.revision();
+    let packed = block::pack(&events);
+    let sealed = [
+        example_of::<EventBlocks>(&EventBlockKey { stream, last }, &packed),
+        example_of::<EventSummaries>(&SummaryKey { stream, last }, &summary::summarize(&events, &packed)),
+    ];
+    Ok(sealed.into_iter().flatten().collect())
 }
 
 /// Returns sample orphan and search rows.

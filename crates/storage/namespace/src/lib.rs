@@ -20,6 +20,7 @@
 //! | `access` | permission checks for the clients of exports; conflicts with leases |
 //! | `backup` | sites, policies, schedules, jobs |
 //! | `audit` | the audit log |
+//! | `file_audit` | who changed, read or was denied which file; guarded changes |
 //! | `check` | the invariant checker (fsck) |
 //! | `view` | the read API |
 //! | `apply` | [`Store`]: log entries in, results out |
@@ -80,7 +81,9 @@ pub use view::{
     RetainedSpace, Scan, SeekResult, SessionState, SpaceWalk, StoredContent, TieredPage, UncodedBlock, UsageWalk, View,
     Writer,
 };
-pub use view::{CandidatePage, Losses, LostCount, LostExtent, LostFile, LostPage};
+pub use view::{
+    CandidatePage, FileAuditStatus, FileEventPage, Losses, LostCount, LostExtent, LostFile, LostPage, OpenHandle,
+};
 
 /// The names and versions of this crate's on-disk formats, for `--version`.
 pub const FORMATS: [(&str, u32); 2] =

@@ -24,6 +24,7 @@ use types::{AuditEvent, Batch, JobOperation, Operation, OperationError, Outcome,
 
 use crate::audit::audit_event;
 use crate::error::{Failure, StoreError};
+use crate::file_audit;
 use crate::session::OperationResult;
 use crate::storage::budget::is_quick;
 use crate::storage::database::Database;
@@ -158,7 +159,7 @@ fn execute(tx: &mut Transaction<'_>, request: &Request) -> RequestResult {
             if let (Operation::OpenSession { .. }, Some(author)) = (&request.operation, &request.author) {
                 tx.check_session_reserve(&author.principal)?;
             }
-            let outcome = dispatch::perform(tx, &request.operation)?;
+            let outcome = file_audit::audited(tx, request, dispatch::perform)?;
             if let (Outcome::Session(session), Some(author)) = (&outcome, &request.author) {
                 tx.set_session_owner(*session, &author.principal)?;
             }

@@ -2,7 +2,7 @@
 
 use types::{AuditRecord, Principal};
 
-use crate::schema::keys::Key;
+use crate::schema::keys::{FILE_AUDIT_START, Key, KeyRange};
 
 /// Who can cause a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +23,11 @@ pub enum Class {
 
 impl Class {
     pub const ALL: [Self; 6] = [Self::Admin, Self::Node, Self::Operator, Self::User, Self::Denied, Self::Anonymous];
+
+    /// Returns the keys of all classes. The rest of their family belongs to the file audit.
+    pub fn keys() -> KeyRange {
+        KeyRange { start: Vec::new(), end: Some(vec![FILE_AUDIT_START]) }
+    }
 
     pub fn of(record: &AuditRecord) -> Self {
         let is_denial = record.observed.as_ref().is_some_and(|observed| observed.denial.is_some());

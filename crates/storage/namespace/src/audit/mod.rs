@@ -1,8 +1,8 @@
 //! The audit log: one record per admin operation, successful or rejected.
 //!
 //! The node that received the request supplies the principal; the state machine looks nothing up
-//! (determinism). A record is written in the same batch as the operation. File operations are not audited, because that
-//! would double their cost.
+//! (determinism). A record is written in the same batch as the operation. File operations go to the
+//! [file audit](crate::file_audit) instead.
 //!
 //! **Retries.** A session request returns its cached result (docs/protocols/storage-cluster.md#idempotent-retries) and
 //! writes no second record. Admin requests have no session but carry a request id; a retry with the same id, principal

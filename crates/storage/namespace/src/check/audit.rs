@@ -55,7 +55,7 @@ impl<R: Rows> Checker<'_, R> {
         action: Action,
     ) -> Result<(), StoreError> {
         let mut forgotten = GENESIS;
-        for row in self.rows.rows::<AuditClasses>(KeyRange::all()) {
+        for row in self.rows.rows::<AuditClasses>(Class::keys()) {
             forgotten = forgotten.max(row?.1.forgotten.until);
         }
         for row in self.rows.rows::<T>(KeyRange::all()) {

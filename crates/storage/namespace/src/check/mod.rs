@@ -7,6 +7,7 @@ mod audit;
 mod blocks;
 mod cancel;
 mod extents;
+mod file_audit;
 mod flags;
 mod handles;
 mod history;
@@ -125,6 +126,7 @@ fn run<R: Rows>(checker: &mut Checker<'_, R>) -> Result<(), StoreError> {
     checker.cached_results()?;
     checker.claimed()?;
     checker.audit()?;
+    checker.file_audit()?;
     checker.names()?;
     checker.sequential_ids()?;
     checker.jobs()?;

@@ -1,1 +1,107 @@
-//! Encodes blocks of file events and their summaries.
+//! Packs, unpacks and reads blocks of events.
+
+use bytes::Bytes;
+use types::{EventPlace, FileEvent, Revision, Timestamp};
+
+use crate::error::StoreError;
+use crate::schema::family::Family;
+use crate::schema::keys::{EventBlockKey, Key, SlotKey, Stream};
+use crate::schema::rows::{EventBlockRow, PackedEvent, PackedPlace, StreamCounts};
+use crate::schema::tables::{EventBlocks, OpenEvents};
+use crate::storage::database::Rows;
+use crate::storage::read::Read as _;
+
+/// The typical size of an unpacked event without its paths, in bytes.
+const EVENT_BYTES: usize = 64;
+
+/// What an event is packed relative to.
+#[derive(Default)]
+struct Previous {
+    revision: Revision,
+    at: Timestamp,
+    path: Bytes,
+}
+
+/// Packs events, which are ordered by revision.
+pub fn pack(events: &[FileEvent]) -> EventBlockRow {
+    let mut block = EventBlockRow::default();
+    let mut previous = Previous::default();
+    for event in events {
+        let actor = block.actors.iter().position(|known| *known == event.actor).unwrap_or(block.actors.len());
+        if actor == block.actors.len() {
+            block.actors.push(event.actor.clone());
+        }
+        block.events.push(previous.pack(event, actor));
+    }
+    block
+}
+
+/// Returns `None` if the block is malformed.
+pub fn unpack(block: &EventBlockRow) -> Option<Vec<FileEvent>> {
+    let mut previous = Previous::default();
+    block.events.iter().map(|packed| previous.unpack(packed, block)).collect()
+}
+
+impl Previous {
+    fn pack(&mut self, event: &FileEvent, actor: usize) -> PackedEvent {
+        let &FileEvent { revision, at, action, lin, kind, displaced, count, .. } = event;
+        let step = revision.0.saturating_sub(self.revision.0);
+        let new_time = (at != self.at).then_some(at);
+        self.revision = revision;
+        self.at = at;
+        let place = self.pack_place(&event.place);
+        let to = event.to.as_ref().map(|to| self.pack_place(to));
+        PackedEvent { step, at: new_time, actor, action, lin, kind, place, to, displaced, count }
+    }
+
+    fn pack_place(&mut self, place: &EventPlace) -> PackedPlace {
+        let shared = self.path.iter().zip(place.path.iter()).take_while(|(one, other)| one == other).count();
+        self.path = place.path.clone();
+        PackedPlace { parent: place.parent, shared, rest: place.path.slice(shared..) }
+    }
+
+    fn unpack(&mut self, packed: &PackedEvent, block: &EventBlockRow) -> Option<FileEvent> {
+        let &PackedEvent { step, at, actor, action, lin, kind, displaced, count, .. } = packed;
+        self.revision = Revision(self.revision.0.checked_add(step)?);
+        self.at = at.unwrap_or(self.at);
+        let actor = block.actors.get(actor)?.clone();
+        let place = self.unpack_place(&packed.place)?;
+        let to = match &packed.to {
+            Some(to) => Some(self.unpack_place(to)?),
+            None => None,
+        };
+        Some(FileEvent { revision: self.revision, at: self.at, actor, action, lin, kind, place, to, displaced, count })
+    }
+
+    fn unpack_place(&mut self, packed: &PackedPlace) -> Option<EventPlace> {
+        let path = [self.path.get(..packed.shared)?, packed.rest.as_ref()].concat();
+        self.path = path.into();
+        let is_valid = self.path.len() <= EventPlace::PATH_LENGTH_MAX;
+        is_valid.then(|| EventPlace { parent: packed.parent, path: self.path.clone() })
+    }
+}
+
+/// Returns the bytes that an event in the open block counts toward the size limit.
+pub fn open_bytes(event: &FileEvent) -> u64 {
+    (EVENT_BYTES + event.place.path.len() + event.to.as_ref().map_or(0, |to| to.path.len())) as u64
+}
+
+/// Reads the events of a stream's open block, oldest first.
+pub fn read_open(rows: &impl Rows, stream: Stream, counts: StreamCounts) -> Result<Vec<FileEvent>, StoreError> {
+    let read = |slot: u8| -> Result<FileEvent, StoreError> {
+        let key = SlotKey { stream, slot };
+        rows.row::<OpenEvents>(&key)?.ok_or_else(|| corrupt(&key, "event is missing"))
+    };
+    (0..counts.open).map(read).collect()
+}
+
+/// Reads the events of the sealed block that ends with the revision `last`, oldest first.
+pub fn read_sealed(rows: &impl Rows, stream: Stream, last: Revision) -> Result<Vec<FileEvent>, StoreError> {
+    let key = EventBlockKey { stream, last };
+    let block = rows.row::<EventBlocks>(&key)?.ok_or_else(|| corrupt(&key, "block of events is missing"))?;
+    unpack(&block).ok_or_else(|| corrupt(&key, "block of events is malformed"))
+}
+
+fn corrupt(key: &impl Key, reason: &str) -> StoreError {
+    StoreError::corrupt(Family::AuditClass.name(), &key.encode(), reason)
+}

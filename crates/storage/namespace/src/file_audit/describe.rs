@@ -1,1 +1,224 @@
-//! Maps changes to file events.
+//! Turns changes and accesses into events.
+
+use bytes::Bytes;
+use types::{
+    Actor, Append, AttributeChanges, Change, CloneRange, Create, EventPlace, FileAccess, FileAction, FileEvent,
+    FileKind, Lin, NAME_LENGTH_MAX, Name, Outcome, Rename, RenameMode, path_components,
+};
+
+use super::paths::join;
+use crate::error::{Failure, StoreError};
+use crate::fs::inode::entry_key;
+use crate::schema::keys::Stream;
+use crate::schema::rows::EntryRow;
+use crate::schema::tables::Inodes;
+use crate::storage::history::{ReadPoint, version};
+use crate::storage::transaction::Transaction;
+
+/// How long an event also stands for the same actor's further changes to the file.
+const MERGE_SECONDS: u64 = 60;
+/// The most components of an access's relative path: as many as fit in `PATH_MAX`.
+const COMPONENTS_MAX: usize = 2048;
+
+/// What a change will do if it succeeds, with the entries that can no longer be looked up then.
+pub enum Intent<'a> {
+    /// A creation or a link. The outcome has the inode.
+    Add {
+        action: FileAction,
+        parent: Lin,
+        name: &'a Name,
+        displaced: Option<Lin>,
+    },
+    Remove {
+        parent: Lin,
+        name: &'a Name,
+        entry: EntryRow,
+    },
+    Move {
+        rename: &'a Rename,
+        entry: EntryRow,
+        displaced: Option<Lin>,
+    },
+    Modify {
+        lin: Lin,
+        aspect: Aspect,
+    },
+}
+
+/// What a change modifies in an inode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Aspect {
+    Data,
+    Times,
+    Attributes,
+}
+
+/// Returns `None` for a change that has no event.
+pub fn intent<'a>(tx: &Transaction<'_>, change: &'a Change) -> Result<Option<Intent<'a>>, StoreError> {
+    let entry = |parent: Lin, name: &Name| tx.entry(&entry_key(parent, name));
+    Ok(match change {
+        Change::Create(Create { parent, name, replace, .. }) => {
+            let displaced = if *replace { entry(*parent, name)?.map(|entry| entry.lin) } else { None };
+            Some(Intent::Add { action: FileAction::Create, parent: *parent, name, displaced })
+        }
+        Change::Link { parent, name, .. } => {
+            Some(Intent::Add { action: FileAction::Link, parent: *parent, name, displaced: None })
+        }
+        Change::Remove { parent, name, .. } => {
+            entry(*parent, name)?.map(|entry| Intent::Remove { parent: *parent, name, entry })
+        }
+        Change::Rename(rename) => {
+            let displaced = entry(rename.to_parent, &rename.to_name)?.map(|entry| entry.lin);
+            entry(rename.from_parent, &rename.from_name)?.map(|entry| Intent::Move { rename, entry, displaced })
+        }
+        Change::SetAttributes { lin, changes } => Some(Intent::Modify { lin: *lin, aspect: aspect_of(changes) }),
+        Change::SetXattr { lin, .. } | Change::RemoveXattr { lin, .. } => {
+            Some(Intent::Modify { lin: *lin, aspect: Aspect::Attributes })
+        }
+        Change::Write { lin, .. }
+        | Change::WriteInline { lin, .. }
+        | Change::Patch { lin, .. }
+        | Change::ClearRange { lin, .. }
+        | Change::Append(Append { lin, .. })
+        | Change::Clone(CloneRange { to: lin, .. }) => Some(Intent::Modify { lin: *lin, aspect: Aspect::Data }),
+        Change::Rewrite(_)
+        | Change::MarkRead { .. }
+        | Change::OpenHandle { .. }
+        | Change::CloseHandle { .. }
+        | Change::Lock { .. }
+        | Change::Unlock { .. }
+        | Change::ReserveLins { .. }
+        | Change::AcquireLeases { .. }
+        | Change::ReleaseLeases { .. }
+        | Change::CreateSnapshot { .. }
+        | Change::DeleteSnapshot { .. }
+        | Change::DropStep { .. }
+        | Change::PinSnapshot { .. }
+        | Change::UnpinSnapshot { .. }
+        | Change::AcknowledgeFreed { .. } => None,
+    })
+}
+
+const fn aspect_of(changes: &AttributeChanges) -> Aspect {
+    match changes {
+        AttributeChanges { size: Some(_), .. } => Aspect::Data,
+        AttributeChanges { mode: None, uid: None, gid: None, .. } => Aspect::Times,
+        _ => Aspect::Attributes,
+    }
+}
+
+impl Intent<'_> {
+    /// Describes the change after it has been applied. Returns `None` if it needs no event of its own.
+    pub fn into_event(
+        self,
+        tx: &mut Transaction<'_>,
+        actor: Actor,
+        outcome: &Outcome,
+    ) -> Result<Option<FileEvent>, Failure> {
+        match self {
+            Self::Add { action, parent, name, displaced } => {
+                let Outcome::Inode(inode) = outcome else { return Ok(None) };
+                let place = tx.place_in(parent, name.as_bytes())?;
+                let entry = EntryRow { lin: inode.lin, kind: inode.kind };
+                Ok(Some(FileEvent { displaced, ..event(tx, actor, action, entry, place) }))
+            }
+            Self::Remove { parent, name, entry } => {
+                let place = tx.place_in(parent, name.as_bytes())?;
+                Ok(Some(event(tx, actor, FileAction::Delete, entry, place)))
+            }
+            Self::Move { rename, entry, displaced } => {
+                let action =
+                    if rename.mode == RenameMode::Exchange { FileAction::Exchange } else { FileAction::Rename };
+                let place = tx.place_in(rename.from_parent, rename.from_name.as_bytes())?;
+                let to = Some(tx.place_in(rename.to_parent, rename.to_name.as_bytes())?);
+                Ok(Some(FileEvent { to, displaced, ..event(tx, actor, action, entry, place) }))
+            }
+            Self::Modify { lin, aspect } => modification_event(tx, actor, lin, aspect),
+        }
+    }
+}
+
+fn modification_event(
+    tx: &mut Transaction<'_>,
+    actor: Actor,
+    lin: Lin,
+    aspect: Aspect,
+) -> Result<Option<FileEvent>, Failure> {
+    if is_merged(tx, &actor, lin, aspect)? {
+        return Ok(None);
+    }
+    // A file that has lost its last name can never get another.
+    let Some(place) = tx.place_of(lin)? else { return Ok(None) };
+    let (action, kind) = match aspect {
+        Aspect::Data => (FileAction::Write, FileKind::File),
+        Aspect::Times | Aspect::Attributes => (FileAction::SetAttributes, tx.inode(lin)?.row.kind),
+    };
+    Ok(Some(event(tx, actor, action, EntryRow { lin, kind }, place)))
+}
+
+/// Returns whether the file's latest event also stands for this change. It must follow the newest snapshot and the last gap,
+/// because an undo reads only the events after those.
+fn is_merged(tx: &mut Transaction<'_>, actor: &Actor, lin: Lin, aspect: Aspect) -> Result<bool, StoreError> {
+    let now = tx.now();
+    let snapshot = tx.newest_snapshot()?.map_or(0, |snapshot| snapshot.0);
+    let boundary = snapshot.max(super::current(&tx.progress).complete_after.0);
+    let Some(latest) = latest_change(tx, lin)? else { return Ok(false) };
+    let covers = match latest.action {
+        FileAction::Create => true,
+        FileAction::Write => aspect != Aspect::Attributes,
+        FileAction::SetAttributes => aspect != Aspect::Data,
+        _ => false,
+    };
+    let is_recent = latest.at <= now && now.seconds_after(latest.at) < MERGE_SECONDS;
+    Ok(covers && is_recent && latest.lin == lin && latest.actor == *actor && latest.revision.0 > boundary)
+}
+
+/// Returns the latest change in the open block that concerns an inode.
+fn latest_change<'a>(tx: &'a mut Transaction<'_>, lin: Lin) -> Result<Option<&'a FileEvent>, StoreError> {
+    let events: &'a Vec<FileEvent> = tx.open_events(Stream::Changes)?;
+    Ok(events.iter().rfind(|event| event.lin == lin || event.displaced == Some(lin)))
+}
+
+/// Describes a read or a denial. The file may not exist, or may have been removed since.
+pub fn access_event(tx: &mut Transaction<'_>, access: &FileAccess, count: u32) -> Result<FileEvent, StoreError> {
+    let start = version::<Inodes>(&*tx, ReadPoint::Head, &access.lin)?;
+    let mut found = start.map(|inode| EntryRow { lin: access.lin, kind: inode.row.kind });
+    let mut place = last_known_place(tx, access.lin)?;
+    for component in path_components(&access.below).take(COMPONENTS_MAX) {
+        let component = component.get(..NAME_LENGTH_MAX).unwrap_or(component);
+        tx.budget.charge(1);
+        place = join(found.map_or(place.parent, |directory| directory.lin), &place.path, component);
+        found = match (found, Name::new(Bytes::copy_from_slice(component))) {
+            (Some(directory), Ok(name)) => tx.entry(&entry_key(directory.lin, &name))?,
+            _ => None,
+        };
+    }
+    let entry = found.unwrap_or(EntryRow { lin: access.lin, kind: FileKind::File });
+    let action = if access.is_denied { FileAction::Denied } else { FileAction::Read };
+    Ok(FileEvent { count, ..event(tx, access.actor.clone(), action, entry, place) })
+}
+
+/// A node reports an access up to a second late, so a file that was read and then deleted has no name any more.
+fn last_known_place(tx: &mut Transaction<'_>, lin: Lin) -> Result<EventPlace, StoreError> {
+    if let Some(place) = tx.place_of(lin)? {
+        return Ok(place);
+    }
+    let removal = latest_change(tx, lin)?.map(|event| event.to.as_ref().unwrap_or(&event.place).clone());
+    Ok(removal.unwrap_or_else(|| EventPlace::new(Lin::ROOT, format!("/<inode {lin}>"))))
+}
+
+fn event(tx: &Transaction<'_>, actor: Actor, action: FileAction, entry: EntryRow, place: EventPlace) -> FileEvent {
+    let EntryRow { lin, kind } = entry;
+    FileEvent {
+        revision: tx.revision(),
+        at: tx.now(),
+        actor,
+        action,
+        lin,
+        kind,
+        place,
+        to: None,
+        displaced: None,
+        count: 1,
+    }
+}

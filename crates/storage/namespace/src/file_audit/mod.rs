@@ -1,4 +1,182 @@
-//! Records who changed which file, in the batch of the change itself.
+//! The file audit: one event for each change, read or denial (docs/protocols/storage-cluster.md#file-audit).
+//!
+//! An event is written in the same batch as its change, so neither exists without the other. It first takes a slot of its
+//! stream's open block. The 256th event seals the block, which is then [packed](block) into one row and gets a [summary].
+//! Each entry ends by pruning the oldest blocks beyond the size limit.
+//!
+//! The audit starts with the first request that has an origin, which needs format level 2. Until then nothing here writes a row.
 
-mod block;
+pub mod block;
 mod describe;
+mod guard;
+mod paths;
+mod removed;
+pub mod summary;
+
+use types::{Actor, Author, Change, Create, FileAuditOperation, FileEvent, Operation, Outcome, Request, Revision};
+
+pub use self::guard::check_expected;
+use crate::error::{Failure, StoreError};
+use crate::schema::keys::{EventBlockKey, SessionHandleKey, SlotKey, Stream, SummaryKey};
+use crate::schema::rows::{FileAuditRow, HandleRow, ProgressRow};
+use crate::schema::tables::{EventBlocks, EventSummaries, OpenEvents, SessionHandle};
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+
+const BYTES_DEFAULT: u64 = 1 << 30;
+const BYTES_MIN: u64 = 1 << 20;
+/// Reads and denials get this fraction of the limit.
+const ACCESSES_DIVISOR: u64 = 8;
+/// Blocks pruned per stream and entry. Even the smallest ones offset the most that an entry can add.
+const PRUNED_PER_ENTRY_MAX: usize = 4096;
+
+/// Returns the state of the audit. If it is off or has not started, every change so far counts as missing.
+pub fn current(progress: &ProgressRow) -> FileAuditRow {
+    let row = match progress.file_audit {
+        Some(row) if row.bytes_max > 0 => return row,
+        Some(row) => row,
+        None => FileAuditRow { bytes_max: BYTES_DEFAULT, ..FileAuditRow::default() },
+    };
+    let complete_since = (progress.last_change > Revision::default()).then_some(progress.time.now);
+    FileAuditRow { complete_after: progress.last_change, complete_since, is_pruned: false, ..row }
+}
+
+/// Applies a request through `apply`, and records its event if it has changed a file.
+pub fn audited(
+    tx: &mut Transaction<'_>,
+    request: &Request,
+    apply: impl FnOnce(&mut Transaction<'_>, &Operation) -> Result<Outcome, Failure>,
+) -> Result<Outcome, Failure> {
+    let Some(change) = request.operation.change() else { return apply(tx, &request.operation) };
+    let author = request.author.as_ref();
+    let attributed = author.filter(|author| author.origin.is_some());
+    if attributed.is_some() {
+        tx.start_file_audit();
+    }
+    let intent = if tx.is_auditing_files() { describe::intent(tx, change)? } else { None };
+    let outcome = apply(tx, &request.operation)?;
+    if let Some(author) = attributed {
+        note_opener(tx, author, change, &outcome);
+    }
+    // A repeated logged change, or a rename onto the same inode, succeeds without an effect.
+    if let Some(intent) = intent.filter(|_| tx.progress.last_change == tx.revision())
+        && let Some(event) = intent.into_event(tx, Actor::of(author), &outcome)?
+    {
+        tx.append_event(Stream::Changes, event)?;
+    }
+    Ok(outcome)
+}
+
+fn note_opener(tx: &mut Transaction<'_>, author: &Author, change: &Change, outcome: &Outcome) {
+    let opens = matches!(change, Change::OpenHandle { .. } | Change::Create(Create { open: true, .. }));
+    if let (true, Outcome::Inode(opened), Some(session)) = (opens, outcome, tx.caller) {
+        let row = HandleRow { opener: Some(Actor::of(Some(author))) };
+        tx.put::<SessionHandle>(&SessionHandleKey { session, lin: opened.lin }, &row);
+    }
+}
+
+/// Applies an operation on the file audit.
+pub fn perform(tx: &mut Transaction<'_>, operation: &FileAuditOperation) -> Result<Outcome, Failure> {
+    tx.start_file_audit();
+    match operation {
+        FileAuditOperation::Resize { bytes } => resize(&mut tx.progress, *bytes),
+        FileAuditOperation::Observe { access, count } if tx.is_auditing_files() => {
+            let event = describe::access_event(tx, access, *count)?;
+            tx.append_event(Stream::Accesses, event)?;
+        }
+        FileAuditOperation::Observe { .. } => {}
+    }
+    Ok(Outcome::Done)
+}
+
+fn resize(progress: &mut ProgressRow, bytes: u64) {
+    let before = current(progress);
+    let bytes_max = if bytes == 0 { 0 } else { bytes.max(BYTES_MIN) };
+    let is_pruned = before.is_pruned && bytes_max <= before.bytes_max;
+    progress.file_audit = Some(FileAuditRow { bytes_max, is_pruned, ..before });
+}
+
+impl Transaction<'_> {
+    fn start_file_audit(&mut self) {
+        if self.progress.file_audit.is_none() {
+            self.progress.file_audit = Some(current(&self.progress));
+        }
+    }
+
+    fn is_auditing_files(&self) -> bool {
+        self.progress.file_audit.as_ref().is_some_and(|audit| audit.bytes_max > 0)
+    }
+
+    /// Returns the events of a stream's open block, oldest first.
+    fn open_events(&mut self, stream: Stream) -> Result<&mut Vec<FileEvent>, StoreError> {
+        if !self.event_cache.open.contains_key(&stream) {
+            let events = block::read_open(&*self, stream, current(&self.progress).counts(stream))?;
+            self.event_cache.open.insert(stream, events);
+        }
+        Ok(self.event_cache.open.entry(stream).or_default())
+    }
+
+    fn append_event(&mut self, stream: Stream, event: FileEvent) -> Result<(), StoreError> {
+        let mut audit = current(&self.progress);
+        let counts = audit.counts_mut(stream);
+        counts.newest = event.revision;
+        self.budget.charge(1);
+        if counts.open < u8::MAX {
+            self.put::<OpenEvents>(&SlotKey { stream, slot: counts.open }, &event);
+            counts.open += 1;
+            counts.open_bytes += block::open_bytes(&event);
+            self.open_events(stream)?.push(event);
+        } else {
+            let mut events = std::mem::take(self.open_events(stream)?);
+            events.push(event);
+            counts.sealed_bytes += self.seal_events(stream, &events);
+            counts.open = 0;
+            counts.open_bytes = 0;
+        }
+        self.progress.file_audit = Some(audit);
+        Ok(())
+    }
+
+    /// Writes a block that ends with the current revision, and returns the bytes that it takes.
+    fn seal_events(&mut self, stream: Stream, events: &[FileEvent]) -> u64 {
+        let last = self.revision();
+        let block = block::pack(events);
+        let summary = summary::summarize(events, &block);
+        self.budget.charge(events.len());
+        self.put::<EventBlocks>(&EventBlockKey { stream, last }, &block);
+        self.put::<EventSummaries>(&SummaryKey { stream, last }, &summary);
+        summary::sealed_bytes(&summary)
+    }
+
+    /// Deletes the oldest blocks beyond the size limit. An audit that is off keeps its events.
+    pub fn prune_file_audit(&mut self) -> Result<(), StoreError> {
+        let Some(mut audit) = self.progress.file_audit.filter(|audit| audit.bytes_max > 0) else { return Ok(()) };
+        let for_accesses = audit.bytes_max / ACCESSES_DIVISOR;
+        let for_changes = audit.bytes_max - for_accesses;
+        self.prune_stream(&mut audit, Stream::Changes, for_changes)?;
+        self.prune_stream(&mut audit, Stream::Accesses, for_accesses)?;
+        self.progress.file_audit = Some(audit);
+        Ok(())
+    }
+
+    fn prune_stream(&mut self, audit: &mut FileAuditRow, stream: Stream, bytes_max: u64) -> Result<(), StoreError> {
+        for _ in 0..PRUNED_PER_ENTRY_MAX {
+            let counts = audit.counts_mut(stream);
+            if counts.bytes() <= bytes_max {
+                break;
+            }
+            let oldest = self.rows::<EventSummaries>(SummaryKey::after(stream, counts.pruned)).next().transpose()?;
+            let Some((key, summary)) = oldest else { break };
+            self.delete::<EventSummaries>(&key);
+            self.delete::<EventBlocks>(&EventBlockKey { stream, last: key.last });
+            counts.sealed_bytes = counts.sealed_bytes.saturating_sub(summary::sealed_bytes(&summary));
+            counts.pruned = key.last;
+            if stream == Stream::Changes && key.last > audit.complete_after {
+                audit.complete_after = key.last;
+                audit.complete_since = Some(summary.latest);
+                audit.is_pruned = true;
+            }
+        }
+        Ok(())
+    }
+}

@@ -162,6 +162,7 @@ impl Transaction<'_> {
             return Err(OperationError::NotEmpty { lin: entry.lin }.into());
         }
         if is_directory {
+            self.remember_directory(entry.lin)?;
             self.end_quota(entry.lin)?;
             self.drop_leases_on(entry.lin)?;
         }

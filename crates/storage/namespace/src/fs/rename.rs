@@ -87,6 +87,9 @@ fn exchange(tx: &mut Transaction<'_>, from: Dentry, to: Dentry) -> Result<(), Fa
 
 fn record_move(tx: &mut Transaction<'_>, lin: Lin) -> Result<(), Failure> {
     let inode = tx.inode(lin)?;
+    if inode.row.kind == FileKind::Directory {
+        tx.event_cache.paths.clear();
+    }
     tx.save(inode, ChangeFlags::LINKS)?;
     // Invalidate the cached parent.
     tx.parents.remove(&lin);

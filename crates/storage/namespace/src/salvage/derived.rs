@@ -94,7 +94,7 @@ pub fn rebuild(store: &Database, unreadable: &Unreadable) -> Result<Vec<String>,
     Ok(losses)
 }
 
-fn put_row<T: Table>(store: &Database, key: &T::Key, row: &T::Row) -> Result<(), StoreError> {
+pub fn put_row<T: Table>(store: &Database, key: &T::Key, row: &T::Row) -> Result<(), StoreError> {
     put(store, T::FAMILY, &key.encode(), &encode(row))
 }
 
@@ -313,7 +313,7 @@ fn recount_audit_log(store: &Database, gap: &KeyRange) -> Result<String, StoreEr
     let next = gap.end.as_deref().and_then(Revision::decode).unwrap_or(meta::progress(store)?.revision.next());
     let until = Revision(next.0.saturating_sub(1));
     let mut lost = 0;
-    for row in store.rows::<AuditClasses>(KeyRange::all()) {
+    for row in store.rows::<AuditClasses>(Class::keys()) {
         let (class, recorded) = row?;
         let mut counts = count_records(store, class, recorded)?;
         let missing = recorded.records.saturating_sub(counts.records);
@@ -333,7 +333,7 @@ fn recount_audit_log(store: &Database, gap: &KeyRange) -> Result<String, StoreEr
     Ok(format!("{lost} records of the audit log, after revision {after} and up to revision {until}."))
 }
 
-fn count_records(store: &Database, class: Class, recorded: AuditCounts) -> Result<AuditCounts, StoreError> {
+pub fn count_records(store: &Database, class: Class, recorded: AuditCounts) -> Result<AuditCounts, StoreError> {
     let mut counts = AuditCounts { records: 0, bytes: 0, ..recorded };
     for row in store.rows::<AuditLog>(KeyRange::all()) {
         let (revision, record) = row?;

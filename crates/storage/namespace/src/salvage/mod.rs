@@ -5,6 +5,7 @@
 
 mod affected;
 mod derived;
+mod file_audit;
 mod repair;
 mod report;
 mod sessions;
@@ -33,7 +34,7 @@ const EXPENDABLE: [Family; 4] = [Family::Accessed, Family::Cooldown, Family::Cac
 /// reappear. The consistency check compares them with their counters.
 const COUNTED: [Family; 2] = [Family::Orphan, Family::Search];
 /// The families besides `inode` whose lost rows can be traced to files, or recomputed. Lost audit records can be counted.
-const REPAIRABLE: [Family; 13] = [
+const REPAIRABLE: [Family; 14] = [
     Family::Extent,
     Family::Xattr,
     Family::Dentry,
@@ -47,6 +48,7 @@ const REPAIRABLE: [Family; 13] = [
     Family::Scope,
     Family::Usage,
     Family::Audit,
+    Family::AuditClass,
 ];
 /// The families whose lost rows can be traced to snapshots.
 const HISTORIES: [Family; 5] =
@@ -117,6 +119,9 @@ impl ClosedStore {
             derived::complete_names(&stores)?;
         }
         let affected = stores.find_affected(&unreadable)?;
+        if unreadable.contains_key(&Family::AuditClass) {
+            losses.push(file_audit::rebuild(&stores)?);
+        }
         losses.extend(derived::rebuild(copy, &unreadable)?);
         let is_affected = affected != Affected::default();
         if is_affected {

@@ -118,7 +118,7 @@ pub enum Family {
     Recall = 63,
     /// Directory → when it can be leased again after a recall.
     Cooldown = 64,
-    /// Class of audit records → their counters.
+    /// Class of audit records → their counters. The rows of the file audit follow them.
     AuditClass = 72,
 }
 

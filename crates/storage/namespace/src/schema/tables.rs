@@ -9,14 +9,15 @@ use types::{
 
 use crate::schema::family::Family;
 use crate::schema::keys::{
-    CachedResultKey, ChangedKey, ContentKey, DeadKey, EntryKey, ExtentKey, FreedKey, GroupBlockKey, JobObjectKey, Key,
-    LinkKey, LockKey, LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey, QuotaAncestorKey,
-    RecallKey, RecordKey, RepairKey, SessionHandleKey, SessionLeaseKey, UnderReplicatedKey, XattrKey,
+    CachedResultKey, ChangedKey, ContentKey, DeadKey, EntryKey, EventBlockKey, ExtentKey, FreedKey, GroupBlockKey,
+    JobObjectKey, Key, LinkKey, LockKey, LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey,
+    QuotaAncestorKey, RecallKey, RecordKey, RepairKey, SessionHandleKey, SessionLeaseKey, SlotKey, SummaryKey,
+    UnderReplicatedKey, XattrKey,
 };
 use crate::schema::rows::{
-    AccountUsage, BacklogRow, CachedResultRow, ChangedRow, CooldownRow, EntryRow, ExtentRow, FreedRow, InodeRow,
-    LeaseRow, LockRow, MissingRow, OrphanRow, PinRow, Present, QuotaRow, RecallRow, RecordRow, RecountRow, SearchRow,
-    SessionRow, SnapshotRow,
+    AccountUsage, BacklogRow, CachedResultRow, ChangedRow, CooldownRow, EntryRow, EventBlockRow, ExtentRow, FreedRow,
+    HandleRow, InodeRow, LeaseRow, LockRow, MissingRow, OrphanRow, PinRow, Present, QuotaRow, RecallRow, RecordRow,
+    RecountRow, SearchRow, SessionRow, SnapshotRow, SummaryRow,
 };
 
 /// A column family with typed keys and rows.
@@ -95,7 +96,7 @@ tables! {
     References: Reference, MappingKey => Present;
     Searches: Search, MappingKey => SearchRow;
     Opens: Open, OpenKey => Option<Lin>;
-    SessionHandle: SessionHandle, SessionHandleKey => Present;
+    SessionHandle: SessionHandle, SessionHandleKey => HandleRow;
     Locks: Lock, LockKey => LockRow;
     Locked: Locked, LockedKey => Present;
     Pins: Pin, PinKey => PinRow;
@@ -114,4 +115,7 @@ tables! {
     Recalls: Recall, RecallKey => RecallRow;
     Cooldowns: Cooldown, Lin => CooldownRow;
     AuditClasses: AuditClass, crate::audit::Class => crate::schema::rows::AuditCounts;
+    OpenEvents: AuditClass, SlotKey => types::FileEvent;
+    EventSummaries: AuditClass, SummaryKey => SummaryRow;
+    EventBlocks: AuditClass, EventBlockKey => EventBlockRow;
 }

@@ -10,7 +10,7 @@ use types::{Lin, OperationError, Outcome, SessionId};
 
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::{Key as _, KeyRange, OpenKey};
-use crate::schema::rows::{Present, SessionRow};
+use crate::schema::rows::{HandleRow, SessionRow};
 use crate::schema::tables::{Opens, SessionHandle, Sessions};
 use crate::storage::database::Rows;
 use crate::storage::read::Read as _;
@@ -49,7 +49,7 @@ impl Transaction<'_> {
             session.count_handle(id)?;
             self.put::<Sessions>(&id, &session);
             self.put::<Opens>(&open, &None);
-            self.put::<SessionHandle>(&open.reversed(), &Present);
+            self.put::<SessionHandle>(&open.reversed(), &HandleRow::default());
         }
         Ok(Outcome::Inode(inode.attributes()))
     }

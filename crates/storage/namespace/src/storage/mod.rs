@@ -11,6 +11,7 @@ pub mod cache;
 pub mod damage;
 pub mod database;
 pub mod digests;
+pub mod event_cache;
 mod gaps;
 pub mod genesis;
 pub mod history;

@@ -20,6 +20,7 @@ use crate::storage::budget::{Budget, ROWS_MAX};
 use crate::storage::cache::RowCache;
 use crate::storage::database::{Database, Direction, Pairs, Rows};
 use crate::storage::digests::DigestCache;
+use crate::storage::event_cache::EventCache;
 use crate::storage::history::history_key;
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
 use crate::storage::overlay::Overlay;
@@ -40,13 +41,21 @@ pub struct ApplyState {
     /// The number of sessions, if counted.
     pub sessions: Option<u64>,
     pub cache: RowCache,
+    pub event_cache: EventCache,
     /// Per session, the highest sequence number that may have a cached result, if known.
     pub last_results: BTreeMap<SessionId, u64>,
 }
 
 impl ApplyState {
     pub fn new(progress: ProgressRow) -> Self {
-        Self { progress, snapshots: None, sessions: None, cache: RowCache::default(), last_results: BTreeMap::new() }
+        Self {
+            progress,
+            snapshots: None,
+            sessions: None,
+            cache: RowCache::default(),
+            event_cache: EventCache::default(),
+            last_results: BTreeMap::new(),
+        }
     }
 
     /// Moves the state out for a batch. What remains is valid if that batch fails or panics.
@@ -110,13 +119,14 @@ pub struct Transaction<'a> {
     pub parents: BTreeMap<Lin, Option<Lin>>,
     /// Whether there is a pool besides the default one and its shards, if known. Every new block asks.
     pub several_pools: Option<bool>,
+    pub event_cache: EventCache,
     hasher: Hasher,
 }
 
 impl<'a> Transaction<'a> {
     /// Starts a batch.
     pub fn new(database: &'a Database, state: ApplyState) -> Self {
-        let ApplyState { progress, snapshots, sessions, cache, last_results } = state;
+        let ApplyState { progress, snapshots, sessions, cache, event_cache, last_results } = state;
         let before = Counts::of(&progress);
         Self {
             overlay: Overlay::new(database, cache),
@@ -146,6 +156,7 @@ impl<'a> Transaction<'a> {
             bytes: 0,
             parents: BTreeMap::new(),
             several_pools: None,
+            event_cache,
             hasher: Hasher::new(),
         }
     }
@@ -246,9 +257,9 @@ impl<'a> Transaction<'a> {
             self.overlay.write(Family::Meta, CONSISTENCY_CHECK_KEY.to_vec(), Some(encode(consistency_check)));
         }
         self.overlay.write(Family::Meta, PROGRESS_KEY.to_vec(), Some(encode(&self.progress)));
-        let Self { progress, snapshots, sessions, last_results, overlay, .. } = self;
+        let Self { progress, snapshots, sessions, event_cache, last_results, overlay, .. } = self;
         let (cache, batch) = overlay.into_batch();
-        (ApplyState { progress, snapshots, sessions, cache, last_results }, batch)
+        (ApplyState { progress, snapshots, sessions, cache, event_cache, last_results }, batch)
     }
 
     /// Writes a row of an unversioned table.

@@ -3,6 +3,7 @@
 use types::{AuditRecord, AuditTruncation, Revision};
 
 use super::View;
+use crate::audit::Class;
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{KeyRange, NameKey, Named};
@@ -41,7 +42,7 @@ impl View {
 
     /// Returns a summary of the records pruned from the log, in all classes.
     pub fn pruned_audit_records(&self) -> Result<AuditTruncation, StoreError> {
-        self.rows.rows::<AuditClasses>(KeyRange::all()).try_fold(AuditTruncation::default(), |sum, row| {
+        self.rows.rows::<AuditClasses>(Class::keys()).try_fold(AuditTruncation::default(), |sum, row| {
             let pruned = row?.1.forgotten;
             Ok(AuditTruncation { records: sum.records + pruned.records, until: sum.until.max(pruned.until) })
         })

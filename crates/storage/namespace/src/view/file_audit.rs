@@ -1,1 +1,172 @@
-//! Queries of the file audit and of open handles.
+//! Queries of the file audit, and the open handles.
+
+use std::cmp::Reverse;
+
+use types::{Actor, FileEvent, FileEventFilter, Lin, Revision, SessionId, Timestamp};
+
+use super::View;
+use crate::error::StoreError;
+use crate::file_audit::{self, block, summary};
+use crate::schema::family::Family;
+use crate::schema::keys::{KeyRange, OpenKey, Stream, SummaryKey};
+use crate::schema::rows::{FileAuditRow, SummaryRow};
+use crate::schema::tables::{EventSummaries, Opens, SessionHandle};
+use crate::storage::database::{Direction, Rows as _};
+use crate::storage::read::{Read as _, decode_key, decode_row};
+
+/// The most blocks of each stream that are unpacked for one page.
+const BLOCKS_PER_PAGE_MAX: usize = 1000;
+
+/// The size of the file audit, and how far back it is complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileAuditStatus {
+    /// The size of its events.
+    pub bytes: u64,
+    /// Its size limit; 0 if it is off.
+    pub bytes_max: u64,
+    /// Every change after this revision is recorded.
+    pub complete_after: Revision,
+    /// The state time from which every change is recorded; `None` if no change is missing.
+    pub complete_since: Option<Timestamp>,
+    /// Whether the size limit has pushed out changes, and has not been raised since.
+    pub is_pruned: bool,
+}
+
+/// A page of file events.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FileEventPage {
+    /// The events, newest first. There may be none although more follow.
+    pub events: Vec<FileEvent>,
+    /// The revision before which the next page starts; `None` at the end.
+    pub next: Option<Revision>,
+}
+
+/// An inode that a session has open.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OpenHandle {
+    /// The inode.
+    pub lin: Lin,
+    /// The session, which may have ended.
+    pub session: SessionId,
+    /// Who last opened it in that session, if that is known.
+    pub actor: Option<Actor>,
+}
+
+/// The file audit. Always read at the head.
+impl View {
+    /// Returns the status of the file audit.
+    pub fn file_audit(&self) -> Result<FileAuditStatus, StoreError> {
+        let FileAuditRow { bytes_max, complete_after, complete_since, is_pruned, changes, accesses } =
+            file_audit::current(&self.progress);
+        let bytes = changes.bytes() + accesses.bytes();
+        Ok(FileAuditStatus { bytes, bytes_max, complete_after, complete_since, is_pruned })
+    }
+
+    /// Returns up to `limit` matching events before a revision, newest first. A `limit` of 0 counts as 1.
+    pub fn file_events(
+        &self,
+        filter: &FileEventFilter,
+        before: Option<Revision>,
+        limit: usize,
+    ) -> Result<FileEventPage, StoreError> {
+        let limit = limit.max(1);
+        let mut events = Vec::new();
+        let mut next = None;
+        for stream in Stream::ALL {
+            let page = self.search_stream(stream, filter, before.unwrap_or(Revision(u64::MAX)), limit)?;
+            events.extend(page.events);
+            next = next.max(page.next);
+        }
+        // One stream has not been searched beyond `next`.
+        events.retain(|event| Some(event.revision) >= next);
+        events.sort_unstable_by_key(|event| Reverse(event.revision));
+        if events.len() > limit {
+            events.truncate(limit);
+            next = events.last().map(|event| event.revision);
+        }
+        Ok(FileEventPage { events, next })
+    }
+
+    /// Returns all of a stream's matches from the page's `next` up to `before`, in any order. They may exceed `limit`.
+    fn search_stream(
+        &self,
+        stream: Stream,
+        filter: &FileEventFilter,
+        before: Revision,
+        limit: usize,
+    ) -> Result<FileEventPage, StoreError> {
+        let counts = file_audit::current(&self.progress).counts(stream);
+        let is_wanted = |event: &FileEvent| event.revision < before && filter.matches(event);
+        let mut events = block::read_open(&*self.rows, stream, counts)?;
+        events.retain(is_wanted);
+        let mut unpacked = 0;
+        for row in self.summaries_before(stream, counts.pruned, before) {
+            let (SummaryKey { last, .. }, summary) = row?;
+            if summary.first >= before || !summary::may_match(&summary, filter) {
+                continue;
+            }
+            if events.len() >= limit || unpacked == BLOCKS_PER_PAGE_MAX {
+                return Ok(FileEventPage { events, next: Some(last.next()) });
+            }
+            unpacked += 1;
+            events.extend(block::read_sealed(&*self.rows, stream, last)?.into_iter().filter(is_wanted));
+        }
+        Ok(FileEventPage { events, next: None })
+    }
+
+    /// Iterates over a stream's summaries, newest first, from the first block that ends at or after `before`.
+    fn summaries_before(
+        &self,
+        stream: Stream,
+        pruned: Revision,
+        before: Revision,
+    ) -> impl Iterator<Item = Result<(SummaryKey, SummaryRow), StoreError>> {
+        let all = SummaryKey::after(stream, pruned);
+        let boundary = SummaryKey { stream, last: before };
+        let across = self.rows.scan(Family::AuditClass, all.clone().from(&boundary)).take(1);
+        let older = Some(all.until(&boundary)).filter(|range| !range.is_empty());
+        let older = older.map(|range| self.rows.walk(Family::AuditClass, range, Direction::Reverse));
+        across.chain(older.into_iter().flatten()).map(|pair| {
+            let (key, value) = pair?;
+            Ok((decode_key(Family::AuditClass, &key)?, decode_row(Family::AuditClass, &key, &value)?))
+        })
+    }
+
+    /// Returns up to `limit` changes, reads and denials after a revision, oldest first. It is empty at the end.
+    pub fn file_events_after(&self, after: Revision, limit: usize) -> Result<Vec<FileEvent>, StoreError> {
+        let mut events = self.stream_after(Stream::Changes, after, limit)?;
+        events.extend(self.stream_after(Stream::Accesses, after, limit)?);
+        events.sort_by_key(|event| event.revision);
+        events.truncate(limit);
+        Ok(events)
+    }
+
+    /// Returns a stream's first events after a revision: at least `limit`, or else all.
+    fn stream_after(&self, stream: Stream, after: Revision, limit: usize) -> Result<Vec<FileEvent>, StoreError> {
+        let counts = file_audit::current(&self.progress).counts(stream);
+        let is_later = |event: &FileEvent| event.revision > after;
+        let mut events = Vec::new();
+        if counts.newest <= after {
+            return Ok(events);
+        }
+        for row in self.rows.rows::<EventSummaries>(SummaryKey::after(stream, after.max(counts.pruned))) {
+            events.extend(block::read_sealed(&*self.rows, stream, row?.0.last)?.into_iter().filter(is_later));
+            if events.len() >= limit {
+                return Ok(events);
+            }
+        }
+        events.extend(block::read_open(&*self.rows, stream, counts)?.into_iter().filter(is_later));
+        Ok(events)
+    }
+
+    /// Returns up to `limit` open handles after the given one, ordered by inode and session.
+    pub fn open_handles(&self, after: Option<(Lin, SessionId)>, limit: usize) -> Result<Vec<OpenHandle>, StoreError> {
+        let range = after.map_or_else(KeyRange::all, |(lin, session)| KeyRange::all().after(&OpenKey { lin, session }));
+        let handles = self.rows.rows::<Opens>(range).take(limit).map(|row| {
+            let (open, _) = row?;
+            let actor = self.rows.row::<SessionHandle>(&open.reversed())?.and_then(|handle| handle.opener);
+            Ok(OpenHandle { lin: open.lin, session: open.session, actor })
+        });
+        handles.collect()
+    }
+}

@@ -29,6 +29,7 @@ mod usage;
 pub use allowances::Allowance;
 pub use changes::{Change, ChangeCursor, ChangePage, Writer};
 pub use erasure::{ExtentSearch, MovedPage, UncodedBlock};
+pub use file_audit::{FileAuditStatus, FileEventPage, OpenHandle};
 pub use leases::{Lease, OutstandingRecall};
 pub use locations::{CandidatePage, TieredPage};
 pub use locks::NamedLock;

@@ -4,10 +4,11 @@ use types::Revision;
 
 use super::fixture::{Fixture, Rows};
 use crate::audit::Class;
+use crate::file_audit::summary::summarize;
 use crate::schema::family::Family;
-use crate::schema::keys::{KeyRange, NameKey, Named};
-use crate::schema::rows::AuditCounts;
-use crate::schema::tables::{AuditClasses, AuditLog, Names};
+use crate::schema::keys::{EventBlockKey, KeyRange, NameKey, Named, Stream, SummaryKey};
+use crate::schema::rows::{AuditCounts, EventBlockRow, FileAuditRow, StreamCounts, SummaryRow};
+use crate::schema::tables::{AuditClasses, AuditLog, EventBlocks, EventSummaries, Names};
 use crate::storage::read::Read as _;
 
 #[test]
@@ -34,4 +35,25 @@ fn detects_dangling_request_id() {
     let reason = "no audit record has this request id";
     fixture.assert_detects(|rows| rows.delete::<AuditLog>(&noted), Family::Name, reason);
     fixture.assert_detects(|rows| rows.put::<Names>(&key("another"), &noted.0), Family::Name, reason);
+}
+
+#[test]
+fn detects_file_audit_mismatch() {
+    let fixture = Fixture::new();
+    let changes = StreamCounts { sealed_bytes: 1, ..StreamCounts::default() };
+    let audit = Some(FileAuditRow { changes, ..FileAuditRow::default() });
+    let counted = |rows: &mut Rows<'_>| rows.edit_progress(|progress| progress.file_audit = audit);
+    fixture.assert_detects(counted, Family::Meta, "file audit contains");
+    let stream = Stream::Changes;
+    let last = Revision(5);
+    let empty = EventBlockRow::default();
+    let block = |rows: &mut Rows<'_>| rows.put::<EventBlocks>(&EventBlockKey { stream, last }, &empty);
+    fixture.assert_detects(block, Family::AuditClass, "has no summary");
+    let summary = SummaryRow { first: last, ..summarize(&[], &empty) };
+    let both = |rows: &mut Rows<'_>| {
+        block(rows);
+        rows.put::<EventSummaries>(&SummaryKey { stream, last }, &summary);
+    };
+    fixture.assert_detects(both, Family::AuditClass, "summary does not match");
+    fixture.assert_detects(both, Family::AuditClass, "out of order");
 }

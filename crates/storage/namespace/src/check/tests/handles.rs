@@ -5,7 +5,7 @@ use types::{FileKind, Lin, LockKind, Revision, SessionId};
 use super::fixture::{Fixture, Rows, name};
 use crate::schema::family::Family;
 use crate::schema::keys::{EntryKey, LockedKey, OpenKey, SessionHandleKey};
-use crate::schema::rows::{EntryRow, Present};
+use crate::schema::rows::{EntryRow, HandleRow, Present};
 use crate::schema::tables::{Entries, Inodes, Locked, Opens, Scopes, SessionHandle};
 
 #[test]
@@ -51,12 +51,12 @@ fn detects_handle_index_mismatch() {
     );
     let more = SessionHandleKey { session: fixture.session, lin: fixture.file };
     fixture.assert_detects(
-        |rows| rows.put::<SessionHandle>(&more, &Present),
+        |rows| rows.put::<SessionHandle>(&more, &HandleRow::default()),
         Family::SessionHandle,
         "handle is missing from the inode index",
     );
     fixture.assert_detects(
-        |rows| rows.put::<SessionHandle>(&more, &Present),
+        |rows| rows.put::<SessionHandle>(&more, &HandleRow::default()),
         Family::Session,
         "handle count is wrong: found 3",
     );
@@ -70,7 +70,7 @@ fn detects_handle_or_lock_of_future_session() {
     let held = SessionHandleKey { session: SessionId(999), lin: fixture.file };
     let reason = "session id is in the future";
     let handles = |rows: &mut Rows<'_>| {
-        rows.put::<SessionHandle>(&held, &Present);
+        rows.put::<SessionHandle>(&held, &HandleRow::default());
         rows.put::<Opens>(&held.reversed(), &None);
     };
     fixture.assert_detects(handles, Family::SessionHandle, reason);

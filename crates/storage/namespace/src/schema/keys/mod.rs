@@ -4,6 +4,7 @@
 //! prefix of another and a history key can be the head key followed by the birth revision.
 
 mod account;
+mod file_audit;
 mod handle;
 mod lease;
 mod lock;
@@ -22,6 +23,7 @@ use types::{
 
 use crate::schema::family::Family;
 
+pub use file_audit::{EventBlockKey, FILE_AUDIT_START, SlotKey, Stream, SummaryKey};
 pub use handle::{OpenKey, SessionHandleKey};
 pub use lease::{RecallKey, SessionLeaseKey};
 pub use lock::{LockKey, LockOwner, LockedKey, locks_of_file};

@@ -2,9 +2,11 @@
 //!
 //! Field and variant order are part of the on-disk format.
 
+mod file_audit;
 mod lease;
 mod quota;
 
+pub use file_audit::{EventBlockRow, FileAuditRow, HandleRow, PackedEvent, PackedPlace, StreamCounts, SummaryRow};
 pub use lease::{
     AllowanceRow, CooldownRow, HeldLeases, LeaseCounts, LeaseRow, QuotaShare, RecallRow, ReplayRow, SessionLeases,
 };
@@ -431,6 +433,9 @@ pub struct ProgressRow {
     /// The revision that last created, changed or removed an inode.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub last_change: Revision,
+    /// `None` until the file audit starts, which needs format level 2. A rollback does not restore it.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub file_audit: Option<FileAuditRow>,
 }
 
 /// The last ids allocated from the sequences that users see. Each sequence starts at 1 and never reuses an id.

@@ -1,0 +1,60 @@
+//! Checks the file audit's blocks against their summaries and counters.
+
+use types::{FileEvent, Revision};
+
+use super::{Checker, count};
+use crate::error::StoreError;
+use crate::file_audit::{self, block, summary};
+use crate::schema::family::Family;
+use crate::schema::keys::{EventBlockKey, Key as _, Stream, SummaryKey};
+use crate::schema::rows::StreamCounts;
+use crate::schema::tables::EventSummaries;
+use crate::storage::database::Rows;
+use crate::storage::meta::{self, PROGRESS_KEY};
+use crate::storage::read::Read as _;
+
+impl<R: Rows> Checker<'_, R> {
+    pub(super) fn file_audit(&mut self) -> Result<(), StoreError> {
+        let progress = meta::progress(self.rows)?;
+        for stream in Stream::ALL {
+            let counts = file_audit::current(&progress).counts(stream);
+            let mut found = self.sealed_events(stream, counts.pruned)?;
+            let open = block::read_open(self.rows, stream, counts)?;
+            let is_ordered = follow(&open, found.newest) && counts.newest <= progress.revision;
+            self.expect(is_ordered, Family::Meta, PROGRESS_KEY, "open file events are out of order");
+            found.open = counts.open;
+            found.open_bytes = open.iter().map(block::open_bytes).sum();
+            found.newest = open.last().map_or(found.newest, |event| event.revision);
+            let reason = format!("file audit contains {found:?}, counters say {counts:?}");
+            self.expect(found == counts, Family::Meta, PROGRESS_KEY, reason);
+        }
+        Ok(())
+    }
+
+    /// Checks a stream's sealed blocks, and returns their counters.
+    fn sealed_events(&mut self, stream: Stream, pruned: Revision) -> Result<StreamCounts, StoreError> {
+        let mut found = StreamCounts { newest: pruned, pruned, ..StreamCounts::default() };
+        let mut summaries = 0;
+        for row in self.rows.rows::<EventSummaries>(SummaryKey::after(stream, Revision::default())) {
+            let (key, stored) = row?;
+            let events = block::read_sealed(self.rows, stream, key.last)?;
+            let is_ordered =
+                follow(&events, found.newest) && events.last().is_some_and(|last| last.revision == key.last);
+            self.expect(is_ordered, Family::AuditClass, &key.encode(), "file events are pruned or out of order");
+            let is_current = stored == summary::summarize(&events, &block::pack(&events));
+            self.expect(is_current, Family::AuditClass, &key.encode(), "summary does not match its block");
+            found.newest = key.last;
+            found.sealed_bytes += summary::sealed_bytes(&stored);
+            summaries += 1;
+        }
+        let range = EventBlockKey::after(stream, Revision::default());
+        let blocks = count(self.rows.scan(Family::AuditClass, range.clone()))?;
+        self.expect(blocks == summaries, Family::AuditClass, &range.start, "a block of file events has no summary");
+        Ok(found)
+    }
+}
+
+/// Returns whether the revisions of the events increase, starting after `previous`.
+fn follow(events: &[FileEvent], previous: Revision) -> bool {
+    std::iter::once(previous).chain(events.iter().map(|event| event.revision)).is_sorted_by(|one, next| one < next)
+}

@@ -1,0 +1,47 @@
+//! Remembers the quota and the placement rule of a removed directory, so that a restore can bring them back.
+
+use types::{Account, Lin, PlacementRule, Record as _, RemovedDirectory};
+
+use crate::error::{Failure, StoreError};
+use crate::record;
+use crate::schema::keys::RecordKey;
+use crate::schema::tables::{Quotas, Records};
+use crate::storage::history::ReadPoint;
+use crate::storage::read::Read as _;
+use crate::storage::transaction::Transaction;
+use crate::storage::tree;
+
+/// The most directories that are remembered.
+const REMEMBERED_MAX: usize = 1024;
+
+impl Transaction<'_> {
+    /// Records the settings of a directory that is about to be removed, if it has any.
+    pub fn remember_directory(&mut self, lin: Lin) -> Result<(), Failure> {
+        // The audit exists only from format level 2.
+        if self.progress.file_audit.is_none() {
+            return Ok(());
+        }
+        let name = lin.to_string();
+        let limits = self.row::<Quotas>(&Account::Directory(lin))?.map(|quota| quota.limits);
+        let rule = record::get::<PlacementRule>(self, &name)?;
+        if limits.is_none() && rule.is_none() {
+            return Ok(());
+        }
+        let Some(names) = tree::path_components(&*self, ReadPoint::Head, lin)? else { return Ok(()) };
+        self.budget.charge(names.len());
+        let path = names.iter().flat_map(|name| b"/".iter().chain(name.as_bytes())).copied().collect();
+        record::put(self, &name, &RemovedDirectory { path, limits, rule })?;
+        Ok(self.forget_oldest_directories()?)
+    }
+
+    fn forget_oldest_directories(&mut self) -> Result<(), StoreError> {
+        let rows = self.rows::<Records>(RecordKey::range(RemovedDirectory::KIND, ""));
+        let mut known: Vec<_> = rows.map(|row| row.map(|(key, row)| (row.modified, key))).collect::<Result<_, _>>()?;
+        self.budget.charge(known.len());
+        known.sort_unstable();
+        for (_, key) in known.iter().rev().skip(REMEMBERED_MAX) {
+            self.delete::<Records>(key);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,96 @@
+//! Repairs the family `audit_class`: the counters of the audit log, and the file audit.
+
+use types::{FileEvent, Revision};
+
+use super::affected::Stores;
+use super::derived::{count_records, put_row};
+use super::{delete, put};
+use crate::audit::Class;
+use crate::error::StoreError;
+use crate::file_audit::{block, summary};
+use crate::schema::family::Family;
+use crate::schema::keys::{EventBlockKey, Key as _, SlotKey, Stream, SummaryKey};
+use crate::schema::rows::{AuditCounts, StreamCounts, encode};
+use crate::schema::tables::{AuditClasses, EventBlocks, EventSummaries, OpenEvents};
+use crate::storage::database::Database;
+use crate::storage::meta::{self, PROGRESS_KEY};
+use crate::storage::read::Read as _;
+
+/// Keeps the events that can be read, and describes the loss. If changes are lost, the gap reaches to the present.
+pub fn rebuild(stores: &Stores<'_>) -> Result<String, StoreError> {
+    recover_classes(stores)?;
+    let mut progress = meta::progress(stores.copy)?;
+    let mut has_lost = false;
+    if let Some(audit) = &mut progress.file_audit {
+        for stream in Stream::ALL {
+            let recorded = audit.counts(stream);
+            let found = recover_stream(stores, stream, recorded)?;
+            *audit.counts_mut(stream) = found;
+            has_lost |= found != recorded;
+            if found != recorded && stream == Stream::Changes {
+                audit.complete_after = progress.last_change;
+                audit.complete_since = Some(progress.time.now);
+                audit.is_pruned = false;
+            }
+        }
+    }
+    put(stores.copy, Family::Meta, PROGRESS_KEY, &encode(&progress))?;
+    let loss = match has_lost {
+        true => "Some events of the file audit.",
+        false => "The counters and summaries of the audit logs. They were rebuilt.",
+    };
+    Ok(loss.to_owned())
+}
+
+fn recover_classes(stores: &Stores<'_>) -> Result<(), StoreError> {
+    for class in Class::ALL {
+        if !stores.recover(Family::AuditClass, &class.encode())? {
+            let counts = count_records(stores.copy, class, AuditCounts::default())?;
+            if counts.records > 0 {
+                put_row::<AuditClasses>(stores.copy, &class, &counts)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the counters of what remains.
+fn recover_stream(stores: &Stores<'_>, stream: Stream, recorded: StreamCounts) -> Result<StreamCounts, StoreError> {
+    let store = stores.copy;
+    for row in store.rows::<EventSummaries>(SummaryKey::after(stream, Revision::default())) {
+        let (key, _) = row?;
+        if !stores.recover(Family::AuditClass, &EventBlockKey { stream, last: key.last }.encode())? {
+            delete(store, Family::AuditClass, &key.encode())?;
+        }
+    }
+    let mut found = summarize_blocks(store, stream, recorded.pruned)?;
+    for event in recover_open(stores, stream, recorded)? {
+        put_row::<OpenEvents>(store, &SlotKey { stream, slot: found.open }, &event)?;
+        found.open += 1;
+        found.open_bytes += block::open_bytes(&event);
+        found.newest = event.revision;
+    }
+    Ok(found)
+}
+
+fn summarize_blocks(store: &Database, stream: Stream, pruned: Revision) -> Result<StreamCounts, StoreError> {
+    let mut found = StreamCounts { newest: pruned, pruned, ..StreamCounts::default() };
+    for row in store.rows::<EventBlocks>(EventBlockKey::after(stream, pruned)) {
+        let (EventBlockKey { last, .. }, packed) = row?;
+        let summary = summary::summarize(&block::read_sealed(store, stream, last)?, &packed);
+        put_row::<EventSummaries>(store, &SummaryKey { stream, last }, &summary)?;
+        found.sealed_bytes += summary::sealed_bytes(&summary);
+        found.newest = last;
+    }
+    Ok(found)
+}
+
+fn recover_open(stores: &Stores<'_>, stream: Stream, recorded: StreamCounts) -> Result<Vec<FileEvent>, StoreError> {
+    let mut events = Vec::new();
+    for slot in 0..recorded.open {
+        let key = SlotKey { stream, slot };
+        stores.recover(Family::AuditClass, &key.encode())?;
+        events.extend(stores.copy.row::<OpenEvents>(&key)?);
+    }
+    Ok(events)
+}

@@ -1,1 +1,0 @@
-//! The file audit, and guarded changes.

@@ -1,0 +1,181 @@
+//! Sealed blocks: queries, pruning, determinism and salvage.
+
+use namespace::{Entry, Family, Store, View};
+use types::{ActorFilter, FileAction, FileEvent, FileEventFilter, FileKind, Lin, RenameMode, Request, Revision};
+
+use super::{ALICE, BOB, all_events, by, observed, run, set_size, write};
+use crate::fixture::{Fixture, attributes, create, rename};
+
+const MIB: u64 = 1 << 20;
+
+/// Returns a name that shares no long prefix with its neighbours.
+fn long_name(number: usize) -> String {
+    format!("{number:x<250}")
+}
+
+fn create_long_names(fixture: &mut Fixture, count: usize) {
+    let requests = (0..count).map(|number| by(ALICE, create(Lin::ROOT, &long_name(number), FileKind::File)));
+    fixture.apply_all(requests.collect());
+}
+
+/// Applies several blocks of both streams, in which each user keeps to one directory and directories move. Returns the entries.
+fn mixed_history(fixture: &mut Fixture) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    let mut apply = |requests: Vec<Request>| {
+        let entry = fixture.entry(requests);
+        let results = fixture.store.apply(std::slice::from_ref(&entry)).unwrap().remove(0);
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+        entries.push(entry);
+        results
+    };
+    let mut mkdir = |parent: Lin, name: &str| {
+        attributes(apply(vec![by(ALICE, create(parent, name, FileKind::Directory))]).remove(0)).lin
+    };
+    let shallow = [mkdir(Lin::ROOT, "a"), mkdir(Lin::ROOT, "b")];
+    let deep = (0..6).fold(shallow[1], |parent, level| mkdir(parent, &long_name(level)));
+    for round in 0..30_u8 {
+        let (user, parent) = if round % 2 == 0 { (ALICE, shallow[0]) } else { (BOB, deep) };
+        let user = if round == 17 { 9 } else { user };
+        let created =
+            apply((0..20).map(|n| by(user, create(parent, &format!("{round}-{n}"), FileKind::File))).collect());
+        let file = attributes(created[0].clone()).lin;
+        apply((0..20).map(|n| observed(user, n == 0 && round == 4, file, "")).collect());
+        let (from, to) = if round % 2 == 0 { ("b", "c") } else { ("c", "b") };
+        apply(vec![by(3, write(file)), by(3, rename((Lin::ROOT, from), (Lin::ROOT, to), RenameMode::Replace))]);
+    }
+    entries
+}
+
+fn query(view: &View, filter: &FileEventFilter, limit: usize) -> Vec<FileEvent> {
+    let mut events = Vec::new();
+    let mut before = None;
+    loop {
+        let page = view.file_events(filter, before, limit).unwrap();
+        assert!(page.events.len() <= limit && (page.next.is_none() || page.next != before));
+        events.extend(page.events);
+        before = page.next;
+        if before.is_none() {
+            return events;
+        }
+    }
+}
+
+#[test]
+fn queries_equal_a_naive_filter() {
+    let mut fixture = Fixture::new();
+    mixed_history(&mut fixture);
+    let view = fixture.view();
+    let all = all_events(&view);
+    assert_eq!(all.len(), 8 + 30 * 42);
+    let actors = [
+        ActorFilter::default(),
+        ActorFilter { uid: Some(9), ..ActorFilter::default() },
+        ActorFilter { uid: Some(77), client: Some("user2".to_owned()), network: None },
+        ActorFilter { network: Some("192.0.2.2/31".parse().unwrap()), ..ActorFilter::default() },
+    ];
+    for actor in actors {
+        let any = FileEventFilter { actor, ..FileEventFilter::default() };
+        let at = |path: &'static str| FileEventFilter { path: Some(path.into()), ..any.clone() };
+        let doing = |action| FileEventFilter { action: Some(action), ..any.clone() };
+        let recent = FileEventFilter { since: Some(all[900].at), ..any.clone() };
+        let paths = ["/", "/a", "/c/", "/a/4-0", "/absent"].map(at);
+        for filter in paths.into_iter().chain([doing(FileAction::Denied), doing(FileAction::Rename), recent]) {
+            let expected: Vec<_> = all.iter().rev().filter(|event| filter.matches(event)).cloned().collect();
+            assert!(query(&view, &filter, 97) == expected, "{filter:?}");
+        }
+    }
+    for (index, limit) in [(0, 1), (255, 300), (700, 1000)] {
+        let expected: Vec<_> = all.iter().skip(index + 1).take(limit).cloned().collect();
+        assert!(view.file_events_after(all[index].revision, limit).unwrap() == expected, "{index}");
+    }
+    fixture.check();
+}
+
+#[test]
+fn query_reads_only_the_blocks_that_may_match() {
+    let mut fixture = Fixture::new();
+    create_long_names(&mut fixture, 8 * 256);
+    let view = fixture.view();
+    let rows_read = |filter: FileEventFilter| {
+        view.take_rows_read(Family::AuditClass);
+        query(&view, &filter, 10_000);
+        view.take_rows_read(Family::AuditClass)
+    };
+    assert_eq!(rows_read(FileEventFilter::default()), 16);
+    let one_file = FileEventFilter { path: Some(format!("/{}", long_name(700)).into()), ..FileEventFilter::default() };
+    assert!((9..=10).contains(&rows_read(one_file)));
+    let actor = ActorFilter { uid: Some(BOB.into()), ..ActorFilter::default() };
+    assert!(rows_read(FileEventFilter { actor, ..FileEventFilter::default() }) <= 9);
+}
+
+#[test]
+fn rows_depend_on_neither_batching_nor_caches() {
+    let mut fixture = Fixture::new();
+    let entries = mixed_history(&mut fixture);
+    let path = fixture.dir.path().join("other");
+    for batch in entries.chunks(23) {
+        let store = Store::open(&path).unwrap();
+        store.apply(batch).unwrap();
+        store.flush().unwrap();
+    }
+    let store = Store::open(&path).unwrap();
+    let other = store.view().unwrap();
+    assert_eq!(other.digest(), fixture.view().digest());
+    assert_eq!(other.dump_digest().unwrap(), fixture.view().dump_digest().unwrap());
+}
+
+#[test]
+fn pruning_and_turning_off_raise_the_gap() {
+    let mut fixture = Fixture::new();
+    create_long_names(&mut fixture, 5000);
+    let before = all_events(&fixture.view());
+    let status = fixture.view().file_audit().unwrap();
+    assert_eq!((status.complete_after, status.complete_since, status.is_pruned), (Revision(0), None, false));
+    set_size(&mut fixture, MIB);
+    let status = fixture.view().file_audit().unwrap();
+    assert!(
+        status.is_pruned && status.complete_since.is_some() && (MIB / 2..MIB).contains(&status.bytes),
+        "{status:?}"
+    );
+    let kept: Vec<_> = before.into_iter().filter(|event| event.revision > status.complete_after).collect();
+    assert!(all_events(&fixture.view()) == kept);
+    fixture.check();
+
+    set_size(&mut fixture, 0);
+    run(&mut fixture, BOB, create(Lin::ROOT, "unrecorded", FileKind::File)).unwrap();
+    let missed = fixture.view().revision();
+    assert_eq!(fixture.view().file_audit().unwrap().complete_after, missed);
+    set_size(&mut fixture, 2 * MIB);
+    run(&mut fixture, BOB, create(Lin::ROOT, "recorded", FileKind::File)).unwrap();
+    let status = fixture.view().file_audit().unwrap();
+    assert_eq!((status.complete_after, status.is_pruned), (missed, false));
+    assert_eq!(all_events(&fixture.view()).len(), kept.len() + 1);
+}
+
+#[test]
+fn flood_of_denials_keeps_the_changes() {
+    let mut fixture = Fixture::new();
+    set_size(&mut fixture, MIB);
+    create_long_names(&mut fixture, 300);
+    fixture.apply_all((0..5000).map(|number| observed(BOB, true, Lin::ROOT, &long_name(number))).collect());
+    let view = fixture.view();
+    let status = view.file_audit().unwrap();
+    assert!(status.complete_since.is_none() && status.bytes < MIB / 4, "{status:?}");
+    assert_eq!(all_events(&view).iter().filter(|event| event.action == FileAction::Create).count(), 300);
+    fixture.check();
+}
+
+#[test]
+fn salvage_reports_lost_events_as_a_gap() {
+    let mut fixture = Fixture::new();
+    set_size(&mut fixture, 2 * MIB);
+    create_long_names(&mut fixture, 1000);
+    // The first bytes of the table hold the counters of the audit log and the first open events.
+    let salvaged = fixture.damage_and_salvage(&[Family::AuditClass], |_| 0);
+    assert_eq!(salvaged.losses, ["Some events of the file audit."]);
+    let view = fixture.view();
+    assert_eq!(view.file_audit().unwrap().complete_after, view.last_change());
+    assert!((768..1000).contains(&all_events(&view).len()));
+    run(&mut fixture, BOB, create(Lin::ROOT, "later", FileKind::File)).unwrap();
+    fixture.check();
+}
