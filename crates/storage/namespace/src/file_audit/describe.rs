@@ -43,6 +43,9 @@ pub enum Intent<'a> {
         lin: Lin,
         aspect: Aspect,
     },
+    Rewrite {
+        lin: Lin,
+    },
 }
 
 /// What a change modifies in an inode.
@@ -81,8 +84,8 @@ pub fn intent<'a>(tx: &Transaction<'_>, change: &'a Change) -> Result<Option<Int
         | Change::ClearRange { lin, .. }
         | Change::Append(Append { lin, .. })
         | Change::Clone(CloneRange { to: lin, .. }) => Some(Intent::Modify { lin: *lin, aspect: Aspect::Data }),
-        Change::Rewrite(_)
-        | Change::MarkRead { .. }
+        Change::Rewrite(rewrite) => Some(Intent::Rewrite { lin: rewrite.lin }),
+        Change::MarkRead { .. }
         | Change::OpenHandle { .. }
         | Change::CloseHandle { .. }
         | Change::Lock { .. }
@@ -134,6 +137,9 @@ impl Intent<'_> {
                 Ok(Some(FileEvent { to, displaced, ..event(tx, actor, action, entry, place) }))
             }
             Self::Modify { lin, aspect } => modification_event(tx, actor, lin, aspect),
+            // Nothing verifies that a client keeps the bytes.
+            Self::Rewrite { lin } if tx.is_untrusted => modification_event(tx, actor, lin, Aspect::Data),
+            Self::Rewrite { .. } => Ok(None),
         }
     }
 }

@@ -2,13 +2,14 @@
 
 use namespace::{Family, OpenHandle};
 use types::{
-    Account, AttributeChanges, Change, Condition, Create, EventPlace, Expected, FileEvent, FileKind, Guarded, Limits,
-    Lin, LogPosition, LoggedChange, Operation, OperationError, PlacementRule, PoolId, QuotaOperation, RecordUpdate,
-    Removal, RemovedDirectory, RenameMode, Request, RequestKey, Timestamp, XattrMode,
+    Account, AttributeChanges, Change, Condition, Content, Create, Credentials, EventPlace, Expected, FileEvent,
+    FileKind, Guarded, Limits, Lin, LogPosition, LoggedChange, NewInode, Operation, OperationError, PlacementRule,
+    PoolId, QuotaOperation, RecordUpdate, Removal, RemovedDirectory, RenameMode, Request, RequestKey, Rewrite, Subject,
+    Timestamp, XattrMode,
 };
 
 use super::{ALICE, BOB, actor, all_events, author, by, chmod, observed, run, set_size, write};
-use crate::fixture::{Fixture, attributes, create, name, new_inode, rename};
+use crate::fixture::{Fixture, attributes, create, extent, name, new_inode, rename};
 
 fn make(fixture: &mut Fixture, parent: Lin, name: &str, kind: FileKind) -> Lin {
     attributes(run(fixture, ALICE, create(parent, name, kind))).lin
@@ -85,6 +86,25 @@ fn retries_have_no_event() {
     let results = fixture.apply(vec![keyed.clone(), logged.clone(), keyed, by(BOB, write(file)), logged]);
     assert!(results.iter().all(Result::is_ok), "{results:?}");
     assert_eq!(lines(&fixture), ["1 create /f", "2 setattr /f", "1 write /f", "2 write /f"]);
+}
+
+#[test]
+fn only_a_clients_rewrite_is_a_write() {
+    let (mut fixture, session) = Fixture::with_pool();
+    let content = Content::Extents(vec![extent(session, 1, 0, 9000)]);
+    let inode = NewInode { content, size: 9000, ..NewInode::new(FileKind::File, 0o666) };
+    let lin = attributes(run(&mut fixture, ALICE, Change::Create(Create::new(Lin::ROOT, name("f"), inode)))).lin;
+    for (sequence, user, principal) in [(2, 3, None), (3, BOB, Some(author(BOB).principal))] {
+        let extents = vec![extent(session, sequence, 0, 9000)];
+        let as_of = fixture.view().revision();
+        let change = Change::Rewrite(Rewrite { lin, offset: 0, length: 9000, as_of, extents });
+        let credentials = Credentials::NOBODY;
+        let subject = Subject { root: Lin::ROOT, read_only: false, credentials, principal, skips_ancestors: false };
+        let key = Some(RequestKey { session, sequence, low_water: sequence });
+        let operation = Operation::ChangeAs { subject: Box::new(subject), change };
+        fixture.apply(vec![Request { key, author: Some(author(user)), operation }]).remove(0).unwrap();
+    }
+    assert_eq!(lines(&fixture), ["1 create /f", "2 write /f"]);
 }
 
 #[test]
