@@ -178,8 +178,12 @@ impl Attack {
         assert_eq!(to.stat_fs(v1::StatFsRequest::default()).await.unwrap().into_inner().inodes, 0);
 
         // Neither another export nor other credentials are to be had for the asking.
-        let asking =
-            |export: &str| Requester { export: export.to_owned(), credentials: Credentials::ROOT, relay: None };
+        let asking = |export: &str| Requester {
+            export: export.to_owned(),
+            credentials: Credentials::ROOT,
+            relay: None,
+            caller: None,
+        };
         assert_eq!(code(asking("secret").scope(to.lookup(lookup(&[]))).await), "denied");
         assert_eq!(code(asking("home").scope(to.lookup(lookup(&["private", "data"]))).await), "access_denied");
     }

@@ -5,12 +5,12 @@
 
 use std::collections::VecDeque;
 
-use cluster::{ClusterError, ReplicatedState};
+use cluster::{ClusterError, ReplicatedState, format_level};
 use namespace::SessionState;
 use runtime::Clock;
 use rustix::io::Errno;
-use types::{Change, Lin, Lock, Operation, OperationError, Outcome, Principal, Request, RequestKey, SessionId};
-use vfs::{Error, Result};
+use types::{Author, Change, Lin, Lock, Operation, OperationError, Outcome, Principal, Request, RequestKey, SessionId};
+use vfs::{Error, Node, Result};
 
 use crate::{Access, Gateway, errno, retry};
 
@@ -88,12 +88,28 @@ impl ClientSession {
 
     /// Opens a handle or changes a lock on behalf of a caller.
     pub async fn execute(&mut self, caller: &Access, change: Change) -> Result<(), SessionError> {
+        if let Change::OpenHandle { lin } | Change::Lock { lin, .. } = &change {
+            caller.ensure_unblocked(Node::head(*lin))?;
+        }
+        let author = if matches!(change, Change::OpenHandle { .. }) { self.author(caller)? } else { None };
         self.commit_releases().await?;
         let operation = match caller.subject() {
             Some(subject) => Operation::ChangeAs { subject: Box::new(subject.clone()), change },
             None => Operation::Change(change),
         };
-        self.propose(vec![operation]).await
+        self.propose_by(author, vec![operation]).await
+    }
+
+    /// Returns the author that names the opener of a handle. Format level 1 cannot store it.
+    fn author(&self, caller: &Access) -> Result<Option<Author>> {
+        let level = self.state.peek(|view| format_level::current(&view)).map_err(errno)?;
+        let node = self.state.node;
+        Ok((level >= 2).then(|| Author {
+            principal: Principal::Node(node),
+            node,
+            request_id: None,
+            origin: caller.origin(),
+        }))
     }
 
     /// Closes handles or releases all locks of owners. If that fails, the next use of the session repeats it.
@@ -143,13 +159,17 @@ impl ClientSession {
         Ok(())
     }
 
-    /// Proposes operations, and returns the first rejection. Earlier ones of unknown outcome can no longer apply afterwards.
     async fn propose(&mut self, operations: Vec<Operation>) -> Result<(), SessionError> {
+        self.propose_by(None, operations).await
+    }
+
+    /// Proposes operations, and returns the first rejection. Earlier ones of unknown outcome can no longer apply afterwards.
+    async fn propose_by(&mut self, author: Option<Author>, operations: Vec<Operation>) -> Result<(), SessionError> {
         let low_water = self.next_sequence;
         self.next_sequence += operations.len() as u64;
         let keyed = |(sequence, operation)| Request {
             key: Some(RequestKey { session: self.id, sequence, low_water }),
-            author: None,
+            author: author.clone(),
             operation,
         };
         let requests: Vec<_> = (low_water..).zip(operations).map(keyed).collect();

@@ -1,9 +1,10 @@
 //! File access inside a node, for protocols whose clients cannot store blocks themselves: NFS and the `Files` service.
 //!
 //! A [`Gateway`] is one [`Vfs`] that all such clients share. It reaches the cluster through the node's own admin socket, and
-//! opens its session on first use. It adds three things to the `Vfs`:
+//! opens its session on first use. It adds four things to the `Vfs`:
 //!
 //! - **Authorization** of every operation for its caller; see [`Access`].
+//! - **Attribution** of every change to its caller, and reads and denials for the file audit.
 //! - **Stateless I/O.** Clients neither open nor close files, so attributes are always revalidated, and a write verifier
 //!   tells them when buffered writes may have been lost.
 //! - **Fencing.** When a floating address leaves the node, the `Vfs` is replaced and its buffered writes are lost; see
@@ -28,11 +29,12 @@ use control::CancelOnDrop;
 use parking_lot::Mutex;
 use runtime::{Clock, OnError, Tasks};
 use rustix::io::Errno;
-use types::{Credentials, Export, Subject};
+use types::{Actor, Credentials, Export, FileAuditor, Origin, Protocol};
 use vfs::{Error, Result, Vfs};
 use wire::{Failure, Requester};
 
 pub use self::access::Access;
+use self::access::Caller;
 pub use self::client_session::{ClientSession, SessionError};
 pub use self::fence::{
     AddressConnection, AddressLease, address_session_label, is_unusable, session_label, sessions_of,
@@ -54,14 +56,20 @@ pub struct Gateway {
     files: tokio::sync::Mutex<Option<Arc<OpenFiles>>>,
     leases: Mutex<HashMap<IpAddr, AddressLease>>,
     managed_gids: Option<ManagedGids>,
+    auditor: Arc<dyn FileAuditor>,
 }
 
 impl Gateway {
     /// Creates a gateway that will connect with `options`. With `manage_gids`, this host's NSS supplies the supplementary
     /// groups of NFS callers.
-    pub fn new(state: ReplicatedState, options: Options, manage_gids: bool) -> Self {
+    pub fn new(state: ReplicatedState, options: Options, manage_gids: bool, auditor: Arc<dyn FileAuditor>) -> Self {
         let managed_gids = manage_gids.then(|| ManagedGids::new(options.clock.clone()));
-        Self { state, options, files: tokio::sync::Mutex::default(), leases: Mutex::default(), managed_gids }
+        Self { state, options, files: tokio::sync::Mutex::default(), leases: Mutex::default(), managed_gids, auditor }
+    }
+
+    /// Returns the receiver of this node's reads and denials.
+    pub const fn auditor(&self) -> &Arc<dyn FileAuditor> {
+        &self.auditor
     }
 
     /// Returns the gateway's task group.
@@ -87,42 +95,62 @@ impl Gateway {
     }
 
     /// Starts an NFS request with `AUTH_SYS` credentials, through an export that has just been read. The caller has checked
-    /// that the client may use it.
+    /// that the client at `address` may use it. If the user is blocked, see [`Access::ensure_unblocked`].
     ///
     /// # Errors
     /// `EAGAIN` if the user's groups cannot be looked up; `EACCES` if they are too many.
-    pub async fn access(&self, export: &Export, mut credentials: Credentials) -> Result<Access> {
+    pub async fn access(&self, export: &Export, mut credentials: Credentials, address: IpAddr) -> Result<Access> {
+        let uid = export.subject(credentials.clone()).credentials.uid;
         if let Some(managed_gids) = &self.managed_gids {
             // A squashed root must not get the groups of root.
-            let uid = export.subject(credentials.clone()).credentials.uid;
             credentials.groups = managed_gids.of(uid).await?;
         }
-        self.confined_access(export, credentials, true).await
+        let address = Some(address.to_canonical());
+        let origin = Origin { protocol: Protocol::Nfs, uid: Some(uid), address, is_verified: false };
+        self.access_as(self.confined_caller(export, credentials, Actor { principal: None, origin })?).await
     }
 
     /// Like [`Self::access`], for a client of the API, whose groups are never replaced, and which must be able to search
     /// the whole path to a file.
-    pub async fn api_access(&self, export: &Export, credentials: Credentials) -> Result<Access> {
-        self.confined_access(export, credentials, false).await
+    pub async fn api_access(&self, export: &Export, credentials: Credentials, actor: Actor) -> Result<Access> {
+        self.access_as(self.confined_caller(export, credentials, actor)?).await
     }
 
-    async fn confined_access(&self, export: &Export, credentials: Credentials, uses_handles: bool) -> Result<Access> {
+    fn confined_caller(&self, export: &Export, credentials: Credentials, actor: Actor) -> Result<Caller> {
         let subject = export.subject(credentials.clone());
-        let subject =
-            self.state.peek(|view| self.state.complete_subject(&view, subject, uses_handles)).map_err(errno)?;
-        self.access_as(Some((subject, Requester { export: export.name.clone(), credentials, relay: None }))).await
+        let uses_handles = actor.origin.protocol == Protocol::Nfs;
+        let complete = |view: namespace::View| {
+            let is_blocked = cluster::accounts::blocklist(&view)?.find(actor.origin.uid, None).is_some();
+            Ok::<_, ClusterError>((self.state.complete_subject(&view, subject, uses_handles)?, is_blocked))
+        };
+        let (subject, is_blocked) = self.state.peek(complete).map_err(errno)?;
+        Ok(Caller {
+            subject: Some(subject),
+            requester: Some(Requester::relaying(&actor, Some((export.name.clone(), credentials)))),
+            actor: Some(actor),
+            audits_reads: export.audit_reads,
+            is_blocked,
+        })
     }
 
     /// Starts an administrator's request, which may do anything in the whole file system.
-    pub async fn unrestricted_access(&self) -> Result<Access> {
-        self.access_as(None).await
+    pub async fn admin_access(&self, actor: Actor) -> Result<Access> {
+        let requester = Some(Requester::relaying(&actor, None));
+        self.access_as(Caller { requester, actor: Some(actor), ..Caller::default() }).await
     }
 
-    async fn access_as(&self, caller: Option<(Subject, Requester)>) -> Result<Access> {
+    /// Like [`Self::admin_access`], for the node itself.
+    pub async fn unrestricted_access(&self) -> Result<Access> {
+        self.access_as(Caller::default()).await
+    }
+
+    async fn access_as(&self, caller: Caller) -> Result<Access> {
+        // Boxed to keep the futures of all requests small.
+        let caller = Box::new(caller);
         let files = self.files().await?;
         // In this order: the session is then one that a move of the caller's address fences.
         AddressLease::confirm_current().await?;
-        Ok(Access::new(self.state.clone(), files, caller))
+        Ok(Access::new(self.state.clone(), files, Arc::clone(&self.auditor), caller))
     }
 
     /// Returns the files of the current session. A new session has a new write verifier, so clients repeat the writes that the

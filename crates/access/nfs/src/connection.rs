@@ -131,10 +131,22 @@ impl Connection {
             let connection = Arc::clone(self);
             tasks.spawn("call", OnError::Log, async move {
                 let header = rpc::accepted(request.xid, accept_stat_data::SUCCESS);
+                let blocked_calls = connection.server.refusals.blocked_calls();
                 let executing = connection.server.execute(connection.client, connection.local, request);
                 connection.send(header, AddressLease::scope(connection.lease.clone(), executing).await).await;
                 drop((slot, share));
+                if is_admitted && connection.server.refusals.blocked_calls() != blocked_calls {
+                    Box::pin(connection.close_if_refused()).await;
+                }
             });
+        }
+    }
+
+    /// Closes the connection if no export admits the client any longer. Its next one is not admitted, and so stays open for
+    /// the refusals: without them, the client would retry forever.
+    async fn close_if_refused(&self) {
+        if !self.server.gateway.admits(self.client).await {
+            self.closed.cancel();
         }
     }
 

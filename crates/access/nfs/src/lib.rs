@@ -137,6 +137,7 @@ impl Server {
         let (export_id, node) = self.handles.decode(handle)?;
         let export = self.find_export(export_id).await?;
         let context = self.admit(client, credentials, &export).await?;
+        context.access.ensure_unblocked(node)?;
         let execute = Box::pin(async {
             let started = self.clock.now();
             match context.execute(node, procedure).await {
@@ -156,7 +157,8 @@ impl Server {
             self.refusals.record(client, export, refusal);
             return Err(Status(nfsstat3::NFS3ERR_ACCES));
         }
-        Ok(Context { server: self, export_id: export.id, access: self.gateway.access(export, credentials).await? })
+        let access = self.gateway.access(export, credentials, client.ip()).await?;
+        Ok(Context { server: self, export_id: export.id, access })
     }
 
     async fn find_export(&self, id: u64) -> Result<Export> {

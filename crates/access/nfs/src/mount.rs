@@ -46,7 +46,9 @@ impl Server {
             self.refusals.record_unknown_path(client, path);
             return Err(Status(nfsstat3::NFS3ERR_ACCES));
         };
-        let stat = self.admit(client, credentials, export).await?.access.resolve(&rest).await?;
+        let access = self.admit(client, credentials, export).await?.access;
+        access.ensure_unblocked(access.root())?;
+        let stat = access.resolve(&rest).await?;
         if stat.attributes.kind != FileKind::Directory {
             return Err(Status(nfsstat3::NFS3ERR_NOTDIR));
         }

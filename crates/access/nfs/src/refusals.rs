@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -21,6 +22,7 @@ pub struct RefusalLog {
     auditor: Arc<dyn Auditor>,
     clock: Clock,
     period: Mutex<Period>,
+    blocked_calls: AtomicU64,
 }
 
 struct Period {
@@ -30,10 +32,17 @@ struct Period {
 
 impl RefusalLog {
     pub fn new(auditor: Arc<dyn Auditor>, clock: Clock) -> Self {
-        Self { auditor, period: Mutex::new(Period { start: clock.now(), logged: HashSet::new() }), clock }
+        let period = Mutex::new(Period { start: clock.now(), logged: HashSet::new() });
+        Self { auditor, clock, period, blocked_calls: AtomicU64::new(0) }
+    }
+
+    /// Returns how many calls have been refused because their address is blocked.
+    pub fn blocked_calls(&self) -> u64 {
+        self.blocked_calls.load(Ordering::Relaxed)
     }
 
     pub fn record(&self, client: SocketAddr, export: &Export, refusal: NfsRefusal) {
+        self.blocked_calls.fetch_add(u64::from(refusal == NfsRefusal::Blocked), Ordering::Relaxed);
         self.audit(client, &format!("NFS export {}", export.name), refusal.to_string());
         if self.is_due((client.ip(), Some((export.id, refusal)))) {
             tracing::warn!(%client, export = %export.name, "refused an NFS client: {refusal}");

@@ -1,7 +1,5 @@
 //! Directory listings, including the virtual `.snapshot` directory.
 
-use std::sync::atomic::Ordering;
-
 use rustix::io::Errno;
 use types::{Attributes, FileKind, LeaseMode, Lin, Name, Permissions, Snapshot, SnapshotId};
 
@@ -58,10 +56,9 @@ impl DirectoryReader {
             self.page_starts.retain(|(start, _)| *start <= position);
             let (start, after) = self.page_starts.last().cloned().unwrap_or_default();
             let stamp = vfs.attributes.stamp();
-            let (mut entries, more) = vfs.list(self.node, after.as_ref(), PAGE_ENTRIES).await?;
+            let (entries, more) = vfs.list(self.node, after.as_ref(), PAGE_ENTRIES).await?;
             let last = entries.last().map(|entry| entry.name.clone());
             let is_last = !more || last.is_none();
-            entries.retain(|entry| !vfs.is_hidden(&entry.name));
             if last.is_some() {
                 self.page_starts.push((start + entries.len(), last));
             }
@@ -104,6 +101,7 @@ impl Vfs {
     }
 
     /// Returns up to `limit` entries that follow a name, and whether there are more. `.snapshot` is returned whole.
+    /// A real entry of that name is left out.
     ///
     /// # Errors
     /// `ENOTDIR`, or `ESTALE` if the directory has been deleted.
@@ -111,6 +109,24 @@ impl Vfs {
         if directory.view == View::SnapshotList {
             return Ok((self.list_snapshots(directory.lin, after).await?, false));
         }
+        let mut after = after.cloned();
+        loop {
+            let (mut entries, more) = self.list_stored(directory, after.as_ref(), limit).await?;
+            let hidden = entries.iter().position(|entry| entry.name.as_bytes() == SNAPSHOT_DIRECTORY);
+            after = hidden.map(|index| entries.remove(index).name);
+            // Callers resume after the last entry, so a page must have one.
+            if after.is_none() || !entries.is_empty() || !more {
+                return Ok((entries, more));
+            }
+        }
+    }
+
+    async fn list_stored(
+        &self,
+        directory: Node,
+        after: Option<&Name>,
+        limit: u32,
+    ) -> Result<(Vec<DirectoryEntry>, bool)> {
         if let Ok(lin) = directory.writable()
             && self.acquire(lin, LeaseMode::Shared).await
             && self.is_permitted(lin, Permissions::READ).await
@@ -222,7 +238,7 @@ impl Vfs {
     async fn enter_snapshot(&self, directory: Lin, snapshot: SnapshotId) -> Result<Stat> {
         let node = Node { lin: directory, view: View::Snapshot(snapshot) };
         // The cache may hold what a request for another user or export has found.
-        let attributes = match Requester::current() {
+        let attributes = match Requester::confining() {
             Some(_) => self.current_attributes(node).await,
             None => self.attributes(node).await,
         };
@@ -243,15 +259,5 @@ impl Vfs {
     /// Lets a function choose the names in `.snapshot`, which must be distinct. Only the first call has an effect.
     pub fn rename_snapshots(&self, rename: fn(&mut [Snapshot])) {
         self.rename_snapshots.get_or_init(|| rename);
-    }
-
-    /// Hides real entries named `.snapshot` from lookups and from a [`DirectoryReader`], for a program that trusts whatever has
-    /// that name.
-    pub fn reserve_snapshot_name(&self) {
-        self.is_snapshot_name_reserved.store(true, Ordering::SeqCst);
-    }
-
-    pub(crate) fn is_hidden(&self, name: &Name) -> bool {
-        name.as_bytes() == SNAPSHOT_DIRECTORY && self.is_snapshot_name_reserved.load(Ordering::SeqCst)
     }
 }

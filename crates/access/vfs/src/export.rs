@@ -55,7 +55,7 @@ impl Vfs {
     /// # Errors
     /// `EACCES`, or `EROFS` if the export has become read-only.
     pub async fn check_open(&self, node: Node, wanted: Permissions) -> Result<()> {
-        let Some(Requester { credentials, .. }) = Requester::current() else { return Ok(()) };
+        let Some(Requester { credentials, .. }) = Requester::confining() else { return Ok(()) };
         // A lease that was granted just after a change to the export comes with the settings of the last poll.
         let known = self.leases().and_then(|local| {
             let is_current = !wanted.contains(Permissions::WRITE) || local.tree.owned(node.lin).is_some();
@@ -80,6 +80,9 @@ impl Vfs {
         if export.read_only && wanted.contains(Permissions::WRITE) {
             return Err(Errno::ROFS.into());
         }
+        if export.blocks(credentials) {
+            return Err(Errno::ACCESS.into());
+        }
         let effective = export.effective(credentials.clone());
         if self.is_pinned() {
             return Box::pin(self.check_pinned(node, &effective, wanted)).await;
@@ -96,9 +99,20 @@ impl Vfs {
         }
     }
 
+    /// Fails with `EACCES` if the current task's user is known to be blocked. The cluster would refuse that user's logged
+    /// changes, which would stop the mount for all its users.
+    pub(crate) fn ensure_unblocked(&self) -> Result<()> {
+        let Some(Requester { credentials, .. }) = Requester::confining() else { return Ok(()) };
+        // The settings are current only while the leases are being renewed. Nothing is logged otherwise.
+        let is_blocked = self
+            .leases()
+            .is_some_and(|local| local.attachment.as_ref().is_some_and(|export| export.blocks(&credentials)));
+        if is_blocked { Err(Errno::ACCESS.into()) } else { Ok(()) }
+    }
+
     /// Returns the credentials that the cluster checks the current task's requests against, or `None` if they are unrestricted.
     pub(crate) fn credentials(&self) -> Option<Credentials> {
-        let current = Requester::current().and_then(|requester| {
+        let current = Requester::confining().and_then(|requester| {
             self.local.lock().attachment.as_ref().map(|export| export.effective(requester.credentials))
         });
         current.or_else(|| self.client.credentials())
@@ -108,6 +122,9 @@ impl Vfs {
     /// here, and left to the cluster if the answer is no.
     pub(crate) async fn is_permitted(&self, lin: Lin, wanted: Permissions) -> bool {
         let Some(who) = self.credentials() else { return true };
+        if self.ensure_unblocked().is_err() {
+            return false;
+        }
         let node = Node::head(lin);
         let Ok(attributes) = self.current_attributes(node).await else { return false };
         self.access_acl(node).await.is_ok_and(|acl| who.may(&attributes, acl.as_ref(), wanted))

@@ -35,7 +35,7 @@ mod windows_acl;
 mod xattr;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
 use client::Client;
@@ -95,7 +95,6 @@ pub struct Vfs {
     discards: AtomicU64,
     fail_stop: OnceLock<FailStop>,
     rename_snapshots: OnceLock<fn(&mut [Snapshot])>,
-    is_snapshot_name_reserved: AtomicBool,
     windows_acls: Mutex<Option<Arc<dyn WindowsAcls>>>,
 }
 
@@ -133,7 +132,6 @@ impl Vfs {
             discards: AtomicU64::new(0),
             fail_stop: OnceLock::new(),
             rename_snapshots: OnceLock::new(),
-            is_snapshot_name_reserved: AtomicBool::new(false),
             windows_acls: Mutex::default(),
             client,
             clock,

@@ -67,8 +67,14 @@ impl NewFile {
     }
 }
 
+/// The virtual `.snapshot` exists already. A mount must not log a change that the cluster will refuse.
+fn check_new_name(name: &Name) -> Result<()> {
+    if name.as_bytes() == SNAPSHOT_DIRECTORY { Err(Errno::EXIST.into()) } else { Ok(()) }
+}
+
 impl Vfs {
-    /// Looks up a name. `.snapshot` resolves in every live directory that has no real entry of that name.
+    /// Looks up a name. `.snapshot` is the virtual directory in every live one. A real entry of that name could forge
+    /// snapshots, so it is hidden.
     ///
     /// # Errors
     /// `ENOENT`, `ENOTDIR`, or `ESTALE` if the directory has been deleted.
@@ -76,14 +82,15 @@ impl Vfs {
         if parent.view == View::SnapshotList {
             return self.lookup_snapshot(parent.lin, name).await;
         }
-        let entry = if self.is_hidden(name) { Err(Errno::NOENT.into()) } else { self.lookup_entry(parent, name).await };
-        match entry {
-            Err(error)
-                if error.0 == Errno::NOENT && parent.view == View::Head && name.as_bytes() == SNAPSHOT_DIRECTORY =>
-            {
-                self.stat(Node { view: View::SnapshotList, ..parent }).await
-            }
-            result => result,
+        let entry = self.lookup_entry(parent, name).await;
+        if name.as_bytes() != SNAPSHOT_DIRECTORY {
+            return entry;
+        }
+        // The lookup has checked that the parent is a directory that the caller may search.
+        match entry.map(drop) {
+            Err(error) if error.0 != Errno::NOENT => Err(error),
+            _ if parent.view == View::Head => self.stat(Node { view: View::SnapshotList, ..parent }).await,
+            _ => Err(Errno::NOENT.into()),
         }
     }
 
@@ -196,6 +203,7 @@ impl Vfs {
     /// Applies the umask, and the parent's set-group-ID bit and default ACL.
     pub(crate) async fn prepare_create(&self, parent: Node, name: Name, new: NewFile) -> Result<Create> {
         let parent_lin = parent.writable()?;
+        check_new_name(&name)?;
         let directory = self.attributes(parent).await?;
         let is_directory = new.kind == FileKind::Directory;
         let mut inode = NewInode {
@@ -287,6 +295,7 @@ impl Vfs {
     pub async fn link(self: &Arc<Self>, node: Node, parent: Node, name: Name) -> Result<Stat> {
         let parent = parent.writable()?;
         let lin = node.writable().map_err(|_| Errno::XDEV)?;
+        check_new_name(&name)?;
         // git publishes a file under its final name this way.
         self.flush_intact(lin).await?;
         let change = Change::Link { lin, parent, name: name.clone() };
@@ -356,6 +365,10 @@ impl Vfs {
     pub async fn rename(self: &Arc<Self>, from: (Node, Name), to: (Node, Name), mode: RenameMode) -> Result<Renamed> {
         let from_parent = from.0.writable()?;
         let to_parent = to.0.writable()?;
+        check_new_name(&to.1)?;
+        if mode == RenameMode::Exchange {
+            check_new_name(&from.1)?;
+        }
         let source = self.load_entry(from_parent, &from.1).await?;
         let target = self.load_entry(to_parent, &to.1).await?;
         // A file must not be replaced by one whose data is still buffered, or could not be committed.

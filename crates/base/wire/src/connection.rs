@@ -47,6 +47,7 @@ clients! {
     namespace: v1::namespace_client::NamespaceClient,
     leases: v1::leases_client::LeasesClient,
     blocks: v1::blocks_client::BlocksClient,
+    files: v1::files_client::FilesClient,
     snapshots: v1::snapshots_client::SnapshotsClient,
     exports: v1::exports_client::ExportsClient,
     shares: v1::shares_client::SharesClient,

@@ -3,10 +3,11 @@
 use std::future::Future;
 use std::net::IpAddr;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
-use types::{Credentials, Origin, Protocol};
+use types::{Actor, Credentials, Origin, Protocol};
 
 /// The gRPC metadata key that carries the export's name.
 pub const EXPORT_HEADER: &str = "holdfast-export";
@@ -15,6 +16,8 @@ pub const CREDENTIALS_HEADER: &str = "holdfast-credentials";
 /// The gRPC metadata key that carries a [`Relay`], as `PROTOCOL UID ADDRESS` with `-` for an absent value.
 pub const RELAY_HEADER: &str = "holdfast-relay";
 
+/// Carries [`Requester::caller`], in its stored encoding.
+const CALLER_HEADER: &str = "holdfast-caller-bin";
 const ABSENT: &str = "-";
 
 tokio::task_local! {
@@ -30,6 +33,8 @@ pub struct Requester {
     pub credentials: Credentials,
     /// Set if a server on the node makes the request for one of its own clients.
     pub relay: Option<Relay>,
+    /// The authenticated caller of the `Files` service, which a [`Relay`] cannot describe. It counts only with a relay.
+    pub caller: Option<Arc<Actor>>,
 }
 
 /// The client for which a server on a node, such as the NFS server, makes a request.
@@ -57,6 +62,15 @@ impl Relay {
         words.next().is_none().then(|| Self { protocol, uid, address, is_confined: false }.origin())
     }
 
+    /// Like [`Self::origin_in`], with the relayed caller's principal if it has one.
+    pub fn actor_in(metadata: &MetadataMap) -> Option<Actor> {
+        let origin = Self::origin_in(metadata)?;
+        match metadata.get_bin(CALLER_HEADER) {
+            Some(value) => types::encoding::decode::<Actor>(&value.to_bytes().ok()?).ok(),
+            None => Some(Actor { principal: None, origin }),
+        }
+    }
+
     /// Returns the origin of the relayed requests. Only SMB authenticates its users.
     pub fn origin(self) -> Origin {
         let Self { protocol, uid, address, .. } = self;
@@ -79,7 +93,15 @@ impl Requester {
     /// Returns a requester without an export, whose requests are attributed to `relay` and not confined.
     pub fn attributed(relay: Relay) -> Self {
         let relay = Some(Relay { is_confined: false, ..relay });
-        Self { export: String::new(), credentials: Credentials::NOBODY, relay }
+        Self { export: String::new(), credentials: Credentials::NOBODY, relay, caller: None }
+    }
+
+    /// Returns a requester whose requests are attributed to `actor`. They are confined if `export` has a name and credentials.
+    pub fn relaying(actor: &Actor, export: Option<(String, Credentials)>) -> Self {
+        let Origin { protocol, uid, address, .. } = actor.origin;
+        let relay = Some(Relay { protocol, uid, address, is_confined: export.is_some() });
+        let (export, credentials) = export.unwrap_or_else(|| (String::new(), Credentials::NOBODY));
+        Self { export, credentials, relay, caller: actor.principal.is_some().then(|| Arc::new(actor.clone())) }
     }
 
     /// Returns whether the export and the credentials apply to the requests.
@@ -93,9 +115,10 @@ impl Requester {
     }
 
     /// Returns a requester that attributes in the same way without confining, or `None` if there is no relay.
+    /// It has no export or credentials, so that all writes of one client can share a buffer.
     pub fn unconfined(self) -> Option<Self> {
-        let relay = Some(Relay { is_confined: false, ..self.relay? });
-        Some(Self { relay, ..self })
+        let attributed = Self::attributed(self.relay?);
+        Some(Self { caller: self.caller, ..attributed })
     }
 
     /// Returns the requester that the current task works for, if any.
@@ -129,6 +152,9 @@ impl Requester {
             let value = MetadataValue::try_from(relay.header().as_str());
             metadata.insert(RELAY_HEADER, value.map_err(|_| Status::internal("invalid relay header"))?);
         }
+        if let Some(caller) = &self.caller {
+            metadata.insert_bin(CALLER_HEADER, MetadataValue::from_bytes(&types::encoding::encode(&**caller)));
+        }
         if !self.is_confined() {
             return Ok(());
         }
@@ -154,7 +180,7 @@ mod tests {
     fn unconfined_relay_sends_only_its_origin() {
         let address = "::ffff:192.0.2.7".parse().ok();
         let relay = Some(Relay { protocol: Protocol::Smb, uid: Some(7), address, is_confined: true });
-        let confined = Requester { export: "home".to_owned(), credentials: Credentials::ROOT, relay };
+        let confined = Requester { export: "home".to_owned(), credentials: Credentials::ROOT, relay, caller: None };
         let address = "192.0.2.7".parse().ok();
         let origin = Some(Origin { protocol: Protocol::Smb, uid: Some(7), address, is_verified: true });
         for (requester, headers) in [(confined.clone(), 3), (confined.clone().unconfined().unwrap(), 1)] {
@@ -165,6 +191,16 @@ mod tests {
         let direct = Requester { relay: None, ..confined };
         assert_eq!(sent(&direct).len(), 2);
         assert_eq!(direct.unconfined(), None);
+    }
+
+    #[test]
+    fn relayed_caller_keeps_its_principal_and_verification() {
+        let origin = Origin { protocol: Protocol::Native, uid: Some(7), address: None, is_verified: true };
+        let actor = Actor { principal: Some(types::Principal::Client("bob".to_owned())), origin };
+        let confined = Requester::relaying(&actor, Some(("home".to_owned(), Credentials::ROOT)));
+        assert_eq!(confined.clone().unconfined(), Some(Requester::relaying(&actor, None)));
+        assert_eq!(Relay::actor_in(&sent(&confined)), Some(actor));
+        assert_eq!(Relay::actor_in(&sent(&Requester { relay: None, ..confined })), None);
     }
 
     #[test]

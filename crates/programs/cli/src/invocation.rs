@@ -45,7 +45,7 @@ impl Invocation {
         };
         let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
         let credentials = Credentials { uid: geteuid().as_raw(), gid: getegid().as_raw(), groups };
-        self.requester = Some(Requester { export, credentials, relay: None });
+        self.requester = Some(Requester { export, credentials, relay: None, caller: None });
         Ok(())
     }
 

@@ -20,6 +20,7 @@ pub struct Attachment {
     pub addresses: Vec<String>,
     root_squash: bool,
     run_as: Option<Credentials>,
+    blocked_uids: Vec<u32>,
 }
 
 impl Attachment {
@@ -27,6 +28,11 @@ impl Attachment {
     pub fn effective(&self, asserted: Credentials) -> Credentials {
         let credentials = self.run_as.clone().unwrap_or(asserted);
         if self.root_squash { credentials.squashed() } else { credentials }
+    }
+
+    /// Returns whether a request that asserts these credentials belongs to a blocked user.
+    pub fn blocks(&self, asserted: &Credentials) -> bool {
+        !self.blocked_uids.is_empty() && self.blocked_uids.contains(&self.effective(asserted.clone()).uid)
     }
 
     /// Returns whether the cluster ignores the asserted credentials.
@@ -79,7 +85,7 @@ impl Client {
     /// Returns the credentials that the cluster checks the current task's requests against, or `None` if they are
     /// unrestricted. Without an attachment, squashing is not accounted for.
     pub fn credentials(&self) -> Option<Credentials> {
-        let asserted = self.router().current_requester()?.credentials;
+        let asserted = self.router().current_requester().filter(Requester::is_confined)?.credentials;
         Some(match self.attachment() {
             Some(attached) => attached.effective(asserted),
             None => asserted,
@@ -95,10 +101,19 @@ impl Client {
 
     async fn describe_export(&self, name: &str) -> Result<Attachment, ClientError> {
         let action = "access the export";
-        let v1::AttachResponse { root, read_only, root_squash, run_as, cluster, addresses, .. } =
+        let v1::AttachResponse { root, read_only, root_squash, run_as, cluster, addresses, blocked_uids } =
             call!(self, action, exports.attach(v1::AttachRequest {})).await?;
         let invalid = |_| ClientError::missing(action, "run_as");
         let run_as = run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(invalid)?;
-        Ok(Attachment { name: name.to_owned(), root: Lin(root), read_only, cluster, addresses, root_squash, run_as })
+        Ok(Attachment {
+            name: name.to_owned(),
+            root: Lin(root),
+            read_only,
+            cluster,
+            addresses,
+            root_squash,
+            run_as,
+            blocked_uids,
+        })
     }
 }

@@ -14,7 +14,7 @@ impl Access {
     /// Also admits the unlinked files that some [`crate::ClientSession`] has open in this export.
     #[must_use]
     pub fn with_unlinked_files(mut self) -> Self {
-        if let Some((subject, _)) = &mut self.caller {
+        if let Some(subject) = &mut self.caller.subject {
             subject.principal = Some(client_session::OWNER);
         }
         self
@@ -119,6 +119,9 @@ impl Access {
             Ok(())
         };
         let result = self.as_caller(clone).await;
+        if result.is_ok() && self.caller.audits_reads {
+            self.audit(from.0, false);
+        }
         self.vfs().release(&source).await;
         self.vfs().release(&target).await;
         result
@@ -127,6 +130,7 @@ impl Access {
     /// Returns the extended attributes in the `user.` namespace, with that prefix.
     pub async fn user_xattrs(&self, node: Node) -> Result<Vec<(Bytes, Bytes)>> {
         if !self.permissions(&self.stat(node).await?).await?.contains(Permissions::READ) {
+            self.audit_denial(node);
             return Err(Errno::ACCESS.into());
         }
         let mut xattrs = self.vfs().list_xattrs(node).await?;

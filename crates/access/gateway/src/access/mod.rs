@@ -12,7 +12,10 @@ use cluster::{ClusterError, ReplicatedState};
 use futures::{Stream, StreamExt as _};
 use namespace::{Accessor, Need};
 use rustix::io::Errno;
-use types::{Acl, AttributeChanges, Credentials, FileKind, Lin, Name, Permissions, Removal, RenameMode, Subject};
+use types::{
+    Acl, Actor, AttributeChanges, Credentials, FileAccess, FileAuditor, FileKind, Lin, Name, Permissions, Removal,
+    RenameMode, Subject,
+};
 use vfs::{DirectoryEntry, Error, NewFile, Node, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View, WriteMode};
 use wire::Requester;
 
@@ -27,17 +30,51 @@ use crate::open_files::OpenFiles;
 pub struct Access {
     state: ReplicatedState,
     files: Arc<OpenFiles>,
+    auditor: Arc<dyn FileAuditor>,
+    caller: Box<Caller>,
+}
+
+/// Who makes a request. The default is the node itself.
+#[derive(Default)]
+pub(crate) struct Caller {
     /// `None` for an administrator.
-    caller: Option<(Subject, Requester)>,
+    pub subject: Option<Subject>,
+    pub requester: Option<Requester>,
+    pub actor: Option<Actor>,
+    pub audits_reads: bool,
+    pub is_blocked: bool,
 }
 
 impl Access {
     pub(crate) const fn new(
         state: ReplicatedState,
         files: Arc<OpenFiles>,
-        caller: Option<(Subject, Requester)>,
+        auditor: Arc<dyn FileAuditor>,
+        caller: Box<Caller>,
     ) -> Self {
-        Self { state, files, caller }
+        Self { state, files, auditor, caller }
+    }
+
+    /// Fails with `EACCES` if the caller's user is blocked, and audits that for `node`.
+    ///
+    /// All operations check this, except those on attributes and holders, which a client needs to close and unlock its files.
+    pub fn ensure_unblocked(&self, node: Node) -> Result<()> {
+        if !self.caller.is_blocked {
+            return Ok(());
+        }
+        self.audit_denial(node);
+        Err(Errno::ACCESS.into())
+    }
+
+    /// Records in the file audit that the caller was refused an inode.
+    pub fn audit_denial(&self, node: Node) {
+        self.audit(node, true);
+    }
+
+    fn audit(&self, node: Node, is_denied: bool) {
+        if let Some(actor) = self.caller.actor.clone() {
+            self.auditor.observe(FileAccess { actor, is_denied, lin: node.lin, below: Bytes::new() });
+        }
     }
 
     /// Returns the underlying file system, which checks nothing. Use it only on inodes that have been authorized.
@@ -62,6 +99,9 @@ impl Access {
 
     /// Returns what the caller may do with an inode.
     pub async fn permissions(&self, stat: &Stat) -> Result<Permissions> {
+        if self.caller.is_blocked {
+            return Ok(Permissions::NONE);
+        }
         let acl = self.vfs().access_acl(stat.node).await?;
         Ok(self.credentials().permissions(&stat.attributes, acl.as_ref()))
     }
@@ -126,6 +166,9 @@ impl Access {
             0 => Vec::new(),
             length => self.files.read(&stat, offset, length as u32).await?,
         };
+        if self.caller.audits_reads {
+            self.audit(node, false);
+        }
         Ok((stat, data))
     }
 
@@ -133,7 +176,7 @@ impl Access {
     pub async fn write(&self, node: Node, offset: u64, data: &[u8], is_stable: bool) -> Result<(Stat, u64)> {
         let before = self.writable_file(node).await?;
         self.clear_set_id(&before).await?;
-        Ok((before, self.files.write(node, offset, data, is_stable).await?))
+        Ok((before, self.attributed(self.files.write(node, offset, data, is_stable)).await?))
     }
 
     /// Makes a file's writes durable, and returns the write verifier. Writes that returned another one may have been lost.
@@ -158,7 +201,7 @@ impl Access {
             }
             Ok::<_, E>(vfs.flush(&handle).await?)
         };
-        let result = Box::pin(write).await;
+        let result = self.attributed(write).await;
         vfs.release(&handle).await;
         result
     }
@@ -209,7 +252,7 @@ impl Access {
         let mode = types::without_set_id(file.attributes.mode);
         if mode != file.attributes.mode && !self.credentials().is_root() {
             let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
-            Box::pin(self.vfs().set_attributes(file.node, changes)).await?;
+            self.attributed(self.vfs().set_attributes(file.node, changes)).await?;
         }
         Ok(())
     }
@@ -220,12 +263,14 @@ impl Access {
         self.vfs().discard_attributes(node);
     }
 
-    async fn as_caller<T>(&self, change: impl Future<Output = T>) -> T {
-        let change = Box::pin(change);
-        match &self.caller {
-            Some((_, requester)) => requester.clone().scope(change).await,
-            None => change.await,
-        }
+    /// Runs a change that the node authorizes. It also refuses a blocked user, and audits denials.
+    fn as_caller<T>(&self, change: impl Future<Output = T>) -> impl Future<Output = T> {
+        Requester::scope_of(self.caller.requester.clone(), Box::pin(change))
+    }
+
+    /// Runs a change that has been authorized here. It is committed under the gateway's authority, in the caller's name.
+    fn attributed<T>(&self, change: impl Future<Output = T>) -> impl Future<Output = T> {
+        Requester::scope_of(self.caller.requester.clone().and_then(Requester::unconfined), Box::pin(change))
     }
 
     /// Returns the current attributes of a regular file that the caller may write.
@@ -243,7 +288,14 @@ impl Access {
 
     async fn authorize(&self, node: Node, need: Need) -> Result<()> {
         let Some(subject) = self.subject().cloned() else { return Ok(()) };
-        self.read_state(node, move |view| view.authorize(&subject, node.lin, need)).await
+        if !matches!(need, Need::Attributes | Need::Open) {
+            self.ensure_unblocked(node)?;
+        }
+        let result = self.read_state(node, move |view| view.authorize(&subject, node.lin, need)).await;
+        if matches!(result, Err(Error(Errno::ACCESS | Errno::ROFS))) {
+            self.audit_denial(node);
+        }
+        result
     }
 
     /// Reads the version of the file system that `node` belongs to. The local state was current when the request began, but
@@ -271,7 +323,11 @@ impl Access {
     }
 
     pub(crate) fn subject(&self) -> Option<&Subject> {
-        self.caller.as_ref().map(|(subject, _)| subject)
+        self.caller.subject.as_ref()
+    }
+
+    pub(crate) fn origin(&self) -> Option<types::Origin> {
+        self.caller.actor.as_ref().map(|actor| actor.origin)
     }
 }
 

@@ -210,7 +210,7 @@ impl Vfs {
     /// [`Self::write`]. It does so for any file with set-ID bits.
     pub fn try_write(self: &Arc<Self>, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Option<Result<()>> {
         let file = handle.file.as_ref()?;
-        self.check_locks(handle).ok()?;
+        self.check_locks(handle).and(self.ensure_unblocked()).ok()?;
         let mut state = file.writes.lock();
         let inode = self.cached_attributes(handle.node).filter(|inode| inode.mode & SET_ID == 0)?;
         state.owner = Some(inode.uid);
@@ -226,7 +226,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `EDQUOT`, `ENOSPC`, or the error of an earlier write-back; `EFBIG` beyond the maximum file size; `EROFS` once
-    /// the mount has stopped.
+    /// the mount has stopped; `EACCES` for a blocked user.
     pub async fn write(self: &Arc<Self>, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Result<()> {
         self.write_unless(handle, mode, data, || false).await.map(drop)
     }
@@ -244,7 +244,7 @@ impl Vfs {
             return Ok(true);
         }
         self.make_room(file, mode).await;
-        self.check(handle).and(self.ensure_writable())?;
+        self.check(handle).and(self.ensure_writable()).and(self.ensure_unblocked())?;
         let inode = self.attributes(handle.node).await?;
         file.writes.lock().owner = Some(inode.uid);
         let (place, range, usage) = {

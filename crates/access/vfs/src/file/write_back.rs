@@ -243,7 +243,7 @@ impl Vfs {
         let local = if state.relies_on_lease() { Some(self.local.lock()) } else { self.leases() };
         let mut local = local.filter(|local| !local.log.is_full() && !is_lock_lost)?;
         let file = local.tree.owned(lin).filter(|file| !may_lose_privileges(file))?;
-        if let Some(writer) = &state.writer {
+        if let Some(writer) = state.writer.as_ref().filter(|writer| writer.is_confined()) {
             // The export may have become read-only since. The allowance that covered the writes outlasts that.
             let export = local.attachment.as_ref()?;
             let who = export.effective(writer.credentials.clone());

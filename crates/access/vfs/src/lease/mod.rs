@@ -363,6 +363,7 @@ impl Vfs {
 
     /// Applies a change locally and appends it to the log, if it can be. The caller has reserved the room that it takes.
     pub(crate) fn log_change(&self, change: &Change) -> Option<Logged> {
+        self.ensure_unblocked().ok()?;
         let who = self.credentials();
         let mut local = self.leases().filter(|_| self.allowance.is_open())?;
         // Checked under the lock, so that no change slips in after the final drain or after a loss.

@@ -87,7 +87,8 @@ fn attribute_changes_combine_unless_one_truncates() {
 
 #[test]
 fn changes_of_different_users_share_neither_record_nor_batch() {
-    let requester = Requester { export: "home".to_owned(), credentials: Credentials::new(1000, 1000), relay: None };
+    let requester =
+        Requester { export: "home".to_owned(), credentials: Credentials::new(1000, 1000), relay: None, caller: None };
     let mut queue = queue_of([create_file(), Record { requester: Some(requester), ..chmod(0o600) }]);
     assert_eq!([(); 3].map(|()| queue.take_batch().len()), [1, 1, 0]);
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use control::TaskRunner;
 
+pub use self::accesses::Accesses;
 pub use self::observations::Observations;
 pub use self::origin::Origin;
 pub use self::syslog::SyslogTarget;
@@ -19,6 +20,10 @@ pub fn spawn(daemon: &Daemon, member: &Member) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     let observations = Arc::clone(&daemon.observations);
     runner.spawn("audit", observations::Recorder { observations, state: member.state.clone() });
+    runner.spawn(
+        "file audit",
+        accesses::Recorder { accesses: Arc::clone(&daemon.accesses), state: member.state.clone() },
+    );
     if let Some(target) = member.config.audit.syslog.clone() {
         runner.spawn("syslog", syslog::Forwarder::new(target, member, daemon.dir.syslog_position()));
     }

@@ -19,7 +19,7 @@ use types::ErrorKind;
 use wire::{ErrorCode, Failure};
 
 use self::limits::Limits;
-use crate::audit::Observations;
+use crate::audit::{Accesses, Observations};
 use crate::cli::Arguments;
 use crate::config::{Config, mebibytes};
 
@@ -46,6 +46,8 @@ pub struct Daemon {
     pub limits: Limits,
     /// Denials, logins and other events on their way to the audit log.
     pub observations: Arc<Observations>,
+    /// Reads and denials on their way to the file audit.
+    pub accesses: Arc<Accesses>,
     /// Whether the node is a member that accepts requests; reported by the health service.
     pub serving: watch::Sender<bool>,
     /// The task group of the gRPC servers.
@@ -111,6 +113,7 @@ impl Daemon {
         Self {
             limits: Limits::new(&config.limits, &platform.metrics),
             observations: Arc::new(Observations::new(platform.clock.clone(), &platform.metrics)),
+            accesses: Arc::new(Accesses::new(platform.clock.clone())),
             platform,
             config,
             force_new_cluster: arguments.force_new_cluster,

@@ -28,6 +28,7 @@ pub fn new_gateway(daemon: &Daemon, state: ReplicatedState) -> Gateway {
         state,
         client::Options { clock, seed, retry_timeout: RETRY_TIMEOUT, ..client::Options::new(endpoints, tasks) },
         daemon.config.nfs.as_ref().is_some_and(|nfs| nfs.manage_gids),
+        Arc::clone(&daemon.accesses) as _,
     )
 }
 

@@ -76,7 +76,10 @@ async fn release_addresses(member: &Member) {
 }
 
 async fn flush_observations(daemon: &Daemon, member: &Member) {
-    let flushing = Box::pin(daemon.observations.flush(&member.state));
+    let flushing = Box::pin(async {
+        daemon.observations.flush(&member.state).await?;
+        daemon.accesses.flush(&member.state).await
+    });
     if !matches!(daemon.platform.clock.timeout(AUDIT_TIMEOUT, flushing).await, Ok(Ok(()))) {
         tracing::info!("the latest denials and logins may be missing from the audit log");
     }

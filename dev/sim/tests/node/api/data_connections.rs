@@ -48,7 +48,8 @@ fn roles_exports_and_errors_apply_as_with_grpc() {
         let mut daemons = Daemons::start(1);
         let cluster = daemons.form().await;
         let connection = endpoint_at(daemons.node(0).port(), &cluster, Some(admin(&cluster))).connect().await.unwrap();
-        let confined = Requester { export: "missing".to_owned(), credentials: Credentials::NOBODY, relay: None };
+        let confined =
+            Requester { export: "missing".to_owned(), credentials: Credentials::NOBODY, relay: None, caller: None };
         for _ in 0..CALLS {
             let denied = Failure::from(connection.call(peer::RaftMessage::default()).await.unwrap_err());
             assert!(denied.kind == ErrorKind::Denied && denied.message.contains("may not call"), "{denied}");

@@ -1,1 +1,311 @@
-//! To whom changes are attributed, and what blocked users may do.
+//! The node attributes changes to their callers, refuses blocked users, and keeps `.snapshot` genuine.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::NodeKey;
+use client::{Client, ClientError, Session};
+use runtime::{Clock, Tasks};
+use rustix::io::Errno;
+use types::{
+    AttributeChanges, Change, Create, Credentials, FileKind, LeaseMode, Lin, LogPosition, Name, NewInode, Protocol,
+    Rename, RenameMode, Timestamp,
+};
+use vfs::{Creator, FileHandle, NewFile, Node, Vfs, WriteMode};
+use wire::{Endpoint, ErrorCode, Identity, Relay, Requester, v1};
+use zeroize::Zeroizing;
+
+use crate::api::listeners::endpoint_at;
+use crate::harness::{Daemons, get, new_file, put, simulate};
+
+const EXPORT: &str = "all";
+
+/// One node that exports its world-writable root, and audits reads.
+struct Office {
+    daemons: Daemons,
+    cluster: v1::InitializeResponse,
+    admin: Client,
+}
+
+impl Office {
+    async fn new() -> Self {
+        let daemons = Daemons::start(1);
+        let cluster = daemons.form().await;
+        let admin = daemons.client(0).await;
+        let export = v1::CreateExportRequest {
+            name: EXPORT.to_owned(),
+            root: Lin::ROOT.0,
+            path: "/".to_owned(),
+            audit_reads: true,
+            ..Default::default()
+        };
+        admin.create_export(export).await.unwrap();
+        let changes = AttributeChanges { mode: Some(0o777), ..AttributeChanges::default() };
+        let session = admin.open_session("admin").await.unwrap();
+        session.execute_one("chmod", Change::SetAttributes { lin: Lin::ROOT, changes }).await.unwrap();
+        Self { daemons, cluster, admin }
+    }
+
+    /// Creates a user in the client role.
+    async fn enrol(&self, name: &str, run_as: Option<&str>) -> Endpoint {
+        let key = NodeKey::generate().unwrap();
+        let request = v1::CreateUserRequest {
+            name: name.to_owned(),
+            role: v1::UserRole::Client.into(),
+            exports: vec![EXPORT.to_owned()],
+            run_as: run_as.map(str::to_owned),
+            certificate_request_pem: key.signing_request().unwrap(),
+            ..Default::default()
+        };
+        let certificate = self.admin.create_user(request).await.unwrap().certificate_pem;
+        let identity = Identity::new(certificate, Zeroizing::new(key.to_pem().expose().to_owned()));
+        endpoint_at(self.daemons.node(0).port(), &self.cluster, Some(identity))
+    }
+
+    async fn attach(&self, endpoint: Endpoint) -> Client {
+        let client = self.daemons.connect(vec![endpoint]).await;
+        client.attach(user(0)).await.unwrap();
+        client
+    }
+
+    async fn mount(&self, endpoint: Endpoint) -> Arc<Vfs> {
+        let client = Box::pin(self.attach(endpoint)).await;
+        let mode = Some(LeaseMode::Exclusive);
+        Box::pin(Vfs::new(client, "test".to_owned(), mode, Clock::real(), Tasks::new("test"))).await.unwrap()
+    }
+
+    /// Waits for an event, and returns the actor of the newest.
+    async fn actor_of(&self, action: &str, path: &str) -> v1::Actor {
+        let request = v1::ListFileEventsRequest { action: action.to_owned(), ..Default::default() };
+        let find = || async {
+            let events = self.admin.file_events(request.clone()).await.unwrap().events;
+            let found = events.iter().find(|event| event.path == path.as_bytes()).and_then(|event| event.actor.clone());
+            found.ok_or_else(|| format!("{events:?}"))
+        };
+        Box::pin(self.daemons.until(&format!("{action} {path} is audited"), find)).await
+    }
+
+    async fn who(&self, action: &str, path: &str) -> String {
+        self.actor_of(action, path).await.description
+    }
+}
+
+fn user(uid: u32) -> Requester {
+    Requester { export: EXPORT.to_owned(), credentials: Credentials::new(uid, uid), relay: None, caller: None }
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text.to_owned()).unwrap()
+}
+
+fn create(parent: Lin, text: &str, inode: NewInode) -> Change {
+    Change::Create(Create::new(parent, name(text), inode))
+}
+
+async fn create_as(session: &Session, requester: Requester, text: &str) -> Result<(), ClientError> {
+    let creating = session.execute_one("create", create(Lin::ROOT, text, new_file()));
+    requester.scope(Box::pin(creating)).await.map(drop)
+}
+
+#[test]
+fn changes_reads_and_denials_are_attributed_by_the_node() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let bob = office.enrol("bob", Some("1001:1001")).await;
+        let session = office.attach(bob.clone()).await.open_session("bob").await.unwrap();
+        Box::pin(claims_of_a_client_are_ignored(&office, &session)).await;
+        Box::pin(files_service_names_its_caller(&office, &bob)).await;
+        Box::pin(reads_and_denials_are_audited(&office, &session)).await;
+
+        office.admin.block_user("bob", true).await.unwrap();
+        assert_eq!(create_as(&session, user(1000), "late").await.unwrap_err().code(), ErrorCode::Blocked);
+        assert!(get(session.client(), "public").await.unwrap_err().contains("blocked"));
+    });
+}
+
+async fn claims_of_a_client_are_ignored(office: &Office, bob: &Session) {
+    let relay =
+        Relay { protocol: Protocol::Smb, uid: Some(1000), address: "192.0.2.7".parse().ok(), is_confined: true };
+    create_as(bob, Requester { relay: Some(relay), ..user(1000) }, "forged").await.unwrap();
+    create_as(bob, Requester::attributed(relay), "unconfined").await.unwrap();
+    for path in ["/forged", "/unconfined"] {
+        let actor = office.actor_of("create", path).await;
+        assert_eq!(
+            (actor.description.as_str(), actor.verified),
+            ("uid 1001 of client bob at 127.0.0.1 (native)", true)
+        );
+    }
+
+    let local = office.admin.open_session("server").await.unwrap();
+    create_as(&local, Requester::attributed(relay), "relayed").await.unwrap();
+    assert_eq!(office.who("create", "/relayed").await, "uid 1000 at 192.0.2.7 (smb)");
+}
+
+async fn files_service_names_its_caller(office: &Office, bob: &Endpoint) {
+    let connection = bob.connect().await.unwrap();
+    let upload = v1::WriteFileRequest { path: "/upload".to_owned(), data: "data".into(), ..Default::default() };
+    connection.files().write(futures::stream::iter([upload.clone()])).await.unwrap();
+    // The next write is not merged with the creation.
+    office.admin.create_snapshot("uploaded").await.unwrap();
+    connection
+        .files()
+        .write(futures::stream::iter([v1::WriteFileRequest { offset: Some(4), ..upload }]))
+        .await
+        .unwrap();
+    for action in ["create", "write"] {
+        let actor = office.actor_of(action, "/upload").await;
+        assert_eq!(
+            (actor.description.as_str(), actor.verified),
+            ("uid 1001 of client bob at 127.0.0.1 (native)", true)
+        );
+    }
+}
+
+async fn reads_and_denials_are_audited(office: &Office, bob: &Session) {
+    let admin = office.admin.open_session("admin").await.unwrap();
+    put(&admin, "public", b"news").await;
+    let closed = create(Lin::ROOT, "closed", NewInode::new(FileKind::Directory, 0o755));
+    let closed = admin.execute_on_inode("mkdir", closed).await.unwrap().lin;
+    admin.execute_one("create", create(Lin::ROOT, "secret", NewInode::new(FileKind::File, 0o600))).await.unwrap();
+
+    assert_eq!(get(bob.client(), "public").await.unwrap(), b"news");
+    assert!(get(bob.client(), "secret").await.is_err());
+    assert!(bob.execute_one("create", create(closed, "new", new_file())).await.is_err());
+    for (action, path) in [("read", "/public"), ("denied", "/secret"), ("denied", "/closed/new")] {
+        assert_eq!(office.actor_of(action, path).await.uid, Some(1001), "{action} {path}");
+    }
+}
+
+/// Creates a file through a mount, and writes to it.
+async fn save(vfs: &Arc<Vfs>, uid: u32, text: &str) -> vfs::Result<FileHandle> {
+    let saving = async {
+        let new = NewFile::new(FileKind::File, 0o666, Creator { uid, gid: uid });
+        let node = vfs.create(Node::head(Lin::ROOT), name(text), new).await?.node;
+        let (_, handle) = vfs.open(node, vfs::OpenMode::Write).await?;
+        vfs.write(&handle, WriteMode::At(0), b"data").await?;
+        vfs.flush(&handle).await?;
+        Ok::<_, vfs::Error>(handle)
+    };
+    user(uid).scope(Box::pin(saving)).await
+}
+
+/// Saves files until the mount has an exclusive lease.
+async fn work_under_lease(office: &Office, vfs: &Arc<Vfs>, uid: u32, prefix: &str) {
+    let clock = Clock::real();
+    for number in 0..600 {
+        save(vfs, uid, &format!("{prefix}-{number}")).await.unwrap();
+        if office.admin.leases().await.unwrap().iter().any(|lease| lease.mode() == v1::LeaseMode::Exclusive) {
+            return;
+        }
+        clock.sleep(Duration::from_millis(500)).await;
+    }
+    panic!("the mount got no exclusive lease");
+}
+
+#[test]
+fn shared_mount_keeps_its_users_apart_and_outlasts_a_block() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let password = Some("correct horse battery".to_owned());
+        let account =
+            v1::CreateAccountRequest { name: "eve".to_owned(), uid: Some(1002), password, ..Default::default() };
+        office.admin.create_account(account).await.unwrap();
+        let host = office.enrol("host", None).await;
+        let vfs = office.mount(host.clone()).await;
+        Box::pin(replayed_changes_keep_their_users(&office, &vfs, &host)).await;
+        Box::pin(only_the_blocked_user_is_refused(&office, &vfs, &host)).await;
+    });
+}
+
+async fn replayed_changes_keep_their_users(office: &Office, vfs: &Arc<Vfs>, host: &Endpoint) {
+    work_under_lease(office, vfs, 1000, "first").await;
+    for uid in [1000, 1002] {
+        save(vfs, uid, &format!("logged-{uid}")).await.unwrap();
+    }
+    let reset = v1::ResetLeasesRequest { session: vfs.session_id().0, ..Default::default() };
+    host.connect().await.unwrap().leases().reset(reset).await.unwrap();
+    vfs.sync_directory(Node::head(Lin::ROOT)).await.unwrap();
+    assert_eq!(office.who("create", "/logged-1000").await, "uid 1000 of client host at 127.0.0.1 (native)");
+    let eve = office.actor_of("create", "/logged-1002").await;
+    assert_eq!((eve.user.as_str(), eve.verified), ("eve", false));
+}
+
+async fn only_the_blocked_user_is_refused(office: &Office, vfs: &Arc<Vfs>, host: &Endpoint) {
+    let root = Node::head(Lin::ROOT);
+    work_under_lease(office, vfs, 1000, "second").await;
+    let held = save(vfs, 1002, "accepted").await.unwrap();
+    office.admin.block_user("eve", true).await.unwrap();
+    vfs.sync_directory(root).await.unwrap();
+    assert_eq!(office.actor_of("create", "/accepted").await.user, "eve");
+
+    // Beyond the time for which the cluster still takes eve's logged changes.
+    Clock::real().sleep(Duration::from_secs(35)).await;
+    let session = office.attach(host.clone()).await.open_session("by hand").await.unwrap();
+    let log = |change| {
+        user(1002).scope(Box::pin(session.apply_logged(LogPosition::default(), vec![(Timestamp::default(), change)])))
+    };
+    assert_eq!(log(create(Lin::ROOT, "late", new_file())).await.unwrap_err().code(), ErrorCode::Blocked);
+
+    work_under_lease(office, vfs, 1000, "third").await;
+    assert_eq!(save(vfs, 1002, "refused").await.map(drop), Err(Errno::ACCESS.into()));
+    let writing = Box::pin(vfs.write(&held, WriteMode::At(0), b"more"));
+    assert_eq!(user(1002).scope(writing).await, Err(Errno::ACCESS.into()));
+    user(1002).scope(Box::pin(vfs.release(&held))).await;
+    save(vfs, 1000, "unaffected").await.unwrap();
+    vfs.sync_directory(root).await.unwrap();
+
+    office.admin.block_user("eve", false).await.unwrap();
+    create_as(&session, user(1002), "unblocked").await.unwrap();
+}
+
+#[test]
+fn real_entry_cannot_pass_for_the_snapshots() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let host = office.enrol("host", None).await;
+        let admin = office.admin.open_session("admin").await.unwrap();
+        put(&admin, "file", b"genuine").await;
+        office.admin.create_snapshot("monday").await.unwrap();
+
+        let session = office.attach(host.clone()).await.open_session("forger").await.unwrap();
+        let lin = session.execute_on_inode("create", create(Lin::ROOT, "own", new_file())).await.unwrap().lin;
+        let rename = |from, to, mode| {
+            Change::Rename(Rename {
+                from_parent: Lin::ROOT,
+                from_name: name(from),
+                to_parent: Lin::ROOT,
+                to_name: name(to),
+                mode,
+            })
+        };
+        for change in [
+            create(Lin::ROOT, ".snapshot", NewInode::new(FileKind::Directory, 0o755)),
+            Change::Link { lin, parent: Lin::ROOT, name: name(".snapshot") },
+            rename("own", ".snapshot", RenameMode::Replace),
+            rename(".snapshot", "own", RenameMode::Exchange),
+        ] {
+            assert!(session.execute_one("forge", change).await.unwrap_err().to_string().contains("is reserved"));
+        }
+
+        // As a client of an earlier release could have left it.
+        let mut parent = Lin::ROOT;
+        for (text, kind) in
+            [(".snapshot", FileKind::Directory), ("monday", FileKind::Directory), ("file", FileKind::File)]
+        {
+            parent =
+                admin.execute_on_inode("create", create(parent, text, NewInode::new(kind, 0o755))).await.unwrap().lin;
+        }
+        Box::pin(mount_shows_only_the_snapshots(&office.mount(host).await)).await;
+    });
+}
+
+async fn mount_shows_only_the_snapshots(vfs: &Arc<Vfs>) {
+    let root = Node::head(Lin::ROOT);
+    let snapshots = vfs.lookup(root, &name(".snapshot")).await.unwrap().node;
+    let monday = vfs.lookup(snapshots, &name("monday")).await.unwrap().node;
+    assert_eq!(vfs.lookup(monday, &name("file")).await.unwrap().attributes.size, 7);
+    let (page, more) = vfs.list(root, None, 1).await.unwrap();
+    assert_eq!((&page[0].name, more), (&name("file"), true));
+    let renaming = vfs.rename((root, name("own")), (root, name(".snapshot")), RenameMode::Replace);
+    assert_eq!(Box::pin(renaming).await.map(drop), Err(Errno::EXIST.into()));
+}

@@ -320,7 +320,12 @@ fn allowance_outlasts_its_export_for_the_log_only() {
         admin.create_export(request).await.unwrap();
         let client = daemons.client(0).await;
         client
-            .attach(wire::Requester { export: export.clone(), credentials: types::Credentials::ROOT, relay: None })
+            .attach(wire::Requester {
+                export: export.clone(),
+                credentials: types::Credentials::ROOT,
+                relay: None,
+                caller: None,
+            })
             .await
             .unwrap();
         let mut holder = Holder::new(client).await;
@@ -356,7 +361,10 @@ fn client_gets_no_share_of_the_quota_of_a_user_that_it_cannot_act_as() {
             admin.set_quota(Account::User(uid), Limits { bytes: Some(1000), inodes: None }).await.unwrap();
         }
         let client = daemons.client(0).await;
-        client.attach(wire::Requester { export, credentials: types::Credentials::ROOT, relay: None }).await.unwrap();
+        client
+            .attach(wire::Requester { export, credentials: types::Credentials::ROOT, relay: None, caller: None })
+            .await
+            .unwrap();
         let session = client.open_session("squashed").await.unwrap();
         for (uid, shares) in [(0, 0), (1, 1)] {
             let place =

@@ -1,5 +1,8 @@
 //! Exports, squashing, permissions and snapshots.
 
+use std::io::Read as _;
+use std::time::Duration;
+
 use nfs3_types::nfs3::nfsstat3::{
     NFS3ERR_ACCES, NFS3ERR_BADHANDLE, NFS3ERR_EXIST, NFS3ERR_NOENT, NFS3ERR_PERM, NFS3ERR_ROFS, NFS3ERR_STALE,
     NFS3ERR_XDEV,
@@ -8,7 +11,8 @@ use nfs3_types::nfs3::stable_how::{FILE_SYNC, UNSTABLE};
 use nfs3_types::nfs3::{
     ACCESS3_EXTEND, ACCESS3_MODIFY, ACCESS3_READ, createhow3, createverf3, nfs_fh3, sattr3, set_mtime,
 };
-use sim::cluster::simulate;
+use serde_json::Value;
+use sim::cluster::{simulate, wait_for};
 
 use super::Fixture;
 use super::client::mode;
@@ -43,6 +47,76 @@ fn permissions_reflect_the_buffered_changes_of_a_lease_holder() {
         let bob = fixture.client(1, 1001);
         assert_eq!(holder.while_buffering(chmod, move || bob.read(&file)), Err(NFS3ERR_ACCES));
     });
+}
+
+#[test]
+fn callers_are_audited_and_can_be_blocked() {
+    simulate(|| {
+        let fixture = Fixture::new(1);
+        let home = fixture.export("home");
+        buffered_writes_keep_their_writers(&fixture, &home);
+        reads_and_denials_are_audited(&fixture, &home);
+        blocks_apply_at_once(&fixture, &home);
+    });
+}
+
+/// Waits until the file audit has these UIDs for an action on a path, oldest first.
+fn assert_audited(fixture: &Fixture, action: &str, path: &str, expected: &[u64]) {
+    wait_for(&format!("{action} {path} in the file audit"), Duration::from_secs(60), || {
+        let output = fixture.cluster.cli(1).ok(&format!("--json audit --files --action {action} --path {path}"));
+        let values = serde_json::Deserializer::from_str(&output).into_iter::<Value>().map(Result::unwrap);
+        let mut events: Vec<_> =
+            values.filter(|event| event["protocol"] == "nfs" && event["address"] == "127.0.0.1").collect();
+        events.sort_by_key(|event| event["revision"].as_u64());
+        let uids: Vec<_> = events.iter().filter_map(|event| event["uid"].as_u64()).collect();
+        if uids == expected { Ok(()) } else { Err(output.clone()) }
+    })
+    .unwrap();
+}
+
+fn buffered_writes_keep_their_writers(fixture: &Fixture, home: &nfs_fh3) {
+    let root = fixture.client(1, 0);
+    let file = root.create(home, "shared", 0o666).unwrap();
+    for (uid, offset) in [(1000, 0), (1000, 1), (1001, 2), (1000, 3)] {
+        fixture.client(1, uid).write(&file, offset, b"x", UNSTABLE).unwrap();
+    }
+    root.commit(&file).unwrap();
+    assert_audited(fixture, "create", "/home/shared", &[0]);
+    assert_audited(fixture, "write", "/home/shared", &[1000, 1001, 1000]);
+}
+
+fn reads_and_denials_are_audited(fixture: &Fixture, home: &nfs_fh3) {
+    let [alice, bob] = [1000, 1001].map(|uid| fixture.client(1, uid));
+    let private = alice.create(home, "private", 0o600).unwrap();
+    fixture.client(1, 0).read(&private).unwrap();
+    fixture.cluster.cli(1).ok("export update home --audit-reads");
+    alice.read(&private).unwrap();
+    alice.read(&private).unwrap();
+    assert_eq!(bob.read(&private), Err(NFS3ERR_ACCES));
+    assert_eq!(fixture.client(1, 1002).set_attributes(&private, mode(0o777)), Err(NFS3ERR_PERM));
+    assert_audited(fixture, "denied", "/home/private", &[1001, 1002]);
+    assert_audited(fixture, "read", "/home/private", &[1000]);
+}
+
+fn blocks_apply_at_once(fixture: &Fixture, home: &nfs_fh3) {
+    let cli = fixture.cluster.cli(1);
+    let [alice, bob] = [1000, 1001].map(|uid| fixture.client(1, uid));
+    cli.ok("user create bob --uid 1001");
+    let file = bob.create(home, "bob", 0o666).unwrap();
+    let verifier = bob.write(&file, 0, b"accepted", UNSTABLE).unwrap();
+    cli.ok("user block bob");
+    assert_eq!((bob.write(&file, 0, b"x", UNSTABLE), bob.read(&file)), (Err(NFS3ERR_ACCES), Err(NFS3ERR_ACCES)));
+    assert_eq!(alice.commit(&file), Ok(verifier), "the gateway loses no writes");
+    cli.ok("user unblock bob");
+    assert_eq!(bob.read(&file).unwrap(), b"accepted");
+
+    cli.ok("export update home --block 127.0.0.1");
+    assert_eq!(alice.read(&file), Err(NFS3ERR_ACCES));
+    assert_eq!((&alice.stream).read(&mut [0]).unwrap(), 0, "the connection is closed");
+    let again = fixture.client(1, 1000);
+    assert_eq!((again.read(&file), again.remove(home, "bob")), (Err(NFS3ERR_ACCES), Err(NFS3ERR_ACCES)));
+    cli.ok("export update home --unblock 127.0.0.1");
+    again.remove(home, "bob").unwrap();
 }
 
 fn handles_stay_inside(fixture: &Fixture, home: &nfs_fh3, other: &nfs_fh3) {

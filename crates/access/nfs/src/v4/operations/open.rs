@@ -293,7 +293,11 @@ async fn check_open(context: &Context<'_>, stat: &Stat, access: u8, exempts_owne
     let permissions = context.access.permissions(stat).await?;
     let may_read = permissions.contains(Permissions::READ) || permissions.contains(Permissions::EXECUTE);
     let granted = if may_read { READ } else { 0 } | if permissions.contains(Permissions::WRITE) { WRITE } else { 0 };
-    if access & !granted == 0 { Ok(()) } else { Err(Status::ACCESS) }
+    if access & !granted == 0 {
+        return Ok(());
+    }
+    context.access.audit_denial(stat.node);
+    Err(Status::ACCESS)
 }
 
 /// A client may reclaim the files that its session still has open. Those in snapshots need no handle.

@@ -7,20 +7,26 @@
 //! trusted with the blocks that they write (docs/protocols/storage-data.md#untrusted-blocks).
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use auth::Caller;
 use cluster::ClusterError;
+use cluster::accounts::blocklist;
 use namespace::{Accessor, Need, View};
 use runtime::net::PeerCredentials;
 use tonic::Request;
 use types::{
-    Credentials, Errno, ErrorKind, Export, ExportTerms, Lin, OperationError, Principal, SessionId, Subject, User,
-    UserRole,
+    Blocklist, Credentials, Errno, ErrorKind, Export, ExportTerms, Lin, OperationError, Principal, SessionId, Subject,
+    Timestamp, User, UserRole,
 };
 use wire::{CREDENTIALS_HEADER, EXPORT_HEADER, ErrorCode, Failure};
 
+use super::attribution::Attribution;
 use crate::daemon::Member;
 use crate::rpc::{is_from_node, principal};
+
+/// How long after a block a shared mount may still commit the user's logged changes. It learns of the block within seconds.
+const BLOCK_GRACE: Duration = Duration::from_secs(30);
 
 /// What a request may access. The default is unrestricted.
 #[derive(Clone, Default)]
@@ -39,6 +45,8 @@ pub struct Admission {
     pub has_former_terms: bool,
     /// The address that a user has connected from.
     pub address: Option<IpAddr>,
+    /// Who the request is attributed to.
+    pub attribution: Attribution,
 }
 
 /// What a request asks for, and who sent it.
@@ -48,26 +56,42 @@ struct Claim {
     principal: Principal,
     export: Option<String>,
     credentials: Credentials,
+    attribution: Attribution,
 }
 
-/// Admits a request to the export in its metadata.
+/// Admits a request to the export in its metadata, unless its certificate, user or address is blocked.
 pub fn admit<'a, T>(
     member: &'a Member,
     request: &Request<T>,
 ) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
-    admit_holder(member, request, None)
+    admit_with(member, request, None, Admission::check_user)
 }
 
 /// Like [`admit`], for a request that commits the change log of `holder`. While that session has an allowance, a change of
 /// its export or of the user's settings does not apply to it. A revocation of the user's certificate does.
+///
+/// A blocked user of a session that others share is admitted, so that the session can release what that user held. The caller
+/// must refuse that user's changes with [`Admission::check_user`].
 pub fn admit_holder<'a, T>(
     member: &'a Member,
     request: &Request<T>,
     holder: Option<SessionId>,
 ) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
-    let claim = Claim::of(request);
-    let reading_session = wire::reading_session(request.metadata());
+    admit_with(member, request, holder, |admission, blocked| {
+        if admission.attribution.is_shared() { Ok(()) } else { admission.check_user(blocked) }
+    })
+}
+
+fn admit_with<'a, T>(
+    member: &'a Member,
+    request: &Request<T>,
+    holder: Option<SessionId>,
+    check_user: fn(&Admission, &Blocklist) -> Result<(), ClusterError>,
+) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
     let is_gateway = is_from_this_process(request);
+    let attribution = Attribution::of(member, request, is_gateway);
+    let claim = Claim::of(request, &attribution);
+    let reading_session = wire::reading_session(request.metadata());
     let is_untrusted = !is_from_node(request) && !is_gateway;
     let address = match request.extensions().get::<Caller>() {
         Some(Caller::User { address, .. }) => *address,
@@ -81,11 +105,14 @@ pub fn admit_holder<'a, T>(
                     let mut admission = claim.admit_holder(view, holder)?;
                     let complete = |subject| state.complete_subject(view, subject, is_gateway);
                     admission.subject = admission.subject.take().map(complete).transpose()?;
+                    let blocked = blocklist(view)?;
+                    admission.check_certificate(&blocked)?;
+                    check_user(&admission, &blocked)?;
                     Ok(admission)
                 })
                 .await?
             }
-            None => Admission::default(),
+            None => Admission { attribution, ..Admission::default() },
         };
         Ok(Admission { reading_session, is_untrusted, address, ..admission })
     }
@@ -123,7 +150,7 @@ pub async fn check_cached<T: Send + 'static>(
 
 impl Claim {
     /// Returns `None` for an unrestricted request.
-    fn of<T>(request: &Request<T>) -> Result<Option<Self>, Failure> {
+    fn of<T>(request: &Request<T>, attribution: &Attribution) -> Result<Option<Self>, Failure> {
         let header = |key| request.metadata().get(key).map(|value| String::from_utf8_lossy(value.as_encoded_bytes()));
         let caller = request.extensions().get::<Caller>().unwrap_or(&Caller::Anonymous);
         let export = header(EXPORT_HEADER);
@@ -137,6 +164,7 @@ impl Claim {
             principal: principal(request)?,
             export: export.map(Into::into),
             credentials: credentials.map_err(invalid)?,
+            attribution: attribution.clone(),
         }))
     }
 
@@ -158,6 +186,10 @@ impl Claim {
             }
             _ => None,
         };
+        if let Some(export) = view.record::<Export>(&terms.export)? {
+            self.check_address(&export.value)?;
+        }
+        let is_pinned = terms.run_as.is_some();
         let asserted = terms.run_as.unwrap_or_else(|| self.credentials.clone());
         let credentials = if terms.root_squash { asserted.squashed() } else { asserted };
         let subject = Subject {
@@ -167,7 +199,15 @@ impl Claim {
             principal: self.handle_owner(),
             skips_ancestors: false,
         };
-        Ok(Admission { subject: Some(subject), client, has_former_terms: true, ..Admission::default() })
+        let attribution = self.attribution.admitted_as(subject.credentials.uid, is_pinned);
+        Ok(Admission { subject: Some(subject), client, has_former_terms: true, attribution, ..Admission::default() })
+    }
+
+    fn check_address(&self, export: &Export) -> Result<(), ClusterError> {
+        let Some(address) = self.attribution.actor.origin.address.filter(|address| export.blocks(*address)) else {
+            return Ok(());
+        };
+        Err(blocked(format!("export {:?} blocks {address}: see `holdfast export update --unblock`", export.name)))
     }
 
     /// Returns the principal whose open handles grant access. A node has none, because its sessions serve the clients
@@ -184,12 +224,13 @@ impl Claim {
             }
             _ => (find_export(view, self.export.as_deref().unwrap_or_default())?, None),
         };
-        let mut subject = export.subject(self.credentials.clone());
-        if let Some(pinned) = client.as_ref().and_then(|user| user.run_as.clone()) {
-            subject = export.subject(pinned);
-        }
+        self.check_address(&export)?;
+        let pinned = client.as_ref().and_then(|user| user.run_as.clone());
+        let is_pinned = pinned.is_some();
+        let mut subject = export.subject(pinned.unwrap_or_else(|| self.credentials.clone()));
         subject.principal = self.handle_owner();
-        Ok(Admission { export: Some(export), subject: Some(subject), client, ..Admission::default() })
+        let attribution = self.attribution.admitted_as(subject.credentials.uid, is_pinned);
+        Ok(Admission { export: Some(export), subject: Some(subject), client, attribution, ..Admission::default() })
     }
 
     fn export_of(&self, view: &View, user: &User, address: Option<IpAddr>) -> Result<Export, ClusterError> {
@@ -211,6 +252,28 @@ impl Claim {
 }
 
 impl Admission {
+    fn check_certificate(&self, list: &Blocklist) -> Result<(), ClusterError> {
+        list.find(None, self.attribution.actor.client()).map_or(Ok(()), |user| Err(blocked_user(&user.name)))
+    }
+
+    /// Fails if the request is confined, and its user is blocked.
+    pub fn check_user(&self, list: &Blocklist) -> Result<(), ClusterError> {
+        self.check_user_unless(list, |_| false)
+    }
+
+    /// Like [`Self::check_user`], for changes that a mount has accepted already. A refusal stops the mount for all its users.
+    pub fn check_logged_user(&self, list: &Blocklist, now: Timestamp) -> Result<(), ClusterError> {
+        self.check_user_unless(list, |since| now < since.plus(BLOCK_GRACE))
+    }
+
+    fn check_user_unless(&self, list: &Blocklist, is_recent: impl Fn(Timestamp) -> bool) -> Result<(), ClusterError> {
+        let Some(subject) = &self.subject else { return Ok(()) };
+        // They differ while Samba acts as root for a user.
+        let uids = [self.attribution.actor.origin.uid, Some(subject.credentials.uid)];
+        let user = uids.into_iter().filter_map(|uid| list.find(uid, None)).find(|user| !is_recent(user.since));
+        user.map_or(Ok(()), |user| Err(blocked_user(&user.name)))
+    }
+
     /// Returns the settings that decide the caller's changes, if it is confined to a writable export.
     pub fn terms(&self) -> Option<ExportTerms> {
         let export = self.export.as_ref().filter(|export| !export.read_only)?;
@@ -232,7 +295,7 @@ impl Admission {
     /// Checks the leases on an inode that is to be read, and then the access, which buffered changes may grant or deny.
     pub fn authorize_read(&self, view: &View, lin: Lin, need: Need) -> Result<(), ClusterError> {
         self.check_leases(view, [lin])?;
-        self.authorize(view, lin, need)
+        self.audit_refusal(lin, self.authorize(view, lin, need))
     }
 
     /// Checks that a client opened the session that it names.
@@ -267,6 +330,14 @@ fn find_export(view: &View, name: &str) -> Result<Export, ClusterError> {
         Err(ClusterError::Operation(missing)) => Err(Failure { errno: Some(Errno::EACCES), ..missing.into() }.into()),
         found => Ok(found?.value),
     }
+}
+
+fn blocked_user(name: &str) -> ClusterError {
+    blocked(format!("user {name:?} is blocked: see `holdfast user unblock`"))
+}
+
+fn blocked(message: String) -> ClusterError {
+    Failure { errno: Some(Errno::EACCES), ..Failure::new(ErrorKind::Denied, ErrorCode::Blocked, message) }.into()
 }
 
 pub fn denied(message: String) -> ClusterError {

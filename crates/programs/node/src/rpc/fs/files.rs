@@ -204,9 +204,10 @@ impl Caller {
         // Permissions are checked on the local state, so it must be current.
         member.state.read_leased(|_| Ok::<_, ClusterError>(())).await?;
         let admission = admit(member, request).await?;
+        let actor = admission.attribution.actor;
         let access = match admission.export.zip(admission.subject) {
-            Some((export, subject)) => member.gateway.api_access(&export, subject.credentials).await,
-            None => member.gateway.unrestricted_access().await,
+            Some((export, subject)) => member.gateway.api_access(&export, subject.credentials, actor).await,
+            None => member.gateway.admin_access(actor).await,
         };
         access.map_err(|error| status("/", error))
     }

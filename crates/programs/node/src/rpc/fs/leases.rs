@@ -46,7 +46,7 @@ impl Leases for LeasesService {
             allowances::withhold_exclusive_leases(&mut requests);
         }
         check_changes(member, &admission, session, &mut requests).await?;
-        let mut results = member.state.propose_all(requests).await?;
+        let mut results = admission.propose_all(member, requests).await?;
         if let Some(rejected) = results.iter().position(Result::is_err) {
             results.truncate(rejected + 1);
         }

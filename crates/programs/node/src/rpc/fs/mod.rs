@@ -2,6 +2,7 @@
 
 pub mod admission;
 mod allowances;
+mod attribution;
 pub mod blocks;
 mod disk_usage;
 #[cfg(debug_assertions)]

@@ -8,16 +8,16 @@ use namespace::{FileExtents, NamedLock, Need, SeekResult, View};
 use runtime::blocking;
 use tonic::{Request, Response, Status};
 use types::{
-    Change, FileKind, Lin, Lock, Name, NewExtent, Operation, Outcome, RequestKey, Revision, Seek, SessionId,
-    SnapshotId, Subject,
+    Change, Errno, ErrorKind, FileKind, Lin, Lock, Name, NewExtent, Operation, Outcome, RenameMode, RequestKey,
+    Revision, Seek, SessionId, SnapshotId, Subject,
 };
 use wire::v1::namespace_server::Namespace;
 use wire::v1::seek_file_response::Found;
-use wire::{ErrorCode, InvalidMessage, Numbered as _, RpcResult, v1};
+use wire::{ErrorCode, Failure, InvalidMessage, Numbered as _, RpcResult, v1};
 
-use super::admission::{Admission, admit, admit_holder};
+use super::admission::{Admission, admit, admit_holder, check_cached};
 use super::results::named_results;
-use super::{allowances, disk_usage, reads, sessions};
+use super::{allowances, attribution, disk_usage, reads, sessions};
 use crate::audit::Origin;
 use crate::daemon::{IoKind, Member};
 use crate::rpc::{budget, principal, service, too_many};
@@ -111,7 +111,7 @@ impl Namespace for NamespaceService {
         let session = SessionId(request.into_inner().session);
         match self.propose_for_session(&admission, session, Operation::CloseSession { session }).await {
             // Closing is idempotent.
-            Err(status) if wire::Failure::from(status.clone()).code != ErrorCode::NoSession => Err(status),
+            Err(status) if Failure::from(status.clone()).code != ErrorCode::NoSession => Err(status),
             _ => {
                 self.daemon.limits.sessions.release(session);
                 Ok(Response::new(v1::CloseSessionResponse {}))
@@ -134,7 +134,7 @@ impl Namespace for NamespaceService {
         let member = self.member()?;
         let started = member.platform.clock.now();
         member.require_formed().await?;
-        let admission = self.admit(&request).await?;
+        let admission = admit_holder(member, &request, None).await?;
         let origin = Origin::of_request(&request);
         let request = request.into_inner();
         if request.changes.len() > CHANGES_MAX {
@@ -156,7 +156,7 @@ impl Namespace for NamespaceService {
         if let Some(response) = super::early_ack::execute(member, &requests) {
             return Ok(Response::new(response));
         }
-        let results = member.state.propose_all(requests).await?;
+        let results = admission.propose_all(member, requests).await?;
         member.io_history.record(IoKind::Commit, started, 0);
         origin.audit_changes(&self.daemon, "Namespace/Execute", &results);
         Ok(Response::new(v1::ExecuteResponse { results: named_results(member, results).await }))
@@ -183,7 +183,7 @@ impl Namespace for NamespaceService {
                 request.directories_may_lag && view.attributes(lin).is_ok_and(|inode| inode.kind == FileKind::Directory)
             };
             admission.check_leases(&view, request.lins.iter().copied().map(Lin).filter(|lin| !may_lag(*lin)))?;
-            reads::describe(&view, admission.subject.as_ref(), &request)
+            reads::describe(&view, &admission, &request)
         };
         Ok(Response::new(self.read_attributes_at(snapshot, read).await?))
     }
@@ -207,6 +207,7 @@ impl Namespace for NamespaceService {
         let limit = limit.clamp(1, PAGE_MAX) as usize;
         let read = move |view: View| {
             admission.authorize_read(&view, Lin(lin), Need::Read)?;
+            admission.audit_read(Lin(lin));
             Ok(view.list_extents(Lin(lin), offset, limit)?)
         };
         let FileExtents { extents, next, changed, size, since } = self.read_at(snapshot, read).await?;
@@ -362,14 +363,20 @@ fn keyed_requests(
     request.changes.into_iter().map(keyed).collect()
 }
 
-/// Makes the checks that precede the proposal of a session's changes: corrects what an untrusted caller claims about blocks,
-/// withholds exclusive leases from a cluster without allowances, and refuses growth beyond them while metadata space is low.
+/// Makes the checks that precede the proposal of a session's changes: refuses those of a blocked user, names their author, corrects
+/// what an untrusted caller claims about blocks, withholds exclusive leases from a cluster without allowances, and refuses
+/// growth beyond them while metadata space is low.
 pub async fn check_changes(
     member: &Member,
     admission: &Admission,
     session: SessionId,
     requests: &mut [types::Request],
 ) -> Result<(), ClusterError> {
+    if admission.subject.is_some() {
+        client_changes(requests).try_for_each(|change| check_names(change))?;
+        check_unblocked(member, admission, requests).await?;
+    }
+    attribution::set_authors(member, &admission.attribution, requests)?;
     if admission.is_untrusted {
         let is_client = admission.client.is_some();
         let mut extents = Vec::new();
@@ -393,6 +400,47 @@ pub async fn check_changes(
         && member.metadata_space.has_margin()
         && Box::pin(allowances::check_covered(member, session, requests)).await.is_ok();
     if is_covered { Ok(()) } else { space }
+}
+
+/// Refuses an entry named `.snapshot`, which older clients would take for the real snapshots.
+fn check_names(change: &Change) -> Result<(), Failure> {
+    let is_reserved = |name: &Name| name.as_bytes() == vfs::SNAPSHOT_DIRECTORY;
+    let is_refused = match change {
+        Change::Create(create) => is_reserved(&create.name),
+        Change::Link { name, .. } => is_reserved(name),
+        Change::Rename(rename) => {
+            is_reserved(&rename.to_name) || (rename.mode == RenameMode::Exchange && is_reserved(&rename.from_name))
+        }
+        _ => false,
+    };
+    if !is_refused {
+        return Ok(());
+    }
+    let message = "the name \".snapshot\" is reserved for browsing snapshots: choose another";
+    Err(Failure {
+        errno: Some(Errno::EINVAL),
+        ..Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidMessage, message)
+    })
+}
+
+/// Refuses the changes and locks of a blocked user in a shared session, which [`admit_holder`] has let in.
+async fn check_unblocked(
+    member: &Member,
+    admission: &Admission,
+    requests: &[types::Request],
+) -> Result<(), ClusterError> {
+    let needs_access = |change: &Change| attribution::modifies_files(change) || matches!(change, Change::Lock { .. });
+    let Some(first) = requests.iter().find(|request| request.operation.change().is_some_and(needs_access)) else {
+        return Ok(());
+    };
+    let is_logged = matches!(first.operation, Operation::Logged(_));
+    let now = control::wall_time(&member.platform.clock);
+    let admission = Box::new(admission.clone());
+    let test = move |view: &View| {
+        let blocked = cluster::accounts::blocklist(view)?;
+        if is_logged { admission.check_logged_user(&blocked, now) } else { admission.check_user(&blocked) }
+    };
+    check_cached(member, test).await
 }
 
 /// Withholds leases from a client that has been slow to return others.

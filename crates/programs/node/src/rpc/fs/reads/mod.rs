@@ -33,7 +33,8 @@ pub fn walk(
             return Ok(steps);
         }
         admission.check_leases(view, (lin != start).then_some(lin))?;
-        subject.map_or(Ok(()), |subject| view.authorize_entry(subject, lin, Need::Search))?;
+        let search = subject.map_or(Ok(()), |subject| view.authorize_entry(subject, lin, Need::Search));
+        admission.audit_refusal(lin, search.map_err(ClusterError::from))?;
         at = view.stat(view.lookup(lin, name)?.lin)?;
     }
     admission.check_leases(view, has_other_leased_link(&at).then_some(at.lin))?;
@@ -90,7 +91,7 @@ fn quota_stats(quota: &Quota) -> v1::StatFsResponse {
 /// Describes inodes, each with its own result, until the response is full.
 pub fn describe(
     view: &View,
-    subject: Option<&Subject>,
+    admission: &Admission,
     request: &v1::DescribeRequest,
 ) -> Result<v1::DescribeResponse, ClusterError> {
     let mut results = Vec::new();
@@ -102,7 +103,7 @@ pub fn describe(
             break;
         }
         let xattrs = Xattrs { after: after.take(), bytes_max: RESPONSE_BYTES.saturating_sub(length) };
-        let result = match inode(view, subject, Lin(lin), request, xattrs) {
+        let result = match inode(view, admission, Lin(lin), request, xattrs) {
             Ok(inode) => {
                 is_full = inode.more_xattrs;
                 v1::describe_result::Result::Inode(inode)
@@ -132,20 +133,22 @@ struct Xattrs<'a> {
 
 fn inode(
     view: &View,
-    subject: Option<&Subject>,
+    admission: &Admission,
     lin: Lin,
     request: &v1::DescribeRequest,
     Xattrs { after, bytes_max }: Xattrs<'_>,
 ) -> Result<v1::Inode, ClusterError> {
     let file = view.file(lin)?;
-    if let Some(subject) = subject {
-        let has_data = request.with_content && file.attributes.kind == FileKind::File;
-        view.authorize(subject, lin, if has_data { Need::Read } else { Need::Attributes })?;
+    let has_data = request.with_content && file.attributes.kind == FileKind::File;
+    let need = if has_data { Need::Read } else { Need::Attributes };
+    admission.audit_refusal(lin, admission.authorize(view, lin, need))?;
+    if has_data {
+        admission.audit_read(lin);
     }
     let attributes = if file.attributes.size > SPARSE_SIZE_MIN { view.stat(lin)? } else { file.attributes };
     let mut inode = v1::Inode { attributes: Some(attributes.into()), ..Default::default() };
     if request.with_xattrs {
-        let (xattrs, more) = match subject {
+        let (xattrs, more) = match &admission.subject {
             Some(subject) => view.readable_xattrs_after(subject, lin, after, bytes_max)?,
             None => view.xattrs_after(lin, after, bytes_max)?,
         };

@@ -58,7 +58,7 @@ fn create(name: &str) -> Change {
 fn describe_xattrs(view: &View, lins: &[Lin], xattrs_after: Bytes) -> (Vec<v1::Inode>, u32) {
     let lins = lins.iter().map(|lin| lin.get()).collect();
     let request = v1::DescribeRequest { lins, with_xattrs: true, xattrs_after, ..Default::default() };
-    let response = describe(view, None, &request).unwrap();
+    let response = describe(view, &Admission::default(), &request).unwrap();
     assert!(response.encoded_len() < 2 * RESPONSE_BYTES, "response has {} bytes", response.encoded_len());
     let inode = |result: v1::DescribeResult| match result.result {
         Some(v1::describe_result::Result::Inode(inode)) => inode,

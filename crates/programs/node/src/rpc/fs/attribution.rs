@@ -1,0 +1,188 @@
+//! Decides who a file request is attributed to, and reports its reads and denials to the file audit (docs/audit.md).
+//!
+//! The node attributes, never the client. Only a server on the node itself may speak for a client of its own.
+
+use std::sync::Arc;
+
+use auth::Caller;
+use bytes::Bytes;
+use cluster::{ClusterError, format_level};
+use types::{
+    Actor, Author, Change, ErrorKind, FileAccess, FileAuditor, Lin, Name, OperationError, Origin, Outcome, Principal,
+    Protocol, Request,
+};
+use wire::Relay;
+
+use super::admission::Admission;
+use crate::daemon::Member;
+
+/// Who has made a request. The default is the cluster itself.
+#[derive(Clone)]
+pub struct Attribution {
+    pub actor: Actor,
+    /// Whether a server on this node makes the request for the actor.
+    is_relayed: bool,
+    auditor: Option<Arc<dyn FileAuditor>>,
+}
+
+impl Default for Attribution {
+    fn default() -> Self {
+        Self { actor: Actor::of(None), is_relayed: false, auditor: None }
+    }
+}
+
+impl Attribution {
+    /// Attributes a request that has not been admitted to an export yet. `is_internal` says that this process has sent it.
+    pub fn of<T>(member: &Member, request: &tonic::Request<T>, is_internal: bool) -> Self {
+        let caller = request.extensions().get::<Caller>().unwrap_or(&Caller::Anonymous);
+        let relayed = matches!(caller, Caller::Local { .. }).then(|| Relay::actor_in(request.metadata())).flatten();
+        let is_relayed = relayed.is_some();
+        let native = |address| Actor {
+            principal: Some(caller.principal()),
+            origin: Origin { protocol: Protocol::Native, address, ..Origin::INTERNAL },
+        };
+        let actor = match (relayed, caller) {
+            (Some(Actor { principal: None, origin }), _)
+                if matches!(origin.protocol, Protocol::Native | Protocol::Undo) =>
+            {
+                Actor { principal: Some(caller.principal()), origin }
+            }
+            (Some(actor), _) => actor,
+            (None, Caller::User { address, .. }) => native(address.map(|address| address.to_canonical())),
+            (None, Caller::Local { .. }) if !is_internal => native(None),
+            (None, _) => return Self::default(),
+        };
+        Self { actor, is_relayed, auditor: Some(Arc::clone(member.gateway.auditor())) }
+    }
+
+    /// Adds the UID that a direct caller has in its export.
+    pub fn admitted_as(&self, uid: u32, is_pinned: bool) -> Self {
+        let mut admitted = self.clone();
+        if !self.is_relayed && self.actor.origin.protocol == Protocol::Native {
+            admitted.actor.origin = Origin { uid: Some(uid), is_verified: is_pinned, ..self.actor.origin };
+        }
+        admitted
+    }
+
+    /// Returns whether the request's session may also serve other users.
+    pub const fn is_shared(&self) -> bool {
+        self.is_relayed || !self.actor.origin.is_verified
+    }
+
+    fn observe(&self, is_denied: bool, lin: Lin, name: Option<Name>) {
+        if let Some(auditor) = &self.auditor {
+            let below = name.map_or_else(Bytes::new, |name| name.to_bytes());
+            auditor.observe(FileAccess { actor: self.actor.clone(), is_denied, lin, below });
+        }
+    }
+}
+
+impl Admission {
+    /// Audits a read of a file, if the export asks for that. A server audits its own clients' reads, which it also caches.
+    pub fn audit_read(&self, lin: Lin) {
+        if !self.attribution.is_relayed && self.export.as_ref().is_some_and(|export| export.audit_reads) {
+            self.attribution.observe(false, lin, None);
+        }
+    }
+
+    /// Audits the result of authorizing a read if it is a denial, and returns it.
+    pub fn audit_refusal(&self, lin: Lin, result: Result<(), ClusterError>) -> Result<(), ClusterError> {
+        let is_denied = matches!(&result, Err(ClusterError::Operation(error)) if error.kind() == ErrorKind::Denied);
+        if is_denied && !self.attribution.is_relayed {
+            self.attribution.observe(true, lin, None);
+        }
+        result
+    }
+
+    /// Proposes changes, and audits those that are denied. Samba reports its own denials, which include these.
+    pub async fn propose_all(
+        &self,
+        member: &Member,
+        requests: Vec<Request>,
+    ) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
+        let Some(subject) = self.subject.as_ref().filter(|_| self.attribution.actor.origin.protocol != Protocol::Smb)
+        else {
+            return member.state.propose_all(requests).await;
+        };
+        let entries: Vec<_> = requests.iter().map(|request| request.operation.change().and_then(entry_of)).collect();
+        let results = member.state.propose_all(requests).await?;
+        for (result, entry) in results.iter().zip(entries) {
+            let lin = match result {
+                Err(OperationError::AccessDenied { lin } | OperationError::NotPermitted { lin }) => *lin,
+                Err(OperationError::ReadOnlyExport) => subject.root,
+                _ => continue,
+            };
+            match entry {
+                Some(Entry { parent, name }) => self.attribution.observe(true, parent, Some(name)),
+                None => self.attribution.observe(true, lin, None),
+            }
+        }
+        Ok(results)
+    }
+}
+
+struct Entry {
+    parent: Lin,
+    name: Name,
+}
+
+/// Returns the name that a change creates, removes or moves away.
+fn entry_of(change: &Change) -> Option<Entry> {
+    let (parent, name) = match change {
+        Change::Create(create) => (create.parent, &create.name),
+        Change::Link { parent, name, .. } | Change::Remove { parent, name, .. } => (*parent, name),
+        Change::Rename(rename) => (rename.from_parent, &rename.from_name),
+        _ => return None,
+    };
+    Some(Entry { parent, name: name.clone() })
+}
+
+/// Names the author of the changes that modify or open files. Format level 1 cannot store it.
+pub fn set_authors(member: &Member, attribution: &Attribution, requests: &mut [Request]) -> Result<(), ClusterError> {
+    if member.state.peek(|view| format_level::current(&view))? < 2 {
+        return Ok(());
+    }
+    let Actor { principal, origin } = &attribution.actor;
+    let node = member.node();
+    let principal = principal.clone().unwrap_or(Principal::Node(node));
+    let author = Author { principal, node, request_id: None, origin: Some(*origin) };
+    let needs_author = |change: &Change| modifies_files(change) || matches!(change, Change::OpenHandle { .. });
+    for request in requests.iter_mut().filter(|request| request.operation.change().is_some_and(needs_author)) {
+        request.author = Some(author.clone());
+    }
+    Ok(())
+}
+
+/// Returns whether a change alters the names, data or attributes of files.
+pub const fn modifies_files(change: &Change) -> bool {
+    match change {
+        Change::Create(_)
+        | Change::Link { .. }
+        | Change::Remove { .. }
+        | Change::Rename(_)
+        | Change::SetAttributes { .. }
+        | Change::SetXattr { .. }
+        | Change::RemoveXattr { .. }
+        | Change::Write { .. }
+        | Change::WriteInline { .. }
+        | Change::Patch { .. }
+        | Change::ClearRange { .. }
+        | Change::Clone(_)
+        | Change::Append(_)
+        | Change::Rewrite(_) => true,
+        Change::CreateSnapshot { .. }
+        | Change::DeleteSnapshot { .. }
+        | Change::DropStep { .. }
+        | Change::AcknowledgeFreed { .. }
+        | Change::OpenHandle { .. }
+        | Change::CloseHandle { .. }
+        | Change::Lock { .. }
+        | Change::Unlock { .. }
+        | Change::PinSnapshot { .. }
+        | Change::UnpinSnapshot { .. }
+        | Change::ReserveLins { .. }
+        | Change::AcquireLeases { .. }
+        | Change::ReleaseLeases { .. }
+        | Change::MarkRead { .. } => false,
+    }
+}
