@@ -21,9 +21,9 @@ use rustix::mount::UnmountFlags;
 use thiserror::Error;
 use tokio::sync::oneshot;
 use types::Export;
-use vfs::Vfs;
+use vfs::{Relay, Vfs};
 
-use crate::filesystem::Filesystem;
+use crate::filesystem::{Filesystem, Served};
 use crate::repository::Backups;
 
 /// How to mount.
@@ -40,6 +40,15 @@ pub struct MountOptions {
     pub suid: bool,
     /// Lets device files be opened.
     pub dev: bool,
+}
+
+/// Tells for which client a thread of a file server works. It is called on the mount's only thread, so it must not access the mount.
+pub trait ServerClients: Send + Sync {
+    /// Returns the confined relay for a request by `uid`. Without one, the server continues its work for the previous user.
+    fn relay(&self, thread: u32, uid: Option<u32>) -> Relay;
+
+    /// Returns the UID of the account that is logged in, if that is certain. The first call for a client may be slow.
+    fn account(&self, thread: u32) -> Option<u32>;
 }
 
 /// The file system could not be mounted, or the connection to the kernel failed.
@@ -100,11 +109,12 @@ impl Mount {
     pub fn for_server(
         vfs: Arc<Vfs>,
         export: &Export,
+        clients: Box<dyn ServerClients>,
         path: &Path,
         options: &MountOptions,
         tasks: &Tasks,
     ) -> Result<Self, MountError> {
-        Self::start(Filesystem::new(vfs, Some(export), tasks.clone()), path, options, tasks)
+        Self::start(Filesystem::new(vfs, Some(Served { export, clients }), tasks.clone()), path, options, tasks)
     }
 
     /// Mounts `backups` read-only. Unless other users are allowed, file permissions do not restrict the caller, who

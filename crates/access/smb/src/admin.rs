@@ -17,7 +17,7 @@ use wire::{ErrorCode, Failure, v1};
 
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites};
 use crate::status::{self, DOMAIN, Host, Progress};
-use crate::{POLL_INTERVAL, Problem, settings};
+use crate::{POLL_INTERVAL, Problem, RunningServers, settings};
 
 /// Each is a mount with a thread.
 const SHARES_MAX: usize = 256;
@@ -66,6 +66,8 @@ pub struct Smb {
     pub clock: Clock,
     /// For the IDs of secrets.
     pub seed: Seed,
+    /// This node's servers.
+    pub running: RunningServers,
 }
 
 impl Smb {

@@ -77,7 +77,7 @@ impl Audience {
 }
 
 /// Samba adds the SIDs `S-1-22-*` of a client's UID and GIDs to its token, for local and domain accounts alike.
-fn sid(trustee: Trustee) -> String {
+pub fn sid(trustee: Trustee) -> String {
     match trustee {
         Trustee::Everyone | Trustee::Group(AUTHENTICATED_GID) => AUTHENTICATED_USERS_SID.to_owned(),
         Trustee::User(uid) => format!("S-1-22-1-{uid}"),

@@ -69,17 +69,21 @@ impl Admitted {
     }
 }
 
-/// Ends the processes of this PID namespace that have one of the sockets. It spares `listener`, which has each socket for a moment.
-/// Blocks.
-pub fn close(sockets: &BTreeSet<u64>, listener: Option<u32>) {
-    let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
+/// Returns the inodes of a process's sockets. Blocks.
+pub fn sockets_of(process: u32) -> impl Iterator<Item = u64> {
     let socket_of = |descriptor: fs::DirEntry| -> Option<u64> {
         fs::read_link(descriptor.path()).ok()?.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
     };
-    for process in entries(Path::new("/proc")) {
+    fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten().filter_map(socket_of)
+}
+
+/// Ends the processes of this PID namespace that have one of the sockets. It spares `listener`, which has each socket for a moment.
+/// Blocks.
+pub fn close(sockets: &BTreeSet<u64>, listener: Option<u32>) {
+    for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
         if let Ok(number) = process.file_name().to_string_lossy().parse::<u32>()
             && Some(number) != listener
-            && entries(&process.path().join("fd")).filter_map(socket_of).any(|socket| sockets.contains(&socket))
+            && sockets_of(number).any(|socket| sockets.contains(&socket))
             && let Some(pid) = Pid::from_raw(number.cast_signed())
         {
             // It may have ended by itself.

@@ -14,12 +14,16 @@
 //! | `settings` | both | validation, and the text of Samba's files |
 //! | `audience` | both | who sees a share |
 //! | `logins`, `connections` | both | the limits on wrong passwords and on connections |
+//! | `audit` | both | the reads and denials in Samba's log |
+//! | `open_files` | both | who has which file open, and ending a connection |
+//! | `peers` | the child | the account and the address of each `smbd` process |
 //! | `groups` | the child | the local groups, and their SIDs |
 //! | `windows_acl` | the child | the translation between Windows and POSIX ACLs |
 //! | `server`, `sandbox` | the child | the mounts and Samba's processes; its private `/etc` and `/run/samba` |
 
 mod admin;
 mod audience;
+mod audit;
 mod connections;
 mod domain;
 mod groups;
@@ -38,6 +42,7 @@ use std::time::Duration;
 
 pub use admin::Smb;
 pub use domain::DomainCopier;
+pub use open_files::{RunningServers, SmbOpenFile};
 pub use process::SERVER_COMMAND;
 pub use server::run_server;
 pub use settings::{check_ids, check_share_name, check_user_name, password_hash};

@@ -18,6 +18,13 @@ const HOSTS_MAX: usize = 1024;
 /// Clients choose the names.
 const NAME_LENGTH_MAX: usize = 100;
 
+/// Parses an address as Samba prints it, such as `ipv4:192.0.2.1:50000`.
+pub fn parse_address(text: &str) -> Option<SocketAddr> {
+    let (ip, port) = text.split_once(':')?.1.rsplit_once(':')?;
+    let ip: IpAddr = ip.split('%').next()?.parse().ok()?;
+    Some(SocketAddr::new(ip.to_canonical(), port.parse().ok()?))
+}
+
 /// A login that Samba has refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedLogin {
@@ -43,11 +50,8 @@ impl FailedLogin {
             let value = serde_json::Deserializer::from_str(rest).into_iter::<String>().next()?.ok()?;
             Some(value.chars().filter(|letter| !letter.is_control()).take(NAME_LENGTH_MAX).collect())
         };
-        let address = field("remoteAddress")?;
-        let (ip, port) = address.split_once(':')?.1.rsplit_once(':')?;
-        let ip: IpAddr = ip.split('%').next()?.parse().ok()?;
         Some(Self {
-            client: SocketAddr::new(ip.to_canonical(), port.parse().ok()?),
+            client: parse_address(&field("remoteAddress")?)?,
             status: field("status").filter(|status| status != "NT_STATUS_OK")?,
             domain: field("clientDomain").unwrap_or_default(),
             account: field("mappedAccount").or_else(|| field("clientAccount")).unwrap_or_default(),

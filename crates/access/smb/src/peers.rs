@@ -1,1 +1,204 @@
-//! Finds the account and the address that an `smbd` process serves.
+//! Finds the account and the address that an `smbd` process serves. Each connection has a process of its own.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fs;
+use std::net::IpAddr;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use runtime::Clock;
+use rustix::process::{Pid, Signal};
+use types::Protocol;
+use wire::Relay;
+
+use crate::sandbox::{run, samba};
+use crate::settings::CONFIGURATION;
+use crate::{Problem, connections};
+
+/// Twice Samba's limit of processes. At this number, those that have ended are forgotten.
+const PEERS_MAX: usize = 2048;
+const LIST_SESSIONS: [&str; 2] = ["--processes", "--numeric"];
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A login, and the process that serves its connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Session {
+    pub process: u32,
+    pub uid: u32,
+}
+
+/// Parses the table that `smbstatus` prints. A login in progress has no UID, and is left out.
+fn parse_sessions(table: &str) -> Vec<Session> {
+    let parse = |line: &str| {
+        let mut columns = line.split_whitespace().map(|column| column.parse::<u32>().ok());
+        Some(Session { process: columns.next()??, uid: columns.next()?.filter(|uid| *uid != u32::MAX)? })
+    };
+    table.lines().filter_map(parse).collect()
+}
+
+/// Ends the connections that have a selected session, and returns whether there were any. Waits briefly until their processes
+/// have closed their files.
+pub async fn end_sessions(is_selected: impl Fn(&Session) -> bool) -> Result<bool, Problem> {
+    let mut command = samba("smbstatus", &LIST_SESSIONS);
+    let sessions = parse_sessions(&run("list the sessions", command.kill_on_drop(true)).await?);
+    let selected = sessions.iter().filter(|session| is_selected(session));
+    let processes: Vec<_> = selected.filter_map(|session| ProcessId::of(session.process)).collect();
+    for pid in processes.iter().filter_map(|process| Pid::from_raw(process.pid.cast_signed())) {
+        // It may have ended by itself.
+        let _ = rustix::process::kill_process(pid, Signal::TERM);
+    }
+    let clock = Clock::real();
+    let deadline = clock.now() + EXIT_TIMEOUT;
+    while processes.iter().any(ProcessId::exists) && clock.now() < deadline {
+        clock.sleep(EXIT_CHECK_INTERVAL).await;
+    }
+    Ok(!processes.is_empty())
+}
+
+/// Returns the UID that is logged in on a connection, unless several are.
+pub fn sole_account(sessions: &[Session], process: u32) -> Option<u32> {
+    let own = sessions.iter().filter(|session| session.process == process);
+    let mut uids: BTreeSet<_> = own.map(|session| session.uid).collect();
+    uids.pop_first().filter(|_| uids.is_empty())
+}
+
+/// Tells a process from a later one with the same PID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct ProcessId {
+    pid: u32,
+    /// In clock ticks since the boot.
+    started: u64,
+}
+
+impl ProcessId {
+    fn of(pid: u32) -> Option<Self> {
+        let status = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        // Field 22 of proc_pid_stat(5). The second field, the name, may contain blanks.
+        Some(Self { pid, started: status.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()? })
+    }
+
+    fn of_thread(thread: u32) -> Option<Self> {
+        let status = fs::read_to_string(format!("/proc/{thread}/status")).ok()?;
+        Self::of(status.lines().find_map(|line| line.strip_prefix("Tgid:"))?.trim().parse().ok()?)
+    }
+
+    fn exists(&self) -> bool {
+        Self::of(self.pid) == Some(*self)
+    }
+}
+
+/// What is known of a connection. It outlasts the socket, because Samba removes files that are marked for deletion after closing that.
+#[derive(Default)]
+struct Peer {
+    address: Option<IpAddr>,
+    /// The user of the latest request. A terminal server logs several users in on one connection.
+    latest_uid: Option<u32>,
+    /// The result of [`sole_account`], once `smbstatus` has listed the process.
+    account: Option<Account>,
+}
+
+#[derive(Clone, Copy)]
+struct Account {
+    uid: Option<u32>,
+}
+
+/// The connections that use one mount.
+pub struct Peers {
+    server: IpAddr,
+    known: Mutex<HashMap<ProcessId, Peer>>,
+}
+
+impl Peers {
+    pub fn new(server: IpAddr) -> Self {
+        Self { server, known: Mutex::default() }
+    }
+
+    /// Calls a function with the PID and the peer of a thread, unless the thread has ended.
+    fn with_peer<T>(&self, thread: u32, work: impl FnOnce(u32, &mut Peer) -> T) -> Option<T> {
+        let mut known = self.known.lock();
+        let id = ProcessId::of(thread).filter(|id| known.contains_key(id)).or_else(|| ProcessId::of_thread(thread))?;
+        if known.len() >= PEERS_MAX {
+            known.retain(|id, _| id.exists());
+        }
+        Some(work(id.pid, known.entry(id).or_default()))
+    }
+
+    fn address_of(&self, process: u32) -> Option<IpAddr> {
+        let sockets: BTreeSet<_> = connections::sockets_of(process).collect();
+        let own = connections::list(self.server).into_iter().find(|connection| sockets.contains(&connection.socket));
+        own.map(|connection| connection.client.ip())
+    }
+}
+
+impl fuse::ServerClients for Peers {
+    fn relay(&self, thread: u32, uid: Option<u32>) -> Relay {
+        let relay = Relay { protocol: Protocol::Smb, uid, address: None, is_confined: true };
+        let complete = |process, peer: &mut Peer| {
+            peer.address = peer.address.or_else(|| self.address_of(process));
+            peer.latest_uid = uid.or(peer.latest_uid);
+            Relay { uid: peer.latest_uid, address: peer.address, ..relay }
+        };
+        self.with_peer(thread, complete).unwrap_or(relay)
+    }
+
+    fn account(&self, thread: u32) -> Option<u32> {
+        let find = |process, peer: &mut Peer| {
+            peer.account = peer.account.or_else(|| account_of(process));
+            peer.latest_uid = peer.account.and_then(|account| account.uid);
+            peer.latest_uid
+        };
+        self.with_peer(thread, find).flatten()
+    }
+}
+
+/// Blocks for about 0.1 s. Listing the sessions touches no share.
+fn account_of(process: u32) -> Option<Account> {
+    let mut command = Command::new("timeout");
+    command.args(["5", "smbstatus", "--configfile", CONFIGURATION]).args(LIST_SESSIONS).stdin(Stdio::null());
+    let output = command.output().ok().filter(|output| output.status.success())?;
+    Some(Account { uid: sole_account(&parse_sessions(&String::from_utf8_lossy(&output.stdout)), process) })
+}
+
+#[cfg(test)]
+mod tests {
+    use fuse::ServerClients as _;
+
+    use super::*;
+
+    #[test]
+    fn connection_with_several_users_has_no_sole_account() {
+        let sessions = parse_sessions(
+            "
+Samba version 4.22.6
+PID     Username     Group        Machine                                   Protocol Version
+--------------------------------------------------------------------------------------------
+41      70000        100          192.0.2.7 (ipv4:192.0.2.7:46538)          SMB3_11
+41      70000        100          192.0.2.7 (ipv4:192.0.2.7:46538)          SMB3_11
+41      4294967295   4294967295   192.0.2.7 (ipv4:192.0.2.7:46538)          SMB3_11
+42      70000        100          192.0.2.8 (ipv4:192.0.2.8:50000)          SMB3_11
+42      70001        100          192.0.2.8 (ipv4:192.0.2.8:50000)          SMB3_11
+43      (auth in progress)        192.0.2.9 (ipv4:192.0.2.9:50000)          SMB3_11",
+        );
+        assert_eq!([41, 42, 43].map(|process| sole_account(&sessions, process)), [Some(70_000), None, None]);
+    }
+
+    #[test]
+    fn server_acts_for_the_latest_user_of_its_process() {
+        let peers = Peers::new(IpAddr::from([192, 0, 2, 51]));
+        let uid = |thread, uid| peers.relay(thread, uid).uid;
+        let process = std::process::id();
+        let thread = fs::read_link("/proc/thread-self").unwrap();
+        let thread = thread.file_name().unwrap().to_str().unwrap().parse().unwrap();
+        assert_eq!([uid(process, None), uid(process, Some(7)), uid(thread, None)], [None, Some(7), Some(7)]);
+        // No process has this PID.
+        assert_eq!([uid(0, Some(8)), uid(0, None)], [Some(8), None]);
+    }
+
+    #[test]
+    fn reused_pid_is_another_process() {
+        let own = ProcessId::of(std::process::id()).unwrap();
+        assert!(own.exists() && !ProcessId { started: own.started + 1, ..own }.exists());
+    }
+}

@@ -11,8 +11,10 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Split};
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use types::{SessionId, SmbDomain};
 
+use crate::audit::{Accesses, Line};
 use crate::domain::Accounts;
 use crate::logins::FailedLogin;
+use crate::open_files::SmbOpenFile;
 use crate::settings::Settings;
 use crate::{Problem, cannot};
 
@@ -58,6 +60,12 @@ pub enum Order {
     Apply(Box<Settings>),
     /// Closes the connections whose sockets have these inodes.
     Disconnect(BTreeSet<u64>),
+    /// Closes the connection that the process with this PID serves.
+    EndProcess(u32),
+    /// Lists the files that clients have open.
+    ListOpenFiles,
+    /// Fetches the reads and denials since the last such order.
+    TakeAccesses,
     /// Creates a computer account. The domain's workgroup and SID are not known yet.
     Join { domain: Box<SmbDomain>, user: String, password: String },
     /// Lists the domain's accounts. `secrets` is the dump of `secrets.tdb`.
@@ -69,6 +77,11 @@ pub enum Order {
 pub enum Reply {
     Opened(SessionId),
     Applied,
+    /// Whether the process existed. The server survives a failure.
+    Ended(Result<bool, Problem>),
+    /// The server survives a failure.
+    OpenFiles(Result<Vec<SmbOpenFile>, Problem>),
+    Accesses(Accesses),
     /// With the dump of `secrets.tdb`.
     Joined(Box<SmbDomain>, String),
     Found(Accounts),
@@ -184,7 +197,8 @@ impl Process {
     fn note(&mut self, line: &str) {
         let failures = FailedLogin::parse_all(line);
         if failures.is_empty() {
-            self.last_line = line.trim().replace(char::is_control, " ");
+            let message = Line::parse(line).map_or(line, |line| line.message);
+            self.last_line = message.trim().replace(char::is_control, " ");
             tracing::info!("Samba: {}", self.last_line);
         }
         self.failures.extend(failures);

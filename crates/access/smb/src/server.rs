@@ -1,6 +1,6 @@
 //! The child process: mounts the shares, and runs Samba on them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -19,11 +19,13 @@ use types::{LeaseMode, SmbDomain};
 use vfs::Vfs;
 use wire::Endpoint;
 
+use crate::audit::{self, AuditLog};
 use crate::groups::{self, Mapping};
+use crate::peers::{self, Peers};
 use crate::process::{Order, Reply, UNEXPECTED};
 use crate::sandbox::{self, run, samba};
 use crate::settings::{self, CONFIGURATION, DIRECTORY, LOCAL_SID, Settings};
-use crate::{PORT, Problem, cannot, connections, domain, windows_acl};
+use crate::{PORT, Problem, cannot, connections, domain, open_files, windows_acl};
 
 const SECRETS: &str = "/run/samba/private/secrets.tdb";
 /// Longer than an SMB client waits.
@@ -79,10 +81,15 @@ async fn follow_orders() -> Result<(), Problem> {
                     Reply::Applied
                 }
                 (Order::Disconnect(sockets), Some(server)) => {
-                    let listener = server.listener;
-                    blocking(move || connections::close(&sockets, listener)).await;
+                    server.disconnect(sockets).await;
                     Reply::Applied
                 }
+                (Order::EndProcess(process), Some(_)) => Reply::Ended(open_files::end_process(process).await),
+                (Order::ListOpenFiles, Some(server)) => Reply::OpenFiles(match &server.applied {
+                    Some(settings) => Box::pin(open_files::list(settings)).await,
+                    None => Ok(Vec::new()),
+                }),
+                (Order::TakeAccesses, Some(server)) => Reply::Accesses(server.audit.take()),
                 (Order::Search { domain, secrets }, None) => Box::pin(search(&domain, &secrets)).await?,
                 (Order::Join { domain, user, password }, None) => Box::pin(join(*domain, &user, &password)).await?,
                 _ => return Err(UNEXPECTED.to_owned()),
@@ -108,6 +115,7 @@ struct Server {
     mapped: Mapping,
     /// The PID of the `smbd` that accepts connections.
     listener: Option<u32>,
+    audit: AuditLog,
 }
 
 impl Server {
@@ -120,9 +128,17 @@ impl Server {
         let vfs = vfs.map_err(cannot("open a session"))?;
         vfs.forbid_new_sessions();
         vfs.rename_snapshots(settings::name_by_time);
-        // Samba takes a snapshot's directory for a part of the share, even if a symbolic link has led it there.
-        vfs.reserve_snapshot_name();
-        Ok(Self { vfs, tasks, exits, mounts: BTreeMap::new(), applied: None, mapped: Mapping::new(), listener: None })
+        let audit = AuditLog::start(&tasks).map_err(cannot("create the audit log"))?;
+        Ok(Self {
+            vfs,
+            tasks,
+            exits,
+            mounts: BTreeMap::new(),
+            applied: None,
+            mapped: Mapping::new(),
+            listener: None,
+            audit,
+        })
     }
 
     async fn apply(&mut self, settings: Settings) -> Result<(), Problem> {
@@ -136,7 +152,9 @@ impl Server {
                 Files::real().create_dirs(Path::new(&path)).map_err(cannot("create a mount point"))?;
                 let source = "holdfast".to_owned();
                 let options = MountOptions { source, read_only: false, allow_other: true, suid: false, dev: false };
-                let mount = Mount::for_server(Arc::clone(&self.vfs), share, Path::new(&path), &options, &self.tasks);
+                let peers = Box::new(Peers::new(settings.address.ip));
+                let mount =
+                    Mount::for_server(Arc::clone(&self.vfs), share, peers, Path::new(&path), &options, &self.tasks);
                 self.mounts.insert(path, mount.map_err(|error| error.to_string())?);
             }
         }
@@ -191,12 +209,12 @@ impl Server {
             run("map a well-known group", samba("net", &["cache", "add"]).args(entry)).await?;
         }
         if settings.domain.is_some() {
-            self.spawn("winbindd")?;
+            self.spawn("winbindd", &["--debug-stdout".to_owned()])?;
             while !Path::new(DIRECTORY).join("winbindd/pipe").exists() {
                 clock.sleep(START_INTERVAL).await;
             }
         }
-        self.listener = self.spawn("smbd")?;
+        self.listener = self.spawn("smbd", &audit::smbd_arguments())?;
         while runtime::net::connect(&address.to_string()).await.is_err() {
             clock.sleep(START_INTERVAL).await;
         }
@@ -204,8 +222,9 @@ impl Server {
     }
 
     /// Returns the daemon's PID.
-    fn spawn(&self, program: &'static str) -> Result<Option<u32>, Problem> {
-        let mut command = samba(program, &["--foreground", "--debug-stdout"]);
+    fn spawn(&self, program: &'static str, arguments: &[String]) -> Result<Option<u32>, Problem> {
+        let mut command = samba(program, &["--foreground"]);
+        command.args(arguments);
         // Samba would exit at the end of a pipe on its standard input, but ignores /dev/null.
         let mut child = command.stdout(io::stderr()).spawn().map_err(cannot(&format!("run {program}")))?;
         let pid = child.id();
@@ -223,34 +242,43 @@ impl Server {
         control(&["smbd", "reload-config"]).await?;
         for share in &old.shares {
             let current = new.shares.iter().find(|current| current.id == share.id);
-            let rights = |of: &types::Export| (of.read_only, of.clients.clone(), of.root_squash, of.smb_encrypt);
+            let rights = |of: &types::Export| {
+                (of.root, of.read_only, of.clients.clone(), of.root_squash, of.smb_encrypt, of.audit_reads)
+            };
             if current.map(rights) != Some(rights(share)) {
                 control(&["smbd", "close-share", &share.name]).await?;
             }
         }
+        // Messages are handled in order, so a client that is disconnected below meets the new settings when it returns.
+        control(&["smbd", "ping"]).await?;
+        self.disconnect_blocked_hosts(old, new).await;
         let changed = old.users.iter().filter(|(name, user)| new.users.get(*name) != Some(user));
         let members = old.domain_members.keys().chain(new.domain_members.keys()).copied();
         let members = members.filter(|uid| old.domain_members.get(uid) != new.domain_members.get(uid));
-        let uids: Vec<_> = changed
+        let uids: BTreeSet<_> = changed
             .map(|(_, (user, _))| user.run_as.uid)
             .chain(members)
             .chain(old.demoted_in(new))
-            .map(|uid| uid.to_string())
+            .chain(new.blocked.difference(&old.blocked).copied())
             .collect();
         if !uids.is_empty() {
-            for line in run("list the sessions", &mut samba("smbstatus", &["--processes", "--numeric"])).await?.lines()
-            {
-                if let [pid, uid, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
-                    && uids.iter().any(|changed| changed == uid)
-                    && let Some(pid) = pid.parse().ok().and_then(Pid::from_raw)
-                {
-                    // It may have ended by itself.
-                    let _ = rustix::process::kill_process(pid, Signal::TERM);
-                }
-            }
+            peers::end_sessions(|session| uids.contains(&session.uid)).await?;
         }
-        // Messages are handled in order.
-        control(&["smbd", "ping"]).await.map(drop)
+        Ok(())
+    }
+
+    async fn disconnect_blocked_hosts(&self, old: &Settings, new: &Settings) {
+        let ip = new.address.ip;
+        let clients = blocking(move || connections::list(ip)).await;
+        let blocked = clients.iter().filter(|connection| old.is_newly_blocked_in(new, connection.client.ip()));
+        self.disconnect(blocked.map(|connection| connection.socket).collect()).await;
+    }
+
+    async fn disconnect(&self, sockets: BTreeSet<u64>) {
+        let listener = self.listener;
+        if !sockets.is_empty() {
+            blocking(move || connections::close(&sockets, listener)).await;
+        }
     }
 }
 

@@ -9,11 +9,11 @@ use std::net::{IpAddr, Ipv6Addr};
 use md4::{Digest as _, Md4};
 use serde::{Deserialize, Serialize};
 use types::{
-    ADMINISTRATORS_GID, Credentials, DOMAIN_IDS, Export, FloatingAddress, LocalUser, Network, SmbDomain, Snapshot,
+    ADMINISTRATORS_GID, Credentials, DOMAIN_IDS, Export, FloatingAddress, Lin, LocalUser, Network, SmbDomain, Snapshot,
     Trustee,
 };
 
-use crate::audience::Audience;
+use crate::audience::{self, Audience};
 use crate::logins::Lockouts;
 use crate::status::Membership;
 use crate::{PORT, Problem};
@@ -46,6 +46,8 @@ pub struct Settings {
     /// By the name of the share. A share without one is open to every user.
     pub audiences: BTreeMap<String, Audience>,
     pub lockouts: Lockouts,
+    /// The UIDs of the blocked users.
+    pub blocked: BTreeSet<u32>,
 }
 
 fn is_word(text: &str, length_max: usize, punctuation: &str) -> bool {
@@ -126,9 +128,31 @@ pub fn password_hash(password: &str) -> String {
     hex::encode_upper(Md4::digest(password.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()))
 }
 
-/// Returns where an export is mounted.
+/// Returns where an export is mounted. That changes when a restore gives it another directory.
 pub fn mount_point(share: &Export) -> String {
-    format!("{DIRECTORY}/shares/{:016x}", share.id)
+    format!("{DIRECTORY}/shares/{:016x}-{}", share.id, share.root.0)
+}
+
+/// Splits a path that starts with a [`mount_point`] into the share's directory and the rest.
+pub fn split_mount_point(path: &str) -> Option<(Lin, &str)> {
+    let path = path.strip_prefix(DIRECTORY)?.strip_prefix("/shares/")?;
+    let (name, rest) = path.split_once('/').unwrap_or((path, ""));
+    Some((Lin(name.split_once('-')?.1.parse().ok()?), rest))
+}
+
+/// Converts a path in a share from the clients' spelling to the stored one, as `catia:mappings` do.
+pub fn stored_path(path: &str) -> String {
+    let stored = |letter: char| match letter {
+        '\u{f020}' => '"',
+        '\u{f022}' => ':',
+        '\u{f023}' => '<',
+        '\u{f024}' => '>',
+        '\u{f026}' => '\\',
+        '\u{f027}' => '|',
+        other => other,
+    };
+    let names: Vec<_> = path.split('/').filter(|name| !matches!(*name, "" | "." | "..")).collect();
+    names.join("/").chars().map(stored).collect()
 }
 
 /// Returns the start of `smb.conf`, which keeps all of Samba's state in [`DIRECTORY`].
@@ -193,6 +217,10 @@ fn allowed_hosts(share: &Export) -> String {
     if clients.is_empty() { "ALL".to_owned() } else { clients.join(" ") }
 }
 
+fn except(hosts: String, exceptions: &[String]) -> String {
+    if exceptions.is_empty() { hosts } else { format!("{hosts} EXCEPT {}", exceptions.join(" ")) }
+}
+
 impl Settings {
     pub fn check(&self) -> Result<(), Problem> {
         self.shares.iter().try_for_each(|share| check_share_name(&share.name))?;
@@ -208,8 +236,8 @@ impl Settings {
         let address = &self.address;
         let shares: String = self.shares.iter().map(|share| self.share_section(share)).collect();
         let hosts: Vec<_> = self.shares.iter().map(allowed_hosts).collect();
-        let blocked: String = self.lockouts.hosts.iter().map(|host| format!(" {host}")).collect();
-        let hosts = format!("{}{}{blocked}", hosts.join(" "), if blocked.is_empty() { "" } else { " EXCEPT" });
+        let locked_out: Vec<_> = self.lockouts.hosts.iter().map(IpAddr::to_string).collect();
+        let hosts = except(hosts.join(" "), &locked_out);
         format!(
             "{global}server string = Holdfast
 interfaces = {address}
@@ -242,7 +270,11 @@ smb2 leases = no
 durable handles = no
 kernel change notify = no
 map archive = no
-vfs objects = catia fruit streams_xattr acl_xattr shadow_copy2
+vfs objects = full_audit catia fruit streams_xattr acl_xattr shadow_copy2
+# The server takes reads and denials from these lines of the log.
+full_audit:syslog = no
+full_audit:prefix = %I|%u
+full_audit:failure = create_file openat unlinkat
 # The mounts translate Windows ACLs, so Samba must not. It then forces these masks.
 acl_xattr:ignore system acls = yes
 create mask = 0666
@@ -285,6 +317,12 @@ shadow:sort = desc
         self.domain_users.iter().filter(|(uid, groups)| lost(uid, groups)).map(|(uid, _)| *uid).collect()
     }
 
+    /// Returns whether a share blocks an address in `new`, and did not before.
+    pub fn is_newly_blocked_in(&self, new: &Self, address: IpAddr) -> bool {
+        let was_blocked = |id| self.shares.iter().any(|share| share.id == id && share.blocks(address));
+        new.shares.iter().any(|share| share.blocks(address) && !was_blocked(share.id))
+    }
+
     pub fn domain_sid(&self) -> Option<&str> {
         self.domain.as_ref().map(|(domain, _)| domain.sid.as_str())
     }
@@ -306,6 +344,8 @@ shadow:sort = desc
         let audience = self.audiences.get(&share.name);
         let valid = audience.map(|audience| audience.valid_users(&admins, self.domain_sid()));
         let invalid = audience.map(|audience| audience.invalid_users(|trustee| self.may_be_root(share, trustee)));
+        let blocked_users = self.blocked.iter().map(|uid| audience::sid(Trustee::User(*uid)));
+        let blocked_hosts: Vec<_> = share.blocked.iter().map(host_pattern).collect();
         format!(
             "
 [{}]
@@ -317,15 +357,17 @@ hosts deny = ALL
 admin users = {}
 valid users = {}
 invalid users = {}
+full_audit:success = create_file{}
 ",
             share.name,
             mount_point(share),
             share.read_only,
             if share.smb_encrypt { "required" } else { "default" },
-            allowed_hosts(share),
+            except(allowed_hosts(share), &blocked_hosts),
             admins.join(" "),
             valid.unwrap_or_default(),
-            invalid.unwrap_or_default(),
+            invalid.into_iter().chain(blocked_users).collect::<Vec<_>>().join(" "),
+            if share.audit_reads { " pread pread_recv" } else { "" },
         )
     }
 
@@ -360,7 +402,7 @@ pub fn name_by_time(snapshots: &mut [Snapshot]) {
 
 #[cfg(test)]
 pub mod tests {
-    use types::{Acl, Lin, Revision, SnapshotId, SnapshotState, Timestamp};
+    use types::{Acl, Revision, SnapshotId, SnapshotState, Timestamp};
 
     use super::*;
 
@@ -407,6 +449,7 @@ pub mod tests {
             domain_users: BTreeMap::new(),
             audiences: BTreeMap::new(),
             lockouts: Lockouts::default(),
+            blocked: BTreeSet::new(),
         }
     }
 
@@ -465,6 +508,37 @@ pub mod tests {
         settings.shares[0].root_squash = false;
         assert!(has_line(&settings, &format!("valid users = S-1-0-0 {LOCAL_SID}-141000")));
         assert!(has_line(&settings, "invalid users = S-1-0-0"));
+    }
+
+    #[test]
+    fn share_refuses_blocked_users_and_hosts_and_logs_reads_on_request() {
+        let has_line = |settings: &Settings, wanted: &str| settings.smb_conf().lines().any(|line| line == wanted);
+        let old = example();
+        assert!(has_line(&old, "invalid users = ") && has_line(&old, "full_audit:success = create_file"));
+        let mut new = Settings { blocked: BTreeSet::from([70_000]), ..example() };
+        new.shares[0].blocked = vec!["192.0.2.0/28".parse().unwrap()];
+        new.shares[0].audit_reads = true;
+        // A file admin is blocked too.
+        new.shares[0].root_squash = false;
+        for line in [
+            "invalid users = S-1-22-1-70000",
+            "hosts allow = ALL EXCEPT 192.0.2.0/28",
+            "full_audit:success = create_file pread pread_recv",
+        ] {
+            assert!(has_line(&new, line), "{line}");
+        }
+        let [inside, outside] = [7, 17].map(|host| IpAddr::from([192, 0, 2, host]));
+        assert!(old.is_newly_blocked_in(&new, inside));
+        assert!(!old.is_newly_blocked_in(&new, outside) && !new.is_newly_blocked_in(&new, inside));
+    }
+
+    #[test]
+    fn mount_point_follows_the_directory() {
+        let share = example().shares.remove(0);
+        let restored = mount_point(&Export { root: Lin(9), ..share.clone() });
+        assert_ne!(restored, mount_point(&share));
+        assert_eq!(split_mount_point(&format!("{restored}/a-b/c")), Some((Lin(9), "a-b/c")));
+        assert_eq!([split_mount_point(&restored), split_mount_point("/etc/1-2")], [Some((Lin(9), "")), None]);
     }
 
     #[test]

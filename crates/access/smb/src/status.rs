@@ -67,6 +67,9 @@ pub struct Plan {
     /// Changes with the copy of the domain's accounts, which is too large to read for every check. Omitted at format level 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub domain_revision: Option<u64>,
+    /// The UIDs of the blocked users. Omitted while empty, as it is at format level 1.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub blocked: BTreeSet<u32>,
 }
 
 /// The local groups of a user of the domain.
@@ -104,6 +107,7 @@ impl Plan {
             shares,
             audiences,
             domain_revision,
+            blocked: cluster::accounts::blocklist(view)?.users.iter().filter_map(|user| user.uid).collect(),
             domain_members: domain_members(view)?,
             users: view.records()?.into_iter().map(|stored| (stored.name, stored.value)).collect(),
             groups: view.records::<LocalGroup>()?.into_iter().map(|stored| (stored.name, stored.value.gid)).collect(),

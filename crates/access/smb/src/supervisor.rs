@@ -13,18 +13,19 @@ use control::{Supervisor, Task, TaskRunner};
 use gateway::{AddressLease, Gateway};
 use namespace::View;
 use runtime::{Clock, blocking};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use types::{
-    Action, AuditEvent, Auditor, Condition, FloatingAddress, NodeId, Observation, Operation, Principal, RecordUpdate,
-    SessionId, SmbDomain,
+    Action, AuditEvent, Auditor, Condition, FileAuditor, FloatingAddress, NodeId, Observation, Operation, Principal,
+    RecordUpdate, SessionId, SmbDomain,
 };
 
 use crate::connections::{self, Admitted, Connection};
 use crate::logins::{Guesses, Lockouts};
+use crate::open_files::Request;
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites, samba_version};
 use crate::settings::Settings;
 use crate::status::{self, DOMAIN, Host, Plan, Report};
-use crate::{NO_COMPUTER_ACCOUNT, POLL_INTERVAL, PORT, Problem, cannot};
+use crate::{NO_COMPUTER_ACCOUNT, POLL_INTERVAL, PORT, Problem, RunningServers, Smb, cannot};
 
 const RESTART_PAUSE: Duration = Duration::from_secs(3);
 /// For a server's start, and for each update.
@@ -49,6 +50,8 @@ struct Context {
     gateway: Arc<Gateway>,
     secrets: Arc<dyn SiteSecrets>,
     auditor: Arc<dyn Auditor>,
+    file_auditor: Arc<dyn FileAuditor>,
+    running: RunningServers,
     socket: PathBuf,
     clock: Clock,
     reports: watch::Sender<BTreeMap<IpAddr, Report>>,
@@ -105,15 +108,17 @@ impl Servers {
     /// Creates the task. The servers reach the cluster through `socket`, the node's admin socket.
     pub fn new(
         runner: &TaskRunner,
-        state: ReplicatedState,
+        smb: Smb,
         gateway: Arc<Gateway>,
         machine: address::Machine,
-        secrets: Arc<dyn SiteSecrets>,
         auditor: Arc<dyn Auditor>,
+        file_auditor: Arc<dyn FileAuditor>,
         socket: PathBuf,
     ) -> Self {
         let clock = runner.clock.clone();
-        let context = Context { state, gateway, secrets, auditor, socket, clock, reports: watch::Sender::default() };
+        let Smb { state, secrets, running, .. } = smb;
+        let reports = watch::Sender::default();
+        let context = Context { state, gateway, secrets, auditor, file_auditor, running, socket, clock, reports };
         Self { context, machine, children: runner.supervisor(RESTART_PAUSE) }
     }
 }
@@ -205,6 +210,7 @@ impl Context {
         let mut applied: Option<Settings> = None;
         let mut report = Report { samba: samba_version().await, ..Report::default() };
         let mut limits = Limits::default();
+        let mut requests = self.running.register(ip);
         let mut _connections = Vec::new();
         while plan.domain == domain && !self.state.peek(|view| gateway::is_unusable(&view, session)).unwrap_or(false) {
             let clients = blocking(move || connections::list(ip)).await;
@@ -224,21 +230,46 @@ impl Context {
                 report = Report { applied: digest, problem, ..report };
                 self.reports.send_modify(|reports| drop(reports.insert(ip, report.clone())));
             }
-            self.watch(&mut process).await?;
+            self.watch(&mut process, &mut requests).await?;
+            self.audit_files(&mut process).await?;
             plan = self.plan(ip).await?;
         }
         Ok(())
     }
 
-    /// Follows the server's log until the next check is due.
-    async fn watch(&self, process: &mut Process) -> Result<(), Problem> {
+    /// Follows the server's log, and passes on the admins' requests, until the next check is due.
+    async fn watch(&self, process: &mut Process, requests: &mut mpsc::Receiver<Request>) -> Result<(), Problem> {
         for _ in 0..CHECK_STEPS {
             if let Ok(unasked) = self.clock.timeout(CHECK_INTERVAL / CHECK_STEPS, process.receive()).await {
                 return unasked.and(Err(UNEXPECTED.to_owned()));
             }
+            if let Ok(Request { order, reply }) = requests.try_recv()
+                && !reply.is_closed()
+            {
+                // The caller may give up meanwhile.
+                let _ = reply.send(self.call(process, order).await?);
+                break;
+            }
             if !process.failures.is_empty() {
                 break;
             }
+        }
+        Ok(())
+    }
+
+    /// Takes the server's reads and denials to the file audit.
+    async fn audit_files(&self, process: &mut Process) -> Result<(), Problem> {
+        let Reply::Accesses(accesses) = self.call(process, Order::TakeAccesses).await? else {
+            return Err(UNEXPECTED.to_owned());
+        };
+        if accesses.is_empty() {
+            return Ok(());
+        }
+        let state = self.state.clone();
+        let directory = self.state.read_local(move |view| state.directory(&view)).await;
+        let directory = directory.map_err(cannot("read the accounts"))?;
+        for access in accesses.into_file_accesses(&directory) {
+            self.file_auditor.observe(access);
         }
         Ok(())
     }
@@ -313,7 +344,7 @@ impl Context {
         let secrets = Arc::clone(&self.secrets);
         blocking(move || {
             let secret = |id| String::from_utf8(secrets.export(SharedSecret::Smb(id)).ok()??).ok();
-            let Plan { shares, users, groups, domain, audiences, domain_members, .. } = plan;
+            let Plan { shares, users, groups, domain, audiences, domain_members, blocked, .. } = plan;
             let mut settings = Settings {
                 address,
                 shares,
@@ -324,6 +355,7 @@ impl Context {
                 domain_users,
                 audiences,
                 lockouts,
+                blocked,
             };
             if let Some(domain) = domain {
                 let dump = secret(domain.secret).ok_or(NO_COMPUTER_ACCOUNT)?;

@@ -55,7 +55,7 @@ pub use namespace::{Creator, NewFile, Renamed};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};
 pub use unmount::Backlog;
 pub use windows_acl::{AclUpdate, FileAcls, WINDOWS_ACL, WindowsAcls};
-pub use wire::Requester;
+pub use wire::{Relay, Requester};
 
 use crate::access::AccessTracker;
 use crate::allowance::Allowance;

@@ -13,7 +13,7 @@ use fuser::RequestId;
 use runtime::{Clock, Shutdown};
 use rustix::io::Errno;
 use types::Credentials;
-use vfs::{Requester, Result};
+use vfs::{Relay, Requester, Result};
 
 use super::{Filesystem, State};
 
@@ -26,6 +26,7 @@ const CHECKS_WITHOUT_CONTACT: u32 = 15;
 pub(super) struct Call {
     state: Arc<State>,
     id: RequestId,
+    thread: u32,
     /// `None` for an unrestricted request.
     requester: Option<Requester>,
     /// The error for an interrupted request.
@@ -39,17 +40,31 @@ impl Filesystem {
     pub(super) fn caller(&self, request: &fuser::Request) -> Call {
         let credentials =
             || if self.is_server_itself(request) { Credentials::NOBODY } else { Process::of(request).credentials() };
-        self.call(
-            request,
-            self.0.export.clone().map(|export| Requester { export, credentials: credentials(), relay: None }),
-        )
+        let requester = |export| Requester { export, credentials: credentials(), relay: self.relay(request) };
+        self.call(request, self.0.export.clone().map(requester))
+    }
+
+    /// Returns the client for which a file server makes a request.
+    fn relay(&self, request: &fuser::Request) -> Option<Relay> {
+        let clients = self.0.clients.as_ref()?;
+        let Process { uid, thread, .. } = Process::of(request);
+        let uid = match uid {
+            0 if self.is_server_itself(request) => None,
+            0 => clients.account(thread),
+            uid => Some(uid),
+        };
+        Some(clients.relay(thread, uid))
     }
 
     /// Like [`Self::caller`], for a request that concerns only the attributes of an inode. A file server itself is unrestricted here: it
     /// sets Windows ACLs as root once it has checked them, and lets others than the owner set times. It reaches no inode but
     /// those that a confined request has found.
     pub(super) fn caller_or_server(&self, request: &fuser::Request) -> Call {
-        if self.is_server_itself(request) { self.call(request, None) } else { self.caller(request) }
+        if self.is_server_itself(request) {
+            self.call(request, self.relay(request).map(Requester::attributed))
+        } else {
+            self.caller(request)
+        }
     }
 
     /// A client that a file server lets act as root keeps its own group, which is never 0.
@@ -61,11 +76,11 @@ impl Filesystem {
     /// nobody's name.
     ///
     /// A file server's open files are unrestricted. Its clients keep the access that they opened a file with, and it must be able to
-    /// release their locks after the export has been deleted, because its session lives on.
+    /// release their locks after the export has been deleted, because its session lives on. The requests are still attributed to the opener.
     pub(super) fn opener(&self, request: &fuser::Request, handle: fuser::FileHandle) -> Call {
-        let is_confined = self.0.export.is_some() && !self.0.is_for_server;
-        let file = is_confined.then(|| self.0.files.get(handle).ok()).flatten();
-        self.call(request, file.and_then(|file| file.handle.opener().cloned()))
+        let file = self.0.export.as_ref().and_then(|_| self.0.files.get(handle).ok());
+        let opener = file.and_then(|file| file.handle.opener().cloned());
+        self.call(request, if self.0.is_for_server { opener.and_then(Requester::unconfined) } else { opener })
     }
 
     /// Acts for the opener of a file if a request for its attributes has a handle.
@@ -75,14 +90,29 @@ impl Filesystem {
 
     fn call(&self, request: &fuser::Request, requester: Option<Requester>) -> Call {
         let state = Arc::clone(&self.0);
-        Call { state, id: request.request_id(), requester, interrupted: Errno::INTR, signal: Shutdown::new() }
+        Call {
+            state,
+            id: request.request_id(),
+            thread: request.pid(),
+            requester,
+            interrupted: Errno::INTR,
+            signal: Shutdown::new(),
+        }
     }
 }
 
 impl Call {
     /// Marks a request that may take effect after it has been interrupted. `EINTR` would invite the program to repeat it.
-    pub(super) const fn changing(mut self) -> Self {
+    ///
+    /// A change must be attributed to a user, even if the kernel's caches have answered all of that user's requests so far.
+    pub(super) fn changing(mut self) -> Self {
         self.interrupted = Errno::IO;
+        if let Some(clients) = &self.state.clients
+            && let Some(Requester { relay: Some(relay), .. }) = &mut self.requester
+            && relay.uid.is_none()
+        {
+            relay.uid = clients.account(self.thread);
+        }
         self
     }
 
@@ -108,7 +138,7 @@ impl Call {
         operation: impl Future<Output = Result<T>> + Send + 'static,
         respond: impl FnOnce(&Arc<State>, Result<T>) + Send + 'static,
     ) {
-        let Self { state, id, requester, interrupted, signal } = self;
+        let Self { state, id, requester, interrupted, signal, .. } = self;
         let runtime = state.runtime.clone();
         let _context = runtime.enter();
         let mut operation = Box::pin(Requester::scope_of(requester, operation));

@@ -32,8 +32,8 @@ use vfs::{DirectoryReader, FileHandle, NewFile, Node, Result, Stat, StatFs, Vfs,
 use self::call::Process;
 use self::inodes::{KernelInodes, Location, Stale};
 use self::open::Retries;
-use crate::convert;
 use crate::inode_numbers::InodeNumbers;
+use crate::{ServerClients, convert};
 
 /// LINs are never reused, so inode numbers need no generation.
 const GENERATION: Generation = Generation(0);
@@ -50,6 +50,8 @@ struct State {
     export: Option<String>,
     /// See [`crate::Mount::for_server`].
     is_for_server: bool,
+    /// Set in the mount of a file server.
+    clients: Option<Box<dyn ServerClients>>,
     tasks: Tasks,
     runtime: tokio::runtime::Handle,
     notifier: OnceLock<Notifier>,
@@ -135,13 +137,21 @@ struct Found {
     location: Option<Location>,
 }
 
+/// What the mount of a file server shows, and to whom.
+pub struct Served<'a> {
+    pub export: &'a Export,
+    pub clients: Box<dyn ServerClients>,
+}
+
 impl Filesystem {
-    /// `served` is the export of a file server's mount. Any other mount shows what `vfs` is attached to.
-    pub fn new(vfs: Arc<Vfs>, served: Option<&Export>, tasks: Tasks) -> Self {
+    /// Without `served`, the mount shows what `vfs` is attached to.
+    pub fn new(vfs: Arc<Vfs>, served: Option<Served<'_>>, tasks: Tasks) -> Self {
+        let (served, clients) = served.map(|served| (served.export, served.clients)).unzip();
         Self(Arc::new(State {
             numbers: InodeNumbers::new(served.map_or_else(|| vfs.root(), |export| export.root)),
             export: served.map(|export| export.name.as_str()).or_else(|| vfs.export()).map(str::to_owned),
             is_for_server: served.is_some(),
+            clients,
             vfs,
             tasks,
             runtime: tokio::runtime::Handle::current(),

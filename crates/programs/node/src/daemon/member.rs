@@ -62,6 +62,7 @@ pub struct Member {
     pub file_servers: Tasks,
     /// The network interfaces, for floating addresses.
     pub machine: address::Machine,
+    pub smb_servers: smb::RunningServers,
 
     pub peers: Peers,
     pub survey: Survey,
@@ -149,6 +150,7 @@ impl Member {
             distributor: Arc::new(self.keyring.clone()),
             clock: self.platform.clock.clone(),
             seed: self.platform.seed.clone(),
+            running: self.smb_servers.clone(),
         }
     }
 

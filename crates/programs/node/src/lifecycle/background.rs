@@ -113,6 +113,7 @@ pub fn spawn_addresses(
     member: &Member,
     is_serving: tokio::sync::watch::Receiver<bool>,
     auditor: Arc<dyn types::Auditor>,
+    file_auditor: Arc<dyn types::FileAuditor>,
 ) {
     let Member { state, gateway, machine, .. } = member;
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
@@ -120,10 +121,9 @@ pub fn spawn_addresses(
         address::Holder::new(state.clone(), Arc::clone(gateway), machine.clone(), is_serving, runner.tasks.clone());
     runner.spawn("address holder", holder);
     runner.spawn("address controller", address::Controller::new(state.clone()));
-    let secrets = member.secrets.clone();
     let socket = member.config.admin.socket.clone();
     let servers =
-        smb::Servers::new(&runner, state.clone(), Arc::clone(gateway), machine.clone(), secrets, auditor, socket);
+        smb::Servers::new(&runner, member.smb(), Arc::clone(gateway), machine.clone(), auditor, file_auditor, socket);
     runner.spawn("smb", servers);
     runner.spawn("domain accounts", smb::DomainCopier(member.smb()));
 }

@@ -111,6 +111,7 @@ pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Resu
         revocations,
         file_servers: gateway.tasks().child("file servers"),
         machine: address::Machine::new(config.nfs.as_ref().map(|nfs| nfs.listen)),
+        smb_servers: smb::RunningServers::default(),
         gateway,
         identity,
         platform: daemon.platform.clone(),
@@ -174,7 +175,8 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
     let serving = rpc::serve_network(Arc::clone(daemon), Arc::clone(member), listener);
     daemon.listeners.spawn("network", OnError::Exit, serving);
     background::spawn(member, &daemon.dir, daemon.work.clone());
-    background::spawn_addresses(member, daemon.serving.subscribe(), Arc::clone(&daemon.observations) as _);
+    let auditor = Arc::clone(&daemon.observations);
+    background::spawn_addresses(member, daemon.serving.subscribe(), auditor, Arc::clone(&daemon.accesses) as _);
     crate::audit::spawn(daemon, member);
     crate::metadata_scrub::spawn(daemon, member);
     let cluster = member.identity.cluster;
