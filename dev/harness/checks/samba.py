@@ -60,7 +60,8 @@ def compare_with_local_share(cluster, work, suites):
         wait_until(lambda share=share: smbclient(f"tester%{PASSWORD}", share, "ls"), "the share")
     (work / "local").mkdir()
     (work / "local").chmod(0o777)
-    mount_point = f"/run/samba/shares/{json.loads(created)['id']}"
+    root = json.loads(cluster.cli("--json", "fs", "stat", "/local"))["lin"]
+    mount_point = f"/run/samba/shares/{json.loads(created)['id']}-{root}"
     run(["nsenter", "--target", server_pid(cluster), "--mount", "mount", "--bind", work / "local", mount_point])
     passed = True
     for suite in suites:

@@ -19,32 +19,36 @@ use super::lan::{Lan, NFS, ip, is_isolated_by, run};
 use super::{CREATE_V4, CREATE_V6, V6, restart, wait_for_connections};
 use crate::support::{PROMPT_ALERTS, Webhook};
 
-const ADDRESS: &str = "192.0.2.51";
+pub const ADDRESS: &str = "192.0.2.51";
 const CREATE_SHARE: &str = "export create office /office --smb --address 192.0.2.51";
 const CREATE_OTHER: &str = "export create other /other --smb --address 192.0.2.51";
-const ANN: &str = "ann%sécret number one";
+pub const ANN: &str = "ann%sécret number one";
 const LOGON_FAILURE: &str = "NT_STATUS_LOGON_FAILURE";
-const DENIED: &str = "NT_STATUS_ACCESS_DENIED";
+pub const DENIED: &str = "NT_STATUS_ACCESS_DENIED";
 /// Samba has dropped the connection. The rest of the message differs between versions of `smbclient`.
 const REFUSED: &str = " negotiation ";
 
 /// Samba changes its user, which a user namespace with one ID does not allow.
-fn is_isolated(test: &str) -> bool {
+pub fn can_serve() -> bool {
     let files = ["/usr/sbin/smbd", "/usr/bin/smbclient", "/dev/fuse"];
     if !rustix::process::geteuid().is_root() || !files.iter().all(|file| Path::new(file).exists()) {
         testkit::skip("needs root, /dev/fuse, and the packages samba, samba-vfs-modules and smbclient");
         return false;
     }
-    is_isolated_by("-n", &format!("smb::{test}"))
+    true
+}
+
+fn is_isolated(test: &str) -> bool {
+    can_serve() && is_isolated_by("-n", &format!("smb::{test}"))
 }
 
 /// A share as one user sees it.
 #[derive(Clone, Copy)]
-struct Share<'a> {
-    dir: &'a Path,
-    address: &'a str,
-    name: &'a str,
-    login: &'a str,
+pub struct Share<'a> {
+    pub dir: &'a Path,
+    pub address: &'a str,
+    pub name: &'a str,
+    pub login: &'a str,
 }
 
 impl Share<'_> {
@@ -55,24 +59,24 @@ impl Share<'_> {
         command
     }
 
-    fn run(self, program: &str, arguments: &[&str]) -> Result<String, String> {
+    pub fn run(self, program: &str, arguments: &[&str]) -> Result<String, String> {
         let output = self.command(program).args(arguments).output().unwrap();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         if output.status.success() && !text.contains("NT_STATUS_") { Ok(text) } else { Err(text) }
     }
 
     #[track_caller]
-    fn ok(self, commands: &str) -> String {
+    pub fn ok(self, commands: &str) -> String {
         self.run("smbclient", &["-c", commands]).unwrap()
     }
 
     #[track_caller]
-    fn fails(self, commands: &str, status: &str) {
+    pub fn fails(self, commands: &str, status: &str) {
         let text = self.run("smbclient", &["-c", commands]).unwrap_err();
         assert!(text.contains(status), "{text}");
     }
 
-    fn wait(self) {
+    pub fn wait(self) {
         wait_for("the share", Duration::from_mins(2), || self.run("smbclient", &["-c", "ls"])).unwrap();
     }
 
@@ -89,7 +93,7 @@ impl Share<'_> {
     }
 
     /// Starts a client that reads commands from its input, and waits until it has connected.
-    fn connect(self) -> Child {
+    pub fn connect(self) -> Child {
         let mut client = self.command("smbclient");
         let mut client = client.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         writeln!(client.stdin.as_ref().unwrap(), "!echo connected").unwrap();
@@ -99,7 +103,7 @@ impl Share<'_> {
     }
 }
 
-fn finish(client: Child, command: &str) {
+pub fn finish(client: Child, command: &str) {
     // It may have noticed that it is disconnected.
     let _ = writeln!(client.stdin.as_ref().unwrap(), "{command}");
     client.wait_with_output().unwrap();
@@ -129,7 +133,7 @@ fn without_samba(cluster: &Cluster) -> String {
     format!("unshare -m sh {}", script.display())
 }
 
-fn single_node() -> Cluster {
+pub fn single_node() -> Cluster {
     for arguments in
         ["link add eth0 up type veth peer name far", "link set far up", "address add 192.0.2.1/24 dev eth0"]
     {
@@ -189,7 +193,9 @@ fn links_and_snapshots_do_not_lead_out_of_a_share() {
     let version = ann.versions("docs").pop().unwrap();
     fs::create_dir_all(cluster.path("links/.snapshot")).unwrap();
     symlink("/etc/passwd", cluster.path("links/out")).unwrap();
-    symlink(format!("/run/samba/shares/{}", other["id"].as_str().unwrap()), cluster.path("links/other")).unwrap();
+    let mount_point =
+        format!("/run/samba/shares/{}-{}", other["id"].as_str().unwrap(), cli.json("fs stat /other")["lin"]);
+    symlink(mount_point, cluster.path("links/other")).unwrap();
     symlink("/etc", cluster.path("links/.snapshot").join(&version)).unwrap();
     symlink(format!("../moved/.snapshot/{version}"), cluster.path("links/past")).unwrap();
     cli.all_ok(&["fs put -r DIR/links /office/links", "fs put -r DIR/links/.snapshot /office/.snapshot"]);

@@ -18,8 +18,8 @@ use crate::sandbox::{run, samba};
 use crate::settings::{self, Settings};
 use crate::{Problem, Smb, cannot};
 
-/// One more than the API returns, so that it can tell that there are more.
-const FILES_MAX: usize = 10_001;
+/// More than the API returns, which first selects by path.
+const FILES_MAX: usize = 100_000;
 const QUEUE_LENGTH: usize = 16;
 /// How long the child waits for `smbstatus`. The daemon would restart a server that does not answer.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);

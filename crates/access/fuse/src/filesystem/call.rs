@@ -40,7 +40,8 @@ impl Filesystem {
     pub(super) fn caller(&self, request: &fuser::Request) -> Call {
         let credentials =
             || if self.is_server_itself(request) { Credentials::NOBODY } else { Process::of(request).credentials() };
-        let requester = |export| Requester { export, credentials: credentials(), relay: self.relay(request) };
+        let requester =
+            |export| Requester { export, credentials: credentials(), relay: self.relay(request), caller: None };
         self.call(request, self.0.export.clone().map(requester))
     }
 
