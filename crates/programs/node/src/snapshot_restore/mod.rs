@@ -5,7 +5,7 @@ mod comparison;
 mod moves;
 mod rollback;
 mod settings;
-mod undo;
+pub mod undo;
 
 pub use rollback::Rollback;
 

@@ -3,6 +3,8 @@
 //! It checks the quotas and takes the snapshot that undoes it. Then it moves renamed directories back, restores what is missing or
 //! differs, and only then removes what the snapshot lacks. Each name is replaced atomically, so an interrupted attempt leaves a mix
 //! of both versions without a gap. The next one compares again.
+//!
+//! A rollback of only one user's changes continues in [`Undo`].
 
 use client::{FilePath, Restored, Session};
 use cluster::leases::Holders;
@@ -18,7 +20,8 @@ use wire::v1::RollbackJob;
 
 use super::comparison::{Comparison, Matching, Steps};
 use super::moves::{Mover, Moves};
-use super::{SnapshotRestore, SnapshotRestorer, job_error};
+use super::undo::{ChangedBy, Undo};
+use super::{SnapshotRestore, SnapshotRestorer, job_error, reattach};
 
 #[derive(Serialize, Deserialize)]
 pub struct Rollback {
@@ -27,6 +30,9 @@ pub struct Rollback {
     /// The name of the snapshot to take first. Unique to the job, so that all attempts share one.
     pub undo_snapshot: String,
     pub dry_run: bool,
+    /// Limits it to the changes of a user. Needs format level 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed_by: Option<ChangedBy>,
 }
 
 impl JobKind for Rollback {
@@ -37,7 +43,9 @@ impl JobKind for Rollback {
     type Report = RollbackJob;
 
     fn subject(&self) -> String {
-        in_place::subject(&self.restore.path, self.dry_run)
+        let user =
+            self.changed_by.as_ref().map(|user| format!(" (changed by {})", user.description)).unwrap_or_default();
+        in_place::subject(&[self.restore.path.as_slice(), user.as_bytes()].concat(), self.dry_run)
     }
 
     fn is_dry_run(&self) -> bool {
@@ -109,9 +117,13 @@ impl Rollback {
 
         progress.begin("comparing");
         state.flush_holders(self.holders()).await.map_err(Failure::from)?;
+        if let Some(changed_by) = &self.changed_by {
+            let undo = Undo { job: self, changed_by, session, state, root: source };
+            return Box::pin(undo.run(progress)).await;
+        }
         let live = state.read(Ok::<_, ClusterError>).await.map_err(Failure::from)?;
         let saved = live.at(snapshot).map_err(ClusterError::from).map_err(Failure::from)?;
-        let versions = Versions { saved, live, path, source };
+        let versions = Versions { saved: saved.clone(), live, path, source };
         let mut plan = Box::pin(versions.survey(Matching::FollowRenames)).await?;
         let checked = blocking(move || plan.check_quotas().map(|()| (plan.differences, plan.moves))).await;
         let (differences, moves) = checked.map_err(Failure::from)?;
@@ -120,32 +132,40 @@ impl Rollback {
         let undo_snapshot = if is_idle { String::new() } else { self.undo_snapshot.clone() };
         let report = RollbackJob {
             snapshot: self.restore.snapshot_name.clone(),
-            changes: Some(differences.describe(&self.restore.path, self.dry_run, undo_snapshot.clone())),
+            changes: Some(differences.describe(&self.restore.path, self.dry_run, undo_snapshot)),
             ..RollbackJob::default()
         };
         if is_idle {
             return Ok(report);
         }
 
+        self.prepare(session, state).await?;
+        let applied = Box::pin(self.apply(versions, &moves, session, state, progress)).await;
+        let Restored { failed, failures, .. } = applied.map_err(|error| self.with_undo_snapshot(error))?;
+        let reattached = Box::pin(reattach(state, Some(saved), &self.restore.path)).await.map_err(Failure::from)?;
+        Ok(RollbackJob { failed, failures, reattached, ..report })
+    }
+
+    /// Exempts the session from quotas, and takes the undo snapshot unless an earlier attempt has.
+    pub(super) async fn prepare(&self, session: &Session, state: &ReplicatedState) -> Result<(), JobError> {
         // The comparison may have taken long enough for mounts to buffer more.
         state.flush_holders(self.holders()).await.map_err(Failure::from)?;
         state
             .propose(Operation::Quota(QuotaOperation::Exempt { session: session.id() }))
             .await
             .map_err(Failure::from)?;
-        let take = Operation::Change(Change::CreateSnapshot { name: undo_snapshot.clone() });
+        let take = Operation::Change(Change::CreateSnapshot { name: self.undo_snapshot.clone() });
         match state.propose(take).await.map_err(Failure::from) {
-            Err(failure) if failure.kind != ErrorKind::AlreadyExists => return Err(failure.into()),
-            _ => {}
+            Err(failure) if failure.kind != ErrorKind::AlreadyExists => Err(failure.into()),
+            _ => Ok(()),
         }
-        match Box::pin(self.apply(versions, &moves, session, state, progress)).await {
-            Ok(Restored { failed, failures, .. }) => Ok(RollbackJob { failed, failures, ..report }),
-            Err(JobError::Failed(failure)) => {
-                let message = format!("{failure}; the state before the rollback is in snapshot {undo_snapshot}");
-                Err(JobError::Failed(Failure { message, ..failure }))
-            }
-            Err(error) => Err(error),
-        }
+    }
+
+    /// Names the undo snapshot in an error that ends the job half-way.
+    pub(super) fn with_undo_snapshot(&self, error: JobError) -> JobError {
+        let JobError::Failed(failure) = error else { return error };
+        let message = format!("{failure}; the state before the rollback is in snapshot {}", self.undo_snapshot);
+        JobError::Failed(Failure { message, ..failure })
     }
 
     async fn apply(

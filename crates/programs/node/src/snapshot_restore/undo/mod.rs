@@ -1,4 +1,202 @@
-//! Undoes the changes of one user since a snapshot.
+//! Undoes the changes of one user since a snapshot (docs/protocols/storage-data.md#undoing-a-users-changes).
+//!
+//! The job plans from the file audit, checks the quotas, takes the snapshot that undoes it, and applies the plan. Each attempt plans
+//! again from the live files, and the events show it what earlier attempts and jobs have done.
 
 mod apply;
+mod events;
+mod files;
+mod goal;
+mod guard;
+mod history;
+mod layout;
 mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::fmt::Display;
+
+use client::Session;
+use cluster::{ClusterError, ReplicatedState};
+use control::job::{JobError, Progress};
+use control::optional;
+use namespace::View;
+use serde::{Deserialize, Serialize};
+use types::{ActorFilter, ErrorKind, FileEvent, Lin, Protocol, Revision, SnapshotId};
+use wire::v1::RollbackJob;
+use wire::{ErrorCode, Failure, Relay, Requester};
+
+use self::apply::Applier;
+use self::plan::Plan;
+use super::{Rollback, reattach};
+
+/// Paths that are listed; all are counted.
+const LISTED_MAX: usize = 200;
+/// Paths can be long, and the lists must fit in a job's record.
+const LISTED_LENGTH_MAX: usize = LISTED_MAX * 120;
+
+/// Whose changes a rollback undoes.
+#[derive(Serialize, Deserialize)]
+pub struct ChangedBy {
+    pub filter: ActorFilter,
+    /// The user and the network, as the admin has given them.
+    pub description: String,
+}
+
+/// The changes to undo.
+#[derive(Clone)]
+struct Selection {
+    snapshot: SnapshotId,
+    path: Vec<u8>,
+    /// The inode at the path in the snapshot.
+    root: Lin,
+    filter: ActorFilter,
+    /// The revision of the undo snapshot. Later changes count as someone else's, because no snapshot would have them.
+    until: Option<Revision>,
+}
+
+impl Selection {
+    fn matches(&self, event: &FileEvent) -> bool {
+        self.until.is_none_or(|until| event.revision <= until)
+            && !events::is_by_undo(event)
+            && self.filter.matches(&event.actor)
+    }
+}
+
+/// Counts paths, and keeps the first of them with their reasons.
+#[derive(Default)]
+struct Listing {
+    count: u64,
+    lines: Vec<String>,
+    length: usize,
+}
+
+impl Listing {
+    fn add(&mut self, path: impl Display, reason: impl Display) {
+        self.count += 1;
+        self.list(format!("{path}: {reason}"));
+    }
+
+    fn list(&mut self, line: String) {
+        if self.lines.len() < LISTED_MAX && self.length < LISTED_LENGTH_MAX {
+            self.length += line.len();
+            self.lines.push(line);
+        }
+    }
+}
+
+/// Checks that the file audit has every change since a snapshot. Blocks.
+///
+/// # Errors
+/// `AuditGap` otherwise.
+pub fn check_audit(view: &View, snapshot: SnapshotId) -> Result<(), ClusterError> {
+    let complete_after = view.file_audit()?.complete_after;
+    let snapshot = view.snapshot(snapshot)?;
+    if complete_after <= snapshot.revision {
+        return Ok(());
+    }
+    let usable = view.snapshots()?.into_iter().find(|later| later.is_visible() && later.revision >= complete_after);
+    let choice = usable.map(|later| format!("use snapshot {} or a later one, or ", later.name)).unwrap_or_default();
+    let message = format!(
+        "the file audit has a gap after snapshot {}, so it is not known who changed what: {choice}roll back \
+         everyone's changes",
+        snapshot.name
+    );
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::AuditGap, message).into())
+}
+
+/// One attempt of a rollback that undoes the changes of a user.
+pub struct Undo<'a> {
+    pub job: &'a Rollback,
+    pub changed_by: &'a ChangedBy,
+    /// It has pinned the snapshot.
+    pub session: &'a Session,
+    pub state: &'a ReplicatedState,
+    /// The inode at the path in the snapshot.
+    pub root: Lin,
+}
+
+impl Undo<'_> {
+    pub async fn run(&self, progress: &Progress) -> Result<RollbackJob, JobError> {
+        if let Some(report) = Box::pin(self.preview()).await? {
+            return Ok(report);
+        }
+        self.job.prepare(self.session, self.state).await?;
+        let relay = Relay { protocol: Protocol::Undo, uid: None, address: None, is_confined: false };
+        let result = Requester::attributed(relay).scope(Box::pin(self.apply(progress))).await;
+        result.map_err(|error| self.job.with_undo_snapshot(error))
+    }
+
+    fn selection(&self) -> Selection {
+        let restore = &self.job.restore;
+        let filter = self.changed_by.filter.clone();
+        Selection { snapshot: restore.snapshot, path: restore.path.clone(), root: self.root, filter, until: None }
+    }
+
+    /// Checks the quotas, unless an earlier attempt has. Returns the report if there is nothing to apply.
+    async fn preview(&self) -> Result<Option<RollbackJob>, JobError> {
+        let selection = self.selection();
+        let undo_snapshot = self.job.undo_snapshot.clone();
+        let read = move |head: View| {
+            if optional(head.snapshot_by_name(&undo_snapshot))?.is_some() {
+                return Ok(None);
+            }
+            let plan = Plan::new(head.clone(), &selection)?;
+            plan.growth.check(&head, "rollback")?;
+            Ok::<_, ClusterError>(Some(plan))
+        };
+        let plan = self.state.read(read).await.map_err(Failure::from)?;
+        Ok(plan.filter(|plan| self.job.dry_run || plan.phases.is_empty()).map(|plan| self.report(&plan, "")))
+    }
+
+    async fn apply(&self, progress: &Progress) -> Result<RollbackJob, JobError> {
+        let undo_snapshot = self.job.undo_snapshot.as_str();
+        // The report also covers what earlier attempts have done.
+        let mut report = None;
+        if progress.is_repeated() {
+            report = Some(self.report(&self.plan(true).await?, undo_snapshot));
+        }
+        let plan = self.plan(false).await?;
+        let report = report.unwrap_or_else(|| self.report(&plan, undo_snapshot));
+        progress.begin("undoing");
+        let Applier { left, failed, .. } =
+            Box::pin(Applier::run(self.session, self.state, undo_snapshot, plan)).await?;
+        let snapshot = self.job.restore.snapshot;
+        let saved = self.state.read(move |head| head.at(snapshot)).await.map_err(Failure::from)?;
+        let reattached =
+            Box::pin(reattach(self.state, Some(saved), &self.job.restore.path)).await.map_err(Failure::from)?;
+        Ok(RollbackJob {
+            left: left.count,
+            left_paths: left.lines,
+            failed: failed.count,
+            failures: failed.lines,
+            reattached,
+            ..report
+        })
+    }
+
+    /// Plans for the live files, or for those in the undo snapshot.
+    async fn plan(&self, is_from_start: bool) -> Result<Plan, Failure> {
+        let selection = self.selection();
+        let undo_snapshot = self.job.undo_snapshot.clone();
+        let read = move |head: View| {
+            let start = head.snapshot_by_name(&undo_snapshot)?;
+            let live = if is_from_start { head.at(start.id)? } else { head };
+            Plan::new(live, &Selection { until: Some(start.revision), ..selection })
+        };
+        Ok(self.state.read(read).await?)
+    }
+
+    fn report(&self, plan: &Plan, undo_snapshot: &str) -> RollbackJob {
+        let Rollback { restore, dry_run, .. } = self.job;
+        RollbackJob {
+            snapshot: restore.snapshot_name.clone(),
+            changes: Some(plan.differences.clone().describe(&restore.path, *dry_run, undo_snapshot.to_owned())),
+            changed_by: self.changed_by.description.clone(),
+            left: plan.left.count,
+            left_paths: plan.left.lines.clone(),
+            common_path: plan.common_path.clone().into(),
+            ..RollbackJob::default()
+        }
+    }
+}

@@ -63,6 +63,7 @@ pub enum Command {
     #[command(after_help = examples(&[
         "holdfast snapshot rollback monday /projects/film --dry-run",
         "holdfast snapshot rollback monday /projects/film",
+        "holdfast snapshot rollback monday /finance --changed-by bob",
     ]))]
     Rollback(rollback::Arguments),
     /// Keep a snapshot from being deleted, even by an admin

@@ -4,9 +4,11 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
-use client::{ClientError, FilePath, PathError, printable};
+use clap::builder::NonEmptyStringValueParser;
+use client::{Client, ClientError, FilePath, PathError, printable};
 use serde_json::{Value, json};
-use wire::v1::{InPlaceChanges, Job, RollbackJob};
+use types::{SnapshotId, path_components};
+use wire::v1::{InPlaceChanges, Job, RollbackJob, StartRollbackRequest};
 
 use crate::commands::cluster::job;
 use crate::error::CliError;
@@ -21,6 +23,12 @@ pub struct Arguments {
     name: String,
     /// File or directory in the snapshot
     path: OsString,
+    /// Undo only the changes of this user, given by name or UID, and keep those of everyone else
+    #[arg(long, value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
+    changed_by: Option<String>,
+    /// Undo only the changes that came from this address or network
+    #[arg(long, value_name = "CIDR", value_parser = NonEmptyStringValueParser::new())]
+    changed_from: Option<String>,
     /// List what would be added (+), modified (M), renamed back (R) or removed (-), and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -33,26 +41,80 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let path = FilePath::new(arguments.path.as_bytes().to_vec())?;
     let client = invocation.connect().await?;
     let snapshot = client.get_snapshot(&arguments.name).await?.id;
-    let started =
-        Box::pin(client.start_rollback(snapshot, &path, arguments.dry_run)).await.map_err(|error| match error {
-            ClientError::Path(PathError::NotFound { path, .. }) => CliError::NoMatch {
-                what: format!("{path} in snapshot {}: see `holdfast snapshot list`", arguments.name),
-            },
-            error => error.into(),
-        })?;
+    let started = Box::pin(start(&arguments, &client, snapshot, &path)).await.map_err(|error| match error {
+        ClientError::Path(PathError::NotFound { path, .. }) => {
+            CliError::NoMatch { what: format!("{path} in snapshot {}: see `holdfast snapshot list`", arguments.name) }
+        }
+        error => error.into(),
+    })?;
     Box::pin(job::follow(&started, arguments.detach, &client, &mut invocation.output)).await
+}
+
+async fn start(
+    arguments: &Arguments,
+    client: &Client,
+    snapshot: SnapshotId,
+    path: &FilePath,
+) -> Result<Job, ClientError> {
+    if arguments.changed_by.is_none() && arguments.changed_from.is_none() {
+        return Box::pin(client.start_rollback(snapshot, path, arguments.dry_run)).await;
+    }
+    // A mistyped path should not leave a failed job behind.
+    Box::pin(client.find_in_snapshot(path, snapshot)).await?;
+    let request = StartRollbackRequest {
+        snapshot: snapshot.0,
+        path: path.absolute().as_bytes().to_vec().into(),
+        dry_run: arguments.dry_run,
+        changed_by: arguments.changed_by.clone().unwrap_or_default(),
+        changed_from: arguments.changed_from.clone().unwrap_or_default(),
+    };
+    Box::pin(client.start_undo(request)).await
 }
 
 /// Prints the result of a job, and fails if it had to leave a path out.
 pub fn print(job: &Job, report: &RollbackJob, output: &mut Output) -> Result<(), CliError> {
-    let RollbackJob { snapshot, changes, failed, failures, .. } = report;
+    let RollbackJob { snapshot, changes, failed, failures, changed_by, left, left_paths, reattached, .. } = report;
     failures.iter().for_each(|failure| warn(output.format(), &printable(failure.as_bytes())));
     let changes = changes.clone().unwrap_or_default();
-    let target = format!("{} to snapshot {snapshot}", printable(&changes.path));
-    let lines = describe(&changes, &format!("roll back {target}"), &format!("rolled back {target}"));
-    let value = json!({ "job": job.name, "snapshot": snapshot, "failed": failed });
-    output.result(lines, &text::merged(value, changes_value(&changes)))?;
+    let mut lines: Vec<_> = reattached.iter().map(|line| printable(line.as_bytes())).collect();
+    let path = printable(&changes.path);
+    if changed_by.is_empty() {
+        let target = format!("{path} to snapshot {snapshot}");
+        lines.push(describe(&changes, &format!("roll back {target}"), &format!("rolled back {target}")));
+    } else {
+        let target = format!("the changes of {} to {path} since snapshot {snapshot}", printable(changed_by.as_bytes()));
+        lines.push(describe(&changes, &format!("undo {target}"), &format!("undid {target}")));
+        lines.extend(outside_advice(&changes, &report.common_path));
+        lines.extend(describe_left(*left, left_paths));
+    }
+    let value = json!({
+        "job": job.name,
+        "snapshot": snapshot,
+        "failed": failed,
+        "changed_by": Some(changed_by).filter(|user| !user.is_empty()),
+        "left": left,
+        "left_paths": left_paths,
+        "reattached": reattached,
+    });
+    output.result(lines.join("\n"), &text::merged(value, changes_value(&changes)))?;
     if *failed == 0 { Ok(()) } else { Err(CliError::Partial { failed: *failed, what: "path" }) }
+}
+
+/// Lists the paths that an undo does not restore in full.
+fn describe_left(count: u64, listed: &[String]) -> Vec<String> {
+    let unlisted = count.saturating_sub(listed.len() as u64);
+    let heading = (count > 0).then(|| format!("to check by hand ({count}):"));
+    let paths = listed.iter().map(|line| format!("  {}", printable(line.as_bytes())));
+    heading.into_iter().chain(paths).chain((unlisted > 0).then(|| format!("  and {unlisted} more"))).collect()
+}
+
+/// Says how to undo an undo that has also changed names outside its path.
+fn outside_advice(changes: &InPlaceChanges, common_path: &[u8]) -> Option<String> {
+    let snapshot = Some(&changes.undo_snapshot).filter(|name| !name.is_empty())?;
+    let is_outside = !path_components(common_path).eq(path_components(&changes.path));
+    let path = printable(&changes.path);
+    let command = format!("holdfast snapshot rollback {snapshot} {}", shell_word(printable(common_path)));
+    is_outside.then(|| format!("names outside {path} have changed too; to undo all of it: {command}"))
 }
 
 /// Describes a restore in place, given what it is asked to do and the same in the past tense.
@@ -77,9 +139,12 @@ pub fn undo_advice(changes: &InPlaceChanges) -> Option<String> {
     if changes.was_missing {
         return Some(format!("{path} did not exist before, as snapshot {snapshot} shows"));
     }
+    Some(format!("to undo this: holdfast snapshot rollback {snapshot} {}", shell_word(path)))
+}
+
+fn shell_word(path: String) -> String {
     let is_plain = path.chars().all(|character| character.is_alphanumeric() || "/._-".contains(character));
-    let word = if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) };
-    Some(format!("to undo this: holdfast snapshot rollback {snapshot} {word}"))
+    if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
 /// Returns the JSON fields of a restore in place.

@@ -1,0 +1,309 @@
+//! Plans on a bare store, whose steps are then made one by one.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use client::TEMPORARY_PREFIX;
+use namespace::{Store, StoredContent, View};
+use types::{
+    ActorFilter, AttributeChanges, Author, Batch, Change, Content, Create, FileKind, Lin, Name, NewInode, NodeId,
+    Operation, Origin, Outcome, Principal, Protocol, Removal, RenameMode, Request, Timestamp,
+};
+
+use super::Selection;
+use super::events::{Copied, Entry, Slot};
+use super::goal;
+use super::guard::{Edit, Guard, Next};
+use super::plan::{Action, Plan, Step, Target};
+use crate::snapshot_restore::moves::rename;
+
+const BOB: u32 = 1;
+const UNDO: Origin = Origin { protocol: Protocol::Undo, ..Origin::INTERNAL };
+const SETUP: &str = "ann mkdir p; ann put p/a A; ann put p/b B; ann mkdir p/d; ann put p/d/c C; ann mkdir out; ann put out/o O; \
+                     ann snap monday";
+const ORIGINAL: &str = "out/ out/o=O p/ p/a=A p/b=B p/d/ p/d/c=C";
+
+struct Fixture {
+    store: Store,
+    index: u64,
+    /// The new inode of each file, in the present plan.
+    created: BTreeMap<Lin, Lin>,
+    guard: Guard,
+    _dir: tempfile::TempDir,
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text.to_owned()).unwrap()
+}
+
+fn inline(text: &str) -> Content {
+    Content::Inline(Bytes::from(text.to_owned()))
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path().join("state")).unwrap();
+        let mut fixture = Self { store, index: 0, created: BTreeMap::new(), guard: Guard::default(), _dir: dir };
+        fixture.run(SETUP);
+        fixture
+    }
+
+    fn view(&self) -> View {
+        self.store.view().unwrap()
+    }
+
+    fn submit(&mut self, origin: Origin, operation: Operation) -> Outcome {
+        self.index += 1;
+        let node = NodeId(1);
+        let author = Some(Author { principal: Principal::Node(node), node, request_id: None, origin: Some(origin) });
+        let requests = vec![Request { key: None, author, operation }];
+        let batch = Some(Batch { proposed_at: Timestamp { seconds: 1_800_000_000, nanoseconds: 0 }, requests });
+        let entry = namespace::Entry { index: self.index, position: Bytes::new(), membership: None, batch };
+        self.store.apply(&[entry]).unwrap().remove(0).remove(0).unwrap()
+    }
+
+    fn slot(&self, path: &str) -> (Lin, Name) {
+        path.rsplit_once('/').map_or((Lin::ROOT, name(path)), |(above, last)| (self.lin(above), name(last)))
+    }
+
+    fn lin(&self, path: &str) -> Lin {
+        let (parent, name) = self.slot(path);
+        self.view().lookup(parent, &name).unwrap().lin
+    }
+
+    /// Runs commands such as `bob mv p/a p/b`, separated by semicolons.
+    fn run(&mut self, script: &str) {
+        for line in script.split(';') {
+            let words: Vec<_> = line.split_whitespace().collect();
+            let uid = Some(if words[0] == "bob" { BOB } else { 2 });
+            let change = self.change(&words[1..]);
+            self.submit(Origin { protocol: Protocol::Nfs, uid, ..Origin::INTERNAL }, Operation::Change(change));
+        }
+    }
+
+    fn change(&self, words: &[&str]) -> Change {
+        let (parent, name) = self.slot(words[1]);
+        match *words {
+            ["snap", snapshot] => Change::CreateSnapshot { name: snapshot.to_owned() },
+            ["mkdir", _] => Change::Create(Create::new(parent, name, NewInode::new(FileKind::Directory, 0o644))),
+            ["put", _, text] => {
+                let inode = NewInode { content: inline(text), size: 1, ..NewInode::new(FileKind::File, 0o644) };
+                Change::Create(Create { replace: true, ..Create::new(parent, name, inode) })
+            }
+            ["write", path, text] => Change::Write { lin: self.lin(path), content: inline(text), mtime: None },
+            ["chmod", path, mode] => {
+                let changes =
+                    AttributeChanges { mode: u32::from_str_radix(mode, 8).ok(), ..AttributeChanges::default() };
+                Change::SetAttributes { lin: self.lin(path), changes }
+            }
+            ["mv", _, to] => rename((parent, name), self.slot(to), RenameMode::Replace),
+            ["swap", _, to] => rename((parent, name), self.slot(to), RenameMode::Exchange),
+            ["ln", _, existing] => Change::Link { lin: self.lin(existing), parent, name },
+            ["rm", _] => Change::Remove { parent, name, expect: Removal::NotDirectory },
+            ["rmdir", _] => Change::Remove { parent, name, expect: Removal::Directory },
+            _ => panic!("{words:?}"),
+        }
+    }
+
+    /// Lists each path with its content, an unusual mode after `:`, and a `*` if it has other names.
+    fn list(&self, directory: Lin, prefix: &str) -> Vec<String> {
+        let view = self.view();
+        let mut lines = Vec::new();
+        for entry in view.read_directory(directory, None, 100).unwrap() {
+            let path = format!("{prefix}{}", String::from_utf8_lossy(entry.name.as_bytes()));
+            let file = view.file(entry.lin).unwrap();
+            let mode =
+                if file.attributes.mode == 0o644 { String::new() } else { format!(":{:o}", file.attributes.mode) };
+            if let StoredContent::Inline(bytes) = file.content {
+                let mark = if file.attributes.nlink > 1 { "*" } else { "" };
+                lines.push(format!("{path}={}{mode}{mark}", String::from_utf8_lossy(&bytes)));
+            } else {
+                lines.push(format!("{path}/{mode}"));
+                lines.extend(self.list(entry.lin, &format!("{path}/")));
+            }
+        }
+        lines
+    }
+
+    fn tree(&self) -> String {
+        self.list(Lin::ROOT, "").join(" ")
+    }
+
+    fn plan(&mut self, snapshot: &str) -> Plan {
+        let view = self.view();
+        let snapshot = view.snapshot_by_name(snapshot).unwrap().id;
+        let root = view.at(snapshot).unwrap().lookup(Lin::ROOT, &name("p")).unwrap().lin;
+        let filter = ActorFilter { uid: Some(BOB), ..ActorFilter::default() };
+        let plan = Plan::new(view, &Selection { snapshot, path: b"/p".to_vec(), root, filter, until: None }).unwrap();
+        self.guard = Guard::new(plan.revision, plan.inodes.clone());
+        self.created.clear();
+        plan
+    }
+
+    /// Makes the first `limit` steps of a new plan. Returns how many it has, and the paths that it leaves.
+    fn undo(&mut self, snapshot: &str, limit: usize) -> (usize, Vec<String>) {
+        let plan = self.plan(snapshot);
+        let steps: Vec<_> = plan.phases.into_values().flatten().collect();
+        for step in steps.iter().take(limit) {
+            assert!(self.step(step), "{step:?}");
+        }
+        (steps.len(), plan.left.lines.iter().map(|line| line.split(':').next().unwrap().to_owned()).collect())
+    }
+
+    fn resolve(&self, lin: Lin) -> Lin {
+        self.created.get(&lin).copied().unwrap_or(lin)
+    }
+
+    fn target(&self, to: &Target) -> Target {
+        Target { slot: Slot { parent: self.resolve(to.slot.parent), name: to.slot.name.clone() }, ..*to }
+    }
+
+    /// Returns `false` after a conflict.
+    fn step(&mut self, step: &Step) -> bool {
+        let edit = match step.action.clone() {
+            Action::Create { content, metadata, to } => {
+                let to = self.target(&to);
+                let from = self.copy(step.file, content, &to.slot);
+                assert!(metadata.is_none_or(|metadata| self.edit(&Edit::SetMetadata { lin: from.lin, metadata })));
+                Edit::Move { from, to }
+            }
+            Action::Link { lin, to } => {
+                let to = self.target(&to);
+                let slot = to.slot.beside(format!("{TEMPORARY_PREFIX}link"));
+                let lin = self.resolve(lin);
+                self.submit(
+                    UNDO,
+                    Operation::Change(Change::Link { lin, parent: slot.parent, name: slot.name.clone() }),
+                );
+                Edit::Move { from: Entry { slot, lin, kind: FileKind::File }, to }
+            }
+            Action::Move { from, to } => Edit::Move { from, to: self.target(&to) },
+            Action::Remove(entry) => Edit::Remove(entry),
+            Action::Discard(entry) => Edit::Discard(entry),
+            Action::SetMetadata { lin, metadata } => Edit::SetMetadata { lin: self.resolve(lin), metadata },
+        };
+        self.edit(&edit)
+    }
+
+    fn copy(&mut self, file: Lin, content: goal::Content, beside: &Slot) -> Entry {
+        let mut copied = Copied { file, version: Default::default() };
+        let mut inode = NewInode::new(FileKind::Directory, 0o700);
+        if let goal::Content::Copy(version) = content {
+            let saved = self.view().at(version.snapshot).unwrap().file(version.lin).unwrap();
+            copied.version = version.revision;
+            inode = NewInode::new(saved.attributes.kind, saved.attributes.mode);
+            if let StoredContent::Inline(bytes) = saved.content {
+                inode = NewInode { content: Content::Inline(bytes), size: 1, ..inode };
+            }
+        }
+        let slot = beside.beside(copied.temporary_name("test"));
+        let create = Change::Create(Create::new(slot.parent, slot.name.clone(), inode));
+        let Outcome::Inode(copy) = self.submit(UNDO, Operation::Change(create)) else { panic!("no inode") };
+        self.created.insert(file, copy.lin);
+        Entry { slot, lin: copy.lin, kind: copy.kind }
+    }
+
+    fn edit(&mut self, edit: &Edit) -> bool {
+        for _ in 0..10 {
+            let head = self.view();
+            self.guard.catch_up(&head).unwrap();
+            match self.guard.next(&head, edit).unwrap() {
+                Next::Done => return true,
+                Next::Conflict => return false,
+                Next::Propose(guarded) => self.submit(UNDO, Operation::Guarded(guarded)),
+            };
+        }
+        panic!("the edit does not end")
+    }
+}
+
+/// Checks the result and the listed paths, and that a second undo has nothing to do. The first is cancelled after `limit` steps.
+fn check(script: &str, tree: &str, left: &[&str], limit: usize) -> usize {
+    let mut fixture = Fixture::new();
+    fixture.run(script);
+    let (steps, listed) = fixture.undo("monday", limit);
+    assert_eq!(listed, left, "{script}");
+    if limit < steps {
+        fixture.undo("monday", usize::MAX);
+    }
+    assert_eq!(fixture.tree(), tree, "{script}, after {limit} steps");
+    assert_eq!(fixture.undo("monday", usize::MAX).0, 0, "{script}, after {limit} steps");
+    steps
+}
+
+#[test]
+fn everything_that_one_user_did_is_undone() {
+    for script in [
+        "bob write p/a X; bob mv p/a p/a.locked; bob put p/note N; bob chmod p/b 777; bob chmod p/d 777",
+        "bob put p/new X; bob mv p/new p/a; bob mv p/b p/old; bob put p/b Y; bob rm p/old",
+        "bob swap p/a p/b; bob swap p/a p/d",
+        "bob mv p/a p/t; bob mv p/b p/a; bob mv p/d/c p/b; bob mv p/t p/d/c",
+        "bob mv p/a out/a; bob write out/a X; bob mv out/o p/o; bob ln out/l p/b",
+        "bob rm p/d/c; bob rmdir p/d; bob rm p/a; bob rm p/b; bob rmdir p",
+        "bob rm p/d/c; bob rmdir p/d; bob put p/d X; bob rm p/a; bob mkdir p/a; bob put p/a/x X",
+        "bob rm p/d/c; bob rmdir p/d; bob mkdir p/d; bob chmod p/d 777; bob put p/d/c X",
+        "bob mv p/d d; bob mv p d/p; bob mv d p",
+    ] {
+        check(script, ORIGINAL, &[], usize::MAX);
+    }
+}
+
+#[test]
+fn work_of_others_stays() {
+    let cases: [(&str, &str, &[&str]); 13] = [
+        ("bob write p/a X; ann write p/a Y", "p/a=Y p/b=B p/d/ p/d/c=C", &["/p/a"]),
+        ("bob mv p/a p/x; ann write p/x Y", "p/a=Y p/b=B p/d/ p/d/c=C", &[]),
+        ("bob write p/a X; ann mv p/a p/e; ann chmod p/e 600", "p/b=B p/d/ p/d/c=C p/e=A:600", &[]),
+        ("ann mv p/a p/e; bob mv p/e p/x", "p/b=B p/d/ p/d/c=C p/e=A", &[]),
+        ("bob write p/a X; ann put p/a Y", "p/a=Y p/b=B p/d/ p/d/c=C", &["/p/a"]),
+        ("bob put p/a X; ann write p/a Y", "p/a=Y p/b=B p/d/ p/d/c=C", &["/p/a", "/p/a"]),
+        ("bob mv p/a p/x; ann put p/a Y", "p/a=Y p/b=B p/d/ p/d/c=C p/x=A", &["/p/x"]),
+        ("bob mv p/d p/x; ann put p/x/e E", "p/a=A p/b=B p/d/ p/d/c=C p/d/e=E", &[]),
+        ("bob mkdir p/x; bob put p/x/x X; ann put p/x/e E", "p/a=A p/b=B p/d/ p/d/c=C p/x/ p/x/e=E", &["/p/x"]),
+        ("bob rm p/d/c; ann rmdir p/d", "p/a=A p/b=B p/d/ p/d/c=C", &[]),
+        ("ann write p/a Y; ann snap noon; bob write p/a X", "p/a=Y p/b=B p/d/ p/d/c=C", &[]),
+        ("ann put p/a Y; bob write p/a X; ann write p/b Y; bob rm p/b", "p/a=A p/b=B p/d/ p/d/c=C", &["/p/b", "/p/a"]),
+        (
+            "ann put p/e E; bob put p/e X; ann chmod p/a 600; bob chmod p/a 640",
+            "p/a=A:640 p/b=B p/d/ p/d/c=C p/e=X",
+            &["/p/a", "/p/e"],
+        ),
+    ];
+    for (script, tree, left) in cases {
+        check(script, &format!("out/ out/o=O p/ {tree}"), left, usize::MAX);
+    }
+}
+
+#[test]
+fn cancelled_undo_is_finished_by_the_next() {
+    let script = "ann ln out/l p/a; bob write out/l X; bob write out/o X; bob swap p/a p/b; bob rm p/d/c; bob rmdir p/d; bob put p/d X";
+    let tree = "out/ out/l=A* out/o=X p/ p/a=A* p/b=B p/d/ p/d/c=C";
+    let steps = check(script, tree, &[], usize::MAX);
+    for limit in 1..steps {
+        check(script, tree, &[], limit);
+    }
+}
+
+#[test]
+fn undo_to_an_older_snapshot_corrects_an_earlier_one() {
+    let mut fixture = Fixture::new();
+    fixture.run("bob write p/a X; ann snap tuesday; bob write p/a Y");
+    fixture.undo("tuesday", usize::MAX);
+    assert_eq!(fixture.tree(), ORIGINAL.replace("=A", "=X"));
+    fixture.undo("monday", usize::MAX);
+    assert_eq!(fixture.tree(), ORIGINAL);
+}
+
+#[test]
+fn changes_during_an_undo_stay_and_its_leftovers_go() {
+    let mut fixture = Fixture::new();
+    fixture.run("bob write p/a X; bob put p/x X; bob mv p/b p/y; bob chmod p/d 777");
+    let plan = fixture.plan("monday");
+    fixture.run("ann write p/a Y; ann write p/x Y; ann put p/b Y; ann chmod p/d 700");
+    let steps: Vec<_> = plan.phases.into_values().flatten().collect();
+    assert_eq!(steps.iter().map(|step| fixture.step(step)).collect::<Vec<_>>(), [false; 4]);
+    assert!(fixture.tree().contains(TEMPORARY_PREFIX));
+    fixture.undo("monday", usize::MAX);
+    assert_eq!(fixture.tree(), "out/ out/o=O p/ p/a=Y p/b=Y p/d/:700 p/d/c=C p/x=Y p/y=B");
+}
