@@ -10,7 +10,7 @@ use crate::faults::{
     SlowDisk, SlowLink, Takeover,
 };
 use crate::services::{SiteFault, SiteProblem, Sites};
-use crate::workloads::{Admin, Backups, Files, Nfs, Registers, Rotations, Snapshots};
+use crate::workloads::{Admin, Backups, Files, Nfs, Registers, Rotations, Snapshots, Undo};
 use crate::world::STALL;
 use crate::{Fault, Run, Workload, World};
 
@@ -47,6 +47,7 @@ pub const FAULT_NAMES: &[&str] = &[
     "snapshot",
     STALL,
     "takeover",
+    "undo",
 ];
 
 /// The places in product code that can take a rare but legal path.
@@ -77,6 +78,10 @@ impl Plan {
             plan.workloads.push(|run| Box::new(Rotations::new(run)));
         } else {
             plan.workloads = subset(seed, 75, workloads());
+            // It has a seed of its own, so that it does not change the other choices.
+            if world.seed("has-undo").below(3) == 0 {
+                plan.workloads.push(|run| Box::new(Undo::new(run)));
+            }
         }
         if seed.below(3) == 0 {
             plan.tables.push_str(Nfs::TABLES);

@@ -18,6 +18,7 @@ pub use registers::Registers;
 pub use rotations::Rotations;
 pub use snapshots::Snapshots;
 use types::Name;
+pub use undo::Undo;
 
 fn name(text: &str) -> Name {
     Name::new(text.to_owned()).expect("the name is valid")
