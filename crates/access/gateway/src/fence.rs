@@ -18,6 +18,8 @@ use vfs::Result;
 
 use crate::{Gateway, RETRY_DELAY, RETRY_TIMEOUT};
 
+const LABEL_PREFIX: &str = "gateway of node ";
+
 tokio::task_local! {
     static CURRENT: Option<AddressLease>;
 }
@@ -147,7 +149,12 @@ impl Gateway {
 /// Returns the label of a node's gateway session. Any other session that commits the changes of the gateway's clients must have
 /// this label too, followed by `: ` and any text, so that it is fenced.
 pub fn session_label(node: NodeId) -> String {
-    format!("gateway of node {node}")
+    format!("{LABEL_PREFIX}{node}")
+}
+
+/// Returns whether a label starts with the [`session_label`] of some node.
+pub fn is_session_label(label: &str) -> bool {
+    label.starts_with(LABEL_PREFIX)
 }
 
 /// Returns the label of a session that serves only the clients of one address, so that the move of another does not fence it.

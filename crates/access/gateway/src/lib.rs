@@ -35,7 +35,7 @@ use wire::{Failure, Requester};
 pub use self::access::Access;
 pub use self::client_session::{ClientSession, SessionError};
 pub use self::fence::{
-    AddressConnection, AddressLease, address_session_label, is_unusable, session_label, sessions_of,
+    AddressConnection, AddressLease, address_session_label, is_session_label, is_unusable, session_label, sessions_of,
 };
 use self::managed_gids::ManagedGids;
 use self::open_files::OpenFiles;

@@ -179,10 +179,12 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast job list", "holdfast job wait prune-3"]))]
     Job(job::Command),
-    /// Show the audit log of administrative actions
+    /// Show the audit log of administrative actions, or with --files who has changed which files
     #[command(after_help = examples(&[
         "holdfast audit --since 7d --limit 20",
         "holdfast audit --since 2026-01-31T12:00:00Z --before 1234",
+        "holdfast audit --files --path /finance --user bob --since 1d",
+        "holdfast audit --files --set-size 2GiB",
     ]))]
     Audit(audit::Arguments),
     /// Check a node's file system metadata while the cluster runs; exit with 10 if it is inconsistent
@@ -346,7 +348,7 @@ mod tests {
     fn commands_follow_the_grammar() {
         let all = all_commands(&Arguments::command(), &[]);
         let count = all.iter().filter(|(_, command)| !command.has_subcommands()).count();
-        assert!(count <= 177, "{count} commands: prefer an option of an existing one");
+        assert!(count <= 180, "{count} commands: prefer an option of an existing one");
         for (path, command) in all.iter().filter(|(path, _)| !path.is_empty()) {
             let group = path.join(" ");
             let has = |verb: &str| command.find_subcommand(verb).is_some();
@@ -411,6 +413,9 @@ mod tests {
             "repo verify cloud --every 1d --detach",
             "audit --limit 0",
             "audit --since soon",
+            "audit --user bob",
+            "audit --files --action erase",
+            "audit --files --set-size 1GiB --since 1d",
             "quota set /photos --bytes 50",
             "site add cloud file:///mnt --passphrase secret",
         ] {

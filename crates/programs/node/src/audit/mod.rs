@@ -3,6 +3,7 @@
 mod accesses;
 mod observations;
 mod origin;
+mod retention;
 mod syslog;
 
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use control::TaskRunner;
 
 pub use self::observations::Observations;
 pub use self::origin::Origin;
+pub use self::retention::retention_alert;
 pub use self::syslog::SyslogTarget;
 use crate::daemon::{Daemon, Member};
 
@@ -19,7 +21,5 @@ pub fn spawn(daemon: &Daemon, member: &Member) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     let observations = Arc::clone(&daemon.observations);
     runner.spawn("audit", observations::Recorder { observations, state: member.state.clone() });
-    if let Some(target) = member.config.audit.syslog.clone() {
-        runner.spawn("syslog", syslog::Forwarder::new(target, member, daemon.dir.syslog_position()));
-    }
+    syslog::spawn(&runner, member, &daemon.dir);
 }

@@ -1,4 +1,4 @@
-//! Sends the audit log to syslog (RFC 5424), over a Unix datagram socket, UDP (RFC 5426) or TCP (RFC 6587).
+//! Sends the audit log and the file audit to syslog (RFC 5424), over a Unix datagram socket, UDP (RFC 5426) or TCP (RFC 6587).
 //!
 //! The node follows its own replica of the log, and stores its position after each batch. A crash or a broken connection repeats
 //! that batch, and a receiver that was down gets what it has missed, unless UDP hides that it was down.
@@ -8,20 +8,23 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster::ReplicatedState;
-use control::Task;
+use control::{Task, TaskRunner};
+use namespace::{StoreError, View};
 use runtime::metrics::{Counter, Gauge};
 use runtime::{Clock, Files, blocking, error_chain, net};
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{UdpSocket, UnixDatagram};
-use types::{AuditRecord, Revision};
+use types::{Directory, FileAction, FileEvent, Revision, Timestamp};
 use wire::v1;
 
-use crate::daemon::Member;
+use crate::daemon::{DataDir, Member};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Few enough for a receiver's default UDP buffer.
 const BATCH_RECORDS: usize = 64;
+/// For receivers that push back. Files change faster than small batches could be sent, with a sync after each.
+const BATCH_FILE_EVENTS: usize = 1024;
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Facility 13, log audit, with the severities informational and warning.
@@ -90,8 +93,32 @@ impl Socket {
     }
 }
 
+/// Starts a forwarder for each log that the configuration sends to syslog.
+pub fn spawn(runner: &TaskRunner, member: &Member, dir: &DataDir) {
+    let Some(target) = &member.config.audit.syslog else { return };
+    runner.spawn("syslog", Forwarder::new(Log::Admin, target.clone(), member, dir.syslog_position()));
+    if member.config.audit.syslog_files {
+        runner.spawn("syslog files", Forwarder::new(Log::Files, target.clone(), member, dir.file_syslog_position()));
+    }
+}
+
+/// What a forwarder sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Log {
+    Admin,
+    Files,
+}
+
+/// Messages that are sent together.
+struct Batch {
+    messages: Vec<String>,
+    /// The revision of the last one.
+    last: Revision,
+}
+
 /// Sends the records that follow its position.
-pub struct Forwarder {
+struct Forwarder {
+    log: Log,
     target: SyslogTarget,
     state: ReplicatedState,
     host: String,
@@ -105,9 +132,20 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    pub fn new(target: SyslogTarget, member: &Member, position_file: PathBuf) -> Self {
+    fn new(log: Log, target: SyslogTarget, member: &Member, position_file: PathBuf) -> Self {
         let metrics = &member.platform.metrics;
+        let (sent, failing) = match log {
+            Log::Admin => (
+                metrics.counter("audit_syslog_records", "Audit records sent to syslog"),
+                metrics.gauge("audit_syslog_failing", "1 while audit records cannot be sent to syslog"),
+            ),
+            Log::Files => (
+                metrics.counter("file_audit_syslog_records", "File events sent to syslog"),
+                metrics.gauge("file_audit_syslog_failing", "1 while file events cannot be sent to syslog"),
+            ),
+        };
         Self {
+            log,
             target,
             state: member.state.clone(),
             host: member.config.name.clone(),
@@ -115,9 +153,14 @@ impl Forwarder {
             position_file,
             position: None,
             socket: None,
-            sent: metrics.counter("audit_syslog_records", "Audit records sent to syslog"),
-            failing: metrics.gauge("audit_syslog_failing", "1 while audit records cannot be sent to syslog"),
+            sent,
+            failing,
         }
+    }
+
+    fn batch_size(&self) -> usize {
+        let is_udp = matches!(self.target, SyslogTarget::Udp(_));
+        if self.log == Log::Admin || is_udp { BATCH_RECORDS } else { BATCH_FILE_EVENTS }
     }
 
     /// A missing or damaged file only repeats records.
@@ -139,13 +182,13 @@ impl Forwarder {
         blocking(write).await.map_err(io::Error::other)
     }
 
-    async fn send(&mut self, records: Vec<(Revision, AuditRecord)>) -> io::Result<()> {
+    async fn send(&mut self, messages: Vec<String>) -> io::Result<()> {
         let mut socket = match self.socket.take().filter(Socket::is_open) {
             Some(socket) => socket,
             None => Socket::connect(&self.target).await.map_err(io::Error::other)?,
         };
-        for record in records {
-            socket.send(&message(&self.host, &record.into())).await?;
+        for message in messages {
+            socket.send(&message).await?;
             self.sent.inc();
         }
         self.socket = Some(socket);
@@ -158,11 +201,15 @@ impl Task for Forwarder {
 
     async fn step(&mut self, clock: &Clock) -> io::Result<Duration> {
         let position = self.position().await;
-        let read = self.state.read_local(move |view| view.audit_log_after(position, BATCH_RECORDS));
-        let records = read.await.map_err(io::Error::other)?;
-        let Some(&(last, _)) = records.last() else { return Ok(POLL_INTERVAL) };
-        let is_behind = records.len() == BATCH_RECORDS;
-        clock.timeout(SEND_TIMEOUT, self.send(records)).await.map_err(io::Error::other)??;
+        let (log, limit) = (self.log, self.batch_size());
+        let (state, host) = (self.state.clone(), self.host.clone());
+        let read = self.state.read_local(move |view| match log {
+            Log::Admin => admin_batch(&view, &host, position, limit),
+            Log::Files => file_batch(&view, &*state.directory(&view)?, &host, position, limit),
+        });
+        let Some(Batch { messages, last }) = read.await.map_err(io::Error::other)? else { return Ok(POLL_INTERVAL) };
+        let is_behind = messages.len() >= limit;
+        clock.timeout(SEND_TIMEOUT, self.send(messages)).await.map_err(io::Error::other)??;
         self.store_position(last).await?;
         self.failing.set(0);
         Ok(if is_behind { BATCH_PAUSE } else { POLL_INTERVAL })
@@ -170,7 +217,7 @@ impl Task for Forwarder {
 
     fn on_error(&self, error: &io::Error) -> Duration {
         if self.failing.set(1) == 0 {
-            tracing::warn!(error = error_chain(error), "cannot send the audit log to syslog; retrying");
+            tracing::warn!(log = ?self.log, error = error_chain(error), "cannot send the audit log to syslog; retrying");
         }
         2 * POLL_INTERVAL
     }
@@ -183,19 +230,72 @@ fn read_position(files: &Files, path: &Path) -> Option<u64> {
     String::from_utf8(files.read(path).ok()?).ok()?.parse().ok()
 }
 
+fn admin_batch(view: &View, host: &str, position: Revision, limit: usize) -> Result<Option<Batch>, StoreError> {
+    let records = view.audit_log_after(position, limit)?;
+    let Some(&(last, _)) = records.last() else { return Ok(None) };
+    Ok(Some(Batch { messages: records.into_iter().map(|record| message(host, &record.into())).collect(), last }))
+}
+
+/// Returns the events after `position`, and a message about the gap if they reach beyond one.
+fn file_batch(
+    view: &View,
+    directory: &Directory,
+    host: &str,
+    position: Revision,
+    limit: usize,
+) -> Result<Option<Batch>, StoreError> {
+    let events = view.file_events_after(position, limit)?;
+    let Some(last) = events.last().map(|event| event.revision) else { return Ok(None) };
+    let status = view.file_audit()?;
+    let end = status.complete_after;
+    let gap = status.complete_since.filter(|_| position < end && end <= last).map(|since| {
+        let header = header(PRIORITY_REJECTED, Some(since), host, "file.gap");
+        format!("{header} action=file.gap after_revision={} until_revision={}", position.0, end.0)
+    });
+    let messages = gap.into_iter().chain(events.iter().map(|event| file_message(host, event, directory))).collect();
+    Ok(Some(Batch { messages, last }))
+}
+
+fn header(priority: u8, at: Option<Timestamp>, host: &str, action: &str) -> String {
+    let time = at.and_then(|at| jiff::Timestamp::new(at.seconds, at.nanoseconds.cast_signed()).ok());
+    let time = time.map_or_else(|| "-".to_owned(), |time| format!("{time:.6}"));
+    format!("<{priority}>1 {time} {host} holdfast - {action} -")
+}
+
+/// Like [`message`], for an event of the file audit.
+fn file_message(host: &str, event: &FileEvent, directory: &Directory) -> String {
+    let v1::Actor { user, uid, address, protocol, verified, .. } = wire::actor_message(&event.actor, directory);
+    let action = format!("file.{}", event.action);
+    let priority = if event.action == FileAction::Denied { PRIORITY_REJECTED } else { PRIORITY_ALLOWED };
+    let principal = event.actor.principal.as_ref().map(|principal| principal.to_string().replace('"', ""));
+    let new_path = event.to.as_ref().map(|to| format!(" new_path=\"{}\"", to.path.escape_ascii()));
+    // The paths come last, because a receiver may cut a long message.
+    format!(
+        "{} revision={} action={action} user=\"{}\" uid={} verified={verified} principal=\"{}\" address={} protocol={protocol} \
+         count={} path=\"{}\"{}",
+        header(priority, Some(event.at), host, &action),
+        event.revision.0,
+        user.as_bytes().escape_ascii(),
+        uid.map_or_else(|| "-".to_owned(), |uid| uid.to_string()),
+        principal.unwrap_or_default().as_bytes().escape_ascii(),
+        if address.is_empty() { "-" } else { address.as_str() },
+        event.count,
+        event.place.path.escape_ascii(),
+        new_path.unwrap_or_default(),
+    )
+}
+
 /// Formats a record as `name="value"` pairs in ASCII. Escaping keeps a peer's text from forging a field or a line.
 fn message(host: &str, record: &v1::AuditRecord) -> String {
     let v1::AuditRecord { revision, node, action, resource, error, count, .. } = record;
-    let time = record.at.and_then(|at| jiff::Timestamp::new(at.seconds, at.nanos).ok());
-    let time = time.map_or_else(|| "-".to_owned(), |time| format!("{time:.6}"));
     let principal = record.principal_name(|uid| uid.to_string(), |node| node.to_string());
     let (priority, result) = match error {
         None => (PRIORITY_ALLOWED, "ok".to_owned()),
         Some(error) => (PRIORITY_REJECTED, format!("rejected reason=\"{}\"", error.message.as_bytes().escape_ascii())),
     };
     format!(
-        "<{priority}>1 {time} {host} holdfast - {action} - revision={revision} node={node} principal=\"{}\" action={action} \
-         resource=\"{}\" count={count} result={result}",
+        "{} revision={revision} node={node} principal=\"{}\" action={action} resource=\"{}\" count={count} result={result}",
+        header(priority, record.at.and_then(|at| at.try_into().ok()), host, action),
         principal.as_bytes().escape_ascii(),
         resource.as_bytes().escape_ascii(),
     )
@@ -203,7 +303,33 @@ fn message(host: &str, record: &v1::AuditRecord) -> String {
 
 #[cfg(test)]
 mod tests {
+    use types::{Actor, DirectoryRecords, EventPlace, FileKind, Lin, Origin, Principal, Protocol};
+
     use super::*;
+
+    #[test]
+    fn file_name_cannot_forge_a_field_or_a_line() {
+        let address = "192.0.2.7".parse().ok();
+        let origin = Origin { protocol: Protocol::Native, uid: Some(0), address, is_verified: false };
+        let event = FileEvent {
+            revision: Revision(9),
+            at: Timestamp { seconds: 7, nanoseconds: 0 },
+            actor: Actor { principal: Some(Principal::Client("eve".to_owned())), origin },
+            action: FileAction::Rename,
+            lin: Lin(5),
+            kind: FileKind::File,
+            place: EventPlace::new(Lin::ROOT, "/a\" user=\"ann\n"),
+            to: Some(EventPlace::new(Lin::ROOT, "/\u{e9}")),
+            displaced: None,
+            count: 1,
+        };
+        let expected = concat!(
+            "<110>1 1970-01-01T00:00:07.000000Z nas holdfast - file.rename - revision=9 action=file.rename ",
+            r#"user="root" uid=0 verified=false principal="client eve" address=192.0.2.7 protocol=native count=1 "#,
+            r#"path="/a\" user=\"ann\n" new_path="/\xc3\xa9""#
+        );
+        assert_eq!(file_message("nas", &event, &Directory::new(DirectoryRecords::default())), expected);
+    }
 
     #[test]
     fn flipped_bit_in_the_position_skips_no_record() {

@@ -93,6 +93,8 @@ pub struct Config {
 pub struct AuditConfig {
     /// Where this node sends every record.
     pub syslog: Option<SyslogTarget>,
+    /// Whether it also sends the file audit there.
+    pub syslog_files: bool,
 }
 
 /// The listener for peers and clients. Always uses mutual TLS.

@@ -53,6 +53,8 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     check_log(config)?;
     check_limits(&config.limits)?;
     check_socket(config)?;
+    let has_receiver = config.audit.syslog.is_some();
+    require(has_receiver || !config.audit.syslog_files, "audit.syslog_files", || "requires `audit.syslog`".to_owned())?;
     require_in(LOG_ENTRIES, "metadata.log_entries", config.metadata.log_entries)?;
     require_in(ALERT_INTERVAL_SECONDS, "alerts.interval_seconds", config.alerts.interval_seconds)?;
     require_in(LEASE_SECONDS, "sessions.lease_seconds", config.sessions.lease_seconds)?;

@@ -89,6 +89,11 @@ impl DataDir {
         self.path.join("syslog.position")
     }
 
+    /// Like [`Self::syslog_position`], for the file audit.
+    pub fn file_syslog_position(&self) -> PathBuf {
+        self.path.join("syslog-files.position")
+    }
+
     /// Returns the file of the console's self-signed certificate and its key.
     pub fn console_certificate(&self) -> PathBuf {
         self.path.join(CONSOLE_CERTIFICATE)

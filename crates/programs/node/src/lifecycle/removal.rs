@@ -56,7 +56,8 @@ pub async fn set_aside(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
         let former = dir.former();
         files.create_dirs(&former)?;
         let identity = dir.path().join(IDENTITY_FILE);
-        let positions = [dir.force_marker(), dir.clock(), dir.notified(), dir.syslog_position()];
+        let positions =
+            [dir.force_marker(), dir.clock(), dir.notified(), dir.syslog_position(), dir.file_syslog_position()];
         let membership = [dir.raft(), dir.raft_marker(), dir.keystore(), dir.tokens(), identity];
         for path in positions.into_iter().chain(membership) {
             let Some(name) = path.file_name() else { continue };

@@ -4,8 +4,8 @@ use types::{HeldLock, Lin, Lock, LockKind, SessionId};
 
 use super::View;
 use crate::error::{Failure, StoreError};
-use crate::schema::keys::LockOwner;
-use crate::schema::tables::Sessions;
+use crate::schema::keys::{Key as _, KeyRange, LockOwner};
+use crate::schema::tables::{Locked, Sessions};
 use crate::session::locks::{conflict, has_locks, held_lock, locks_on};
 use crate::storage::history::ReadPoint;
 use crate::storage::read::Read as _;
@@ -39,6 +39,14 @@ impl View {
             locks.extend(self.locks_of_kind(lin, kind)?);
         }
         Ok(locks)
+    }
+
+    /// Returns the files on which a session has taken locks, in ascending order. The locks may have lapsed.
+    pub fn locked_by(&self, session: SessionId) -> Result<Vec<Lin>, StoreError> {
+        let rows = self.rows.rows::<Locked>(KeyRange::prefix(session.encode()));
+        let mut files = rows.map(|row| row.map(|(key, _)| key.lin)).collect::<Result<Vec<_>, _>>()?;
+        files.dedup();
+        Ok(files)
     }
 
     fn locks_of_kind(&self, lin: Lin, kind: LockKind) -> Result<Vec<NamedLock>, StoreError> {

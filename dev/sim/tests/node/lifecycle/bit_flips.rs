@@ -36,7 +36,7 @@ fn round_of(path: &str) -> Option<Round> {
         ["data", "raft", "state", ..]
         | ["data", "raft", "vote" | "committed" | "marks" | "membership" | "incomplete"]
         | ["data", "identity.toml" | "raft.marker" | "tokens.toml" | "clock.toml" | "notified.json" | "console.pem"]
-        | ["data", "syslog.position" | "forced.marker"]
+        | ["data", "syslog.position" | "syslog-files.position" | "forced.marker"]
         | ["data", "keystore", _]
         | ["volume", "volume" | "owner" | "scrub" | "gone" | "lock"]
         | ["volume", "index", _] => Round::Small,

@@ -40,6 +40,9 @@ fn level_is_raised_only_with_every_node_and_excludes_older_releases() {
         cli.fails(&raise, "node n3 is offline");
         let is_offered = || cli.run_json("status").text().contains("upgrade_unfinished");
         assert!(!is_offered());
+        for line in ["audit --files", "audit --files --set-size 0", "user block 1000", "user unblock 1000"] {
+            cli.fails(line, "format level 2");
+        }
 
         cluster.node(3).start().unwrap();
         wait_for("status to offer the raise", DEADLINE, || if is_offered() { Ok(()) } else { Err("no alert") })

@@ -7,6 +7,7 @@ use types::Timestamp;
 use wire::v1;
 use wire::v1::principal::Principal;
 
+use super::file_audit::{self, FileOptions};
 use crate::accounts::{prefetch, user_name};
 use crate::commands::cluster::node_names::NodeNames;
 use crate::error::CliError;
@@ -16,19 +17,36 @@ use crate::ui::text;
 /// Arguments of `audit`.
 #[derive(Debug, Args)]
 pub struct Arguments {
+    #[command(flatten)]
+    range: Range,
+    #[command(flatten)]
+    files: FileOptions,
+}
+
+/// The options that select a part of either log.
+#[derive(Debug, Args)]
+pub struct Range {
     /// Show events since a time (2026-01-31T12:00:00Z) or within a duration (12h, 30d)
     #[arg(long, value_name = "TIME", value_parser = since)]
-    since: Option<Timestamp>,
+    pub since: Option<Timestamp>,
     /// Show events before this revision; pass the last revision shown to get the next page
     #[arg(long, value_name = "REVISION")]
-    before: Option<u64>,
-    /// Show at most this many events
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1024))]
-    limit: u32,
+    pub before: Option<u64>,
+    /// Show at most this many events: up to 1024, or 100000 with --files
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub limit: u32,
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let Arguments { since, before, limit } = arguments;
+    let Arguments { range, files } = arguments;
+    if files.files {
+        let client = invocation.connect().await?;
+        return Box::pin(file_audit::run(files, range, &client, &mut invocation.output)).await;
+    }
+    let Range { since, before, limit } = range;
+    if limit > wire::PAGE_SIZE_MAX {
+        return Err(CliError::usage(format!("without --files, --limit can be at most {}", wire::PAGE_SIZE_MAX)));
+    }
     let request = v1::ListAuditRequest { before, since: since.map(Into::into), page_size: limit, ..Default::default() };
     let client = invocation.connect().await?;
     let log = client.audit_log(request).await?;
@@ -77,8 +95,9 @@ fn cells(record: &v1::AuditRecord, names: &NodeNames) -> Vec<String> {
     ]
 }
 
-fn value(record: &v1::AuditRecord) -> Value {
-    let principal = match record.principal.as_ref().and_then(|principal_of| principal_of.principal.as_ref()) {
+/// Returns an object whose only key is the kind of principal.
+pub fn principal_value(principal: Option<&v1::Principal>) -> Value {
+    match principal.and_then(|principal_of| principal_of.principal.as_ref()) {
         Some(Principal::Admin(name)) => json!({ "admin": name }),
         Some(Principal::Operator(name)) => json!({ "operator": name }),
         Some(Principal::Viewer(name)) => json!({ "viewer": name }),
@@ -88,12 +107,15 @@ fn value(record: &v1::AuditRecord) -> Value {
         Some(Principal::Node(node)) => json!({ "node": node }),
         Some(Principal::Anonymous(_)) => json!({ "anonymous": true }),
         None => Value::Null,
-    };
+    }
+}
+
+fn value(record: &v1::AuditRecord) -> Value {
     let error = record.error.as_ref();
     json!({
         "revision": record.revision,
         "time": text::time_of(record.at).map(text::exact_time),
-        "principal": principal,
+        "principal": principal_value(record.principal.as_ref()),
         "address": Some(&record.address).filter(|address| !address.is_empty()),
         "count": record.count,
         "node": record.node,

@@ -5,6 +5,7 @@ pub mod audit;
 pub mod console;
 pub mod disk;
 pub mod drain;
+pub mod file_audit;
 pub mod fsck;
 pub mod health;
 pub mod job;

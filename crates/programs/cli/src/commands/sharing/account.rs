@@ -10,7 +10,7 @@ use types::ErrorKind;
 use wire::v1;
 
 use crate::error::CliError;
-use crate::ui::output::Output;
+use crate::ui::output::{Output, warn};
 use crate::ui::passphrase;
 
 /// The options of `user create` that describe the identity.
@@ -130,6 +130,18 @@ pub async fn passwd(request: v1::SetPasswordRequest, client: &Client, output: &m
     output.summary(format!("{verb} the password of user {}", account.name), &value(&account))
 }
 
+/// Blocks or unblocks a user.
+pub async fn block(name: &str, blocked: bool, client: &Client, output: &mut Output) -> Result<(), CliError> {
+    for warning in client.block_user(name, blocked).await? {
+        warn(output.format(), &printable(warning.as_bytes()));
+    }
+    let line = match blocked {
+        true => format!("blocked user {name} from all files, until `holdfast user unblock`"),
+        false => format!("unblocked user {name}"),
+    };
+    output.summary(line, &json!({ "name": name, "blocked": blocked }))
+}
+
 /// Changes whether the console asks for one-time codes, or with `None` shows it.
 pub async fn require_code(wanted: Option<bool>, client: &Client, output: &mut Output) -> Result<(), CliError> {
     let v1::SignInPolicy { requires_code } = match wanted {
@@ -167,5 +179,6 @@ pub fn value(account: &v1::UserAccount) -> Value {
         "has_password": account.has_password,
         "has_code": account.has_code,
         "from_domain": account.from_domain,
+        "blocked": account.blocked,
     })
 }

@@ -39,6 +39,7 @@ pub enum Command {
     #[command(after_help = examples(&[
         "holdfast export update home --clients 198.51.100.0/24 --read-only",
         "holdfast export update finance --allow group:auditors=read --disallow user:carl",
+        "holdfast export update finance --block 192.0.2.7",
     ]))]
     Update(Update),
     /// Stop sharing a directory; its files are kept
@@ -80,6 +81,12 @@ pub struct Create {
     /// Require SMB clients to encrypt
     #[arg(long, requires = "smb")]
     encrypt: bool,
+    /// Also record in the file audit who reads files
+    #[arg(long)]
+    audit_reads: bool,
+    /// Block a user or host automatically if it appears to encrypt files
+    #[arg(long)]
+    block_suspects: bool,
 }
 
 /// The options that make an export an SMB share.
@@ -103,7 +110,8 @@ impl SmbOptions {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true, args = [
     "clients", "no_clients", "read_only", "read_write", "root_squash", "no_root_squash", "nfs", "no_nfs", "insecure", "secure",
-    "smb", "no_smb", "encrypt", "no_encrypt", "allow", "disallow",
+    "smb", "no_smb", "encrypt", "no_encrypt", "allow", "disallow", "block", "unblock", "audit_reads", "no_audit_reads",
+    "block_suspects", "no_block_suspects",
 ])]
 pub struct Update {
     /// Export name
@@ -155,6 +163,24 @@ pub struct Update {
     /// Remove an entry, such as user:carl or everyone, from existing files too
     #[arg(long, value_name = "WHO")]
     disallow: Vec<String>,
+    /// Refuse these hosts or networks over every protocol, even if --clients admits them
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    block: Vec<Network>,
+    /// Undo --block
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    unblock: Vec<Network>,
+    /// Also record in the file audit who reads files
+    #[arg(long)]
+    audit_reads: bool,
+    /// Record only changes and denials
+    #[arg(long, conflicts_with = "audit_reads")]
+    no_audit_reads: bool,
+    /// Block a user or host automatically if it appears to encrypt files
+    #[arg(long)]
+    block_suspects: bool,
+    /// Only raise an alert if files appear to be encrypted
+    #[arg(long, conflicts_with = "block_suspects")]
+    no_block_suspects: bool,
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -210,9 +236,22 @@ async fn with_address<E: Into<CliError>>(
 }
 
 async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1::Export, CliError> {
-    let Create { name, path, allow, clients, read_only, no_root_squash, nfs, insecure, smb, encrypt } = arguments;
-    if encrypt || !allow.is_empty() {
-        // A node of release 0.2.0 would ignore both options, but refuses this request.
+    let Create {
+        name,
+        path,
+        allow,
+        clients,
+        read_only,
+        no_root_squash,
+        nfs,
+        insecure,
+        smb,
+        encrypt,
+        audit_reads,
+        block_suspects,
+    } = arguments;
+    if encrypt || audit_reads || block_suspects || !allow.is_empty() {
+        // A node of release 0.2.0 would ignore these options, but refuses this request.
         client.get_acl(v1::GetAclRequest { path: "/".into() }).await?;
     }
     let path = FilePath::new(path)?.absolute();
@@ -234,7 +273,9 @@ async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1
         smb_address: smb.address(),
         smb_encrypt: encrypt,
         allow: acl::resolve_entries(client, allow).await?,
-        ..Default::default()
+        audit_reads,
+        block_suspects,
+        validate_only: false,
     };
     let export = client.create_export(request).await.map_err(CliError::at(&path))?;
     if root.is_none() && format != Format::Json {
@@ -256,7 +297,28 @@ async fn update(mut arguments: Update, client: &Client) -> Result<v1::Export, Cl
         entries.extend(acl::resolve_entries(client, arguments.allow).await?);
         arguments.allow = entries;
     }
-    Ok(client.update_export(arguments.into()).await?)
+    if arguments.block.is_empty() && arguments.unblock.is_empty() {
+        return Ok(client.update_export(arguments.into()).await?);
+    }
+    let current = client.get_export(v1::GetExportRequest { name: arguments.name.clone() }).await?;
+    let blocked = edit_blocked(current.blocked, &arguments.block, &arguments.unblock)?;
+    let mut request = v1::UpdateExportRequest::from(arguments);
+    // With the etag, this cannot undo a block that somebody adds meanwhile.
+    request.export = request.export.map(|export| v1::Export { blocked, etag: current.etag, ..export });
+    Ok(client.update_export(request).await?)
+}
+
+fn edit_blocked(mut blocked: Vec<String>, block: &[Network], unblock: &[Network]) -> Result<Vec<String>, CliError> {
+    for network in unblock.iter().map(Network::to_string) {
+        let missing = || CliError::usage(format!("the export has no block of {network}: see `holdfast export show`"));
+        blocked.remove(blocked.iter().position(|other| *other == network).ok_or_else(missing)?);
+    }
+    for network in block.iter().map(Network::to_string) {
+        if !blocked.contains(&network) {
+            blocked.push(network);
+        }
+    }
+    Ok(blocked)
 }
 
 fn allowed(export: &v1::Export) -> String {
@@ -286,6 +348,9 @@ impl From<Update> for v1::UpdateExportRequest {
             ("smb_address", update.smb.smb || update.no_smb),
             ("smb_encrypt", update.encrypt || update.no_encrypt),
             ("allow", !update.allow.is_empty() || !update.disallow.is_empty()),
+            ("blocked", !update.block.is_empty() || !update.unblock.is_empty()),
+            ("audit_reads", update.audit_reads || update.no_audit_reads),
+            ("block_suspects", update.block_suspects || update.no_block_suspects),
         ];
         let paths: Vec<_> = given.into_iter().filter_map(|(path, is_given)| is_given.then_some(path)).collect();
         let Update { name, clients, read_only, root_squash, nfs, insecure, smb, encrypt, allow, .. } = update;
@@ -299,6 +364,8 @@ impl From<Update> for v1::UpdateExportRequest {
             smb_address: smb.address(),
             smb_encrypt: encrypt,
             allow,
+            audit_reads: update.audit_reads,
+            block_suspects: update.block_suspects,
             ..v1::Export::default()
         };
         Self { export: Some(export), update_mask: Some(wire::mask(&paths)), validate_only: false }
@@ -325,6 +392,12 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     if export.smb_encrypt {
         lines.push("SMB clients must encrypt.".to_owned());
     }
+    if export.audit_reads {
+        lines.push("The file audit also records reads.".to_owned());
+    }
+    if export.block_suspects {
+        lines.push("A user or host that appears to encrypt files is blocked automatically.".to_owned());
+    }
     if !export.smb_warning.is_empty() {
         lines.push(format!("Warning: {}.", export.smb_warning));
     }
@@ -335,8 +408,10 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     }
     if export.current_path.is_empty() {
         lines.truncate(HEADINGS.len());
-        lines
-            .push("Its directory has been removed, so it cannot be mounted: delete it and create it again.".to_owned());
+        lines.push(
+            "Its directory has been removed, so it cannot be mounted: restore the directory, or delete the export."
+                .to_owned(),
+        );
     }
     let value = text::merged(value(export), json!({ "nfs_mount_commands": nfs, "mount_command": fuse }));
     invocation.output.result(lines.join("\n"), &value)
@@ -361,10 +436,14 @@ fn cells(export: &v1::Export) -> Vec<String> {
         (address, "") => format!("{address} (unavailable)"),
         (address, node) => format!("{address} on {node}"),
     };
+    let mut clients = if export.clients.is_empty() { "-".to_owned() } else { export.clients.join(",") };
+    if !export.blocked.is_empty() {
+        clients = format!("{clients} (blocked: {})", export.blocked.join(","));
+    }
     vec![
         export.name.clone(),
         path,
-        if export.clients.is_empty() { "-".to_owned() } else { export.clients.join(",") },
+        clients,
         if export.read_only { "read-only" } else { "read-write" }.to_owned(),
         if export.root_squash { "squashed" } else { "trusted" }.to_owned(),
         nfs.to_owned(),
@@ -390,6 +469,9 @@ fn value(export: &v1::Export) -> Value {
         "smb_problem": known(&export.smb_problem),
         "smb_warning": known(&export.smb_warning),
         "smb_encrypt": export.smb_encrypt,
+        "blocked": export.blocked,
+        "audit_reads": export.audit_reads,
+        "block_suspects": export.block_suspects,
         "allow": Vec::from_iter(export.allow.iter().map(acl::entry_value)),
     })
 }

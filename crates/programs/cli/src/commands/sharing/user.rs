@@ -85,6 +85,21 @@ pub enum Command {
         /// The new setting [default: show the current one]
         setting: Option<Switch>,
     },
+    /// Block a user from all files, over SMB, NFS and mounts, and end its connections at once
+    ///
+    /// The account, its password and its files are kept, and so is a role other than client. To block a host, see `holdfast
+    /// export update --block`.
+    #[command(after_help = examples(&["holdfast user block bob"]))]
+    Block {
+        /// Name of a user or a client certificate, or a UID
+        name: String,
+    },
+    /// Let a blocked user access files again
+    #[command(after_help = examples(&["holdfast user unblock bob"]))]
+    Unblock {
+        /// Name of a user or a client certificate, or a UID
+        name: String,
+    },
     /// Delete a user, revoke its certificates and close its connections; its files are kept
     ///
     /// Its UID is not allocated again. `holdfast user create NAME --reuse-id` gives the files back.
@@ -200,6 +215,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let wanted = setting.map(|setting| setting == Switch::On);
             Box::pin(account::require_code(wanted, &client, &mut invocation.output)).await
         }
+        Command::Block { name } => Box::pin(account::block(&name, true, &client, &mut invocation.output)).await,
+        Command::Unblock { name } => Box::pin(account::block(&name, false, &client, &mut invocation.output)).await,
         Command::Delete { name } => {
             client.delete_account(v1::AccountName { name: name.clone() }).await?;
             invocation.output.summary(format!("deleted user {name}; its files are kept"), &json!({ "name": name }))
@@ -508,7 +525,8 @@ impl Row {
         let account = self.account.clone().unwrap_or_default();
         let name = self.role.as_ref().map_or(&account.name, |user| &user.name);
         let uid = account.uid.map(|uid| uid.to_string()).unwrap_or_default();
-        let identity = [client::printable(name.as_bytes()), uid, account::groups(&account)];
+        let state = if account.blocked { " (blocked)" } else { "" };
+        let identity = [client::printable(name.as_bytes()) + state, uid, account::groups(&account)];
         let role = self.role.as_ref().map(role_cells).unwrap_or_default();
         identity.into_iter().chain(role).map(or_dash).collect()
     }

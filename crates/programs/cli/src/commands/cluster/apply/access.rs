@@ -32,8 +32,20 @@ pub async fn plan_exports(
     let mut steps = Steps::new();
     for (name, entry) in &declared.export {
         let invalid = |reason: String| source.entry_error("export", name, entry, reason);
-        let ExportEntry { path, clients, read_only, no_root_squash, nfs, insecure, smb, address, encrypt, allow } =
-            entry.get_ref();
+        let ExportEntry {
+            path,
+            clients,
+            read_only,
+            no_root_squash,
+            nfs,
+            insecure,
+            smb,
+            address,
+            encrypt,
+            audit_reads,
+            block_suspects,
+            allow,
+        } = entry.get_ref();
         if (*nfs && clients.is_empty()) || (*insecure && !nfs) {
             return Err(invalid("`nfs` requires `clients`, and `insecure` requires `nfs`".to_owned()));
         }
@@ -63,6 +75,8 @@ pub async fn plan_exports(
         let wanted = v1::Export {
             allow: entries,
             smb_encrypt: *encrypt,
+            audit_reads: *audit_reads,
+            block_suspects: *block_suspects,
             name: name.clone(),
             path: path.clone(),
             clients: clients.iter().map(ToString::to_string).collect(),
@@ -83,6 +97,8 @@ pub async fn plan_exports(
             Some(current) => {
                 let mut paths = vec!["clients", "read_only", "root_squash", "nfs", "insecure", "smb_address"];
                 paths.extend((current.smb_encrypt != *encrypt).then_some("smb_encrypt"));
+                paths.extend((current.audit_reads != *audit_reads).then_some("audit_reads"));
+                paths.extend((current.block_suspects != *block_suspects).then_some("block_suspects"));
                 paths.extend((allowed(current) != allowed(&wanted)).then_some("allow"));
                 let update_mask = Some(wire::mask(&paths));
                 Desired::UpdateExport(v1::UpdateExportRequest {
@@ -170,6 +186,8 @@ fn export_fields(export: &v1::Export) -> Fields {
         ("smb", json!(!export.smb_address.is_empty())),
         ("address", json!(Some(&export.smb_address).filter(|address| !address.is_empty()))),
         ("encrypt", json!(export.smb_encrypt)),
+        ("audit_reads", json!(export.audit_reads)),
+        ("block_suspects", json!(export.block_suspects)),
         ("allow", json!(allowed(export))),
     ]
 }

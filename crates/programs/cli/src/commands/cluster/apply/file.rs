@@ -65,6 +65,10 @@ pub struct ExportEntry {
     pub address: Option<std::net::IpAddr>,
     #[serde(default)]
     pub encrypt: bool,
+    #[serde(default)]
+    pub audit_reads: bool,
+    #[serde(default)]
+    pub block_suspects: bool,
     /// Each is `WHO=LEVEL`. If absent, the permissions are left as they are.
     pub allow: Option<Vec<String>>,
 }

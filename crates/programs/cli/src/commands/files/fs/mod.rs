@@ -129,6 +129,12 @@ pub enum Command {
     /// brings blocks back from a backup. Exits with 10 while lost blocks remain that have not been given up.
     #[command(after_help = examples(&["holdfast fs damaged", "holdfast fs damaged --accept-loss"]))]
     Damaged(damaged::Arguments),
+    /// Show who has files open or locked, over SMB, NFSv4 or a mount
+    ///
+    /// --close ends a whole session or SMB connection: all of its files are closed, and what its programs have not saved may
+    /// be lost. The client can connect again; `holdfast user block` prevents that. NFSv3 does not open files.
+    #[command(after_help = examples(&["holdfast fs open /finance", "holdfast fs open --close smb-4711@192.0.2.51"]))]
+    Open(open::Arguments),
     /// Show the locks held on files
     #[command(after_help = examples(&["holdfast fs locks /db/data /db/log"]))]
     Locks(locks::Arguments),
@@ -182,6 +188,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Df(arguments) => df::run(arguments, invocation).await,
         Command::Du(arguments) => Box::pin(du::run(arguments, invocation)).await,
         Command::Damaged(arguments) => Box::pin(damaged::run(arguments, invocation)).await,
+        Command::Open(arguments) => Box::pin(open::run(arguments, invocation)).await,
         Command::Locks(arguments) => locks::run(arguments, invocation).await,
         Command::Leases(arguments) => leases::run(arguments, invocation).await,
         Command::Tier(arguments) => Box::pin(tier::tier(arguments, invocation)).await,

@@ -7,8 +7,8 @@ use cluster::{ClusterError, ReplicatedState, format_level};
 use import::FirstId;
 use namespace::{StoreError, View};
 use types::{
-    AccountsVersion, Condition, Directory, FormerId, LocalGroup, LocalUser, Record, RecordUpdate, Stored, Timestamp,
-    UnknownAccount, User,
+    AccountsVersion, Blocklist, Condition, Directory, FormerId, LocalGroup, LocalUser, Record, RecordUpdate, Stored,
+    Timestamp, UnknownAccount, User,
 };
 
 use super::ids::NextUid;
@@ -27,7 +27,9 @@ pub struct Catalog {
     pub now: Timestamp,
     pub is_level_2: bool,
     pub directory: Arc<Directory>,
-    pub blocklist: types::Blocklist,
+    pub blocklist: Blocklist,
+    /// The condition under which `blocklist` is current. An automatic block changes no account.
+    pub blocklist_version: Condition,
     pub identities: BTreeMap<String, Stored<LocalUser>>,
     /// Includes the revoked ones.
     pub roles: BTreeMap<String, Stored<User>>,
@@ -41,11 +43,13 @@ pub struct Catalog {
 
 impl Catalog {
     pub fn read(state: &ReplicatedState, view: &View, now: Timestamp) -> Result<Self, StoreError> {
+        let blocklist = view.record::<Blocklist>(Blocklist::NAME)?;
         Ok(Self {
             now,
             is_level_2: format_level::current(view)? >= 2,
             directory: state.directory(view)?,
-            blocklist: cluster::accounts::blocklist(view)?,
+            blocklist_version: Condition::as_read(blocklist.as_ref()),
+            blocklist: blocklist.map(|stored| stored.value).unwrap_or_default(),
             identities: by_name(view)?,
             roles: by_name(view)?,
             groups: by_name(view)?,

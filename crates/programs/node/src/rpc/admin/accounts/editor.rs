@@ -6,9 +6,12 @@ use cluster::accounts::require_level_2;
 use cluster::leases::{Holders, Updated};
 use cluster::membership::close_sessions_without_owner;
 use control::{By, State, StateError};
-use namespace::{StoreError, View};
+use namespace::{SessionState, StoreError, View};
 use tonic::Request;
-use types::{Action, AuditRecord, Condition, ErrorKind, LocalUser, Principal, RecordUpdate, Stored, User, UserRole};
+use types::{
+    Action, AuditRecord, Condition, ErrorKind, Export, Lin, LocalUser, Operation, Principal, RecordUpdate, Stored,
+    User, UserRole,
+};
 use wire::{Failure, RequestId, v1};
 
 use super::Scope;
@@ -156,6 +159,48 @@ impl<'a> Editor<'a> {
                 others.join(", ")
             ));
         }
+        let blocked = catalog.blocklist.find(None, Some(&name)).filter(|_| scope == Scope::Account);
+        if let Some(uid) = blocked.and_then(|user| user.uid) {
+            wire::warning::add(&format!("the UID of {name} stays blocked until `holdfast user unblock {uid}`"));
+        }
+        self.settle().await
+    }
+
+    /// Blocks a user from accessing files, and ends the user's connections. Returns what the block does not prevent.
+    pub async fn block(&self, name: &str) -> Result<Vec<String>, ClusterError> {
+        self.require_level_2("blocking a user").await?;
+        self.commit(|catalog| catalog.blocking(name)).await?;
+        let catalog = self.read().await?;
+        let user = catalog.blocked_user(name)?;
+        let owners = catalog.blocked_clients(&user);
+        let read = move |view: View| {
+            let is_owned = |session: &SessionState| session.owner.as_ref().is_some_and(|owner| owners.contains(owner));
+            let has_nfs = view.records::<Export>()?.iter().any(|export| export.value.nfs);
+            Ok::<_, StoreError>((view.find_sessions(is_owned)?, has_nfs))
+        };
+        let (sessions, has_nfs) = self.member.state.read(read).await?;
+        // First, because these sessions can no longer answer the requests that follow.
+        let closings = sessions.iter().map(|session| Operation::CloseSession { session: session.id }).collect();
+        if !sessions.is_empty() {
+            self.member.state.submit_all(closings).await?;
+        }
+        self.spread_blocklist().await?;
+        Ok(catalog.limits_of_block(&user, has_nfs))
+    }
+
+    /// Ends a block. Returns a warning if there was none.
+    pub async fn unblock(&self, name: &str) -> Result<Vec<String>, ClusterError> {
+        self.require_level_2("blocking a user").await?;
+        let before = self.read().await?;
+        let was_blocked = before.without_block(name)? != before.blocklist;
+        self.commit(|catalog| catalog.unblocking(name)).await?;
+        self.spread_blocklist().await?;
+        Ok(Vec::from_iter((!was_blocked).then(|| format!("user {name} was not blocked"))))
+    }
+
+    /// Waits until the SMB servers, and the mounts that serve their users from leases, follow the blocklist.
+    async fn spread_blocklist(&self) -> Result<(), ClusterError> {
+        Box::pin(self.member.state.refresh_holders(Updated::Export(Lin::ROOT))).await?;
         self.settle().await
     }
 

@@ -7,9 +7,11 @@
 //! | --- | --- |
 //! | `catalog` | the records that changes are based on |
 //! | `ids`, `plan` | the choice of IDs, and the writes of each change; both are pure |
+//! | `blocking` | the changes of the blocklist, and what a block leaves open; pure too |
 //! | `editor` | distributes secrets, commits, and waits for the effect |
 //! | `listing` | the responses |
 
+mod blocking;
 mod catalog;
 mod editor;
 mod ids;

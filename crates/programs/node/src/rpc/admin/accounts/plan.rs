@@ -133,6 +133,9 @@ impl Catalog {
             }
             update = update.audited(Action::DeleteSmbUser, &name);
         }
+        if scope == Scope::Account {
+            update = self.free_blocked_name(update, &name);
+        }
         Ok(if self.audits_account(scope) { update.audited(Action::DeleteAccount, name) } else { update })
     }
 

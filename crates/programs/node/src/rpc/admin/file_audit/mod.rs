@@ -1,1 +1,124 @@
 //! The `FileAudit` service: file events, open files, blocked users and incidents.
+
+mod events;
+mod holders;
+mod open_files;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cluster::accounts::require_level_2;
+use tonic::{Request, Response};
+use types::{FileAuditOperation, Operation, path_components};
+use wire::v1::file_audit_server::FileAudit;
+use wire::{Failure, RpcResult, v1};
+
+use super::accounts::Editor;
+use crate::rpc::{AdminService, invalid_setting, is_from_node, principal};
+
+/// The smallest size limit of a file audit that is on.
+const SIZE_MIN: u64 = 1 << 20;
+/// `PATH_MAX`.
+const PATH_LENGTH_MAX: usize = 4096;
+
+#[tonic::async_trait]
+impl FileAudit for AdminService {
+    async fn list(&self, request: Request<v1::ListFileEventsRequest>) -> RpcResult<v1::ListFileEventsResponse> {
+        let member = self.daemon.member()?;
+        // Other roles could use this to commit a flood event by event.
+        if request.extensions().get().is_some_and(|caller| auth::Access::Admin.admits(caller)) {
+            // The audit must stay readable when it cannot grow.
+            let _pending = Box::pin(self.daemon.accesses.flush(&member.state)).await;
+        }
+        Ok(Response::new(Box::pin(events::list(member, request.into_inner())).await?))
+    }
+
+    async fn resize(&self, request: Request<v1::ResizeFileAuditRequest>) -> RpcResult<v1::FileAuditStatus> {
+        let state = &self.daemon.member()?.state;
+        let principal = principal(&request)?;
+        let bytes = request.into_inner().bytes;
+        if (1..SIZE_MIN).contains(&bytes) {
+            return Err(invalid_setting("the file audit needs at least 1 MiB; the size 0 turns it off").into());
+        }
+        state.read(|view| require_level_2(&view, "the file audit")).await?;
+        state.propose_for(principal, Operation::FileAudit(Box::new(FileAuditOperation::Resize { bytes }))).await?;
+        Ok(Response::new(events::status_message(&state.read(|view| view.file_audit()).await?)))
+    }
+
+    async fn list_open_files(
+        &self,
+        request: Request<v1::ListOpenFilesRequest>,
+    ) -> RpcResult<v1::ListOpenFilesResponse> {
+        let member = self.daemon.member()?;
+        let is_local = request.get_ref().local || is_from_node(&request);
+        let path = normalized(&request.get_ref().path)?;
+        let listing = match is_local {
+            true => Box::pin(open_files::list_local(member, path)).await?,
+            false => Box::pin(open_files::list(member, path)).await?,
+        };
+        Ok(Response::new(listing))
+    }
+
+    async fn close_open_file(
+        &self,
+        request: Request<v1::CloseOpenFileRequest>,
+    ) -> RpcResult<v1::CloseOpenFileResponse> {
+        let member = Arc::clone(self.daemon.member()?);
+        let holder: holders::Holder = request.get_ref().id.parse()?;
+        if is_from_node(&request) {
+            // The node that received the request has recorded it.
+            Box::pin(holder.close_here(&member)).await?;
+        } else {
+            let principal = principal(&request)?;
+            let event = member.state.read(move |view| holder.closing_event(&view)).await?;
+            let closing = Box::pin(async move { holder.close(&member).await.map_err(Failure::from) });
+            Box::pin(self.recorded(principal, event, closing)).await?;
+        }
+        Ok(Response::new(v1::CloseOpenFileResponse {}))
+    }
+
+    async fn block_user(&self, request: Request<v1::BlockUserRequest>) -> RpcResult<v1::BlockUserResponse> {
+        let editor = Editor::new(&self.daemon, &request)?;
+        let v1::BlockUserRequest { name, blocked } = request.into_inner();
+        let warnings = match blocked {
+            true => Box::pin(editor.block(&name)).await?,
+            false => Box::pin(editor.unblock(&name)).await?,
+        };
+        Ok(Response::new(v1::BlockUserResponse { warnings }))
+    }
+
+    async fn get_incident(&self, _: Request<v1::GetIncidentRequest>) -> RpcResult<v1::GetIncidentResponse> {
+        let incident = self.daemon.member()?.state.read(|view| backup::ransomware_incident(&view)).await?;
+        Ok(Response::new(v1::GetIncidentResponse { incident }))
+    }
+}
+
+/// Returns a path with one slash before each name, which is empty for the root.
+fn normalized(path: &[u8]) -> Result<Bytes, Failure> {
+    if path.len() > PATH_LENGTH_MAX {
+        return Err(invalid_setting(format!("a path has at most {PATH_LENGTH_MAX} bytes")));
+    }
+    let mut normalized = Vec::new();
+    for name in path_components(path).filter(|name| *name != b".") {
+        if name == b".." {
+            return Err(invalid_setting("the path must not contain `..`: give it from the cluster's root"));
+        }
+        normalized.push(b'/');
+        normalized.extend_from_slice(name);
+    }
+    Ok(normalized.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_is_normalized_or_rejected() {
+        for (path, expected) in [("", ""), ("/", ""), ("a//b/./", "/a/b"), ("/a/...", "/a/...")] {
+            assert_eq!(normalized(path.as_bytes()).unwrap(), expected);
+        }
+        assert!(normalized(b"/a/../b").is_err());
+        assert!(normalized(&[b'a'; PATH_LENGTH_MAX + 1]).is_err());
+    }
+}

@@ -1,0 +1,20 @@
+//! The alert for a file audit that is too small for the rate of changes.
+
+use namespace::FileAuditStatus;
+use types::Timestamp;
+use wire::{AlertCode, v1};
+
+/// An undo usually goes back to a snapshot of the night before.
+const RETENTION_MIN_SECONDS: u64 = 86_400;
+
+/// Returns an alert if the file audit is full, and has dropped changes that are less than a day old.
+pub fn retention_alert(status: &FileAuditStatus, now: Timestamp) -> Option<v1::Alert> {
+    let is_full = status.is_pruned && status.bytes_max > 0;
+    let since = status.complete_since.filter(|since| is_full && now.seconds_after(*since) < RETENTION_MIN_SECONDS)?;
+    let summary = format!(
+        "The file audit of {} MiB is full, and has only the changes since {}.",
+        status.bytes_max >> 20,
+        policy::schedule::utc(since)
+    );
+    Some(AlertCode::FileAuditShort.alert("", summary))
+}

@@ -1,0 +1,98 @@
+//! Plans changes of the blocklist.
+
+use cluster::ClusterError;
+use cluster::accounts::actor_filter;
+use types::{Action, BlockedUser, Blocklist, Principal, RecordUpdate, UserRole};
+
+use super::catalog::{Catalog, unknown};
+use crate::rpc::invalid_setting;
+
+impl Catalog {
+    /// Returns the entry that blocks an account, a client certificate or a UID.
+    pub fn blocked_user(&self, name: &str) -> Result<BlockedUser, ClusterError> {
+        let filter = actor_filter(&self.directory, name, "")?;
+        let Some(uid) = filter.uid else {
+            return match self.roles.get(name).map(|user| user.value.role) {
+                Some(UserRole::Client) => Ok(BlockedUser { name: name.to_owned(), uid: None, since: self.now }),
+                Some(role) => Err(invalid_setting(format!(
+                    "user {name} has only the role {role}, which a block does not end: use `holdfast user revoke {name}`"
+                ))
+                .into()),
+                None => Err(self.directory.require_uid(name).err().unwrap_or_else(|| unknown("user", name)).into()),
+            };
+        };
+        // The entry also blocks the certificate of its name, which may be the bare name of a domain user.
+        let certificate = filter.client.filter(|client| self.roles.contains_key(client));
+        let account = self.directory.credentials(uid).and_then(|_| self.directory.user_name(uid));
+        let name = certificate.or(account).unwrap_or_else(|| uid.to_string());
+        Ok(BlockedUser { name, uid: Some(uid), since: self.now })
+    }
+
+    /// Plans a block. Repeating one keeps its time.
+    pub fn blocking(&self, name: &str) -> Result<RecordUpdate, ClusterError> {
+        let user = self.blocked_user(name)?;
+        let mut list = self.blocklist.clone();
+        if !list.users.iter().any(|other| other.name == user.name && other.uid == user.uid) {
+            if list.users.len() >= Blocklist::USERS_MAX {
+                let text = format!("at most {} users can be blocked: unblock one first", Blocklist::USERS_MAX);
+                return Err(invalid_setting(text).into());
+            }
+            list.users.push(user.clone());
+        }
+        Ok(self.put_blocklist(RecordUpdate::default(), &list).audited(Action::BlockUser, user.name))
+    }
+
+    pub fn unblocking(&self, name: &str) -> Result<RecordUpdate, ClusterError> {
+        let list = self.without_block(name)?;
+        Ok(self.put_blocklist(RecordUpdate::default(), &list).audited(Action::UnblockUser, name))
+    }
+
+    /// Returns the blocklist without the entries of a user, who need no longer exist.
+    pub fn without_block(&self, name: &str) -> Result<Blocklist, ClusterError> {
+        let listed = self.blocklist.find(None, Some(name)).cloned();
+        let user = listed.map_or_else(|| self.blocked_user(name), Ok)?;
+        let mut list = self.blocklist.clone();
+        list.users.retain(|other| other.name != user.name && (user.uid.is_none() || other.uid != user.uid));
+        Ok(list)
+    }
+
+    /// Frees the name of an account that is being deleted. Its UID stays blocked, since hosts and pinned clients may still use it.
+    pub fn free_blocked_name(&self, update: RecordUpdate, name: &str) -> RecordUpdate {
+        if self.blocklist.find(None, Some(name)).is_none() {
+            return update;
+        }
+        let renamed = |user: &BlockedUser| match user.name == name {
+            true => user.uid.map(|uid| BlockedUser { name: uid.to_string(), ..user.clone() }),
+            false => Some(user.clone()),
+        };
+        self.put_blocklist(update, &Blocklist { users: self.blocklist.users.iter().filter_map(renamed).collect() })
+    }
+
+    fn put_blocklist(&self, update: RecordUpdate, list: &Blocklist) -> RecordUpdate {
+        update.put(Blocklist::NAME, list, self.blocklist_version)
+    }
+
+    /// Returns the certificates all of whose requests a block refuses.
+    pub fn blocked_clients(&self, user: &BlockedUser) -> Vec<Principal> {
+        let pinned = user.uid.into_iter().flat_map(|uid| self.pinned_to(uid)).map(|client| client.name.clone());
+        pinned.chain([user.name.clone()]).map(Principal::Client).collect()
+    }
+
+    /// Returns the ways in which a blocked user can still reach files.
+    pub fn limits_of_block(&self, user: &BlockedUser, has_nfs: bool) -> Vec<String> {
+        let name = &user.name;
+        let mut warnings = Vec::new();
+        if let Some(role) = self.active_role(name).map(|user| user.role).filter(|role| *role != UserRole::Client) {
+            warnings.push(format!("user {name} keeps the role {role}: end it with `holdfast user revoke {name}`"));
+        }
+        let mut others = self.roles.keys().filter(|other| *other != name).filter_map(|other| self.active_role(other));
+        let has_unpinned = others.any(|other| other.role == UserRole::Client && other.run_as.is_none());
+        if user.uid.is_some() && (has_nfs || has_unpinned) {
+            warnings.push(format!(
+                "a host with NFS, or with a certificate without --run-as, can assert another UID: if {name} controls one, \
+                 also run `holdfast export update EXPORT --block ADDRESS`"
+            ));
+        }
+        warnings
+    }
+}

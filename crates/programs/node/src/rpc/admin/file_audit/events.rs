@@ -1,0 +1,99 @@
+//! Queries of the file audit.
+
+use cluster::ClusterError;
+use cluster::accounts::{actor_filter, require_level_2};
+use cluster::leases::Holders;
+use namespace::{FileAuditStatus, FileEventPage, View};
+use types::{ActorFilter, Directory, FileAction, FileEventFilter, Revision, Timestamp, User, UserRole};
+use wire::{Failure, Page, event_message, v1};
+
+use super::normalized;
+use crate::daemon::Member;
+use crate::rpc::{existing, invalid_setting};
+
+/// A request that has been checked against the cluster's state.
+struct Query {
+    filter: FileEventFilter,
+    /// The admin whom the filter names. It cannot select by an admin's certificate.
+    admin: Option<String>,
+}
+
+/// Returns a page of events. The first page includes the changes that mounts have buffered.
+pub async fn list(
+    member: &Member,
+    request: v1::ListFileEventsRequest,
+) -> Result<v1::ListFileEventsResponse, ClusterError> {
+    let page = Page::<Revision>::new(request.page_size, &request.page_token)?;
+    let before = page.after.or(request.before.map(Revision));
+    let state = member.state.clone();
+    let Query { filter, admin } =
+        member.state.read(move |view| Query::read(&view, &*state.directory(&view)?, &request)).await?;
+    if let Some(name) = admin.filter(|_| page.after.is_none()) {
+        wire::warning::add(&format!("this leaves out what {name} did in the admin role: select that by address"));
+    }
+    if before.is_none() {
+        let holders = filter.path.as_ref().map_or(Holders::ALL, |path| Holders::OnPaths(vec![path.to_vec()]));
+        // The audit must stay readable when nothing can be committed, as on a full disk.
+        if let Err(error) = Box::pin(member.state.flush_holders(holders)).await {
+            wire::warning::add(&format!("left out the changes that mounts have not sent yet: {error}"));
+        }
+    }
+    let state = member.state.clone();
+    let read = move |view: View| -> Result<_, ClusterError> {
+        let directory = state.directory(&view)?;
+        // The store itself says whether another page follows, so it needs no extra item.
+        let FileEventPage { events, next } = view.file_events(&filter, before, page.limit() - 1)?;
+        Ok(v1::ListFileEventsResponse {
+            events: events.into_iter().map(|event| event_message(event, &directory)).collect(),
+            next_page_token: next.map(|next| next.to_string()).unwrap_or_default(),
+            status: Some(status_message(&view.file_audit()?)),
+        })
+    };
+    member.state.read(read).await
+}
+
+pub fn status_message(status: &FileAuditStatus) -> v1::FileAuditStatus {
+    v1::FileAuditStatus {
+        bytes: status.bytes,
+        bytes_max: status.bytes_max,
+        complete_after: status.complete_after.0,
+        complete_since: status.complete_since.map(Into::into),
+    }
+}
+
+impl Query {
+    fn read(view: &View, directory: &Directory, request: &v1::ListFileEventsRequest) -> Result<Self, ClusterError> {
+        require_level_2(view, "the file audit")?;
+        let actor = actor(view, directory, request)?;
+        let role = actor.client.as_ref().and_then(|name| existing::<User>(view, name).ok());
+        let filter = FileEventFilter {
+            actor,
+            path: Some(normalized(&request.path)?).filter(|path| !path.is_empty()),
+            action: action(&request.action)?,
+            since: request.since.map(Timestamp::try_from).transpose()?,
+        };
+        Ok(Self { filter, admin: role.filter(|user| user.value.role == UserRole::Admin).map(|user| user.name) })
+    }
+}
+
+/// Resolves the user, who may have been deleted. An unknown name is an error, so that a typing error does not clear anyone.
+fn actor(view: &View, directory: &Directory, request: &v1::ListFileEventsRequest) -> Result<ActorFilter, ClusterError> {
+    let mut filter = actor_filter(directory, &request.user, &request.address)?;
+    if let Some(name) = &filter.client
+        && filter.uid.is_none()
+    {
+        filter.uid = directory.uid(&format!("{name} (deleted)"));
+        if filter.uid.is_none() && existing::<User>(view, name).is_err() {
+            directory.require_uid(name)?;
+        }
+    }
+    Ok(filter)
+}
+
+fn action(name: &str) -> Result<Option<FileAction>, Failure> {
+    let unknown = || {
+        let names: Vec<_> = FileAction::ALL.iter().map(|action| action.name()).collect();
+        invalid_setting(format!("unknown action: expected one of {}", names.join(", ")))
+    };
+    (!name.is_empty()).then(|| FileAction::from_name(name).ok_or_else(unknown)).transpose()
+}

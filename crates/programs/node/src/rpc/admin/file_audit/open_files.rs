@@ -1,0 +1,273 @@
+//! Lists open files. The replicated state has those of mounts and NFSv4 clients, and each SMB server knows its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cluster::ClusterError;
+use cluster::leases::Holders;
+use cluster::net::Traffic;
+use control::optional;
+use futures::future::join_all;
+use namespace::{OpenHandle, SessionState, View};
+use smb::SmbOpenFile;
+use types::{Actor, Directory, Export, FileKind, Lin, Name, Node, Origin, Principal, Protocol, SessionId};
+use wire::{actor_message, v1};
+
+use super::holders::{Holder, PEER_TIMEOUT, is_server, smb_servers};
+use crate::daemon::Member;
+use crate::rpc::invalid_setting;
+
+const FILES_MAX: usize = 10_000;
+/// How many rows are read at a time.
+const PAGE: usize = 1024;
+
+/// A session's hold on an inode.
+type Hold = (Lin, SessionId);
+
+/// Lists the open files at or beneath a normalized path, on all nodes.
+pub async fn list(member: &Member, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
+    let state = &member.state;
+    if !path.is_empty() {
+        // The path may exist only in a change log so far.
+        Box::pin(state.flush_holders(Holders::OnPaths(vec![path.to_vec()]))).await?;
+    }
+    let read = || {
+        let (path, replicated) = (path.clone(), state.clone());
+        state.read(move |view| -> Result<_, ClusterError> {
+            let sessions = Sessions::read(&view, replicated.directory(&view)?, resolve_unleased(&view, &path)?)?;
+            Ok((sessions.files()?, smb_servers(&view)?))
+        })
+    };
+    let (files, servers) = Box::pin(state.recalling(read)).await?;
+    let nodes: BTreeMap<_, _> = servers.into_iter().map(|server| (server.node.id, server.node)).collect();
+    let mut queries = Vec::new();
+    for node in nodes.values() {
+        queries.push(query(member, node, path.clone()));
+    }
+    let answers = join_all(queries).await;
+    let mut listing = v1::ListOpenFilesResponse { files, ..Default::default() };
+    for (node, answer) in nodes.into_values().zip(answers) {
+        match answer {
+            Ok(answer) => {
+                listing.truncated |= answer.truncated;
+                listing.files.extend(answer.files);
+            }
+            Err(error) => {
+                tracing::warn!(node = node.name, %error, "cannot list the open files of SMB clients");
+                listing.unreachable_nodes.push(node.name);
+            }
+        }
+    }
+    Ok(sorted_and_limited(listing))
+}
+
+async fn query(member: &Member, node: &Node, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
+    if node.id == member.node() {
+        return Box::pin(list_local(member, path)).await;
+    }
+    let mut client = member.peers.channel(node, Traffic::Bulk)?.file_audit();
+    let listing = client.list_open_files(v1::ListOpenFilesRequest { path, local: true });
+    Ok(Box::pin(member.peers.call(node.id, PEER_TIMEOUT, listing)).await?)
+}
+
+/// Like [`list`], for the SMB clients of this node.
+pub async fn list_local(member: &Member, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
+    let smb = member.smb();
+    let opened = Box::pin(smb.open_files()).await?;
+    let state = member.state.clone();
+    let read = move |view: View| -> Result<_, ClusterError> {
+        let directory = state.directory(&view)?;
+        let roots = share_roots(&view)?;
+        let files = opened.into_iter().filter_map(|file| smb_file(file, &roots, &directory));
+        let files = files.filter(|file| is_within(&file.path, &path)).collect();
+        Ok(sorted_and_limited(v1::ListOpenFilesResponse { files, ..Default::default() }))
+    };
+    member.state.read_local(read).await
+}
+
+fn is_within(path: &[u8], top: &[u8]) -> bool {
+    path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
+}
+
+/// Sorts by path. Leases come last, so that they never displace an open file.
+fn sorted_and_limited(mut listing: v1::ListOpenFilesResponse) -> v1::ListOpenFilesResponse {
+    listing.files.sort_by_cached_key(|file| (file.mode == "lease", file.path.clone(), file.id.clone()));
+    listing.truncated |= listing.files.len() > FILES_MAX;
+    listing.files.truncate(FILES_MAX);
+    listing
+}
+
+/// Returns the current path of each export, by its name.
+fn share_roots(view: &View) -> Result<BTreeMap<String, Bytes>, ClusterError> {
+    let mut roots = BTreeMap::new();
+    for export in view.records::<Export>()? {
+        let current = optional(view.directory_path(export.value.root))?.flatten();
+        roots.insert(export.name, current.unwrap_or_else(|| export.value.path.into()));
+    }
+    Ok(roots)
+}
+
+fn smb_file(file: SmbOpenFile, roots: &BTreeMap<String, Bytes>, directory: &Directory) -> Option<v1::OpenFile> {
+    let origin = Origin { protocol: Protocol::Smb, uid: Some(file.uid), address: file.address, is_verified: true };
+    Some(v1::OpenFile {
+        id: Holder::Smb { process: file.process, server: file.server }.to_string(),
+        path: joined(roots.get(&file.share)?, &file.path),
+        actor: Some(actor_message(&Actor { principal: None, origin }, directory)),
+        mode: if file.is_writing { "write" } else { "read" }.to_owned(),
+        locked: file.is_locked,
+        label: format!("share {}", file.share),
+    })
+}
+
+/// Appends a relative path, which is empty or `.` for the directory itself.
+fn joined(directory: &[u8], below: &[u8]) -> Bytes {
+    match below {
+        b"" | b"." => Bytes::copy_from_slice(directory),
+        _ => [directory.strip_suffix(b"/").unwrap_or(directory), b"/", below].concat().into(),
+    }
+}
+
+/// Resolves a path without following symbolic links.
+///
+/// # Errors
+/// `Leased` for a file that a mount may have opened without a handle. The recall makes it commit one.
+fn resolve_unleased(view: &View, path: &[u8]) -> Result<Lin, ClusterError> {
+    let mut lin = Lin::ROOT;
+    for name in types::path_components(path) {
+        lin = view.lookup(lin, &Name::new(name.to_vec()).map_err(invalid_setting)?)?.lin;
+    }
+    if view.attributes(lin)?.kind != FileKind::Directory {
+        view.check_unleased(lin)?;
+    }
+    Ok(lin)
+}
+
+/// The live sessions of clients, and the part of the file system that is listed.
+struct Sessions<'a> {
+    view: &'a View,
+    directory: Arc<Directory>,
+    top: Lin,
+    live: BTreeMap<SessionId, SessionState>,
+}
+
+impl<'a> Sessions<'a> {
+    fn read(view: &'a View, directory: Arc<Directory>, top: Lin) -> Result<Self, ClusterError> {
+        let live = view.find_sessions(|session| !session.has_expired && !is_server(session))?;
+        Ok(Self { view, directory, top, live: live.into_iter().map(|session| (session.id, session)).collect() })
+    }
+
+    /// Returns more than [`FILES_MAX`] files if some are left out.
+    fn files(&self) -> Result<Vec<v1::OpenFile>, ClusterError> {
+        let mut held: BTreeMap<Hold, Option<Actor>> = self.locked()?.into_iter().map(|hold| (hold, None)).collect();
+        let mut page = self.view.open_handles(None, PAGE)?;
+        while let Some(last) = page.last().map(|last| (last.lin, last.session)).filter(|_| held.len() <= FILES_MAX) {
+            for OpenHandle { lin, session, actor } in page {
+                if self.is_listed((lin, session))? {
+                    held.insert((lin, session), actor);
+                }
+            }
+            page = self.view.open_handles(Some(last), PAGE)?;
+        }
+        let opened = held.into_iter().map(|(hold, actor)| self.message(hold, actor, "open"));
+        let leased = self.leased()?.into_iter().take(FILES_MAX + 1).map(|hold| self.message(hold, None, "lease"));
+        opened.chain(leased).collect()
+    }
+
+    fn is_listed(&self, (lin, session): Hold) -> Result<bool, ClusterError> {
+        if !self.live.contains_key(&session) {
+            return Ok(false);
+        }
+        // A deleted file is beneath no directory.
+        Ok(self.top == Lin::ROOT || lin == self.top || optional(self.view.is_beneath(lin, self.top))? == Some(true))
+    }
+
+    fn is_locked(&self, (lin, session): Hold) -> Result<bool, ClusterError> {
+        let locks = optional(self.view.locks(lin))?.unwrap_or_default();
+        Ok(locks.iter().any(|lock| lock.held.session == session))
+    }
+
+    /// Returns the locked files. Their holders need no handle while they have a lease.
+    fn locked(&self) -> Result<BTreeSet<Hold>, ClusterError> {
+        let mut locked = BTreeSet::new();
+        for session in self.live.values().filter(|session| session.locks > 0) {
+            for lin in self.view.locked_by(session.id)? {
+                let hold = (lin, session.id);
+                if locked.len() <= FILES_MAX && self.is_listed(hold)? && self.is_locked(hold)? {
+                    locked.insert(hold);
+                }
+            }
+        }
+        Ok(locked)
+    }
+
+    /// Returns the topmost directories in which a session may have files open without a handle.
+    fn leased(&self) -> Result<Vec<Hold>, ClusterError> {
+        let mut leased = BTreeSet::new();
+        let mut page = self.view.leases(Lin(0), PAGE)?;
+        while let Some(last) = page.last().map(|lease| lease.directory) {
+            for lease in page {
+                if self.is_listed((lease.directory, lease.session))? {
+                    leased.insert((lease.directory, lease.session));
+                }
+            }
+            page = self.view.leases(last, PAGE)?;
+        }
+        let mut topmost = Vec::new();
+        for &(lin, session) in &leased {
+            if self.first_link(lin)?.is_none_or(|(parent, _)| !leased.contains(&(parent, session))) {
+                topmost.push((lin, session));
+            }
+        }
+        Ok(topmost)
+    }
+
+    fn first_link(&self, lin: Lin) -> Result<Option<(Lin, Name)>, ClusterError> {
+        Ok(optional(self.view.links(lin))?.and_then(|links| links.into_iter().next()))
+    }
+
+    fn path(&self, lin: Lin) -> Result<Bytes, ClusterError> {
+        let Some((parent, name)) = self.first_link(lin)? else {
+            return Ok(if lin == Lin::ROOT { "/".into() } else { format!("<deleted inode {lin}>").into() });
+        };
+        let above = self.view.directory_path(parent)?.unwrap_or_else(|| format!("<inode {parent}>").into());
+        Ok(joined(&above, name.as_bytes()))
+    }
+
+    fn message(&self, hold: Hold, opener: Option<Actor>, mode: &str) -> Result<v1::OpenFile, ClusterError> {
+        let (lin, id) = hold;
+        let session = self.live.get(&id);
+        Ok(v1::OpenFile {
+            id: Holder::Session(id).to_string(),
+            path: self.path(lin)?,
+            actor: opener.or_else(|| session.map(owner)).map(|actor| actor_message(&actor, &self.directory)),
+            mode: mode.to_owned(),
+            locked: self.is_locked(hold)?,
+            label: session.map(|session| session.label.clone()).unwrap_or_default(),
+        })
+    }
+}
+
+/// Returns what is known about the user of a session as a whole.
+fn owner(session: &SessionState) -> Actor {
+    // Only the sessions of NFSv4 clients have that owner.
+    let is_nfs = session.owner == Some(Principal::Anonymous);
+    let protocol = if is_nfs { Protocol::Nfs } else { Protocol::Native };
+    let address = session.address.as_ref().and_then(|address| address.parse().ok());
+    let origin = Origin { protocol, uid: None, address, is_verified: false };
+    Actor { principal: session.owner.clone().filter(|_| !is_nfs), origin }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_of_a_share_are_compared_by_whole_names() {
+        let path = joined(b"/finance", b"2026/plan.xlsx");
+        for (top, expected) in [("", true), ("/finance", true), ("/finance/2026/plan.xlsx", true), ("/fin", false)] {
+            assert_eq!(is_within(&path, top.as_bytes()), expected, "{top}");
+        }
+        assert_eq!([joined(b"/", b"a"), joined(b"/", b"."), joined(b"/a", b"")], ["/a", "/", "/a"]);
+    }
+}
