@@ -10,7 +10,7 @@ use types::{
 use wire::v1;
 
 use super::edit::entry;
-use super::{Acls, Edit, EditTree, Walk, change_file, read, request};
+use super::{Acls, Edit, EditTree, Walk, change_file, propose, read};
 use crate::daemon::Member;
 
 const SET_GID: u32 = 0o2000;
@@ -62,9 +62,8 @@ fn root_inode(allow: &[Grant]) -> NewInode {
 }
 
 async fn create(member: &Member, parent: Lin, name: &Name, inode: NewInode) -> Result<Lin, ClusterError> {
-    let request = request(Change::Create(Create::new(parent, name.clone(), inode)));
-    member.metadata_space.check(std::slice::from_ref(&request))?;
-    match member.state.propose(request.operation).await? {
+    let change = Change::Create(Create::new(parent, name.clone(), inode));
+    match propose(member, vec![change]).await?.pop().transpose()?.unwrap_or(Outcome::Done) {
         Outcome::Inode(created) => Ok(created.lin),
         other => Err(ClusterError::unexpected("creating a directory", &other)),
     }

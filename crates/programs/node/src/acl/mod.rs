@@ -11,9 +11,12 @@ pub mod report;
 
 use std::collections::VecDeque;
 
-use cluster::ClusterError;
+use cluster::{ClusterError, format_level};
 use namespace::View;
-use types::{Action, Change, ErrorKind, Lin, Operation, OperationError, Principal, RecordUpdate, Request};
+use types::{
+    Action, Author, Change, ErrorKind, Lin, Operation, OperationError, Origin, Outcome, Principal, RecordUpdate,
+    Request,
+};
 
 pub use self::edit::{Acls, Edit};
 pub use self::job::EditTree;
@@ -53,13 +56,12 @@ async fn commit(member: &Member, files: Vec<Vec<Change>>) -> Result<Vec<Rejectio
     let mut files: Vec<_> = files.into_iter().map(VecDeque::from).collect();
     let mut rejections = Vec::new();
     loop {
-        let next = files.iter_mut().enumerate().filter_map(|(index, file)| Some((index, request(file.pop_front()?))));
-        let (indexes, requests): (Vec<_>, Vec<_>) = next.unzip();
-        if requests.is_empty() {
+        let next = files.iter_mut().enumerate().filter_map(|(index, file)| Some((index, file.pop_front()?)));
+        let (indexes, changes): (Vec<_>, Vec<_>) = next.unzip();
+        if changes.is_empty() {
             return Ok(rejections);
         }
-        member.metadata_space.check(&requests)?;
-        for (index, result) in indexes.into_iter().zip(member.state.propose_all(requests).await?) {
+        for (index, result) in indexes.into_iter().zip(propose(member, changes).await?) {
             if let Some(error) = result.err().filter(|error| error.kind() != ErrorKind::NotFound) {
                 rejections.push(Rejection { index, error });
                 if let Some(file) = files.get_mut(index) {
@@ -70,8 +72,15 @@ async fn commit(member: &Member, files: Vec<Vec<Change>>) -> Result<Vec<Rejectio
     }
 }
 
-fn request(change: Change) -> Request {
-    Request { key: None, author: None, operation: Operation::Change(change) }
+/// Proposes changes as the cluster's own. Their origin starts the file audit, so a new cluster's first export leaves no gap in it.
+async fn propose(member: &Member, changes: Vec<Change>) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
+    let node = member.node();
+    let author = Author { principal: Principal::Node(node), node, request_id: None, origin: Some(Origin::INTERNAL) };
+    let author = (member.state.peek(|view| format_level::current(&view))? >= 2).then_some(author);
+    let request = |change| Request { key: None, author: author.clone(), operation: Operation::Change(change) };
+    let requests: Vec<_> = changes.into_iter().map(request).collect();
+    member.metadata_space.check(&requests)?;
+    member.state.propose_all(requests).await
 }
 
 fn has_entries(view: &View, directory: Lin) -> Result<bool, ClusterError> {

@@ -3,7 +3,7 @@
 use client::{Client, Options, Session};
 use runtime::net;
 use serde_json::{Value, json};
-use sim::cluster::{Cli, Cluster, Daemon, Runtime, free_ports, simulate, world};
+use sim::cluster::{Cli, Cluster, Daemon, Runtime, eventually, free_ports, simulate, world};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use types::{Change, Create, Credentials, FileKind, Lin, Lock, LockKind, LockMode, LockRange, Name, NewInode};
 use wire::{Endpoint, Requester};
@@ -46,7 +46,7 @@ fn users_are_looked_up_and_stopped() {
         let events = office.admin.rows("audit --files --limit 20");
         cluster.node(1).kill().unwrap();
         let survivor = cluster.cli(2);
-        survivor.ok("fs mkdir /last");
+        eventually("a leader", || survivor.try_ok("fs mkdir -p /last").is_ok());
         let before = events[0]["revision"].as_u64().unwrap() + 1;
         assert_eq!(survivor.rows(&format!("audit --files --limit 20 --before {before}")), events);
         syslog_learns_of_the_gap(&cluster, port);
@@ -67,7 +67,7 @@ fn lin(cli: &Cli, path: &str) -> Lin {
 
 fn create(parent: Lin, name: String) -> Change {
     let inode = NewInode::new(FileKind::File, 0o644);
-    Change::Create(Create { parent, name: Name::new(name).unwrap(), inode, replace: false, open: false, lin: None })
+    Change::Create(Create::new(parent, Name::new(name).unwrap(), inode))
 }
 
 fn open_session(runtime: &Runtime, endpoint: Endpoint, export: Option<&str>) -> Session {
@@ -95,6 +95,7 @@ impl Office {
     fn deleted_tree_is_looked_up(&self) {
         let Self { admin, laptop, address, .. } = self;
         admin.ok("fs mkdir /finance-old");
+        assert_eq!(paths(admin, "--action create"), ["/finance-old", "/finance"], "a new cluster has no gap");
         laptop.ok(&format!("{EVE} mkdir /notes"));
         for command in ["mkdir -p /tree/a /tree/b", "mv /tree/b /tree/c", "rm -r /tree"] {
             laptop.ok(&format!("{BOB} {command}"));

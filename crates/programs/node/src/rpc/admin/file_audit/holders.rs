@@ -15,7 +15,7 @@ use crate::daemon::Member;
 use crate::rpc::invalid_setting;
 
 /// How long another node may take to ask its SMB servers.
-pub const PEER_TIMEOUT: Duration = Duration::from_secs(8);
+pub const PEER_TIMEOUT: Duration = Duration::from_secs(11);
 
 /// What an ID in a listing of open files stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
