@@ -21,5 +21,7 @@ pub fn spawn(daemon: &Daemon, member: &Member) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     let observations = Arc::clone(&daemon.observations);
     runner.spawn("audit", observations::Recorder { observations, state: member.state.clone() });
-    syslog::spawn(&runner, member, &daemon.dir);
+    if let Some(target) = member.config.audit.syslog.clone() {
+        syslog::spawn(&runner, target, member, &daemon.dir);
+    }
 }

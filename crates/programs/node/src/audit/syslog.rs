@@ -94,11 +94,10 @@ impl Socket {
 }
 
 /// Starts a forwarder for each log that the configuration sends to syslog.
-pub fn spawn(runner: &TaskRunner, member: &Member, dir: &DataDir) {
-    let Some(target) = &member.config.audit.syslog else { return };
+pub fn spawn(runner: &TaskRunner, target: SyslogTarget, member: &Member, dir: &DataDir) {
     runner.spawn("syslog", Forwarder::new(Log::Admin, target.clone(), member, dir.syslog_position()));
     if member.config.audit.syslog_files {
-        runner.spawn("syslog files", Forwarder::new(Log::Files, target.clone(), member, dir.file_syslog_position()));
+        runner.spawn("syslog files", Forwarder::new(Log::Files, target, member, dir.file_syslog_position()));
     }
 }
 
