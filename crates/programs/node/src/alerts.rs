@@ -75,9 +75,9 @@ impl Alerts {
             alerts.extend(of_tiering(&view)?);
             alerts.extend(cluster::erasure::alerts(&view)?);
             alerts.extend(crate::mount_losses::alerts(&view)?);
-            alerts.extend(crate::audit::retention_alert(&view.file_audit()?, now));
             alerts.extend(address::alerts(&view)?);
             alerts.extend(smb::alerts(&view)?);
+            alerts.extend(crate::audit::retention_alert(&view.file_audit()?, now));
             alerts.extend(view.records::<User>()?.iter().filter_map(|user| of_certificate(&user.value, now)));
             notify::alerts(&view, &mut alerts)?;
             Ok::<_, ClusterError>(alerts)
