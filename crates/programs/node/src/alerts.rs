@@ -77,6 +77,7 @@ impl Alerts {
             alerts.extend(crate::mount_losses::alerts(&view)?);
             alerts.extend(address::alerts(&view)?);
             alerts.extend(smb::alerts(&view)?);
+            alerts.extend(crate::audit::retention_alert(&view.file_audit()?, now));
             alerts.extend(view.records::<User>()?.iter().filter_map(|user| of_certificate(&user.value, now)));
             notify::alerts(&view, &mut alerts)?;
             Ok::<_, ClusterError>(alerts)

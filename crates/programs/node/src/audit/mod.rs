@@ -3,6 +3,7 @@
 mod accesses;
 mod observations;
 mod origin;
+mod retention;
 mod syslog;
 
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use control::TaskRunner;
 pub use self::accesses::Accesses;
 pub use self::observations::Observations;
 pub use self::origin::Origin;
+pub use self::retention::retention_alert;
 pub use self::syslog::SyslogTarget;
 use crate::daemon::{Daemon, Member};
 
@@ -25,6 +27,6 @@ pub fn spawn(daemon: &Daemon, member: &Member) {
         accesses::Recorder { accesses: Arc::clone(&daemon.accesses), state: member.state.clone() },
     );
     if let Some(target) = member.config.audit.syslog.clone() {
-        runner.spawn("syslog", syslog::Forwarder::new(target, member, daemon.dir.syslog_position()));
+        syslog::spawn(&runner, target, member, &daemon.dir);
     }
 }
