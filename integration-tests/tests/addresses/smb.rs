@@ -274,7 +274,7 @@ fn shares_follow_exports() {
     assert!(cli.ok("apply -f DIR/file.toml").contains("1 created"));
     assert!(cli.ok("apply -f DIR/file.toml").contains("No changes"));
     other.wait();
-    cli.ok("fs rm -r /other");
+    cli.ok("fs rm -r --yes /other");
     cli.run("export list").assert_stderr("its directory has been removed");
     cli.all_ok(&["export delete other", "export update office --no-smb"]);
     eventually("the server to stop", || TcpStream::connect((ADDRESS, 445)).is_err());

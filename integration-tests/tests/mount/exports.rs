@@ -47,7 +47,7 @@ fn client_works_inside_its_export() {
         mkdir other; {helper} - other -o export=other; trap 'umount other' EXIT
         test $(cat other/secret) = secret; fails touch other/new; fails holdfast fs --export other mkdir /new
         holdfast export delete other; (cat other/secret || true) |& grep 'Permission denied'
-        holdfast fs mkdir /gone; holdfast export create gone /gone; holdfast fs rm -r /gone; fails holdfast fs --export gone df
+        holdfast fs mkdir /gone; holdfast export create gone /gone; holdfast fs rm -r --yes /gone; fails holdfast fs --export gone df
         holdfast export update home --no-root-squash; cmp nas/shared large
         holdfast export update home --read-only; fails bash -c 'echo >> nas/shared'; fails mkdir nas/new
         holdfast user revoke laptop; fails cat nas/tmp/log"#,

@@ -75,10 +75,7 @@ fn encryption_raises_an_alert_and_ordinary_work_does_not() {
     assert_eq!(alert(&cli), None);
     overwrite("[2-4]*.txt");
     assert_eq!(held(&cli), [2]);
-    assert_alert_says(
-        &cli,
-        &["in /home/letters (", "client \"laptop\" [mount on ", "already has some", "backup 2 at site cloud"],
-    );
+    assert_alert_says(&cli, &["in /home/letters (", "client laptop at ", "already has some", "backup 2 at site cloud"]);
     webhook.wait_for("firing", "ransomware_suspected");
     cli.all_ok(&["status --dismiss ransomware_suspected", "backup release 2", "backup run nightly"]);
     assert_eq!(alert(&cli), None);
@@ -93,10 +90,7 @@ fn encryption_raises_an_alert_and_ordinary_work_does_not() {
         holdfast --context laptop fs put out/* /ada; rm nas/ada/*.txt",
     );
     let backup = format!("Held backup {clean_backup} at");
-    assert_alert_says(
-        &cli,
-        &["in /home/ada (", "client \"laptop\" [holdfast, process", "last clean snapshot, monday.", &backup],
-    );
+    assert_alert_says(&cli, &["in /home/ada (", "client laptop at ", "last clean snapshot, monday.", &backup]);
     cli.exits(4, "snapshot lock monday --for 1s").assert_stderr("can only be extended");
     cli.exits(4, "snapshot delete monday").assert_stderr("it is locked");
     assert_eq!(held(&cli), [clean_backup]);

@@ -185,7 +185,7 @@ impl ShareStatus {
         let Some(ip) = export.smb_address else { return Ok(Self::default()) };
         let failed = |problem| Ok(Self { problem: Some(problem), ..Self::default() });
         if control::optional(view.attributes(export.root))?.is_none_or(|root| root.nlink == 0) {
-            return failed("its directory has been removed: delete the export".to_owned());
+            return failed("its directory has been removed: restore it, or delete the export".to_owned());
         }
         match server(view, ip)? {
             None => failed(format!("no node has the address {ip}: see `holdfast address list`")),

@@ -75,6 +75,7 @@ impl Alerts {
             alerts.extend(of_tiering(&view)?);
             alerts.extend(cluster::erasure::alerts(&view)?);
             alerts.extend(crate::mount_losses::alerts(&view)?);
+            alerts.extend(crate::snapshot_restore::missing_export_alerts(&view)?);
             alerts.extend(address::alerts(&view)?);
             alerts.extend(smb::alerts(&view)?);
             alerts.extend(view.records::<User>()?.iter().filter_map(|user| of_certificate(&user.value, now)));

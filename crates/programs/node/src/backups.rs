@@ -8,8 +8,8 @@ use std::time::Duration;
 use backup::jobs::{Prune, Rebuild, Rebuilder, Verify};
 use backup::sites::Secrets;
 use backup::{
-    BackupContext, BackupMetrics, BlockReadError, BlockSource, Options, PeerError, Peers, Runner, Work, WorkClient,
-    WorkService,
+    BackupContext, BackupMetrics, BlockExcerpt, BlockReadError, BlockSource, Options, PeerError, Peers, Runner, Work,
+    WorkClient, WorkService,
 };
 use bytes::Bytes;
 use cluster::data::BlockReader;
@@ -268,16 +268,18 @@ impl BlockSource for BackupHost {
         .boxed()
     }
 
-    fn stored_length(&self, extent: &Extent) -> BoxFuture<'_, Option<usize>> {
+    fn excerpt(&self, extent: &Extent, length: u32) -> BoxFuture<'_, Option<BlockExcerpt>> {
+        let offset = extent.block_offset;
         let pg = extent.pg;
         let id = extent.block;
         async move {
             // Reading a tiered block would cost a download.
             let location = self.state.read_local(move |view| view.block_location(id)).await.ok()?;
             location.filter(|location| !matches!(location, BlockLocation::Cloud(_)))?;
-            let first_byte = BlockPart { id, range: Some(BlockRange { offset: 0, length: 1 }) };
-            let excerpt = self.reader.read(pg, first_byte).await.ok()?.stored;
-            Some(block::FrameTable::parse(&excerpt).ok()?.stored_length())
+            let part = BlockPart { id, range: Some(BlockRange { offset, length }) };
+            let excerpt = self.reader.read(pg, part).await.ok()?.stored;
+            let stored_length = block::FrameTable::parse(&excerpt).ok()?.stored_length();
+            Some(BlockExcerpt { bytes: block::decode_excerpt(&excerpt, offset, length).ok()?, stored_length })
         }
         .boxed()
     }

@@ -40,10 +40,18 @@ pub trait BlockSource: Send + Sync + 'static {
     /// Reads the stored frames of an extent's block, preferring a local replica.
     fn read(&self, extent: &Extent) -> BoxFuture<'_, Result<Bytes, BlockReadError>>;
 
-    /// Returns the compressed length of an extent's block in bytes, if that can be had without reading all of it.
-    fn stored_length(&self, _extent: &Extent) -> BoxFuture<'_, Option<usize>> {
+    /// Reads the first `length` bytes of an extent, if that needs no download from a site.
+    fn excerpt(&self, _extent: &Extent, _length: u32) -> BoxFuture<'_, Option<BlockExcerpt>> {
         Box::pin(std::future::ready(None))
     }
+}
+
+/// A part of a block.
+pub struct BlockExcerpt {
+    /// The uncompressed bytes.
+    pub bytes: Bytes,
+    /// The compressed length of the whole block, in bytes.
+    pub stored_length: usize,
 }
 
 /// No replica of a block could be read.

@@ -46,7 +46,7 @@ pub use configuration::{
     BILLING_SETTINGS, Configuration, NEXT_UID, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedPool, SavedQuota,
     SavedRecord,
 };
-pub use context::{BackupContext, BlockReadError, BlockSource, Keys, Peers, Sites};
+pub use context::{BackupContext, BlockExcerpt, BlockReadError, BlockSource, Keys, Peers, Sites};
 pub use coverage::VerifiedCoverage;
 pub use exposure::exposures;
 pub use metrics::BackupMetrics;
@@ -56,7 +56,7 @@ pub use plan::{
     Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool, members,
 };
 pub use prune::{Edit, Pruned};
-pub use ransomware::dismiss as dismiss_ransomware_alert;
+pub use ransomware::{dismiss as dismiss_ransomware_alert, incident as ransomware_incident};
 pub use retention::{Decision, Reason};
 pub use rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkClient, WorkService, WorkerId};
 pub use run::coordinator::{Dispatcher, Dispatchers};

@@ -30,6 +30,7 @@ mod prepare;
 mod recall;
 mod requests;
 mod runner;
+mod settings;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -39,3 +40,4 @@ pub use context::{Host, ImportContext};
 pub use error::ImportError;
 pub use job::{get_job, is_recovered, is_recovering, list_jobs};
 pub use runner::ImportTask;
+pub use settings::{Provenance, RestoredTree, orphaned_exports};

@@ -15,12 +15,13 @@ use futures::future::{join_all, try_join_all};
 use namespace::{StoreError, View};
 use repo::{Backup, Fallback, Listed, Repository};
 use runtime::{Clock, Shutdown, blocking};
-use types::{ErrorKind, ImportLock};
+use types::{ErrorKind, ImportLock, path_components};
 use wire::JobName;
 
 use crate::grant::Grant;
-use crate::job::{Job, Queue, Source, Stage, Worker};
+use crate::job::{Job, Queue, Report, Scope, Source, Stage, Worker};
 use crate::plan::Plan;
+use crate::settings::{Provenance, RestoredTree};
 use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall, space};
 
 /// Units that a node copies at once: one can be downloaded while another is written.
@@ -327,9 +328,48 @@ impl Runner {
             if unit + 1 == plan.summary.serial_units {
                 Box::pin(configure::add_placement_early(&self.context, job, repository)).await?;
             }
-            self.update(job, |job| job.complete(worker, unit, &report)).await?;
+            Box::pin(self.complete(job, worker, unit, &report)).await?;
         }
         Ok(())
+    }
+
+    /// Records a copied unit. The one that ends the restore of a path stays claimed until the directories have their settings.
+    async fn complete(&self, job: &Job, worker: Worker, unit: u64, report: &Report) -> Result<(), ImportError> {
+        let complete_unless_last = |job: &mut Job| {
+            let mut next = job.clone();
+            next.complete(worker, unit, report);
+            let is_last = next.stage == Stage::Finished;
+            if !is_last {
+                *job = next;
+            }
+            is_last
+        };
+        if self.update(job, complete_unless_last).await? == Some(true) {
+            let messages = self.reattach(job).await?;
+            let complete = |job: &mut Job| {
+                messages.iter().for_each(|message| job.warn(message.clone()));
+                job.complete(worker, unit, report);
+            };
+            self.update(job, complete).await?;
+        }
+        Ok(())
+    }
+
+    async fn reattach(&self, job: &Job) -> Result<Vec<String>, ImportError> {
+        let (Scope::Path { path, destination, .. }, Some(offset), Some(plan)) =
+            (&job.scope, job.lin_offset, job.queue.plan)
+        else {
+            return Ok(Vec::new());
+        };
+        if path_components(path).ne(path_components(destination)) {
+            return Ok(Vec::new());
+        }
+        let provenance = Provenance::Created(offset + 1..=offset + plan.counts.inodes());
+        let messages = RestoredTree { path: path.to_vec(), provenance }.reattach(&*self.context.state).await?;
+        if !messages.is_empty() {
+            self.context.host.flush_holders().await?;
+        }
+        Ok(messages)
     }
 
     /// Rules out that objects are missing only because a prune has replaced them.

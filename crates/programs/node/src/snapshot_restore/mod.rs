@@ -8,6 +8,7 @@ mod settings;
 mod undo;
 
 pub use rollback::Rollback;
+pub use settings::{missing_export_alerts, reattach};
 
 use client::{Client, ClientError, FilePath, Restored, Session};
 use cluster::{ClusterError, ReplicatedState};
@@ -15,7 +16,7 @@ use control::job::{JobError, JobKind, Progress};
 use namespace::View;
 use runtime::{OnError, Tasks, blocking};
 use serde::{Deserialize, Serialize};
-use types::{Action, ErrorKind, FileKind, Lin, Operation, OperationError, SnapshotId};
+use types::{Action, ErrorKind, FileKind, Lin, Operation, OperationError, SnapshotId, path_components};
 use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
 use wire::{Failure, JobName};
 
@@ -80,7 +81,7 @@ impl JobKind for SnapshotRestore {
         let (session, guard) = Box::pin(self.open_session(restorer, progress)).await?;
         let result = Box::pin(self.restore(&session, &restorer.state, progress)).await;
         guard.close().await;
-        let Restored { counts, failed, failures } = result?;
+        let (Restored { counts, failed, failures }, warnings) = result?;
         let path = v1::RestorePath {
             path: self.path.clone().into(),
             destination: self.destination.clone().into(),
@@ -94,6 +95,7 @@ impl JobKind for SnapshotRestore {
             total: Some(counts),
             failed,
             failures,
+            warnings,
             ..RestoreJob::default()
         })
     }
@@ -129,12 +131,13 @@ impl SnapshotRestore {
         }
     }
 
+    /// Also returns what came back with the directories.
     async fn restore(
         &self,
         session: &Session,
         state: &ReplicatedState,
         progress: &Progress,
-    ) -> Result<Restored, JobError> {
+    ) -> Result<(Restored, Vec<String>), JobError> {
         let parse = |path: &[u8]| FilePath::new(path.to_vec()).map_err(|error| job_error(error.into()));
         let source = parse(&self.path)?;
         let destination = parse(&self.destination)?;
@@ -145,11 +148,15 @@ impl SnapshotRestore {
         progress.begin("scanning");
         let root = session.client().find_in_snapshot(&source, snapshot).await.map_err(job_error)?;
         let view = state.read(move |head| head.at(snapshot)).await.map_err(Failure::from)?;
-        progress.begin_transfer("cloning", measure(view, root).await.map_err(Failure::from)?);
+        progress.begin_transfer("cloning", measure(view.clone(), root).await.map_err(Failure::from)?);
         while Box::pin(restore.step()).await.map_err(job_error)? {
             progress.set_bytes(restore.restored().counts.bytes);
         }
-        Ok(restore.restored().clone())
+        let mut reattached = Vec::new();
+        if path_components(&self.path).eq(path_components(&self.destination)) {
+            reattached = reattach(state, Some(view), &self.path).await.map_err(Failure::from)?;
+        }
+        Ok((restore.restored().clone(), reattached))
     }
 }
 

@@ -6,21 +6,23 @@ use std::sync::Arc;
 
 use control::StateError;
 use namespace::{Failure, View};
-use types::{BlockId, Snapshot, SnapshotId};
+use types::{Lin, Snapshot, SnapshotId};
 
-use super::changes::{self, Compressibility, Replacement, Sample};
+use super::changes::{self, Replacement};
+use super::sample::{Fingerprint, Sample, first_extents, read_profile};
+use super::signature::Profile;
 use crate::BlockSource;
 
-/// Block headers read per comparison. The next pass finds these in the cache, and reads further ones.
+/// Extents read per comparison. The next pass finds these in the cache, and reads further ones.
 const READS_MAX: usize = 512;
-const CACHED_BLOCKS_MAX: usize = 200_000;
+const CACHED_PROFILES_MAX: usize = 200_000;
 /// A snapshot counts as clean after comparisons with this many before it, and with fewer and fewer of the older ones.
 const NEIGHBOURS: usize = 8;
 
-/// Compares snapshots, and remembers the compressibility of blocks.
+/// Compares snapshots, and remembers what it has read from blocks.
 pub struct Analyst {
     blocks: Arc<dyn BlockSource>,
-    cache: BTreeMap<BlockId, Compressibility>,
+    cache: BTreeMap<Fingerprint, Profile>,
     /// Set when a block was not read, so that another comparison may find more.
     pub has_skipped: bool,
 }
@@ -30,7 +32,7 @@ impl Analyst {
         Self { blocks, cache: BTreeMap::new(), has_skipped: false }
     }
 
-    /// Returns the files whose compressible data in `base` is incompressible in `to`, or else at the head. Returns none,
+    /// Returns the files whose data in `base` has been encrypted in `to`, or else at the head. Returns none,
     /// and reads no block, if fewer than `wanted` were replaced.
     pub async fn encrypted(
         &mut self,
@@ -40,11 +42,15 @@ impl Analyst {
         wanted: usize,
     ) -> Result<Vec<Replacement>, StateError> {
         let view = view.clone();
-        let mut replaced = runtime::blocking(move || changes::replacements(&view, base, to)).await?;
+        let compare = move || {
+            let newer = to.map_or_else(|| Ok(view.clone()), |to| view.at(to))?;
+            Ok::<_, Failure>((view.at(base)?, newer, changes::replacements(&view, base, to)?))
+        };
+        let (older, newer, mut replaced) = runtime::blocking(compare).await?;
         if replaced.len() < wanted {
             return Ok(Vec::new());
         }
-        if self.cache.len() > CACHED_BLOCKS_MAX {
+        if self.cache.len() > CACHED_PROFILES_MAX {
             self.cache.clear();
         }
         // Spreads the reads over all directories and writers.
@@ -53,8 +59,11 @@ impl Analyst {
         let mut reads_left = READS_MAX;
         let mut encrypted = Vec::new();
         for replacement in replaced {
-            if self.judge(&replacement.after, &mut reads_left).await == Compressibility::Incompressible
-                && self.judge(&replacement.before, &mut reads_left).await == Compressibility::Compressible
+            let Replacement { original, file, before, after } = replacement;
+            if let Some(after) = self.profile(&newer, file, after, &mut reads_left).await?
+                && after.may_be_ciphertext()
+                && let Some(before) = self.profile(&older, original, before, &mut reads_left).await?
+                && after.is_encryption_of(before)
             {
                 encrypted.push(replacement);
             }
@@ -62,21 +71,28 @@ impl Analyst {
         Ok(encrypted)
     }
 
-    async fn judge(&mut self, sample: &Sample, reads_left: &mut usize) -> Compressibility {
-        let extent = match sample {
-            Sample::Known(known) => return *known,
-            Sample::Block(extent) => extent,
+    /// Returns `None` if the file's blocks cannot be read in this comparison.
+    async fn profile(
+        &mut self,
+        view: &View,
+        lin: Lin,
+        sample: Sample,
+        reads_left: &mut usize,
+    ) -> Result<Option<Profile>, Failure> {
+        let fingerprint = match sample {
+            Sample::Known(profile) => return Ok(Some(profile)),
+            Sample::Stored(fingerprint) => fingerprint,
         };
-        if let Some(known) = self.cache.get(&extent.block) {
-            return *known;
+        let mut profile = self.cache.get(&fingerprint).copied();
+        if profile.is_none() && *reads_left > 0 {
+            let view = view.clone();
+            let extents = runtime::blocking(move || first_extents(&view, lin)).await?;
+            *reads_left = reads_left.saturating_sub(extents.len());
+            profile = read_profile(&*self.blocks, &extents).await;
+            self.cache.extend(profile.map(|profile| (fingerprint, profile)));
         }
-        let length = if *reads_left > 0 { self.blocks.stored_length(extent).await } else { None };
-        *reads_left = reads_left.saturating_sub(1);
-        let Some(length) = length else {
-            self.has_skipped = true;
-            return Compressibility::Unclear;
-        };
-        *self.cache.entry(extent.block).or_insert_with(|| Compressibility::of(length, extent.block_length))
+        self.has_skipped |= profile.is_none();
+        Ok(profile)
     }
 
     /// Returns the newest of `snapshots`, which are oldest first, that contains no encrypted file. A single one disqualifies
@@ -146,7 +162,7 @@ async fn has_emptied(view: &View, from: SnapshotId, to: SnapshotId, victims: &[R
         let older = view.at(from)?;
         let newer = view.at(to)?;
         for lin in originals {
-            if changes::sample(&newer, lin)?.is_none() && changes::sample(&older, lin)?.is_some() {
+            if Sample::of(&newer, lin)?.is_none() && Sample::of(&older, lin)?.is_some() {
                 return Ok(true);
             }
         }

@@ -3,14 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use control::optional;
-use namespace::{ChangeFlags, Failure, StoredContent, View};
-use types::{Extent, FileExtent, FileKind, Lin, SnapshotId};
+use namespace::{ChangeFlags, Failure, View};
+use types::{FileKind, Lin, SnapshotId};
 
-/// Shorter data says little about its compressibility.
-const SAMPLE_LENGTH_MIN: u64 = 512;
-/// The extents at the start of a file among which its sample is chosen.
-const SAMPLE_EXTENTS: usize = 4;
+use super::sample::Sample;
+use super::signature::SAMPLE_LENGTH_MIN;
+
 /// Change index rows per read, and the reads per comparison.
 const PAGE_ROWS: usize = 4096;
 const PAGES_MAX: usize = 256;
@@ -22,39 +20,10 @@ const OVERHEAD_MAX: u64 = 1024;
 const PADDING: u64 = 16;
 /// How many of a directory's largest files suggest the overhead. Some may be ransom notes, or not encrypted yet.
 const LARGEST_TRIED: usize = 4;
-/// What compressors append to the name of the file that they replace. Log rotation puts a number or date before it.
-const COMPRESSED_SUFFIXES: &[&str] =
-    &[".7z", ".br", ".bz2", ".gz", ".lz", ".lz4", ".lzma", ".xz", ".Z", ".zip", ".zst"];
-
-/// How well data compresses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Compressibility {
-    /// By a fifth or more.
-    Compressible,
-    /// By less, or it is not known.
-    Unclear,
-    /// By under 2 %, like ciphertext.
-    Incompressible,
-}
-
-impl Compressibility {
-    pub const fn of(stored_length: usize, plain_length: u32) -> Self {
-        match (stored_length as u64 * 100).checked_div(plain_length as u64) {
-            Some(..=80) => Self::Compressible,
-            Some(98..) => Self::Incompressible,
-            _ => Self::Unclear,
-        }
-    }
-}
-
-/// Stands for the data of a file.
-#[derive(Clone, Debug)]
-pub enum Sample {
-    /// The data is in the namespace.
-    Known(Compressibility),
-    /// The block's header tells its compressed length.
-    Block(Extent),
-}
+/// The suffix of Brotli, whose output has no signature and so cannot be told from ciphertext.
+const BROTLI_SUFFIX: &[u8] = b".br";
+/// The suffixes of the archives that can have a password.
+const ARCHIVE_SUFFIXES: [&[u8]; 2] = [b".7z", b".zip"];
 
 /// Data that has taken the place of other data.
 #[derive(Clone, Debug)]
@@ -113,37 +82,12 @@ pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>) -> Re
 }
 
 fn replacement(older: &View, original: Lin, newer: &View, file: Lin) -> Result<Option<Replacement>, Failure> {
-    let Some(after) = sample(newer, file)? else { return Ok(None) };
-    if matches!(after, Sample::Known(known) if known != Compressibility::Incompressible) {
+    let Some(after) = Sample::of(newer, file)? else { return Ok(None) };
+    if matches!(after, Sample::Known(profile) if !profile.may_be_ciphertext()) {
         return Ok(None);
     }
-    let Some(before) = sample(older, original)? else { return Ok(None) };
-    let is_harmless = match (&before, &after) {
-        (Sample::Known(known), _) => *known != Compressibility::Compressible,
-        (Sample::Block(before), Sample::Block(after)) => before.block == after.block,
-        (Sample::Block(_), Sample::Known(_)) => false,
-    };
-    Ok((!is_harmless).then_some(Replacement { original, file, before, after }))
-}
-
-/// Returns the first piece of a file that is long enough to judge, or `None` if there is no such piece or no such file.
-pub fn sample(view: &View, lin: Lin) -> Result<Option<Sample>, Failure> {
-    let known = |bytes: &[u8]| {
-        let encoded = block::encode(bytes).ok()?;
-        Some(Sample::Known(Compressibility::of(encoded.stored.len(), encoded.plain_length)))
-    };
-    Ok(match optional(view.content(lin))? {
-        Some(StoredContent::Inline(bytes)) if bytes.len() as u64 >= SAMPLE_LENGTH_MIN => known(&bytes),
-        Some(StoredContent::Extents) => {
-            let mut extents = view.list_extents(lin, 0, SAMPLE_EXTENTS)?.extents.into_iter();
-            match extents.find(|extent| extent.end() - extent.offset() >= SAMPLE_LENGTH_MIN) {
-                Some(FileExtent::Block(extent)) => Some(Sample::Block(extent)),
-                Some(FileExtent::Tail(tail)) => known(&tail.bytes),
-                None => None,
-            }
-        }
-        _ => None,
-    })
+    let before = Sample::of(older, original)?.filter(|before| *before != after);
+    Ok(before.map(|before| Replacement { original, file, before, after }))
 }
 
 fn by_directory(
@@ -155,7 +99,7 @@ fn by_directory(
     let mut count = 0;
     for lin in lins {
         let attributes = view.attributes(lin)?;
-        if attributes.kind != FileKind::File || attributes.size < SAMPLE_LENGTH_MIN {
+        if attributes.kind != FileKind::File || attributes.size < SAMPLE_LENGTH_MIN as u64 {
             continue;
         }
         if let Some((directory, name)) = view.links(lin)?.into_iter().find(|(directory, _)| is_wanted(*directory)) {
@@ -169,11 +113,12 @@ fn by_directory(
     Ok(directories)
 }
 
-/// Pairs the removed files of a directory with the created ones that replace them: by name, or else by size.
+/// Pairs the removed files of a directory with the created ones that replace them: by name, by name without its extension, or
+/// else by size.
 fn pair(removed: Vec<Entry>, created: Vec<Entry>) -> Vec<(Lin, Lin)> {
     let mut removed: BTreeMap<_, _> = removed.into_iter().map(|entry| (entry.name.clone(), entry)).collect();
     let mut pairs = Vec::new();
-    let mut unnamed = BTreeSet::new();
+    let mut others = Vec::new();
     for Entry { name, size, lin } in created {
         let mut splits = (1..=name.len()).rev().map(|length| name.split_at(length));
         let named = splits.find_map(|(prefix, suffix)| {
@@ -181,15 +126,35 @@ fn pair(removed: Vec<Entry>, created: Vec<Entry>) -> Vec<(Lin, Lin)> {
             is_boundary.then(|| removed.remove(prefix)).flatten().map(|original| (original, suffix))
         });
         match named {
-            Some((_, suffix)) if COMPRESSED_SUFFIXES.iter().any(|known| suffix.ends_with(known.as_bytes())) => {}
+            Some((_, suffix)) if suffix.ends_with(BROTLI_SUFFIX) => {}
             Some((original, _)) => pairs.push((original.lin, lin)),
-            None => {
-                unnamed.insert((size, lin));
-            }
+            None => others.push(Entry { name: name.clone(), size, lin }),
+        }
+    }
+    let stems: BTreeMap<_, _> = removed.keys().map(|name| (stem(name), name.clone())).collect();
+    let mut unnamed = BTreeSet::new();
+    for file in others {
+        let name = stems.get(&stem(&file.name));
+        let name = name.filter(|name| removed.get(*name).is_some_and(|original| may_contain(&file, original)));
+        if let Some(original) = name.and_then(|name| removed.remove(name)) {
+            pairs.push((original.lin, file.lin));
+        } else {
+            unnamed.insert((file.size, file.lin));
         }
     }
     pairs.extend(pair_by_size(&removed.values().map(|entry| (entry.size, entry.lin)).collect(), &unnamed));
     pairs
+}
+
+/// Returns a name without its extension.
+fn stem(name: &Bytes) -> Bytes {
+    name.slice(..name.iter().rposition(|byte| *byte == b'.').unwrap_or(name.len()))
+}
+
+/// Unrelated files often share a stem, like a film and its subtitles.
+fn may_contain(file: &Entry, original: &Entry) -> bool {
+    ARCHIVE_SUFFIXES.iter().any(|suffix| file.name.ends_with(suffix))
+        || file.size.checked_sub(original.size).is_some_and(|growth| growth <= OVERHEAD_MAX)
 }
 
 /// Pairs files only if nearly all that were removed have grown by the same overhead, since a few would by chance.
@@ -226,16 +191,16 @@ mod tests {
     }
 
     #[test]
-    fn files_are_paired_by_name_unless_they_were_compressed() {
+    fn files_are_paired_by_name_unless_they_were_compressed_without_a_signature() {
         let removed = [("a.txt", 9000), ("b.txt", 9000), ("c.log", 9000), ("d", 9000)];
-        let created = [("b.txt", 600), ("a.txt.id-7.locked", 700), ("c.log.gz", 9000), ("dog", 800)];
+        let created = [("b.txt", 600), ("a.txt.id-7.locked", 700), ("c.log.1.br", 9000), ("dog", 800)];
         assert_eq!(paired(&removed, &created), [(1, 0), (0, 1)]);
     }
 
     #[test]
-    fn rotated_logs_are_not_paired() {
-        let removed = [("a.log", 9000), ("b.log", 9000)];
-        assert_eq!(paired(&removed, &[("a.log.1.gz", 900), ("b.log-20270105.zst", 900)]), []);
+    fn new_extension_needs_an_archive_or_a_similar_size() {
+        let removed = [("a.docx", 9000), ("b.pdf", 5000), ("c.srt", 700)];
+        assert_eq!(paired(&removed, &[("a.7z", 4000), ("b.locked", 5032), ("c.ts", 90_000)]), [(0, 0), (1, 1)]);
     }
 
     #[test]

@@ -1,19 +1,19 @@
 //! The record of a suspected attack, and its alert.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use control::{By, State, StateError};
-use namespace::{Failure, StoreError, View, Writer};
+use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
 use types::{
-    Action, Change, Directory, DirectoryRecords, Lin, Operation, Outcome, PolicyId, Principal, Record, SiteId,
-    SmbDomain, SnapshotId, Timestamp,
+    Action, Blocklist, Change, Export, Operation, Outcome, PolicyId, Principal, Record, SiteId, SnapshotId, Timestamp,
 };
 use wire::{AlertCode, v1};
 
-/// The most directories, and the most writers, that the alert names.
-const NAMED_MAX: usize = 8;
+use super::evidence::{Evidence, Suspect, Victim};
+use super::suspects::{Target, users};
+
 /// The dismissals that are remembered.
 const DISMISSALS_MAX: usize = 64;
 
@@ -24,7 +24,7 @@ pub struct Findings {
     pub incident: Option<Incident>,
     /// Oldest first.
     pub dismissals: Vec<Dismissal>,
-    /// The policies whose last backup had encrypted files.
+    /// The policies whose recent backups had encrypted files.
     pub onsets: BTreeMap<PolicyId, Onset>,
 }
 
@@ -51,15 +51,40 @@ impl Dismissal {
     }
 }
 
-/// Consecutive backups with encrypted files. It stands in for their snapshots, which are deleted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The encrypted files in the recent backups of a policy. It stands in for their snapshots, which are deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Onset {
-    /// The snapshot of the backup before them.
+    /// The snapshot of the backup before the first of them.
     pub clean: SnapshotId,
-    /// The snapshot of the last of them.
+    /// The snapshot of the last backup that was examined.
     pub latest: SnapshotId,
-    /// The files that were encrypted in between.
-    pub files: usize,
+    /// The number of `victims`, which release 0.2.0 reads instead of them.
+    files: usize,
+    /// Oldest first.
+    #[serde(default)]
+    pub victims: Vec<Victim>,
+}
+
+impl Onset {
+    /// How long an encrypted file counts towards an alert.
+    pub const PERIOD: Duration = Duration::from_hours(7 * 24);
+    /// More than raise the alert.
+    const VICTIMS_MAX: usize = 64;
+
+    /// Returns `None` without victims.
+    pub fn new(victims: &[Victim], latest: SnapshotId) -> Option<Self> {
+        let clean = victims.iter().map(|victim| victim.clean).min()?;
+        let victims = Vec::from_iter(victims.iter().take(Self::VICTIMS_MAX).cloned());
+        Some(Self { clean, latest, files: victims.len(), victims })
+    }
+
+    /// Returns the victims that still count at `now`, followed by those of `new` that are not among them.
+    pub fn combine(earlier: Option<&Self>, new: Vec<Victim>, now: Timestamp) -> Vec<Victim> {
+        let earlier = earlier.into_iter().flat_map(|onset| &onset.victims);
+        let recent = earlier.filter(|victim| victim.found.plus(Self::PERIOD) > now).cloned();
+        let mut files = BTreeSet::new();
+        recent.chain(new).filter(|victim| files.insert(victim.file)).collect()
+    }
 }
 
 /// A suspected attack.
@@ -77,15 +102,9 @@ pub struct Incident {
     pub sites: BTreeSet<SiteId>,
     /// Those backups, for the alert.
     pub held: Vec<String>,
-}
-
-/// What was encrypted, and by whom.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Evidence {
-    /// A lower bound.
-    pub files: usize,
-    directories: String,
-    writers: String,
+    /// The suspects that have been blocked automatically.
+    #[serde(default)]
+    pub blocked: Vec<Target>,
 }
 
 impl Findings {
@@ -96,8 +115,10 @@ impl Findings {
     }
 
     pub fn alert(self) -> Option<v1::Alert> {
-        let Incident { detected, evidence, snapshot, is_snapshot_clean, held, .. } = self.incident?;
-        let Evidence { files, directories, writers } = evidence;
+        let Incident { detected, evidence, snapshot, is_snapshot_clean, held, blocked, .. } = self.incident?;
+        let advice = evidence.advice(&snapshot).map(|advice| format!(" {advice}")).unwrap_or_default();
+        let blocked = String::from_iter(blocked.iter().map(|target| format!(" Blocked {target}.")));
+        let Evidence { files, directories, writers, .. } = evidence;
         let snapshot = if is_snapshot_clean {
             format!("Locked the last clean snapshot, {snapshot}.")
         } else {
@@ -105,72 +126,35 @@ impl Findings {
         };
         let held =
             if held.is_empty() { "No backup is held yet.".to_owned() } else { format!("Held {}.", held.join(", ")) };
-        let summary =
-            format!("At least {files} files look encrypted, in {directories}. Written by {writers}. {snapshot} {held}");
+        let summary = format!(
+            "At least {files} files look encrypted, in {directories}. Written by {writers}.{blocked} {snapshot} {held}{advice}"
+        );
         Some(AlertCode::RansomwareSuspected.alert("", summary).since(Some(detected.into())))
     }
 }
 
-impl Evidence {
-    /// Describes files by their directory and their writer at the head. Blocks.
-    pub fn of(view: &View, files: &[Lin]) -> Result<Self, Failure> {
-        let mut directories = BTreeMap::<Lin, usize>::new();
-        let mut writers = BTreeMap::<String, usize>::new();
-        let users = users(view)?;
-        for &lin in files {
-            let Some(links) = control::optional(view.links(lin))? else { continue };
-            if let Some((directory, _)) = links.first() {
-                *directories.entry(*directory).or_default() += 1;
-            }
-            let writer = view.writer(lin)?.map(|writer| describe(writer, &users));
-            *writers.entry(writer.unwrap_or_else(|| "an unknown writer".to_owned())).or_default() += 1;
-        }
-        let path = |lin| {
-            let path = view.directory_path(lin)?;
-            Ok(path.map_or_else(|| format!("inode {lin}"), |path| printable(&String::from_utf8_lossy(&path))))
-        };
-        Ok(Self {
-            files: files.len(),
-            directories: most_frequent(directories, path)?,
-            writers: most_frequent(writers, Ok)?,
-        })
-    }
-}
-
-/// Reads only what names a UID.
-fn users(view: &View) -> Result<Directory, StoreError> {
-    Ok(Directory::new(DirectoryRecords {
-        users: view.records()?,
-        domain: view.records::<SmbDomain>()?.pop().map(|stored| stored.value),
-        domain_accounts: view.records()?,
-        former_ids: view.records()?,
-        ..DirectoryRecords::default()
+/// Returns the suspected attack that has not been dismissed, if there is one. Blocks.
+pub fn incident(view: &View) -> Result<Option<v1::Incident>, StoreError> {
+    let Some(Incident { detected, evidence, snapshot, is_snapshot_clean, .. }) = Findings::of(view)?.incident else {
+        return Ok(None);
+    };
+    let users = users(view)?;
+    let blocklist = view.record::<Blocklist>(Blocklist::NAME)?.map(|stored| stored.value).unwrap_or_default();
+    let exports = view.records::<Export>()?;
+    let message = |Suspect { actor, files, user }: Suspect| {
+        let is_host_blocked =
+            actor.origin.address.is_some_and(|ip| exports.iter().any(|export| export.value.blocks(ip)));
+        let blocked = is_host_blocked || blocklist.find(actor.origin.uid, actor.client()).is_some();
+        v1::Suspect { actor: Some(wire::actor_message(&actor, &users)), files: files as u64, user, blocked }
+    };
+    Ok(Some(v1::Incident {
+        detected: Some(detected.into()),
+        files: evidence.files as u64,
+        path: if evidence.path.is_empty() { "/".into() } else { evidence.path.into() },
+        snapshot,
+        snapshot_clean: is_snapshot_clean,
+        suspects: evidence.suspects.into_iter().map(message).collect(),
     }))
-}
-
-fn describe(Writer { session, uid, owner, label }: Writer, users: &Directory) -> String {
-    let owner = owner.map(|owner| format!(" of {owner}")).unwrap_or_default();
-    let label = if label.is_empty() { label } else { format!(" [{}]", printable(&label)) };
-    let name = |uid: u32| users.user_name(uid).unwrap_or_else(|| format!("uid {uid}"));
-    let user = uid.map(|uid| format!(" as {}", printable(&name(uid)))).unwrap_or_default();
-    format!("session {session}{owner}{label}{user}")
-}
-
-/// The attacker chooses names and labels.
-pub fn printable(text: &str) -> String {
-    text.replace(char::is_control, "?")
-}
-
-fn most_frequent<K>(
-    counts: BTreeMap<K, usize>,
-    name: impl Fn(K) -> Result<String, Failure>,
-) -> Result<String, Failure> {
-    let mut counts = Vec::from_iter(counts);
-    counts.sort_by_key(|(_, count)| Reverse(*count));
-    let others = counts.len().saturating_sub(NAMED_MAX);
-    let named = counts.into_iter().take(NAMED_MAX).map(|(key, count)| Ok(format!("{} ({count})", name(key)?)));
-    let named = named.collect::<Result<Vec<_>, Failure>>()?.join(", ");
-    Ok(if others > 0 { format!("{named} and {others} more") } else { named })
 }
 
 /// Ends the alert about a suspected attack, if there is one, and takes the snapshot from which detection starts again. The
@@ -197,13 +181,25 @@ pub async fn dismiss(state: &(dyn State + 'static), principal: Principal) -> Res
 
 #[cfg(test)]
 mod tests {
+    use types::Lin;
+
     use super::*;
 
     #[test]
-    fn writer_is_named_if_its_uid_has_a_name() {
-        let users = Directory::new(DirectoryRecords::default());
-        let writer = |uid| Writer { session: types::SessionId(7), uid: Some(uid), owner: None, label: String::new() };
-        assert!(describe(writer(0), &users).ends_with(" as root"));
-        assert!(describe(writer(12), &users).ends_with(" as uid 12"));
+    fn onset_counts_each_file_once_and_for_a_week() {
+        let day = |day: u64| Timestamp::default().plus(Duration::from_hours(24 * day));
+        let backup = |earlier: Option<Onset>, today: u64, files: &[u64]| {
+            let victim =
+                |&file: &u64| Victim { file: Lin(file), writer: None, clean: SnapshotId(today), found: day(today) };
+            let victims = Onset::combine(earlier.as_ref(), files.iter().map(victim).collect(), day(today));
+            Onset::new(&victims, SnapshotId(today + 1))
+        };
+        let summary = |onset: &Option<Onset>| onset.as_ref().map(|onset| (onset.clean.0, onset.files));
+
+        let onset = backup(backup(backup(None, 1, &[1, 2]), 2, &[]), 3, &[2, 3]);
+        assert_eq!(summary(&onset), Some((1, 3)));
+        let onset = backup(onset, 8, &[]);
+        assert_eq!(summary(&onset), Some((3, 1)));
+        assert_eq!(backup(onset, 10, &[]), None);
     }
 }

@@ -3,19 +3,23 @@
 //!
 //! The leader compares the head with recent snapshots. A backup compares its snapshot with its base before it commits,
 //! because that deletes the base. Either locks the last clean snapshot and then records an incident; after a crash in between,
-//! the next pass finds the same. The leader then holds the last clean backups, and records each site that is done.
+//! the next pass finds the same. Suspects are blocked after that, in the same update that notes it in the incident. The
+//! leader then holds the last clean backups, and records each site that is done.
 
 mod analysis;
 mod changes;
+mod evidence;
 mod incident;
+mod sample;
 mod signature;
+mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use control::{By, StateError, Task, TaskRunner};
-use namespace::{StoreError, View};
+use namespace::{Failure, StoreError, View};
 use repo::{BackupInfo, Manifest};
 use runtime::Clock;
 use tracing::warn;
@@ -26,8 +30,9 @@ use types::{
 
 use self::analysis::{Analyst, baselines};
 use self::changes::Replacement;
-use self::incident::{Dismissal, Evidence, Incident, Onset};
-pub use self::incident::{Findings, dismiss};
+use self::evidence::{Evidence, Victim, printable};
+use self::incident::{Dismissal, Incident, Onset};
+pub use self::incident::{Findings, dismiss, incident};
 use crate::BackupContext;
 use crate::prune::Edit;
 use crate::sites::maintenance::session::ClaimedSite;
@@ -90,8 +95,9 @@ impl Task for DetectionTask {
                 worst = Some((index, victims));
             }
         }
-        if let Some((base, victims)) = worst {
-            Box::pin(scene.report(&self.context, &mut self.analyst, base, &victims, 0)).await?;
+        if let Some((base, replaced)) = worst {
+            let victims = scene.attribute(base, scene.view.revision(), &replaced).await?;
+            Box::pin(scene.report(&self.context, &mut self.analyst, base, &replaced, victims)).await?;
         }
         self.examined = inputs.filter(|_| !self.analyst.has_skipped);
         Ok(((clock.now() - started) * PAUSE_FACTOR).min(PAUSE_MAX).max(self.interval))
@@ -109,6 +115,8 @@ struct Scene {
     findings: Findings,
     /// Those within the window, and the bases of policies, since the last dismissal; oldest first.
     snapshots: Vec<Snapshot>,
+    /// The other snapshots since the last dismissal that may precede an [`Onset`]; oldest first.
+    older: Vec<Snapshot>,
     /// The snapshot of a dismissal, once it is neither compared nor locked.
     spare: Option<SnapshotId>,
 }
@@ -134,53 +142,48 @@ impl Scene {
                 && findings.dismissals.iter().any(|dismissal| dismissal.accepted == snapshot.id)
         };
         let spare = others.iter().find(is_spare).map(|snapshot| snapshot.id);
-        Ok(Self { view, findings, snapshots, spare })
+        let is_usable =
+            |snapshot: &Snapshot| Some(snapshot.id) >= accepted && snapshot.created.plus(Onset::PERIOD + WINDOW) > now;
+        let older = others.into_iter().filter(is_usable).collect();
+        Ok(Self { view, findings, snapshots, older, spare })
     }
 
-    /// Opens an incident, or adds to its evidence. `victims` were encrypted since the snapshot at index `base`, and
-    /// `earlier` more files before it.
+    /// Finds out who has encrypted files after the snapshot at index `base`, up to the revision `last`.
+    async fn attribute(
+        &self,
+        base: usize,
+        last: Revision,
+        replaced: &[Replacement],
+    ) -> Result<Vec<Victim>, StateError> {
+        let Some(&Snapshot { id: clean, revision, .. }) = self.snapshots.get(base) else { return Ok(Vec::new()) };
+        let view = self.view.clone();
+        let files = replaced.iter().map(|replacement| replacement.file).collect();
+        let mut writers = runtime::blocking(move || suspects::writers(&view, files, revision, last)).await?;
+        let found = self.view.state_time();
+        let victim =
+            |&Replacement { file, .. }: &Replacement| Victim { file, writer: writers.remove(&file), clean, found };
+        Ok(replaced.iter().map(victim).collect())
+    }
+
+    /// Opens an incident, or adds to its evidence. Of `victims`, those in `replaced` were encrypted since the snapshot at index
+    /// `base`, and the others before it.
     async fn report(
         &self,
         context: &BackupContext,
         analyst: &mut Analyst,
         base: usize,
-        victims: &[Replacement],
-        earlier: usize,
+        replaced: &[Replacement],
+        victims: Vec<Victim>,
     ) -> Result<(), StateError> {
         let view = self.view.clone();
-        let files: Vec<_> = victims.iter().map(|victim| victim.file).collect();
-        let mut evidence = runtime::blocking(move || Evidence::of(&view, &files)).await?;
-        evidence.files += earlier;
+        let describe = move || Evidence::of(&view, &victims).map(|evidence| (evidence, victims));
+        let (evidence, victims) = runtime::blocking(describe).await?;
         let incident = match &self.findings.incident {
             Some(open) => open.clone(),
-            None => {
-                let Some(snapshot) = analyst.last_clean(&self.view, &self.snapshots, base, victims).await? else {
-                    return Ok(());
-                };
-                match context
-                    .state
-                    .propose(Operation::LockSnapshot { snapshot: snapshot.id, period: LOCK_PERIOD })
-                    .await
-                {
-                    // It is locked for longer.
-                    Ok(_) | Err(StateError::Rejected(OperationError::InUse { .. })) => {}
-                    Err(error) => return Err(error),
-                }
-                warn!(files = evidence.files, snapshot = snapshot.name, "files are being encrypted");
-                let onsets = self.findings.onsets.values().filter(|onset| onset.latest >= snapshot.id);
-                let clean = onsets.map(|onset| onset.clean).fold(snapshot.id, Ord::min);
-                // An older snapshot that is still here has been compared directly.
-                let is_snapshot_clean = clean == snapshot.id || self.snapshots.iter().any(|older| older.id <= clean);
-                Incident {
-                    detected: context.now(),
-                    evidence: evidence.clone(),
-                    snapshot: incident::printable(&snapshot.name),
-                    is_snapshot_clean,
-                    clean: if is_snapshot_clean { snapshot.id } else { clean },
-                    sites: BTreeSet::new(),
-                    held: Vec::new(),
-                }
-            }
+            None => match analyst.last_clean(&self.view, &self.snapshots, base, replaced).await? {
+                Some(snapshot) => self.open_incident(context, snapshot, evidence.clone()).await?,
+                None => return Ok(()),
+            },
         };
         let record = |findings: &mut Findings| {
             if findings.dismissals == self.findings.dismissals {
@@ -190,7 +193,47 @@ impl Scene {
                 }
             }
         };
-        context.state.update(Findings::NAME, By::NODE, record).await
+        context.state.update(Findings::NAME, By::NODE, record).await?;
+        suspects::block(&*context.state, victims, context.now()).await
+    }
+
+    /// Locks `best`, the last of the compared snapshots that looks clean. If backups have found earlier victims, also locks a
+    /// snapshot that precedes those.
+    async fn open_incident(
+        &self,
+        context: &BackupContext,
+        best: &Snapshot,
+        evidence: Evidence,
+    ) -> Result<Incident, StateError> {
+        let onsets = self.findings.onsets.values().filter(|onset| onset.latest >= best.id);
+        let clean = onsets.map(|onset| onset.clean).fold(best.id, Ord::min);
+        // An older snapshot that is still here has been compared directly.
+        let is_best_clean = clean == best.id || self.snapshots.iter().any(|older| older.id <= clean);
+        let older = self.older.iter().rfind(|older| !is_best_clean && older.id <= clean);
+        lock(context, best.id).await?;
+        if let Some(older) = older {
+            lock(context, older.id).await?;
+        }
+        let snapshot = older.unwrap_or(best);
+        warn!(files = evidence.files, snapshot = snapshot.name, "files are being encrypted");
+        Ok(Incident {
+            detected: context.now(),
+            evidence,
+            snapshot: printable(&snapshot.name),
+            is_snapshot_clean: is_best_clean || older.is_some(),
+            clean: if is_best_clean { best.id } else { clean },
+            sites: BTreeSet::new(),
+            held: Vec::new(),
+            blocked: Vec::new(),
+        })
+    }
+}
+
+async fn lock(context: &BackupContext, snapshot: SnapshotId) -> Result<(), StateError> {
+    match context.state.propose(Operation::LockSnapshot { snapshot, period: LOCK_PERIOD }).await {
+        // It is locked for longer.
+        Ok(_) | Err(StateError::Rejected(OperationError::InUse { .. })) => Ok(()),
+        Err(error) => Err(error),
     }
 }
 
@@ -205,35 +248,32 @@ pub async fn examine_backup(context: &BackupContext, job: &Job) {
 }
 
 async fn examine(context: &BackupContext, job: &Job, base: SnapshotId) -> Result<(), StateError> {
-    let read = |view: View| Ok::<_, StoreError>((view.policies()?, Scene::of(view)?));
-    let (policies, scene) = context.state.read(read).await?;
+    let snapshot = job.snapshot;
+    let read =
+        move |view: View| Ok::<_, Failure>((view.policies()?, view.snapshot(snapshot)?.revision, Scene::of(view)?));
+    let (policies, revision, scene) = context.state.read(read).await?;
     // A dismissal replaces an older base.
     let found = scene.snapshots.iter().enumerate().find(|(_, snapshot)| (base..job.snapshot).contains(&snapshot.id));
     let Some((index, &Snapshot { id: base, .. })) = found else { return Ok(()) };
-    let previous = scene.findings.onsets.get(&job.policy).copied();
+    let previous = scene.findings.onsets.get(&job.policy);
     // The job of another site, or an earlier coordinator, has done this.
     if previous.is_some_and(|onset| onset.latest >= job.snapshot) {
         return Ok(());
     }
     let mut analyst = Analyst::new(Arc::clone(&context.blocks));
-    let victims = analyst.encrypted(&scene.view, base, Some(job.snapshot), 1).await?;
-    // The job that recorded it may have failed, so that its files are among these.
-    let continued = previous.filter(|onset| onset.clean < base);
-    let earlier = continued.filter(|onset| onset.latest == base).map_or(0, |onset| onset.files);
-    let onset = (!victims.is_empty()).then(|| Onset {
-        clean: continued.map_or(base, |onset| onset.clean),
-        latest: job.snapshot,
-        files: earlier + victims.len(),
-    });
-    if onset.is_some_and(|onset| onset.files >= FILES_MIN) {
-        Box::pin(scene.report(context, &mut analyst, index, &victims, earlier)).await?;
+    let replaced = analyst.encrypted(&scene.view, base, Some(job.snapshot), 1).await?;
+    let new = scene.attribute(index, revision, &replaced).await?;
+    let victims = Onset::combine(previous, new, scene.view.time_excluding_jumps(Onset::PERIOD));
+    let onset = Onset::new(&victims, job.snapshot);
+    if !replaced.is_empty() && victims.len() >= FILES_MIN {
+        Box::pin(scene.report(context, &mut analyst, index, &replaced, victims)).await?;
     }
-    if onset == previous {
+    if onset.as_ref() == previous {
         return Ok(());
     }
     let record = |findings: &mut Findings| {
         findings.onsets.retain(|id, _| *id != job.policy && policies.iter().any(|policy| policy.id == *id));
-        findings.onsets.extend(onset.map(|onset| (job.policy, onset)));
+        findings.onsets.extend(onset.clone().map(|onset| (job.policy, onset)));
     };
     context.state.update(Findings::NAME, By::NODE, record).await
 }
@@ -255,7 +295,7 @@ pub fn hold_in_manifest(
 }
 
 /// Returns the newest backup of each policy that is no newer than the snapshot `clean`. Prefers those that were not made
-/// during an earlier incident, and then complete ones.
+/// during an earlier incident, and then complete ones. If a slow attack has outlasted all of those, returns the oldest backup.
 fn last_clean_backups(
     oldest_first: &[BackupInfo],
     cluster: ClusterId,
@@ -270,8 +310,10 @@ fn last_clean_backups(
         origin.is_some_and(|origin| earlier.iter().any(|dismissal| dismissal.covers(origin.snapshot)))
     };
     backups.sort_by_key(|backup| (!is_suspect(backup), backup.unreadable.is_empty()));
-    let newest: BTreeMap<_, _> = backups.into_iter().map(|backup| (&backup.policy, backup.epoch)).collect();
-    newest.into_values().collect()
+    // Later entries replace earlier ones.
+    let chosen: BTreeMap<_, _> =
+        oldest_first.iter().rev().chain(backups).map(|backup| (&backup.policy, backup.epoch)).collect();
+    chosen.into_values().collect()
 }
 
 struct HoldTask {

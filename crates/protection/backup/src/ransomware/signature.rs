@@ -1,1 +1,278 @@
-//! Recognizes file formats by their first bytes.
+//! Judges by the first bytes of a file whether its data has been encrypted.
+
+/// The bytes at the start of a file that are examined.
+pub const HEAD_LENGTH: usize = 4096;
+/// Shorter data says little about its compressibility or randomness.
+pub const SAMPLE_LENGTH_MIN: usize = 512;
+/// The chi-squared statistic of the byte counts of random data has a mean of 255 and a standard deviation of 23.
+const CHI_SQUARED_MAX: usize = 400;
+
+const ZIP: &[u8] = b"PK\x03\x04";
+const SEVEN_ZIP: &[u8] = b"7z\xbc\xaf\x27\x1c";
+/// Where the first packed stream of a 7z archive starts.
+const SEVEN_ZIP_DATA: usize = 32;
+
+/// Each signature with its offset.
+const SIGNATURES: &[(usize, &[u8], Kind)] = &[
+    (0, ZIP, Kind::Compressed), // also Office Open XML and OpenDocument
+    (0, SEVEN_ZIP, Kind::Compressed),
+    (0, b"Rar!\x1a\x07", Kind::Compressed),
+    (0, b"\x1f\x8b\x08", Kind::Compressed),     // gzip
+    (0, b"\x1f\x9d", Kind::Compressed),         // compress
+    (0, b"BZh", Kind::Compressed),              // bzip2
+    (0, b"\xfd7zXZ\0", Kind::Compressed),       // xz
+    (0, b"\x5d\0\0", Kind::Compressed),         // LZMA
+    (0, b"LZIP", Kind::Compressed),             // lzip
+    (0, b"\x04\x22\x4d\x18", Kind::Compressed), // LZ4
+    (0, b"\x28\xb5\x2f\xfd", Kind::Compressed), // Zstandard
+    (0, b"%PDF-", Kind::Compressed),
+    (0, b"\xff\xd8\xff", Kind::Compressed), // JPEG
+    (0, b"\x89PNG", Kind::Compressed),
+    (0, b"GIF8", Kind::Compressed),
+    (0, b"II*\0", Kind::Compressed), // TIFF, and most raw photos
+    (0, b"MM\0*", Kind::Compressed),
+    (0, b"RIFF", Kind::Compressed),             // WAV, AVI and WebP
+    (4, b"ftyp", Kind::Compressed),             // MP4, QuickTime and HEIF
+    (0, b"\x1a\x45\xdf\xa3", Kind::Compressed), // Matroska
+    (0, b"ID3", Kind::Compressed),              // MP3
+    (0, b"OggS", Kind::Compressed),
+    (0, b"fLaC", Kind::Compressed),
+    (0, b"8BPS", Kind::Compressed),                             // Photoshop
+    (0, b"AC10", Kind::Compressed),                             // AutoCAD
+    (0, b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", Kind::Structured), // DOC, XLS, PPT and MSG
+    (0, b"!BDN", Kind::Structured),                             // Outlook
+    (4, b"Standard ", Kind::Structured),                        // Access
+    (0, b"SQLite format 3\0", Kind::Structured),
+];
+
+/// What the start of a file looks like.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    /// A known format whose data may be incompressible.
+    Compressed,
+    /// A known format whose data normally compresses.
+    Structured,
+    /// A ZIP or 7z archive with a password.
+    EncryptedArchive,
+    Text,
+    /// Random bytes of no known format.
+    Random,
+    Other,
+}
+
+impl Kind {
+    fn of(head: &[u8]) -> Self {
+        if is_encrypted_archive(head) {
+            Self::EncryptedArchive
+        } else if let Some(kind) = Self::by_signature(head) {
+            kind
+        } else if is_random(head) || head.get(..SAMPLE_LENGTH_MIN).is_some_and(is_random) {
+            Self::Random
+        } else if is_text(head) && !is_repeated(head) {
+            Self::Text
+        } else {
+            Self::Other
+        }
+    }
+
+    fn by_signature(head: &[u8]) -> Option<Self> {
+        let is_at = |offset: usize, signature: &[u8]| head.get(offset..offset + signature.len()) == Some(signature);
+        SIGNATURES.iter().find(|(offset, signature, _)| is_at(*offset, signature)).map(|(_, _, kind)| *kind)
+    }
+}
+
+fn is_encrypted_archive(head: &[u8]) -> bool {
+    if head.starts_with(ZIP) {
+        // Bit 0 of the first entry's general purpose flags.
+        return head.get(6).is_some_and(|flags| flags & 1 == 1);
+    }
+    // The list of coders is at the end of the archive and usually compressed, so this judges the packed data instead.
+    let packed = head.get(SEVEN_ZIP_DATA..).filter(|_| head.starts_with(SEVEN_ZIP)).unwrap_or_default();
+    // LZMA and PPMd start with 0. LZMA2 starts with a stored chunk, or with a header of six bytes and then LZMA.
+    let is_compressed = matches!(packed, [0 | 1, ..] | [0xe0..=0xff, _, _, _, _, _, 0, ..]);
+    !is_compressed && Kind::by_signature(packed).is_none() && packed.get(..SAMPLE_LENGTH_MIN).is_some_and(is_random)
+}
+
+fn is_random(bytes: &[u8]) -> bool {
+    let mut counts = [0_usize; 256];
+    for &byte in bytes {
+        if let Some(count) = counts.get_mut(usize::from(byte)) {
+            *count += 1;
+        }
+    }
+    let squares: usize = counts.iter().map(|count| count * count).sum();
+    bytes.len() >= SAMPLE_LENGTH_MIN && squares * counts.len() / bytes.len() <= bytes.len() + CHI_SQUARED_MAX
+}
+
+/// Accepts any encoding that extends ASCII, and UTF-16 with a byte order mark.
+fn is_text(head: &[u8]) -> bool {
+    head.starts_with(b"\xff\xfe") || head.iter().all(|byte| *byte >= b' ' || byte.is_ascii_whitespace())
+}
+
+fn is_repeated(bytes: &[u8]) -> bool {
+    bytes.iter().all(|byte| bytes.first() == Some(byte))
+}
+
+/// How well data compresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compressibility {
+    /// By a fifth or more.
+    Compressible,
+    /// By less, or it is not known.
+    Unclear,
+    /// By under 2 %, like ciphertext.
+    Incompressible,
+}
+
+impl Compressibility {
+    pub const fn of(stored_length: usize, plain_length: u32) -> Self {
+        match (stored_length as u64 * 100).checked_div(plain_length as u64) {
+            Some(..=80) => Self::Compressible,
+            Some(98..) => Self::Incompressible,
+            _ => Self::Unclear,
+        }
+    }
+
+    pub fn measure(bytes: &[u8]) -> Self {
+        block::encode(bytes).map_or(Self::Unclear, |encoded| Self::of(encoded.stored.len(), encoded.plain_length))
+    }
+}
+
+/// What is known about one version of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Profile {
+    kind: Kind,
+    compressibility: Compressibility,
+}
+
+impl Profile {
+    /// Takes up to [`HEAD_LENGTH`] bytes from the start of a file, and the compressibility of its first block.
+    pub fn new(head: &[u8], first_block: Compressibility) -> Self {
+        // A preallocated file compresses only because it has not been filled yet.
+        let is_unfilled = first_block == Compressibility::Compressible
+            && (is_repeated(head.split_at(head.len() / 2).1)
+                || Compressibility::measure(head) != Compressibility::Compressible);
+        Self { kind: Kind::of(head), compressibility: if is_unfilled { Compressibility::Unclear } else { first_block } }
+    }
+
+    /// Returns whether this is the encryption of any possible earlier version.
+    pub fn may_be_ciphertext(self) -> bool {
+        matches!(self.kind, Kind::Random | Kind::EncryptedArchive) || self.is_unexpectedly_incompressible()
+    }
+
+    /// Returns whether this looks like the result of encrypting `before`.
+    pub fn is_encryption_of(self, before: Self) -> bool {
+        let has_lost_format = matches!(
+            (before.kind, self.kind),
+            (Kind::Compressed | Kind::Structured | Kind::Text, Kind::Random | Kind::EncryptedArchive)
+                | (Kind::EncryptedArchive, Kind::Random)
+        );
+        has_lost_format
+            || (before.compressibility == Compressibility::Compressible && self.is_unexpectedly_incompressible())
+    }
+
+    fn is_unexpectedly_incompressible(self) -> bool {
+        self.compressibility == Compressibility::Incompressible && self.kind != Kind::Compressed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    macro_rules! fixtures {
+        ($($name:literal),+ $(,)?) => {
+            &[$(($name, include_bytes!(concat!("../../fixtures/", $name)))),+]
+        };
+    }
+
+    type Files = &'static [(&'static str, &'static [u8])];
+
+    const DOCUMENTS: Files = fixtures![
+        "letter.docx",
+        "budget.xlsx",
+        "minutes.odt",
+        "invoice.pdf",
+        "photo.jpg",
+        "scan.png",
+        "plain.zip",
+        "plain.7z",
+        "plain.gz",
+    ];
+    const WITH_PASSWORD: Files = fixtures!["encrypted.zip", "encrypted.7z", "encrypted-names.7z"];
+
+    fn text() -> Vec<u8> {
+        (0..3000).flat_map(|line| format!("line {line} of the minutes\n").into_bytes()).collect()
+    }
+
+    /// The documents, and text.
+    fn originals() -> Vec<(&'static str, Vec<u8>)> {
+        DOCUMENTS.iter().map(|(name, bytes)| (*name, bytes.to_vec())).chain([("text", text())]).collect()
+    }
+
+    fn ciphertext(key: &str, length: usize) -> Vec<u8> {
+        let mut bytes = vec![0; length];
+        blake3::Hasher::new().update(key.as_bytes()).finalize_xof().fill(&mut bytes);
+        bytes
+    }
+
+    fn overwritten(file: &[u8], offset: usize, bytes: &[u8]) -> Vec<u8> {
+        file.iter().take(offset).chain(bytes).chain(file.iter().skip(offset + bytes.len())).copied().collect()
+    }
+
+    fn counts(before: &[u8], after: &[u8]) -> bool {
+        let profile = |file: &[u8]| Profile::new(&file[..file.len().min(HEAD_LENGTH)], Compressibility::measure(file));
+        profile(after).may_be_ciphertext() && profile(after).is_encryption_of(profile(before))
+    }
+
+    #[test]
+    fn whole_and_partial_encryption_counts() {
+        for (name, file) in originals() {
+            for length in [512, 4096, file.len() + 32] {
+                assert!(counts(&file, &overwritten(&file, 0, &ciphertext(name, length))), "{length} bytes of {name}");
+            }
+            let with_header = [&b"Salted__"[..], &ciphertext(name, file.len())].concat();
+            assert!(counts(&file, &with_header), "{name}");
+        }
+    }
+
+    #[test]
+    fn archive_with_a_password_counts_unless_the_original_had_one() {
+        for (archive, encrypted) in WITH_PASSWORD {
+            for (name, file) in originals() {
+                assert!(counts(&file, encrypted), "{name} into {archive}");
+            }
+            assert!(WITH_PASSWORD.iter().all(|(_, older)| !counts(older, encrypted)), "{archive}");
+            assert!(counts(encrypted, &ciphertext(archive, 2000)), "{archive}");
+        }
+    }
+
+    #[test]
+    fn saving_converting_and_compressing_do_not_count() {
+        for (from, before) in originals() {
+            for (to, after) in originals() {
+                assert!(!counts(&before, &after), "{from} to {to}");
+            }
+        }
+    }
+
+    #[test]
+    fn recording_into_a_preallocated_file_does_not_count() {
+        let recording = ciphertext("recording", 100_000);
+        for filler in [0, b' ', 0xff] {
+            for filled in [0, 64, 20_000] {
+                let before = overwritten(&vec![filler; 100_000], 0, &recording[..filled]);
+                assert!(!counts(&before, &recording), "{filled} bytes before {filler}");
+            }
+        }
+        assert!(!counts(&ciphertext("earlier", 100_000), &recording));
+    }
+
+    #[test]
+    fn compressible_data_counts_without_a_signature_or_with_its_header_intact() {
+        let table: Vec<u8> = (0..20_000_u32).flat_map(|row| (row % 100).to_le_bytes()).collect();
+        assert!(counts(&table, &ciphertext("table", table.len())));
+        let database = overwritten(&table, 0, b"SQLite format 3\0");
+        assert!(counts(&database, &overwritten(&database, 100, &ciphertext("database", table.len()))));
+    }
+}

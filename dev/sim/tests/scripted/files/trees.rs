@@ -9,7 +9,7 @@ use sim::cluster::{Cluster, eventually, simulate};
 use testkit::compare::{CompareOptions, compare};
 use testkit::tree::{TreeOptions, change, make};
 
-use crate::support::snapshots;
+use crate::support::{PROMPT_ALERTS, Webhook, snapshots};
 
 /// Entries whose changes are easy to miss, and a directory of several pages.
 const BEFORE: &str = "mkdir -p tree/t; cd tree/t; mkdir -p many to-file/below gone/below mode
@@ -210,6 +210,56 @@ fn rollback_handles_single_files_missing_parents_and_the_root() {
         cli.exits(3, "snapshot rollback monday /missing").assert_stderr("/missing in snapshot monday");
         cli.all_ok(&["fs mv /tree /moved", "fs ln -s /moved /tree"]);
         cli.fails("snapshot rollback monday /tree/a", "/tree is no longer a directory");
+    });
+}
+
+#[test]
+fn removal_asks_about_an_export_and_each_kind_of_restore_brings_it_back() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let cli = cluster.cli(1);
+        let webhook = Webhook::subscribe(&cli, "hook");
+        shell(&cluster, "mkdir repository; echo text > file");
+        cli.add_site("file://DIR/repository");
+        cli.all_ok(&[
+            "node update n1 --rank A",
+            "fs mkdir -p /office/finance /office/fin",
+            "fs ln -s /office /link",
+            "fs put DIR/file /office/finance/file",
+            "export create finance /office/finance",
+            "quota set /office/finance --bytes 1GiB",
+            "placement set /office/finance --rank A",
+            "snapshot create monday",
+            "policy create nightly --site cloud /office",
+            "backup run nightly",
+            "fs rm -r /office/fin",
+        ]);
+        for path in ["/office", "/link/finance"] {
+            let refused = cli.exits(2, &format!("fs rm -rf {path}")).stderr;
+            assert!(
+                ["\"finance\"", "a quota", "a placement rule", "--yes"].iter().all(|text| refused.contains(text)),
+                "{refused}"
+            );
+        }
+
+        // A directory that has only the same name inherits nothing, even if a rollback keeps it.
+        cli.all_ok(&["fs rm -r --yes /office", "fs mkdir -p /office/finance", "snapshot create tuesday"]);
+        cli.all_ok(&["fs mkdir /office/new", "snapshot rollback tuesday /office"]);
+        webhook.wait_for("firing", "export_missing finance");
+        cli.exits(3, "quota show /office/finance");
+
+        for restore in [
+            "snapshot restore monday /office",
+            "snapshot rollback monday /office",
+            "restore --kit DIR/kit --path /office --to-cluster /office",
+        ] {
+            cli.all_ok(&["fs rm -r --yes /office", restore]);
+            assert_eq!(cli.ok("fs --export finance ls /"), "file\n", "{restore}");
+            assert_eq!(cli.json("quota show /office/finance")["bytes_limit"], 1 << 30, "{restore}");
+            let rules = cli.run_json("placement list").rows();
+            assert!(rules.iter().any(|rule| rule["path"] == "/office/finance"), "{restore}: {rules:?}");
+        }
+        webhook.wait_for("resolved", "export_missing finance");
     });
 }
 

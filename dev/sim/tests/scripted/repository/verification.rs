@@ -290,7 +290,7 @@ fn rule_that_refuses_writes_is_reported_and_keeps_no_other_file_from_healing() {
         fixture.cli.all_ok(&["placement list", "node update n1 --rank A", "placement set /tree/a --rank A --wait"]);
 
         // Snapshots keep the rule of a removed directory in force.
-        fixture.cli.all_ok(&["fs rm -r /tree/a", "node update n1 --rank B"]);
+        fixture.cli.all_ok(&["fs rm -r --yes /tree/a", "node update n1 --rank B"]);
         fixture.cli.run("status").assert_stdout("The placement rule of /tree/a (removed) is not met");
         fixture.cli.all_ok(&["fs mkdir /tree/a", "placement delete /tree/a/"]);
         assert_eq!(fixture.cli.rows("placement list"), Vec::<Value>::new());

@@ -242,7 +242,7 @@ impl Attack {
 
         let create = |number| Change::Create(Create::new(parent, name(&format!("empty-{number}")), empty_file()));
         assert_eq!(self.until_over_quota((0..1300).map(create)), 1024 + 256 - 1);
-        self.cli.ok("fs rm -r /home/limited");
+        self.cli.ok("fs rm -r --yes /home/limited");
     }
 
     fn hoard_unpublished_blocks(&mut self) {

@@ -1,1 +1,197 @@
-//! The detection of ransomware, and automatic blocking.
+//! The detection of ransomware, and automatic blocking (docs/protocols/protection-backups.md#ransomware-detection).
+//!
+//! A backup looks for encrypted files before it commits, so the absence of an alert after it is conclusive.
+
+use std::fs;
+use std::ops::Range;
+use std::path::Path;
+use std::time::Duration;
+
+use client::{Client, FilePath, LastLink, Options};
+use runtime::Tasks;
+use sim::cluster::{Cli, Cluster, Runtime, eventually, simulate, wait_for};
+use types::{Change, Content, Credentials};
+use wire::Requester;
+
+use crate::support::Certificate;
+
+const DOCUMENTS: [&str; 8] =
+    ["letter.docx", "budget.xlsx", "minutes.odt", "invoice.pdf", "photo.jpg", "scan.png", "plain.zip", "plain.7z"];
+/// Long enough to be stored in a block.
+const LARGE: usize = 80_000;
+
+#[derive(Clone)]
+struct File {
+    name: String,
+    bytes: Vec<u8>,
+}
+
+impl File {
+    fn encrypted(self, length: usize) -> Self {
+        let rest = self.bytes.get(length..).unwrap_or_default();
+        Self { bytes: [&random(&self.name, length)[..], rest].concat(), name: self.name }
+    }
+}
+
+fn fixture(name: &str) -> Vec<u8> {
+    fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/protection/backup/fixtures").join(name)).unwrap()
+}
+
+fn random(label: &str, length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    testkit::seed().child(label).fill(&mut bytes);
+    bytes
+}
+
+/// Every third document has incompressible data appended, like one with pictures.
+fn documents(numbers: Range<usize>) -> impl Iterator<Item = File> {
+    numbers.map(|number| {
+        let source = DOCUMENTS[number % DOCUMENTS.len()];
+        let pictures = random("pictures", if number % 3 == 0 { LARGE } else { 0 });
+        File { name: format!("{number}-{source}"), bytes: [fixture(source), pictures].concat() }
+    })
+}
+
+fn numbered(suffix: &str, bytes: impl Fn(&str) -> Vec<u8>) -> impl Iterator<Item = File> {
+    (0..20).map(move |number| format!("{number}.{suffix}")).map(move |name| File { bytes: bytes(&name), name })
+}
+
+/// Runs a command such as `fs put` with the files as its sources.
+fn put(cli: &Cli, command: &str, directory: &str, files: impl Iterator<Item = File>) {
+    let local = tempfile::tempdir_in(cli.dir()).unwrap();
+    let mut line = command.to_owned();
+    for File { name, bytes } in files {
+        let path = local.path().join(name);
+        fs::write(&path, bytes).unwrap();
+        line = format!("{line} {}", path.display());
+    }
+    cli.ok(&format!("{line} {directory}"));
+}
+
+fn remove(cli: &Cli, directory: &str, files: impl Iterator<Item = File>) {
+    cli.ok(&format!("fs rm{}", String::from_iter(files.map(|file| format!(" {directory}/{}", file.name)))));
+}
+
+fn summary(cli: &Cli) -> Option<String> {
+    let alerts = cli.run_json("status").last_row()["alerts"].as_array().unwrap().clone();
+    let alert = alerts.iter().find(|alert| alert["code"] == "ransomware_suspected")?;
+    Some(alert["summary"].as_str().unwrap().to_owned())
+}
+
+/// Waits until the alert says all of `texts`, and returns it.
+#[track_caller]
+fn alert_with(cli: &Cli, texts: &[&str]) -> String {
+    let check = || {
+        let summary = summary(cli).unwrap_or_default();
+        if texts.iter().all(|text| summary.contains(text)) { Ok(summary) } else { Err(summary) }
+    };
+    wait_for(&format!("{texts:?}"), Duration::from_mins(2), check).unwrap()
+}
+
+#[test]
+fn slow_partial_and_archiving_attacks_are_noticed_and_ordinary_work_is_not() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = &cluster.cli(1);
+        fs::create_dir(cluster.path("repository")).unwrap();
+        cli.add_site("file://DIR/repository");
+        cli.ok("fs mkdir -p /home/slow /home/partial /home/archived /home/saved /home/logs /home/camera");
+        let upload =
+            |directory: &str, files: Vec<File>| put(cli, "fs put", &format!("/home/{directory}"), files.into_iter());
+        let logs = || numbered("log", |name| format!("{name} has nothing to report\n").repeat(99).into_bytes());
+        for directory in ["slow", "partial", "archived", "saved"] {
+            upload(directory, documents(0..24).collect());
+        }
+        upload("logs", logs().collect());
+        upload("camera", numbered("raw", |_| vec![0; LARGE]).collect());
+        cli.all_ok(&["policy create nightly --site cloud /home --keep-last 9", "backup run nightly"]);
+
+        upload("camera", numbered("raw", |name| random(name, LARGE)).collect());
+        upload(
+            "saved",
+            documents(0..24).zip(documents(1..25)).map(|(old, new)| File { name: old.name, ..new }).collect(),
+        );
+        upload("logs", numbered("log.1.gz", |_| fixture("plain.gz")).collect());
+        remove(cli, "/home/logs", logs());
+        cli.ok("backup run nightly");
+        assert_eq!(summary(cli), None);
+
+        upload("slow", documents(0..12).map(|file| file.encrypted(LARGE)).collect());
+        cli.all_ok(&["backup run nightly", "backup run nightly"]);
+        assert_eq!(summary(cli), None);
+        upload("slow", documents(12..24).map(|file| file.encrypted(LARGE)).collect());
+        cli.ok("backup run nightly");
+        alert_with(cli, &["in /home/slow (24).", "already has some", "Held backup 2 at"]);
+        cli.ok("status --dismiss ransomware_suspected");
+
+        upload("partial", documents(0..20).map(|file| file.encrypted(4096)).collect());
+        alert_with(cli, &["in /home/partial (20)."]);
+        cli.ok("status --dismiss ransomware_suspected");
+
+        let archive = |file: File| File { name: format!("{}.7z", file.name), bytes: fixture("encrypted.7z") };
+        upload("archived", documents(0..20).map(archive).collect());
+        remove(cli, "/home/archived", documents(0..20));
+        alert_with(cli, &["in /home/archived (20)."]);
+    });
+}
+
+/// Overwrites small files in `/finance/letters` as a client that asserts a UID.
+fn encrypt_as(certificate: &Certificate, uid: u32, files: impl Iterator<Item = File>) {
+    Runtime::new().unwrap().block_on(async {
+        let client = Client::connect(Options::new(vec![certificate.endpoint(0)], Tasks::new("test"))).await.unwrap();
+        let credentials = Credentials::new(uid, uid);
+        client
+            .attach(Requester { export: "finance".to_owned(), credentials, relay: None, caller: None })
+            .await
+            .unwrap();
+        let mut changes = Vec::new();
+        for File { name, bytes } in files {
+            let path = FilePath::new(format!("/letters/{name}")).unwrap();
+            let lin = client.resolve(&path, LastLink::Keep, None).await.unwrap().lin;
+            changes.push(Change::Write { lin, content: Content::Inline(bytes.into()), mtime: None });
+        }
+        let results = client.open_session("forger").await.unwrap().execute(changes).await.unwrap();
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+    });
+}
+
+#[test]
+fn export_blocks_the_authenticated_suspect_once_and_never_a_framed_user() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = &cluster.cli(1);
+        let client = cluster.cli_without_cluster();
+        cli.all_ok(&[
+            "fs mkdir -m 777 /finance /finance/letters /finance/plans",
+            "export create finance /finance",
+            "user create alice --uid 2001",
+            "user create bob --uid 2002",
+            "user create alice --role client --export finance",
+            "user create bob --role client --export finance",
+        ]);
+        let may_work = |user: &str| client.run(&format!("--context {user} fs ls /")).code == Some(0);
+        let letters = || numbered("pdf", |_| fixture("invoice.pdf"));
+        put(client, "--context alice fs put", "/letters", letters());
+        put(client, "--context bob fs put", "/plans", documents(0..20));
+        cli.ok("snapshot create monday");
+
+        put(client, "--context bob fs put", "/plans", documents(0..20).map(|file| file.encrypted(4096)));
+        let undo = "`holdfast snapshot rollback monday /finance --changed-by bob`";
+        alert_with(cli, &["Written by bob at ", "(native) (20).", "`holdfast user block bob`", undo]);
+        assert!(may_work("bob"), "blocking is off by default");
+
+        cli.ok("export update finance --block-suspects");
+        // The detector looks again after any change to a file.
+        cli.ok("fs mkdir /other");
+        alert_with(cli, &["Blocked user bob."]);
+        eventually("bob to be refused", || !may_work("bob"));
+        assert!(cli.rows("audit").iter().any(|record| record["action"] == "user.block"));
+        cli.ok("user unblock bob");
+        eventually("bob to be admitted", || may_work("bob"));
+
+        let eve = Certificate::create(&cluster, "eve", "--role client --export finance");
+        encrypt_as(&eve, 2001, letters().map(|file| file.encrypted(4096)));
+        let alert = alert_with(cli, &["alice of client eve at ", "Blocked user eve."]);
+        assert!(may_work("alice") && may_work("bob"), "{alert}");
+    });
+}

@@ -202,7 +202,7 @@ fn path(export: &v1::Export) -> Markup {
     html! {
         (ui::name(export.path.as_bytes()))
         @if export.current_path.is_empty() {
-            " " (ui::badge(Tone::Bad, "removed")) " It cannot be mounted: delete the export and create it again."
+            " " (ui::badge(Tone::Bad, "removed")) " It cannot be mounted: restore its directory, or delete the export."
         } @else if export.current_path != export.path.as_bytes() {
             span.muted { " (now " (ui::name(&export.current_path)) ")" }
         }

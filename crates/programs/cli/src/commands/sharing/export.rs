@@ -335,8 +335,9 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     }
     if export.current_path.is_empty() {
         lines.truncate(HEADINGS.len());
-        lines
-            .push("Its directory has been removed, so it cannot be mounted: delete it and create it again.".to_owned());
+        lines.push(
+            "Its directory has been removed, so it cannot be mounted: restore it, or delete the export.".to_owned(),
+        );
     }
     let value = text::merged(value(export), json!({ "nfs_mount_commands": nfs, "mount_command": fuse }));
     invocation.output.result(lines.join("\n"), &value)

@@ -418,8 +418,7 @@ fn check_root(view: &View, export: &str, root: Lin) -> Result<(), ClusterError> 
         Ok(directory) if directory.nlink > 0 => Ok(()),
         Err(failed @ namespace::Failure::Store(_)) => Err(failed.into()),
         _ => {
-            let text =
-                format!("the directory of export {export:?} has been removed: delete the export and create it again");
+            let text = format!("the directory of export {export:?} has been removed: restore it, or delete the export");
             Err(Failure {
                 errno: Some(Errno::ESTALE),
                 ..Failure::new(ErrorKind::NotFound, ErrorCode::ExportRemoved, text)

@@ -1,0 +1,208 @@
+//! Describes the files of a suspected attack, their writers, and the commands that undo it.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use namespace::{Failure, View, Writer};
+use serde::{Deserialize, Serialize};
+use types::{Actor, Directory, Export, Lin, SnapshotId, Timestamp};
+
+use super::suspects::{user_argument, users};
+
+/// The most directories, and the most writers, that the alert names.
+const NAMED_MAX: usize = 8;
+
+/// A file that looks encrypted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Victim {
+    pub file: Lin,
+    /// Who wrote that version, if the file audit knows.
+    pub writer: Option<Actor>,
+    /// A snapshot from before it was encrypted.
+    pub clean: SnapshotId,
+    /// When it was found, in state time.
+    pub found: Timestamp,
+}
+
+/// What was encrypted, and by whom.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Evidence {
+    /// A lower bound.
+    pub files: usize,
+    pub directories: String,
+    pub writers: String,
+    /// The directory that contains all of the files. If that is in an export, the export's root, since not all damage is noticed.
+    #[serde(default)]
+    pub path: String,
+    /// The name of that export.
+    #[serde(default)]
+    export: Option<String>,
+    /// The writers that the file audit knows, with the most files first.
+    #[serde(default)]
+    pub suspects: Vec<Suspect>,
+}
+
+/// A writer of encrypted files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Suspect {
+    pub actor: Actor,
+    pub files: usize,
+    /// The argument of `user block` and `--changed-by`; empty if there is none.
+    pub user: String,
+}
+
+impl Evidence {
+    /// Describes files by their directory at the head, and by their writer. Blocks.
+    pub fn of(view: &View, victims: &[Victim]) -> Result<Self, Failure> {
+        let users = users(view)?;
+        let directories = directories(view, victims)?;
+        let common = common_directory(directories.keys());
+        let (path, export) = enclosing_export(view, &common)?.map_or((common, None), |(path, name)| (path, Some(name)));
+        let mut writers = BTreeMap::<String, usize>::new();
+        let mut suspects = BTreeMap::<String, Suspect>::new();
+        for Victim { file, writer, .. } in victims {
+            let description = match writer {
+                Some(actor) => printable(&actor.describe(&users)),
+                None => {
+                    view.writer(*file)?.map_or_else(|| "an unknown writer".to_owned(), |last| describe(last, &users))
+                }
+            };
+            if let Some(actor) = writer {
+                let new = || Suspect { actor: actor.clone(), files: 0, user: user_argument(actor, &users) };
+                suspects.entry(description.clone()).or_insert_with(new).files += 1;
+            }
+            *writers.entry(description).or_default() += 1;
+        }
+        let mut suspects = Vec::from_iter(suspects.into_values());
+        suspects.sort_by_key(|suspect| Reverse(suspect.files));
+        suspects.truncate(NAMED_MAX);
+        let (directories, writers) = (most_frequent(directories), most_frequent(writers));
+        Ok(Self { files: victims.len(), directories, writers, path, export, suspects })
+    }
+
+    /// Returns the commands that stop the main suspect and undo its changes since a snapshot.
+    pub fn advice(&self, snapshot: &str) -> Option<String> {
+        let Suspect { actor, user, .. } = self.suspects.first()?;
+        let (block, filter) = if user.is_empty() {
+            let address = actor.origin.address.filter(|_| actor.principal.is_none())?;
+            let export = quoted(self.export.as_ref()?);
+            (format!("export update {export} --block {address}"), format!("--changed-from {address}"))
+        } else {
+            (format!("user block {}", quoted(user)), format!("--changed-by {}", quoted(user)))
+        };
+        let undo = format!("holdfast snapshot rollback {} {} {filter}", quoted(snapshot), quoted(&self.path));
+        let is_asserted = !user.is_empty() && !actor.origin.is_verified && actor.principal.is_none();
+        let caution = if is_asserted { "The host has only asserted this user. " } else { "" };
+        Some(format!("{caution}Run `holdfast {block}`, `{undo} --dry-run` and `{undo}`."))
+    }
+}
+
+/// Counts the victims by the path of their directory.
+fn directories(view: &View, victims: &[Victim]) -> Result<BTreeMap<String, usize>, Failure> {
+    let mut by_lin = BTreeMap::<Lin, usize>::new();
+    for victim in victims {
+        if let Some((directory, _)) = control::optional(view.links(victim.file))?.unwrap_or_default().first() {
+            *by_lin.entry(*directory).or_default() += 1;
+        }
+    }
+    let mut by_path = BTreeMap::<String, usize>::new();
+    for (lin, count) in by_lin {
+        let path = view.directory_path(lin)?.map(|path| printable(&String::from_utf8_lossy(&path)));
+        *by_path.entry(path.unwrap_or_else(|| format!("inode {lin}"))).or_default() += count;
+    }
+    Ok(by_path)
+}
+
+/// Returns the deepest directory that contains all paths, and whose name can be copied from an alert.
+fn common_directory<'a>(mut paths: impl Iterator<Item = &'a String>) -> String {
+    let is_exact = |name: &&str| !name.contains(['?', '`', char::REPLACEMENT_CHARACTER]);
+    let first = paths.next().filter(|path| path.starts_with('/'));
+    let mut common = Vec::from_iter(first.into_iter().flat_map(|path| path.split('/')).take_while(is_exact));
+    for path in paths {
+        let shared = common.iter().zip(path.split('/')).take_while(|(ours, theirs)| *ours == theirs).count();
+        common.truncate(shared);
+    }
+    if common.len() > 1 { common.join("/") } else { "/".to_owned() }
+}
+
+/// Returns the present path and the name of the innermost export that contains a directory.
+fn enclosing_export(view: &View, directory: &str) -> Result<Option<(String, String)>, Failure> {
+    let mut enclosing = Vec::new();
+    for export in view.records::<Export>()? {
+        if let Some(root) = control::optional(view.directory_path(export.value.root))?.flatten()
+            && root.len() <= directory.len()
+            && types::paths_overlap(&root, directory.as_bytes())
+        {
+            enclosing.push((String::from_utf8_lossy(&root).into_owned(), export.name));
+        }
+    }
+    Ok(enclosing.into_iter().max())
+}
+
+fn describe(Writer { session, uid, owner, label }: Writer, users: &Directory) -> String {
+    let owner = owner.map(|owner| format!(" of {owner}")).unwrap_or_default();
+    let label = if label.is_empty() { label } else { format!(" [{}]", printable(&label)) };
+    let name = |uid: u32| users.user_name(uid).unwrap_or_else(|| format!("uid {uid}"));
+    let user = uid.map(|uid| format!(" as {}", printable(&name(uid)))).unwrap_or_default();
+    format!("session {session}{owner}{label}{user}")
+}
+
+/// The attacker chooses names and labels.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, "?")
+}
+
+/// Quotes a word for a POSIX shell, if it needs that.
+fn quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|character| character.is_ascii_alphanumeric() || "/._-:".contains(character));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+fn most_frequent(counts: BTreeMap<String, usize>) -> String {
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| Reverse(*count));
+    let others = counts.len().saturating_sub(NAMED_MAX);
+    let named =
+        Vec::from_iter(counts.iter().take(NAMED_MAX).map(|(name, count)| format!("{name} ({count})"))).join(", ");
+    if others > 0 { format!("{named} and {others} more") } else { named }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{DirectoryRecords, Origin, Protocol};
+
+    use super::*;
+
+    #[test]
+    fn writer_is_named_if_its_uid_has_a_name() {
+        let users = Directory::new(DirectoryRecords::default());
+        let writer = |uid| Writer { session: types::SessionId(7), uid: Some(uid), owner: None, label: String::new() };
+        assert!(describe(writer(0), &users).ends_with(" as root"));
+        assert!(describe(writer(12), &users).ends_with(" as uid 12"));
+    }
+
+    #[test]
+    fn common_directory_has_only_whole_and_exact_names() {
+        let common = |paths: &[&str]| common_directory(Vec::from_iter(paths.iter().map(ToString::to_string)).iter());
+        assert_eq!(common(&["/a/bc/d", "/a/b", "/a/bc"]), "/a");
+        assert_eq!(common(&["/a/b`c/d"]), "/a");
+        for paths in [&["/a", "/b"][..], &["/"], &["/a", "inode 7"], &[]] {
+            assert_eq!(common(paths), "/");
+        }
+    }
+
+    #[test]
+    fn advice_is_quoted_and_falls_back_to_the_address() {
+        let origin = Origin { protocol: Protocol::Nfs, address: Some([192, 0, 2, 7].into()), ..Origin::INTERNAL };
+        let advice = |user: &str| {
+            let suspects = vec![Suspect { actor: Actor { principal: None, origin }, files: 20, user: user.to_owned() }];
+            let (path, export) = ("/it's $(x)".to_owned(), Some("a b".to_owned()));
+            let evidence =
+                Evidence { files: 20, directories: String::new(), writers: String::new(), path, export, suspects };
+            evidence.advice("monday").unwrap()
+        };
+        assert!(advice(r"CORP\bob").ends_with(r"rollback monday '/it'\''s $(x)' --changed-by 'CORP\bob'`."));
+        assert!(advice("bob").starts_with("The host has only asserted this user. Run `holdfast user block bob`"));
+        assert!(advice("").starts_with("Run `holdfast export update 'a b' --block 192.0.2.7`"));
+    }
+}
