@@ -181,7 +181,12 @@ impl Scene {
         let incident = match &self.findings.incident {
             Some(open) => open.clone(),
             None => match analyst.last_clean(&self.view, &self.snapshots, base, replaced).await? {
-                Some(snapshot) => self.open_incident(context, snapshot, evidence.clone()).await?,
+                Some(best) => {
+                    let compared = self.snapshots.get(base).map(|snapshot| snapshot.id);
+                    let earlier =
+                        victims.iter().map(|victim| victim.clean).filter(|clean| Some(*clean) < compared).min();
+                    self.open_incident(context, best, earlier, evidence.clone()).await?
+                }
                 None => return Ok(()),
             },
         };
@@ -198,15 +203,16 @@ impl Scene {
     }
 
     /// Locks `best`, the last of the compared snapshots that looks clean. If backups have found earlier victims, also locks a
-    /// snapshot that precedes those.
+    /// snapshot that precedes those. `earlier` precedes the ones among the evidence.
     async fn open_incident(
         &self,
         context: &BackupContext,
         best: &Snapshot,
+        earlier: Option<SnapshotId>,
         evidence: Evidence,
     ) -> Result<Incident, StateError> {
         let onsets = self.findings.onsets.values().filter(|onset| onset.latest >= best.id);
-        let clean = onsets.map(|onset| onset.clean).fold(best.id, Ord::min);
+        let clean = onsets.map(|onset| onset.clean).chain(earlier).fold(best.id, Ord::min);
         // An older snapshot that is still here has been compared directly.
         let is_best_clean = clean == best.id || self.snapshots.iter().any(|older| older.id <= clean);
         let older = self.older.iter().rfind(|older| !is_best_clean && older.id <= clean);
