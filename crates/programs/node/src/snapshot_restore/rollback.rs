@@ -18,7 +18,7 @@ use wire::v1::RollbackJob;
 
 use super::comparison::{Comparison, Matching, Steps};
 use super::moves::{Mover, Moves};
-use super::{SnapshotRestore, SnapshotRestorer, job_error, reattach};
+use super::{SnapshotRestore, SnapshotRestorer, job_error};
 
 #[derive(Serialize, Deserialize)]
 pub struct Rollback {
@@ -138,12 +138,8 @@ impl Rollback {
             Err(failure) if failure.kind != ErrorKind::AlreadyExists => return Err(failure.into()),
             _ => {}
         }
-        let saved = Some(versions.saved.clone());
         match Box::pin(self.apply(versions, &moves, session, state, progress)).await {
-            Ok(Restored { failed, failures, .. }) => {
-                let reattached = reattach(state, saved, &self.restore.path).await.map_err(Failure::from)?;
-                Ok(RollbackJob { failed, failures, reattached, ..report })
-            }
+            Ok(Restored { failed, failures, .. }) => Ok(RollbackJob { failed, failures, ..report }),
             Err(JobError::Failed(failure)) => {
                 let message = format!("{failure}; the state before the rollback is in snapshot {undo_snapshot}");
                 Err(JobError::Failed(Failure { message, ..failure }))
