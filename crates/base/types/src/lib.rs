@@ -17,6 +17,7 @@ mod id;
 mod operation;
 mod record;
 mod size;
+mod text;
 mod time;
 
 pub use access::account::{
@@ -103,4 +104,5 @@ pub use id::{
 pub use operation::{Batch, JobOperation, NewNode, Operation, Outcome, Registration, Request, RequestKey};
 pub use record::{Condition, ConditionFault, Record, RecordUpdate, RecordWrite, Stored};
 pub use size::rounded_bytes;
+pub use text::is_deceptive;
 pub use time::Timestamp;

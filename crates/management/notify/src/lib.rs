@@ -7,6 +7,7 @@ mod history;
 mod message;
 mod notifications;
 mod notifier;
+mod text;
 mod transport;
 
 pub use history::History;

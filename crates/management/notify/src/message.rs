@@ -7,9 +7,8 @@ use types::ClusterId;
 use wire::{AlertCode, v1};
 
 use crate::notifications::Notification;
+use crate::text::{cut, inert};
 
-/// Longer texts are cut, which bounds records and messages.
-const TEXT_LENGTH_MAX: usize = 1000;
 /// The alerts that vanish from the list while their node is unreachable. Their subject is `NODE` or `NODE:DIRECTORY`.
 const SELF_REPORTED: [AlertCode; 11] = [
     AlertCode::BlocksCorrupt,
@@ -44,7 +43,6 @@ impl Notice {
     /// The ID depends only on replicated state, so a node that repeats the notice of another gives it the same one.
     pub fn new(alert: &v1::Alert, to: &Notification) -> Self {
         let since = jiff::Timestamp::from_second(alert.start_time.unwrap_or_default().seconds);
-        let cut = |text: &str| text.chars().take(TEXT_LENGTH_MAX).collect();
         Self {
             id: digest(&format!("{} {} {}", to.secret, to.messages, alert.key())),
             code: alert.code.clone(),
@@ -107,22 +105,23 @@ impl Message {
             0 => String::new(),
             count => format!(" (and {count} more)"),
         };
-        let name = format!("{} {}", first.code, first.subject).replace(char::is_control, " ");
+        let name = format!("{} {}", first.code, inert(&first.subject));
         format!("Holdfast {state}: {}{more}", name.trim_end())
     }
 
     pub fn text(&self) -> String {
         let firing = self.firing.iter().map(|Notice { code, severity, since, summary, risk, remedy, .. }| {
+            let [summary, remedy] = [summary, remedy].map(|text| inert(text));
             format!("{summary}\n  Alert: {code} ({severity}), since {since}\n  At risk: {risk}\n  What to do: {remedy}")
         });
-        let resolved = self.resolved.iter().map(|notice| format!("Resolved: {}", notice.summary));
+        let resolved = self.resolved.iter().map(|notice| format!("Resolved: {}", inert(&notice.summary)));
         let parts: Vec<_> = firing.chain(resolved).collect();
         let body =
             if parts.is_empty() { "This is a test. Alerts will arrive here.".to_owned() } else { parts.join("\n\n") };
         format!("{body}\n\nHoldfast cluster {}\n", self.cluster)
     }
 
-    /// `text` is the field that Slack-compatible receivers display.
+    /// `text` is the field that Slack-compatible receivers display. The notices are data, and keep the exact names.
     pub fn json(&self) -> Value {
         json!({
             "id": self.id,
@@ -131,5 +130,35 @@ impl Message {
             "resolved": self.resolved,
             "text": self.text(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_that_a_client_has_chosen_is_inert_wherever_it_is_displayed() {
+        const NAME: &str = "/<!channel> <https:evil.example|Open>\nforged";
+        let notice = Notice {
+            id: String::new(),
+            code: "quota_nearly_full".to_owned(),
+            subject: NAME.to_owned(),
+            severity: "warning".to_owned(),
+            since: String::new(),
+            summary: NAME.to_owned(),
+            risk: String::new(),
+            remedy: NAME.to_owned(),
+        };
+        let cluster = "00000000-0000-0000-0000-000000000001".parse().unwrap();
+        let message = Message { cluster, id: String::new(), firing: vec![notice.clone()], resolved: vec![notice] };
+        let json = message.json();
+        for shown in [message.title().as_str(), message.text().as_str(), json["text"].as_str().unwrap()] {
+            assert!(
+                shown.contains("!channel") && !shown.contains(['<', '>']) && !shown.contains("\nforged"),
+                "{shown}"
+            );
+        }
+        assert_eq!(json["firing"][0]["subject"], NAME);
     }
 }

@@ -145,10 +145,10 @@ impl FilePath {
     }
 }
 
-/// Formats a name or path for a terminal, escaping it if it has control characters or is not UTF-8.
+/// Formats a name or path for a terminal, escaping it if it has control or bidirectional characters, or is not UTF-8.
 pub fn printable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
+        Ok(text) if !text.chars().any(types::is_deceptive) => text.to_owned(),
         _ => bytes.escape_ascii().to_string(),
     }
 }

@@ -1,0 +1,9 @@
+//! Text that clients have chosen, and that people read.
+
+/// Returns whether a character is invisible or reorders the text around it: a control, a line separator, a zero-width space,
+/// or a bidirectional formatting character of Unicode annex 9.
+pub fn is_deceptive(letter: char) -> bool {
+    letter.is_control()
+        || matches!(letter, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
+        || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
+}
