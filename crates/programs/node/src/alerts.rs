@@ -68,11 +68,13 @@ impl Alerts {
         alerts.extend(root.ok().and_then(|root| of_authority(root.expires(), now)));
         let cache = Arc::clone(&self.backup_cache);
         let repair_report = self.repair_report.clone();
+        let state = self.state.clone();
         let complete = move |view: View| {
             alerts.extend(crate::lifecycle::repair::alert(&repair_report));
             alerts.extend(backup::alerts(&view, now, &cache).map_err(Failure::from)?);
             alerts.extend(of_jobs(&view, now)?);
             alerts.extend(of_tiering(&view)?);
+            alerts.extend(crate::quota_alerts::alerts(&state, &view)?);
             alerts.extend(cluster::erasure::alerts(&view)?);
             alerts.extend(crate::mount_losses::alerts(&view)?);
             alerts.extend(address::alerts(&view)?);

@@ -167,6 +167,23 @@ fn problems_of_placement_are_sent() {
 }
 
 #[test]
+fn quota_is_reported_before_it_is_full() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let cli = cluster.cli(1);
+        let webhook = Webhook::subscribe(&cli, "hook");
+        put(&cli, "team", 950);
+        cli.ok("quota set /team --bytes 1000B");
+        let alert = webhook.wait_for("firing", "quota_nearly_full /team");
+        assert_eq!(alert["summary"], "The quota of /team is 95% full: 950 B of 1000 B.");
+        cli.ok("quota set /team --bytes 950B");
+        cli.exits(0, "status").assert_stdout("The quota of /team is full");
+        cli.ok("fs rm /team/file");
+        webhook.wait_for("resolved", "quota_nearly_full /team");
+    });
+}
+
+#[test]
 fn expiring_certificates_are_sent() {
     simulate(|| {
         const YEAR_HOURS: i32 = 365 * 24;
