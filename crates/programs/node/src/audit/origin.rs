@@ -48,17 +48,23 @@ impl Origin {
     /// Audits the result of a call to the method with the gRPC path `method`.
     pub fn audit_call(&self, daemon: &Daemon, method: &str, error: Option<&Status>) {
         match error {
-            None => {
-                let action = ACTIONS.iter().find(|(path, _)| *path == method).map(|(_, action)| *action);
-                // A node only passes on what has been recorded where it arrived.
-                if let Some(action) = action.filter(|_| !matches!(self.principal(), Principal::Node(_))) {
-                    self.observe(daemon, action, method, None);
-                }
-            }
+            None => self.audit_action(daemon, method, None),
             Some(status) if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => {
                 self.observe(daemon, Action::DenyAccess, method, Some(status.message().to_owned()));
             }
-            Some(status) => self.audit_failure(daemon, method, Failure::from(status.clone())),
+            Some(status) => {
+                // A call that fails may have had its effect.
+                self.audit_action(daemon, method, Some(status.message()));
+                self.audit_failure(daemon, method, Failure::from(status.clone()));
+            }
+        }
+    }
+
+    fn audit_action(&self, daemon: &Daemon, method: &str, failure: Option<&str>) {
+        let action = ACTIONS.iter().find(|(path, _)| *path == method).map(|(_, action)| *action);
+        // A node only passes on what has been recorded where it arrived.
+        if let Some(action) = action.filter(|_| !matches!(self.principal(), Principal::Node(_))) {
+            self.observe(daemon, action, method, failure.map(str::to_owned));
         }
     }
 

@@ -53,6 +53,30 @@ fn log(error: Option<&Status>) {
     }
 }
 
+/// A request in progress. It is audited once, with its result or when it is abandoned.
+struct Call {
+    daemon: Arc<Daemon>,
+    origin: Origin,
+    uri: http::Uri,
+    is_answered: bool,
+}
+
+impl Call {
+    fn answer(mut self, error: Option<&Status>) {
+        self.is_answered = true;
+        self.origin.audit_call(&self.daemon, self.uri.path(), error);
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        if !self.is_answered {
+            let status = Status::cancelled("the caller hung up before the answer");
+            self.origin.audit_call(&self.daemon, self.uri.path(), Some(&status));
+        }
+    }
+}
+
 /// Wraps services in a [`TrackingService`].
 #[derive(Clone)]
 pub struct TrackingLayer {
@@ -119,13 +143,14 @@ where
         let response = wire::warning::collect(span.in_scope(|| self.inner.call(request)));
         let tracked = async move {
             let _guard = guard;
+            let call = Call { daemon, origin, uri, is_answered: false };
             let response = match &id {
                 Some(id) => id.clone().scope(response).await?,
                 None => response.await?,
             };
             let error = Status::from_header_map(response.headers());
             log(error.as_ref());
-            origin.audit_call(&daemon, uri.path(), error.as_ref());
+            call.answer(error.as_ref());
             // The ID is only needed to look up a failure in the logs.
             Ok(if error.is_some() { with_request_id(response, id.as_ref()) } else { response })
         };

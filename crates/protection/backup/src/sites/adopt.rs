@@ -87,12 +87,15 @@ impl SiteAdmin {
             let keys = self.repositories().keys(record).await;
             let keys = keys.map_err(|error| Failure::new(error.kind(), ErrorCode::Site, error.to_string()))?;
             let step = Box::pin(self.readopt(record, &site, &keys)).await?;
+            let audit = RecordUpdate::default().audited(Action::AdoptSite, record.name.clone());
+            self.context().state.submit(Some(self.principal.clone()), audit.into()).await?;
             return self.record_adoption(record, step).await;
         }
         self.commit_adoption(record.id).await
     }
 
     /// Adopts the repository of a site that a recovery has registered, or that another cluster has adopted since.
+    /// The caller has recorded that in the audit log.
     pub async fn adopt(
         &self,
         record: types::Site,
@@ -112,10 +115,7 @@ impl SiteAdmin {
 
     async fn record_adoption(&self, record: &types::Site, step: MaintenanceStep) -> Result<(), Failure> {
         let needs_commit = !matches!(step, MaintenanceStep::Adopt { head: None, .. });
-        let state = &self.context().state;
-        let audit = RecordUpdate::default().audited(Action::AdoptSite, record.name.clone());
-        state.submit(Some(self.principal.clone()), audit.into()).await?;
-        state.propose(JobOperation::Maintain { site: record.id, step }).await?;
+        self.context().state.propose(JobOperation::Maintain { site: record.id, step }).await?;
         if needs_commit { self.commit_adoption(record.id).await } else { Ok(()) }
     }
 

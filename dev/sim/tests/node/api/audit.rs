@@ -1,10 +1,16 @@
 //! The audit log of a running cluster.
 
-use types::{ErrorKind, Timestamp};
+use std::fs;
+use std::time::Duration;
+
+use runtime::Clock;
+use types::{Epoch, ErrorKind, JobPhase, PolicySpec, Shrinkage, Timestamp};
+use wire::v1::edit_backup_request::Edit;
 use wire::v1::principal::Principal;
 use wire::{Failure, RequestId, v1};
 
 use super::listeners::{admin, endpoint_at};
+use crate::backup::jobs::until;
 use crate::harness::{Daemons, simulate, site_request};
 
 /// A time far in the future.
@@ -102,5 +108,44 @@ fn log_records_bootstrap_tokens_and_rejections() {
         let anonymous = endpoint_at(daemons.node(0).port(), &made, None).connect().await.unwrap();
         let rejected = anonymous.audit().list(v1::ListAuditRequest::default()).await.unwrap_err();
         assert_eq!(Failure::from(rejected).kind, ErrorKind::Denied);
+    });
+}
+
+#[test]
+fn change_to_a_repository_is_recorded_although_the_caller_hangs_up() {
+    simulate(async || {
+        let daemons = Daemons::start(1);
+        daemons.form().await;
+        let client = daemons.client(0).await;
+        let site = client.add_site(site_request(&daemons, "cloud", 7)).await.unwrap();
+        client.kit_exported(site.id).await.unwrap();
+        let policy = client.create_policy(PolicySpec::new("daily", site.id, &["/"])).await.unwrap();
+        let job = client.run_backup(policy.id, Shrinkage::Reject, false).await.unwrap();
+        let job = until(&daemons, &client, job.id, |phase| matches!(phase, JobPhase::Succeeded(_))).await;
+
+        let directory = format!("{}/commits", site.url.trim_start_matches("file://"));
+        let commits = || fs::read_dir(&directory).unwrap().count();
+        let before = commits();
+        let committed = async {
+            while commits() == before {
+                Clock::real().sleep(Duration::from_micros(200)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = committed => {}
+            result = client.edit_backup(site.id, job.epoch, Edit::Hold) => result.unwrap(),
+        }
+        let [held] = &records(&client, "backup.hold").await[..] else { panic!("expected one record") };
+        assert_eq!((&held.resource, &held.error), (&format!("cloud: backup {}", job.epoch), &None));
+
+        client.edit_backup(site.id, Epoch(99), Edit::Delete).await.unwrap_err();
+        let deletions = records(&client, "backup.delete").await;
+        assert!(deletions[0].error.is_none(), "the record precedes the attempt: {deletions:?}");
+        assert!(deletions.last().unwrap().error.is_some(), "the failure adds one: {deletions:?}");
+
+        let missing = v1::TestNotificationRequest { name: "missing".to_owned() };
+        client.test_notification(missing).await.unwrap_err();
+        assert!(records(&client, "notify.test").await[0].error.is_some());
     });
 }

@@ -45,7 +45,11 @@ impl Notifications for AdminService {
         {
             confinement.check_url(&request.get_ref().url)?;
         }
-        Ok(Response::new(self.daemon.member()?.notifications().create(principal, request.into_inner()).await?))
+        let notifications = self.daemon.member()?.notifications();
+        let request = request.into_inner();
+        // Messages are sent before the change is recorded.
+        let work = Box::pin(async move { notifications.create(principal, request).await });
+        Ok(Response::new(self.detached("create notification", work).await??))
     }
 
     async fn list(&self, _: Request<v1::ListNotificationsRequest>) -> RpcResult<v1::ListNotificationsResponse> {
@@ -57,9 +61,12 @@ impl Notifications for AdminService {
         &self,
         request: Request<v1::DeleteNotificationRequest>,
     ) -> RpcResult<v1::DeleteNotificationResponse> {
-        let name = &request.get_ref().name;
-        check_name("notification", name)?;
-        self.daemon.member()?.notifications().delete(principal(&request)?, name).await.map_err(Failure::from)?;
+        let principal = principal(&request)?;
+        let name = request.into_inner().name;
+        check_name("notification", &name)?;
+        let notifications = self.daemon.member()?.notifications();
+        let work = Box::pin(async move { notifications.delete(principal, &name).await });
+        self.detached("delete notification", work).await?.map_err(Failure::from)?;
         Ok(Response::new(v1::DeleteNotificationResponse {}))
     }
 

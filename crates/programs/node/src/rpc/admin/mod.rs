@@ -1,6 +1,7 @@
 //! Services for administrators. One type implements them all.
 
 mod accounts;
+mod actions;
 mod activity;
 mod addresses;
 mod alerts;

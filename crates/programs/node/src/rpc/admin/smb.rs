@@ -65,7 +65,11 @@ impl Smb for AdminService {
             return Err(Failure::new(ErrorKind::Denied, ErrorCode::Confined, message).into());
         }
         let principal = principal(&request)?;
-        Ok(Response::new(self.daemon.member()?.smb().join(principal, request.into_inner()).await?))
+        let member = std::sync::Arc::clone(self.daemon.member()?);
+        let request = request.into_inner();
+        // The domain has the machine account before the cluster records the join.
+        let work = Box::pin(async move { member.smb().join(principal, request).await });
+        Ok(Response::new(self.detached("join domain", work).await??))
     }
 
     async fn get_domain(&self, _: Request<v1::GetDomainRequest>) -> RpcResult<v1::SmbDomain> {

@@ -6,7 +6,7 @@ use backup::Edit;
 use backup::jobs::{Prune, RebuildKeys};
 use repo::{KeyObject, PrivateKey, RecoveryKit, Secret};
 use tonic::{Request, Response};
-use types::{Action, AuditEvent, Epoch, Operation, SiteId};
+use types::{Action, AuditEvent, Epoch, SiteId};
 use wire::v1::edit_backup_request::Edit as WireEdit;
 use wire::v1::repositories_server::Repositories;
 use wire::{Failure, RpcResult, v1};
@@ -69,10 +69,11 @@ impl Repositories for AdminService {
         };
         let site = SiteId(request.site);
         let backup = Epoch(request.backup);
-        member.backups()?.maintainer.edit(site, backup, edit).await.map_err(Failure::from)?;
+        let maintainer = member.backups()?.maintainer.clone();
         let name = member.state.read(move |view| view.site(site)).await?.name;
         let event = AuditEvent { action, resource: format!("{name}: backup {backup}") };
-        member.state.propose_for(principal, Operation::Audit(event)).await?;
+        let work = Box::pin(async move { maintainer.edit(site, backup, edit).await.map_err(Failure::from) });
+        self.recorded(principal, event, work).await?;
         Ok(Response::new(v1::EditBackupResponse {}))
     }
 }

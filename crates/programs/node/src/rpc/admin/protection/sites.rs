@@ -6,10 +6,8 @@ use std::time::Duration;
 use backup::sites::{SiteAdmin, SiteUpdate};
 use cluster::net::{Traffic, timed_out};
 use futures::future::join_all;
-use runtime::OnError;
-use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
-use types::{Node, Operation, Registration, SiteId};
+use types::{Action, AuditEvent, Node, Operation, Registration, SiteId};
 use wire::v1::sites_server::Sites;
 use wire::{Failure, InvalidMessage, Page, RpcResult, v1};
 
@@ -52,11 +50,7 @@ impl Sites for AdminService {
         let objects = objects.into_iter().map(|object| (object.name, object.bytes)).collect();
         let add = Box::pin(async move { admin.add(record, &keys, credentials, objects).await });
         // It continues if the client is interrupted: a repository without a site would block its prefix for a retry.
-        let (reply, added) = oneshot::channel();
-        self.daemon.member()?.background.spawn("add site", OnError::Log, async move {
-            let _gone = reply.send(key.scope(add).await);
-        });
-        let site = added.await.map_err(|_| Status::unavailable("node is shutting down"))??;
+        let site = self.detached("add site", key.scope(add)).await??;
         Ok(Response::new(site.into()))
     }
 
@@ -81,7 +75,8 @@ impl Sites for AdminService {
         if let Some(confinement) = confinement {
             confinement.check_change(&current.settings, &update.settings, &update.credentials)?;
         }
-        Ok(Response::new(Box::pin(admin.update(id, update)).await?.into()))
+        let work = Box::pin(async move { admin.update(id, update).await });
+        Ok(Response::new(self.detached("update site", work).await??.into()))
     }
 
     async fn adopt(&self, request: Request<v1::AdoptSiteRequest>) -> RpcResult<v1::Site> {
@@ -95,7 +90,10 @@ impl Sites for AdminService {
         if let Some(confinement) = confinement {
             confinement.check_site(&record.url, &record.settings, &credentials).await?;
         }
-        Ok(Response::new(Box::pin(admin.adopt(record, &keys, credentials)).await?.into()))
+        let principal = admin.principal.clone();
+        let event = AuditEvent { action: Action::AdoptSite, resource: record.name.clone() };
+        let work = Box::pin(async move { admin.adopt(record, &keys, credentials).await });
+        Ok(Response::new(self.recorded(principal, event, work).await?.into()))
     }
 
     async fn get(&self, request: Request<v1::GetSiteRequest>) -> RpcResult<v1::Site> {

@@ -1,0 +1,69 @@
+//! Runs administrative actions that take effect outside Raft, so that a caller cannot hide one by hanging up.
+//!
+//! [`AdminService::recorded`] commits the audit record before the action starts. A crash can leave the record of an action
+//! that did not happen, but no action without a record.
+
+use std::sync::Arc;
+
+use runtime::OnError;
+use tokio::sync::oneshot;
+use types::{AuditEvent, Auditor as _, ErrorKind, Observation, Operation, Principal};
+use wire::{ErrorCode, Failure, RequestId};
+
+use super::AdminService;
+
+impl AdminService {
+    /// Runs `work` to its end even if the caller hangs up. It keeps the ID of the request.
+    ///
+    /// # Errors
+    /// `Unavailable` if the node shuts down first.
+    pub(super) async fn detached<T: Send + 'static>(
+        &self,
+        name: &str,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let background = &self.daemon.member()?.background;
+        let shutdown = background.shutdown();
+        let request = RequestId::current();
+        let work = Box::pin(work);
+        let scoped = async move {
+            match request {
+                Some(request) => request.scope(work).await,
+                None => work.await,
+            }
+        };
+        let (reply, result) = oneshot::channel();
+        background.spawn(name, OnError::Log, async move {
+            tokio::select! {
+                output = scoped => drop(reply.send(output)),
+                () = shutdown.cancelled() => {}
+            }
+        });
+        result.await.map_err(|_| Failure::new(ErrorKind::Unavailable, ErrorCode::Stopping, "node is shutting down"))
+    }
+
+    /// Records `event`, and then runs `work` like [`Self::detached`]. A failure adds a second record.
+    ///
+    /// `work` must not propose an operation with the same audit action, which would be taken for a retry.
+    pub(super) async fn recorded<T: Send + 'static>(
+        &self,
+        principal: Principal,
+        event: AuditEvent,
+        work: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let state = self.daemon.member()?.state.clone();
+        let observations = Arc::clone(&self.daemon.observations);
+        let name = event.action.name();
+        let work = Box::pin(work);
+        let action = async move {
+            state.propose_for(principal.clone(), Operation::Audit(event.clone())).await?;
+            let result = work.await;
+            if let Err(failure) = &result {
+                let denial = Some(failure.message.clone());
+                observations.observe(Observation { principal, address: None, event, denial });
+            }
+            result
+        };
+        self.detached(name, Box::pin(action)).await?
+    }
+}
