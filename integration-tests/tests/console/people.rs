@@ -1,6 +1,6 @@
 //! Groups, users and a department's share, managed in the console alone, with curl as the client.
 
-use testkit::cluster::Cluster;
+use testkit::cluster::{Cli, Cluster};
 
 use super::protections::Session;
 
@@ -45,6 +45,8 @@ fn one_form_makes_the_share_of_a_department() {
 
     check_export_forms(&admin);
     check_account_forms(&admin);
+    check_blocking(&admin);
+    check_undo(&admin, &cluster);
 
     std::fs::create_dir_all(cli.dir().join("many/z")).unwrap();
     (0..501).for_each(|number| std::fs::write(cli.dir().join(format!("many/{number}")), "").unwrap());
@@ -77,4 +79,59 @@ fn check_account_forms(admin: &Session) {
     assert!(!admin.request("/users/accounts/carl", &[]).text.contains("no password"));
     post(admin, "/quotas", "kind=user&target=carl&bytes=1GiB", 303);
     admin.expect("/quotas", &["user carl"]);
+}
+
+fn check_blocking(admin: &Session) {
+    post(admin, "/users/accounts/ann/block", "unused=", 303);
+    admin.expect("/users/accounts/ann", &[">blocked</span>", "/ann/unblock"]);
+    post(admin, "/incident", "section=unblock&target=ann", 303);
+    admin.expect("/users/accounts/ann", &["/ann/block"]);
+
+    post(admin, "/incident", "section=block_address&target=192.0.2.7", 303);
+    admin.expect("/exports/finance", &["; blocked: 192.0.2.7"]);
+    let etag = admin.request("/exports/vault", &[]).between("name=\"etag\" value=\"", '"');
+    let settings = format!("section=settings&etag={etag}&audit_reads=on&block_suspects=on&blocked=10.0.0.0/8");
+    post(admin, "/exports/vault", &settings, 303);
+    admin.expect("/exports/vault", &["audit_reads\" checked", "block_suspects\" checked", "; blocked: 10.0.0.0/8<"]);
+    admin.expect("/open-files?path=/vault", &["No open files"]);
+}
+
+/// A client encrypts its files beside an admin's new one. The pages lead from the alert to the undo.
+fn check_undo(admin: &Session, cluster: &Cluster) {
+    let cli = cluster.cli(1);
+    let text = |number: u64| format!("This is line {number} of a letter.\n").repeat(300).into_bytes();
+    let put = |user: &Cli, options: &str, destination: &str, content: &dyn Fn(u64) -> Vec<u8>| {
+        let files: Vec<_> = (10..30).map(|number| format!("DIR/{number}.txt")).collect();
+        (10..30).for_each(|number| std::fs::write(cli.dir().join(format!("{number}.txt")), content(number)).unwrap());
+        user.ok(&format!("{options}fs put {} {destination}", files.join(" ")));
+    };
+    cli.all_ok(&["fs mkdir /letters", "export create letters /letters --no-root-squash"]);
+    cli.ok("user create laptop --role client --export letters --output DIR/laptop");
+    put(&cli, "", "/letters", &text);
+    cli.ok("snapshot create monday");
+    put(cluster.cli_without_cluster(), "--config DIR/laptop/config.toml ", "/", &|number| {
+        testkit::noise(number, 9000).to_vec()
+    });
+    cli.ok("fs put DIR/10.txt /letters/kept");
+
+    admin.expect("/audit/files?user=laptop&path=/letters&since=1h", &["/letters/29.txt", "laptop at 127.0.0.1"]);
+    assert!(!admin.request("/audit/files?user=laptop", &[]).text.contains("/letters/kept"));
+    assert_eq!(admin.request("/audit/files?since=never", &[]).status, 400);
+    admin.expect("/", &["Ransomware is suspected", "href=\"/incident\""]);
+    admin.expect("/incident", &["name=\"changed_by\" value=\"laptop\"", "Block user"]);
+    post(admin, "/incident", "section=block&target=laptop", 303);
+    let incident = admin.request("/incident", &[]);
+    assert!(incident.text.contains("Unblock user"), "{}", incident.text);
+
+    let rollbacks = format!("/snapshots/{}", incident.between("action=\"/snapshots/", '"'));
+    let started = admin.request(&rollbacks, &["-d", &admin.csrf, "-d", "path=/letters&changed_by=laptop"]);
+    let preview = started.between("location: ", '\r');
+    admin.expect(&preview, &["What the rollback would change", "29.txt", "Undo the changes"]);
+    post(admin, preview.split('?').next().unwrap(), "unused=", 409);
+    let undo = admin.request(&preview, &["-d", &admin.csrf]).between("location: ", '\r');
+    admin.expect(&undo, &["What the rollback has changed", "Back to the incident"]);
+    assert_eq!(cli.ok("fs cat /letters/29.txt").into_bytes(), text(29));
+    cli.ok("fs stat /letters/kept");
+    post(admin, "/incident/dismiss", "unused=", 303);
+    admin.expect("/incident", &["No attack is suspected"]);
 }

@@ -39,6 +39,7 @@ async fn log(page: Page, Query(Position { before }): Query<Position>) -> PageRes
     let names = Names::fetch(&page, uids, BTreeSet::new()).await?;
     let rows = html! { @for record in &records { (row(record, &nodes, &names)) } };
     let body = html! {
+        (tabs(&page))
         @if records.is_empty() {
             (ui::empty("No events", "Administrative actions and their results are recorded here."))
         } @else {
@@ -55,6 +56,19 @@ async fn log(page: Page, Query(Position { before }): Query<Position>) -> PageRes
         }
     };
     Ok(page.render("Audit log", body))
+}
+
+/// The links to the two logs, if the user may read both.
+pub fn tabs(page: &Page) -> Markup {
+    let current = |path: &str| (page.uri.path() == path).then_some("page");
+    html! {
+        @if page.may("FileAudit/List") {
+            nav.tabs {
+                a href="/audit" aria-current=[current("/audit")] { "Administration" }
+                a href="/audit/files" aria-current=[current("/audit/files")] { "File activity" }
+            }
+        }
+    }
 }
 
 fn uid(record: &v1::AuditRecord) -> Option<u32> {

@@ -8,13 +8,16 @@ mod audit;
 mod browser;
 mod checklist;
 mod exports;
+mod file_audit;
 mod help;
+mod incident;
 mod inventory;
 mod jobs;
 mod membership;
 mod names;
 mod nodes;
 mod notifications;
+mod open_files;
 mod overview;
 mod policies;
 mod quotas;
@@ -40,6 +43,9 @@ pub fn routes() -> Router<App> {
         .merge(notifications::routes())
         .merge(account::routes())
         .merge(audit::routes())
+        .merge(file_audit::routes())
+        .merge(open_files::routes())
+        .merge(incident::routes())
         .merge(help::routes())
         .merge(policies::routes())
         .merge(sites::routes())
@@ -97,6 +103,7 @@ pub const NAVIGATION: [(&str, &[Entry]); 5] = [
         &[
             entry("Exports", "/exports", "Exports/List", "M4 4h16v9H4zM12 13v7M4 20h16"),
             entry("Users", "/users", "Accounts/ListAccounts", "M12 4a4 4 0 0 1 0 8 4 4 0 0 1 0-8zM4 21q1-6 8-6t8 6"),
+            entry("Open files", "/open-files", "FileAudit/ListOpenFiles", "M6 3h8l4 4v14H6zM14 3v4h4"),
             entry("Quotas", "/quotas", "Quotas/List", "M3 8h18v8H3zM7 8v8M11 8v8"),
             entry("Share links", "/shares", "Shares/ListSlots", "M14 4h6v6M20 4l-9 9M18 14v6H4V6h6"),
         ],

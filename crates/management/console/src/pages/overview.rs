@@ -12,7 +12,7 @@ use wire::v1::snapshots_client::SnapshotsClient;
 use wire::v1::verification_client::VerificationClient;
 use wire::{AlertCode, v1};
 
-use super::{checklist, help, nodes};
+use super::{checklist, help, incident, nodes};
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
@@ -42,7 +42,7 @@ async fn overview(page: Page) -> PageResult {
         if status.cluster.ready { checklist::render(&page, &status.schedules).await? } else { Markup::default() };
     let body = html! {
         (verdict(&status))
-        @for found in &status.alerts { (alert(found, page.now())) }
+        @for found in &status.alerts { (alert(&page, found)) }
         (first_steps)
         (figures(&status, &pools, page.now()))
         (nodes::recovery(&status.cluster, &pools))
@@ -76,9 +76,15 @@ fn verdict(status: &SystemStatus) -> Markup {
     let has_severity = |severity| status.alerts.iter().any(|alert| alert.severity() == severity);
     let (tone, title) = if has(AlertCode::Forming) && !has(AlertCode::NoQuorum) {
         (Tone::Warn, "The cluster is waiting for its nodes")
-    } else if has_severity(v1::Severity::Critical) {
+    } else if has(AlertCode::NoQuorum) {
         (Tone::Bad, "The cluster is unavailable")
-    } else if has_severity(v1::Severity::Error) {
+    } else if has(AlertCode::RansomwareSuspected) {
+        (Tone::Bad, "Ransomware is suspected")
+    } else if has(AlertCode::PoolUnwritable) {
+        (Tone::Bad, "Files cannot be written")
+    } else if has(AlertCode::DataUnreadable) || has(AlertCode::BlocksLost) {
+        (Tone::Bad, "Some files cannot be read")
+    } else if status.alerts.iter().any(v1::Alert::is_failure) {
         (Tone::Bad, "Attention is needed")
     } else if status.schedules.policies.is_empty() {
         (Tone::Warn, "Nothing is backed up")
@@ -102,8 +108,8 @@ fn verdict(status: &SystemStatus) -> Markup {
     }
 }
 
-/// Shows one alert. `now` is in Unix seconds.
-pub(super) fn alert(alert: &v1::Alert, now: i64) -> Markup {
+/// Shows one alert.
+pub(super) fn alert(page: &Page, alert: &v1::Alert) -> Markup {
     let tone = match alert.severity() {
         v1::Severity::Critical | v1::Severity::Error => Tone::Bad,
         v1::Severity::Warning => Tone::Warn,
@@ -112,8 +118,11 @@ pub(super) fn alert(alert: &v1::Alert, now: i64) -> Markup {
     let body = html! {
         div {
             strong { (ui::message(&alert.summary)) }
-            @if let Some(start) = alert.start_time { " " span.muted { "Began " (ui::ago(now, start.seconds)) } }
+            @if let Some(start) = alert.start_time { " " span.muted { "Began " (ui::ago(page.now(), start.seconds)) } }
             div { (alert.risk) " " (ui::message(&alert.remedy)) " " (help::link(alert)) }
+            @if alert.is(AlertCode::RansomwareSuspected) && page.may(incident::METHOD) {
+                p { a.button.primary href=(incident::PATH) { "Block and undo" } }
+            }
         }
     };
     ui::alert(tone, body)
@@ -231,4 +240,19 @@ fn snapshot_schedules(schedules: &[v1::ScheduleStatus], now: i64) -> Markup {
         }
     };
     ui::table(&["Schedule", "Status", "Last snapshot", "Next run"], rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lost_quorum_makes_the_cluster_unavailable() {
+        for code in AlertCode::ALL {
+            let status = SystemStatus { alerts: vec![code.alert("", "")], ..SystemStatus::default() };
+            let shown = verdict(&status).into_string();
+            assert_eq!(shown.contains("unavailable"), *code == AlertCode::NoQuorum, "{shown}");
+            assert_eq!(shown.contains("Ransomware"), *code == AlertCode::RansomwareSuspected, "{shown}");
+        }
+    }
 }

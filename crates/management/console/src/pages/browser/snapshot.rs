@@ -1,6 +1,7 @@
 //! One snapshot: its lock, and rollbacks to it.
 //!
 //! A rollback starts as a dry run. Only the page of that dry run, which lists the changes, can start the real one.
+//! An undo is a rollback with a filter, which stays in the URL of that page.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -19,12 +20,55 @@ use wire::v1::{self, InPlaceChanges, RollbackJob};
 
 use super::location::unescape;
 use crate::form::{Fields, Frame};
+use crate::pages::incident;
+use crate::pages::jobs::general::rollback_notes;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
 /// A job that ends within this time is shown with its result at once.
 const BRIEF: Duration = Duration::from_secs(2);
 const ROLLBACK: &str = "Restores/StartRollback";
+
+/// Whose changes are undone. Everyone's are if both fields are empty.
+struct Filter {
+    user: String,
+    network: String,
+}
+
+impl Filter {
+    fn of(value: impl Fn(&str) -> String) -> Self {
+        Self { user: value("changed_by"), network: value("changed_from") }
+    }
+
+    const fn is_empty(&self) -> bool {
+        self.user.is_empty() && self.network.is_empty()
+    }
+
+    /// Returns whether the report is of this kind of rollback. The preview of an undo must never start a full rollback.
+    const fn fits(&self, report: &RollbackJob) -> bool {
+        self.is_empty() == report.changed_by.is_empty()
+    }
+
+    /// Returns the query string with its `?`, or the empty string.
+    fn query(&self) -> String {
+        if self.is_empty() {
+            return String::new();
+        }
+        let [user, network] = [&self.user, &self.network].map(|text| web::name::encode(text.as_bytes()));
+        format!("?changed_by={user}&changed_from={network}")
+    }
+
+    fn question(&self, path: &[u8]) -> String {
+        let path = web::name::display(path);
+        if self.is_empty() {
+            return format!("Roll back {path}? What was added since is removed.");
+        }
+        let part = |word: &str, value: &str| {
+            if value.is_empty() { String::new() } else { format!(" {word} {}", web::name::display(value.as_bytes())) }
+        };
+        format!("Undo the changes{}{} in {path}?", part("by", &self.user), part("from", &self.network))
+    }
+}
 
 pub fn routes() -> Router<App> {
     Router::new()
@@ -57,7 +101,8 @@ async fn submit_lock(client: &Client, snapshot: SnapshotId, fields: &Fields) -> 
 async fn preview(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
     let client = page.client().await?;
     let snapshot = find(&client, id).await?;
-    let started = Box::pin(start(&page, &client, snapshot.id, unescape(fields.exact("path")), true)).await;
+    let filter = Filter::of(|name| fields.text(name).to_owned());
+    let started = Box::pin(start(&page, &client, snapshot.id, unescape(fields.exact("path")), &filter, true)).await;
     Ok(started.unwrap_or_else(|error| render(&page, &snapshot, &Fields::default(), &fields.rejected(error))))
 }
 
@@ -65,32 +110,53 @@ async fn confirm(page: Page, Path((id, job)): Path<(u64, String)>) -> PageResult
     let client = page.client().await?;
     let snapshot = find(&client, id).await?;
     let job = client.job(&job.parse::<JobName>().map_err(PageError::invalid)?).await?;
-    let Some(changes) = report(&job, &snapshot).and_then(|report| report.changes).filter(|changes| changes.dry_run)
-    else {
+    let filter = Filter::of(|name| page.query_text(name));
+    let previewed = report(&job, &snapshot).filter(|report| filter.fits(report));
+    let Some(changes) = previewed.and_then(|report| report.changes).filter(|changes| changes.dry_run) else {
         return Err(PageError::new(StatusCode::CONFLICT, "Preview the rollback before you start it."));
     };
-    Box::pin(start(&page, &client, snapshot.id, changes.path.to_vec(), false)).await
+    Box::pin(start(&page, &client, snapshot.id, changes.path.to_vec(), &filter, false)).await
 }
 
 /// Starts a job, and redirects to its page.
-async fn start(page: &Page, client: &Client, snapshot: SnapshotId, path: Vec<u8>, dry_run: bool) -> PageResult {
+async fn start(
+    page: &Page,
+    client: &Client,
+    snapshot: SnapshotId,
+    path: Vec<u8>,
+    filter: &Filter,
+    dry_run: bool,
+) -> PageResult {
     let path = FilePath::new(path).map_err(PageError::invalid)?;
-    let started = client.start_rollback(snapshot, &path, dry_run).await?;
+    let started = if filter.is_empty() {
+        client.start_rollback(snapshot, &path, dry_run).await?
+    } else {
+        let request = v1::StartRollbackRequest {
+            snapshot: snapshot.0,
+            path: path.as_bytes().to_vec().into(),
+            dry_run,
+            changed_by: filter.user.clone(),
+            changed_from: filter.network.clone(),
+        };
+        Box::pin(client.start_undo(request)).await?
+    };
     let name: JobName = started.name.parse().map_err(PageError::invalid)?;
     let _still_running = page.clock().timeout(BRIEF, client.watch_job(&name, |_| ControlFlow::Continue(()))).await;
-    Ok(page.redirect(&format!("/snapshots/{}/rollbacks/{name}", snapshot.0), ""))
+    Ok(page.redirect(&format!("/snapshots/{}/rollbacks/{name}{}", snapshot.0, filter.query()), ""))
 }
 
 async fn show_rollback(page: Page, Path((id, job)): Path<(u64, String)>) -> PageResult {
     let client = page.client().await?;
     let snapshot = find(&client, id).await?;
     let job = client.job(&job.parse::<JobName>().map_err(PageError::invalid)?).await?;
+    let has_incident = page.may(incident::METHOD) && client.incident().await.is_ok_and(|found| found.is_some());
     let link = html! { "Job " a href={ "/jobs/" (job.name) } { (job.name) } ": " (ui::state(job.state_name())) };
     let body = html! {
         nav.crumbs { a href={ "/snapshots/" (id) } { "Snapshot " (ui::name(snapshot.name.as_bytes())) } }
         p { (link) }
         @if let Some(error) = &job.error { (ui::alert(Tone::Bad, ui::message(&error.message))) }
-        @if let Some(found) = report(&job, &snapshot) { (outcome(&page, &found)) }
+        @if let Some(found) = report(&job, &snapshot) { (outcome(&page, &found)) (rollback_notes(&found)) }
+        @if has_incident { p { a.button href=(incident::PATH) { "Back to the incident" } } }
     };
     Ok(page.render("Rollback", if job.has_ended() { body } else { ui::live("rollback", body) }))
 }
@@ -135,6 +201,8 @@ fn rollback_card(page: &Page, snapshot: SnapshotId, fields: &Fields) -> Markup {
     let controls = html! {
         p { "A rollback makes a file or directory equal to its version in this snapshot, and removes what was added since." }
         (fields.required("path", "Path", "Such as `/projects/film`. The preview changes nothing."))
+        (fields.input("changed_by", "Only the changes of", "A user. The changes of everyone else are kept."))
+        (fields.input("changed_from", "Only the changes from", "An IP address or a network."))
     };
     fields.card(page, &frame, controls)
 }
@@ -144,6 +212,7 @@ fn outcome(page: &Page, report: &RollbackJob) -> Markup {
     let total = changes.added.saturating_add(changes.modified).saturating_add(changes.removed);
     let unlisted = total.saturating_sub(changes.listed.len() as u64);
     let body = html! {
+        @if !report.changed_by.is_empty() { p { "Only the changes of " (ui::name(report.changed_by.as_bytes())) "." } }
         @if report.failed > 0 {
             (ui::alert(Tone::Bad, format!("{} could not be rolled back.", format::plural(report.failed, "path", "paths"))))
             @for failure in &report.failures { p { (ui::name(failure.as_bytes())) } }
@@ -155,17 +224,21 @@ fn outcome(page: &Page, report: &RollbackJob) -> Markup {
                 @if unlisted > 0 { "and " (format::count(unlisted)) " more" }
             }
         }
-        @if total > 0 { (next_step(page, &changes)) }
+        @if total > 0 { (next_step(page, report, &changes)) }
     };
     ui::card(if changes.dry_run { "What the rollback would change" } else { "What the rollback has changed" }, body)
 }
 
-fn next_step(page: &Page, changes: &InPlaceChanges) -> Markup {
-    let question = format!("Roll back {}? What was added since is removed.", web::name::display(&changes.path));
+fn next_step(page: &Page, report: &RollbackJob, changes: &InPlaceChanges) -> Markup {
+    let filter = Filter::of(|name| page.query_text(name));
+    let question = filter.question(&changes.path);
+    let action = format!("{}{}", page.uri.path(), filter.query());
+    let label = if filter.is_empty() { "Roll back" } else { "Undo the changes" };
     html! {
-        @if changes.dry_run && page.may(ROLLBACK) {
-            p { "Stop the programs that write there first. A snapshot is taken beforehand, so that you can undo the rollback." }
-            (page.button(page.uri.path(), "Roll back", Some(question.as_str())))
+        @if changes.dry_run && page.may(ROLLBACK) && filter.fits(report) {
+            @if filter.is_empty() { p { "Stop the programs that write there first." } }
+            p { "A snapshot is taken beforehand, so that you can return to the present state." }
+            (page.button(&action, label, Some(question.as_str())))
         } @else if !changes.undo_snapshot.is_empty() {
             p { "The state before the rollback is in snapshot " a href="/snapshots" { (changes.undo_snapshot) } "." }
         }

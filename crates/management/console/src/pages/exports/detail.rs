@@ -16,8 +16,18 @@ use crate::{Page, PageError, PageResult};
 const ACCESS: &str = "access";
 const QUOTA: &str = "quota";
 const SETTINGS: &str = "settings";
-const SETTINGS_MASK: [&str; 7] =
-    ["clients", "read_only", "root_squash", "nfs", "insecure", "smb_address", "smb_encrypt"];
+const SETTINGS_MASK: [&str; 10] = [
+    "clients",
+    "read_only",
+    "root_squash",
+    "nfs",
+    "insecure",
+    "smb_address",
+    "smb_encrypt",
+    "audit_reads",
+    "block_suspects",
+    "blocked",
+];
 
 pub async fn show(page: Page, Path(name): Path<String>) -> PageResult {
     let export = page.client().await?.get_export(v1::GetExportRequest { name }).await?;
@@ -93,6 +103,7 @@ fn overview(page: &Page, export: &v1::Export, nfs_servers: &[String]) -> Markup 
         (clients)
         @if export.read_only { "; read-only" } @else { "; read-write" }
         @if export.root_squash { "; root is squashed" } @else { "; root is trusted" }
+        @if !export.blocked.is_empty() { "; blocked: " (export.blocked.join(", ")) }
     };
     let access = super::access_summary(export);
     let mut facts = vec![("Directory", super::path(export)), ("Access", access), ("Clients", clients)];
@@ -175,14 +186,21 @@ async fn quota_card(page: &Page, export: &v1::Export, submitted: &Fields) -> Res
 
 fn settings_card(page: &Page, export: &v1::Export, submitted: &Fields, addresses: &[String]) -> Markup {
     let clients = export.clients.join(", ");
-    let values =
-        [("etag", export.etag.as_str()), ("clients", clients.as_str()), ("smb_address", export.smb_address.as_str())];
+    let blocked = export.blocked.join(", ");
+    let values = [
+        ("etag", export.etag.as_str()),
+        ("blocked", blocked.as_str()),
+        ("clients", clients.as_str()),
+        ("smb_address", export.smb_address.as_str()),
+    ];
     let initial = Fields::of(&values)
         .checked("read_only", export.read_only)
         .checked("no_root_squash", !export.root_squash)
         .checked("nfs", export.nfs)
         .checked("insecure", export.insecure)
-        .checked("smb_encrypt", export.smb_encrypt);
+        .checked("smb_encrypt", export.smb_encrypt)
+        .checked("audit_reads", export.audit_reads)
+        .checked("block_suspects", export.block_suspects);
     let fields = submitted.section_or(SETTINGS, &initial);
     let action = super::url(&export.name);
     let frame =
@@ -192,6 +210,7 @@ fn settings_card(page: &Page, export: &v1::Export, submitted: &Fields, addresses
         (fields.hidden("etag"))
         (super::address_advice(addresses))
         (super::settings_controls(fields, addresses))
+        (fields.input("blocked", "Blocked addresses", "Addresses or networks that are refused, whoever logs in from them."))
     };
     fields.card(page, &frame, controls)
 }

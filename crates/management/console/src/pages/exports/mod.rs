@@ -64,6 +64,8 @@ async fn submit(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
         insecure: settings.insecure,
         smb_address: settings.smb_address,
         smb_encrypt: settings.smb_encrypt,
+        audit_reads: settings.audit_reads,
+        block_suspects: settings.block_suspects,
         allow: Changes::parse(page, fields).await?.set,
         ..Default::default()
     };
@@ -89,6 +91,9 @@ fn settings(fields: &Fields) -> Result<v1::Export, PageError> {
         insecure: fields.is_checked("insecure"),
         smb_address: fields.text("smb_address").to_owned(),
         smb_encrypt: fields.is_checked("smb_encrypt"),
+        audit_reads: fields.is_checked("audit_reads"),
+        block_suspects: fields.is_checked("block_suspects"),
+        blocked: fields.parse("blocked", "Blocked addresses", networks)?.unwrap_or_default(),
         ..Default::default()
     })
 }
@@ -160,6 +165,8 @@ fn settings_controls(fields: &Fields, addresses: &[String]) -> Markup {
         (fields.checkbox("nfs", "Admit NFS clients from these networks, without authentication"))
         (fields.checkbox("insecure", "Admit NFS clients that use ports from 1024 on"))
         (fields.checkbox("no_root_squash", "Trust root on the clients, and file admins"))
+        (fields.checkbox("audit_reads", "Record reads in the file audit, as well as changes"))
+        (fields.checkbox("block_suspects", "Block a writer automatically if it looks like ransomware"))
     }
 }
 
@@ -202,7 +209,7 @@ fn path(export: &v1::Export) -> Markup {
     html! {
         (ui::name(export.path.as_bytes()))
         @if export.current_path.is_empty() {
-            " " (ui::badge(Tone::Bad, "removed")) " It cannot be mounted: delete the export and create it again."
+            " " (ui::badge(Tone::Bad, "removed")) " It cannot be mounted: restore the directory, or delete the export."
         } @else if export.current_path != export.path.as_bytes() {
             span.muted { " (now " (ui::name(&export.current_path)) ")" }
         }

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use web::format;
 use wire::JobName;
-use wire::v1::{self, JobState, RestoreJob, restore_job};
+use wire::v1::{self, JobState, RestoreJob, RollbackJob, restore_job};
 
 use crate::pages::browser::location::{Location, Source};
 use crate::ui::{self, Tone};
@@ -37,12 +37,14 @@ pub fn table(page: &Page, jobs: &[v1::Job]) -> Markup {
 pub async fn show(page: Page, name: &JobName) -> PageResult {
     let job = page.client().await?.job(name).await?;
     let restore: RestoreJob = job.unpack().unwrap_or_default();
+    let rollback: RollbackJob = job.unpack().unwrap_or_default();
     let body = html! {
         (verdict(&job, &restore))
         @for warning in &restore.warnings { (ui::alert(Tone::Warn, ui::message(warning))) }
         section.card { (facts(&job, &restore)) (buttons(&page, &job, &restore)) }
         @if !job.problems.is_empty() { (problems(&page, &job)) }
-        @if !restore.failures.is_empty() { (failures(&restore)) }
+        @if !restore.failures.is_empty() { (ui::card("Not restored", lines(&restore.failures, restore.failed))) }
+        (rollback_notes(&rollback))
     };
     Ok(page.render(&format!("Job {name}"), if job.has_ended() { body } else { ui::live("job", body) }))
 }
@@ -136,13 +138,21 @@ const fn restored_path(job: &RestoreJob) -> Option<&v1::RestorePath> {
     }
 }
 
-fn failures(job: &RestoreJob) -> Markup {
-    let unlisted = job.failed.saturating_sub(job.failures.len() as u64);
-    let body = html! {
-        @for failure in &job.failures { p { (ui::name(failure.as_bytes())) } }
+/// Shows what an undo has left, and the settings that came back with their directories.
+pub fn rollback_notes(report: &RollbackJob) -> Markup {
+    html! {
+        @if report.left > 0 { (ui::card("Left as they are", lines(&report.left_paths, report.left))) }
+        @if !report.reattached.is_empty() { (ui::card("Restored settings", lines(&report.reattached, 0))) }
+    }
+}
+
+/// Lists the first of `total` lines.
+fn lines(listed: &[String], total: u64) -> Markup {
+    let unlisted = total.saturating_sub(listed.len() as u64);
+    html! {
+        @for line in listed { p { (ui::name(line.as_bytes())) } }
         @if unlisted > 0 { p.muted { "And " (format::count(unlisted)) " more." } }
-    };
-    ui::card("Not restored", body)
+    }
 }
 
 fn origin(job: &RestoreJob) -> Markup {

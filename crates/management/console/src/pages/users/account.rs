@@ -6,6 +6,7 @@ use wire::v1;
 
 use super::{GROUP_PREFIX, PASSWORD_HINT, certificates, groups};
 use crate::form::{self, Fields, Frame};
+use crate::pages::{file_audit, incident};
 use crate::{Page, PageError, PageResult, ui};
 
 const GROUPS: &str = "groups";
@@ -45,6 +46,14 @@ pub async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fie
         Ok(notice) => Ok(page.redirect(&url(&name), notice)),
         Err(error) => Box::pin(render(&page, name, &fields.rejected(error))).await,
     }
+}
+
+pub async fn block(page: Page, Path(name): Path<String>) -> PageResult {
+    Ok(page.redirect(&url(&name), Box::pin(incident::block_user(&page.client().await?, &name, true)).await?))
+}
+
+pub async fn unblock(page: Page, Path(name): Path<String>) -> PageResult {
+    Ok(page.redirect(&url(&name), Box::pin(incident::block_user(&page.client().await?, &name, false)).await?))
 }
 
 pub async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
@@ -93,7 +102,14 @@ async fn render(page: &Page, name: String, submitted: &Fields) -> PageResult {
     let groups = groups::local_names(page).await?;
     let action = url(&account.name);
     let question = format!("Delete user {}? Its connections and certificates end. Its files are kept.", account.name);
+    let block_question = format!("Block user {}? Its connections end, and it cannot access files.", account.name);
     let actions = html! {
+        a.button href=(file_audit::url("user", &account.name)) { "File activity" }
+        @if account.blocked {
+            (page.button(&format!("{action}/unblock"), "Unblock", None))
+        } @else {
+            (page.button(&format!("{action}/block"), "Block", Some(block_question.as_str())))
+        }
         @if !account.from_domain { (page.button(&format!("{action}/delete"), "Delete", Some(question.as_str()))) }
     };
     let body = html! {

@@ -54,6 +54,8 @@ pub fn routes() -> Router<App> {
     Router::new()
         .route("/users", get(list).post(create))
         .route("/users/accounts/{name}", get(account::show).post(account::update))
+        .route("/users/accounts/{name}/block", post(account::block))
+        .route("/users/accounts/{name}/unblock", post(account::unblock))
         .route("/users/accounts/{name}/delete", post(account::delete))
         .route(SIGN_IN.action, get(show_sign_in).post(set_sign_in))
         .merge(groups::routes())
@@ -132,6 +134,7 @@ fn row(page: &Page, account: &v1::UserAccount) -> Markup {
 
 fn badges(account: &v1::UserAccount) -> Markup {
     html! {
+        @if account.blocked { (ui::badge(Tone::Bad, "blocked")) " " }
         @if account.from_domain {
             (ui::badge(Tone::Info, "domain")) " "
         } @else if !account.has_password {

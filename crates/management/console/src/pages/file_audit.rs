@@ -1,0 +1,142 @@
+//! The file audit: who has done what to which files, newest event first.
+
+use axum::Router;
+use axum::routing::get;
+use maud::{Markup, html};
+use types::{FileAction, Timestamp};
+use web::format;
+use wire::v1;
+
+use super::audit;
+use super::browser::location::unescape;
+use crate::form::Fields;
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageError, PageResult};
+
+const PATH: &str = "/audit/files";
+const FILTERS: [&str; 5] = ["path", "user", "address", "action", "since"];
+const EVENTS_PER_PAGE: u32 = 50;
+/// A request may find nothing although more events follow. This bounds the time that a page takes.
+const REQUESTS_MAX: usize = 8;
+
+pub fn routes() -> Router<App> {
+    Router::new().route(PATH, get(show))
+}
+
+/// Returns the URL of the events that have `value` in one of the filters.
+pub fn url(filter: &str, value: &str) -> String {
+    format!("{PATH}?{filter}={}", web::name::encode(value.as_bytes()))
+}
+
+/// Shows who has accessed a file.
+pub fn actor(actor: Option<&v1::Actor>) -> Markup {
+    ui::name(actor.map_or("unknown", |actor| actor.description.as_str()).as_bytes())
+}
+
+async fn show(page: Page) -> PageResult {
+    let values = FILTERS.map(|name| page.query_text(name));
+    let pairs: Vec<_> = FILTERS.into_iter().zip(values.iter().map(String::as_str)).collect();
+    let mut fields = Fields::of(&pairs);
+    let found = match Box::pin(fetch(&page, &fields)).await {
+        Ok(found) => events(&page, &fields, &found),
+        Err(error) => {
+            fields = fields.rejected(error);
+            Markup::default()
+        }
+    };
+    Ok(fields.respond(page.render("Audit log", html! { (audit::tabs(&page)) (filters(&fields)) (found) })))
+}
+
+async fn fetch(page: &Page, fields: &Fields) -> Result<v1::ListFileEventsResponse, PageError> {
+    let since = fields.parse("since", "Last", policy::parse_duration)?.map(|period| Timestamp {
+        seconds: page.now().saturating_sub_unsigned(period.as_secs()).max(0),
+        nanoseconds: 0,
+    });
+    let request = v1::ListFileEventsRequest {
+        path: unescape(fields.text("path")).into(),
+        user: fields.text("user").to_owned(),
+        address: fields.text("address").to_owned(),
+        action: fields.text("action").to_owned(),
+        since: since.map(Into::into),
+        page_size: EVENTS_PER_PAGE,
+        ..Default::default()
+    };
+    let client = page.client().await?;
+    let mut found = v1::ListFileEventsResponse { next_page_token: page.query_text("page"), ..Default::default() };
+    for _ in 0..REQUESTS_MAX {
+        let page_token = found.next_page_token;
+        found = client.file_events(v1::ListFileEventsRequest { page_token, ..request.clone() }).await?;
+        if !found.events.is_empty() || found.next_page_token.is_empty() {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+fn filters(fields: &Fields) -> Markup {
+    let mut actions = vec![("", "Any")];
+    actions.extend(FileAction::ALL.iter().map(|action| (action.name(), action.name())));
+    html! {
+        section.card {
+            form action=(PATH) {
+                (fields.error())
+                div.fields {
+                    (fields.input("path", "Path", "Includes everything beneath it."))
+                    (fields.input("user", "User", "An account, a client or a UID."))
+                    (fields.input("address", "Address", "An IP address or a network."))
+                    (fields.select("action", "Action", "", &actions))
+                    (fields.input("since", "Last", "Such as `2h` or `7d`."))
+                }
+                button.primary { "Search" }
+            }
+        }
+    }
+}
+
+fn events(page: &Page, fields: &Fields, found: &v1::ListFileEventsResponse) -> Markup {
+    let query = FILTERS.map(|name| format!("{name}={}", web::name::encode(fields.text(name).as_bytes())));
+    let newest = format!("{PATH}?{}", query.join("&"));
+    let has_more = !found.next_page_token.is_empty();
+    let rows = html! { @for event in &found.events { (row(event)) } };
+    html! {
+        @if let Some(status) = &found.status { (gap(status)) }
+        @if !found.events.is_empty() {
+            (ui::table(&["Time", "User", "Action", "Path"], rows))
+        } @else if has_more {
+            (ui::empty("No events so far", "Press Older to search further back."))
+        } @else {
+            (ui::empty("No events", "Changes and denials are recorded here, and reads of the exports that audit them."))
+        }
+        nav.pager aria-label="Pages" {
+            @if page.query("page").is_some() { a.button href=(newest) { "Newest" } }
+            @if has_more {
+                a.button href={ (newest) "&page=" (web::name::encode(found.next_page_token.as_bytes())) } { "Older" }
+            }
+        }
+    }
+}
+
+/// Says which changes are missing, if any.
+fn gap(status: &v1::FileAuditStatus) -> Markup {
+    let off = "The file audit is off. Turn it on with `holdfast audit --files --set-size 1GiB`.";
+    match status.complete_since {
+        _ if status.bytes_max == 0 => ui::alert(Tone::Warn, ui::message(off)),
+        Some(time) => ui::alert(Tone::Info, format!("Changes before {} are missing.", format::time(time.seconds))),
+        None => Markup::default(),
+    }
+}
+
+fn row(event: &v1::FileEvent) -> Markup {
+    let tone = if event.action == FileAction::Denied.name() { Tone::Bad } else { Tone::Neutral };
+    html! {
+        tr {
+            td.nowrap { @if let Some(at) = event.at { (ui::time(at.seconds)) } }
+            td { (actor(event.actor.as_ref())) }
+            td.nowrap {
+                (ui::badge(tone, event.action.as_str()))
+                @if event.count > 1 { " " span.muted { (format::count(event.count.into())) " times" } }
+            }
+            td { (ui::name(&event.path)) @if !event.new_path.is_empty() { " → " (ui::name(&event.new_path)) } }
+        }
+    }
+}

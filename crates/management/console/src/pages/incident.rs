@@ -1,0 +1,194 @@
+//! A suspected ransomware attack: leads from the alert through blocking and a preview to the undo.
+//!
+//! The preview and the undo are rollbacks with a filter, so they continue on the pages of the snapshot.
+
+use axum::Router;
+use axum::extract::Form;
+use axum::routing::{get, post};
+use client::Client;
+use maud::{Markup, html};
+use types::{Network, SnapshotId};
+use web::format;
+use wire::{AlertCode, v1};
+
+use super::browser::location::escape;
+use super::file_audit;
+use crate::form::{self, Fields};
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageError, PageResult};
+
+pub const PATH: &str = "/incident";
+/// The method that a user needs to see the page.
+pub const METHOD: &str = "FileAudit/GetIncident";
+const DISMISS_PATH: &str = "/incident/dismiss";
+const BLOCK_USER: &str = "block";
+const UNBLOCK_USER: &str = "unblock";
+const BLOCK_ADDRESS: &str = "block_address";
+
+pub fn routes() -> Router<App> {
+    Router::new().route(PATH, get(show).post(block)).route(DISMISS_PATH, post(dismiss))
+}
+
+async fn show(page: Page) -> PageResult {
+    let client = page.client().await?;
+    let Some(incident) = client.incident().await? else {
+        let hint =
+            html! { "A user's changes can be undone at any time, under " a href="/snapshots" { "Snapshots" } "." };
+        return Ok(page.render("Incident", ui::empty("No attack is suspected", hint)));
+    };
+    let snapshots = client.snapshots().await?;
+    let snapshot = snapshots.iter().find(|snapshot| snapshot.name == incident.snapshot).map(|snapshot| snapshot.id);
+    let body = html! {
+        (summary(&page, &incident, snapshot))
+        (ui::card("1. Stop the writer", suspects(&page, &incident)))
+        (ui::card("2. Undo the changes", undo(&page, &incident, snapshot)))
+        (ui::card("3. End the incident", end(&page)))
+    };
+    Ok(page.render("Incident", body))
+}
+
+async fn block(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    let client = page.client().await?;
+    let target = fields.text("target");
+    let notice = match fields.text(form::SECTION) {
+        BLOCK_USER => Box::pin(block_user(&client, target, true)).await?,
+        UNBLOCK_USER => Box::pin(block_user(&client, target, false)).await?,
+        BLOCK_ADDRESS => Box::pin(block_address(&client, target)).await?,
+        _ => return Err(form::unknown_section()),
+    };
+    Ok(page.redirect(PATH, notice))
+}
+
+/// Blocks or unblocks a user, and returns the notice.
+pub async fn block_user(client: &Client, name: &str, is_blocked: bool) -> Result<String, PageError> {
+    let warnings = client.block_user(name, is_blocked).await?;
+    let verb = if is_blocked { "Blocked" } else { "Unblocked" };
+    let notes: Vec<_> = warnings.iter().map(|warning| format!(" Note: {}.", warning.trim_end_matches('.'))).collect();
+    Ok(format!("{verb} user {name}.{}", notes.concat()))
+}
+
+/// Blocks the address on every export, because an infected host would turn to the others.
+async fn block_address(client: &Client, address: &str) -> Result<String, PageError> {
+    let network = String::from(address.parse::<Network>().map_err(PageError::invalid)?);
+    for mut export in client.exports().await? {
+        if !export.blocked.contains(&network) {
+            export.blocked.push(network.clone());
+            let update_mask = Some(wire::mask(&["blocked"]));
+            let request = v1::UpdateExportRequest { export: Some(export), update_mask, validate_only: false };
+            client.update_export(request).await?;
+        }
+    }
+    Ok(format!("Blocked {address} on every export. The page of an export unblocks it."))
+}
+
+async fn dismiss(page: Page) -> PageResult {
+    page.client().await?.dismiss_alert(AlertCode::RansomwareSuspected.name().to_owned()).await?;
+    Ok(page.redirect("/", "Dismissed the alert."))
+}
+
+fn summary(page: &Page, incident: &v1::Incident, snapshot: Option<SnapshotId>) -> Markup {
+    let name = ui::name(incident.snapshot.as_bytes());
+    let snapshot = html! {
+        @if let Some(id) = snapshot { a href={ "/snapshots/" (id.0) } { (name) } } @else { (name) " (deleted)" }
+        @if !incident.snapshot_clean { " " (ui::badge(Tone::Warn, "already has encrypted files")) }
+    };
+    let activity = file_audit::url("path", &escape(&incident.path));
+    let facts = [
+        ("Detected", ui::ago_or(page.now(), incident.detected, "unknown")),
+        ("Directory", html! { (ui::name(&incident.path)) " " a href=(activity) { "(file activity)" } }),
+        ("Snapshot", snapshot),
+    ];
+    let text = html! {
+        "At least " (format::plural(incident.files, "file looks", "files look")) " encrypted. "
+        a href="/help/runbooks#ransomware" { "Open the runbook" }
+    };
+    html! { (ui::alert(Tone::Bad, html! { div { (text) } })) section.card { (ui::facts(&facts)) } }
+}
+
+fn suspects(page: &Page, incident: &v1::Incident) -> Markup {
+    if incident.suspects.is_empty() {
+        return html! { p { "The file audit does not name a writer. See the alert on the " a href="/" { "overview" } "." } };
+    }
+    let rows = html! {
+        @for suspect in &incident.suspects {
+            tr {
+                td { (file_audit::actor(suspect.actor.as_ref())) }
+                td.num { (format::count(suspect.files)) }
+                td { @if suspect.blocked { (ui::badge(Tone::Good, "blocked")) } }
+                td { div.actions { (block_buttons(page, suspect)) } }
+            }
+        }
+    };
+    ui::table(&["Suspect", "#Files", "", ""], rows)
+}
+
+fn address(suspect: &v1::Suspect) -> &str {
+    suspect.actor.as_ref().map_or("", |actor| actor.address.as_str())
+}
+
+fn block_buttons(page: &Page, suspect: &v1::Suspect) -> Markup {
+    let button = |section: &str, target: &str, label: &str, question: String| {
+        html! {
+            form.inline method="post" action=(PATH) data-confirm=(question) {
+                (page.csrf())
+                (form::section(section))
+                input type="hidden" name="target" value=(target);
+                button { (label) }
+            }
+        }
+    };
+    let user = web::name::display(suspect.user.as_bytes());
+    let address = address(suspect);
+    html! {
+        @if !suspect.user.is_empty() && page.may("FileAudit/BlockUser") {
+            @if suspect.blocked {
+                (button(UNBLOCK_USER, &suspect.user, "Unblock user", format!("Unblock {user}?")))
+            } @else {
+                (button(BLOCK_USER, &suspect.user, "Block user", format!("Block {user}, and end their connections?")))
+            }
+        }
+        @if !address.is_empty() && page.may("Exports/Update") {
+            (button(BLOCK_ADDRESS, address, "Block address", format!("Block everyone at {address} on every export?")))
+        }
+    }
+}
+
+fn undo(page: &Page, incident: &v1::Incident, snapshot: Option<SnapshotId>) -> Markup {
+    let Some(snapshot) = snapshot else {
+        return html! { p { "The snapshot is gone. Restore the files from one of the " a href="/backups" { "backups" } "." } };
+    };
+    let is_known = |suspect: &&v1::Suspect| !suspect.user.is_empty() || !address(suspect).is_empty();
+    html! {
+        p { "An undo returns what one suspect has changed since the snapshot, and keeps the work of everyone else." }
+        @if page.may("Restores/StartRollback") {
+            @for suspect in incident.suspects.iter().filter(is_known) { (undo_form(page, incident, snapshot, suspect)) }
+        }
+        p.muted { "The " a href={ "/snapshots/" (snapshot.0) } { "page of the snapshot" } " rolls back everyone's changes." }
+    }
+}
+
+fn undo_form(page: &Page, incident: &v1::Incident, snapshot: SnapshotId, suspect: &v1::Suspect) -> Markup {
+    // An account may have been used from several hosts.
+    let (filter, value) = if suspect.user.is_empty() {
+        ("changed_from", address(suspect))
+    } else {
+        ("changed_by", suspect.user.as_str())
+    };
+    let path = escape(&incident.path);
+    let fields = Fields::of(&[("path", path.as_str()), (filter, value)]);
+    let controls = html! {
+        h3 { (file_audit::actor(suspect.actor.as_ref())) }
+        (fields.hidden(filter))
+        (fields.required("path", "Directory", "Enter `/` to include the changes elsewhere. The preview changes nothing."))
+        p { button.primary { "Preview undo" } }
+    };
+    page.form(&format!("/snapshots/{}/rollbacks", snapshot.0), controls)
+}
+
+fn end(page: &Page) -> Markup {
+    let question = "Dismiss the alert? The files count as sound from now on.";
+    html! {
+        p { "Check the files first. Suspects stay blocked, and the last clean backups stay held until you release them." }
+        @if page.may("Alerts/Dismiss") { (page.button(DISMISS_PATH, "Dismiss the alert", Some(question))) }
+    }
+}

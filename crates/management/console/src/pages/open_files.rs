@@ -1,0 +1,72 @@
+//! The files that clients have open or locked.
+
+use axum::Router;
+use axum::extract::Form;
+use axum::routing::{get, post};
+use maud::{Markup, html};
+use wire::v1;
+
+use super::browser::location::unescape;
+use super::file_audit::actor;
+use crate::form::Fields;
+use crate::ui::{self, Tone};
+use crate::{App, Page, PageResult};
+
+const PATH: &str = "/open-files";
+const CLOSE_PATH: &str = "/open-files/close";
+const ROWS_MAX: usize = 500;
+const QUESTION: &str = "End this client's connection? All of its files are closed, and what it has not saved is lost.";
+
+pub fn routes() -> Router<App> {
+    Router::new().route(PATH, get(list)).route(CLOSE_PATH, post(close))
+}
+
+/// The list does not refresh itself, because asking for a file recalls its leases.
+async fn list(page: Page) -> PageResult {
+    let path = page.query_text("path");
+    let request = v1::ListOpenFilesRequest { path: unescape(&path).into(), local: false };
+    let found = page.client().await?.open_files(request).await?;
+    let rows = html! { @for file in found.files.iter().take(ROWS_MAX) { (row(&page, file)) } };
+    let unreachable = format!("The SMB clients of these nodes are missing: {}.", found.unreachable_nodes.join(", "));
+    let body = html! {
+        div.toolbar {
+            form.actions {
+                input name="path" value=(path) placeholder="File or directory" aria-label="File or directory";
+                button { "Search" }
+            }
+        }
+        @if !found.unreachable_nodes.is_empty() { (ui::alert(Tone::Warn, unreachable)) }
+        @if found.files.is_empty() {
+            (ui::empty("No open files", "Clients of NFS version 3 do not open files, so they never appear here."))
+        } @else {
+            (ui::table(&["Path", "User", "Client", "Mode", ""], rows))
+        }
+        @if found.truncated || found.files.len() > ROWS_MAX { p.muted { "There are more. Search for a directory." } }
+    };
+    Ok(page.render("Open files", body))
+}
+
+async fn close(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    page.client().await?.close_open_file(fields.text("id")).await?;
+    Ok(page.redirect(PATH, "Ended the connection."))
+}
+
+fn row(page: &Page, file: &v1::OpenFile) -> Markup {
+    html! {
+        tr {
+            td { (ui::name(&file.path)) }
+            td { (actor(file.actor.as_ref())) }
+            td { (ui::name(file.label.as_bytes())) }
+            td.nowrap { (file.mode) @if file.locked { " " (ui::badge(Tone::Warn, "locked")) } }
+            td {
+                @if page.may("FileAudit/CloseOpenFile") {
+                    form.inline method="post" action=(CLOSE_PATH) data-confirm=(QUESTION) {
+                        (page.csrf())
+                        input type="hidden" name="id" value=(file.id);
+                        button.danger { "Close" }
+                    }
+                }
+            }
+        }
+    }
+}
