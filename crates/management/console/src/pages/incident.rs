@@ -119,7 +119,13 @@ fn suspects(page: &Page, incident: &v1::Incident) -> Markup {
             }
         }
     };
-    ui::table(&["Suspect", "#Files", "", ""], rows)
+    let is_asserted = |actor: &v1::Actor| !actor.verified && actor.principal.is_none() && actor.uid.is_some();
+    html! {
+        (ui::table(&["Suspect", "#Files", "", ""], rows))
+        @if incident.suspects.iter().filter_map(|suspect| suspect.actor.as_ref()).any(is_asserted) {
+            p.muted { "An NFS client can claim to be any user, so block its address." }
+        }
+    }
 }
 
 fn address(suspect: &v1::Suspect) -> &str {
@@ -141,11 +147,9 @@ fn block_buttons(page: &Page, suspect: &v1::Suspect) -> Markup {
     let address = address(suspect);
     html! {
         @if !suspect.user.is_empty() && page.may("FileAudit/BlockUser") {
-            @if suspect.blocked {
-                (button(UNBLOCK_USER, &suspect.user, "Unblock user", format!("Unblock {user}?")))
-            } @else {
-                (button(BLOCK_USER, &suspect.user, "Block user", format!("Block {user}, and end their connections?")))
-            }
+            // A suspect also counts as blocked if only its host is.
+            (button(BLOCK_USER, &suspect.user, "Block user", format!("Block {user}, and end their connections?")))
+            @if suspect.blocked { (button(UNBLOCK_USER, &suspect.user, "Unblock user", format!("Unblock {user}?"))) }
         }
         @if !address.is_empty() && page.may("Exports/Update") {
             (button(BLOCK_ADDRESS, address, "Block address", format!("Block everyone at {address} on every export?")))

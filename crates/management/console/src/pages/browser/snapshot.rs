@@ -44,9 +44,16 @@ impl Filter {
         self.user.is_empty() && self.network.is_empty()
     }
 
-    /// Returns whether the report is of this kind of rollback. The preview of an undo must never start a full rollback.
-    const fn fits(&self, report: &RollbackJob) -> bool {
-        self.is_empty() == report.changed_by.is_empty()
+    /// Returns whether the job had this filter. The preview of an undo must never start another one, or a full rollback.
+    fn fits(&self, report: &RollbackJob) -> bool {
+        self.description() == report.changed_by
+    }
+
+    /// As in `RollbackJob.changed_by`.
+    fn description(&self) -> String {
+        let given: Vec<_> =
+            [self.user.as_str(), self.network.as_str()].into_iter().filter(|text| !text.is_empty()).collect();
+        given.join(" at ")
     }
 
     /// Returns the query string with its `?`, or the empty string.
@@ -63,10 +70,7 @@ impl Filter {
         if self.is_empty() {
             return format!("Roll back {path}? What was added since is removed.");
         }
-        let part = |word: &str, value: &str| {
-            if value.is_empty() { String::new() } else { format!(" {word} {}", web::name::display(value.as_bytes())) }
-        };
-        format!("Undo the changes{}{} in {path}?", part("by", &self.user), part("from", &self.network))
+        format!("Undo the changes of {} in {path}?", web::name::display(self.description().as_bytes()))
     }
 }
 
@@ -213,6 +217,9 @@ fn outcome(page: &Page, report: &RollbackJob) -> Markup {
     let unlisted = total.saturating_sub(changes.listed.len() as u64);
     let body = html! {
         @if !report.changed_by.is_empty() { p { "Only the changes of " (ui::name(report.changed_by.as_bytes())) "." } }
+        @if !report.common_path.is_empty() && report.common_path != changes.path {
+            p { "Because of moved or linked files, the changes extend to " (ui::name(&report.common_path)) "." }
+        }
         @if report.failed > 0 {
             (ui::alert(Tone::Bad, format!("{} could not be rolled back.", format::plural(report.failed, "path", "paths"))))
             @for failure in &report.failures { p { (ui::name(failure.as_bytes())) } }

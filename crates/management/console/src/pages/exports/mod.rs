@@ -209,7 +209,7 @@ fn path(export: &v1::Export) -> Markup {
     html! {
         (ui::name(export.path.as_bytes()))
         @if export.current_path.is_empty() {
-            " " (ui::badge(Tone::Bad, "removed")) " It cannot be mounted: restore the directory, or delete the export."
+            " " (ui::badge(Tone::Bad, "removed")) " It cannot be mounted: restore its directory, or delete the export."
         } @else if export.current_path != export.path.as_bytes() {
             span.muted { " (now " (ui::name(&export.current_path)) ")" }
         }
