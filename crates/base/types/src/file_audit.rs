@@ -79,6 +79,8 @@ named_enum! {
         Read = "read",
         /// Access to it was denied.
         Denied = "denied",
+        /// A client defragmented it. That should keep the data, but nothing verifies it.
+        Rewrite = "rewrite",
     }
 }
 

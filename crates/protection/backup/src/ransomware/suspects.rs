@@ -23,13 +23,16 @@ const PAGES_MAX: usize = 1000;
 const NETWORKS_MAX: usize = 256;
 
 /// Returns who last wrote or created each file after the revision `after`, up to `last`. Omits files without such an event.
+///
+/// A rewrite is usually a defragmentation, but can change the data. A file that another actor has rewritten since is therefore
+/// omitted too, because either could have encrypted it.
 pub fn writers(
     view: &View,
     mut files: BTreeSet<Lin>,
     after: Revision,
     last: Revision,
 ) -> Result<BTreeMap<Lin, Actor>, StoreError> {
-    let mut writers = BTreeMap::new();
+    let mut writers = BTreeMap::<Lin, Actor>::new();
     let mut before = Some(last.next());
     for _ in 0..PAGES_MAX {
         if files.is_empty() || before.is_none_or(|before| before <= after) {
@@ -37,9 +40,15 @@ pub fn writers(
         }
         let page = view.file_events(&FileEventFilter::default(), before, PAGE_EVENTS)?;
         for event in page.events {
-            let is_write = matches!(event.action, FileAction::Write | FileAction::Create);
-            if is_write && event.revision > after && files.remove(&event.lin) {
-                writers.insert(event.lin, event.actor);
+            let is_write = matches!(event.action, FileAction::Write | FileAction::Create | FileAction::Rewrite);
+            if !is_write || event.revision <= after || !files.contains(&event.lin) {
+                continue;
+            }
+            if *writers.entry(event.lin).or_insert_with(|| event.actor.clone()) != event.actor {
+                writers.remove(&event.lin);
+                files.remove(&event.lin);
+            } else if event.action != FileAction::Rewrite {
+                files.remove(&event.lin);
             }
         }
         before = page.next;

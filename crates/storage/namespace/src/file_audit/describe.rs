@@ -43,15 +43,14 @@ pub enum Intent<'a> {
         lin: Lin,
         aspect: Aspect,
     },
-    Rewrite {
-        lin: Lin,
-    },
 }
 
 /// What a change modifies in an inode.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Aspect {
     Data,
+    /// The blocks that hold the data.
+    Blocks,
     Times,
     Attributes,
 }
@@ -84,7 +83,7 @@ pub fn intent<'a>(tx: &Transaction<'_>, change: &'a Change) -> Result<Option<Int
         | Change::ClearRange { lin, .. }
         | Change::Append(Append { lin, .. })
         | Change::Clone(CloneRange { to: lin, .. }) => Some(Intent::Modify { lin: *lin, aspect: Aspect::Data }),
-        Change::Rewrite(rewrite) => Some(Intent::Rewrite { lin: rewrite.lin }),
+        Change::Rewrite(rewrite) => Some(Intent::Modify { lin: rewrite.lin, aspect: Aspect::Blocks }),
         Change::MarkRead { .. }
         | Change::OpenHandle { .. }
         | Change::CloseHandle { .. }
@@ -136,10 +135,9 @@ impl Intent<'_> {
                 let to = Some(tx.place_in(rename.to_parent, rename.to_name.as_bytes())?);
                 Ok(Some(FileEvent { to, displaced, ..event(tx, actor, action, entry, place) }))
             }
+            // Only the client role is not trusted to keep the bytes.
+            Self::Modify { aspect: Aspect::Blocks, .. } if !tx.is_untrusted => Ok(None),
             Self::Modify { lin, aspect } => modification_event(tx, actor, lin, aspect),
-            // Nothing verifies that a client keeps the bytes.
-            Self::Rewrite { lin } if tx.is_untrusted => modification_event(tx, actor, lin, Aspect::Data),
-            Self::Rewrite { .. } => Ok(None),
         }
     }
 }
@@ -157,6 +155,7 @@ fn modification_event(
     let Some(place) = tx.place_of(lin)? else { return Ok(None) };
     let (action, kind) = match aspect {
         Aspect::Data => (FileAction::Write, FileKind::File),
+        Aspect::Blocks => (FileAction::Rewrite, FileKind::File),
         Aspect::Times | Aspect::Attributes => (FileAction::SetAttributes, tx.inode(lin)?.row.kind),
     };
     Ok(Some(event(tx, actor, action, EntryRow { lin, kind }, place)))
@@ -172,7 +171,8 @@ fn is_merged(tx: &mut Transaction<'_>, actor: &Actor, lin: Lin, aspect: Aspect) 
     let covers = match latest.action {
         FileAction::Create => true,
         FileAction::Write => aspect != Aspect::Attributes,
-        FileAction::SetAttributes => aspect != Aspect::Data,
+        FileAction::Rewrite => aspect == Aspect::Blocks,
+        FileAction::SetAttributes => matches!(aspect, Aspect::Times | Aspect::Attributes),
         _ => false,
     };
     let is_recent = latest.at <= now && now.seconds_after(latest.at) < MERGE_SECONDS;

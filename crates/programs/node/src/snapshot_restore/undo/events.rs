@@ -52,7 +52,9 @@ pub fn effects(event: &FileEvent) -> impl Iterator<Item = Effect> {
         FileAction::Create | FileAction::Link => (None, place),
         FileAction::Rename | FileAction::Exchange => (place, to),
         FileAction::Delete => (place, None),
-        FileAction::Write | FileAction::SetAttributes | FileAction::Read | FileAction::Denied => (None, None),
+        FileAction::Write | FileAction::Rewrite | FileAction::SetAttributes | FileAction::Read | FileAction::Denied => {
+            (None, None)
+        }
     };
     let displaced = event.displaced.map(|lin| Effect {
         lin,

@@ -59,7 +59,8 @@ impl Guard {
         let seen = std::mem::replace(&mut self.seen, head.revision());
         for_each_change(head, seen, |event| {
             self.temporaries.observe(event);
-            if !is_by_undo(event) {
+            // A defragmentation is no work that must be kept.
+            if !is_by_undo(event) && event.action != FileAction::Rewrite {
                 for lin in event.displaced.into_iter().chain([event.lin]) {
                     self.untouched.remove(&lin);
                 }

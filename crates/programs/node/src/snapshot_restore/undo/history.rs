@@ -64,7 +64,8 @@ impl History {
         // A slice would keep the whole block of events in memory.
         self.path.get_or_insert_with(|| Bytes::copy_from_slice(&place.path));
         match action {
-            FileAction::Write => {
+            // The user may have used a rewrite to change the data.
+            FileAction::Write | FileAction::Rewrite => {
                 self.data.own.get_or_insert(event.revision);
                 self.copied = None;
             }
@@ -222,7 +223,7 @@ fn select(files: &mut Files, scope: &mut Scope, selection: &Selection) -> Result
     Ok(histories)
 }
 
-fn record(history: &mut History, files: &Files, selection: &Selection, event: &FileEvent, effect: Effect) {
+pub fn record(history: &mut History, files: &Files, selection: &Selection, event: &FileEvent, effect: Effect) {
     let is_displaced = event.displaced == Some(effect.lin);
     let action = if is_displaced { FileAction::Rename } else { event.action };
     if !is_displaced {
@@ -241,7 +242,8 @@ fn record(history: &mut History, files: &Files, selection: &Selection, event: &F
     }
     if selection.matches(event) {
         history.record_own(action, event, effect);
-    } else {
+    } else if action != FileAction::Rewrite {
+        // A defragmentation is no work that must be kept.
         history.record_other(action, event.revision);
     }
 }

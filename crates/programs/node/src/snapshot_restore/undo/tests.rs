@@ -6,14 +6,17 @@ use bytes::Bytes;
 use client::TEMPORARY_PREFIX;
 use namespace::{Store, StoredContent, View};
 use types::{
-    ActorFilter, AttributeChanges, Author, Batch, Change, Content, Create, FileKind, Lin, Name, NewInode, NodeId,
-    Operation, Origin, Outcome, Principal, Protocol, Removal, RenameMode, Request, Timestamp,
+    ActorFilter, AttributeChanges, Author, Batch, Change, Content, Create, FileAction, FileEvent, FileKind, Lin, Name,
+    NewInode, NodeId, Operation, Origin, Outcome, Principal, Protocol, Removal, RenameMode, Request, Revision,
+    Timestamp,
 };
 
 use super::Selection;
-use super::events::{Copied, Entry, Slot};
+use super::events::{Copied, Entry, Slot, effects};
+use super::files::Files;
 use super::goal;
 use super::guard::{Edit, Guard, Next};
+use super::history::{History, record};
 use super::plan::{Action, Plan, Step, Target};
 use crate::snapshot_restore::moves::rename;
 
@@ -64,7 +67,7 @@ impl Fixture {
     }
 
     fn slot(&self, path: &str) -> (Lin, Name) {
-        path.rsplit_once('/').map_or((Lin::ROOT, name(path)), |(above, last)| (self.lin(above), name(last)))
+        path.rsplit_once('/').map_or_else(|| (Lin::ROOT, name(path)), |(above, last)| (self.lin(above), name(last)))
     }
 
     fn lin(&self, path: &str) -> Lin {
@@ -187,7 +190,7 @@ impl Fixture {
     }
 
     fn copy(&mut self, file: Lin, content: goal::Content, beside: &Slot) -> Entry {
-        let mut copied = Copied { file, version: Default::default() };
+        let mut copied = Copied { file, version: Revision::default() };
         let mut inode = NewInode::new(FileKind::Directory, 0o700);
         if let goal::Content::Copy(version) = content {
             let saved = self.view().at(version.snapshot).unwrap().file(version.lin).unwrap();
@@ -272,6 +275,30 @@ fn work_of_others_stays() {
     ];
     for (script, tree, left) in cases {
         check(script, &format!("out/ out/o=O p/ {tree}"), left, usize::MAX);
+    }
+}
+
+#[test]
+fn only_the_users_own_rewrite_counts_as_a_write() {
+    let mut fixture = Fixture::new();
+    fixture.run("bob write p/a X");
+    let view = fixture.view();
+    let write = view.file_events_after(Revision::default(), 100).unwrap().pop().unwrap();
+    let rewrite = |uid: u32| {
+        let mut event = FileEvent { action: FileAction::Rewrite, revision: write.revision.next(), ..write.clone() };
+        event.actor.origin.uid = Some(uid);
+        event
+    };
+    let snapshot = view.snapshot_by_name("monday").unwrap().id;
+    let filter = ActorFilter { uid: Some(BOB), ..ActorFilter::default() };
+    let selection = Selection { snapshot, path: b"/".to_vec(), root: Lin::ROOT, filter, until: None };
+    let files = Files::new(view, snapshot).unwrap();
+    for events in [vec![write.clone(), rewrite(2)], vec![rewrite(BOB)]] {
+        let mut history = History::default();
+        for event in &events {
+            effects(event).for_each(|effect| record(&mut history, &files, &selection, event, effect));
+        }
+        assert_eq!((history.data.own, history.data.other), (Some(events[0].revision), None));
     }
 }
 

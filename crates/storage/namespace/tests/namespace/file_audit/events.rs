@@ -89,7 +89,7 @@ fn retries_have_no_event() {
 }
 
 #[test]
-fn only_a_clients_rewrite_is_a_write() {
+fn only_a_clients_rewrite_is_recorded() {
     let (mut fixture, session) = Fixture::with_pool();
     let content = Content::Extents(vec![extent(session, 1, 0, 9000)]);
     let inode = NewInode { content, size: 9000, ..NewInode::new(FileKind::File, 0o666) };
@@ -104,7 +104,7 @@ fn only_a_clients_rewrite_is_a_write() {
         let operation = Operation::ChangeAs { subject: Box::new(subject), change };
         fixture.apply(vec![Request { key, author: Some(author(user)), operation }]).remove(0).unwrap();
     }
-    assert_eq!(lines(&fixture), ["1 create /f", "2 write /f"]);
+    assert_eq!(lines(&fixture), ["1 create /f", "2 rewrite /f"]);
 }
 
 #[test]
