@@ -23,6 +23,8 @@ use crate::settings;
 const FIFO: &str = "/run/samba/private/audit";
 /// Of each kind, between two of the daemon's checks.
 const ACCESSES_MAX: usize = 20_000;
+/// Between two of the daemon's checks.
+const ERRORS_MAX: usize = 100;
 /// Four times Samba's limit of processes.
 const PROCESSES_MAX: usize = 4096;
 
@@ -136,16 +138,21 @@ struct Parser {
     /// By PID, the file that was opened last.
     opened: HashMap<u32, Access>,
     found: Accesses,
+    /// Samba's own errors. Logging them here would stop every client while the daemon does not read this process's log.
+    errors: Vec<String>,
 }
 
 impl Parser {
     fn note(&mut self, line: &str) {
         let Some(line) = Line::parse(line) else { return };
         if line.level == 0 {
-            tracing::warn!("{}", line.message);
+            self.errors.push(line.message.to_owned());
+            self.errors.truncate(ERRORS_MAX);
         } else if line.message.starts_with("smbd_smb2_request_error_ex:") {
             self.note_error_reply(&line);
-        } else if let Some(record) = Record::parse(&line).filter(|_| line.level == 1) {
+        } else if line.level == 1
+            && let Some(record) = Record::parse(&line)
+        {
             self.note_record(line.process, record);
         }
     }
@@ -188,7 +195,8 @@ fn remember(files: &mut HashMap<u32, Access>, process: u32, access: Access) {
 pub struct AuditLog(Arc<Mutex<Parser>>);
 
 impl AuditLog {
-    /// Creates the FIFO, and reads it on a thread of its own, because Samba waits while it is full.
+    /// Creates the FIFO, and reads it on a thread of its own, because Samba waits while it is full. That thread must wait for
+    /// nothing else.
     pub fn start(tasks: &Tasks) -> io::Result<Self> {
         rustix::fs::mknodat(CWD, FIFO, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
         // As one of its writers, this process neither waits for Samba to open it nor sees its end.
@@ -203,7 +211,12 @@ impl AuditLog {
         Ok(Self(parser))
     }
 
+    /// Returns the accesses since the last call, and logs the errors since then.
     pub fn take(&self) -> Accesses {
+        let errors = std::mem::take(&mut self.0.lock().errors);
+        for error in errors {
+            tracing::warn!("{error}");
+        }
         std::mem::take(&mut self.0.lock().found)
     }
 }
