@@ -109,9 +109,7 @@ fn check_undo(admin: &Session, cluster: &Cluster) {
     cli.ok("user create laptop --role client --export letters --output DIR/laptop");
     put(&cli, "", "/letters", &text);
     cli.ok("snapshot create monday");
-    put(cluster.cli_without_cluster(), "--config DIR/laptop/config.toml ", "/", &|number| {
-        testkit::noise(number, 9000).to_vec()
-    });
+    put(cluster.cli_without_cluster(), "--config DIR/laptop/config.toml ", "/", &|number| testkit::noise(number, 9000));
     cli.ok("fs put DIR/10.txt /letters/kept");
 
     admin.expect("/audit/files?user=laptop&path=/letters&since=1h", &["/letters/29.txt", "laptop at 127.0.0.1"]);
