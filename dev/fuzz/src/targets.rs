@@ -78,6 +78,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "node-files", run: node_files::state_file, examples: node_files::state_file_examples },
     Target { name: "node-clock", run: cluster::fuzzing::clock, examples: || vec![cluster::fuzzing::clock_example()] },
     Target { name: "backup-work", run: backup::fuzzing::work, examples: backup::fuzzing::work_examples },
+    Target { name: "file-head", run: backup::fuzzing::file_head, examples: backup::fuzzing::file_head_examples },
     Target { name: "stored-block", run: cluster::fuzzing::block, examples: || vec![cluster::fuzzing::block_example()] },
     Target { name: "spools", run: spools::read, examples: spools::examples },
 ];

@@ -7,6 +7,7 @@ use prost::Message;
 use runtime::File;
 
 use crate::plan::spool::{SpoolPosition, SpoolReader, encode};
+use crate::ransomware::signature::{Compressibility, HEAD_LENGTH, Profile};
 use crate::rpc::convert::{decode_wait, encode_wait, examples};
 use crate::rpc::{PullRequest, PullResponse, Report, Reservation, proto};
 
@@ -44,6 +45,23 @@ pub fn work_examples() -> Vec<Vec<u8>> {
         (4, encode_wait(Duration::from_millis(1500)).encode_to_vec()),
     ];
     messages.map(|(kind, message)| [vec![kind], message].concat()).into()
+}
+
+/// Classifies the start of a file as ransomware detection does, and checks that an unchanged file never counts.
+pub fn file_head(bytes: &[u8]) {
+    let profile = Profile::new(bytes.get(..HEAD_LENGTH).unwrap_or(bytes), Compressibility::measure(bytes));
+    assert!(!profile.without_signature().is_encryption_of(profile), "a file is not its own encryption");
+}
+
+/// Returns valid inputs for [`file_head`].
+pub fn file_head_examples() -> Vec<Vec<u8>> {
+    vec![
+        include_bytes!("../fixtures/plain.7z").to_vec(),
+        include_bytes!("../fixtures/encrypted.7z").to_vec(),
+        include_bytes!("../fixtures/encrypted.zip").to_vec(),
+        include_bytes!("../fixtures/invoice.pdf").to_vec(),
+        b"a line of text\n".repeat(300),
+    ]
 }
 
 /// Reads a file as a spooled unit and checks that it round-trips.

@@ -59,9 +59,10 @@ impl Analyst {
         let mut reads_left = READS_MAX;
         let mut encrypted = Vec::new();
         for replacement in replaced {
-            let Replacement { original, file, before, after } = replacement;
-            if let Some(after) = self.profile(&newer, file, after, &mut reads_left).await?
-                && after.may_be_ciphertext()
+            let Replacement { original, file, before, after, is_signature_suspect } = replacement;
+            let Some(after) = self.profile(&newer, file, after, &mut reads_left).await? else { continue };
+            let after = if is_signature_suspect { after.without_signature() } else { after };
+            if after.may_be_ciphertext()
                 && let Some(before) = self.profile(&older, original, before, &mut reads_left).await?
                 && after.is_encryption_of(before)
             {

@@ -7,15 +7,13 @@ use namespace::{ChangeFlags, Failure, View};
 use types::{FileKind, Lin, SnapshotId};
 
 use super::sample::Sample;
-use super::signature::SAMPLE_LENGTH_MIN;
+use super::signature::{OVERHEAD_MAX, SAMPLE_LENGTH_MIN, has_length_of_ciphertext};
 
 /// Change index rows per read, and the reads per comparison.
 const PAGE_ROWS: usize = 4096;
 const PAGES_MAX: usize = 256;
 /// The most files of each kind that a comparison remembers.
 const FILES_MAX: usize = 100_000;
-/// The most bytes that encryption adds to a file: a header, a key and padding.
-const OVERHEAD_MAX: u64 = 1024;
 /// How much the overhead varies among files: one block of padding.
 const PADDING: u64 = 16;
 /// How many of a directory's largest files suggest the overhead. Some may be ransom notes, or not encrypted yet.
@@ -34,6 +32,8 @@ pub struct Replacement {
     pub file: Lin,
     pub before: Sample,
     pub after: Sample,
+    /// Whether the length rules out that the new data is the old data compressed.
+    pub is_signature_suspect: bool,
 }
 
 /// A file that was created or removed.
@@ -83,11 +83,12 @@ pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>) -> Re
 
 fn replacement(older: &View, original: Lin, newer: &View, file: Lin) -> Result<Option<Replacement>, Failure> {
     let Some(after) = Sample::of(newer, file)? else { return Ok(None) };
-    if matches!(after, Sample::Known(profile) if !profile.may_be_ciphertext()) {
+    if matches!(after, Sample::Known(profile) if !profile.without_signature().may_be_ciphertext()) {
         return Ok(None);
     }
-    let before = Sample::of(older, original)?.filter(|before| *before != after);
-    Ok(before.map(|before| Replacement { original, file, before, after }))
+    let Some(before) = Sample::of(older, original)?.filter(|before| *before != after) else { return Ok(None) };
+    let is_signature_suspect = has_length_of_ciphertext(older.attributes(original)?.size, newer.attributes(file)?.size);
+    Ok(Some(Replacement { original, file, before, after, is_signature_suspect }))
 }
 
 fn by_directory(
@@ -154,7 +155,7 @@ fn stem(name: &Bytes) -> Bytes {
 /// Unrelated files often share a stem, like a film and its subtitles.
 fn may_contain(file: &Entry, original: &Entry) -> bool {
     ARCHIVE_SUFFIXES.iter().any(|suffix| file.name.ends_with(suffix))
-        || file.size.checked_sub(original.size).is_some_and(|growth| growth <= OVERHEAD_MAX)
+        || has_length_of_ciphertext(original.size, file.size)
 }
 
 /// Pairs files only if nearly all that were removed have grown by the same overhead, since a few would by chance.

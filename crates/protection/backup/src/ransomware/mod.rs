@@ -11,7 +11,7 @@ mod changes;
 mod evidence;
 mod incident;
 mod sample;
-mod signature;
+pub(crate) mod signature;
 mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -95,7 +95,9 @@ fn slow_partial_and_archiving_attacks_are_noticed_and_ordinary_work_is_not() {
         let cli = &cluster.cli(1);
         fs::create_dir(cluster.path("repository")).unwrap();
         cli.add_site("file://DIR/repository");
-        cli.ok("fs mkdir -p /home/slow /home/partial /home/archived /home/saved /home/logs /home/camera");
+        cli.ok(
+            "fs mkdir -p /home/slow /home/partial /home/archived /home/saved /home/logs /home/camera /home/disguised",
+        );
         let upload =
             |directory: &str, files: Vec<File>| put(cli, "fs put", &format!("/home/{directory}"), files.into_iter());
         let logs = || numbered("log", |name| format!("{name} has nothing to report\n").repeat(99).into_bytes());
@@ -103,13 +105,14 @@ fn slow_partial_and_archiving_attacks_are_noticed_and_ordinary_work_is_not() {
             upload(directory, documents(0..24).collect());
         }
         upload("logs", logs().collect());
+        upload("disguised", logs().collect());
         upload("camera", numbered("raw", |_| vec![0; LARGE]).collect());
         cli.all_ok(&["policy create nightly --site cloud /home --keep-last 9", "backup run nightly"]);
 
         upload("camera", numbered("raw", |name| random(name, LARGE)).collect());
         upload(
             "saved",
-            documents(0..24).zip(documents(1..25)).map(|(old, new)| File { name: old.name, ..new }).collect(),
+            documents(0..24).zip(documents(2..26)).map(|(old, new)| File { name: old.name, ..new }).collect(),
         );
         upload("logs", numbered("log.1.gz", |_| fixture("plain.gz")).collect());
         remove(cli, "/home/logs", logs());
@@ -132,6 +135,13 @@ fn slow_partial_and_archiving_attacks_are_noticed_and_ordinary_work_is_not() {
         upload("archived", documents(0..20).map(archive).collect());
         remove(cli, "/home/archived", documents(0..20));
         alert_with(cli, &["in /home/archived (20)."]);
+        cli.ok("status --dismiss ransomware_suspected");
+
+        let header = &fixture("plain.gz")[..10];
+        let disguise =
+            |File { name, bytes }: File| File { bytes: [header, &random(&name, bytes.len())[..]].concat(), name };
+        upload("disguised", logs().map(disguise).collect());
+        alert_with(cli, &["in /home/disguised (20)."]);
     });
 }
 
