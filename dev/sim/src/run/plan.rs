@@ -41,6 +41,7 @@ pub const FAULT_NAMES: &[&str] = &[
     "paused-mount",
     "power-loss",
     "prune",
+    "revoked-mount",
     "site-error",
     "slow-disk",
     "slow-link",

@@ -1,8 +1,9 @@
-//! Two mounts that change files under leases, and read each other's directories. They are paused and killed at random.
+//! Two mounts that change files under leases, and read each other's directories. They are paused, cut off and killed at random.
 //!
 //! Each mount is the only writer of its tree, except for one file in each directory, where the mounts can conflict. Its
 //! successor after a kill starts a new tree.
 
+mod revocation;
 mod shared;
 mod tree;
 mod writer;
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
+use self::revocation::Revocation;
 use self::writer::Mount;
 use super::operator::Operator;
 use crate::checkers::durable::{History, Tree};
@@ -39,6 +41,7 @@ pub struct Files {
     slots: Vec<Slot>,
     journals: Rc<RefCell<Vec<Rc<Journal>>>>,
     versions: Rc<RefCell<Versions>>,
+    revocation: Rc<Revocation>,
 }
 
 /// A machine and its current mount.
@@ -80,7 +83,7 @@ impl Files {
     /// Creates the workload.
     pub fn new(run: &Run) -> Self {
         let watcher = Operator::new(run, "leases", Duration::from_secs(4));
-        Self { watcher, slots: Vec::new(), journals: Rc::default(), versions: Rc::default() }
+        Self { watcher, slots: Vec::new(), journals: Rc::default(), versions: Rc::default(), revocation: Rc::default() }
     }
 
     fn check_leases(&mut self) -> Result<(), Failure> {
@@ -97,7 +100,9 @@ impl Files {
 impl Workload for Files {
     fn start(&mut self, run: &Run) -> Result<(), Failure> {
         let machines = (1..=MOUNTS).map(|number| run.add_client_machine(&format!("c{number}")));
-        self.slots = machines.map(|machine| Slot::mount(run, machine, &self.journals, &self.versions)).collect();
+        self.slots = machines
+            .map(|machine| Slot::mount(run, machine, &self.journals, &self.versions, &self.revocation))
+            .collect();
         Ok(())
     }
 
@@ -107,13 +112,18 @@ impl Workload for Files {
             slot.inject_faults(run);
             // A mount that keeps failing is not restarted at once.
             if !slot.process.is_running() && run.seed.below(20) == 0 {
-                *slot = Slot::mount(run, slot.machine.clone(), &self.journals, &self.versions);
+                *slot = Slot::mount(run, slot.machine.clone(), &self.journals, &self.versions, &self.revocation);
             }
         }
+        let is_running = |journal: &Rc<Journal>| {
+            self.slots.iter().any(|slot| Rc::ptr_eq(&slot.journal, journal) && slot.process.is_running())
+        };
+        self.revocation.tick(run, is_running);
         self.check_leases()
     }
 
-    fn heal(&mut self, _run: &Run) {
+    fn heal(&mut self, run: &Run) {
+        self.revocation.heal(run);
         self.watcher.interrupt();
         self.slots.iter().for_each(|slot| slot.process.resume());
     }
@@ -147,6 +157,7 @@ impl Slot {
         machine: Machine,
         journals: &Rc<RefCell<Vec<Rc<Journal>>>>,
         versions: &Rc<RefCell<Versions>>,
+        revocation: &Rc<Revocation>,
     ) -> Self {
         let root = format!("mount-{}", journals.borrow().len());
         let rescue_directory = machine.dir().join(format!("rescued-{root}"));
@@ -160,7 +171,13 @@ impl Slot {
             ..Journal::default()
         });
         journals.borrow_mut().push(Rc::clone(&journal));
-        let mount = Mount { run: run.clone(), journal: Rc::clone(&journal), all: Rc::clone(journals) };
+        let mount = Mount {
+            run: run.clone(),
+            journal: Rc::clone(&journal),
+            all: Rc::clone(journals),
+            machine: machine.clone(),
+            revocation: Rc::clone(revocation),
+        };
         let process = run.world.spawn(&machine, &[], mount.serve());
         Self { machine, process, journal, fault_due: None, paused_until: None }
     }

@@ -28,9 +28,8 @@ pub(super) struct SharedWrite<'a> {
 }
 
 impl SharedWrite<'_> {
-    /// Creates or overwrites the file in the directory in which `owner` works, and describes the outcome.
-    pub(super) async fn run(&self, owner: &Journal) -> vfs::Result<String> {
-        let number = owner.directory.get();
+    /// Creates or overwrites the file in the subdirectory `number` of `owner`, and describes the outcome.
+    pub(super) async fn run(&self, owner: &Journal, number: u64) -> vfs::Result<String> {
         let path = format!("{}/{number}/{NAME}", owner.root);
         let Some(root) = self.find(Node::head(Lin::ROOT), &owner.root).await? else { return Ok(missed(&path)) };
         let Some(directory) = self.find(root, &number.to_string()).await? else { return Ok(missed(&path)) };

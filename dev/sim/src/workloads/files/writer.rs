@@ -11,11 +11,12 @@ use runtime::{Clock, Seed, Tasks};
 use types::{FileKind, LeaseMode, Lin, Removal, RenameMode};
 use vfs::{Creator, FileHandle, NewFile, Node, OpenMode, Vfs, WriteMode};
 
+use super::revocation::Revocation;
 use super::shared::SharedWrite;
 use super::{Journal, tree};
-use crate::Run;
 use crate::run::pick;
 use crate::workloads::name;
+use crate::{Machine, Run};
 
 /// Outlasts every outage of a run.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -37,6 +38,8 @@ pub(super) struct Mount {
     pub(super) run: Run,
     pub(super) journal: Rc<Journal>,
     pub(super) all: Rc<RefCell<Vec<Rc<Journal>>>>,
+    pub(super) machine: Machine,
+    pub(super) revocation: Rc<Revocation>,
 }
 
 /// Changes the files of one directory.
@@ -86,10 +89,7 @@ impl Mount {
             journal.directory.set(number);
             let writer = Writer { run: &self.run, vfs, journal, seed, directory };
             for _ in (0..OPERATIONS_PER_DIRECTORY).take_while(|_| !journal.should_unmount.get()) {
-                let done = match seed.below(6) {
-                    0 => Box::pin(self.write_shared(vfs, seed)).await?,
-                    _ => Box::pin(writer.step()).await?,
-                };
+                let done = Box::pin(self.operate(&writer)).await?;
                 journal.active_at.set(self.run.world.now());
                 self.run.world.record(format_args!("{}/{number}: {done}", journal.root));
                 self.run.think(Duration::from_millis(pick(seed, &PAUSES_MS))).await;
@@ -98,13 +98,36 @@ impl Mount {
         Ok(())
     }
 
+    /// Performs one operation, and describes it.
+    async fn operate(&self, writer: &Writer<'_>) -> vfs::Result<String> {
+        let Writer { vfs, seed, .. } = *writer;
+        if let Some(holder) = self.revocation.holder_for(&self.journal) {
+            let write = SharedWrite { vfs, seed, journal: &self.journal };
+            let done = Box::pin(write.run(&holder.journal, holder.directory)).await;
+            holder.is_visited.set(true);
+            return done;
+        }
+        // A replay meets a conflict only if it has a write of the shared file.
+        let one_in = if self.revocation.is_wanted() { 2 } else { 6 };
+        let done = match seed.below(one_in) {
+            0 => Box::pin(self.write_shared(vfs, seed)).await?,
+            _ => Box::pin(writer.step()).await?,
+        };
+        // All files are closed, so these bytes are in the change log, under an exclusive lease.
+        if self.revocation.is_wanted() && vfs.backlog().bytes > 0 {
+            self.revocation.cut_off(&self.run, &self.machine, &self.journal);
+        }
+        Ok(done)
+    }
+
     /// Such a write ends the exclusive lease of the directory's mount. So it goes to the other mount's directory mostly while
     /// that is silent, and may have changes to replay.
     async fn write_shared(&self, vfs: &Arc<Vfs>, seed: &Seed) -> vfs::Result<String> {
         let now = self.run.world.now();
         let other = self.other().filter(|other| now >= other.active_at.get() + SILENCE || seed.below(8) == 0);
         let write = SharedWrite { vfs, seed, journal: &self.journal };
-        write.run(other.as_ref().unwrap_or(&self.journal)).await
+        let owner = other.as_ref().unwrap_or(&self.journal);
+        write.run(owner, owner.directory.get()).await
     }
 
     /// Returns the latest mount on another machine.
