@@ -9,8 +9,8 @@ use bytes::Bytes;
 use namespace::{Entry, Store, View};
 use tempfile::TempDir;
 use types::{
-    ActorFilter, Author, Batch, Change, Create, FileAuditOperation, FileEventFilter, FileKind, Lin, Name, NewInode,
-    NodeId, Operation, Origin, Outcome, Principal, Protocol, Removal, Request, Revision, Timestamp,
+    ActorFilter, Author, Batch, Change, Create, FileAction, FileAuditOperation, FileEventFilter, FileKind, Lin, Name,
+    NewInode, NodeId, Operation, Origin, Outcome, Principal, Protocol, Removal, Request, Revision, Timestamp,
 };
 
 const USERS: u64 = 50;
@@ -130,11 +130,15 @@ fn main() {
     office.store.flush().unwrap();
     let view = office.store.view().unwrap();
     println!("{events} events of {} bytes each", view.file_audit().unwrap().bytes / events);
+    let mut by_host = filter(None, Some("/home/user2"));
+    by_host.actor.network = "192.0.2.1".parse().ok();
+    let deletions = FileEventFilter { action: Some(FileAction::Delete), ..filter(None, Some("/home")) };
     let times = [
         time_query(&view, "a rare user", &filter(Some(USERS), None), None),
         time_query(&view, "an absent path", &filter(None, Some("/finance")), None),
         time_query(&view, "a user and a path that never meet", &filter(Some(1), Some("/home/user2")), None),
-        time_query(&view, "the oldest events", &filter(None, None), Some(Revision(events / 100))),
+        time_query(&view, "a host and a path that never meet", &by_host, None),
+        time_query(&view, "the oldest deletions", &deletions, Some(Revision(events / 100))),
     ];
     assert!(times.iter().all(|time| *time < QUERY_TIME_MAX), "a query took more than {QUERY_TIME_MAX:?}");
 }

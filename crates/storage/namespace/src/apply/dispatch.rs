@@ -170,7 +170,7 @@ pub fn run_deferred_work(tx: &mut Transaction<'_>) -> Result<(), StoreError> {
         tx.free_unused_blocks()?;
         tx.resume_searches()?;
     }
-    tx.prune_file_audit()
+    tx.finish_file_audit()
 }
 
 fn perform_registration(tx: &mut Transaction<'_>, registration: &Registration) -> Result<Outcome, Failure> {

@@ -22,9 +22,7 @@ impl<R: Rows> Checker<'_, R> {
             let open = block::read_open(self.rows, stream, counts)?;
             let is_ordered = follow(&open, found.newest) && counts.newest <= progress.revision;
             self.expect(is_ordered, Family::Meta, PROGRESS_KEY, "open file events are out of order");
-            found.open = counts.open;
-            found.open_bytes = open.iter().map(block::open_bytes).sum();
-            found.newest = open.last().map_or(found.newest, |event| event.revision);
+            block::count_open(&mut found, &open);
             let reason = format!("file audit contains {found:?}, counters say {counts:?}");
             self.expect(found == counts, Family::Meta, PROGRESS_KEY, reason);
         }

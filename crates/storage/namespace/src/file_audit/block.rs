@@ -81,18 +81,29 @@ impl Previous {
     }
 }
 
-/// Returns the bytes that an event in the open block counts toward the size limit.
-pub fn open_bytes(event: &FileEvent) -> u64 {
-    (EVENT_BYTES + event.place.path.len() + event.to.as_ref().map_or(0, |to| to.path.len())) as u64
+/// Counts further events of the open block.
+pub fn count_open(counts: &mut StreamCounts, events: &[FileEvent]) {
+    for event in events {
+        let bytes = EVENT_BYTES + event.place.path.len() + event.to.as_ref().map_or(0, |to| to.path.len());
+        counts.open = counts.open.saturating_add(1);
+        counts.open_bytes += bytes as u64;
+        counts.newest = event.revision;
+    }
 }
 
 /// Reads the events of a stream's open block, oldest first.
 pub fn read_open(rows: &impl Rows, stream: Stream, counts: StreamCounts) -> Result<Vec<FileEvent>, StoreError> {
-    let read = |slot: u8| -> Result<FileEvent, StoreError> {
+    let mut events: Vec<FileEvent> = Vec::new();
+    while let Some(slot) = u8::try_from(events.len()).ok().filter(|slot| *slot < counts.open) {
         let key = SlotKey { stream, slot };
-        rows.row::<OpenEvents>(&key)?.ok_or_else(|| corrupt(&key, "event is missing"))
-    };
-    (0..counts.open).map(read).collect()
+        events.extend(read_part(rows, key)?.ok_or_else(|| corrupt(&key, "events are missing or malformed"))?);
+    }
+    Ok(events)
+}
+
+/// Reads one row of an open block, which has at least one event. Returns `None` if it is missing or malformed.
+pub fn read_part(rows: &impl Rows, key: SlotKey) -> Result<Option<Vec<FileEvent>>, StoreError> {
+    Ok(rows.row::<OpenEvents>(&key)?.as_ref().and_then(unpack).filter(|events| !events.is_empty()))
 }
 
 /// Reads the events of the sealed block that ends with the revision `last`, oldest first.

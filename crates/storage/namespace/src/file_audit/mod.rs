@@ -1,8 +1,8 @@
 //! The file audit: one event for each change, read or denial (docs/protocols/storage-cluster.md#file-audit).
 //!
-//! An event is written in the same batch as its change, so neither exists without the other. It first takes a slot of its
-//! stream's open block. The 256th event seals the block, which is then [packed](block) into one row and gets a [summary].
-//! Each entry ends by pruning the oldest blocks beyond the size limit.
+//! An event is written in the same entry as its change, so neither exists without the other. It first joins its stream's
+//! open block. The 256th event seals the block, which is then [packed](block) into one row and gets a [summary].
+//! Each entry ends by storing what it has added to the open blocks, and by pruning the oldest blocks beyond the size limit.
 //!
 //! The audit starts with the first request that has an origin, which needs format level 2. Until then nothing here writes a row.
 
@@ -18,7 +18,7 @@ use types::{Actor, Author, Change, Create, FileAuditOperation, FileEvent, Operat
 pub use self::guard::check_expected;
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::{EventBlockKey, SessionHandleKey, SlotKey, Stream, SummaryKey};
-use crate::schema::rows::{FileAuditRow, HandleRow, ProgressRow};
+use crate::schema::rows::{FileAuditRow, HandleRow, ProgressRow, StreamCounts};
 use crate::schema::tables::{EventBlocks, EventSummaries, OpenEvents, SessionHandle};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
@@ -27,6 +27,8 @@ const BYTES_DEFAULT: u64 = 1 << 30;
 const BYTES_MIN: u64 = 1 << 20;
 /// Reads and denials get this fraction of the limit.
 const ACCESSES_DIVISOR: u64 = 8;
+/// The events in one row of an open block. Stale rows are not deleted, and this bounds their size.
+const EVENTS_PER_PART_MAX: usize = 16;
 /// Blocks pruned per stream and entry. Even the smallest ones offset the most that an entry can add.
 const PRUNED_PER_ENTRY_MAX: usize = 4096;
 
@@ -117,46 +119,55 @@ impl Transaction<'_> {
     }
 
     fn append_event(&mut self, stream: Stream, event: FileEvent) -> Result<(), StoreError> {
-        let mut audit = current(&self.progress);
-        let counts = audit.counts_mut(stream);
-        counts.newest = event.revision;
         self.budget.charge(1);
-        if counts.open < u8::MAX {
-            self.put::<OpenEvents>(&SlotKey { stream, slot: counts.open }, &event);
-            counts.open += 1;
-            counts.open_bytes += block::open_bytes(&event);
-            self.open_events(stream)?.push(event);
-        } else {
-            let mut events = std::mem::take(self.open_events(stream)?);
-            events.push(event);
-            counts.sealed_bytes += self.seal_events(stream, &events);
-            counts.open = 0;
-            counts.open_bytes = 0;
+        let events = self.open_events(stream)?;
+        events.push(event);
+        if events.len() > usize::from(u8::MAX) {
+            let events = std::mem::take(events);
+            self.seal_events(stream, &events);
         }
-        self.progress.file_audit = Some(audit);
         Ok(())
     }
 
-    /// Writes a block that ends with the current revision, and returns the bytes that it takes.
-    fn seal_events(&mut self, stream: Stream, events: &[FileEvent]) -> u64 {
+    /// Writes a block that ends with the current revision.
+    fn seal_events(&mut self, stream: Stream, events: &[FileEvent]) {
         let last = self.revision();
         let block = block::pack(events);
         let summary = summary::summarize(events, &block);
         self.budget.charge(events.len());
         self.put::<EventBlocks>(&EventBlockKey { stream, last }, &block);
         self.put::<EventSummaries>(&SummaryKey { stream, last }, &summary);
-        summary::sealed_bytes(&summary)
+        if let Some(audit) = &mut self.progress.file_audit {
+            let counts = audit.counts_mut(stream);
+            let sealed_bytes = counts.sealed_bytes + summary::sealed_bytes(&summary);
+            *counts = StreamCounts { open: 0, open_bytes: 0, sealed_bytes, newest: last, pruned: counts.pruned };
+        }
     }
 
-    /// Deletes the oldest blocks beyond the size limit. An audit that is off keeps its events.
-    pub fn prune_file_audit(&mut self) -> Result<(), StoreError> {
-        let Some(mut audit) = self.progress.file_audit.filter(|audit| audit.bytes_max > 0) else { return Ok(()) };
-        let for_accesses = audit.bytes_max / ACCESSES_DIVISOR;
-        let for_changes = audit.bytes_max - for_accesses;
-        self.prune_stream(&mut audit, Stream::Changes, for_changes)?;
-        self.prune_stream(&mut audit, Stream::Accesses, for_accesses)?;
+    /// Ends an entry: stores its events, and deletes the oldest blocks beyond the size limit. An audit that is off keeps its events.
+    pub fn finish_file_audit(&mut self) -> Result<(), StoreError> {
+        let Some(mut audit) = self.progress.file_audit else { return Ok(()) };
+        for stream in Stream::ALL {
+            self.store_open_events(stream, audit.counts_mut(stream));
+        }
+        if audit.bytes_max > 0 {
+            let for_accesses = audit.bytes_max / ACCESSES_DIVISOR;
+            let for_changes = audit.bytes_max - for_accesses;
+            self.prune_stream(&mut audit, Stream::Changes, for_changes)?;
+            self.prune_stream(&mut audit, Stream::Accesses, for_accesses)?;
+        }
         self.progress.file_audit = Some(audit);
         Ok(())
+    }
+
+    /// Writes the events of an open block that `counts` does not include yet. A row for each would slow every change down.
+    fn store_open_events(&mut self, stream: Stream, counts: &mut StreamCounts) {
+        let Some(events) = self.event_cache.open.remove(&stream) else { return };
+        for part in events.get(usize::from(counts.open)..).unwrap_or_default().chunks(EVENTS_PER_PART_MAX) {
+            self.put::<OpenEvents>(&SlotKey { stream, slot: counts.open }, &block::pack(part));
+            block::count_open(counts, part);
+        }
+        self.event_cache.open.insert(stream, events);
     }
 
     fn prune_stream(&mut self, audit: &mut FileAuditRow, stream: Stream, bytes_max: u64) -> Result<(), StoreError> {

@@ -1,35 +1,33 @@
 //! The summary of a sealed block, which lets a query skip the block without reading it.
 //!
-//! Its Bloom filter pairs each user with the prefixes of that user's paths, and with that user's actions. A query for a user
-//! and a path therefore also skips the blocks in which both occur, but never together. The hashes are part of the format.
+//! It lists the block's actors. Its Bloom filter has each path prefix with every combination of its actor and its action. A query
+//! therefore also skips the blocks in which all of its conditions occur, but never together. The hashes are part of the format.
 
 use std::iter::once;
 
 use bytes::Bytes;
-use types::{FileAction, FileEvent, FileEventFilter, path_components};
+use types::{FileAction, FileEvent, FileEventFilter, Revision, path_components};
 
 use crate::schema::rows::{EventBlockRow, SummaryRow, encode};
 
 /// Bits per distinct key. With [`PROBES`], under 1 % of the absent keys appear to be present.
 const BITS_PER_KEY: usize = 12;
 const PROBES: u64 = 5;
-const FILTER_BYTES_MAX: usize = 4096;
+const FILTER_BYTES_MAX: usize = 8192;
 /// The components of a path that are indexed.
 const DEPTH_MAX: usize = 16;
-/// The hash of no bytes, which stands for any user and for the root.
+/// The hash of no bytes, which stands for the root.
 const EMPTY: u64 = 0xcbf2_9ce4_8422_2325;
 
 /// Summarizes the events that `block` holds.
 pub fn summarize(events: &[FileEvent], block: &EventBlockRow) -> SummaryRow {
-    let mut addresses: Vec<_> = block.actors.iter().filter_map(|actor| actor.origin.address).collect();
-    addresses.sort_unstable();
-    addresses.dedup();
+    let first = events.first().map(|event| event.revision).unwrap_or_default();
     SummaryRow {
-        first: events.first().map(|event| event.revision).unwrap_or_default(),
+        first,
         latest: events.iter().map(|event| event.at).max().unwrap_or_default(),
         block_bytes: encode(block).len() as u64,
-        addresses,
-        filter: bloom_filter(&keys_of(events)),
+        actors: block.actors.clone(),
+        filter: bloom_filter(&keys_of(events, block, first)),
     }
 }
 
@@ -41,42 +39,45 @@ pub fn sealed_bytes(summary: &SummaryRow) -> u64 {
 /// Returns `false` only if no event of the block matches.
 pub fn may_match(summary: &SummaryRow, filter: &FileEventFilter) -> bool {
     let path = prefixes(filter.path.as_deref().unwrap_or_default()).last().unwrap_or(EMPTY);
-    let has = |user: u64, topic: u64| contains(&summary.filter, pair(user, topic));
-    let has_user = |user: u64| has(user, path) && filter.action.is_none_or(|action| has(user, action_hash(action)));
-    let mut users = user_hashes(filter.actor.uid, filter.actor.client.as_deref()).peekable();
-    let is_user = if users.peek().is_some() { users.any(has_user) } else { has_user(EMPTY) };
-    is_user
-        && filter.since.is_none_or(|since| summary.latest >= since)
-        && filter.actor.network.is_none_or(|network| summary.addresses.iter().any(|address| network.contains(*address)))
+    let has = |actor: Option<usize>| contains(&summary.filter, mix(scope(summary.first, actor, filter.action) ^ path));
+    filter.since.is_none_or(|since| summary.latest >= since)
+        && has(None)
+        && summary.actors.iter().enumerate().any(|(index, actor)| filter.actor.matches(actor) && has(Some(index)))
 }
 
 /// Returns the distinct keys of a block's filter.
-fn keys_of(events: &[FileEvent]) -> Vec<u64> {
+fn keys_of(events: &[FileEvent], block: &EventBlockRow, first: Revision) -> Vec<u64> {
     let mut keys = Vec::new();
-    let mut topics = Vec::new();
-    for event in events {
-        topics.clear();
-        topics.extend([EMPTY, action_hash(event.action)]);
+    let mut paths: Vec<u64> = Vec::new();
+    let mut previous_paths: Vec<u64> = Vec::new();
+    let mut previous_scopes = None;
+    for (event, packed) in events.iter().zip(&block.events) {
+        let (actor, action) = (Some(packed.actor), Some(event.action));
+        let scopes = [(None, None), (None, action), (actor, None), (actor, action)]
+            .map(|(actor, action)| scope(first, actor, action));
+        let is_same = previous_scopes.replace(scopes) == Some(scopes);
+        paths.clear();
+        paths.push(EMPTY);
         for place in once(&event.place).chain(&event.to) {
-            topics.extend(prefixes(&place.path));
+            paths.extend(prefixes(&place.path));
         }
-        for user in once(EMPTY).chain(user_hashes(event.actor.origin.uid, event.actor.client())) {
-            keys.extend(topics.iter().map(|topic| pair(user, *topic)));
+        // Most events differ from the previous one only in their last name.
+        for &path in paths.iter().filter(|path| !is_same || !previous_paths.contains(*path)) {
+            keys.extend(scopes.map(|scope| mix(scope ^ path)));
         }
+        std::mem::swap(&mut paths, &mut previous_paths);
     }
     keys.sort_unstable();
     keys.dedup();
     keys
 }
 
-fn user_hashes(uid: Option<u32>, client: Option<&str>) -> impl Iterator<Item = u64> {
-    let uid = uid.map(|uid| fnv(fnv(EMPTY, b"u"), &uid.to_be_bytes()));
-    let client = client.map(|client| fnv(fnv(EMPTY, b"c"), client.as_bytes()));
-    uid.into_iter().chain(client)
-}
-
-fn action_hash(action: FileAction) -> u64 {
-    fnv(EMPTY, action.name().as_bytes())
+/// Hashes the index of an actor and an action, where `None` stands for any. The block's first revision salts the hash, so that a
+/// false positive does not recur in every similar block.
+fn scope(first: Revision, actor: Option<usize>, action: Option<FileAction>) -> u64 {
+    let actor = actor.map_or(0, |index| index as u64 + 1);
+    let action = action.map_or(0, |action| action as u64 + 1);
+    mix(mix(first.0) ^ (actor << 8) ^ action)
 }
 
 /// Returns the hashes of a path's prefixes, shortest first, without the root.
@@ -92,9 +93,8 @@ fn fnv(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// Combines two hashes, and mixes their bits with the finalizer of SplitMix64.
-const fn pair(user: u64, topic: u64) -> u64 {
-    let key = user.rotate_left(32) ^ topic;
+/// The finalizer of SplitMix64.
+const fn mix(key: u64) -> u64 {
     let key = (key ^ (key >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let key = (key ^ (key >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     key ^ (key >> 31)

@@ -1,6 +1,6 @@
 //! Repairs the family `audit_class`: the counters of the audit log, and the file audit.
 
-use types::{FileEvent, Revision};
+use types::Revision;
 
 use super::affected::Stores;
 use super::derived::{count_records, put_row};
@@ -11,7 +11,7 @@ use crate::file_audit::{block, summary};
 use crate::schema::family::Family;
 use crate::schema::keys::{EventBlockKey, Key as _, SlotKey, Stream, SummaryKey};
 use crate::schema::rows::{AuditCounts, StreamCounts, encode};
-use crate::schema::tables::{AuditClasses, EventBlocks, EventSummaries, OpenEvents};
+use crate::schema::tables::{AuditClasses, EventBlocks, EventSummaries};
 use crate::storage::database::Database;
 use crate::storage::meta::{self, PROGRESS_KEY};
 use crate::storage::read::Read as _;
@@ -64,11 +64,12 @@ fn recover_stream(stores: &Stores<'_>, stream: Stream, recorded: StreamCounts) -
         }
     }
     let mut found = summarize_blocks(store, stream, recorded.pruned)?;
-    for event in recover_open(stores, stream, recorded)? {
-        put_row::<OpenEvents>(store, &SlotKey { stream, slot: found.open }, &event)?;
-        found.open += 1;
-        found.open_bytes += block::open_bytes(&event);
-        found.newest = event.revision;
+    // Only the length of a row tells the next one from stale ones, so the rows after a lost one are lost too.
+    while found.open < recorded.open {
+        let key = SlotKey { stream, slot: found.open };
+        stores.recover(Family::AuditClass, &key.encode())?;
+        let Some(events) = block::read_part(store, key)? else { break };
+        block::count_open(&mut found, &events);
     }
     Ok(found)
 }
@@ -83,14 +84,4 @@ fn summarize_blocks(store: &Database, stream: Stream, pruned: Revision) -> Resul
         found.newest = last;
     }
     Ok(found)
-}
-
-fn recover_open(stores: &Stores<'_>, stream: Stream, recorded: StreamCounts) -> Result<Vec<FileEvent>, StoreError> {
-    let mut events = Vec::new();
-    for slot in 0..recorded.open {
-        let key = SlotKey { stream, slot };
-        stores.recover(Family::AuditClass, &key.encode())?;
-        events.extend(stores.copy.row::<OpenEvents>(&key)?);
-    }
-    Ok(events)
 }

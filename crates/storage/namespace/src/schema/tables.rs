@@ -115,7 +115,7 @@ tables! {
     Recalls: Recall, RecallKey => RecallRow;
     Cooldowns: Cooldown, Lin => CooldownRow;
     AuditClasses: AuditClass, crate::audit::Class => crate::schema::rows::AuditCounts;
-    OpenEvents: AuditClass, SlotKey => types::FileEvent;
+    OpenEvents: AuditClass, SlotKey => EventBlockRow;
     EventSummaries: AuditClass, SummaryKey => SummaryRow;
     EventBlocks: AuditClass, EventBlockKey => EventBlockRow;
 }

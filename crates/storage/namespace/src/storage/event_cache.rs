@@ -12,7 +12,8 @@ const PATHS_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
 pub struct EventCache {
-    /// The events of each open block that has been loaded. An event is an operation's last write, so none is rolled back.
+    /// The events of each open block that has been loaded, including those that the current entry has yet to store.
+    /// An event is an operation's last step, so none is rolled back.
     pub open: BTreeMap<Stream, Vec<FileEvent>>,
     /// Must be cleared when a directory moves.
     pub paths: BTreeMap<Lin, DirectoryPath>,

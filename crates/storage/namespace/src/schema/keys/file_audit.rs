@@ -20,7 +20,7 @@ impl Stream {
     pub const ALL: [Self; 2] = [Self::Changes, Self::Accesses];
 }
 
-/// A position in a stream's open block.
+/// A part of a stream's open block, named by the position of its first event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotKey {
     pub stream: Stream,

@@ -1,7 +1,5 @@
 //! Rows of the file audit.
 
-use std::net::IpAddr;
-
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use types::{Actor, FileAction, FileKind, Lin, Revision, Timestamp};
@@ -69,13 +67,13 @@ pub struct SummaryRow {
     pub latest: Timestamp,
     /// The size of the block's row.
     pub block_bytes: u64,
-    /// The actors' addresses, sorted.
-    pub addresses: Vec<IpAddr>,
-    /// A Bloom filter of users, paired with path prefixes and with actions.
+    /// The block's actors.
+    pub actors: Vec<Actor>,
+    /// A Bloom filter of path prefixes, combined with actors and actions.
     pub filter: Bytes,
 }
 
-/// A sealed block. It uses no compression library, because its bytes enter the state digest.
+/// A sealed block, or a part of the open one. It uses no compression library, because its bytes enter the state digest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventBlockRow {
     pub actors: Vec<Actor>,

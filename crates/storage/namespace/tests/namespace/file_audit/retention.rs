@@ -1,10 +1,12 @@
 //! Sealed blocks: queries, pruning, determinism and salvage.
 
 use namespace::{Entry, Family, Store, View};
-use types::{ActorFilter, FileAction, FileEvent, FileEventFilter, FileKind, Lin, RenameMode, Request, Revision};
+use types::{
+    ActorFilter, Change, FileAction, FileEvent, FileEventFilter, FileKind, Lin, RenameMode, Request, Revision,
+};
 
 use super::{ALICE, BOB, all_events, by, observed, run, set_size, write};
-use crate::fixture::{Fixture, attributes, create, rename};
+use crate::fixture::{Fixture, attributes, create, name, rename};
 
 const MIB: u64 = 1 << 20;
 
@@ -106,6 +108,43 @@ fn query_reads_only_the_blocks_that_may_match() {
     assert!((9..=10).contains(&rows_read(one_file)));
     let actor = ActorFilter { uid: Some(BOB.into()), ..ActorFilter::default() };
     assert!(rows_read(FileEventFilter { actor, ..FileEventFilter::default() }) <= 9);
+}
+
+#[test]
+fn query_skips_blocks_in_which_its_conditions_never_meet() {
+    let mut fixture = Fixture::new();
+    let [a, b] = ["a", "b"].map(|name| fixture.directory(Lin::ROOT, name));
+    let lin = fixture.file(Lin::ROOT, "f");
+    let pair = |number: usize| {
+        let text = number.to_string();
+        [by(ALICE, create(a, &text, FileKind::File)), by(BOB, Change::Link { lin, parent: b, name: name(&text) })]
+    };
+    fixture.apply_all((0..4 * 256).flat_map(pair).collect());
+    let view = fixture.view();
+    let alice = ActorFilter { network: "192.0.2.1".parse().ok(), ..ActorFilter::default() };
+    for (actor, path, action) in [
+        (alice.clone(), "/b", None),
+        (alice.clone(), "/", Some(FileAction::Link)),
+        (ActorFilter { uid: Some(BOB.into()), ..alice }, "/", None),
+        (ActorFilter::default(), "/a", Some(FileAction::Link)),
+    ] {
+        let filter = FileEventFilter { actor, path: Some(path.into()), action, since: None };
+        view.take_rows_read(Family::AuditClass);
+        assert!(query(&view, &filter, 100).is_empty());
+        // Eight summaries, and at most one false positive.
+        assert!(view.take_rows_read(Family::AuditClass) <= 9, "{filter:?}");
+    }
+}
+
+#[test]
+fn events_of_one_entry_share_their_rows() {
+    let mut fixture = Fixture::new();
+    create_long_names(&mut fixture, 256 + 20);
+    let view = fixture.view();
+    // A block, its summary and two parts of the open block.
+    assert!(view.row_counts().unwrap().contains(&(Family::AuditClass, 4)));
+    assert_eq!(all_events(&view).len(), 256 + 20);
+    fixture.check();
 }
 
 #[test]
