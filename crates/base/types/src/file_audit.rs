@@ -218,7 +218,7 @@ pub struct FileEvent {
 pub struct ActorFilter {
     /// The user's UID.
     pub uid: Option<u32>,
-    /// The name in the user's client certificate.
+    /// The name in the user's certificate, which has the role client or admin.
     pub client: Option<String>,
     /// The network that the actor's address must be in.
     pub network: Option<Network>,
@@ -231,7 +231,10 @@ impl ActorFilter {
         let Origin { protocol, uid, address, .. } = actor.origin;
         let is_any_user = self.uid.is_none() && self.client.is_none();
         let has_uid = self.uid.is_some() && self.uid == uid;
-        let has_certificate = self.client.is_some() && self.client.as_deref() == actor.client();
+        let has_certificate = match &actor.principal {
+            Some(Principal::Client(name) | Principal::Admin(name)) => self.client.as_ref() == Some(name),
+            _ => false,
+        };
         let is_user = is_any_user || (protocol != Protocol::Undo && (has_uid || has_certificate));
         is_user && self.network.is_none_or(|network| address.is_some_and(|address| network.contains(address)))
     }
@@ -365,6 +368,8 @@ mod tests {
         ];
         let matches = |filter: ActorFilter| actors.each_ref().map(|actor| filter.matches(actor));
         let bob = ActorFilter { uid: Some(7), client: Some("bob".to_owned()), network: None };
+        let admin = Actor { principal: Some(Principal::Admin("bob".to_owned())), ..actor(Protocol::Native, 8, None) };
+        assert!(bob.matches(&admin));
         assert_eq!(matches(ActorFilter::default()), [true; 5]);
         assert_eq!(matches(bob.clone()), [true, true, false, false, false]);
         assert_eq!(matches(ActorFilter { uid: None, ..bob.clone() }), [false, true, false, false, false]);

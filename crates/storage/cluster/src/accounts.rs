@@ -97,7 +97,7 @@ pub fn blocklist(view: &View) -> Result<Blocklist, StoreError> {
 
 /// Returns the filter for a user and a network, either of which may be empty to select all.
 ///
-/// A number is a UID. A name selects its UID and the client certificate of that name. If it has no UID, the caller must check
+/// A number is a UID. A name selects its UID and the certificate of that name. If it has no UID, the caller must check
 /// that a [`types::User`] has the name.
 ///
 /// # Errors

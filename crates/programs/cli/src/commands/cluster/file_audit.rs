@@ -25,7 +25,7 @@ pub struct FileOptions {
     /// Only this file or directory, by the path from the cluster's root that it had at the time
     #[arg(long, requires = "files")]
     path: Option<OsString>,
-    /// Only this user: the name of an account or a client certificate, or a UID
+    /// Only this user: the name of an account or a certificate, or a UID
     #[arg(long, requires = "files")]
     user: Option<String>,
     /// Only this host or network

@@ -4,19 +4,12 @@ use cluster::ClusterError;
 use cluster::accounts::{actor_filter, require_level_2};
 use cluster::leases::Holders;
 use namespace::{FileAuditStatus, FileEventPage, View};
-use types::{ActorFilter, Directory, FileAction, FileEventFilter, Revision, Timestamp, User, UserRole};
+use types::{ActorFilter, Directory, FileAction, FileEventFilter, Revision, Timestamp, User};
 use wire::{Failure, Page, event_message, v1};
 
 use super::normalized;
 use crate::daemon::Member;
 use crate::rpc::{existing, invalid_setting};
-
-/// A request that has been checked against the cluster's state.
-struct Query {
-    filter: FileEventFilter,
-    /// The admin whom the filter names. It cannot select by an admin's certificate.
-    admin: Option<String>,
-}
 
 /// Returns a page of events. The first page includes the changes that mounts have buffered.
 pub async fn list(
@@ -26,11 +19,7 @@ pub async fn list(
     let page = Page::<Revision>::new(request.page_size, &request.page_token)?;
     let before = page.after.or(request.before.map(Revision));
     let state = member.state.clone();
-    let Query { filter, admin } =
-        member.state.read(move |view| Query::read(&view, &*state.directory(&view)?, &request)).await?;
-    if let Some(name) = admin.filter(|_| page.after.is_none()) {
-        wire::warning::add(&format!("this leaves out what {name} did in the admin role: select that by address"));
-    }
+    let filter = member.state.read(move |view| read_filter(&view, &*state.directory(&view)?, &request)).await?;
     if before.is_none() {
         let holders = filter.path.as_ref().map_or(Holders::ALL, |path| Holders::OnPaths(vec![path.to_vec()]));
         // The audit must stay readable when nothing can be committed, as on a full disk.
@@ -61,19 +50,18 @@ pub fn status_message(status: &FileAuditStatus) -> v1::FileAuditStatus {
     }
 }
 
-impl Query {
-    fn read(view: &View, directory: &Directory, request: &v1::ListFileEventsRequest) -> Result<Self, ClusterError> {
-        require_level_2(view, "the file audit")?;
-        let actor = actor(view, directory, request)?;
-        let role = actor.client.as_ref().and_then(|name| existing::<User>(view, name).ok());
-        let filter = FileEventFilter {
-            actor,
-            path: Some(normalized(&request.path)?).filter(|path| !path.is_empty()),
-            action: action(&request.action)?,
-            since: request.since.map(Timestamp::try_from).transpose()?,
-        };
-        Ok(Self { filter, admin: role.filter(|user| user.value.role == UserRole::Admin).map(|user| user.name) })
-    }
+fn read_filter(
+    view: &View,
+    directory: &Directory,
+    request: &v1::ListFileEventsRequest,
+) -> Result<FileEventFilter, ClusterError> {
+    require_level_2(view, "the file audit")?;
+    Ok(FileEventFilter {
+        actor: actor(view, directory, request)?,
+        path: Some(normalized(&request.path)?).filter(|path| !path.is_empty()),
+        action: action(&request.action)?,
+        since: request.since.map(Timestamp::try_from).transpose()?,
+    })
 }
 
 /// Resolves the user, who may have been deleted. An unknown name is an error, so that a typing error does not clear anyone.

@@ -89,7 +89,7 @@ fn select_changes(
         filter.uid = directory.uid(&format!("{user} (deleted)"));
         match view.record::<User>(user)?.map(|record| record.value.role) {
             _ if filter.uid.is_some() => {}
-            Some(UserRole::Client) => {}
+            Some(UserRole::Client | UserRole::Admin) => {}
             Some(role) => {
                 let reason = format!("user {user} has only the role {role}: select its changes with --changed-from");
                 return Err(invalid_setting(reason).into());
