@@ -8,8 +8,9 @@ use control::Task;
 use namespace::View;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{NodeId, Operation, Principal, Timestamp, User};
+use types::{NodeId, Operation, Principal, Timestamp, User, UserRole};
 
+use crate::accounts::blocklist;
 use crate::{ClusterError, ReplicatedState};
 
 /// Bounds how long a node accepts a certificate after it has applied the revocation.
@@ -58,14 +59,20 @@ impl Task for RevocationSync {
 /// Who may have sessions.
 #[derive(PartialEq, Eq)]
 struct Owners {
-    /// The users that are revoked or past their end date.
+    /// The users that are revoked or past their end date, and the clients all of whose requests a block refuses.
     former_users: BTreeSet<String>,
     nodes: BTreeSet<NodeId>,
 }
 
 impl Owners {
     fn read(view: &View, now: Timestamp) -> Result<Self, ClusterError> {
-        let former = view.records::<User>()?.into_iter().filter(|user| !user.value.is_active(now));
+        let blocked = blocklist(view)?;
+        let is_blocked = |user: &User| {
+            let uid = user.run_as.as_ref().map(|pinned| pinned.uid);
+            user.role == UserRole::Client && blocked.find(uid, Some(user.name.as_str())).is_some()
+        };
+        let users = view.records::<User>()?.into_iter();
+        let former = users.filter(|user| !user.value.is_active(now) || is_blocked(&user.value));
         let nodes = view.nodes()?.iter().map(|node| node.id).collect();
         Ok(Self { former_users: former.map(|user| user.name).collect(), nodes })
     }
@@ -79,7 +86,7 @@ impl Owners {
     }
 }
 
-/// Closes the sessions of revoked and ended users and of removed nodes, which frees their locks, leases and open files.
+/// Closes the sessions of revoked, ended and blocked users and of removed nodes, which frees their locks, leases and open files.
 pub async fn close_sessions_without_owner(state: &ReplicatedState, now: Timestamp) -> Result<(), ClusterError> {
     let find = move |view: View| {
         let owners = Owners::read(&view, now)?;
@@ -119,5 +126,47 @@ impl Task for SessionCloser {
             self.last_scan = Some((owners, clock.now()));
         }
         Ok(INTERVAL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use control::LocalCluster;
+    use types::{BlockedUser, Blocklist, Condition, Credentials, RecordUpdate};
+
+    use super::*;
+
+    #[test]
+    fn block_ends_the_sessions_of_its_certificate_and_of_pinned_clients() {
+        let now = Timestamp::default();
+        let blocked = |name: &str, uid| BlockedUser { name: name.to_owned(), uid: Some(uid), since: now };
+        let list = Blocklist { users: vec![blocked("bob", 7), blocked("ada", 8)] };
+        let mut update = RecordUpdate::default().put(Blocklist::NAME, &list, Condition::Any);
+        for (name, role, uid) in [
+            ("bob", UserRole::Client, None),
+            ("desk", UserRole::Client, Some(7)),
+            ("laptop", UserRole::Client, Some(9)),
+            ("host", UserRole::Client, None),
+            ("ada", UserRole::Admin, None),
+        ] {
+            let user = User {
+                name: name.to_owned(),
+                role,
+                generation: 1,
+                exports: Vec::new(),
+                run_as: uid.map(|uid| Credentials::new(uid, uid)),
+                lifetime_seconds: 60,
+                expires: now.plus(Duration::from_mins(1)),
+                revoked: false,
+                inherited: Vec::new(),
+                keys: Vec::new(),
+                ends: None,
+                certified_by: Vec::new(),
+            };
+            update = update.put(name, &user, Condition::Any);
+        }
+        let cluster = LocalCluster::default();
+        cluster.apply(None, update.into()).unwrap();
+        assert_eq!(Vec::from_iter(Owners::read(&cluster.view(), now).unwrap().former_users), ["bob", "desk"]);
     }
 }

@@ -164,6 +164,8 @@ impl Office {
         admin.all_ok(&["user unblock eve", "user create vera --role viewer"]);
         admin.fails("user block vera", "holdfast user revoke vera");
         admin.fails("user block bobb", "there is no user");
+        admin.fails("user block root", "--block ADDRESS");
+        admin.fails("user block 65534", "--block ADDRESS");
 
         // Deleting the account must not let its other clients back in.
         let uid = admin.json("user create carl --no-password")["uid"].clone();

@@ -2,7 +2,7 @@
 
 use cluster::ClusterError;
 use cluster::accounts::actor_filter;
-use types::{Action, BlockedUser, Blocklist, Principal, RecordUpdate, UserRole};
+use types::{Action, BlockedUser, Blocklist, Credentials, RecordUpdate, UserRole};
 
 use super::catalog::{Catalog, unknown};
 use crate::rpc::invalid_setting;
@@ -11,11 +11,17 @@ impl Catalog {
     /// Returns the entry that blocks an account, a client certificate or a UID.
     pub fn blocked_user(&self, name: &str) -> Result<BlockedUser, ClusterError> {
         let filter = actor_filter(&self.directory, name, "")?;
-        let Some(uid) = filter.uid else {
+        // Mounts and SMB servers make their own requests as these, so a block would stop them for all their users.
+        let Some(uid) = filter.uid.filter(|uid| ![0, Credentials::NOBODY.uid].contains(uid)) else {
             return match self.roles.get(name).map(|user| user.value.role) {
                 Some(UserRole::Client) => Ok(BlockedUser { name: name.to_owned(), uid: None, since: self.now }),
                 Some(role) => Err(invalid_setting(format!(
                     "user {name} has only the role {role}, which a block does not end: use `holdfast user revoke {name}`"
+                ))
+                .into()),
+                None if filter.uid.is_some() => Err(invalid_setting(format!(
+                    "user {name} is shared by all hosts, and cannot be blocked: block the host's certificate, or use \
+                     `holdfast export update EXPORT --block ADDRESS`"
                 ))
                 .into()),
                 None => Err(self.directory.require_uid(name).err().unwrap_or_else(|| unknown("user", name)).into()),
@@ -70,12 +76,6 @@ impl Catalog {
 
     fn put_blocklist(&self, update: RecordUpdate, list: &Blocklist) -> RecordUpdate {
         update.put(Blocklist::NAME, list, self.blocklist_version)
-    }
-
-    /// Returns the certificates all of whose requests a block refuses.
-    pub fn blocked_clients(&self, user: &BlockedUser) -> Vec<Principal> {
-        let pinned = user.uid.into_iter().flat_map(|uid| self.pinned_to(uid)).map(|client| client.name.clone());
-        pinned.chain([user.name.clone()]).map(Principal::Client).collect()
     }
 
     /// Returns the ways in which a blocked user can still reach files.

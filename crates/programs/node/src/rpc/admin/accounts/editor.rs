@@ -6,11 +6,10 @@ use cluster::accounts::require_level_2;
 use cluster::leases::{Holders, Updated};
 use cluster::membership::close_sessions_without_owner;
 use control::{By, State, StateError};
-use namespace::{SessionState, StoreError, View};
+use namespace::{StoreError, View};
 use tonic::Request;
 use types::{
-    Action, AuditRecord, Condition, ErrorKind, Export, Lin, LocalUser, Operation, Principal, RecordUpdate, Stored,
-    User, UserRole,
+    Action, AuditRecord, Condition, ErrorKind, Export, Lin, LocalUser, Principal, RecordUpdate, Stored, User, UserRole,
 };
 use wire::{Failure, RequestId, v1};
 
@@ -170,22 +169,12 @@ impl<'a> Editor<'a> {
     pub async fn block(&self, name: &str) -> Result<Vec<String>, ClusterError> {
         self.require_level_2("blocking a user").await?;
         self.commit(|catalog| catalog.blocking(name)).await?;
-        let catalog = self.read().await?;
-        let user = catalog.blocked_user(name)?;
-        let owners = catalog.blocked_clients(&user);
-        let read = move |view: View| {
-            let is_owned = |session: &SessionState| session.owner.as_ref().is_some_and(|owner| owners.contains(owner));
-            let has_nfs = view.records::<Export>()?.iter().any(|export| export.value.nfs);
-            Ok::<_, StoreError>((view.find_sessions(is_owned)?, has_nfs))
-        };
-        let (sessions, has_nfs) = self.member.state.read(read).await?;
         // First, because these sessions can no longer answer the requests that follow.
-        let closings = sessions.iter().map(|session| Operation::CloseSession { session: session.id }).collect();
-        if !sessions.is_empty() {
-            self.member.state.submit_all(closings).await?;
-        }
+        close_sessions_without_owner(&self.member.state, self.member.platform.wall()).await?;
         self.spread_blocklist().await?;
-        Ok(catalog.limits_of_block(&user, has_nfs))
+        let catalog = self.read().await?;
+        let exports = self.member.state.read(|view| view.records::<Export>()).await?;
+        Ok(catalog.limits_of_block(&catalog.blocked_user(name)?, exports.iter().any(|export| export.value.nfs)))
     }
 
     /// Ends a block. Returns a warning if there was none.
