@@ -74,16 +74,19 @@ impl Vfs {
     /// conflict copy if another client has changed the file during a revocation. The handles that were open for writing then fail.
     ///
     /// # Errors
-    /// As [`Self::write`]. After the loss of a lease or a lock, pages that cannot be written are rescued.
+    /// As [`Self::write`]. After the loss of a lease, a lock or the user's access, pages that cannot be written are rescued.
     pub async fn write_pages(self: &Arc<Self>, handle: &FileHandle, offset: u64, data: Bytes) -> Result<()> {
         let file = handle.writable()?;
         let piece = Piece { offset, bytes: data };
         let Err(error) = Box::pin(self.place_pages(file, handle, &piece)).await else { return Ok(()) };
         // The kernel does not send them again.
-        let is_lock_lost = self.check_locks(handle).is_err();
-        if self.can_rescue() && (is_lock_lost || self.destination(file, handle) != Destination::File) {
+        let is_lost = self.check_locks(handle).is_err() || self.destination(file, handle) != Destination::File;
+        if self.can_rescue() && (is_lost || error.0 == Errno::ACCESS) {
             let cause = Cause { error, text: format!("cannot commit the pages of a shared mapping: {error}") };
-            self.stop(&cause);
+            // The refusal of one user must not stop the mount for the others.
+            if is_lost {
+                self.stop(&cause);
+            }
             self.rescue_writes(records_of(self.update_of(file.lin, piece), Requester::current()), &cause);
         }
         Err(error)

@@ -234,6 +234,7 @@ async fn only_the_blocked_user_is_refused(office: &Office, vfs: &Arc<Vfs>, host:
     let root = Node::head(Lin::ROOT);
     work_under_lease(office, vfs, 1000, "second").await;
     let held = save(vfs, 1002, "accepted").await.unwrap();
+    let mapped = save(vfs, 1002, "mapped").await.unwrap();
     office.admin.block_user("eve", true).await.unwrap();
     vfs.sync_directory(root).await.unwrap();
     assert_eq!(office.actor_of("create", "/accepted").await.user, "eve");
@@ -253,9 +254,22 @@ async fn only_the_blocked_user_is_refused(office: &Office, vfs: &Arc<Vfs>, host:
     user(1002).scope(Box::pin(vfs.release(&held))).await;
     save(vfs, 1000, "unaffected").await.unwrap();
     vfs.sync_directory(root).await.unwrap();
+    Box::pin(refused_pages_are_rescued(office, vfs, &mapped)).await;
 
     office.admin.block_user("eve", false).await.unwrap();
     create_as(&session, user(1002), "unblocked").await.unwrap();
+}
+
+/// The program may have changed the pages before the block, and the kernel sends them only once.
+async fn refused_pages_are_rescued(office: &Office, vfs: &Arc<Vfs>, mapped: &FileHandle) {
+    let home = tempfile::tempdir().unwrap();
+    let rescue = home.path().join("rescue");
+    vfs.stop_after_loss("test".to_owned(), rescue.clone());
+    let writing = Box::pin(vfs.write_pages(mapped, 0, "page".into()));
+    assert_eq!(user(1002).scope(writing).await, Err(Errno::ACCESS.into()));
+    let is_rescued = || async { rescue.exists().then_some(()).ok_or_else(|| "no directory".to_owned()) };
+    Box::pin(office.daemons.until("the pages are rescued", is_rescued)).await;
+    save(vfs, 1000, "afterwards").await.unwrap();
 }
 
 #[test]
