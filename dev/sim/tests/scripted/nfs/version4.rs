@@ -46,6 +46,8 @@ fn one_node_serves_version_4() {
         default_acl_overrides_the_umask(&fixture, &mut session, &home);
         malformed_requests_are_rejected(&mut session, &home);
         locks_end_with_their_export(&fixture);
+        blocked_user_can_only_release(&fixture);
+        blocked_address_loses_its_session(&fixture);
         clients_are_limited_for_each_address(&fixture);
     });
 }
@@ -222,6 +224,50 @@ fn locks_end_with_their_export(fixture: &Fixture) {
         ["home", "brief"].map(|export| cli.ok(&format!("fs locks /{export}/held")).contains("NFS client")),
         [true, false]
     );
+}
+
+fn blocked_user_can_only_release(fixture: &Fixture) {
+    fixture.export("guarded");
+    let cli = fixture.cluster.cli(1);
+    let mut bob = Session::new(fixture.client(1, 3001), "bob");
+    let directory = bob.lookup("guarded").unwrap();
+    let file = bob.open(&directory, "draft", BOTH, 0).unwrap();
+    let locks = bob.lock(&file, 0, false).unwrap();
+    bob.write(&file, 0, b"accepted").unwrap();
+    for command in ["fs open /guarded/draft", "audit --files --path /guarded/draft --action create"] {
+        let rows = cli.rows(command);
+        assert!(rows.iter().any(|row| row["uid"] == 3001 && row["protocol"] == "nfs"), "{command}: {rows:?}");
+    }
+
+    cli.ok("user block 3001");
+    let refusals = [
+        bob.write(&file, 0, b"x").err(),
+        bob.read(&file).err(),
+        bob.lock(&file, 20, false).err(),
+        bob.open(&directory, "draft", READ, 0).err(),
+        bob.open(&directory, "new", WRITE, 0).err(),
+        bob.call(&[put(&file.handle), op(opcode::SETATTR).raw(&[0; 16]).mode(0o600)]).err(),
+        bob.call(&[put(&directory), op(opcode::REMOVE).opaque("draft")]).err(),
+    ];
+    assert_eq!(refusals, [Some(ACCESS); 7]);
+    bob.unlock(&file, &locks, 0).unwrap();
+    bob.close(&file);
+    assert_eq!(cli.ok("fs cat /guarded/draft"), "accepted");
+    cli.ok("user unblock 3001");
+    bob.open(&directory, "new", WRITE, 0).unwrap();
+}
+
+fn blocked_address_loses_its_session(fixture: &Fixture) {
+    let mut session = Session::new(fixture.client(1, 3002), "blocked host");
+    let directory = session.lookup("guarded").unwrap();
+    let file = session.open(&directory, "notes", BOTH, 0).unwrap();
+    session.lock(&file, 0, false).unwrap();
+    fixture.cluster.cli(1).ok("export update guarded --block 127.0.0.1");
+    assert!(matches!(session.write(&file, 0, b"x"), Err(ACCESS | BADSESSION)));
+    eventually("the client to lose its session", || session.lookup("") == Err(BADSESSION));
+    let mut session = Session::register(fixture.client(1, 3002), "blocked host", 1).unwrap();
+    assert_eq!(session.reclaim(&file, BOTH), Err(ACCESS));
+    assert_eq!(session.lookup("guarded"), Err(NOENT));
 }
 
 fn clients_are_limited_for_each_address(fixture: &Fixture) {
