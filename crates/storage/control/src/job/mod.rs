@@ -83,7 +83,7 @@ pub trait JobKind: Serialize + DeserializeOwned + Send + Sync + 'static {
 pub enum JobError {
     /// The job has failed.
     Failed(Failure),
-    /// The cluster was disturbed, for example by an election, so the job runs again.
+    /// The cluster was disturbed, for example by an election or a silent lease holder, so the job runs again.
     Interrupted(String),
 }
 
@@ -91,7 +91,10 @@ impl From<Failure> for JobError {
     fn from(failure: Failure) -> Self {
         // A site that is unavailable has been retried already.
         if failure.kind == ErrorKind::Unavailable
-            && matches!(failure.code, ErrorCode::Consensus | ErrorCode::QuorumLost)
+            && matches!(
+                failure.code,
+                ErrorCode::Consensus | ErrorCode::QuorumLost | ErrorCode::Leased | ErrorCode::Deferred
+            )
         {
             return Self::Interrupted(failure.message);
         }
