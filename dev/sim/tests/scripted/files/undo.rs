@@ -71,6 +71,22 @@ fn undo_keeps_the_work_of_others_and_can_be_undone() {
 }
 
 #[test]
+fn undo_copies_from_more_snapshots_than_a_session_can_pin() {
+    simulate(|| {
+        let cluster = office(1);
+        let cli = cluster.cli(1);
+        let directories: Vec<_> = (0..64).map(|number| format!("/office/{number}")).collect();
+        cli.all_ok(&["snapshot create monday", &format!("fs mkdir {}", directories.join(" "))]);
+        for (number, directory) in directories.iter().enumerate() {
+            cli.ok(&format!("snapshot create hour-{number}"));
+            by(&cluster, "bob", &format!("rm -r {directory}"));
+        }
+        assert_eq!(cli.json(UNDO)["added"], directories.len());
+        assert_eq!(names(&cli).len(), directories.len());
+    });
+}
+
+#[test]
 fn undo_survives_the_loss_of_its_node() {
     simulate(|| {
         let mut cluster = office(3);

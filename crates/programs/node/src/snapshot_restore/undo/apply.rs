@@ -20,13 +20,15 @@ use super::events::{Copied, Entry, Slot};
 use super::goal::{CHANGED, Content, Metadata};
 use super::guard::{Edit, Guard, Next};
 use super::plan::{Action, Plan, Step, Target};
-use crate::snapshot_restore::job_error;
+use crate::snapshot_restore::{Rollback, job_error};
 
 const BATCH: usize = 128;
 /// An inode takes a round for each extended attribute that it loses or gains.
 const ROUNDS_MAX: usize = 2 * types::XATTRS_MAX + 8;
 /// Rounds in a row in which every change meets a concurrent one.
 const STALLS_MAX: usize = 3;
+/// A session can pin only 64 snapshots. Those beyond this number are pinned for one batch at a time.
+const PINNED_MAX: usize = 32;
 
 /// An edit, and the step that it belongs to.
 struct Task {
@@ -68,17 +70,17 @@ impl<'a> Applier<'a> {
     pub async fn run(
         session: &'a Session,
         state: &'a ReplicatedState,
-        undo_snapshot: &str,
+        job: &Rollback,
         Plan { revision, phases, inodes, left, .. }: Plan,
     ) -> Result<Self, JobError> {
         let mut this = Self {
             session,
             state,
-            attempt: format!("{}-{undo_snapshot}", session.id()),
+            attempt: format!("{}-{}", session.id(), job.undo_snapshot),
             guard: Guard::new(revision, inodes),
             created: BTreeMap::new(),
             abandoned: BTreeSet::new(),
-            pinned: BTreeSet::new(),
+            pinned: BTreeSet::from([job.restore.snapshot]),
             left,
             failed: Listing::default(),
         };
@@ -193,6 +195,10 @@ impl<'a> Applier<'a> {
         let restored = restore.restored();
         self.failed.count += restored.failed;
         restored.failures.iter().for_each(|line| self.failed.list(line.clone()));
+        if self.pinned.len() > PINNED_MAX {
+            self.pinned.remove(&snapshot);
+            self.session.unpin_snapshot(snapshot).await.map_err(job_error)?;
+        }
         Ok(())
     }
 

@@ -97,6 +97,10 @@ impl Goal {
             goal.reason = history.is_superseded.then_some(CHANGED);
             goal.choose_metadata(files, file, history)?;
             goal.choose_content(files, file, history)?;
+            // An earlier undo has made a copy but kept the original, and either may have the other user's data.
+            if goal.is_contested && goal.present.values().any(|lin| Some(*lin) != goal.current) {
+                goal.stay();
+            }
         } else if !history.is_own && files.inode(&files.base.view, file)?.is_some() {
             // Someone else has removed or replaced it.
             goal.reason = Some(CHANGED);

@@ -159,8 +159,7 @@ impl Undo<'_> {
         let plan = self.plan(false).await?;
         let report = report.unwrap_or_else(|| self.report(&plan, undo_snapshot));
         progress.begin("undoing");
-        let Applier { left, failed, .. } =
-            Box::pin(Applier::run(self.session, self.state, undo_snapshot, plan)).await?;
+        let Applier { left, failed, .. } = Box::pin(Applier::run(self.session, self.state, self.job, plan)).await?;
         let snapshot = self.job.restore.snapshot;
         let saved = self.state.read(move |head| head.at(snapshot)).await.map_err(Failure::from)?;
         let reattached =

@@ -334,3 +334,15 @@ fn changes_during_an_undo_stay_and_its_leftovers_go() {
     fixture.undo("monday", usize::MAX);
     assert_eq!(fixture.tree(), "out/ out/o=O p/ p/a=Y p/b=Y p/d/:700 p/d/c=C p/x=Y p/y=B");
 }
+
+#[test]
+fn repeated_undo_keeps_the_original_that_another_user_wrote_during_the_first() {
+    let mut fixture = Fixture::new();
+    fixture.run("bob write p/a X; bob mv p/a p/x");
+    let plan = fixture.plan("monday");
+    fixture.run("ann write p/x Y");
+    let steps: Vec<_> = plan.phases.into_values().flatten().collect();
+    assert_eq!(steps.iter().map(|step| fixture.step(step)).collect::<Vec<_>>(), [true, false]);
+    assert_eq!(fixture.undo("monday", usize::MAX), (0, vec!["/p/a".to_owned()]));
+    assert_eq!(fixture.tree(), format!("{ORIGINAL} p/x=Y"));
+}
