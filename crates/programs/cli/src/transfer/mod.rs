@@ -6,10 +6,12 @@ mod download;
 mod inheritance;
 mod local;
 mod remove;
+mod settings;
 mod upload;
 
 pub use download::{Download, DownloadReport};
 pub use inheritance::Inheritance;
 pub use local::source::read_stream;
 pub use remove::Remover;
+pub use settings::Settings;
 pub use upload::{Report, SyncOptions, SyncReport, TreeSync, Upload, write_all};

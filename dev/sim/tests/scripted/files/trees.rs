@@ -114,6 +114,15 @@ fn sync_copies_only_what_changed() {
         shell(&cluster, "mkdir -p outer/share");
         cli.all_ok(&["fs sync DIR/outer /outer", "export create nested /outer/share --allow user:5=write"]);
         assert_eq!(cli.json("fs sync DIR/outer /outer")["updated"], 0, "a nested export keeps its ACL");
+
+        // The source first lacks the exported directory, and then has a file of that name.
+        for (script, copied) in [("rmdir outer/share; touch outer/a", "a"), ("touch outer/share outer/b", "b")] {
+            shell(&cluster, script);
+            cli.fails("fs sync --delete DIR/outer /outer", "export \"nested\" on /outer/share: use --yes");
+            cli.all_ok(&["fs stat /outer/share/", &format!("fs stat /outer/{copied}")]);
+        }
+        cli.ok("fs sync --delete --yes DIR/outer /outer");
+        assert_eq!(cli.ok("fs cat /outer/share"), "");
     });
 }
 

@@ -22,6 +22,7 @@ use super::{InFlight, Report, Upload, WINDOW};
 use crate::error::CliError;
 use crate::transfer::Inheritance;
 use crate::transfer::Remover;
+use crate::transfer::Settings;
 use crate::transfer::local::scan::{Scanned, ScannedEntry, scan};
 use crate::transfer::local::source::{self, Body, LocalInode};
 use crate::ui::output::Output;
@@ -35,12 +36,13 @@ const WITH_XATTRS: Parts = Parts { xattrs: true, content: false };
 /// The entries of a directory in the cluster.
 type Listing = BTreeMap<Name, Inode>;
 
-#[derive(Clone, Copy)]
 pub struct SyncOptions {
     /// Whether to delete the entries that the source lacks.
     pub delete: bool,
     /// Whether to print the changes instead of making them.
     pub dry_run: bool,
+    /// A directory that has one of these is reported instead of deleted.
+    pub protected: Settings,
 }
 
 /// The result of a sync.
@@ -359,6 +361,9 @@ impl<'a> TreeSync<'a> {
             self.upload.tally.failed(&format!("{}: {reason}", path.display()));
             return Ok(false);
         }
+        if self.is_protected(path, name, current).await? {
+            return Ok(false);
+        }
         if found.inode.kind == FileKind::File
             && !matches!(found.body, Body::Buffered(_))
             && let Err(error) = source::check_readable(path)
@@ -387,11 +392,28 @@ impl<'a> TreeSync<'a> {
         let before = self.report.deleted;
         for (name, current) in listing.iter().filter(|(name, _)| !names.contains(*name)) {
             let path = directory.path.join(OsStr::from_bytes(name.as_bytes()));
+            if self.is_protected(&path, name, current).await? {
+                continue;
+            }
             self.announce('-', &path)?;
             self.remove(&path, directory.lin, name, current).await?;
             self.report.deleted += 1;
         }
         Ok(self.report.deleted > before)
+    }
+
+    /// Returns whether an entry must stay for the sake of an export, a quota or a rule, and reports it if so.
+    async fn is_protected(&mut self, path: &Path, name: &Name, current: &Inode) -> Result<bool, CliError> {
+        if current.attributes.kind != FileKind::Directory {
+            return Ok(false);
+        }
+        let client = self.upload.session.client();
+        let affected = Box::pin(self.options.protected.describe(client, name, current.attributes.lin)).await?;
+        let Some(affected) = affected else { return Ok(false) };
+        self.upload
+            .tally
+            .failed(&format!("{}: the destination has {affected}: use --yes to remove it", path.display()));
+        Ok(true)
     }
 
     /// Removes an entry. Only with `--delete` does it remove the contents of a directory.

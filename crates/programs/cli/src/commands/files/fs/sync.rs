@@ -9,7 +9,7 @@ use super::destination::{Destination, Location};
 use super::{path, put};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::transfer::{SyncOptions, SyncReport, TreeSync, Upload};
+use crate::transfer::{Settings, SyncOptions, SyncReport, TreeSync, Upload};
 use crate::ui::output::Output;
 use crate::ui::progress::Progress;
 use crate::ui::{summary, text};
@@ -27,19 +27,25 @@ pub struct Arguments {
     /// List what would be added (+), modified (M) or removed (-), and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// With --delete, also remove directories that have an export, a quota or a placement rule
+    #[arg(short, long, requires = "delete")]
+    yes: bool,
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
-    let Arguments { source, destination, delete, dry_run } = arguments;
+    let Arguments { source, destination, delete, dry_run, yes } = arguments;
     let unreadable = |error| CliError::local("list", &source, error);
     source.read_dir().map_err(unreadable)?;
     // The source itself may be a symbolic link.
     let source = source.canonicalize().map_err(unreadable)?;
     let session = invocation.open_session().await?;
     let destination = Destination::find(session.client(), &path(&destination)?).await?;
+    // The clients of an export cannot see these settings.
+    let protects = delete && !yes && !invocation.has_export();
+    let protected = if protects { Box::pin(Settings::list(session.client())).await? } else { Settings::default() };
     let progress = Arc::new(Progress::new(if dry_run { "compared" } else { "uploaded" }, &invocation.output));
     let upload = Upload::new(session.clone(), invocation.tasks.clone(), Arc::clone(&progress));
-    let sync = TreeSync::new(upload, source, SyncOptions { delete, dry_run }, &mut invocation.output);
+    let sync = TreeSync::new(upload, source, SyncOptions { delete, dry_run, protected }, &mut invocation.output);
     let report = match destination {
         Destination::Into(directory) => Box::pin(sync.update(directory)).await?,
         Destination::Named(Location { parent, name }, path) => {
