@@ -195,8 +195,7 @@ fn least_privilege_credentials_rotate_during_a_job_and_reach_a_node_that_was_dow
     assert!(fixture.cli.ok("site update cloud --upload-concurrency 4").contains("credentials unchanged"));
     fixture.assert_confined(&old[1].1, 3);
 
-    // A killed node may restart with a state from before the site. It then keeps the old credentials as uncommitted ones.
-    fixture.cluster.node(3).terminate(DEADLINE).unwrap();
+    fixture.cluster.node(3).kill().unwrap();
     proxy.set(|request| match is_data_upload(request) && request.header("authorization").contains("old-user") {
         true => Action::Reply(Response::error(400, "ExpiredToken")),
         false => Action::Forward,

@@ -25,6 +25,9 @@ use crate::{Keys, Sites};
 
 /// How long credentials may wait for their commit; far longer than a request lives.
 const UNCOMMITTED_GRACE: Duration = Duration::from_mins(30);
+/// How long a site's credentials from before this process may wait; longer than a proposal lives. If their request is still
+/// running, its node has not restarted and keeps them, and the others fetch them again after the commit.
+const RESTART_GRACE: Duration = Duration::from_secs(20);
 
 /// Stores the secrets of sites, and opens sites with them.
 #[derive(Clone)]
@@ -49,15 +52,20 @@ impl Secrets {
         let others = [configured_secrets(view)?, tiering_keys(view)?].concat();
         let now = self.clock.now();
         let mut credentials = self.keystore.site_credential_ids().map_err(failure)?;
+        let is_used = |id: u64| sites.iter().any(|site| site.credentials == Some(id)) || others.contains(&id);
+        for &id in credentials.iter().filter(|&&id| !is_used(id) && self.predates_process(id)) {
+            self.expiry.lock().entry(id).or_insert(now + RESTART_GRACE);
+        }
         let mut expiries = self.expiry.lock();
-        expiries.retain(|id, _| credentials.contains(id));
+        // `install` adds an entry before its file.
+        expiries.retain(|id, expiry| *expiry > now || credentials.contains(id));
         credentials.retain(|&id| {
             let expiry = expiries.entry(id).or_insert(now + UNCOMMITTED_GRACE);
-            let is_used = sites.iter().any(|site| site.credentials == Some(id)) || others.contains(&id);
-            if is_used {
+            if is_used(id) {
                 *expiry = now;
+                return false;
             }
-            !is_used && *expiry <= now
+            *expiry <= now
         });
         drop(expiries);
         let mut revoked = Vec::new();
@@ -65,6 +73,14 @@ impl Secrets {
             revoked.extend((!ReadKey::is_granted(view, repository).map_err(StateError::from)?).then_some(repository));
         }
         Ok((credentials, revoked))
+    }
+
+    /// Returns whether these are a site's credentials that this process has neither stored nor seen. A killed node may replay
+    /// both their commit and their replacement before its first sweep. Blocks.
+    fn predates_process(&self, id: u64) -> bool {
+        let is_known = self.expiry.lock().contains_key(&id);
+        // Other secrets, such as tiering keys, do not decode, or decode as the default.
+        !is_known && stored(&self.keystore, id).is_some_and(|stored| stored != Credentials::default())
     }
 
     fn remove_unused(&self, view: &View) -> Result<(), Failure> {
@@ -130,6 +146,7 @@ impl SiteSecrets for Secrets {
                 if stored(keystore, id).is_some_and(|stored| stored != offered) {
                     return Err(name.mismatch());
                 }
+                self.expiry.lock().insert(id, self.clock.now() + UNCOMMITTED_GRACE);
                 keystore.put_site_credentials(id, &offered.encode())
             }
             SharedSecret::Notification(id) | SharedSecret::Smb(id) | SharedSecret::Login(id) => {
@@ -262,4 +279,35 @@ fn keys_match(site: &types::Site, keys: &RepositoryKeys) -> bool {
 #[allow(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn failure(error: KeystoreError) -> Failure {
     Failure::new(error.kind(), ErrorCode::Keystore, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use control::LocalCluster;
+    use runtime::Files;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_site_credentials_from_before_the_process_expire_early() {
+        let dir = tempfile::tempdir().unwrap();
+        let keystore = Keystore::open(Files::real(), dir.path().join("keys")).unwrap();
+        let cluster = LocalCluster::default();
+        let clock = Clock::real();
+        let credentials = Credentials { proxy_login: Some("a:b@".to_owned()), ..Credentials::default() }.encode();
+        keystore.put_site_credentials(1, &credentials).unwrap();
+        keystore.put_site_credentials(2, br#"{"url":"https://chat.example"}"#).unwrap();
+        let secrets = Secrets::new(cluster.state(1), keystore.clone(), clock.clone());
+        secrets.install(&cluster.view(), SharedSecret::Credentials(3), &credentials).unwrap();
+
+        for (wait, kept) in
+            [(Duration::ZERO, vec![1_u64, 2, 3]), (RESTART_GRACE, vec![2, 3]), (UNCOMMITTED_GRACE, Vec::new())]
+        {
+            clock.sleep(wait).await;
+            secrets.remove_unused(&cluster.view()).unwrap();
+            let mut ids = keystore.site_credential_ids().unwrap();
+            ids.sort_unstable();
+            assert_eq!(ids, kept, "after {wait:?}");
+        }
+    }
 }
