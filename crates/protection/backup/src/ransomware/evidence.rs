@@ -11,6 +11,8 @@ use super::suspects::{user_argument, users};
 
 /// The most directories, and the most writers, that the alert names.
 const NAMED_MAX: usize = 8;
+/// The most characters in each of those lists. A notification is cut at 1,000, and the writers follow the directories.
+const LIST_LENGTH_MAX: usize = 240;
 
 /// A file that looks encrypted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,8 +93,13 @@ impl Evidence {
             (format!("user block {}", quoted(user)), format!("--changed-by {}", quoted(user)))
         };
         let undo = format!("holdfast snapshot rollback {} {} {filter}", quoted(snapshot), quoted(&self.path));
-        let is_asserted = !user.is_empty() && !actor.origin.is_verified && actor.principal.is_none();
-        let caution = if is_asserted { "The host has only asserted this user. " } else { "" };
+        let caution = if user.is_empty() || (!actor.origin.is_verified && actor.principal.is_some()) {
+            "These commands affect every user of that host. "
+        } else if actor.origin.is_verified {
+            ""
+        } else {
+            "The host has only asserted this user. "
+        };
         Some(format!("{caution}Run `holdfast {block}`, `{undo} --dry-run` and `{undo}`."))
     }
 }
@@ -115,7 +122,7 @@ fn directories(view: &View, victims: &[Victim]) -> Result<BTreeMap<String, usize
 
 /// Returns the deepest directory that contains all paths, and whose name can be copied from an alert.
 fn common_directory<'a>(mut paths: impl Iterator<Item = &'a String>) -> String {
-    let is_exact = |name: &&str| !name.contains(['?', '`', char::REPLACEMENT_CHARACTER]);
+    let is_exact = |name: &&str| !name.contains(['?', char::REPLACEMENT_CHARACTER]);
     let first = paths.next().filter(|path| path.starts_with('/'));
     let mut common = Vec::from_iter(first.into_iter().flat_map(|path| path.split('/')).take_while(is_exact));
     for path in paths {
@@ -147,9 +154,9 @@ fn describe(Writer { session, uid, owner, label }: Writer, users: &Directory) ->
     format!("session {session}{owner}{label}{user}")
 }
 
-/// The attacker chooses names and labels.
+/// The attacker chooses names and labels. A backtick would mark the start of a command in the alert.
 pub fn printable(text: &str) -> String {
-    text.replace(char::is_control, "?")
+    text.replace(|letter: char| letter == '`' || types::is_deceptive(letter), "?")
 }
 
 /// Quotes a word for a POSIX shell, if it needs that.
@@ -161,9 +168,21 @@ fn quoted(word: &str) -> String {
 fn most_frequent(counts: BTreeMap<String, usize>) -> String {
     let mut counts = Vec::from_iter(counts);
     counts.sort_by_key(|(_, count)| Reverse(*count));
-    let others = counts.len().saturating_sub(NAMED_MAX);
-    let named =
-        Vec::from_iter(counts.iter().take(NAMED_MAX).map(|(name, count)| format!("{name} ({count})"))).join(", ");
+    let mut named = Vec::new();
+    let mut length = 0;
+    for (name, count) in counts.iter().take(NAMED_MAX) {
+        let entry = match name.char_indices().nth(LIST_LENGTH_MAX) {
+            Some((end, _)) => format!("{}… ({count})", name.split_at(end).0),
+            None => format!("{name} ({count})"),
+        };
+        length += entry.chars().count();
+        if length > LIST_LENGTH_MAX && !named.is_empty() {
+            break;
+        }
+        named.push(entry);
+    }
+    let others = counts.len() - named.len();
+    let named = named.join(", ");
     if others > 0 { format!("{named} and {others} more") } else { named }
 }
 
@@ -185,10 +204,20 @@ mod tests {
     fn common_directory_has_only_whole_and_exact_names() {
         let common = |paths: &[&str]| common_directory(Vec::from_iter(paths.iter().map(ToString::to_string)).iter());
         assert_eq!(common(&["/a/bc/d", "/a/b", "/a/bc"]), "/a");
-        assert_eq!(common(&["/a/b`c/d"]), "/a");
+        assert_eq!(common(&["/a/b?c/d"]), "/a");
         for paths in [&["/a", "/b"][..], &["/"], &["/a", "inode 7"], &[]] {
             assert_eq!(common(paths), "/");
         }
+    }
+
+    #[test]
+    fn chosen_name_cannot_forge_a_command_or_displace_the_writer() {
+        assert_eq!(printable("/a`b\u{202e}c\n写"), "/a?b?c?写");
+        let list =
+            |length: usize| most_frequent((0..9_u8).map(|number| (number.to_string().repeat(length), 2)).collect());
+        assert!(list(1).ends_with("6 (2), 7 (2) and 1 more"));
+        assert!(list(100).ends_with("11 (2) and 7 more"));
+        assert_eq!(list(4000), format!("{}… (2) and 8 more", "0".repeat(LIST_LENGTH_MAX)));
     }
 
     #[test]
@@ -203,6 +232,6 @@ mod tests {
         };
         assert!(advice(r"CORP\bob").ends_with(r"rollback monday '/it'\''s $(x)' --changed-by 'CORP\bob'`."));
         assert!(advice("bob").starts_with("The host has only asserted this user. Run `holdfast user block bob`"));
-        assert!(advice("").starts_with("Run `holdfast export update 'a b' --block 192.0.2.7`"));
+        assert!(advice("").contains("every user of that host. Run `holdfast export update 'a b' --block 192.0.2.7`"));
     }
 }
