@@ -100,7 +100,7 @@ impl Vfs {
     }
 
     /// Fails with `EACCES` if the current task's user is known to be blocked. The cluster would refuse that user's logged
-    /// changes, which would stop the mount for all its users.
+    /// changes, which would then have to be rescued.
     pub(crate) fn ensure_unblocked(&self) -> Result<()> {
         let Some(Requester { credentials, .. }) = Requester::confining() else { return Ok(()) };
         // The settings are current only while the leases are being renewed. Nothing is logged otherwise.

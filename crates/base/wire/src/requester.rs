@@ -104,6 +104,11 @@ impl Requester {
         Self { export, credentials, relay, caller: actor.principal.is_some().then(|| Arc::new(actor.clone())) }
     }
 
+    /// Returns the UID of the user for whom the requests are made, before squashing, if it is known.
+    pub fn user(&self) -> Option<u32> {
+        self.relay.map_or(Some(self.credentials.uid), |relay| relay.uid)
+    }
+
     /// Returns whether the export and the credentials apply to the requests.
     pub fn is_confined(&self) -> bool {
         self.relay.is_none_or(|relay| relay.is_confined)

@@ -8,6 +8,8 @@
 //! the file system is mounted again, like ext4's `errors=remount-ro`. Reads and locks keep working, and the writes that other
 //! files have buffered are committed.
 //!
+//! The refusal of one open file, or of a blocked user, does not stop the mount. Only that file and that user see errors.
+//!
 //! A gateway serves many clients and cannot be mounted again, so it neither rescues nor stops. It has no change log, and reports
 //! a failed write-back through the file concerned; see [`crate::log::Losses`].
 
@@ -194,7 +196,9 @@ impl Vfs {
     /// Rescues buffered writes, and makes `fsync` and the exit status report that.
     pub(crate) fn rescue_writes(&self, records: Vec<Record>, cause: &Cause) {
         let mut local = self.local.lock();
-        local.losses.record(records.iter().flat_map(|record| record.affected.clone()), cause.error);
+        for record in &records {
+            local.losses.record(record, cause.error);
+        }
         self.remember_names(&local.tree, &records, &[]);
         drop(local);
         self.rescue(records.into_iter().map(|record| Unapplied { record, cause: cause.clone() }).collect());
@@ -211,7 +215,7 @@ impl Vfs {
                 _ => names.locate_entry(record),
             };
             let owner = record.affected.first().and_then(|lin| names.owners.get(lin).copied());
-            let owner = owner.or(record.requester.as_ref().map(|requester| requester.credentials.uid));
+            let owner = owner.or_else(|| record.user());
             Incident { location, owner: owner.unwrap_or(rustix::process::geteuid().as_raw()), change: Some(change) }
         };
         stop.state.send_modify(|state| state.incidents.extend(changes.into_iter().map(incident)));

@@ -81,10 +81,11 @@ impl Vfs {
         let Err(error) = Box::pin(self.place_pages(file, handle, &piece)).await else { return Ok(()) };
         // The kernel does not send them again.
         let is_lost = self.check_locks(handle).is_err() || self.destination(file, handle) != Destination::File;
-        if self.can_rescue() && (is_lost || error.0 == Errno::ACCESS) {
+        // The refusal of one user, or a file that has failed already, must not stop the mount for the others.
+        let is_contained = error.0 == Errno::ACCESS || self.local.lock().losses.of(file.lin).is_some();
+        if self.can_rescue() && (is_lost || is_contained) {
             let cause = Cause { error, text: format!("cannot commit the pages of a shared mapping: {error}") };
-            // The refusal of one user must not stop the mount for the others.
-            if is_lost {
+            if !is_contained {
                 self.stop(&cause);
             }
             self.rescue_writes(records_of(self.update_of(file.lin, piece), Requester::current()), &cause);

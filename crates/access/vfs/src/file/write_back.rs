@@ -125,7 +125,7 @@ impl Vfs {
     /// Makes all earlier changes of this client durable, except writes to files that are still open.
     ///
     /// # Errors
-    /// The mount has stopped, writes have failed since this was last reported, or the cluster is unreachable.
+    /// The mount has stopped, changes of this user have failed since this was last reported, or the cluster is unreachable.
     pub async fn sync_directory(&self, node: Node) -> Result<()> {
         self.sync_log(node.lin).await
     }

@@ -7,7 +7,7 @@
 //! affect its inode.
 //!
 //! If a change is rejected or the leases are revoked, the rest of the log is [replayed](replay). What the cluster will not
-//! apply is rescued, and the mount stops; see [`crate::fail_stop`].
+//! apply is rescued, and the mount stops unless a user's block is the cause; see [`crate::fail_stop`].
 
 #[cfg(debug_assertions)]
 mod gate;
@@ -34,8 +34,8 @@ use crate::{Error, Result, Vfs};
 pub const NO_CHANGE: Change = Change::ReleaseLeases { recalls: Vec::new() };
 /// Why changes are rescued when the client gives up on the cluster.
 pub const ABANDONED: &str = "the mount ended before the cluster had confirmed the change";
-/// How many inodes are remembered to have lost changes.
-const LOST_INODES_MAX: usize = 65_536;
+/// How many inodes, and how many users, are remembered to have lost changes.
+const LOSSES_MAX: usize = 65_536;
 
 /// Connects the sender with those who append to the log or wait for it.
 pub struct Signals {
@@ -65,8 +65,8 @@ impl Signals {
 pub struct Losses {
     /// The first error, which the exit status reports.
     first: Option<Error>,
-    /// An error that the next `fsync` of any file reports.
-    unreported: Option<Error>,
+    /// For each user who has lost a change, the error that the user's next `fsync` of any file reports.
+    unreported: HashMap<Option<u32>, Error>,
     inodes: HashMap<Lin, Loss>,
 }
 
@@ -76,26 +76,29 @@ struct Loss {
 }
 
 impl Losses {
-    pub fn record(&mut self, inodes: impl IntoIterator<Item = Lin>, error: Error) {
+    pub fn record(&mut self, lost: &Record, error: Error) {
         self.first.get_or_insert(error);
-        self.unreported = Some(error);
-        if self.inodes.len() >= LOST_INODES_MAX {
+        if self.unreported.len() >= LOSSES_MAX {
+            self.unreported.clear();
+        }
+        self.unreported.insert(lost.user(), error);
+        if self.inodes.len() >= LOSSES_MAX {
             self.inodes.clear();
         }
-        self.inodes.extend(inodes.into_iter().map(|lin| (lin, Loss { error, is_reported: false })));
+        self.inodes.extend(lost.affected.first().map(|lin| (*lin, Loss { error, is_reported: false })));
     }
 
     pub const fn first(&self) -> Option<Error> {
         self.first
     }
 
-    /// Returns the error for an `fsync` of an inode. Each is reported once for the mount, and once for each inode.
-    fn report(&mut self, lin: Lin) -> Option<Error> {
+    /// Returns the error for a user's `fsync` of an inode. A loss is reported once to its user, and once for its inode.
+    fn report(&mut self, lin: Lin, user: Option<u32>) -> Option<Error> {
         // A program that syncs again after an error has had the chance to write its data again.
         let unreported = self.inodes.remove(&lin).filter(|loss| !loss.is_reported);
         let own = unreported.map(|loss| loss.error);
         self.inodes.extend(own.map(|error| (lin, Loss { error, is_reported: true })));
-        own.or(self.unreported.take())
+        own.or(self.unreported.remove(&user))
     }
 
     /// Returns the error that cost an inode some of its changes.
@@ -206,11 +209,12 @@ impl Vfs {
         self.wait_for_log(|local| local.log.is_full().then(|| local.log.completed() + 1)).await
     }
 
-    /// Makes all logged changes durable, for an `fsync` of an inode. A sync covers all earlier changes of the mount, so none
+    /// Makes all logged changes durable, for an `fsync` of an inode. A sync covers all earlier changes of its user, and none
     /// succeeds once the mount has stopped.
     pub(crate) async fn sync_log(&self, lin: Lin) -> Result<()> {
         let drained = self.wait_for_log(|local| (!local.log.is_clean()).then(|| local.log.appended())).await;
-        let unreported = self.local.lock().losses.report(lin);
+        let user = Requester::current().as_ref().and_then(Requester::user);
+        let unreported = self.local.lock().losses.report(lin, user);
         self.stopped_by().or(unreported).map_or(drained, Err)
     }
 }

@@ -43,6 +43,11 @@ pub struct Record {
 }
 
 impl Record {
+    /// Returns the UID of the user who made the change, if it is known.
+    pub fn user(&self) -> Option<u32> {
+        self.requester.as_ref()?.user()
+    }
+
     /// Returns an upper bound on the bytes that vary in size, apart from names.
     pub fn bytes(&self) -> usize {
         match &self.body {

@@ -120,14 +120,16 @@ fn full_log_is_sent_in_bounded_batches_and_counts_until_its_replay_ends() {
 }
 
 #[test]
-fn loss_is_reported_once_for_the_mount_and_once_for_each_inode() {
+fn loss_is_reported_once_to_its_user_and_once_for_each_inode() {
     let error = Error(Errno::DQUOT);
     let mut losses = Losses::default();
-    losses.record([FILE], error);
-    assert_eq!([(); 2].map(|()| losses.report(DIRECTORY)), [Some(error), None]);
-    assert_eq!(losses.report(FILE), Some(error));
+    let requester =
+        Requester { export: "home".to_owned(), credentials: Credentials::new(1000, 1000), relay: None, caller: None };
+    losses.record(&Record { requester: Some(requester), affected: vec![FILE], ..chmod(0o600) }, error);
+    assert_eq!([1001, 1000, 1000].map(|uid| losses.report(DIRECTORY, Some(uid))), [None, Some(error), None]);
+    assert_eq!(losses.report(FILE, Some(1001)), Some(error));
     assert_eq!(losses.of(FILE), Some(error), "the file must not replace another yet");
-    assert_eq!(losses.report(FILE), None);
+    assert_eq!(losses.report(FILE, Some(1001)), None);
     assert_eq!(losses.of(FILE), None);
     assert_eq!(losses.first(), Some(error));
 }

@@ -9,7 +9,7 @@ use runtime::{Clock, Tasks};
 use rustix::io::Errno;
 use types::{
     AttributeChanges, Change, Create, Credentials, FileKind, LeaseMode, Lin, LogPosition, Name, NewInode, Protocol,
-    Rename, RenameMode, Timestamp,
+    Removal, Rename, RenameMode, Timestamp,
 };
 use vfs::{Creator, FileHandle, NewFile, Node, Vfs, WriteMode};
 use wire::{Endpoint, ErrorCode, Identity, Relay, Requester, v1};
@@ -17,6 +17,7 @@ use zeroize::Zeroizing;
 
 use crate::api::listeners::endpoint_at;
 use crate::harness::{Daemons, get, new_file, put, simulate};
+use crate::proxy::Proxy;
 
 const EXPORT: &str = "all";
 
@@ -270,6 +271,55 @@ async fn refused_pages_are_rescued(office: &Office, vfs: &Arc<Vfs>, mapped: &Fil
     let is_rescued = || async { rescue.exists().then_some(()).ok_or_else(|| "no directory".to_owned()) };
     Box::pin(office.daemons.until("the pages are rescued", is_rescued)).await;
     save(vfs, 1000, "afterwards").await.unwrap();
+    assert_eq!([sync_as(vfs, 1000).await, sync_as(vfs, 1002).await], [Ok(()), Err(Errno::ACCESS.into())]);
+}
+
+async fn sync_as(vfs: &Vfs, uid: u32) -> vfs::Result<()> {
+    user(uid).scope(Box::pin(vfs.sync_directory(Node::head(Lin::ROOT)))).await
+}
+
+#[test]
+fn late_changes_of_a_blocked_user_are_rescued_without_stopping_the_others() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let (proxy, port) = Proxy::to_port(office.daemons.node(0).port()).await;
+        let Endpoint::Tcp { tls, .. } = office.enrol("host", None).await else { panic!("not a TCP endpoint") };
+        let vfs = office.mount(Endpoint::Tcp { address: format!("127.0.0.1:{port}"), tls }).await;
+        let home = tempfile::tempdir().unwrap();
+        let rescue = home.path().join("rescue");
+        vfs.stop_after_loss("test".to_owned(), rescue.clone());
+        Box::pin(log_changes_of_two_users(&office, &vfs)).await;
+
+        proxy.stall();
+        office.admin.block_user("1002", true).await.unwrap();
+        // Beyond the time for which the cluster still takes that user's logged changes.
+        Clock::real().sleep(Duration::from_secs(35)).await;
+        proxy.release();
+        let is_rescued = || async { rescue.exists().then_some(()).ok_or_else(|| "no directory".to_owned()) };
+        Box::pin(office.daemons.until("the changes are rescued", is_rescued)).await;
+
+        save(&vfs, 1000, "afterwards").await.unwrap();
+        assert_eq!([sync_as(&vfs, 1000).await, sync_as(&vfs, 1002).await], [Ok(()), Err(Errno::ACCESS.into())]);
+        for (action, path) in [("create", "/new"), ("delete", "/old"), ("create", "/afterwards")] {
+            assert_eq!(office.actor_of(action, path).await.uid, Some(1000), "{action} {path}");
+        }
+    });
+}
+
+/// Logs more changes of UID 1002 than a stalled proxy lets pass, and then a creation and a removal by UID 1000.
+async fn log_changes_of_two_users(office: &Office, vfs: &Arc<Vfs>) {
+    let root = Node::head(Lin::ROOT);
+    work_under_lease(office, vfs, 1000, "first").await;
+    save(vfs, 1002, "early").await.unwrap();
+    let old = save(vfs, 1000, "old").await.unwrap();
+    user(1000).scope(Box::pin(vfs.release(&old))).await;
+    sync_as(vfs, 1000).await.unwrap();
+    let late = (0..100).map(|number| (1002, format!("{number:0200}")));
+    for (uid, text) in late.chain([(1000, "new".to_owned())]) {
+        let new = NewFile::new(FileKind::File, 0o666, Creator { uid, gid: uid });
+        user(uid).scope(Box::pin(vfs.create(root, name(&text), new))).await.unwrap();
+    }
+    user(1000).scope(Box::pin(vfs.remove(root, name("old"), Removal::NotDirectory))).await.unwrap();
 }
 
 #[test]

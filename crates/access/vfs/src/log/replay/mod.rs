@@ -319,7 +319,11 @@ impl Replay {
             action => action,
         };
         tracing::debug!(%error, ?action, "a replayed change was rejected");
-        if action == Action::Rescue {
+        let is_blocked = error.code() == ErrorCode::Blocked;
+        if is_blocked {
+            self.facts.blocked.insert(record.user());
+        }
+        if action == Action::Rescue || is_blocked {
             self.cause = Cause::from(error);
         }
         self.settle(action);
@@ -334,7 +338,10 @@ impl Replay {
             _ => match (action, self.pop(), lin) {
                 (Action::Skip, Some(record), _) => self.vfs.report_conflict(&record),
                 (Action::Rescue, Some(record), Some(lin)) => self.rescue(record, lin),
-                (Action::LoseLock, _, Some(lin)) => self.lose_lock(lin),
+                (Action::LoseLock, Some(record), Some(lin)) => {
+                    self.facts.withhold(&record);
+                    self.lose_lock(lin);
+                }
                 _ => {}
             },
         }
@@ -416,9 +423,11 @@ impl Replay {
         let is_unlocked = self.facts.lost_locks.contains(&lin) && !self.facts.is_hopeless;
         let cause = if is_unlocked { Cause::new("the lock on the file was lost") } else { self.cause.clone() };
         // At once, because those who wait for this record continue before the replay ends.
-        self.vfs.local.lock().losses.record([lin], cause.error);
-        self.vfs.stop(&cause);
-        self.facts.has_rescued = true;
+        self.vfs.local.lock().losses.record(&record, cause.error);
+        if !self.facts.withhold(&record) {
+            self.vfs.stop(&cause);
+            self.facts.has_rescued = true;
+        }
         if matches!(Kind::of(&record), Kind::Create | Kind::Write | Kind::Truncate) && self.facts.rescued.insert(lin) {
             self.take_buffered(lin);
         }

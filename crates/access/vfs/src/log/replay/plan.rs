@@ -72,7 +72,14 @@ pub enum Action {
 pub struct Facts {
     /// Whether no change can be replayed: it is unknown which were applied, or the cluster is out of reach for good.
     pub is_hopeless: bool,
+    /// Whether a rescue has stopped the mount.
     pub has_rescued: bool,
+    /// The users whom the cluster has refused as blocked. Their remaining changes are not sent.
+    pub blocked: HashSet<Option<u32>>,
+    /// The users whose new names or data have been rescued because of a block, whether their own or another's.
+    pub deprived: HashSet<Option<u32>>,
+    /// The inodes of the records that have been given up because of a block.
+    pub withheld: HashSet<Lin>,
     /// The inodes whose creation or data has been rescued.
     pub rescued: HashSet<Lin>,
     /// The files that have been changed outside the replay.
@@ -88,7 +95,9 @@ impl Facts {
         let lin = record.affected.first().copied();
         let is_in = |set: &HashSet<Lin>| lin.is_some_and(|lin| set.contains(&lin));
         let is_contested = is_in(&self.contested);
-        let lacks_basis = self.is_hopeless || record.affected.iter().take(REPLACED).any(|it| self.rescued.contains(it));
+        let is_blocked = self.blocked.contains(&record.user());
+        let lacks_basis =
+            self.is_hopeless || is_blocked || record.affected.iter().take(REPLACED).any(|it| self.rescued.contains(it));
         let expected = Precondition { source: lin, replaced: None, is_unchanged: !is_contested };
         match Kind::of(record) {
             Kind::Lease => Action::Omit,
@@ -102,15 +111,37 @@ impl Facts {
             Kind::Write if record.is_append => Action::Send(expected),
             Kind::Write | Kind::Truncate if is_contested => Action::Copy,
             // What a program destroys after a rescued change may be the original of a rescued copy.
-            Kind::Truncate if self.has_rescued => Action::Copy,
-            Kind::Remove if self.has_rescued => Action::Rescue,
+            Kind::Truncate if !self.may_destroy(record) => Action::Copy,
+            Kind::Remove if !self.may_destroy(record) => Action::Rescue,
             Kind::Remove if is_contested => Action::Skip,
-            Kind::Rename if !self.has_rescued => {
+            Kind::Rename if self.may_destroy(record) => {
                 let replaced = record.affected.get(REPLACED).copied().filter(|it| !self.contested.contains(it));
                 Action::Send(Precondition { replaced, ..expected })
             }
             _ => Action::Send(expected),
         }
+    }
+
+    /// Returns whether a record may remove or overwrite data. A block restrains only the users and inodes that it has affected.
+    fn may_destroy(&self, record: &Record) -> bool {
+        let mut victims = record.affected.first().into_iter().chain(record.affected.get(REPLACED));
+        !self.has_rescued && !self.deprived.contains(&record.user()) && !victims.any(|lin| self.withheld.contains(lin))
+    }
+
+    /// Notes that a record is given up, if that follows from a user's block. Returns whether it does.
+    pub fn withhold(&mut self, record: &Record) -> bool {
+        let user = record.user();
+        let is_affected = self.blocked.contains(&user)
+            || self.deprived.contains(&user)
+            || record.affected.iter().any(|lin| self.withheld.contains(lin));
+        if self.is_hopeless || !is_affected {
+            return false;
+        }
+        self.withheld.extend(record.affected.first().copied());
+        if !matches!(Kind::of(record), Kind::Remove | Kind::Attributes | Kind::Lock) {
+            self.deprived.insert(user);
+        }
+        true
     }
 
     /// Decides about a record that the cluster has rejected with `code`.
@@ -216,7 +247,8 @@ pub fn redirect(record: &mut Record, original: Lin, copy: Lin) -> bool {
 #[cfg(test)]
 mod tests {
     use client::FileUpdate;
-    use types::{FileKind, Removal, Rename, RenameMode};
+    use types::{Credentials, FileKind, Removal, Rename, RenameMode};
+    use wire::Requester;
 
     use super::*;
     use crate::lease::tests::{DIRECTORY, FILE, NOW, create, name};
@@ -268,6 +300,29 @@ mod tests {
         let incomplete = Facts { has_rescued: true, rescued: [OTHER].into(), ..Facts::default() };
         assert_eq!(incomplete.plan(&replace()), Action::Rescue, "a file without its data keeps its temporary name");
         assert_eq!(plans(&Facts { is_hopeless: true, ..Facts::default() }), [Action::Rescue; 5]);
+    }
+
+    #[test]
+    fn block_affects_only_its_user_and_what_builds_on_that_users_changes() {
+        let by = |uid, record: Record| {
+            let credentials = Credentials::new(uid, uid);
+            let requester = Requester { export: "home".to_owned(), credentials, relay: None, caller: None };
+            Record { requester: Some(requester), ..record }
+        };
+        let [blocked, other] = [1000, 1001];
+        let mut facts = Facts { blocked: [Some(blocked)].into(), ..Facts::default() };
+        assert_eq!(facts.plan(&by(blocked, remove(OTHER, "g"))), Action::Rescue);
+        assert!(facts.withhold(&by(blocked, write())));
+
+        let unrelated = by(other, remove(OTHER, "g"));
+        assert!(matches!(facts.plan(&unrelated), Action::Send(_)));
+        assert!(!facts.withhold(&unrelated), "its rejection would have another cause");
+        assert_eq!(facts.plan(&by(other, remove(FILE, "f"))), Action::Rescue);
+        assert!(facts.withhold(&by(other, write())));
+        assert_eq!(facts.plan(&unrelated), Action::Rescue, "it may be the original of the rescued data");
+
+        facts.is_hopeless = true;
+        assert!(!facts.withhold(&by(blocked, write())), "the whole mount is refused");
     }
 
     #[test]

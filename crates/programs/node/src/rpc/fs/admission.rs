@@ -261,7 +261,7 @@ impl Admission {
         self.check_user_unless(list, |_| false)
     }
 
-    /// Like [`Self::check_user`], for changes that a mount has accepted already. A refusal stops the mount for all its users.
+    /// Like [`Self::check_user`], for changes that a mount has accepted already. The mount must rescue those that are refused.
     pub fn check_logged_user(&self, list: &Blocklist, now: Timestamp) -> Result<(), ClusterError> {
         self.check_user_unless(list, |since| now < since.plus(BLOCK_GRACE))
     }
