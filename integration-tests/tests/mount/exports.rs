@@ -20,6 +20,9 @@ fn client_works_inside_its_export() {
     fixture.shell(&format!(
         r#"{AS}
         test "$(ls nas | xargs)" = "ann escape shared team tmp"
+        # A mount without an export names its callers too.
+        as 1000:1000 'touch all/home/ann/named; sync all/home/ann'
+        holdfast audit --files --path /home/ann/named --action create --json | grep -E '"uid": ?1000'
         # Root is squashed, even where the kernel allows the access and the data is cached.
         as 1001:1001 'cmp nas/shared large; cmp nas/.snapshot/monday/shared large'
         fails cat nas/shared; fails ls nas/ann; fails touch nas/new; fails bash -c 'echo >> nas/shared'

@@ -53,6 +53,7 @@ pub use fail_stop::check_rescue_directory;
 pub use file::{Fallocate, FileHandle, OpenMode, WriteMode};
 pub use namespace::{Creator, NewFile, Renamed};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};
+pub use session::MOUNT_LABEL;
 pub use unmount::Backlog;
 pub use windows_acl::{AclUpdate, FileAcls, WINDOWS_ACL, WindowsAcls};
 pub use wire::{Relay, Requester};

@@ -14,6 +14,9 @@ use wire::ErrorCode;
 
 use crate::{Result, Vfs};
 
+/// The start of the label of a mount's session.
+pub const MOUNT_LABEL: &str = "mount on ";
+
 pub struct Sessions {
     label: String,
     current: Mutex<Session>,

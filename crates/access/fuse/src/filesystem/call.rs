@@ -12,7 +12,7 @@ use std::time::Duration;
 use fuser::RequestId;
 use runtime::{Clock, Shutdown};
 use rustix::io::Errno;
-use types::Credentials;
+use types::{Credentials, Protocol};
 use vfs::{Relay, Requester, Result};
 
 use super::{Filesystem, State};
@@ -36,13 +36,15 @@ pub(super) struct Call {
 
 impl Filesystem {
     /// Acts for the process that made the system call. A file server that acts for none of its clients is squashed in every export,
-    /// because Samba repeats a refused removal as root.
+    /// because Samba repeats a refused removal as root. Without an export, the request is only attributed to the process's UID.
     pub(super) fn caller(&self, request: &fuser::Request) -> Call {
+        let Some(export) = self.0.export.clone() else {
+            let relay = Relay { protocol: Protocol::Native, uid: request.uid(), address: None, is_confined: false };
+            return self.call(request, Some(Requester::attributed(relay)));
+        };
         let credentials =
-            || if self.is_server_itself(request) { Credentials::NOBODY } else { Process::of(request).credentials() };
-        let requester =
-            |export| Requester { export, credentials: credentials(), relay: self.relay(request), caller: None };
-        self.call(request, self.0.export.clone().map(requester))
+            if self.is_server_itself(request) { Credentials::NOBODY } else { Process::of(request).credentials() };
+        self.call(request, Some(Requester { export, credentials, relay: self.relay(request), caller: None }))
     }
 
     /// Returns the client for which a file server makes a request.
@@ -79,7 +81,7 @@ impl Filesystem {
     /// A file server's open files are unrestricted. Its clients keep the access that they opened a file with, and it must be able to
     /// release their locks after the export has been deleted, because its session lives on. The requests are still attributed to the opener.
     pub(super) fn opener(&self, request: &fuser::Request, handle: fuser::FileHandle) -> Call {
-        let file = self.0.export.as_ref().and_then(|_| self.0.files.get(handle).ok());
+        let file = self.0.files.get(handle).ok();
         let opener = file.and_then(|file| file.handle.opener().cloned());
         self.call(request, if self.0.is_for_server { opener.and_then(Requester::unconfined) } else { opener })
     }

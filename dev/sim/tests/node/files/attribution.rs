@@ -15,7 +15,7 @@ use vfs::{Creator, FileHandle, NewFile, Node, Vfs, WriteMode};
 use wire::{Endpoint, ErrorCode, Identity, Relay, Requester, v1};
 use zeroize::Zeroizing;
 
-use crate::api::listeners::endpoint_at;
+use crate::api::listeners::{self, endpoint_at};
 use crate::harness::{Daemons, get, new_file, put, simulate};
 use crate::proxy::Proxy;
 
@@ -117,6 +117,7 @@ fn changes_reads_and_denials_are_attributed_by_the_node() {
         Box::pin(claims_of_a_client_are_ignored(&office, &session)).await;
         Box::pin(files_service_names_its_caller(&office, &bob)).await;
         Box::pin(reads_and_denials_are_audited(&office, &session)).await;
+        Box::pin(admin_mount_asserts_its_users_and_a_block_warns_of_it(&office)).await;
 
         office.admin.block_user("bob", true).await.unwrap();
         assert_eq!(create_as(&session, user(1000), "late").await.unwrap_err().code(), ErrorCode::Blocked);
@@ -140,6 +141,20 @@ async fn claims_of_a_client_are_ignored(office: &Office, bob: &Session) {
     let local = office.admin.open_session("server").await.unwrap();
     create_as(&local, Requester::attributed(relay), "relayed").await.unwrap();
     assert_eq!(office.who("create", "/relayed").await, "uid 1000 at 192.0.2.7 (smb)");
+}
+
+async fn admin_mount_asserts_its_users_and_a_block_warns_of_it(office: &Office) {
+    assert!(office.admin.block_user("1003", true).await.unwrap().is_empty());
+    let identity = Some(listeners::admin(&office.cluster));
+    let endpoint = endpoint_at(office.daemons.node(0).port(), &office.cluster, identity);
+    let client = office.daemons.connect(vec![endpoint]).await;
+    let session = client.open_session(&format!("{}desk", vfs::MOUNT_LABEL)).await.unwrap();
+    let relay = Relay { protocol: Protocol::Native, uid: Some(1004), address: None, is_confined: false };
+    create_as(&session, Requester::attributed(relay), "asserted").await.unwrap();
+    let actor = office.actor_of("create", "/asserted").await;
+    assert_eq!((actor.uid, actor.verified, actor.address.as_str()), (Some(1004), false, "127.0.0.1"));
+    let warnings = office.admin.block_user("1004", true).await.unwrap();
+    assert!(warnings.iter().any(|text| text.contains("mount on desk")), "{warnings:?}");
 }
 
 async fn files_service_names_its_caller(office: &Office, bob: &Endpoint) {

@@ -152,7 +152,7 @@ async fn connect(
         });
     }
     let is_read_only = client.attachment().is_some_and(|export| export.read_only);
-    let label = format!("mount on {}", this_process());
+    let label = format!("{}{}", vfs::MOUNT_LABEL, this_process());
     Ok((Vfs::new(client, label, Some(strongest_lease), Clock::real(), invocation.tasks.clone()).await?, is_read_only))
 }
 

@@ -37,9 +37,11 @@ impl Attribution {
         let caller = request.extensions().get::<Caller>().unwrap_or(&Caller::Anonymous);
         let relayed = matches!(caller, Caller::Local { .. }).then(|| Relay::actor_in(request.metadata())).flatten();
         let is_relayed = relayed.is_some();
+        // A mount without an export asserts its caller's UID in this way. Admission to an export replaces it.
+        let uid = Relay::origin_in(request.metadata()).and_then(|origin| origin.uid);
         let native = |address| Actor {
             principal: Some(caller.principal()),
-            origin: Origin { protocol: Protocol::Native, address, ..Origin::INTERNAL },
+            origin: Origin { protocol: Protocol::Native, uid, address, is_verified: false },
         };
         let actor = match (relayed, caller) {
             (Some(Actor { principal: None, origin }), _)

@@ -2,10 +2,17 @@
 
 use cluster::ClusterError;
 use cluster::accounts::actor_filter;
-use types::{Action, BlockedUser, Blocklist, Credentials, RecordUpdate, UserRole};
+use namespace::SessionState;
+use types::{Action, BlockedUser, Blocklist, Credentials, Principal, RecordUpdate, UserRole};
 
 use super::catalog::{Catalog, unknown};
 use crate::rpc::invalid_setting;
+
+/// Returns whether a session is that of a mount which needs no export.
+pub fn is_admin_mount(session: &SessionState) -> bool {
+    matches!(session.owner, Some(Principal::Admin(_) | Principal::User(_)))
+        && session.label.starts_with(vfs::MOUNT_LABEL)
+}
 
 impl Catalog {
     /// Returns the entry that blocks an account, a client certificate or a UID.
@@ -79,7 +86,7 @@ impl Catalog {
     }
 
     /// Returns the ways in which a blocked user can still reach files.
-    pub fn limits_of_block(&self, user: &BlockedUser, has_nfs: bool) -> Vec<String> {
+    pub fn limits_of_block(&self, user: &BlockedUser, has_nfs: bool, admin_mounts: &[SessionState]) -> Vec<String> {
         let name = &user.name;
         let mut warnings = Vec::new();
         if let Some(role) = self.active_role(name).map(|user| user.role).filter(|role| *role != UserRole::Client) {
@@ -91,6 +98,14 @@ impl Catalog {
             warnings.push(format!(
                 "a host with NFS, or with a certificate without --run-as, can assert another UID: if {name} controls one, \
                  also run `holdfast export update EXPORT --block ADDRESS`"
+            ));
+        }
+        if let (Some(_), [first, others @ ..]) = (user.uid, admin_mounts) {
+            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+            warnings.push(format!(
+                "an admin's mount without --export ignores blocks: if {name} can use {:?}{more}, unmount it, or mount it \
+                 with --export",
+                first.label
             ));
         }
         warnings

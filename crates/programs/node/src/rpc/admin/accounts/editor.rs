@@ -14,6 +14,7 @@ use types::{
 use wire::{Failure, RequestId, v1};
 
 use super::Scope;
+use super::blocking::is_admin_mount;
 use super::catalog::{Catalog, Who};
 use crate::daemon::{Daemon, Member};
 use crate::passwords::{self, PasswordChange, Passwords};
@@ -174,7 +175,9 @@ impl<'a> Editor<'a> {
         self.spread_blocklist().await?;
         let catalog = self.read().await?;
         let exports = self.member.state.read(|view| view.records::<Export>()).await?;
-        Ok(catalog.limits_of_block(&catalog.blocked_user(name)?, exports.iter().any(|export| export.value.nfs)))
+        let has_nfs = exports.iter().any(|export| export.value.nfs);
+        let mounts = self.member.state.read(|view| view.find_sessions(is_admin_mount)).await?;
+        Ok(catalog.limits_of_block(&catalog.blocked_user(name)?, has_nfs, &mounts))
     }
 
     /// Ends a block. Returns a warning if there was none.
