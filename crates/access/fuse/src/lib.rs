@@ -44,10 +44,10 @@ pub struct MountOptions {
 
 /// Tells for which client a thread of a file server works. It is called on the mount's only thread, so it must not access the mount.
 pub trait ServerClients: Send + Sync {
-    /// Returns the confined relay for a request by `uid`. Without one, the server continues its work for the previous user.
+    /// Returns the confined relay for a request by `uid`. Without one, it names the previous user if there can be no other.
     fn relay(&self, thread: u32, uid: Option<u32>) -> Relay;
 
-    /// Returns the UID of the account that is logged in, if that is certain. The first call for a client may be slow.
+    /// Returns the UID of the account that is logged in, if that is certain. The first call after a login may be slow.
     fn account(&self, thread: u32) -> Option<u32>;
 }
 

@@ -1,4 +1,7 @@
 //! Finds the account and the address that an `smbd` process serves. Each connection has a process of its own.
+//!
+//! A terminal server logs several users in on one connection. Each must connect to a share before using it, and Samba counts these
+//! *tree connects* in the size of a file before it replies. What is known of a connection's user holds only while that count stays.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -93,7 +96,7 @@ impl ProcessId {
 #[derive(Default)]
 struct Peer {
     address: Option<IpAddr>,
-    /// The user of the latest request. A terminal server logs several users in on one connection.
+    /// The user of the latest request.
     latest_uid: Option<u32>,
     /// The result of [`sole_account`], once `smbstatus` has listed the process.
     account: Option<Account>,
@@ -102,17 +105,53 @@ struct Peer {
 #[derive(Clone, Copy)]
 struct Account {
     uid: Option<u32>,
+    /// The number of tree connects before the listing.
+    connects: u64,
+}
+
+impl Peer {
+    /// Returns the user of a request by `uid`. Without one, Samba continues its work for the share's only user, if there is one.
+    fn user(&mut self, uid: Option<u32>, connects: impl FnOnce() -> u64) -> Option<u32> {
+        self.latest_uid = uid.or(self.latest_uid);
+        self.latest_uid.filter(|_| uid.is_some() || connects() == 1)
+    }
+
+    /// Returns the only account that is logged in. Lists the sessions again after each tree connect, or if those are not counted.
+    fn account(&mut self, process: u32, connects: u64, list: impl FnOnce() -> Option<Vec<Session>>) -> Option<u32> {
+        let cached = self.account.filter(|account| connects > 0 && account.connects == connects);
+        self.account = cached.or_else(|| Some(Account { uid: sole_account(&list()?, process), connects }));
+        self.account?.uid
+    }
 }
 
 /// The connections that use one mount.
 pub struct Peers {
     server: IpAddr,
+    mount_point: String,
     known: Mutex<HashMap<ProcessId, Peer>>,
 }
 
 impl Peers {
-    pub fn new(server: IpAddr) -> Self {
-        Self { server, known: Mutex::default() }
+    pub fn new(server: IpAddr, mount_point: String) -> Self {
+        Self { server, mount_point, known: Mutex::default() }
+    }
+
+    /// Returns the file that the share's `root preexec` extends.
+    fn counter_of(&self, process: u32) -> String {
+        format!("{}.{process}", self.mount_point)
+    }
+
+    /// Includes those of earlier processes with the same PID.
+    fn tree_connects(&self, process: u32) -> u64 {
+        fs::metadata(self.counter_of(process)).map_or(0, |counter| counter.len())
+    }
+
+    fn forget_ended(&self, known: &mut HashMap<ProcessId, Peer>) {
+        for id in known.keys().filter(|id| ProcessId::of(id.pid).is_none()) {
+            // The process may have ended before its first tree connect.
+            let _ = rustix::fs::unlink(self.counter_of(id.pid));
+        }
+        known.retain(|id, _| id.exists());
     }
 
     /// Calls a function with the PID and the peer of a thread, unless the thread has ended.
@@ -120,7 +159,7 @@ impl Peers {
         let mut known = self.known.lock();
         let id = ProcessId::of(thread).filter(|id| known.contains_key(id)).or_else(|| ProcessId::of_thread(thread))?;
         if known.len() >= PEERS_MAX {
-            known.retain(|id, _| id.exists());
+            self.forget_ended(&mut known);
         }
         Some(work(id.pid, known.entry(id).or_default()))
     }
@@ -137,28 +176,23 @@ impl fuse::ServerClients for Peers {
         let relay = Relay { protocol: Protocol::Smb, uid, address: None, is_confined: true };
         let complete = |process, peer: &mut Peer| {
             peer.address = peer.address.or_else(|| self.address_of(process));
-            peer.latest_uid = uid.or(peer.latest_uid);
-            Relay { uid: peer.latest_uid, address: peer.address, ..relay }
+            Relay { uid: peer.user(uid, || self.tree_connects(process)), address: peer.address, ..relay }
         };
         self.with_peer(thread, complete).unwrap_or(relay)
     }
 
     fn account(&self, thread: u32) -> Option<u32> {
-        let find = |process, peer: &mut Peer| {
-            peer.account = peer.account.or_else(|| account_of(process));
-            peer.latest_uid = peer.account.and_then(|account| account.uid);
-            peer.latest_uid
-        };
+        let find = |process, peer: &mut Peer| peer.account(process, self.tree_connects(process), list_sessions);
         self.with_peer(thread, find).flatten()
     }
 }
 
 /// Blocks for about 0.1 s. Listing the sessions touches no share.
-fn account_of(process: u32) -> Option<Account> {
+fn list_sessions() -> Option<Vec<Session>> {
     let mut command = Command::new("timeout");
     command.args(["5", "smbstatus", "--configfile", CONFIGURATION]).args(LIST_SESSIONS).stdin(Stdio::null());
     let output = command.output().ok().filter(|output| output.status.success())?;
-    Some(Account { uid: sole_account(&parse_sessions(&String::from_utf8_lossy(&output.stdout)), process) })
+    Some(parse_sessions(&String::from_utf8_lossy(&output.stdout)))
 }
 
 #[cfg(test)]
@@ -185,15 +219,31 @@ PID     Username     Group        Machine                                   Prot
     }
 
     #[test]
-    fn server_acts_for_the_latest_user_of_its_process() {
-        let peers = Peers::new(IpAddr::from([192, 0, 2, 51]));
-        let uid = |thread, uid| peers.relay(thread, uid).uid;
-        let process = std::process::id();
+    fn server_acts_for_the_latest_user_only_after_a_single_tree_connect() {
+        let mut peer = Peer::default();
+        assert_eq!([None, Some(7), None].map(|uid| peer.user(uid, || 1)), [None, Some(7), Some(7)]);
+        assert_eq!([None, Some(8), None].map(|uid| peer.user(uid, || 2)), [None, Some(8), None]);
+    }
+
+    #[test]
+    fn later_login_is_not_taken_for_the_first() {
+        let sessions = [7, 8].map(|uid| Session { process: 41, uid });
+        let mut peer = Peer::default();
+        assert_eq!(peer.account(41, 1, || Some(sessions[..1].to_vec())), Some(7));
+        assert_eq!(peer.account(41, 1, || panic!("the answer is cached")), Some(7));
+        assert_eq!(peer.account(41, 2, || None), None, "the listing has failed");
+        assert_eq!(peer.account(41, 2, || Some(sessions.to_vec())), None);
+        assert_eq!(peer.account(41, 3, || Some(sessions[1..].to_vec())), Some(8));
+    }
+
+    #[test]
+    fn thread_belongs_to_the_peer_of_its_process() {
+        let peers = Peers::new(IpAddr::from([192, 0, 2, 51]), "/nonexistent".to_owned());
         let thread = fs::read_link("/proc/thread-self").unwrap();
         let thread = thread.file_name().unwrap().to_str().unwrap().parse().unwrap();
-        assert_eq!([uid(process, None), uid(process, Some(7)), uid(thread, None)], [None, Some(7), Some(7)]);
+        assert_eq!(peers.with_peer(thread, |process, _| process), Some(std::process::id()));
         // No process has this PID.
-        assert_eq!([uid(0, Some(8)), uid(0, None)], [Some(8), None]);
+        assert_eq!([Some(8), None].map(|uid| peers.relay(0, uid).uid), [Some(8), None]);
     }
 
     #[test]

@@ -345,11 +345,14 @@ shadow:sort = desc
         let valid = audience.map(|audience| audience.valid_users(&admins, self.domain_sid()));
         let invalid = audience.map(|audience| audience.invalid_users(|trustee| self.may_be_root(share, trustee)));
         let blocked_users = self.blocked.iter().map(|uid| audience::sid(Trustee::User(*uid)));
+        let mount_point = mount_point(share);
         let blocked_hosts: Vec<_> = share.blocked.iter().map(host_pattern).collect();
         format!(
             "
 [{}]
-path = {}
+path = {mount_point}
+# The mount learns from this file's size that another user may have begun to use the connection.
+root preexec = truncate -s +1 {mount_point}.%d
 read only = {}
 server smb encrypt = {}
 hosts allow = {}
@@ -360,7 +363,6 @@ invalid users = {}
 full_audit:success = create_file{}
 ",
             share.name,
-            mount_point(share),
             share.read_only,
             if share.smb_encrypt { "required" } else { "default" },
             except(allowed_hosts(share), &blocked_hosts),
@@ -530,6 +532,13 @@ pub mod tests {
         let [inside, outside] = [7, 17].map(|host| IpAddr::from([192, 0, 2, host]));
         assert!(old.is_newly_blocked_in(&new, inside));
         assert!(!old.is_newly_blocked_in(&new, outside) && !new.is_newly_blocked_in(&new, inside));
+    }
+
+    #[test]
+    fn share_counts_the_tree_connects_of_each_process() {
+        let settings = example();
+        let line = format!("\nroot preexec = truncate -s +1 {}.%d\n", mount_point(&settings.shares[0]));
+        assert!(settings.smb_conf().contains(&line));
     }
 
     #[test]
