@@ -5,6 +5,7 @@ use types::{Attributes, FileKind, LeaseMode, Lin, Name, Permissions, Snapshot, S
 
 use crate::cache::Stamp;
 use crate::lease::tree::{Entry, Listed};
+use crate::node::SNAPSHOT_ALIAS;
 use crate::{Node, Requester, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View};
 
 const PAGE_ENTRIES: u32 = 1024;
@@ -101,7 +102,7 @@ impl Vfs {
     }
 
     /// Returns up to `limit` entries that follow a name, and whether there are more. `.snapshot` is returned whole.
-    /// A real entry of that name is left out.
+    /// A real entry of that name is listed as `.snapshot (stored)`, or left out if that would break the order of the names.
     ///
     /// # Errors
     /// `ENOTDIR`, or `ESTALE` if the directory has been deleted.
@@ -113,12 +114,38 @@ impl Vfs {
         loop {
             let (mut entries, more) = self.list_stored(directory, after.as_ref(), limit).await?;
             let hidden = entries.iter().position(|entry| entry.name.as_bytes() == SNAPSHOT_DIRECTORY);
+            if let Some(entry) = hidden.and_then(|index| entries.get_mut(index))
+                && Box::pin(self.has_room_for_alias(directory, &entry.name)).await?
+            {
+                entry.name = Name::new(SNAPSHOT_ALIAS)?;
+                return Ok((entries, more));
+            }
             after = hidden.map(|index| entries.remove(index).name);
             // Callers resume after the last entry, so a page must have one.
             if after.is_none() || !entries.is_empty() || !more {
                 return Ok((entries, more));
             }
         }
+    }
+
+    /// Returns the name of the stored entry that a name in a listing stands for.
+    pub(crate) async fn unaliased(&self, directory: Node, name: Name) -> Result<Name> {
+        if name.as_bytes() != SNAPSHOT_ALIAS {
+            return Ok(name);
+        }
+        let stored = Name::new(SNAPSHOT_DIRECTORY)?;
+        match Box::pin(self.has_room_for_alias(directory, &stored)).await {
+            Ok(true) => Ok(stored),
+            // A caller who may not list the directory can still use its real names.
+            Err(error) if error.0 != Errno::ACCESS => Err(error),
+            _ => Ok(name),
+        }
+    }
+
+    /// Returns whether no entry has the alias as its name, or sorts between `stored` and the alias. Listings resume by name.
+    async fn has_room_for_alias(&self, directory: Node, stored: &Name) -> Result<bool> {
+        let (next, _) = self.list_stored(directory, Some(stored), 1).await?;
+        Ok(next.first().is_none_or(|entry| entry.name.as_bytes() > SNAPSHOT_ALIAS))
     }
 
     async fn list_stored(

@@ -74,7 +74,7 @@ fn check_new_name(name: &Name) -> Result<()> {
 
 impl Vfs {
     /// Looks up a name. `.snapshot` is the virtual directory in every live one. A real entry of that name could forge
-    /// snapshots, so it is hidden.
+    /// snapshots, so it is found as `.snapshot (stored)`.
     ///
     /// # Errors
     /// `ENOENT`, `ENOTDIR`, or `ESTALE` if the directory has been deleted.
@@ -82,7 +82,8 @@ impl Vfs {
         if parent.view == View::SnapshotList {
             return self.lookup_snapshot(parent.lin, name).await;
         }
-        let entry = self.lookup_entry(parent, name).await;
+        let stored = self.unaliased(parent, name.clone()).await?;
+        let entry = self.lookup_entry(parent, &stored).await;
         if name.as_bytes() != SNAPSHOT_DIRECTORY {
             return entry;
         }
@@ -336,6 +337,7 @@ impl Vfs {
     /// `ENOENT`, `ENOTEMPTY`, `EISDIR` or `ENOTDIR`.
     pub async fn remove(&self, parent: Node, name: Name, expect: Removal) -> Result<()> {
         let parent = parent.writable()?;
+        let name = self.unaliased(Node::head(parent), name).await?;
         if expect == Removal::Directory {
             self.local.lock().last_rmdir = Some(self.clock.now());
         }
@@ -365,6 +367,7 @@ impl Vfs {
     pub async fn rename(self: &Arc<Self>, from: (Node, Name), to: (Node, Name), mode: RenameMode) -> Result<Renamed> {
         let from_parent = from.0.writable()?;
         let to_parent = to.0.writable()?;
+        let from = (from.0, self.unaliased(from.0, from.1).await?);
         check_new_name(&to.1)?;
         if mode == RenameMode::Exchange {
             check_new_name(&from.1)?;

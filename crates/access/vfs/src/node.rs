@@ -7,6 +7,8 @@ use crate::Result;
 
 /// The hidden entry of every directory that lists its snapshots.
 pub const SNAPSHOT_DIRECTORY: &[u8] = b".snapshot";
+/// The name under which a real entry named [`SNAPSHOT_DIRECTORY`] is shown, so that it can be used but cannot forge snapshots.
+pub const SNAPSHOT_ALIAS: &[u8] = b".snapshot (stored)";
 
 /// An inode in one version of the file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

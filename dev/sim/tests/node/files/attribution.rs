@@ -372,9 +372,11 @@ fn real_entry_cannot_pass_for_the_snapshots() {
             [(".snapshot", FileKind::Directory), ("monday", FileKind::Directory), ("file", FileKind::File)]
         {
             parent =
-                admin.execute_on_inode("create", create(parent, text, NewInode::new(kind, 0o755))).await.unwrap().lin;
+                admin.execute_on_inode("create", create(parent, text, NewInode::new(kind, 0o777))).await.unwrap().lin;
         }
-        Box::pin(mount_shows_only_the_snapshots(&office.mount(host).await)).await;
+        let vfs = office.mount(host).await;
+        Box::pin(mount_shows_only_the_snapshots(&vfs)).await;
+        Box::pin(real_entry_is_reached_by_its_alias(&vfs)).await;
     });
 }
 
@@ -383,8 +385,27 @@ async fn mount_shows_only_the_snapshots(vfs: &Arc<Vfs>) {
     let snapshots = vfs.lookup(root, &name(".snapshot")).await.unwrap().node;
     let monday = vfs.lookup(snapshots, &name("monday")).await.unwrap().node;
     assert_eq!(vfs.lookup(monday, &name("file")).await.unwrap().attributes.size, 7);
-    let (page, more) = vfs.list(root, None, 1).await.unwrap();
-    assert_eq!((&page[0].name, more), (&name("file"), true));
     let renaming = vfs.rename((root, name("own")), (root, name(".snapshot")), RenameMode::Replace);
     assert_eq!(Box::pin(renaming).await.map(drop), Err(Errno::EXIST.into()));
+}
+
+async fn real_entry_is_reached_by_its_alias(vfs: &Arc<Vfs>) {
+    let root = Node::head(Lin::ROOT);
+    let alias = name(".snapshot (stored)");
+    let (page, _) = vfs.list(root, None, 1).await.unwrap();
+    let stored = vfs.lookup(root, &alias).await.unwrap().node;
+    assert_eq!((&page[0].name, page[0].node), (&alias, stored));
+    assert_eq!(vfs.list(root, Some(&alias), 1).await.unwrap().0[0].name, name("file"));
+
+    // An entry that really has that name comes first.
+    let new = NewFile::new(FileKind::File, 0o644, Creator { uid: 0, gid: 0 });
+    let namesake = Box::pin(vfs.create(root, alias.clone(), new)).await.unwrap().node;
+    assert_eq!(vfs.list(root, None, 1).await.unwrap().0[0].node, namesake);
+    Box::pin(vfs.remove(root, alias.clone(), Removal::NotDirectory)).await.unwrap();
+
+    let monday = vfs.lookup(stored, &name("monday")).await.unwrap().node;
+    Box::pin(vfs.remove(monday, name("file"), Removal::NotDirectory)).await.unwrap();
+    Box::pin(vfs.remove(stored, name("monday"), Removal::Directory)).await.unwrap();
+    Box::pin(vfs.remove(root, alias.clone(), Removal::Directory)).await.unwrap();
+    assert_eq!(vfs.lookup(root, &alias).await.map(drop), Err(Errno::NOENT.into()));
 }
