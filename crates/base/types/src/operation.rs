@@ -173,7 +173,8 @@ pub enum Operation {
     },
     /// An operation on the file audit. Needs format level 2. Returns [`Outcome::Done`].
     FileAudit(Box<crate::FileAuditOperation>),
-    /// A file system mutation that is rejected with `RangeChanged` unless its conditions hold. Needs format level 2.
+    /// A file system mutation that is rejected with `RangeChanged` unless its conditions hold. Quotas do not limit it.
+    /// Needs format level 2.
     Guarded(Box<crate::Guarded>),
 }
 

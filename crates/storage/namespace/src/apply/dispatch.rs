@@ -40,7 +40,8 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
             // Leases come first, because a holder's buffered changes may invalidate the conditions.
             tx.check_leases(None, &guarded.change)?;
             crate::file_audit::check_expected(tx, &guarded.expected)?;
-            perform_change(tx, &guarded.change)
+            // Its job has checked the quotas for the end result. The steps in between may exceed them.
+            perform_change(tx, &guarded.change, Enforcement::Skip)
         }
         Operation::FileAudit(operation) => crate::file_audit::perform(tx, operation),
         Operation::Lease(operation) => leases::perform(tx, operation),
@@ -89,12 +90,12 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &Operation) -> Result<Outcom
 
 fn perform_change_as(tx: &mut Transaction<'_>, subject: Option<&Subject>, change: &Change) -> Result<Outcome, Failure> {
     tx.check_leases(subject, change)?;
-    let Some(subject) = subject else { return perform_change(tx, change) };
+    let Some(subject) = subject else { return perform_change(tx, change, Enforcement::Enforced) };
     tx.is_unprivileged = !subject.credentials.is_root();
     tx.caller_uid = Some(subject.credentials.uid);
     let change = authorize_change(tx, subject, change)?;
     tx.is_untrusted = matches!(subject.principal, Some(Principal::Client(_)));
-    let outcome = perform_change(tx, &change)?;
+    let outcome = perform_change(tx, &change, Enforcement::Enforced)?;
     let opens = matches!(change, Change::OpenHandle { .. } | Change::Create(Create { open: true, .. }));
     if let (true, Outcome::Inode(opened)) = (opens, &outcome) {
         tx.bind_handle(opened.lin, subject.root)?;
@@ -102,7 +103,7 @@ fn perform_change_as(tx: &mut Transaction<'_>, subject: Option<&Subject>, change
     Ok(outcome)
 }
 
-fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, Failure> {
+fn perform_change(tx: &mut Transaction<'_>, change: &Change, mut enforcement: Enforcement) -> Result<Outcome, Failure> {
     if import::modifies_files(change) {
         import::reject_during_recovery(tx)?;
     }
@@ -145,7 +146,9 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
         Change::ReleaseLeases { recalls } => tx.release_leases(recalls).map(|()| Outcome::Done),
     }?;
     tx.check_pools(change)?;
-    let enforcement = if import::modifies_files(change) { tx.spend_allowance(change)? } else { Enforcement::Enforced };
+    if enforcement == Enforcement::Enforced && import::modifies_files(change) {
+        enforcement = tx.spend_allowance(change)?;
+    }
     tx.settle_accounts(enforcement)?;
     tx.free_unused_blocks()?;
     Ok(outcome)
