@@ -1,10 +1,12 @@
 //! Gives restored directories the exports, quotas and placement rules that they had when they were removed.
 //!
-//! A restored directory has a new LIN, so its predecessor is found by path. Quotas and rules come first, so that an export never
-//! serves a directory without them. Each step is skipped once it is done, so a job may repeat all of them.
+//! A restored directory has a new LIN, so its predecessor is found by path, unless the job knows it. Quotas and rules come first, so
+//! that an export never serves a directory without them. Each step is skipped once it is done, so a job may repeat all of them.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use control::{State, StateError, optional};
 use namespace::{Failure, View};
@@ -20,6 +22,8 @@ pub enum Provenance {
     Snapshot(View),
     /// A job that has created inodes with these LINs.
     Created(RangeInclusive<u64>),
+    /// A job that knows the copy of each removed directory, by its LIN.
+    Copies(Arc<BTreeMap<Lin, Lin>>),
 }
 
 /// A tree that has been restored to its own path.
@@ -81,13 +85,17 @@ impl RestoredTree {
         Ok(None)
     }
 
-    /// Finds the successor of a removed directory at its path in the snapshot, or else at the `recorded` path.
+    /// Finds the successor of a removed directory at the path of its copy, at its path in the snapshot, or else at the `recorded` path.
     fn successor(&self, live: &View, removed: Lin, recorded: &[u8]) -> Result<Option<Successor>, Failure> {
-        let saved_path = match &self.provenance {
+        let known_path = match &self.provenance {
             Provenance::Snapshot(saved) => optional(saved.directory_path(removed))?.flatten(),
             Provenance::Created(_) => None,
+            Provenance::Copies(copies) => match copies.get(&removed) {
+                Some(copy) => optional(live.directory_path(*copy))?.flatten(),
+                None => return Ok(None),
+            },
         };
-        let path = saved_path.as_deref().unwrap_or(recorded);
+        let path = known_path.as_deref().unwrap_or(recorded);
         let mut names = path_components(path);
         if !path_components(&self.path).all(|name| names.next() == Some(name)) {
             return Ok(None);
@@ -95,6 +103,7 @@ impl RestoredTree {
         let Some(found) = directory_at(live, path)? else { return Ok(None) };
         let is_restored = match &self.provenance {
             Provenance::Created(lins) => lins.contains(&found.lin.0),
+            Provenance::Copies(copies) => copies.get(&removed) == Some(&found.lin),
             // A higher LIN than the source's is an earlier copy of it. A lower one was removed before the source was made.
             Provenance::Snapshot(saved) => directory_at(saved, path)?
                 .is_some_and(|source| source.lin <= removed && source.lin != found.lin && source.uid == found.uid),

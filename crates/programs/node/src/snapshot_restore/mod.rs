@@ -13,6 +13,7 @@ pub use settings::{missing_export_alerts, reattach};
 use client::{Client, ClientError, FilePath, Restored, Session};
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobError, JobKind, Progress};
+use import::Provenance;
 use namespace::View;
 use runtime::{OnError, Tasks, blocking};
 use serde::{Deserialize, Serialize};
@@ -154,7 +155,7 @@ impl SnapshotRestore {
         }
         let mut reattached = Vec::new();
         if path_components(&self.path).eq(path_components(&self.destination)) {
-            reattached = reattach(state, Some(view), &self.path).await.map_err(Failure::from)?;
+            reattached = reattach(state, Provenance::Snapshot(view), &self.path).await.map_err(Failure::from)?;
         }
         Ok((restore.restored().clone(), reattached))
     }

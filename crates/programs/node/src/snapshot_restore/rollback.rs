@@ -10,7 +10,7 @@ use client::{FilePath, Restored, Session};
 use cluster::leases::Holders;
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobError, JobKind, Progress};
-use import::in_place;
+use import::{Provenance, in_place};
 use namespace::View;
 use runtime::blocking;
 use serde::{Deserialize, Serialize};
@@ -135,15 +135,20 @@ impl Rollback {
             changes: Some(differences.describe(&self.restore.path, self.dry_run, undo_snapshot)),
             ..RollbackJob::default()
         };
-        if is_idle {
+        if self.dry_run {
             return Ok(report);
         }
 
-        self.prepare(session, state).await?;
-        let applied = Box::pin(self.apply(versions, &moves, session, state, progress)).await;
-        let Restored { failed, failures, .. } = applied.map_err(|error| self.with_undo_snapshot(error))?;
-        let reattached = Box::pin(reattach(state, Some(saved), &self.restore.path)).await.map_err(Failure::from)?;
-        Ok(RollbackJob { failed, failures, reattached, ..report })
+        let mut restored = Restored::default();
+        if !is_idle {
+            self.prepare(session, state).await?;
+            let applied = Box::pin(self.apply(versions, &moves, session, state, progress)).await;
+            restored = applied.map_err(|error| self.with_undo_snapshot(error))?;
+        }
+        // Also if nothing differs, because a cancelled job may have done everything else.
+        let reattached =
+            Box::pin(reattach(state, Provenance::Snapshot(saved), &self.restore.path)).await.map_err(Failure::from)?;
+        Ok(RollbackJob { failed: restored.failed, failures: restored.failures, reattached, ..report })
     }
 
     /// Exempts the session from quotas, and takes the undo snapshot unless an earlier attempt has.

@@ -8,11 +8,14 @@ use namespace::View;
 use types::{Export, Stored};
 use wire::{AlertCode, v1};
 
-/// Gives the directories at and beneath `path`, which have been restored from the snapshot `saved`, the settings that they had when
-/// they were removed. Returns a message for each. It may be repeated.
-pub async fn reattach(state: &ReplicatedState, saved: Option<View>, path: &[u8]) -> Result<Vec<String>, ClusterError> {
-    let Some(saved) = saved else { return Ok(Vec::new()) };
-    let tree = RestoredTree { path: path.to_vec(), provenance: Provenance::Snapshot(saved) };
+/// Gives the restored directories at and beneath `path` the settings that they had when they were removed. Returns a message for
+/// each. It may be repeated.
+pub async fn reattach(
+    state: &ReplicatedState,
+    provenance: Provenance,
+    path: &[u8],
+) -> Result<Vec<String>, ClusterError> {
+    let tree = RestoredTree { path: path.to_vec(), provenance };
     let records: &(dyn State + 'static) = state;
     let messages = Box::pin(tree.reattach(records)).await?;
     if !messages.is_empty() {

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sim::cluster::{Cli, Cluster, simulate, world};
+use sim::cluster::{Cli, Cluster, eventually, simulate, world};
 
 use crate::support::write_random;
 
@@ -67,6 +67,37 @@ fn undo_keeps_the_work_of_others_and_can_be_undone() {
         cli.all_ok(&["audit --files --set-size 0", "fs mkdir /unseen", "audit --files --set-size 1GiB"]);
         cli.ok("snapshot create tuesday");
         cli.fails(UNDO, "use snapshot tuesday");
+    });
+}
+
+#[test]
+fn only_recreated_directories_get_their_settings_back_even_after_a_cancellation() {
+    simulate(|| {
+        let cluster = office(1);
+        let cli = cluster.cli(1);
+        let serves = |export: &str| cli.try_ok(&format!("fs --export {export} ls /")).is_ok();
+        cli.all_ok(&["fs mkdir /office/old", "export create old /office/old", "snapshot create monday"]);
+        cli.all_ok(&["fs rm -r --yes /office/old", "fs mkdir /office/old"]);
+        cli.ok(&format!("fs mkdir -p /office/new{}", "/d".repeat(DEPTH)));
+        cli.all_ok(&["export create new /office/new", "quota set /office/new --bytes 1GiB", "snapshot create noon"]);
+        by(&cluster, "bob", "rm -r --yes /office/new");
+
+        cluster.nodes()[0].machine().set_disk_delay(Duration::from_millis(50));
+        cli.ok(&format!("{UNDO} --detach"));
+        eventually("the first directory", || cli.try_ok("fs stat /office/new").is_ok());
+        cli.ok("job cancel snapshot-rollback-1");
+        cluster.nodes()[0].machine().set_disk_delay(Duration::ZERO);
+        assert!(!serves("new"));
+
+        // Bob has changed nothing there, so this job has no steps.
+        let idle = "snapshot rollback monday /office/old --changed-by bob";
+        cli.ok(&format!("{idle} --dry-run"));
+        assert!(!serves("new"));
+        assert_eq!(cli.json(idle)["undo_snapshot"], Value::Null);
+        assert!(serves("new"));
+        assert_eq!(cli.json("quota show /office/new")["bytes_limit"], 1 << 30);
+        cli.ok(UNDO);
+        assert!(!serves("old"));
     });
 }
 

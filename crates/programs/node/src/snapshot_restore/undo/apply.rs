@@ -1,7 +1,7 @@
 //! Carries out a plan, a batch at a time.
 //!
 //! New inodes and links are made under temporary names, through the job's session, which is exempt from quotas. Everything else is a
-//! [`Guarded`] change. A crash leaves temporary entries, which the next plan removes.
+//! [`Guarded`] change, which is exempt too. A crash leaves temporary entries, which the next plan removes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -119,6 +119,11 @@ impl Copied {
 pub struct Temporaries(pub BTreeMap<Slot, Entry>);
 
 impl Temporaries {
+    /// Returns whether the event, which it has not observed yet, concerns one of them.
+    pub fn has_entry_of(&self, event: &FileEvent) -> bool {
+        Slot::of(&event.place).is_some_and(|slot| self.0.contains_key(&slot))
+    }
+
     pub fn observe(&mut self, event: &FileEvent) {
         let is_temporary = |slot: &Slot| slot.name.as_bytes().starts_with(TEMPORARY_PREFIX.as_bytes());
         for Effect { lin, lost, gained } in effects(event) {

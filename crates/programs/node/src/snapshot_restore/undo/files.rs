@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use cluster::ClusterError;
 use control::optional;
 use namespace::{DirectoryEntry, View};
-use types::{Attributes, FileEvent, Lin, Revision, SnapshotId, SnapshotState};
+use types::{Attributes, FileEvent, FileKind, Lin, Revision, SnapshotId, SnapshotState};
 
-use super::events::{Copied, Slot, Temporaries};
+use super::events::{Copied, Slot, Temporaries, for_each_change};
 
 /// An inode in a snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -62,8 +62,10 @@ impl Files {
 
     /// Learns what undo jobs have done. It must see the events in order.
     pub fn observe(&mut self, event: &FileEvent) {
+        // A user can give any file the name of a copy, and an undo then renames it back.
+        let copied = Copied::by(event).filter(|_| self.temporaries.has_entry_of(event));
         self.temporaries.observe(event);
-        if let Some(copied) = Copied::by(event) {
+        if let Some(copied) = copied {
             let file = self.file(copied.file);
             self.originals.insert(event.lin, file);
             self.copies.entry(file).or_default().push(event.lin);
@@ -119,4 +121,22 @@ impl Files {
         }
         Ok(None)
     }
+}
+
+/// Maps each directory that an undo has recreated since the snapshot to its newest copy.
+pub fn recreated_directories(live: &View, snapshot: SnapshotId) -> Result<BTreeMap<Lin, Lin>, ClusterError> {
+    let mut files = Files::new(live.clone(), snapshot)?;
+    let since = files.base.view.revision();
+    for_each_change(live, since, |event| {
+        if event.kind == FileKind::Directory {
+            files.observe(event);
+        }
+        Ok(())
+    })?;
+    let mut recreated = BTreeMap::new();
+    for (file, copies) in &files.copies {
+        let Some((newest, earlier)) = copies.split_last() else { continue };
+        recreated.extend(earlier.iter().chain([file]).map(|removed| (*removed, *newest)));
+    }
+    Ok(recreated)
 }

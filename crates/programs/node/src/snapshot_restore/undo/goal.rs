@@ -13,6 +13,8 @@ use super::history::{Aspect, History};
 
 pub const CHANGED: &str = "someone else has changed it since";
 const ATTRIBUTES_SHARED: &str = "its attributes stay, because no snapshot has them as others had set them";
+pub const DATA_SHARED: &str = "its data stays, because no snapshot has it as others had left it";
+pub const INTERLEAVED: &str = "restored only as far back as someone else's last change";
 const NO_VERSION: &str = "no snapshot has an earlier version";
 const OLDER_VERSION: &str = "restored, but without someone else's changes, which are in no snapshot";
 const PRIVATE: &str = "recreated for its owner alone, because no snapshot has its permissions";
@@ -47,7 +49,7 @@ pub struct Goal {
     /// Set if it gets a new inode.
     pub content: Option<Content>,
     pub metadata: Option<Metadata>,
-    /// Whether someone else has written to it after the user. None of its inodes may be replaced then.
+    /// Whether it has data of someone else that the undo must keep. None of its inodes may be replaced then.
     pub is_contested: bool,
     /// The user's last change of a name.
     pub renamed: Revision,
@@ -121,6 +123,7 @@ impl Goal {
                 let is_unwritten = history.data.own.is_none() && !history.data.has_other_change_after(version.taken);
                 let has_mtime = is_unwritten && self.kind != FileKind::Directory;
                 self.metadata = Some(Metadata::Saved { version, has_mtime });
+                self.reason = history.attributes.is_interleaved.then_some(INTERLEAVED).or(self.reason);
             }
             _ if history.attributes.is_contested() => self.reason = Some(CHANGED),
             _ => self.reason = Some(ATTRIBUTES_SHARED),
@@ -129,15 +132,28 @@ impl Goal {
     }
 
     fn choose_content(&mut self, files: &Files, file: Lin, history: &History) -> Result<(), ClusterError> {
-        let before = match history.data.own {
-            own if self.current.is_none() => own.unwrap_or(history.renamed),
-            Some(own) if !self.is_contested => own,
-            own => {
-                self.reason = own.map(|_| CHANGED).or(self.reason);
+        let mut data = history.data;
+        if self.current.is_none() {
+            // The removal is the user's last change of the data.
+            data.record_own(history.renamed);
+        } else if self.is_contested {
+            self.reason = Some(CHANGED);
+            return Ok(());
+        }
+        let Some(before) = data.own else { return Ok(()) };
+        // A later snapshot with the same data may have permissions that others have tightened.
+        let own = match history.attributes.other {
+            Some(_) => files.newest(file, before)?,
+            None => version(files, file, data, before)?,
+        };
+        if data.is_interleaved {
+            self.is_contested = self.current.is_some() && !has_work_of_others(files, file, data, own)?;
+            if self.is_contested {
+                self.reason = Some(DATA_SHARED);
                 return Ok(());
             }
-        };
-        let own = version(files, file, history.data, before)?;
+            self.reason = Some(INTERLEAVED);
+        }
         let found = if own.is_some() { own } else { self.predecessor(files)? };
         let Some(found) = found else {
             self.lack_version(history);
@@ -190,6 +206,13 @@ fn wanted_names(kind: FileKind, present: &BTreeMap<Slot, Lin>, history: &History
     let wanted: BTreeSet<_> = history.removed.iter().chain(kept).take(limit).cloned().collect();
     // Only the user's own files may lose their last name.
     if wanted.is_empty() { present.keys().cloned().collect() } else { wanted }
+}
+
+/// Returns whether there is a version, and it has all that others have written.
+fn has_work_of_others(files: &Files, file: Lin, data: Aspect, version: Option<Version>) -> Result<bool, ClusterError> {
+    let Some(version) = version.filter(|version| !data.has_other_change_after(version.taken)) else { return Ok(false) };
+    // If an earlier undo has left two inodes, they may have written to the other one.
+    Ok(files.names(&files.live.at(version.snapshot)?, file)?.values().all(|lin| *lin == version.lin))
 }
 
 /// Returns the version from before the user's change that has the most of the work of others.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use cluster::ClusterError;
 use control::optional;
+use namespace::View;
 use types::{ErrorKind, FileAction, FileEvent, FileKind, Lin, Name, Revision, path_components};
 use wire::{ErrorCode, Failure};
 
@@ -19,13 +20,22 @@ const CACHED_DIRECTORIES_MAX: usize = 65_536;
 /// Who has changed the data of a file, or its attributes.
 #[derive(Clone, Copy, Default)]
 pub struct Aspect {
-    /// The user's first change.
+    /// The first of the user's last run of changes.
     pub own: Option<Revision>,
     /// The last change by anyone else.
     pub other: Option<Revision>,
+    /// Whether the user has also changed it before that run, and someone else in between.
+    pub is_interleaved: bool,
 }
 
 impl Aspect {
+    pub fn record_own(&mut self, revision: Revision) {
+        self.is_interleaved |= self.is_contested();
+        if self.own.is_none() || self.is_contested() {
+            self.own = Some(revision);
+        }
+    }
+
     /// Returns whether someone else has changed it after the user did.
     pub fn is_contested(self) -> bool {
         self.own.is_some() && self.other > self.own
@@ -66,12 +76,10 @@ impl History {
         match action {
             // The user may have used a rewrite to change the data.
             FileAction::Write | FileAction::Rewrite => {
-                self.data.own.get_or_insert(event.revision);
+                self.data.record_own(event.revision);
                 self.copied = None;
             }
-            FileAction::SetAttributes => {
-                self.attributes.own.get_or_insert(event.revision);
-            }
+            FileAction::SetAttributes => self.attributes.record_own(event.revision),
             _ => {
                 self.is_own |= action == FileAction::Create;
                 self.renamed = event.revision;
@@ -88,7 +96,7 @@ impl History {
     fn record_other(&mut self, action: FileAction, revision: Revision) {
         if std::mem::take(&mut self.is_own) {
             // The file is now shared as it is. Only the user's later changes can be undone.
-            self.data.own = None;
+            self.data.own = (action == FileAction::Write).then_some(self.renamed);
             self.attributes.own = None;
             self.accept_names();
         }
@@ -109,7 +117,7 @@ impl History {
         self.removed.clear();
     }
 
-    /// An undo may move a file out of the way, or into a directory that stands in for a removed one. Such a name is not final.
+    /// An undo may move a file out of the way, or recreate a directory beside its name. Such a name is not final.
     fn record_undo(&mut self, gained: Option<Slot>, is_in_place: bool) {
         let is_provisional = |slot: &Slot| !is_in_place && self.has_changed_names() && !self.removed.contains(slot);
         let provisional = gained.filter(is_provisional);
@@ -129,6 +137,10 @@ pub struct Scope {
     /// Whether nothing is at the path now.
     pub is_missing: bool,
     directories: BTreeMap<Lin, bool>,
+    /// The directories above the path, with their names in the snapshot.
+    ancestors: BTreeMap<Lin, Slot>,
+    /// Those that the user has renamed move here.
+    pub renamed_ancestors: BTreeMap<Lin, Slot>,
 }
 
 impl Scope {
@@ -141,7 +153,20 @@ impl Scope {
             live = found.map(|entry| entry.lin);
         }
         let roots = live.into_iter().chain([selection.root]).collect();
-        Ok(Self { path: selection.path.clone(), roots, is_missing: live.is_none(), directories: BTreeMap::new() })
+        Ok(Self {
+            path: selection.path.clone(),
+            roots,
+            is_missing: live.is_none(),
+            directories: BTreeMap::new(),
+            ancestors: ancestors(&files.base.view, &selection.path)?,
+            renamed_ancestors: BTreeMap::new(),
+        })
+    }
+
+    fn note_ancestor(&mut self, file: Lin, event: &FileEvent) {
+        if matches!(event.action, FileAction::Rename | FileAction::Exchange) {
+            self.renamed_ancestors.extend(self.ancestors.remove_entry(&file));
+        }
     }
 
     fn has_file(&mut self, files: &Files, file: Lin, event: &FileEvent) -> Result<bool, ClusterError> {
@@ -181,6 +206,20 @@ impl Scope {
     }
 }
 
+/// Returns the directories above a path, with their names.
+fn ancestors(view: &View, path: &[u8]) -> Result<BTreeMap<Lin, Slot>, ClusterError> {
+    let mut names: Vec<_> = path_components(path).filter_map(|name| Name::new(name.to_vec()).ok()).collect();
+    names.pop();
+    let mut ancestors = BTreeMap::new();
+    let mut parent = Lin::ROOT;
+    for name in names {
+        let directory = view.lookup(parent, &name)?.lin;
+        ancestors.insert(directory, Slot { parent, name });
+        parent = directory;
+    }
+    Ok(ancestors)
+}
+
 /// Returns the history of each file in scope that the user has changed.
 pub fn read(
     files: &mut Files,
@@ -210,6 +249,7 @@ fn select(files: &mut Files, scope: &mut Scope, selection: &Selection) -> Result
         files.observe(event);
         for lin in event.displaced.into_iter().chain([event.lin]).filter(|_| selection.matches(event)) {
             let file = files.file(lin);
+            scope.note_ancestor(file, event);
             if !histories.contains_key(&file) && scope.has_file(files, file, event)? {
                 histories.insert(file, History::default());
             }

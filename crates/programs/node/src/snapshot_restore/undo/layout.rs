@@ -1,18 +1,21 @@
 //! Makes the goals of all files fit into one tree. A name is never taken from a file that stays. All functions block.
+//!
+//! A removed directory is always recreated. Another one of the same name may have other permissions, and must not get its export.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::ClusterError;
-use types::{FileKind, Lin};
+use types::{FileKind, Lin, Name};
 
 use super::events::Slot;
 use super::files::Files;
-use super::goal::{Content, Goal, Metadata};
+use super::goal::Goal;
 
 /// Directory entries that are read at once.
 const PAGE: usize = 256;
 
+const BESIDE: &str = "recreated under this name, because another file has its former one";
 const NAME_IN_USE: &str = "another file has its former name";
 const NO_DIRECTORY: &str = "its former directory cannot be restored";
 const NOT_EMPTY: &str = "it contains files that stay";
@@ -27,28 +30,17 @@ pub enum Time {
 pub struct Layout {
     pub files: Files,
     pub goals: BTreeMap<Lin, Goal>,
-    /// The directory that takes the entries of each one: itself, unless it was removed and another has its name.
-    stand_ins: BTreeMap<Lin, Lin>,
-    recreated: BTreeMap<Slot, Lin>,
     /// The live names of the directories that have no goal.
     cached_names: BTreeMap<Lin, Option<Slot>>,
 }
 
 impl Layout {
     pub fn settle(files: Files, goals: BTreeMap<Lin, Goal>) -> Result<Self, ClusterError> {
-        let mut this = Self {
-            files,
-            goals,
-            stand_ins: BTreeMap::new(),
-            recreated: BTreeMap::new(),
-            cached_names: BTreeMap::new(),
-        };
-        for file in this.newest_first() {
-            this.provide_parents(file)?;
-        }
+        let mut this = Self { files, goals, cached_names: BTreeMap::new() };
+        this.provide_parents()?;
         this.keep_replacements()?;
         let order = this.newest_first();
-        // Each round only adds to what stays, so the loop ends.
+        // Each round adds to what stays or gives a directory its one other name, so the loop ends.
         while this.resolve_conflicts(&order)? {}
         Ok(this)
     }
@@ -66,71 +58,23 @@ impl Layout {
         }
     }
 
-    fn provide_parents(&mut self, file: Lin) -> Result<(), ClusterError> {
-        let Some(goal) = self.goals.get(&file).filter(|goal| !goal.wanted.is_empty()) else { return Ok(()) };
-        if goal.kind == FileKind::Directory && goal.current.is_none() {
-            return self.provide(file).map(drop);
-        }
-        let former = goal.wanted.clone();
-        let mut wanted = BTreeSet::new();
-        for Slot { parent, name } in former {
-            wanted.insert(Slot { parent: self.provide(parent)?, name });
-        }
-        self.edit(file, |goal| goal.wanted = wanted);
-        Ok(())
-    }
-
-    /// Plans to recreate a directory and those above it, if they are missing. Returns its stand-in.
-    fn provide(&mut self, mut directory: Lin) -> Result<Lin, ClusterError> {
-        let mut missing = Vec::new();
-        while !self.stand_ins.contains_key(&directory) {
-            self.stand_ins.insert(directory, directory);
-            if self.files.inode(&self.files.live, directory)?.is_none()
-                && let Some(Slot { parent, name }) = self.former_name(directory)?
+    /// Plans to recreate the removed directories that other files need, whoever has removed them.
+    fn provide_parents(&mut self) -> Result<(), ClusterError> {
+        let mut pending: BTreeSet<_> =
+            self.goals.values().flat_map(|goal| &goal.wanted).map(|slot| slot.parent).collect();
+        let files = &self.files;
+        while let Some(directory) = pending.pop_first() {
+            let is_planned = self.goals.get(&directory).is_some_and(|goal| !goal.wanted.is_empty());
+            if !is_planned
+                && files.inode(&files.live, directory)?.is_none()
+                && let Some(version) = files.newest(directory, files.live.revision())?
+                && let Some(slot) = files.names(&files.live.at(version.snapshot)?, directory)?.into_keys().next()
             {
-                missing.push((directory, name));
-                directory = parent;
+                pending.insert(slot.parent);
+                self.goals.insert(directory, Goal::parent(version, slot));
             }
         }
-        let mut parent = self.stand_ins.get(&directory).copied().unwrap_or(directory);
-        for (removed, name) in missing.into_iter().rev() {
-            parent = self.adopt_or_recreate(removed, Slot { parent, name })?;
-            self.stand_ins.insert(removed, parent);
-        }
-        Ok(parent)
-    }
-
-    /// Returns the name of a removed directory, and gives it a goal if the user is not the one who has removed it.
-    fn former_name(&mut self, directory: Lin) -> Result<Option<Slot>, ClusterError> {
-        if let Some(slot) = self.goals.get(&directory).and_then(|goal| goal.wanted.first()) {
-            return Ok(Some(slot.clone()));
-        }
-        let Some(version) = self.files.newest(directory, self.files.live.revision())? else { return Ok(None) };
-        let slot = self.files.names(&self.files.live.at(version.snapshot)?, directory)?.into_keys().next();
-        self.goals.extend(slot.clone().map(|slot| (directory, Goal::parent(version, slot))));
-        Ok(slot)
-    }
-
-    fn adopt_or_recreate(&mut self, removed: Lin, slot: Slot) -> Result<Lin, ClusterError> {
-        let occupant = self.files.lookup(&self.files.live, &slot)?.filter(|entry| entry.kind == FileKind::Directory);
-        let moves_away = |goal: &Goal| !goal.wanted.is_empty() && !goal.wanted.contains(&slot);
-        let occupant = occupant.map(|entry| self.files.file(entry.lin));
-        let occupant = occupant.filter(|file| !self.goals.get(file).is_some_and(moves_away));
-        let Some(stand_in) = occupant.or_else(|| self.recreated.get(&slot).copied()) else {
-            self.recreated.insert(slot.clone(), removed);
-            self.edit(removed, |goal| goal.wanted = BTreeSet::from([slot]));
-            return Ok(removed);
-        };
-        let metadata = self.goals.remove(&removed).and_then(|goal| match goal.content {
-            Some(Content::Copy(version)) => goal.metadata.or(Some(Metadata::Saved { version, has_mtime: false })),
-            _ => None,
-        });
-        // The user's own directory stays, but with the permissions of the removed one.
-        if let Some(goal) = self.goals.get_mut(&stand_in).filter(|goal| goal.wanted.is_empty()) {
-            goal.stay();
-            goal.metadata = metadata;
-        }
-        Ok(stand_in)
+        Ok(())
     }
 
     /// If the user has replaced a file that no snapshot has, the replacement is all that is left of it.
@@ -157,11 +101,7 @@ impl Layout {
             for slot in new {
                 let Some(reason) = self.obstacle(&slot, &mut claims)? else { continue };
                 is_changed = true;
-                self.edit(file, |goal| {
-                    goal.wanted.remove(&slot);
-                    goal.stay();
-                    goal.reason = Some(reason);
-                });
+                self.edit(file, |goal| give_up(goal, file, &slot, reason));
             }
         }
         let filled: BTreeSet<_> = claims.into_iter().map(|slot| slot.parent).collect();
@@ -223,7 +163,7 @@ impl Layout {
         Ok(Some(slots))
     }
 
-    fn name_of(&mut self, directory: Lin, time: Time) -> Result<Option<Slot>, ClusterError> {
+    pub fn name_of(&mut self, directory: Lin, time: Time) -> Result<Option<Slot>, ClusterError> {
         if let Some(goal) = self.goals.get(&directory) {
             let wanted = goal.wanted.first().filter(|_| time == Time::After);
             return Ok(wanted.or_else(|| goal.present.keys().next()).cloned());
@@ -235,4 +175,21 @@ impl Layout {
         self.cached_names.insert(directory, slot.clone());
         Ok(slot)
     }
+}
+
+/// Drops a wanted name. A removed directory tries one other name, so that its files still come back.
+fn give_up(goal: &mut Goal, file: Lin, slot: &Slot, reason: &'static str) {
+    goal.wanted.remove(slot);
+    goal.stay();
+    let is_removed = goal.kind == FileKind::Directory && goal.current.is_none();
+    if !is_removed || reason != NAME_IN_USE || goal.reason == Some(BESIDE) {
+        goal.reason = Some(reason);
+        return;
+    }
+    let suffix = format!("restored-{file}");
+    goal.wanted.insert(match Name::new([slot.name.as_bytes(), suffix.as_bytes()].join(&b'.')) {
+        Ok(name) => Slot { parent: slot.parent, name },
+        Err(_) => slot.beside(suffix),
+    });
+    goal.reason = Some(BESIDE);
 }

@@ -15,11 +15,13 @@ mod plan;
 mod tests;
 
 use std::fmt::Display;
+use std::sync::Arc;
 
 use client::Session;
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobError, Progress};
 use control::optional;
+use import::Provenance;
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{ActorFilter, ErrorKind, FileEvent, Lin, Protocol, Revision, SnapshotId};
@@ -27,6 +29,7 @@ use wire::v1::RollbackJob;
 use wire::{ErrorCode, Failure, Relay, Requester};
 
 use self::apply::Applier;
+use self::files::recreated_directories;
 use self::plan::Plan;
 use super::{Rollback, reattach};
 
@@ -118,13 +121,27 @@ pub struct Undo<'a> {
 
 impl Undo<'_> {
     pub async fn run(&self, progress: &Progress) -> Result<RollbackJob, JobError> {
-        if let Some(report) = Box::pin(self.preview()).await? {
-            return Ok(report);
-        }
-        self.job.prepare(self.session, self.state).await?;
-        let relay = Relay { protocol: Protocol::Undo, uid: None, address: None, is_confined: false };
-        let result = Requester::attributed(relay).scope(Box::pin(self.apply(progress))).await;
-        result.map_err(|error| self.job.with_undo_snapshot(error))
+        let report = match Box::pin(self.preview()).await? {
+            Some(report) if self.job.dry_run => return Ok(report),
+            // A cancelled job may have done everything but bring back the settings.
+            Some(report) => report,
+            None => {
+                self.job.prepare(self.session, self.state).await?;
+                let relay = Relay { protocol: Protocol::Undo, uid: None, address: None, is_confined: false };
+                let result = Requester::attributed(relay).scope(Box::pin(self.apply(progress))).await;
+                result.map_err(|error| self.job.with_undo_snapshot(error))?
+            }
+        };
+        let reattached = Box::pin(self.restore_settings()).await.map_err(Failure::from)?;
+        Ok(RollbackJob { reattached, ..report })
+    }
+
+    /// Brings back the exports, quotas and rules of the directories that this job or an earlier one has recreated.
+    async fn restore_settings(&self) -> Result<Vec<String>, ClusterError> {
+        let snapshot = self.job.restore.snapshot;
+        let copies = self.state.read(move |head: View| recreated_directories(&head, snapshot)).await?;
+        // They may be above or beside the path.
+        Box::pin(reattach(self.state, Provenance::Copies(Arc::new(copies)), b"/")).await
     }
 
     fn selection(&self) -> Selection {
@@ -160,16 +177,11 @@ impl Undo<'_> {
         let report = report.unwrap_or_else(|| self.report(&plan, undo_snapshot));
         progress.begin("undoing");
         let Applier { left, failed, .. } = Box::pin(Applier::run(self.session, self.state, self.job, plan)).await?;
-        let snapshot = self.job.restore.snapshot;
-        let saved = self.state.read(move |head| head.at(snapshot)).await.map_err(Failure::from)?;
-        let reattached =
-            Box::pin(reattach(self.state, Some(saved), &self.job.restore.path)).await.map_err(Failure::from)?;
         Ok(RollbackJob {
             left: left.count,
             left_paths: left.lines,
             failed: failed.count,
             failures: failed.lines,
-            reattached,
             ..report
         })
     }

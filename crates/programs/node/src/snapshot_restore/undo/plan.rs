@@ -108,6 +108,7 @@ impl Plan {
         let order: Vec<_> = builder.layout.goals.keys().copied().collect();
         order.iter().try_for_each(|file| builder.make_room(*file))?;
         order.iter().try_for_each(|file| builder.add(*file))?;
+        builder.list_renamed_ancestors(&scope)?;
         Ok(builder.plan)
     }
 
@@ -197,6 +198,19 @@ impl Builder {
                 let path = self.path(&slot, Time::Before)?;
                 self.plan.push(Phase::Leftovers, entry.lin, path, Action::Discard(entry));
             }
+        }
+        Ok(())
+    }
+
+    /// Moving these back would also move files that the admin has not selected.
+    fn list_renamed_ancestors(&mut self, scope: &Scope) -> Result<(), ClusterError> {
+        for (&directory, former) in &scope.renamed_ancestors {
+            let is_listed = self.layout.goals.get(&directory).is_some_and(|goal| goal.reason.is_some());
+            let slot = self.layout.name_of(directory, Time::After)?;
+            let Some(slot) = slot.filter(|slot| !is_listed && slot != former) else { continue };
+            let path = self.path(&slot, Time::After)?;
+            let saved = printable(&self.layout.files.base.view.directory_path(directory)?.unwrap_or_default());
+            self.plan.left.add(path, format!("renamed, but above the path; the snapshot has it as {saved}"));
         }
         Ok(())
     }
@@ -304,6 +318,7 @@ impl Builder {
         let from = changes.departures.swap_remove(index);
         let former_path = self.path(&from.slot, Time::Before)?;
         self.plan.include(&former_path);
+        self.transfer(&from, slot)?;
         Ok(Action::Move { from: self.departure(from)?, to })
     }
 
@@ -345,6 +360,15 @@ impl Builder {
         let inode = self.layout.files.live.at(version.snapshot)?.attributes(version.lin)?;
         let quotas = self.quotas(slot)?;
         self.plan.growth.add(inode.kind, inode.owner(), inode.size, &quotas);
+        Ok(())
+    }
+
+    fn transfer(&mut self, from: &Entry, to: &Slot) -> Result<(), ClusterError> {
+        let inode = self.layout.files.live.attributes(from.lin)?;
+        let old = self.quotas(&from.slot)?;
+        let new = self.quotas(to)?;
+        self.plan.growth.subtract(&inode, &old);
+        self.plan.growth.add(inode.kind, inode.owner(), inode.size, &new);
         Ok(())
     }
 

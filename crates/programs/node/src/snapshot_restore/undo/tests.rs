@@ -6,14 +6,14 @@ use bytes::Bytes;
 use client::TEMPORARY_PREFIX;
 use namespace::{Store, StoredContent, View};
 use types::{
-    ActorFilter, AttributeChanges, Author, Batch, Change, Content, Create, FileAction, FileEvent, FileKind, Lin, Name,
-    NewInode, NodeId, Operation, Origin, Outcome, Principal, Protocol, Removal, RenameMode, Request, Revision,
-    Timestamp,
+    Account, ActorFilter, AttributeChanges, Author, Batch, Change, Content, Create, FileAction, FileEvent, FileKind,
+    Limits, Lin, Name, NewInode, NodeId, Operation, Origin, Outcome, Principal, Protocol, QuotaOperation, Removal,
+    RenameMode, Request, Revision, Timestamp,
 };
 
 use super::Selection;
 use super::events::{Copied, Entry, Slot, effects};
-use super::files::Files;
+use super::files::{Files, recreated_directories};
 use super::goal;
 use super::guard::{Edit, Guard, Next};
 use super::history::{History, record};
@@ -29,6 +29,8 @@ const ORIGINAL: &str = "out/ out/o=O p/ p/a=A p/b=B p/d/ p/d/c=C";
 struct Fixture {
     store: Store,
     index: u64,
+    /// The path to undo, without its first slash.
+    path: &'static str,
     /// The new inode of each file, in the present plan.
     created: BTreeMap<Lin, Lin>,
     guard: Guard,
@@ -47,7 +49,8 @@ impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path().join("state")).unwrap();
-        let mut fixture = Self { store, index: 0, created: BTreeMap::new(), guard: Guard::default(), _dir: dir };
+        let mut fixture =
+            Self { store, index: 0, path: "p", created: BTreeMap::new(), guard: Guard::default(), _dir: dir };
         fixture.run(SETUP);
         fixture
     }
@@ -136,9 +139,11 @@ impl Fixture {
     fn plan(&mut self, snapshot: &str) -> Plan {
         let view = self.view();
         let snapshot = view.snapshot_by_name(snapshot).unwrap().id;
-        let root = view.at(snapshot).unwrap().lookup(Lin::ROOT, &name("p")).unwrap().lin;
+        let saved = view.at(snapshot).unwrap();
+        let root = self.path.split('/').fold(Lin::ROOT, |parent, part| saved.lookup(parent, &name(part)).unwrap().lin);
+        let path = format!("/{}", self.path).into_bytes();
         let filter = ActorFilter { uid: Some(BOB), ..ActorFilter::default() };
-        let plan = Plan::new(view, &Selection { snapshot, path: b"/p".to_vec(), root, filter, until: None }).unwrap();
+        let plan = Plan::new(view, &Selection { snapshot, path, root, filter, until: None }).unwrap();
         self.guard = Guard::new(plan.revision, plan.inodes.clone());
         self.created.clear();
         plan
@@ -276,6 +281,101 @@ fn work_of_others_stays() {
     for (script, tree, left) in cases {
         check(script, &format!("out/ out/o=O p/ {tree}"), left, usize::MAX);
     }
+}
+
+#[test]
+fn last_run_of_changes_is_undone_if_a_snapshot_has_the_work_of_others() {
+    for (script, file, reason) in [
+        (
+            "bob write p/a 1; ann write p/a 2; ann snap noon; bob write p/a 3; ann snap late; bob write p/a 4",
+            "2",
+            goal::INTERLEAVED,
+        ),
+        ("bob write p/a 1; ann write p/a 2; ann snap noon; bob write p/a 3; bob mv p/a p/x", "2", goal::INTERLEAVED),
+        ("bob write p/a 1; ann write p/a 2; ann snap noon; bob put p/x 3; bob rm p/a", "2", goal::INTERLEAVED),
+        ("bob chmod p/a 666; ann chmod p/a 600; ann snap noon; bob chmod p/a 777", "A:600", goal::INTERLEAVED),
+        ("bob write p/a 1; ann snap noon; ann write p/a 2; bob write p/a 3", "3", goal::DATA_SHARED),
+        ("bob put p/a 1; ann snap noon; ann write p/a 2; bob write p/a 3", "3", goal::DATA_SHARED),
+        ("bob write p/a 1; ann write p/a 2; ann snap noon; bob write p/a 3; ann write p/a 4", "4", goal::CHANGED),
+    ] {
+        let mut fixture = Fixture::new();
+        fixture.run(script);
+        assert_eq!(fixture.plan("monday").left.lines.last(), Some(&format!("/p/a: {reason}")), "{script}");
+        fixture.undo("monday", usize::MAX);
+        assert_eq!(fixture.tree(), ORIGINAL.replace("=A", &format!("={file}")), "{script}");
+        assert_eq!(fixture.undo("monday", usize::MAX).0, 0, "{script}");
+    }
+}
+
+#[test]
+fn removed_directory_is_recreated_beside_one_that_stays() {
+    let beside = format!("p/d.restored-{}", Fixture::new().lin("p/d"));
+    let listed = format!("/{beside}");
+    let tree = format!("out/ out/o=O p/ p/a=A p/b=B p/d/ p/d/e=E {beside}/:700 {beside}/c=C");
+    for (creator, left) in [("ann", vec![listed.as_str()]), ("bob", vec![listed.as_str(), "/p/d"])] {
+        let script = format!(
+            "ann chmod p/d 700; ann snap noon; bob rm p/d/c; bob rmdir p/d; {creator} mkdir p/d; ann put p/d/e E"
+        );
+        check(&script, &tree, &left, usize::MAX);
+        check(&script, &tree, &left, 1);
+    }
+}
+
+#[test]
+fn only_a_copy_succeeds_a_removed_directory() {
+    let mut fixture = Fixture::new();
+    let recreated = |fixture: &Fixture| {
+        let view = fixture.view();
+        recreated_directories(&view, view.snapshot_by_name("monday").unwrap().id).unwrap()
+    };
+    fixture.run("ann mkdir p/new; ann mkdir p/other; ann snap noon");
+    let original = fixture.lin("p/new");
+    let forged = Copied { file: fixture.lin("p/other"), version: Revision::default() }.temporary_name("forged");
+    fixture.run(&format!("ann rmdir p/other; ann mkdir p/other; bob mv p/d p/{forged}; bob rmdir p/new"));
+    fixture.undo("monday", usize::MAX);
+    let first = fixture.lin("p/new");
+    assert_eq!(recreated(&fixture), BTreeMap::from([(original, first)]));
+
+    fixture.run("bob rmdir p/new");
+    fixture.undo("monday", usize::MAX);
+    let second = fixture.lin("p/new");
+    assert_eq!(recreated(&fixture), BTreeMap::from([(original, second), (first, second)]));
+}
+
+#[test]
+fn renamed_directory_above_the_path_is_listed() {
+    for (script, left) in [
+        ("bob mv p q; bob write q/d/c X", vec!["/q"]),
+        ("bob swap out p", vec!["/out"]),
+        ("bob mv p q; bob mv q p", vec![]),
+        ("bob chmod p 777; ann mv p q", vec![]),
+    ] {
+        let mut fixture = Fixture { path: "p/d", ..Fixture::new() };
+        fixture.run(script);
+        assert_eq!(fixture.undo("monday", usize::MAX).1, left, "{script}");
+        assert!(fixture.tree().contains("/d/c=C"), "{script}");
+    }
+}
+
+#[test]
+fn file_moves_back_into_a_full_quota_if_the_result_fits() {
+    let fill = |user: &str| {
+        let mut fixture = Fixture::new();
+        fixture.run(&format!("bob mv p/a out/a; {user} put p/x X"));
+        let account = Account::Directory(fixture.lin("p"));
+        let limits = Limits { bytes: Some(3), inodes: None };
+        fixture.submit(UNDO, Operation::Quota(QuotaOperation::Set { account, limits }));
+        while fixture.view().has_pending_recount() {
+            fixture.submit(UNDO, Operation::Quota(QuotaOperation::Count { entries_max: 100 }));
+        }
+        fixture
+    };
+    let fits = |fixture: &mut Fixture| fixture.plan("monday").growth.check(&fixture.view(), "rollback").is_ok();
+    assert!(!fits(&mut fill("ann")));
+    let mut fixture = fill("bob");
+    assert!(fits(&mut fixture));
+    fixture.undo("monday", usize::MAX);
+    assert_eq!(fixture.tree(), ORIGINAL);
 }
 
 #[test]
