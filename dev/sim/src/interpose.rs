@@ -108,6 +108,12 @@ pub fn cpu_time() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
+/// Makes a write to a closed pipe end the real process. Rust ignores `SIGPIPE`, so a run would go on without a reader.
+pub fn end_on_closed_pipe() {
+    // SAFETY: the default action runs no code in this process.
+    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
+}
+
 fn with_identity<T>(read: impl FnOnce(&Identity) -> T) -> Option<T> {
     // SAFETY: the pointer is set only while `Identity::assume` borrows its target, on this thread.
     unsafe { IDENTITY.get().as_ref() }.map(read)

@@ -24,7 +24,7 @@ pub mod workloads;
 mod world;
 
 pub use disk::{Drive, Image, Trouble};
-pub use interpose::cpu_time;
+pub use interpose::{cpu_time, end_on_closed_pipe};
 pub use net::DEFAULT_LATENCY;
 pub use nodes::Nodes;
 pub use run::{Bug, FAULT_NAMES, Fault, Length, Run, Workload, random};

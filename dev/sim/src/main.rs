@@ -4,9 +4,6 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is a command-line program")]
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
 use std::process::{Command, ExitCode, Output};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -21,10 +18,10 @@ const UNASKED: &str = "the fault point was never asked: ";
 /// The events that are shown before a failure or a difference.
 const CONTEXT_LINES: usize = 40;
 const CAUSE_LINES: usize = 3;
+/// As for the errors that clap finds.
+const EXIT_USAGE: u8 = 2;
 /// The real time after which a run fails. The world's own watchdog sees neither a checker that hangs nor an endless run.
 const RUN_LIMIT: Duration = Duration::from_mins(30);
-/// Holds the directory and the lock of each run.
-const RUNS: &str = "/dev/shm/holdfast-sim";
 
 /// Run whole clusters on virtual time. The same program and seed give the same trace
 #[derive(Debug, Parser)]
@@ -120,7 +117,12 @@ struct Totals {
 }
 
 fn main() -> ExitCode {
+    sim::end_on_closed_pipe();
     let arguments = Arguments::parse();
+    if arguments.plant.is_some() && !matches!(arguments.scenario, Scenario::Random | Scenario::Brief) {
+        eprintln!("error: --plant needs the scenario random or brief");
+        return ExitCode::from(EXIT_USAGE);
+    }
     let seed = arguments.seed.unwrap_or_else(|| runtime::Seed::from_os().below(1_000_000_000_000));
     let has_passed = if arguments.minutes.is_some() || arguments.seeds.is_some() {
         explore(&arguments, seed)
@@ -197,24 +199,7 @@ fn run_child(arguments: &Arguments, seed: u64, more: &[&str]) -> Output {
     // Unlike the program's path, this stays valid when the program is rebuilt during a long search.
     let mut command = Command::new("/proc/self/exe");
     command.args(arguments.selection(seed).split(' ')).args(["--log", &arguments.log]);
-    let run = command.args(more).output().expect("this program can start itself");
-    if run.status.code().is_none() {
-        remove_files(seed);
-    }
-    run
-}
-
-/// Frees the memory that the files of an aborted run take, unless another run of the seed has begun.
-fn remove_files(seed: u64) {
-    let dir = Path::new(RUNS).join(seed.to_string());
-    if let Ok(lock) = File::open(dir.with_extension("lock"))
-        && lock.try_lock().is_ok()
-        && lock.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
-    {
-        // The run may have removed them already.
-        let _removed = std::fs::remove_dir_all(&dir);
-        let _removed = std::fs::remove_file(dir.with_extension("lock"));
-    }
+    command.args(more).output().expect("this program can start itself")
 }
 
 fn explore(arguments: &Arguments, first: u64) -> bool {

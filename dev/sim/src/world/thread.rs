@@ -2,11 +2,12 @@
 
 use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe, PanicHookInfo};
+use std::path::Path;
 use std::sync::Once;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
-use super::dir::RunDir;
+use super::dir::{ROOT, RunDir};
 use super::{Failure, World};
 use crate::{Trace, interpose};
 
@@ -48,7 +49,8 @@ impl Options {
 /// Runs `test` on a new thread, whose thread-local generators are not seeded yet.
 pub(super) fn run<T: Send>(options: &Options, test: impl FnOnce(&World) -> T + Send) -> T {
     install_panic_hook();
-    let dir = RunDir::create(options.seed, options.keep_files).expect("/dev/shm is writable");
+    let dir = RunDir::create(Path::new(ROOT), options.seed, options.keep_files)
+        .expect("/dev/shm/holdfast-sim is writable, and has no files of this seed from another user");
     let trace = Trace::new(options.print_trace);
     let (running, finished) = sync_channel::<()>(0);
     let result = std::thread::scope(|scope| {

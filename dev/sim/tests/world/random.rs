@@ -1,5 +1,6 @@
 //! Random runs with fixed seeds. `scripts/nightly` tries new ones.
 
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
 
 /// Returns whether all seeds have passed, and the report.
@@ -18,4 +19,19 @@ fn fixed_seeds_pass() {
 fn random_run_has_equal_traces() {
     let (has_passed, report) = simulate("--scenario brief --seed 116 --twice");
     assert!(has_passed, "{report}");
+}
+
+#[test]
+fn scenario_that_cannot_plant_a_bug_refuses_it() {
+    let (has_passed, report) = simulate("--scenario idle --seed 117 --plant early-ack");
+    assert!(!has_passed && report.contains("--plant needs"), "{report}");
+}
+
+#[test]
+fn closed_pipe_ends_the_run() {
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
+    let status = command.args(["--scenario", "idle", "--seed", "118", "--trace"]).stdout(writer).status().unwrap();
+    assert_eq!(status.signal(), Some(libc::SIGPIPE));
 }
