@@ -435,7 +435,9 @@ class Writer(Actor):
     def mount(self):
         self.earlier_log_bytes = self.log.stat().st_size if self.log.exists() else 0
         self.earlier_rescues, self.earlier_removals = self.rescues(), len(self.visitor.removed)
-        self.client.mount()
+        # A mount of a read-only export stays read-only when the export becomes writable.
+        with self.admin.export_lock:
+            self.client.mount()
 
     def stop_cause(self):
         """Returns why the mount has stopped, according to its log, or `None`. Programs see the same as on a read-only export."""
