@@ -2,12 +2,13 @@
 //!
 //! Each of them, including each test program, must use the `sim` library, or the replacements are missing when it is linked.
 
-const WRAPPED: [&str; 7] = [
+const WRAPPED: [&str; 8] = [
     "clock_gettime",
     "getenv",
     "getpid",
     "rocksdb_flushoptions_set_wait",
     "rocksdb_options_create",
+    "rocksdb_options_set_atomic_flush",
     "sched_getaffinity",
     "syscall",
 ];

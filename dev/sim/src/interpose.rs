@@ -41,6 +41,7 @@ unsafe extern "C" {
     fn __real_getpid() -> pid_t;
     fn __real_rocksdb_flushoptions_set_wait(options: *mut c_void, wait: c_uchar);
     fn __real_rocksdb_options_create() -> *mut c_void;
+    fn __real_rocksdb_options_set_atomic_flush(options: *mut c_void, is_atomic: c_uchar);
     fn __real_sched_getaffinity(pid: pid_t, size: usize, set: *mut cpu_set_t) -> c_int;
     fn __real_syscall(number: c_long, ...) -> c_long;
     fn rocksdb_options_set_disable_auto_compactions(options: *mut c_void, disable: c_int);
@@ -243,4 +244,15 @@ extern "C" fn __wrap_rocksdb_options_create() -> *mut c_void {
 unsafe extern "C" fn __wrap_rocksdb_flushoptions_set_wait(options: *mut c_void, wait: c_uchar) {
     // SAFETY: these are the caller's options.
     unsafe { __real_rocksdb_flushoptions_set_wait(options, if IS_ACTIVE.get() { 1 } else { wait }) };
+}
+
+/// Flushes column families one after the other. An atomic flush numbers their tables in an order that depends on heap addresses,
+/// which would change the course of a snapshot transfer and the target of a flipped bit.
+///
+/// A requested flush remains atomic, because no process runs or crashes during it. That of a full memtable does not, so a node
+/// must not write 32 MiB to one family between two flushes and then crash.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_rocksdb_options_set_atomic_flush(options: *mut c_void, is_atomic: c_uchar) {
+    // SAFETY: these are the caller's options.
+    unsafe { __real_rocksdb_options_set_atomic_flush(options, if IS_ACTIVE.get() { 0 } else { is_atomic }) };
 }

@@ -1,6 +1,7 @@
 //! One seed gives one run.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use runtime::Seed;
@@ -19,6 +20,26 @@ fn simulate(arguments: &str) -> String {
 fn killed_nodes_restart_with_equal_traces() {
     let report = simulate("--scenario restart --seed 2 --seeds 1 --twice");
     assert!(report.contains("fired 3 kill\n1 seeds passed and 0 failed"), "{report}");
+}
+
+/// Returns the length of each table in a node's state store.
+fn tables(machine: &Path) -> BTreeMap<PathBuf, u64> {
+    let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let files = list(machine.join("data/raft/state")).flat_map(list);
+    let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
+    tables.map(|path| (path.clone(), path.metadata().unwrap().len())).collect()
+}
+
+#[test]
+fn tables_get_the_same_numbers_in_each_run() {
+    let kept = Path::new("/dev/shm/holdfast-sim/119");
+    let [first, second] = [(); 2].map(|()| {
+        simulate("--scenario restart --seed 119 --keep");
+        tables(&kept.join("n1"))
+    });
+    std::fs::remove_dir_all(kept).unwrap();
+    assert!(first.len() > 10, "{first:?}");
+    assert_eq!(first, second);
 }
 
 #[test]
