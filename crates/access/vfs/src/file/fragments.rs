@@ -73,10 +73,6 @@ impl Vfs {
             loop {
                 let _ = self.clock.timeout(QUIET_TIME / 2, self.fragments.is_due.notified()).await;
                 for (lin, Written { ranges, requester, .. }) in self.fragments.take_due(self.clock.now()) {
-                    // To a replay of the log, the rewrite would look like another client's change.
-                    if !self.is_connected() && self.drain_leased_writes(lin).await.is_err() {
-                        continue;
-                    }
                     Requester::scope_of(requester, Box::pin(self.sessions.current().defragment(lin, ranges))).await;
                 }
             }

@@ -127,13 +127,4 @@ impl Vfs {
             }
         }
     }
-
-    /// Waits until the cluster has a file's logged changes, and the writes that a replay would add to them.
-    pub(super) async fn drain_leased_writes(self: &Arc<Self>, lin: Lin) -> Result<()> {
-        let leased = self.open_file(Node::head(lin)).filter(|file| file.writes.lock().relies_on_lease());
-        if let Some(file) = leased {
-            self.write_back(&file).await?;
-        }
-        self.drain_changes_to(lin).await
-    }
 }

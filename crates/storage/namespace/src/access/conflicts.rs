@@ -140,7 +140,7 @@ impl Transaction<'_> {
 }
 
 /// Returns what a change modifies in a way that a holder could notice.
-fn modified_by(change: &Change) -> Vec<Target<'_>> {
+pub fn modified_by(change: &Change) -> Vec<Target<'_>> {
     match change {
         Change::Create(Create { parent, name, replace, .. }) => vec![(*parent, replace.then_some(name))],
         Change::Link { lin, parent, .. } => vec![(*lin, None), (*parent, None)],

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 pub use change::authorize_change;
-pub use conflicts::{Accessor, check_targets};
+pub use conflicts::{Accessor, check_targets, modified_by};
 use types::{
     Acl, Attributes, FileKind, LeaseMode, Lin, OperationError, Permissions, RecordKind, SessionId, SnapshotId, Subject,
 };

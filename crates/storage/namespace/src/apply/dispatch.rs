@@ -100,6 +100,7 @@ fn perform_change(tx: &mut Transaction<'_>, change: &Change) -> Result<Outcome, 
         import::reject_during_recovery(tx)?;
     }
     tx.check_precondition(change)?;
+    tx.note_unlogged_change(change)?;
     let outcome = match change {
         Change::Create(create) => create::create(tx, create),
         Change::Link { lin, parent, name } => link::link(tx, *lin, *parent, name),

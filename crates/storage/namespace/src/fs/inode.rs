@@ -8,6 +8,7 @@ use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ContentKey, EntryKey, LinkKey, XattrKey};
 use crate::schema::rows::{Body, EntryRow, InodeRow, Present, xattr_length};
 use crate::schema::tables::{Accesses, Entries, Inodes, Links, Xattrs};
+use crate::session::change_log::DURABLE_LOG_LEVEL;
 use crate::session::handles::is_open;
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::inode::Inode;
@@ -62,6 +63,24 @@ impl Transaction<'_> {
 
     /// Saves an inode without updating `ctime`, for changes invisible to readers.
     pub fn save_without_ctime(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes, StoreError> {
+        inode.row.rewritten_from = None;
+        self.write_inode(inode, flags)
+    }
+
+    /// Saves a file whose bytes have moved to other blocks. That recalls no lease, so it is no conflict for a replay either.
+    pub fn save_rewritten(&mut self, mut inode: Inode) -> Result<Attributes, StoreError> {
+        if self.format_level()? >= DURABLE_LOG_LEVEL {
+            inode.row.rewritten_from = inode.row.rewritten_from.or(Some(inode.attributes().revision));
+        }
+        if !self.is_untrusted {
+            return self.write_inode(inode, ChangeFlags::CONTENT);
+        }
+        // Nothing verifies that the bytes are the same, so a client's rewrite must show as a change.
+        inode.row.ctime = self.file_time();
+        self.write_inode(inode, ChangeFlags::CONTENT | ChangeFlags::ATTRIBUTES)
+    }
+
+    fn write_inode(&mut self, mut inode: Inode, flags: ChangeFlags) -> Result<Attributes, StoreError> {
         inode.row.changed = self.index_change(inode.lin, inode.row.changed, flags)?;
         inode.row.extents += self.added_extents.remove(&inode.lin).unwrap_or(0);
         let attributes = inode.row.attributes(inode.lin, self.revision());

@@ -8,7 +8,6 @@ use crate::blocks::publish::{self, EXTENTS_MAX, check_shape};
 use crate::error::{Failure, StoreError, out_of_range};
 use crate::fs::extents::FileRange;
 use crate::fs::truncate::Truncations;
-use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ContentKey, ExtentKey};
 use crate::schema::rows::{Body, end_of};
 use crate::storage::history::ReadPoint;
@@ -38,12 +37,7 @@ pub fn rewrite(tx: &mut Transaction<'_>, rewrite: &Rewrite) -> Result<Outcome, F
         return Err(changed.into());
     }
     tx.publish(content, &unchanged)?;
-    // Nothing verifies that the bytes are the same, so a client's rewrite must show as a change.
-    let attributes = match tx.is_untrusted {
-        true => tx.save(inode, ChangeFlags::CONTENT | ChangeFlags::ATTRIBUTES)?,
-        false => tx.save_without_ctime(inode, ChangeFlags::CONTENT)?,
-    };
-    Ok(Outcome::Inode(attributes))
+    Ok(Outcome::Inode(tx.save_rewritten(inode)?))
 }
 
 /// Returns the extents whose ranges are unchanged. Those that continue each other within a block become one, so a client

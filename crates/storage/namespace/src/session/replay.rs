@@ -15,12 +15,14 @@ use types::{
 };
 
 use super::change_log::DURABLE_LOG_LEVEL;
+use crate::access::modified_by;
 use crate::error::{Failure, StoreError};
 use crate::fs::inode::{entry_exists, entry_key};
 use crate::record;
 use crate::schema::keys::RecordKey;
-use crate::schema::rows::{ReplayRow, SessionRow};
-use crate::schema::tables::{Records, Sessions};
+use crate::schema::rows::{InodeRow, ReplayRow, SessionRow};
+use crate::schema::tables::{Inodes, Records, Sessions};
+use crate::storage::history::{ReadPoint, version};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
@@ -30,6 +32,9 @@ const ENDED_LOGS_MAX: usize = 4096;
 const ENDED_LOGS_KEPT: usize = 3072;
 /// The most runs of revisions that a replay remembers as its own. A forgotten one looks like another client's change.
 const OWN_RUNS_MAX: usize = 4096;
+/// Changes outside the log add no runs beyond this many. Only those that were in flight matter, and a session may make any
+/// number before it uses its log again.
+const UNLOGGED_RUNS_MAX: usize = 256;
 
 /// The latest epoch of a session that applied changes. See [`log_name`] for the record's name.
 #[derive(Serialize, Deserialize)]
@@ -71,7 +76,7 @@ impl EndedLog {
 }
 
 impl ReplayRow {
-    /// Records that a replayed change has a revision.
+    /// Records that a change of the replaying session has a revision.
     pub(crate) fn add_own(&mut self, revision: Revision) {
         match self.own.last_mut() {
             Some((_, end)) if *end == revision.0 => *end += 1,
@@ -82,7 +87,9 @@ impl ReplayRow {
         }
     }
 
-    fn knows(&self, revision: Revision) -> bool {
+    /// Returns whether the version of an inode that `revision` wrote has no change of another client.
+    fn knows(&self, inode: &InodeRow, revision: Revision) -> bool {
+        let revision = inode.rewritten_from.unwrap_or(revision);
         revision <= self.since || self.own.iter().any(|&(start, end)| (start..end).contains(&revision.0))
     }
 }
@@ -180,11 +187,52 @@ impl Transaction<'_> {
         }
     }
 
-    /// Returns whether anyone but the replay has changed an inode since the caller's leases ended. A directory never counts:
-    /// its entries are checked one by one.
+    /// Returns whether another client has changed an inode since the caller's leases ended. A directory never counts: its
+    /// entries are checked one by one.
     fn has_changed(&self, lin: Lin) -> Result<bool, Failure> {
-        let inode = self.inode(lin)?.attributes();
+        let inode = self.inode(lin)?;
         let replay = self.session(self.calling_session()?)?.leases.replay;
-        Ok(inode.kind != FileKind::Directory && !replay.is_some_and(|replay| replay.knows(inode.revision)))
+        let is_known = replay.is_some_and(|replay| replay.knows(&inode.row, inode.attributes().revision));
+        Ok(inode.row.kind != FileKind::Directory && !is_known)
+    }
+
+    /// Keeps a change that bypasses the caller's log from conflicting with its replay. The end of an epoch does not fence such
+    /// a change, so it may arrive afterwards. Call this before applying it.
+    pub fn note_unlogged_change(&mut self, change: &Change) -> Result<(), Failure> {
+        let Some(session) = self.caller.filter(|_| self.precondition.is_none()) else { return Ok(()) };
+        let Some(mut row) = self.row::<Sessions>(&session)? else { return Ok(()) };
+        if let Some(replay) = &mut row.leases.replay {
+            if self.counts_as_own(replay, change)? {
+                replay.add_own(self.revision());
+                self.put::<Sessions>(&session, &row);
+            }
+        } else if row.leases.next.epoch > 0 && row.leases.next.index == 0 {
+            let name = log_name(row.owner.as_ref(), session);
+            if let Some(mut ended) = record::get::<EndedLog>(self, &name)?
+                && self.counts_as_own(&ended.replay, change)?
+            {
+                ended.replay.add_own(self.revision());
+                record::put(self, &name, &ended)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a replay can take an unlogged change for its own. That must not hide an earlier one of another client.
+    fn counts_as_own(&self, replay: &ReplayRow, change: &Change) -> Result<bool, StoreError> {
+        let targets = modified_by(change);
+        if targets.is_empty() || replay.own.len() >= UNLOGGED_RUNS_MAX {
+            return Ok(false);
+        }
+        for (lin, name) in targets {
+            let entry = name.map(|name| self.entry(&entry_key(lin, name))).transpose()?.flatten();
+            if let Some(inode) = version::<Inodes>(self, ReadPoint::Head, &entry.map_or(lin, |entry| entry.lin))?
+                && inode.row.kind != FileKind::Directory
+                && !replay.knows(&inode.row, inode.revision)
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }

@@ -49,6 +49,7 @@ pub const fn root() -> InodeRow {
         xattrs: 0,
         xattrs_length: 0,
         extents: 0,
+        rewritten_from: None,
         atime: epoch,
         mtime: epoch,
         ctime: epoch,

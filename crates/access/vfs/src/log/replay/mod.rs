@@ -21,7 +21,7 @@ use types::{Attributes, Change, Create, ErrorKind, Lin, LogPosition, Name, Resum
 use wire::{ErrorCode, Requester};
 
 use self::copy::{conflict_tag, describe_copy};
-use self::plan::{Action, Facts, Kind, added_name, conflict_name, follow_name, into_append, redirect};
+use self::plan::{Action, Facts, Kind, added_name, conflict_name, follow_name, into_append, is_conflict, redirect};
 use super::outgoing::{Outgoing, stage};
 use super::queue::{Body, Record};
 use super::sender::{ACTION, RETRY_DELAY};
@@ -264,7 +264,7 @@ impl Replay {
             return Ok(());
         };
         if let Some(Outgoing { staged: Some(update), .. }) = self.steps.front_mut()
-            && failure.code != ErrorCode::RangeChanged
+            && !is_conflict(&failure)
             && self.session.repair(update, &failure).await.map_err(Setback::of_first)?
         {
             return Ok(());

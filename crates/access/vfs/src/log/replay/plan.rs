@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 
 use types::{Append, AttributeChanges, Change, Content, Lin, NAME_LENGTH_MAX, Name, Precondition};
-use wire::ErrorCode;
+use wire::{ErrorCode, Failure};
 
 use crate::log::queue::{Body, Record};
 
@@ -131,6 +131,12 @@ impl Facts {
     }
 }
 
+/// Returns whether a write has failed its precondition. At a later offset, the same code says that the file is longer than an
+/// inline write, and the mount itself may have extended it.
+pub fn is_conflict(failure: &Failure) -> bool {
+    failure.code == ErrorCode::RangeChanged && failure.fields.get("offset").is_none_or(|offset| offset == "0")
+}
+
 /// Returns `NAME.conflict-TAG`, with a number after the first collision. A long name is shortened to make room.
 pub fn conflict_name(name: &Name, tag: &str, collisions: u32) -> Name {
     let number = if collisions > 0 { format!("-{collisions}") } else { String::new() };
@@ -216,7 +222,7 @@ pub fn redirect(record: &mut Record, original: Lin, copy: Lin) -> bool {
 #[cfg(test)]
 mod tests {
     use client::FileUpdate;
-    use types::{FileKind, Removal, Rename, RenameMode};
+    use types::{FileKind, OperationError, Removal, Rename, RenameMode};
 
     use super::*;
     use crate::lease::tests::{DIRECTORY, FILE, NOW, create, name};
@@ -287,6 +293,13 @@ mod tests {
         ] {
             assert_eq!(Facts::default().after_rejection(&record, &code), action, "{record:?} {code:?}");
         }
+    }
+
+    #[test]
+    fn inline_write_to_a_longer_file_is_no_conflict() {
+        let changed = |offset| Failure::from(OperationError::RangeChanged { lin: FILE, offset });
+        assert!(is_conflict(&changed(0)));
+        assert!(!is_conflict(&changed(4)));
     }
 
     #[test]

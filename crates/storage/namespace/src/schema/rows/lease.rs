@@ -105,7 +105,7 @@ pub struct QuotaShare {
 pub struct ReplayRow {
     /// The revision at which its leases ended.
     pub since: Revision,
-    /// The revisions of its replayed changes, as sorted, half-open ranges.
+    /// The revisions of its own changes since then, as sorted, half-open ranges.
     pub own: Vec<(u64, u64)>,
 }
 

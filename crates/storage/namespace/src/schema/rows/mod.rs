@@ -102,6 +102,9 @@ pub struct InodeRow {
     /// its difference between two snapshots is used, by [`crate::View::changed_ranges`].
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub extents: i64,
+    /// If a rewrite wrote this version, the revision of the last change that was not a rewrite. Set from format level 2.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub rewritten_from: Option<Revision>,
 }
 
 /// The kind-specific content of an inode.

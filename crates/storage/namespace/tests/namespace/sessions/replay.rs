@@ -4,10 +4,10 @@ use bytes::Bytes;
 use types::{
     Author, Change, Condition, Content, Create, FileKind, LeaseOperation, Lin, LoggedChange, NewInode, NodeId,
     Operation, OperationError, Outcome, Precondition, Principal, RecordUpdate, RecordWrite, Removal, RenameMode,
-    Request, ResumedLog, SessionId,
+    Request, RequestKey, ResumedLog, Rewrite, SessionId,
 };
 
-use crate::fixture::{Fixture, OperationResult, name, rename};
+use crate::fixture::{Fixture, OperationResult, extent, name, rename};
 
 fn at_level(level: u32) -> (Fixture, SessionId) {
     let (mut fixture, session) = Fixture::with_pool();
@@ -113,5 +113,68 @@ fn replayed_changes_yield_to_those_of_others() {
         assert!(matches!(renamed, Err(OperationError::EntryExists { .. })), "{renamed:?}");
     }
     log(&mut fixture, session, remove("own"), expect(own)).unwrap();
+    fixture.check();
+}
+
+/// Replays the removal of a file, and returns whether that is a conflict.
+fn removal_conflicts(fixture: &mut Fixture, session: SessionId, text: &str, lin: Lin) -> bool {
+    let remove = Change::Remove { parent: Lin::ROOT, name: name(text), expect: Removal::NotDirectory };
+    let expected = Precondition { source: Some(lin), replaced: None, is_unchanged: true };
+    match log(fixture, session, remove, Some(expected)) {
+        Ok(_) => false,
+        Err(OperationError::RangeChanged { .. }) => true,
+        Err(other) => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn rewrite_is_no_conflict_and_hides_none() {
+    let (mut fixture, session) = at_level(2);
+    let writer = fixture.open_session();
+    let mut blocks = (1..).map(|sequence| vec![extent(writer, sequence, 0, 10)]);
+    let files = ["replaced", "before", "after"].map(|text| fixture.file(Lin::ROOT, text));
+    let [replaced, before, after] = files;
+    let new = fixture.file(Lin::ROOT, "new");
+    for lin in files {
+        fixture.write(lin, Content::Extents(blocks.next().unwrap())).unwrap();
+    }
+    reserve(&mut fixture, session);
+    resume(&mut fixture, session, session, 0);
+    fixture.write(before, Content::Extents(blocks.next().unwrap())).unwrap();
+    for lin in [replaced, replaced, before, after] {
+        let as_of = fixture.view().revision();
+        let rewrite = Rewrite { lin, offset: 0, length: 10, as_of, extents: blocks.next().unwrap() };
+        fixture.change(Change::Rewrite(rewrite)).unwrap();
+    }
+    fixture.write(after, Content::Extents(blocks.next().unwrap())).unwrap();
+
+    let replace = rename((Lin::ROOT, "new"), (Lin::ROOT, "replaced"), RenameMode::Replace);
+    let expected = Precondition { source: Some(new), replaced: Some(replaced), is_unchanged: true };
+    log(&mut fixture, session, replace, Some(expected)).unwrap();
+    assert!(removal_conflicts(&mut fixture, session, "before", before));
+    assert!(removal_conflicts(&mut fixture, session, "after", after));
+    fixture.check();
+}
+
+#[test]
+fn own_change_outside_the_log_is_no_conflict_and_hides_none() {
+    let (mut fixture, session) = at_level(2);
+    let [early, late, contested] = ["early", "late", "contested"].map(|text| fixture.file(Lin::ROOT, text));
+    let write = |lin| Change::WriteInline { lin, bytes: Bytes::from_static(b"data"), mtime: None };
+    let write_unlogged = |fixture: &mut Fixture, sequence, lin| {
+        fixture.run_in(RequestKey { session, sequence, low_water: 0 }, Operation::Change(write(lin))).unwrap();
+    };
+    reserve(&mut fixture, session);
+    fixture.run(Operation::Lease(LeaseOperation::Reset { session, epoch: 0 })).unwrap();
+    fixture.change(write(contested)).unwrap();
+    write_unlogged(&mut fixture, 1, early);
+    write_unlogged(&mut fixture, 2, contested);
+    resume(&mut fixture, session, session, 0);
+    write_unlogged(&mut fixture, 3, late);
+    write_unlogged(&mut fixture, 4, contested);
+
+    assert!(!removal_conflicts(&mut fixture, session, "early", early));
+    assert!(!removal_conflicts(&mut fixture, session, "late", late));
+    assert!(removal_conflicts(&mut fixture, session, "contested", contested));
     fixture.check();
 }
