@@ -41,6 +41,7 @@ unsafe extern "C" {
     fn __real_getpid() -> pid_t;
     fn __real_rocksdb_flushoptions_set_wait(options: *mut c_void, wait: c_uchar);
     fn __real_rocksdb_options_create() -> *mut c_void;
+    fn __real_rocksdb_options_set_atomic_flush(options: *mut c_void, is_atomic: c_uchar);
     fn __real_sched_getaffinity(pid: pid_t, size: usize, set: *mut cpu_set_t) -> c_int;
     fn __real_syscall(number: c_long, ...) -> c_long;
     fn rocksdb_options_set_disable_auto_compactions(options: *mut c_void, disable: c_int);
@@ -106,6 +107,12 @@ pub fn cpu_time() -> Duration {
     // SAFETY: `time` is writable.
     unsafe { __real_clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
+}
+
+/// Makes a write to a closed pipe end the real process. Rust ignores `SIGPIPE`, so a run would go on without a reader.
+pub fn end_on_closed_pipe() {
+    // SAFETY: the default action runs no code in this process.
+    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
 }
 
 fn with_identity<T>(read: impl FnOnce(&Identity) -> T) -> Option<T> {
@@ -237,4 +244,15 @@ extern "C" fn __wrap_rocksdb_options_create() -> *mut c_void {
 unsafe extern "C" fn __wrap_rocksdb_flushoptions_set_wait(options: *mut c_void, wait: c_uchar) {
     // SAFETY: these are the caller's options.
     unsafe { __real_rocksdb_flushoptions_set_wait(options, if IS_ACTIVE.get() { 1 } else { wait }) };
+}
+
+/// Flushes column families one after the other. An atomic flush numbers their tables in an order that depends on heap addresses,
+/// which would change the course of a snapshot transfer and the target of a flipped bit.
+///
+/// A requested flush remains atomic, because no process runs or crashes during it. That of a full memtable does not, so a node
+/// must not write 32 MiB to one family between two flushes and then crash.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_rocksdb_options_set_atomic_flush(options: *mut c_void, is_atomic: c_uchar) {
+    // SAFETY: these are the caller's options.
+    unsafe { __real_rocksdb_options_set_atomic_flush(options, if IS_ACTIVE.get() { 0 } else { is_atomic }) };
 }
