@@ -22,13 +22,22 @@ pub fn allowed(view: &View, directory: &Directory, root: Lin) -> Result<Vec<v1::
         Err(namespace::Failure::Rejected(_)) => Vec::new(),
         found => found?.grants(),
     };
-    let implied = root_acl(&[]);
-    let implied = implied.grants(implied.mode());
+    let implied = [OWNER, owning_group(&grants), Grant { trustee: Trustee::Everyone, permissions: Permissions::NONE }];
     Ok(grants.into_iter().filter(|grant| !implied.contains(grant)).map(|grant| entry(directory, grant, true)).collect())
 }
 
 fn root_acl(allow: &[Grant]) -> Acl {
-    Acl::from_grants(&[&[OWNER], allow].concat())
+    Acl::from_grants(&[&[OWNER, owning_group(allow)], allow].concat())
+}
+
+/// Returns the owning group's entry for a list that has none. In a POSIX ACL, the members of that group never reach the entry
+/// for everyone, so they get the same permissions. They get no more than any named group, which may be the owning one.
+fn owning_group(allow: &[Grant]) -> Grant {
+    let last = |trustee| allow.iter().rfind(|grant| grant.trustee == trustee).map(|grant| grant.permissions);
+    let groups = allow.iter().filter(|grant| matches!(grant.trustee, Trustee::Group(_)));
+    let everyone = last(Trustee::Everyone).unwrap_or(Permissions::NONE);
+    let permissions = groups.filter_map(|grant| last(grant.trustee)).fold(everyone, |common, group| common & group);
+    Grant { trustee: Trustee::OwningGroup, permissions }
 }
 
 /// Creates the missing directories of a path, and returns the last. Only that one gets the ACL, which by default lets every
@@ -109,4 +118,23 @@ pub async fn replace(
         .await?;
     change_file(member, principal, summary, changes).await?;
     Ok(job)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entry_for_everyone_covers_the_owning_group() {
+        let grant = |trustee, bits| Grant { trustee, permissions: Permissions::of_bits(bits) };
+        let group_bits = |allow: &[Grant]| {
+            let acl = root_acl(allow);
+            acl.grants(acl.mode()).into_iter().find(|grant| grant.trustee == Trustee::OwningGroup).unwrap().permissions
+        };
+        let (public, writers) = (grant(Trustee::Everyone, 5), grant(Trustee::Group(7), 7));
+        assert_eq!(group_bits(&[public, writers]), Permissions::of_bits(5));
+        assert_eq!(group_bits(&[writers]), Permissions::NONE);
+        assert_eq!(group_bits(&[public, grant(Trustee::Group(USERS_GID), 0)]), Permissions::NONE);
+        assert_eq!(group_bits(&[public, grant(Trustee::OwningGroup, 0)]), Permissions::NONE);
+    }
 }
