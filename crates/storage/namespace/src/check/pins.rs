@@ -38,7 +38,7 @@ impl<R: Rows> Checker<'_, R> {
         self.released()
     }
 
-    /// Checks that a released snapshot survives only while pinned, that jobs release their snapshots, and that no
+    /// Checks that a released snapshot survives only while pinned or locked, that jobs release their snapshots, and that no
     /// policy or job references a dying snapshot.
     fn released(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Snapshots>(KeyRange::all()) {
@@ -46,7 +46,9 @@ impl<R: Rows> Checker<'_, R> {
             let is_dying = row.snapshot.state == SnapshotState::Deleting;
             let is_referenced = is_dying && row.snapshot.pins > 0;
             self.expect(!is_referenced, Family::Snapshot, &id.encode(), "dying snapshot is still referenced");
-            let is_needed = !row.is_released || row.snapshot.pins > 0 || is_dying;
+            // The leader deletes it some time after its lock has ended.
+            let has_lock = !row.lock_end.is_zero();
+            let is_needed = !row.is_released || row.snapshot.pins > 0 || is_dying || has_lock;
             let is_pinned = self.rows.rows::<Pins>(KeyRange::prefix(id.encode())).next().is_some();
             self.expect(
                 is_needed || is_pinned,
