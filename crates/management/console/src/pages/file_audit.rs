@@ -131,7 +131,7 @@ fn row(event: &v1::FileEvent) -> Markup {
     html! {
         tr {
             td.nowrap { @if let Some(at) = event.at { (ui::time(at.seconds)) } }
-            td { (actor(event.actor.as_ref())) }
+            td.principal { (actor(event.actor.as_ref())) }
             td.nowrap {
                 (ui::badge(tone, event.action.as_str()))
                 @if event.count > 1 { " " span.muted { (format::count(event.count.into())) " times" } }
