@@ -1,5 +1,7 @@
 //! Judges by the first bytes of a file whether its data has been encrypted.
 
+use std::collections::BTreeSet;
+
 /// The bytes at the start of a file that are examined.
 pub const HEAD_LENGTH: usize = 4096;
 /// Shorter data says little about its compressibility or randomness.
@@ -8,6 +10,9 @@ pub const SAMPLE_LENGTH_MIN: usize = 512;
 pub const OVERHEAD_MAX: u64 = 1024;
 /// The chi-squared statistic of the byte counts of random data has a mean of 255 and a standard deviation of 23.
 const CHI_SQUARED_MAX: usize = 400;
+/// The shortest encrypted start that is noticed. Random data of this length has 57 distinct bytes, with a standard deviation of 2.3.
+const START_LENGTH: usize = 64;
+const START_DISTINCT_MIN: usize = 44;
 
 const ZIP: &[u8] = b"PK\x03\x04";
 const SEVEN_ZIP: &[u8] = b"7z\xbc\xaf\x27\x1c";
@@ -59,6 +64,8 @@ enum Kind {
     Text,
     /// Random bytes of no known format.
     Random,
+    /// No known format, with random bytes only at the very start or behind a header. Many compressors write that too.
+    PartlyRandom,
     Other,
 }
 
@@ -72,6 +79,8 @@ impl Kind {
             Self::Random
         } else if is_text(head) && !is_repeated(head) {
             Self::Text
+        } else if has_random_start(head) || is_random(head.split_at(head.len() / 2).1) {
+            Self::PartlyRandom
         } else {
             Self::Other
         }
@@ -104,6 +113,10 @@ fn is_random(bytes: &[u8]) -> bool {
     }
     let squares: usize = counts.iter().map(|count| count * count).sum();
     bytes.len() >= SAMPLE_LENGTH_MIN && squares * counts.len() / bytes.len() <= bytes.len() + CHI_SQUARED_MAX
+}
+
+fn has_random_start(head: &[u8]) -> bool {
+    BTreeSet::from_iter(head.iter().take(START_LENGTH)).len() >= START_DISTINCT_MIN
 }
 
 /// Accepts any encoding that extends ASCII, and UTF-16 with a byte order mark.
@@ -162,9 +175,13 @@ impl Profile {
         Self { kind: Kind::of(head), compressibility: if is_unfilled { Compressibility::Unclear } else { first_block } }
     }
 
-    /// Disregards the signature of a compressed format. An attacker can forge or keep any header.
-    pub fn without_signature(self) -> Self {
-        if self.kind == Kind::Compressed { Self { kind: Kind::Other, ..self } } else { self }
+    /// Rules out that the file is the output of a compressor. An attacker can forge, keep or add any header.
+    pub const fn without_signature(self) -> Self {
+        match self.kind {
+            Kind::Compressed => Self { kind: Kind::Other, ..self },
+            Kind::PartlyRandom => Self { kind: Kind::Random, ..self },
+            _ => self,
+        }
     }
 
     /// Returns whether this is the encryption of any possible earlier version.
@@ -242,11 +259,13 @@ mod tests {
     #[test]
     fn whole_and_partial_encryption_counts() {
         for (name, file) in originals() {
-            for length in [512, 4096, file.len() + 32] {
+            for length in [64, 256, 512, 4096, file.len() + 32] {
                 assert!(counts(&file, &overwritten(&file, 0, &ciphertext(name, length))), "{length} bytes of {name}");
             }
-            let with_header = [&b"Salted__"[..], &ciphertext(name, file.len())].concat();
-            assert!(counts(&file, &with_header), "{name}");
+            for header in [&b"Salted__"[..], &[0; 512], &[b'7'; 512]] {
+                let with_header = [header, &ciphertext(name, file.len())].concat();
+                assert!(counts(&file, &with_header), "{name} behind {} bytes", header.len());
+            }
         }
     }
 
@@ -282,6 +301,8 @@ mod tests {
                 assert!(!counts(&before, &after), "{from} to {to}");
             }
         }
+        let unknown_format = [&[0; 1024][..], &ciphertext("compressed", 4000)].concat();
+        assert!(!counts(&text(), &unknown_format));
     }
 
     #[test]
