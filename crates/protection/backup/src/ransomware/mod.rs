@@ -33,6 +33,7 @@ use self::changes::Replacement;
 use self::evidence::{Evidence, Victim, printable};
 use self::incident::{Dismissal, Incident, Onset};
 pub use self::incident::{Findings, dismiss, incident};
+use self::sample::Sample;
 use crate::BackupContext;
 use crate::prune::Edit;
 use crate::sites::maintenance::session::ClaimedSite;
@@ -213,9 +214,9 @@ impl Scene {
     ) -> Result<Incident, StateError> {
         let onsets = self.findings.onsets.values().filter(|onset| onset.latest >= best.id);
         let clean = onsets.map(|onset| onset.clean).chain(earlier).fold(best.id, Ord::min);
-        // An older snapshot that is still here has been compared directly.
-        let is_best_clean = clean == best.id || self.snapshots.iter().any(|older| older.id <= clean);
-        let older = self.older.iter().rfind(|older| !is_best_clean && older.id <= clean);
+        let compared = self.snapshots.iter().map(|snapshot| snapshot.id).rfind(|id| *id <= clean);
+        let is_best_clean = clean == best.id || self.vouches_for(compared, best.id).await?;
+        let older = self.older.iter().rfind(|older| !is_best_clean && older.id <= clean && Some(older.id) > compared);
         lock(context, best.id).await?;
         if let Some(older) = older {
             lock(context, older.id).await?;
@@ -232,6 +233,26 @@ impl Scene {
             held: Vec::new(),
             blocked: Vec::new(),
         })
+    }
+
+    /// Returns whether comparing `best` with an older snapshot would have found the victims of earlier backups in it. That
+    /// comparison says nothing about files that were created in between.
+    async fn vouches_for(&self, compared: Option<SnapshotId>, best: SnapshotId) -> Result<bool, Failure> {
+        let Some(compared) = compared else { return Ok(false) };
+        let victims = self.findings.onsets.values().flat_map(|onset| &onset.victims);
+        let files = Vec::from_iter(victims.filter(|victim| victim.clean < best).map(|victim| victim.file));
+        let view = self.view.clone();
+        runtime::blocking(move || {
+            let older = view.at(compared)?;
+            let newer = view.at(best)?;
+            for file in files {
+                if Sample::of(&newer, file)?.is_some() && Sample::of(&older, file)?.is_none() {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        })
+        .await
     }
 }
 

@@ -98,6 +98,8 @@ fn slow_partial_and_archiving_attacks_are_noticed_and_ordinary_work_is_not() {
         cli.ok(
             "fs mkdir -p /home/slow /home/partial /home/archived /home/saved /home/logs /home/camera /home/disguised",
         );
+        // It has none of the files, so it cannot show that a later snapshot is clean.
+        cli.ok("snapshot create empty");
         let upload =
             |directory: &str, files: Vec<File>| put(cli, "fs put", &format!("/home/{directory}"), files.into_iter());
         let logs = || numbered("log", |name| format!("{name} has nothing to report\n").repeat(99).into_bytes());
@@ -125,6 +127,8 @@ fn slow_partial_and_archiving_attacks_are_noticed_and_ordinary_work_is_not() {
         upload("slow", documents(12..24).map(|file| file.encrypted(LARGE)).collect());
         cli.ok("backup run nightly");
         alert_with(cli, &["in /home/slow (24).", "already has some", "Held backup 2 at"]);
+        // The backup has released its base, which the lock keeps.
+        cli.ok("fsck");
         cli.ok("status --dismiss ransomware_suspected");
 
         upload("partial", documents(0..20).map(|file| file.encrypted(4096)).collect());
