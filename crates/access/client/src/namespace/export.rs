@@ -18,6 +18,8 @@ pub struct Attachment {
     pub cluster: String,
     /// The `host:port` of the cluster's nodes.
     pub addresses: Vec<String>,
+    /// Whether the file audit records each file that is fetched as read.
+    pub audit_reads: bool,
     root_squash: bool,
     run_as: Option<Credentials>,
     blocked_uids: Vec<u32>,
@@ -101,7 +103,7 @@ impl Client {
 
     async fn describe_export(&self, name: &str) -> Result<Attachment, ClientError> {
         let action = "access the export";
-        let v1::AttachResponse { root, read_only, root_squash, run_as, cluster, addresses, blocked_uids } =
+        let v1::AttachResponse { root, read_only, root_squash, run_as, cluster, addresses, blocked_uids, audit_reads } =
             call!(self, action, exports.attach(v1::AttachRequest {})).await?;
         let invalid = |_| ClientError::missing(action, "run_as");
         let run_as = run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(invalid)?;
@@ -111,6 +113,7 @@ impl Client {
             read_only,
             cluster,
             addresses,
+            audit_reads,
             root_squash,
             run_as,
             blocked_uids,

@@ -351,6 +351,10 @@ impl Vfs {
     fn choose_siblings(&self, stat: &Stat) -> Option<Vec<Sibling>> {
         let lin = stat.node.writable().ok()?;
         let mut local = self.leases()?;
+        // The audit would say that the user has read them.
+        if local.attachment.as_ref().is_some_and(|export| export.audit_reads) {
+            return None;
+        }
         let parent = local.tree.covered(lin)?.directory;
         let directory = local.tree.directory_mut(parent)?;
         directory.extent_misses = directory.extent_misses.saturating_add(1);

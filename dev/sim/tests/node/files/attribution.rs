@@ -219,6 +219,34 @@ async fn work_under_lease(office: &Office, vfs: &Arc<Vfs>, uid: u32, prefix: &st
 }
 
 #[test]
+fn files_beside_those_that_a_mount_reads_are_not_audited_as_read() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let admin = office.admin.open_session("admin").await.unwrap();
+        for text in ["a", "b", "c"] {
+            put(&admin, text, b"salaries").await;
+        }
+        let vfs = office.mount(office.enrol("host", None).await).await;
+        Box::pin(work_under_lease(&office, &vfs, 1000, "own")).await;
+        let reading = async {
+            let root = Node::head(Lin::ROOT);
+            vfs.list(root, None, 1000).await.unwrap();
+            for text in ["a", "b"] {
+                let node = vfs.lookup(root, &name(text)).await.unwrap().node;
+                let (_, handle) = vfs.open(node, vfs::OpenMode::Read).await.unwrap();
+                assert_eq!(vfs.read(&handle, 0, 100).await.unwrap().concat(), b"salaries");
+            }
+        };
+        user(1000).scope(Box::pin(reading)).await;
+
+        office.actor_of("read", "/b").await;
+        let request = v1::ListFileEventsRequest { action: "read".to_owned(), ..Default::default() };
+        let events = office.admin.file_events(request).await.unwrap().events;
+        assert!(events.iter().all(|event| event.path != b"/c".as_slice()), "{events:?}");
+    });
+}
+
+#[test]
 fn shared_mount_keeps_its_users_apart_and_outlasts_a_block() {
     simulate(async || {
         let office = Box::pin(Office::new()).await;

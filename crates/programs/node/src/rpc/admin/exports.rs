@@ -121,7 +121,7 @@ impl Exports for AdminService {
     async fn attach(&self, request: Request<v1::AttachRequest>) -> RpcResult<v1::AttachResponse> {
         let member = self.daemon.member()?;
         let Admission { export, client, subject, .. } = admit(member, &request).await?;
-        let Export { name, root, read_only, root_squash, .. } =
+        let Export { name, root, read_only, root_squash, audit_reads, .. } =
             export.ok_or(InvalidMessage::Missing { field: EXPORT_HEADER })?;
         let pinned = subject.filter(|_| client.is_some_and(|user| user.run_as.is_some()));
         let run_as = check(member, move |view| {
@@ -138,6 +138,7 @@ impl Exports for AdminService {
             cluster: member.identity.cluster.to_string(),
             addresses: node_addresses(member),
             blocked_uids: blocked.users.iter().filter_map(|user| user.uid).collect(),
+            audit_reads,
         }))
     }
 
