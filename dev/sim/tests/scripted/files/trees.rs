@@ -271,7 +271,7 @@ fn removal_asks_about_an_export_and_each_kind_of_restore_brings_it_back() {
         webhook.wait_for("resolved", "export_missing finance");
 
         // This is what a rollback leaves if it is cancelled after its last change to the files.
-        cli.all_ok(&["fs rm -r --yes /office", "snapshot restore monday /office /copy", "fs mv /copy /office"]);
+        cli.all_ok(&["fs rm -r --yes /office", "snapshot restore monday /office --to /copy", "fs mv /copy /office"]);
         assert_eq!(cli.json("snapshot rollback monday /office")["changes"], json!([]));
         assert_eq!(cli.ok("fs --export finance ls /"), "file\n");
     });

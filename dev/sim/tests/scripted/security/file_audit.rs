@@ -182,7 +182,7 @@ impl Office {
         let export = admin.json(&format!("export update finance --block {address} --audit-reads"));
         assert_eq!(export["blocked"], json!([format!("{address}/32")]));
         admin.ok("export update finance --block 203.0.113.0/24");
-        laptop.fails(&format!("{EVE} ls /"), "blocked");
+        laptop.fails(&format!("{EVE} ls /"), &format!("blocks {address}"));
         let export = admin.json(&format!("export update finance --unblock {address}"));
         assert_eq!((&export["blocked"], &export["audit_reads"]), (&json!(["203.0.113.0/24"]), &Value::Bool(true)));
         admin.fails(&format!("export update finance --unblock {address}"), "has no block");
