@@ -15,29 +15,30 @@ use crate::daemon::Member;
 
 const SET_GID: u32 = 0o2000;
 const OWNER: Grant = Grant { trustee: Trustee::Owner, permissions: Permissions::ALL };
+const NOBODY_ELSE: Grant = Grant { trustee: Trustee::Everyone, permissions: Permissions::NONE };
 
 /// Lists the entries of an export's root. Leaves out those that [`replace`] would give it anyway.
 pub fn allowed(view: &View, directory: &Directory, root: Lin) -> Result<Vec<v1::AclEntry>, ClusterError> {
-    let grants = match Acls::read(view, root) {
-        Err(namespace::Failure::Rejected(_)) => Vec::new(),
-        found => found?.grants(),
+    let acls = match Acls::read(view, root) {
+        Err(namespace::Failure::Rejected(_)) => return Ok(Vec::new()),
+        found => found?,
     };
-    let implied = [OWNER, owning_group(&grants), Grant { trustee: Trustee::Everyone, permissions: Permissions::NONE }];
+    let grants = acls.grants();
+    let implied = [OWNER, owning_group(&grants, acls.file.gid), NOBODY_ELSE];
     Ok(grants.into_iter().filter(|grant| !implied.contains(grant)).map(|grant| entry(directory, grant, true)).collect())
 }
 
-fn root_acl(allow: &[Grant]) -> Acl {
-    Acl::from_grants(&[&[OWNER, owning_group(allow)], allow].concat())
+/// Returns the ACL of a root that belongs to the group `gid`.
+fn root_acl(allow: &[Grant], gid: u32) -> Acl {
+    Acl::from_grants(&[&[OWNER, owning_group(allow, gid)], allow].concat())
 }
 
 /// Returns the owning group's entry for a list that has none. In a POSIX ACL, the members of that group never reach the entry
-/// for everyone, so they get the same permissions. They get no more than any named group, which may be the owning one.
-fn owning_group(allow: &[Grant]) -> Grant {
+/// for everyone, so they get the same permissions, unless the list gives less to the group by its name.
+fn owning_group(allow: &[Grant], gid: u32) -> Grant {
     let last = |trustee| allow.iter().rfind(|grant| grant.trustee == trustee).map(|grant| grant.permissions);
-    let groups = allow.iter().filter(|grant| matches!(grant.trustee, Trustee::Group(_)));
     let everyone = last(Trustee::Everyone).unwrap_or(Permissions::NONE);
-    let permissions = groups.filter_map(|grant| last(grant.trustee)).fold(everyone, |common, group| common & group);
-    Grant { trustee: Trustee::OwningGroup, permissions }
+    Grant { trustee: Trustee::OwningGroup, permissions: everyone & last(Trustee::Group(gid)).unwrap_or(everyone) }
 }
 
 /// Creates the missing directories of a path, and returns the last. Only that one gets the ACL, which by default lets every
@@ -57,14 +58,15 @@ pub async fn create_root(member: &Member, walk: Walk, mut allow: Vec<Grant>) -> 
 
 /// The set-group-ID bit makes the quota of the first group that may write count all files.
 fn root_inode(allow: &[Grant]) -> NewInode {
-    let acl = root_acl(allow);
     let writing_group = allow.iter().find_map(|grant| match grant.trustee {
         Trustee::Group(gid) if grant.permissions.contains(Permissions::WRITE) => Some(gid),
         _ => None,
     });
+    let gid = writing_group.unwrap_or(USERS_GID);
+    let acl = root_acl(allow, gid);
     let names = (!acl.is_minimal()).then_some(Acl::ACCESS).into_iter().chain([Acl::DEFAULT]);
     NewInode {
-        gid: writing_group.unwrap_or(USERS_GID),
+        gid,
         xattrs: names.map(|name| (Bytes::from_static(name), acl.encode())).collect(),
         ..NewInode::new(FileKind::Directory, SET_GID | acl.mode())
     }
@@ -101,7 +103,7 @@ pub async fn replace(
         Ok((Acls::read(view, root)?, view.directory_path(root)?, state.directory(view)?))
     })
     .await?;
-    let acl = root_acl(allow);
+    let acl = root_acl(allow, current.file.gid);
     let edit = Edit::difference(&current.grants(), &acl.grants(acl.mode()));
     let changes = match inherited {
         Inherited::Same => current.replaced(&acl),
@@ -127,14 +129,14 @@ mod tests {
     #[test]
     fn entry_for_everyone_covers_the_owning_group() {
         let grant = |trustee, bits| Grant { trustee, permissions: Permissions::of_bits(bits) };
-        let group_bits = |allow: &[Grant]| {
-            let acl = root_acl(allow);
-            acl.grants(acl.mode()).into_iter().find(|grant| grant.trustee == Trustee::OwningGroup).unwrap().permissions
+        let has_owning_group = |allow: &[Grant], bits| {
+            let acl = root_acl(allow, USERS_GID);
+            acl.grants(acl.mode()).contains(&grant(Trustee::OwningGroup, bits))
         };
-        let (public, writers) = (grant(Trustee::Everyone, 5), grant(Trustee::Group(7), 7));
-        assert_eq!(group_bits(&[public, writers]), Permissions::of_bits(5));
-        assert_eq!(group_bits(&[writers]), Permissions::NONE);
-        assert_eq!(group_bits(&[public, grant(Trustee::Group(USERS_GID), 0)]), Permissions::NONE);
-        assert_eq!(group_bits(&[public, grant(Trustee::OwningGroup, 0)]), Permissions::NONE);
+        let public = grant(Trustee::Everyone, 7);
+        assert!(has_owning_group(&[public, grant(Trustee::Group(7), 5)], 7));
+        assert!(has_owning_group(&[grant(Trustee::Group(7), 7)], 0));
+        assert!(has_owning_group(&[public, grant(Trustee::Group(USERS_GID), 5)], 5));
+        assert!(has_owning_group(&[public, grant(Trustee::OwningGroup, 0)], 0));
     }
 }
