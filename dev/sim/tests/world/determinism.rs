@@ -16,12 +16,6 @@ fn simulate(arguments: &str) -> String {
     report
 }
 
-#[test]
-fn killed_nodes_restart_with_equal_traces() {
-    let report = simulate("--scenario restart --seed 2 --seeds 1 --twice");
-    assert!(report.contains("fired 3 kill\n1 seeds passed and 0 failed"), "{report}");
-}
-
 /// Returns the length of each table in a node's state store.
 fn tables(machine: &Path) -> BTreeMap<PathBuf, u64> {
     let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
@@ -31,13 +25,15 @@ fn tables(machine: &Path) -> BTreeMap<PathBuf, u64> {
 }
 
 #[test]
-fn tables_get_the_same_numbers_in_each_run() {
+fn killed_nodes_restart_with_equal_traces_and_tables() {
     let kept = Path::new("/dev/shm/holdfast-sim/119");
-    let [first, second] = [(); 2].map(|()| {
-        simulate("--scenario restart --seed 119 --keep");
-        tables(&kept.join("n1"))
+    let [(first_trace, first), (second_trace, second)] = [(); 2].map(|()| {
+        let trace = simulate("--scenario restart --seed 119 --keep --trace");
+        (trace, tables(&kept.join("n1")))
     });
     std::fs::remove_dir_all(kept).unwrap();
+    assert!(first_trace.contains("fired 3 kill\nseed 119 passed"), "three nodes must be killed");
+    assert!(first_trace == second_trace, "the traces differ; run the seed with --twice to see where");
     assert!(first.len() > 10, "{first:?}");
     assert_eq!(first, second);
 }
