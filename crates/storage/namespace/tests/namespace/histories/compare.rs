@@ -16,15 +16,12 @@ impl History {
     /// follower.
     pub fn compare(&mut self) {
         let view = self.fixture.view();
-        assert_eq!(Tree::read(&view), self.model.head, "the head");
+        self.compare_head(&view);
         for taken in self.model.live() {
             let then = view.at(taken.snapshot.id).unwrap();
             assert_eq!(Tree::read(&then), taken.tree, "snapshot {}", taken.snapshot.id);
         }
         self.model.audit.compare(&view.audit_log(None, usize::MAX).unwrap());
-        self.compare_snapshots(&view);
-        self.compare_handles(&view);
-        self.model.compare_leases(&view);
         self.compare_holes(&view);
         self.compare_differences(&view);
         let freed = self.compare_freed(&view);
@@ -34,6 +31,14 @@ impl History {
         let follower_backlog = std::mem::take(&mut self.follower_backlog);
         self.follower.apply(&follower_backlog).unwrap();
         assert_eq!(self.follower.view().unwrap().digest(), view.digest());
+    }
+
+    /// Compares the head's tree, snapshot records, handles and leases, which is cheap.
+    pub fn compare_head(&mut self, view: &View) {
+        assert_eq!(Tree::read(view), self.model.head, "the head");
+        self.compare_snapshots(view);
+        self.compare_handles(view);
+        self.model.compare_leases(view);
     }
 
     /// Checks and returns the blocks freed so far, including acknowledged ones. Blocks of a dying snapshot may or may

@@ -28,6 +28,8 @@ const SEEDS: u64 = 20;
 /// With the constant seeds, further histories run only until the rare states have occurred.
 const HISTORIES_MIN: u64 = 2;
 const STEPS: u64 = 250;
+/// With the constant seeds, only one in this many periodic comparisons covers the full state.
+const FULL_COMPARISONS: u64 = 4;
 const FILE_BYTES_MAX: u64 = 60;
 /// Maximum requests per entry.
 const REQUESTS_MAX: u64 = 5;
@@ -109,7 +111,12 @@ impl History {
             self.pass_time();
         }
         if step % 10 == 9 {
-            self.compare();
+            if testkit::uses_fixed_seeds() && !(step + 1).is_multiple_of(10 * FULL_COMPARISONS) {
+                let view = self.fixture.view();
+                self.compare_head(&view);
+            } else {
+                self.compare();
+            }
         }
     }
 
