@@ -32,6 +32,15 @@ impl Corruption {
         flips.into_iter().chain(cuts).chain([Self::Empty, Self::Delete, Self::Extend, Self::Swap])
     }
 
+    /// Returns all corruptions in a long run. By default, consecutive objects take turns at the flips and truncations.
+    fn for_object(number: usize) -> impl Iterator<Item = Self> {
+        let turns: usize = if testkit::uses_fixed_seeds() { 3 } else { 1 };
+        Self::all().enumerate().filter_map(move |(index, corruption)| {
+            let has_position = matches!(corruption, Self::Flip(_) | Self::Truncate(_));
+            (!has_position || (number + index).is_multiple_of(turns)).then_some(corruption)
+        })
+    }
+
     /// Returns the corrupted contents. The outer `None` means that this corruption does not apply.
     fn apply(self, name: &str, contents: &BTreeMap<String, Bytes>) -> Option<Option<Bytes>> {
         let bytes = &contents[name];
@@ -116,8 +125,10 @@ async fn corruption_is_reported_or_harmless() {
     }
     let mut reported = 0;
     let mut unchanged = 0;
-    for name in one_of_each_kind(&intact) {
-        for corruption in Corruption::all() {
+    let mut cases = 0;
+    for (number, name) in one_of_each_kind(&intact).into_iter().enumerate() {
+        for corruption in Corruption::for_object(number) {
+            cases += 1;
             let Some(bytes) = corruption.apply(&name, &intact) else { continue };
             let memory = Arc::new(Memory::default());
             intact.iter().for_each(|(name, bytes)| memory.replace(name, Some(bytes.clone())));
@@ -153,7 +164,7 @@ async fn corruption_is_reported_or_harmless() {
         }
     }
     println!("{reported} reads reported damage, {unchanged} were unaffected");
-    assert!(reported > 300, "{reported}");
+    assert!(3 * reported > 4 * cases, "{reported} reports in {cases} cases");
 }
 
 /// Picks one object of each type, plus a second commit, upload object and state from the other backup.

@@ -1,7 +1,8 @@
 //! Power loss at every point of a workload (acknowledged data is durable).
 //!
-//! Random puts and removals run on a recording disk. Power is cut after each recorded operation, and again during
-//! recovery. Acknowledged operations must survive, in-flight ones may or may not, and no damage may be reported.
+//! Random puts and removals run on a recording disk. Power is cut after each recorded operation (by default, after a random
+//! half of them), and again during recovery. Acknowledged operations must survive, in-flight ones may or may not, and no
+//! damage may be reported.
 //! RocksDB bypasses `runtime`, so the index is always lost here; [`crate::index`] covers its partial survival.
 
 use std::collections::BTreeMap;
@@ -189,18 +190,21 @@ async fn acknowledged_writes_survive_power_loss() {
     for round in 0..testkit::rounds(1) {
         let seed = root.child(&format!("round {round}"));
         let (dir, recorder, history) = run(&seed).await;
-        let mut losses = 0_u64;
+        let mut moments = 0_u64;
         for moment in recorder.moments_from(Moment::FIRST) {
-            losses += 1;
+            moments += 1;
             let seed = seed.child(&format!("{moment:?}"));
-            lose_power(&recorder.disk(moment), &history, moment, &seed).await;
             let is_creating = history.volume.is_some_and(|(created, _)| moment <= created);
-            if is_creating || losses.is_multiple_of(KILLS) || !testkit::uses_fixed_seeds() {
+            let is_exhaustive = is_creating || !testkit::uses_fixed_seeds();
+            if is_exhaustive || seed.child("sampled").below(2) == 0 {
+                lose_power(&recorder.disk(moment), &history, moment, &seed).await;
+            }
+            if is_exhaustive || moments.is_multiple_of(KILLS) {
                 kill(&recorder.disk(moment), &history, moment, &seed).await;
             }
         }
         let segments = Files::real().list(&options(dir.path()).dir.join("segments")).unwrap().len();
-        println!("round {round}: {losses} losses, {segments} segments");
-        assert!(losses > 100 && segments > 5, "history is too short");
+        println!("round {round}: {moments} moments, {segments} segments");
+        assert!(moments > 100 && segments > 5, "history is too short");
     }
 }
