@@ -210,12 +210,13 @@ fn least_privilege_credentials_rotate_during_a_job_and_reach_a_node_that_was_dow
     store.mc("admin user remove store old-user");
     fixture.cluster.node(3).start().unwrap();
     fixture.assert_confined(&new[1].1, 3);
-    fixture.assert_confined(&old[1].1, 0);
     assert!(fixture.cli.ok("site update cloud").contains("credentials unchanged"));
     fixture.restores("--kit DIR/kit");
 
     store.mc("admin user remove store new-user");
     fixture.cli.fails("backup run daily", "node 1").assert_stderr("; node ").assert_stderr("InvalidAccessKeyId");
+    // This comes last, because a killed node may keep replaced credentials for 20 s.
+    fixture.assert_confined(&old[1].1, 0);
 }
 
 #[test]

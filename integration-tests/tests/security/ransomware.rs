@@ -49,18 +49,19 @@ fn encryption_raises_an_alert_and_ordinary_work_does_not() {
     );
     fixture.mount("nas", &["--context", "laptop", "--export", "home"]);
     let shell = |script: &str| fixture.shell(&format!("{FUNCTIONS}{script}"));
+    // Each directory has more than the 16 files that raise an alert.
     shell(
-        "text nas/letters 45; text nas/ada 45; text nas/logs 30; random nas/videos 30 mp4; text nas/videos 30
+        "text nas/letters 39; text nas/ada 31; text nas/logs 27; random nas/videos 27 mp4; text nas/videos 27
         export GIT_CONFIG_GLOBAL=/dev/null; git init -q -b one nas/code; cd nas/code; git config user.name a; git config user.email a@b
         text src 30; git add .; git commit -qm one; git checkout -qb two
         git rm -qr src; text src 15 changed; random src 30 png; git add .; git commit -qm two; git checkout -q one
-        text target 30 object; cd ../..; holdfast backup run nightly",
+        text target 27 object; cd ../..; holdfast backup run nightly",
     );
 
     // A backup looks for encrypted files before it commits, so there is nothing to wait for.
     shell(
-        "random nas/videos 30 mp4; random nas/videos 30 mkv; mv nas/videos/2*.mp4 nas; rm nas/videos/*.txt; gzip nas/logs/*
-        cd nas/code; git checkout -q two; text target 30 rebuilt; for n in target/*.txt; do gzip < $n > ${n%.txt}.rlib; done
+        "random nas/videos 27 mp4; random nas/videos 27 mkv; mv nas/videos/2*.mp4 nas; rm nas/videos/*.txt; gzip nas/logs/*
+        cd nas/code; git checkout -q two; text target 27 rebuilt; for n in target/*.txt; do gzip < $n > ${n%.txt}.rlib; done
         cd ../..; holdfast backup run nightly",
     );
     assert_eq!(alert(&cli), None);
@@ -73,7 +74,7 @@ fn encryption_raises_an_alert_and_ordinary_work_does_not() {
     };
     overwrite("1[0-3].txt");
     assert_eq!(alert(&cli), None);
-    overwrite("[2-4]*.txt");
+    overwrite("[23]*.txt");
     assert_eq!(held(&cli), [2]);
     assert_alert_says(&cli, &["in /home/letters (", "client laptop at ", "already has some", "backup 2 at site cloud"]);
     webhook.wait_for("firing", "ransomware_suspected");
