@@ -147,8 +147,9 @@ impl Workload for Undo {
     fn start(&mut self, _: &Run) -> Result<(), Failure> {
         self.operator.require(&format!("export create {OFFICE} /{OFFICE} --no-root-squash"))?;
         for user in &self.users {
-            self.operator
-                .require(&format!("user create {} --role client --export {OFFICE} --run-as 0:0", user.name))?;
+            // Only a voter issues certificates, and each attempt goes to a random node.
+            let create = format!("user create {} --role client --export {OFFICE} --run-as 0:0", user.name);
+            self.operator.insist(&create, &[])?;
             for number in 0..OLD_FILES {
                 self.operator.insist(&format!("fs put - /{OFFICE}/{}", user.file(number)), OLD.as_bytes())?;
             }
