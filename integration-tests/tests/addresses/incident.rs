@@ -32,13 +32,13 @@ enum Step {
 }
 
 /// How a user reaches the directory of one protocol, such as `/office/smb`.
-enum Desk<'a> {
+enum Access<'a> {
     Smb(Share<'a>),
     Nfs(Client),
     Mount(PathBuf),
 }
 
-impl Desk<'_> {
+impl Access<'_> {
     fn perform(&self, steps: &[Step]) -> Result<(), Box<dyn Error>> {
         match self {
             Self::Smb(share) => Ok(over_smb(*share, steps)?),
@@ -102,8 +102,8 @@ fn document(number: u64, version: usize) -> Vec<u8> {
 }
 
 /// Performs legitimate work, and applies it to what the directory must hold in the end.
-fn work(desk: &Desk<'_>, steps: Vec<Step>, expected: &mut Files) {
-    desk.perform(&steps).unwrap();
+fn work(access: &Access<'_>, steps: Vec<Step>, expected: &mut Files) {
+    access.perform(&steps).unwrap();
     for step in steps {
         match step {
             Step::Write(name, data) => drop(expected.insert(name, data)),
@@ -117,7 +117,7 @@ fn work(desk: &Desk<'_>, steps: Vec<Step>, expected: &mut Files) {
 }
 
 /// Bob encrypts 20 of Alice's documents, in place and into new files, while she works on others. Returns her view.
-fn attack(cli: &Cli, protocol: &str, alice: &Desk<'_>, bob: &Desk<'_>) -> Files {
+fn attack(cli: &Cli, protocol: &str, alice: &Access<'_>, bob: &Access<'_>) -> Files {
     let mut expected = Files::new();
     work(alice, (0..23).map(|number| Step::Write(name(number), document(number, 1))).collect(), &mut expected);
     cli.ok(&format!("snapshot create before-{protocol}"));
@@ -148,7 +148,7 @@ fn wait_for_alert(cli: &Cli) -> String {
 }
 
 /// Goes from the attack to its undo, and leaves Bob blocked. `host` is his address.
-fn check_incident(cli: &Cli, protocol: &str, host: IpAddr, alice: &Desk<'_>, bob: &Desk<'_>) {
+fn check_incident(cli: &Cli, protocol: &str, host: IpAddr, alice: &Access<'_>, bob: &Access<'_>) {
     let mut expected = attack(cli, protocol, alice, bob);
     let alert = wait_for_alert(cli);
     assert!(alert.contains(&format!("bob at {host} ({protocol})")) && !alert.contains("alice"), "{alert}");
@@ -220,7 +220,7 @@ fn check_smb(cli: &Cli) {
     bob.wait();
     let host = TcpStream::connect((ADDRESS, 445)).unwrap().local_addr().unwrap().ip();
     let connected = bob.connect();
-    check_incident(cli, "smb", host, &Desk::Smb(alice), &Desk::Smb(bob));
+    check_incident(cli, "smb", host, &Access::Smb(alice), &Access::Smb(bob));
     cli.ok("user unblock bob");
     finish(connected, "mkdir late");
     cli.exits(3, "fs stat /office/late");
@@ -252,13 +252,13 @@ fn attack_is_attributed_blocked_and_undone_through_each_protocol() {
     ));
     check_smb(&cli);
 
-    let [alice, bob] = [ALICE, BOB].map(|uid| Desk::Nfs(Client::connect(2049, uid)));
+    let [alice, bob] = [ALICE, BOB].map(|uid| Access::Nfs(Client::connect(2049, uid)));
     check_incident(&cli, "nfs", LOOPBACK, &alice, &bob);
     cli.ok("user unblock bob");
 
     let [alice, bob] = [("nas-alice", "alice"), ("nas-bob", "bob")].map(|(mount, user)| {
         fixture.mount(mount, &["--context", user, "--export", "office"]);
-        Desk::Mount(fixture.cluster.path(mount).join("native"))
+        Access::Mount(fixture.cluster.path(mount).join("native"))
     });
     check_incident(&cli, "native", LOOPBACK, &alice, &bob);
 }

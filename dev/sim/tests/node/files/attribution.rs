@@ -148,13 +148,13 @@ async fn admin_mount_asserts_its_users_and_a_block_warns_of_it(office: &Office) 
     let identity = Some(listeners::admin(&office.cluster));
     let endpoint = endpoint_at(office.daemons.node(0).port(), &office.cluster, identity);
     let client = office.daemons.connect(vec![endpoint]).await;
-    let session = client.open_session(&format!("{}desk", vfs::MOUNT_LABEL)).await.unwrap();
+    let session = client.open_session(&format!("{}kiosk", vfs::MOUNT_LABEL)).await.unwrap();
     let relay = Relay { protocol: Protocol::Native, uid: Some(1004), address: None, is_confined: false };
     create_as(&session, Requester::attributed(relay), "asserted").await.unwrap();
     let actor = office.actor_of("create", "/asserted").await;
     assert_eq!((actor.uid, actor.verified, actor.address.as_str()), (Some(1004), false, "127.0.0.1"));
     let warnings = office.admin.block_user("1004", true).await.unwrap();
-    assert!(warnings.iter().any(|text| text.contains("mount on desk")), "{warnings:?}");
+    assert!(warnings.iter().any(|text| text.contains("mount on kiosk")), "{warnings:?}");
 }
 
 async fn files_service_names_its_caller(office: &Office, bob: &Endpoint) {

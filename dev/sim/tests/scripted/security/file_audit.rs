@@ -169,12 +169,12 @@ impl Office {
 
         // Deleting the account must not let its other clients back in.
         let uid = admin.json("user create carl --no-password")["uid"].clone();
-        admin.ok("user create desk --role client --export finance --run-as carl");
+        admin.ok("user create kiosk --role client --export finance --run-as carl");
         admin.all_ok(&["user block carl", "user delete carl"]);
-        laptop.fails("--context desk fs ls /", "blocked");
+        laptop.fails("--context kiosk fs ls /", "blocked");
         assert!(paths(admin, "--user carl --action delete").is_empty());
         admin.ok(&format!("user unblock {uid}"));
-        assert!(!laptop.run("--context desk fs ls /").stderr.contains("blocked"));
+        assert!(!laptop.run("--context kiosk fs ls /").stderr.contains("blocked"));
     }
 
     fn blocked_address_is_refused(&self) {
