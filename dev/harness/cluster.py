@@ -20,9 +20,10 @@ class Cluster:
 
     nodes = 3
 
-    def __init__(self, directory, settings="", nfs=False):
+    def __init__(self, directory, settings="", nfs=False, first_settings=""):
         self.directory = directory
         self.settings = settings
+        self.first_settings = first_settings
         self.nfs = nfs
         self.environment = dict(os.environ, HOME=str(directory), XDG_CONFIG_HOME=str(directory / "config"))
         self.metrics_ports = []
@@ -58,6 +59,7 @@ class Cluster:
             f'data_dir = "data"\nvolumes = ["volume"]\n'
             f'[network]\nlisten = "127.0.0.1:{port}"\nadvertise = "127.0.0.1:{port}"\n'
             f'[admin]\nsocket = "admin.sock"\n[metrics]\nlisten = "127.0.0.1:{metrics_port}"\n{nfs}{self.settings}'
+            + (self.first_settings if number == 1 else "")
         )
         return self.launch(number)
 

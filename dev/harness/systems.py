@@ -1,13 +1,10 @@
 """Clustered file systems with three replicas on this machine, in their default configurations.
 
 Each system is a context manager that starts the servers in a directory, and yields the command of a FUSE client that stays in
-the foreground, without its mount point. The NFS servers yield a URL for libnfs instead. All but Holdfast need private network,
-mount and process namespaces.
+the foreground, without its mount point. All but Holdfast need private network, mount and process namespaces.
 """
 
-import re
 import signal
-import socket
 import subprocess
 import uuid
 from contextlib import contextmanager
@@ -17,6 +14,7 @@ from harness.cluster import Cluster, programs, run, stop, wait_until
 
 # GlusterFS rejects loopback addresses for bricks. This one exists only in the benchmark's own network namespace.
 ADDRESS = "192.0.2.1"
+INTERFACE = "eth0"
 CEPH_CONFIG = """[global]
 fsid = {fsid}
 mon host = {address}
@@ -35,16 +33,14 @@ mon data = {work}/$name
 osd data = {work}/$name
 mds data = {work}/$name
 """
-GANESHA_CONFIG = """
-NFS_CORE_PARAM {{ Protocols = 3; Enable_NLM = false; Enable_RQUOTA = false; }}
-NFSv4 {{ Graceless = true; RecoveryRoot = "{work}"; }}
-EXPORT {{ Export_Id = 1; Path = "{path}"; Protocols = 3; Access_Type = RW; Squash = None; FSAL {{ {backend} }} }}
-"""
 
 
 def prepare_namespaces():
     run(["ip", "link", "set", "lo", "up"])
-    run(["ip", "address", "add", f"{ADDRESS}/32", "dev", "lo"])
+    # A floating address needs an interface with a link.
+    run(["ip", "link", "add", INTERFACE, "up", "type", "veth", "peer", "name", "far"])
+    run(["ip", "link", "set", "far", "up"])
+    run(["ip", "address", "add", f"{ADDRESS}/24", "dev", INTERFACE])
     run(["mount", "-t", "tmpfs", "tmpfs", "/run"])
 
 
@@ -54,20 +50,26 @@ def drop_page_cache():
 
 
 @contextmanager
-def holdfast(work, role="admin", file_audit=True):
-    cluster = Cluster(work)
+def running(cluster, file_audit):
+    """Starts a Holdfast cluster, and yields the command of its admin's CLI."""
     try:
         cluster.bootstrap()
         if not file_audit:
             cluster.cli("audit", "--files", "--set-size", "0")
-        program = ["env", f"XDG_CONFIG_HOME={cluster.environment['XDG_CONFIG_HOME']}", programs() / "holdfast", "--quiet"]
+        yield ["env", f"XDG_CONFIG_HOME={cluster.environment['XDG_CONFIG_HOME']}", programs() / "holdfast", "--quiet"]
+    finally:
+        cluster.stop()
+
+
+@contextmanager
+def holdfast(work, role="admin", file_audit=True):
+    cluster = Cluster(work)
+    with running(cluster, file_audit) as program:
         if role == "client":
             cluster.cli("export", "create", "bench", "/", "--no-root-squash")
             cluster.cli("user", "create", "bench", "--role", "client", "--export", "bench", "--output", str(work / "bench"))
             program += ["--config", work / "bench/config.toml"]
         yield [*program, "mount"]
-    finally:
-        cluster.stop()
 
 
 def holdfast_client(work, file_audit=True):
@@ -123,59 +125,6 @@ def cephfs(work):
         for daemon in daemons:
             daemon.kill()
             daemon.wait()
-
-
-@contextmanager
-def holdfast_nfs(work, file_audit=True):
-    cluster = Cluster(work, nfs=True)
-    try:
-        cluster.bootstrap()
-        if not file_audit:
-            cluster.cli("audit", "--files", "--set-size", "0")
-        cluster.cli("fs", "mkdir", "/bench")
-        cluster.cli("export", "create", "bench", "/bench", "--nfs", "--clients", "127.0.0.0/8", "--no-root-squash")
-        port = re.search(r"-o port=(\d+) ", cluster.cli("export", "show", "bench"))[1]
-        yield f"nfs://127.0.0.1/bench?nfsport={port}&mountport={port}"
-    finally:
-        cluster.stop()
-
-
-@contextmanager
-def ganesha(work, path, backend):
-    def is_listening(port):
-        with socket.socket() as probe:
-            return probe.connect_ex((ADDRESS, port)) == 0
-
-    config = work / "ganesha.conf"
-    config.write_text(GANESHA_CONFIG.format(work=work, path=path, backend=backend))
-    log = work / "ganesha.log"
-    log.touch()
-    # Ganesha serves version 3 only if it can register.
-    daemons = [subprocess.Popen(["rpcbind", "-f"])]
-    try:
-        wait_until(lambda: is_listening(111), "rpcbind")
-        daemons.append(subprocess.Popen(["ganesha.nfsd", "-F", "-f", config, "-L", log, "-p", work / "ganesha.pid"]))
-        wait_until(lambda: "NFS SERVER INITIALIZED" in log.read_text() or daemons[-1].poll() is not None, "Ganesha")
-        if not is_listening(2049):
-            raise SystemExit(f"Ganesha did not start:\n{log.read_text()}")
-        yield f"nfs://{ADDRESS}{path}"
-    finally:
-        for daemon in daemons:
-            daemon.kill()
-            daemon.wait()
-
-
-@contextmanager
-def ganesha_glusterfs(work):
-    run(["mount", "-t", "tmpfs", "tmpfs", "/var/log/ganesha"])
-    with glusterfs(work), ganesha(work, "/", f'Name = GLUSTER; Hostname = "{ADDRESS}"; Volume = bench;') as url:
-        yield url
-
-
-def ganesha_local(work):
-    """Exports a local directory, which has no replicas."""
-    (work / "export").mkdir()
-    return ganesha(work, work / "export", "Name = VFS;")
 
 
 class Mount:

@@ -1,0 +1,1 @@
+"""The workloads and tables of `benches/nas`."""

@@ -1,0 +1,389 @@
+"""`benches/nas`: FUSE mounts."""
+
+import multiprocessing
+import os
+import random
+import shutil
+import signal
+import sqlite3
+import statistics
+import sys
+import tempfile
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+from harness import systems
+from harness.cluster import run
+from harness.nas.rows import (
+    MIB,
+    SMALL_FILE_BYTES,
+    Row,
+    Workloads,
+    check,
+    is_peer,
+    ratio_cells,
+    start,
+    table_header,
+    table_row,
+    verdict,
+    walk,
+    with_prerequisites,
+)
+from harness.workload import fsync
+
+PAGE = 4096
+PROCESSES = 8
+# Between two listings of a directory that another mount writes below.
+LISTING_SECONDS = 0.1
+SYSTEMS = {
+    "holdfast": systems.holdfast,
+    "holdfast-client": systems.holdfast_client,
+    "glusterfs": systems.glusterfs,
+    "cephfs": systems.cephfs,
+}
+DEFAULT_SYSTEMS = ["holdfast", "glusterfs", "cephfs"]
+GIT = "env GIT_CONFIG_GLOBAL=/dev/null git -c user.name=bench -c user.email=bench@example.com -c gc.auto=0".split()
+
+ROWS = {
+    "write": Row("sequential write", "MiB"),
+    "read": Row("sequential read, cold", "MiB", "write"),
+    "random-read": Row("random 4 KiB reads, cold", "reads", "write"),
+    "synced-write": Row("random 4 KiB writes, each synced", "writes", "random-read"),
+    "random-write": Row("random 4 KiB writes, one sync", "writes", "synced-write"),
+    "reread": Row("sequential read after those, cold", "MiB", "random-write"),
+    "create": Row("create files of 1,000 bytes", "files", target=2.5),
+    "parallel-create": Row(f"the same from {PROCESSES} processes", "files", target=2.5),
+    "untar": Row("untar", "entries", target=2.5),
+    "ls": Row("`ls -lR`, cold", "entries", "untar"),
+    "grep": Row("`grep -r`, cold", "entries", "untar"),
+    "grep-again": Row("`grep -r`, again", "entries", "grep"),
+    "git-add": Row("`git add` and commit", "entries", "grep-again", target=2.5),
+    "git-status": Row("`git status`, 3 s later", "entries", "git-add"),
+    "sqlite": Row("SQLite commits", "commits"),
+    "rm": Row("`rm -r`", "entries", "git-status"),
+}
+# These use several mounts, and are left out of the geometric mean.
+SHARED_ROWS = {
+    "two-mounts": Row("create files in one directory from 2 mounts", "files", target=1),
+    "four-mounts": Row("the same from 4 mounts", "files", target=1),
+    "listed-create": Row("create files while another mount lists the parent", "files", target=1),
+}
+ROWS |= SHARED_ROWS
+DEFAULT_TARGET = 0.7
+MEAN_TARGET = 2.3
+MEMORY_TARGET_MIB = 512
+
+
+class MountWorkloads(Workloads):
+    def __init__(self, mount, source, arguments):
+        super().__init__(ROWS, arguments)
+        self.mount = mount
+        self.source = source
+        self.large = mount.path / "large"
+        self.tree = mount.path / "tree"
+        self.entries = [path.relative_to(source) for path in walk(source)]
+        self.rng = random.Random(1)
+
+    def sync(self, paths):
+        started = time.monotonic()
+        sync_all(list(paths))
+        self.sync_seconds = time.monotonic() - started
+
+    def random_pages(self, count):
+        return [page * PAGE for page in self.rng.sample(range(self.size // PAGE), count)]
+
+    def verify(self, file, offset, length):
+        data = os.pread(file.fileno(), length, offset)
+        check(len(data) == length and self.content.startswith(data, offset), f"the data at offset {offset}")
+
+    def write(self):
+        self.content = bytearray(os.urandom(self.size))
+        with self.timed(), open(self.large, "wb") as file, memoryview(self.content) as content:
+            for offset in range(0, self.size, MIB):
+                file.write(content[offset : offset + MIB])
+            self.sync([self.large, self.mount.path])
+        return self.size / MIB
+
+    def read(self):
+        self.mount.drop_caches()
+        with self.timed(), open(self.large, "rb") as file:
+            for offset in range(0, self.size, MIB):
+                self.verify(file, offset, MIB)
+        return self.size / MIB
+
+    reread = read
+
+    def random_read(self):
+        offsets = self.random_pages(self.size // PAGE // 32)
+        self.mount.drop_caches()
+        with self.timed(), open(self.large, "rb") as file:
+            return len([self.verify(file, offset, PAGE) for offset in self.in_time(offsets)])
+
+    def overwrite(self, file, offset, data):
+        check(os.pwrite(file.fileno(), data, offset) == PAGE, "the length of a write")
+        self.content[offset : offset + PAGE] = data
+
+    def synced_write(self):
+        writes = [(offset, os.urandom(PAGE)) for offset in self.random_pages(self.size // PAGE // 128)]
+        count = 0
+        with self.timed(), open(self.large, "r+b") as file:
+            for offset, data in self.in_time(writes):
+                self.overwrite(file, offset, data)
+                os.fsync(file)
+                count += 1
+        return count
+
+    def random_write(self):
+        writes = [(offset, os.urandom(PAGE)) for offset in self.random_pages(self.size // PAGE // 8)]
+        with self.timed(), open(self.large, "r+b") as file:
+            for offset, data in writes:
+                self.overwrite(file, offset, data)
+            self.sync([self.large])
+        return len(writes)
+
+    def create(self):
+        with self.timed():
+            paths = create_files(self.mount.path / "small", self.files)
+            self.sync([*paths, self.mount.path])
+        return self.files
+
+    def parallel_create(self):
+        count = self.files // 4
+        jobs = [(self.mount.path / f"small-{number}", count) for number in range(PROCESSES)]
+        with process_pool(PROCESSES) as pool, self.timed():
+            paths = [path for created in pool.starmap(create_files, jobs) for path in created]
+            self.sync([*paths, self.mount.path])
+        return count * PROCESSES
+
+    def untar(self):
+        changed = [self.tree / entry for entry in self.entries if not (self.source / entry).is_symlink()]
+        with self.timed():
+            run(["tar", "-xf", self.source.with_suffix(".tar"), "-C", self.mount.path])
+            self.sync([*changed, self.mount.path])
+        return len(self.entries)
+
+    def ls(self):
+        def regular_files(listing):
+            """Returns modes, sizes and names."""
+            fields = [line.split(maxsplit=8) for line in listing.splitlines() if line.startswith("-")]
+            return [(field[0], field[4], field[8]) for field in fields]
+
+        self.mount.drop_caches()
+        expected = run(["ls", "-lR", self.source])
+        with self.timed():
+            found = run(["ls", "-lR", self.tree])
+        check(regular_files(found) == regular_files(expected), "the listing")
+        return len(self.entries)
+
+    def grep(self):
+        self.mount.drop_caches()
+        return self.search()
+
+    def grep_again(self):
+        count = self.search()
+        run(["diff", "--recursive", "--brief", "--no-dereference", self.source, self.tree])
+        return count
+
+    def search(self):
+        command = ["grep", "--recursive", "--count", "return"]
+        expected = run(["env", "-C", self.source, *command])
+        with self.timed():
+            found = run(["env", "-C", self.tree, *command])
+        check(sorted(found.splitlines()) == sorted(expected.splitlines()), "the output of grep")
+        return len(self.entries)
+
+    def git(self, *arguments):
+        return run([*GIT, "-C", self.tree, *arguments])
+
+    def git_add(self):
+        self.git("init")
+        with self.timed():
+            self.git("add", ".")
+            self.git("commit", "--quiet", "--message", "tree")
+            self.sync([*walk(self.tree / ".git"), self.tree])
+        return len(self.entries)
+
+    def git_status(self):
+        time.sleep(3)
+        with self.timed():
+            status = self.git("status", "--porcelain")
+            # Git may have refreshed its index.
+            self.sync([self.tree / ".git/index", self.tree / ".git"])
+        check(status == "", "the output of git status")
+        return len(self.entries)
+
+    def sqlite(self):
+        path = self.mount.path / "sqlite/database"
+        path.parent.mkdir()
+        values = []
+        with closing(sqlite3.connect(path, isolation_level=None)) as database:
+            database.execute("CREATE TABLE records (value)")
+            with self.timed():
+                for _ in self.in_time(range(self.files // 3)):
+                    values.append((os.urandom(100),))
+                    database.execute("INSERT INTO records VALUES (?)", values[-1])
+                self.sync([path, path.parent])
+        with closing(sqlite3.connect(path)) as database:
+            check(database.execute("SELECT value FROM records ORDER BY rowid").fetchall() == values, "the database")
+        return len(values)
+
+    def rm(self):
+        count = len(self.entries) + len(list(walk(self.tree / ".git")))
+        with self.timed():
+            run(["rm", "-r", self.tree])
+            self.sync([self.mount.path])
+        return count
+
+    @contextmanager
+    def further_mounts(self, name, count):
+        """Yields a new directory as each of `count` new clients sees it."""
+        (self.mount.path / name).mkdir()
+        fsync(self.mount.path)
+        with ExitStack() as stack:
+            paths = [self.mount.path.with_name(f"{name}-{number}") for number in range(count)]
+            directories = [stack.enter_context(systems.Mount(self.mount.command, path)).path / name for path in paths]
+            for directory in directories:
+                os.stat(directory)
+            yield directories
+
+    def two_mounts(self):
+        return self.create_from_mounts(2)
+
+    def four_mounts(self):
+        return self.create_from_mounts(4)
+
+    def create_from_mounts(self, count):
+        name = f"shared-{count}"
+        with self.further_mounts(name, count) as directories, process_pool(count) as pool, self.timed():
+            jobs = [(directory, f"{number}-", self.files, self.row_seconds) for number, directory in enumerate(directories)]
+            names = [name for created in pool.starmap(create_synced_files, jobs) for name in created]
+        return self.verify_names(name, names)
+
+    def listed_create(self):
+        with self.further_mounts("listed", 2) as (written, listed), ThreadPoolExecutor(1) as pool:
+            is_done = threading.Event()
+            listing = pool.submit(list_until, listed, is_done)
+            try:
+                with self.timed():
+                    (written / "new").mkdir()
+                    # Enough files for the fastest system to meet several listings.
+                    names = create_synced_files(written / "new", "", self.files * 4, self.row_seconds)
+                    fsync(written)
+            finally:
+                is_done.set()
+            listing.result()
+        return self.verify_names("listed/new", names)
+
+    def verify_names(self, directory, names):
+        """Returns their number."""
+        self.mount.drop_caches()
+        check(sorted(os.listdir(self.mount.path / directory)) == sorted(names), f"the listing of {directory}")
+        return len(names)
+
+
+def create_files(directory, count):
+    """Returns the paths of the new files and their new directory."""
+    directory.mkdir()
+    paths = [f"{directory}/{number}" for number in range(count)]
+    for path in paths:
+        create_file(path)
+    return [*paths, directory]
+
+
+def create_file(path):
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o644)
+    os.write(descriptor, os.urandom(SMALL_FILE_BYTES))
+    os.close(descriptor)
+
+
+def create_synced_files(directory, prefix, count, seconds):
+    """Creates up to `count` files in an existing directory, syncs them, and returns their names."""
+    end, names = time.monotonic() + seconds, []
+    while len(names) < count and time.monotonic() < end:
+        names.append(f"{prefix}{len(names)}")
+        create_file(f"{directory}/{names[-1]}")
+    sync_all([*(f"{directory}/{name}" for name in names), directory])
+    return names
+
+
+def sync_all(paths):
+    """Syncs each file and directory, as nothing less is durable on all systems. Concurrent calls can share a commit."""
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(fsync, paths))
+
+
+def list_until(directory, is_done):
+    """Reads the names and attributes in a directory again and again, as a file manager does."""
+    while not is_done.is_set():
+        for name in os.listdir(directory):
+            os.lstat(directory / name)
+        is_done.wait(LISTING_SECONDS)
+
+
+def process_pool(size):
+    # The pool ends its workers with SIGTERM, which a handler written in Python can miss while it waits for a lock.
+    return multiprocessing.get_context("fork").Pool(size, signal.signal, (signal.SIGTERM, signal.SIG_DFL))
+
+
+def benchmark(system, source, arguments):
+    """Returns the rate of each row, and the client's peak resident memory in MiB."""
+    print(system, file=sys.stderr)
+    with tempfile.TemporaryDirectory(dir=source.parent) as work, start(SYSTEMS, system, work, arguments) as command:
+        options = ["--sync"] if arguments.sync and not is_peer(system) else []
+        with systems.Mount([*command, *options], Path(work) / "mnt") as mount:
+            # Waits until the system accepts writes.
+            for path in create_files(mount.path / "first", 8):
+                fsync(path)
+            workloads = MountWorkloads(mount, source, arguments)
+            rates = {name: workloads.measure(name) for name in with_prerequisites(ROWS, arguments.rows)}
+            if arguments.keep:
+                print(f"process {mount.client.pid} serves {mount.path} until {os.getpid()} is terminated", file=sys.stderr)
+                signal.pause()
+        return rates, mount.peak_mib
+
+
+def report(rounds, rows):
+    peers = [system for system in rounds if is_peer(system)]
+    is_comparison = "holdfast" in rounds and peers
+    roles = ["client / admin"] if {"holdfast", "holdfast-client"} <= rounds.keys() else []
+    columns = ["workload", "per second", *rounds, *roles, *(["Holdfast / better peer", "target"] if is_comparison else [])]
+    table_header(*columns)
+
+    def report_row(name):
+        """Returns the ratio to the better peer, if there is one."""
+        row, ratio = ROWS[name], None
+        medians = {system: statistics.median(rates[name] for rates, _ in results) for system, results in rounds.items()}
+        cells = [f"{rate:,.0f}" for rate in medians.values()]
+        if roles:
+            cells.append(f"{medians['holdfast-client'] / medians['holdfast']:.2f}")
+        if is_comparison:
+            ratio = medians["holdfast"] / max(medians[peer] for peer in peers)
+            cells += ratio_cells(ratio, row.target or DEFAULT_TARGET)
+        table_row(row.title, row.unit, *cells)
+        return ratio
+
+    ratios = [report_row(name) for name in rows if name not in SHARED_ROWS]
+    if is_comparison and ratios:
+        mean = statistics.geometric_mean(ratios)
+        table_row("geometric mean", "", *[""] * (len(rounds) + len(roles)), *ratio_cells(mean, MEAN_TARGET))
+    for name in rows:
+        if name in SHARED_ROWS:
+            report_row(name)
+    peaks = {system: max(peak for _, peak in results) for system, results in rounds.items()}
+    target = ["", f"under {MEMORY_TARGET_MIB}: {verdict(peaks['holdfast'] < MEMORY_TARGET_MIB)}"] if is_comparison else []
+    table_row("client's peak RSS, MiB", "", *(f"{peak:.0f}" for peak in peaks.values()), *[""] * len(roles), *target)
+
+
+def compare(arguments):
+    rounds = {system: [] for system in arguments.systems}
+    with tempfile.TemporaryDirectory(prefix="holdfast-nas-") as root:
+        source = Path(root) / "tree"
+        shutil.copytree(arguments.tree, source, symlinks=True)
+        run(["tar", "-cf", source.with_suffix(".tar"), "-C", root, source.name])
+        for _ in range(arguments.rounds):
+            for system, results in rounds.items():
+                results.append(benchmark(system, source, arguments))
+    report(rounds, arguments.rows)

@@ -1,0 +1,97 @@
+"""The timing of a row, and what else the benchmarks of all protocols share."""
+
+import os
+import sys
+import time
+from collections import namedtuple
+from contextlib import contextmanager
+from pathlib import Path
+
+MIB = 1 << 20
+SMALL_FILE_BYTES = 1000
+
+# `after` names the row that leaves the files and caches that this one starts from. `target` is the lowest ratio to the better peer,
+# or to Holdfast's own rate in the row `baseline`.
+Row = namedtuple("Row", "title unit after target baseline", defaults=[None, None, None])
+
+
+class Workloads:
+    """A subclass has a method for each row, which runs one `timed` block, verifies what it read, and returns the amount of work."""
+
+    def __init__(self, rows, arguments):
+        self.rows = rows
+        self.row_seconds = arguments.seconds
+        self.size = arguments.size_mib * MIB
+        self.files = arguments.files
+
+    def measure(self, name):
+        """Returns a row's rate per second."""
+        self.sync_seconds = 0
+        amount = getattr(self, name.replace("-", "_"))()
+        progress = f"{amount:g} {self.rows[name].unit} in {self.seconds:.2f} s"
+        if self.sync_seconds:
+            progress += f", {self.sync_seconds:.2f} s of it in the final sync"
+        print(f"  {name}: {amount / self.seconds:.0f}/s ({progress})", file=sys.stderr)
+        return amount / self.seconds
+
+    @contextmanager
+    def timed(self):
+        # The disk finishes the writes of earlier rows first.
+        os.sync()
+        self.started = time.monotonic()
+        yield
+        self.seconds = time.monotonic() - self.started
+
+    def in_time(self, items, factor=1):
+        for item in items:
+            yield item
+            if time.monotonic() - self.started > factor * self.row_seconds:
+                return
+
+
+def check(is_correct, what):
+    if not is_correct:
+        raise SystemExit(f"nas: {what} is wrong")
+
+
+def walk(root):
+    """Yields a directory and everything below it, without a `stat` of each entry."""
+    yield root
+    with os.scandir(root) as entries:
+        for entry in entries:
+            yield from walk(Path(entry)) if entry.is_dir(follow_symlinks=False) else [Path(entry)]
+
+
+def with_prerequisites(rows, names):
+    needed = set()
+    for name in names:
+        while name:
+            needed.add(name)
+            name = rows[name].after
+    return [name for name in rows if name in needed]
+
+
+def is_peer(system):
+    return not system.startswith("holdfast")
+
+
+def start(known, system, work, arguments):
+    options = {} if is_peer(system) else {"file_audit": not arguments.no_file_audit}
+    return known[system](Path(work), **options)
+
+
+def table_row(*cells):
+    print(f"| {' | '.join(cells)} |")
+
+
+def table_header(*columns):
+    table_row(*columns)
+    table_row(*["---"] * len(columns))
+
+
+def verdict(holds):
+    return "met" if holds else "**missed**"
+
+
+def ratio_cells(ratio, target):
+    return [f"{ratio:.2f}", f"{target}: {verdict(ratio >= target)}" if target else ""]
