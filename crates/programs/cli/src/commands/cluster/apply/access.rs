@@ -32,61 +32,25 @@ pub async fn plan_exports(
     let mut steps = Steps::new();
     for (name, entry) in &declared.export {
         let invalid = |reason: String| source.entry_error("export", name, entry, reason);
-        let ExportEntry {
-            path,
-            clients,
-            read_only,
-            no_root_squash,
-            nfs,
-            insecure,
-            smb,
-            address,
-            encrypt,
-            audit_reads,
-            block_suspects,
-            allow,
-        } = entry.get_ref();
-        if (*nfs && clients.is_empty()) || (*insecure && !nfs) {
-            return Err(invalid("`nfs` requires `clients`, and `insecure` requires `nfs`".to_owned()));
-        }
-        if *smb != address.is_some() {
-            return Err(invalid("`smb` and `address` require each other".to_owned()));
-        }
-        if *encrypt && !smb {
-            return Err(invalid("`encrypt` requires `smb`".to_owned()));
-        }
-        if let Some(ip) = *address {
+        let entry = entry.get_ref();
+        check_protocols(entry).map_err(|reason| invalid(reason.to_owned()))?;
+        if let Some(ip) = entry.address {
             let floating = client.floating_addresses().await?;
             let mut known = floating.iter().map(|known| &known.address).chain(declared.address.keys());
             if !known.any(|known| address::ip(known) == Some(ip)) {
                 return Err(invalid(format!("{ip} is not a floating address: declare it in an [address] table")));
             }
         }
-        let path = &path.0;
+        let path = &entry.path.0;
         if let Some((_, other)) = paths.iter().find(|(taken, other)| *taken == path && *other != name) {
             return Err(invalid(format!("{path} is already exported as {other:?}")));
         }
         paths.push((path, name));
         let current = existing.iter().find(|export| export.name == *name);
-        let entries = match allow {
-            Some(texts) => acl_entries(texts, client, pending).await.map_err(|error| invalid(error.to_string()))?,
-            None => current.map(|current| current.allow.clone()).unwrap_or_default(),
-        };
-        let wanted = v1::Export {
-            allow: entries,
-            smb_encrypt: *encrypt,
-            audit_reads: *audit_reads,
-            block_suspects: *block_suspects,
-            name: name.clone(),
-            path: path.clone(),
-            clients: clients.iter().map(ToString::to_string).collect(),
-            read_only: *read_only,
-            root_squash: !no_root_squash,
-            nfs: *nfs,
-            insecure: *insecure,
-            smb_address: address.map(|ip| ip.to_string()).unwrap_or_default(),
-            ..current.cloned().unwrap_or_default()
-        };
+        let mut wanted = declared_export(name, entry, current);
+        if let Some(texts) = &entry.allow {
+            wanted.allow = acl_entries(texts, client, pending).await.map_err(|error| invalid(error.to_string()))?;
+        }
         let diff = Diff::new("export", name, current.map(export_fields), export_fields(&wanted));
         let desired = match current {
             Some(current) if current.path != *path => {
@@ -94,61 +58,79 @@ pub async fn plan_exports(
                     format!("its path is {}, and cannot change: run `holdfast export delete` first", current.path);
                 return Err(invalid(reason));
             }
-            Some(current) => {
-                let mut paths = vec!["clients", "read_only", "root_squash", "nfs", "insecure", "smb_address"];
-                paths.extend((current.smb_encrypt != *encrypt).then_some("smb_encrypt"));
-                paths.extend((current.audit_reads != *audit_reads).then_some("audit_reads"));
-                paths.extend((current.block_suspects != *block_suspects).then_some("block_suspects"));
-                paths.extend((allowed(current) != allowed(&wanted)).then_some("allow"));
-                let update_mask = Some(wire::mask(&paths));
-                Desired::UpdateExport(v1::UpdateExportRequest {
-                    export: Some(wanted),
-                    update_mask,
-                    validate_only: false,
-                })
-            }
+            Some(current) => Desired::UpdateExport(update_request(current, wanted)),
             None => {
                 // The cluster creates a missing directory. Without `allow`, that is more likely a misspelled path.
-                let root = match allow {
+                let root = match entry.allow {
                     Some(_) => 0,
                     None => export::directory(client, path).await.map_err(|error| invalid(error.to_string()))?.0,
                 };
-                let v1::Export {
-                    name,
-                    path,
-                    clients,
-                    read_only,
-                    nfs,
-                    insecure,
-                    smb_address,
-                    allow,
-                    smb_encrypt,
-                    audit_reads,
-                    block_suspects,
-                    ..
-                } = wanted;
-                let no_root_squash = *no_root_squash;
-                Desired::CreateExport(v1::CreateExportRequest {
-                    name,
-                    root,
-                    path,
-                    clients,
-                    read_only,
-                    no_root_squash,
-                    nfs,
-                    insecure,
-                    smb_address,
-                    allow,
-                    smb_encrypt,
-                    audit_reads,
-                    block_suspects,
-                    validate_only: false,
-                })
+                Desired::CreateExport(create_request(root, wanted))
             }
         };
         steps.push((diff, desired));
     }
     Ok(with_undeclared(steps, "export", existing.iter().map(|export| export.name.clone())))
+}
+
+fn check_protocols(entry: &ExportEntry) -> Result<(), &'static str> {
+    if (entry.nfs && entry.clients.is_empty()) || (entry.insecure && !entry.nfs) {
+        return Err("`nfs` requires `clients`, and `insecure` requires `nfs`");
+    }
+    if entry.smb != entry.address.is_some() {
+        return Err("`smb` and `address` require each other");
+    }
+    if entry.encrypt && !entry.smb {
+        return Err("`encrypt` requires `smb`");
+    }
+    Ok(())
+}
+
+/// Returns the export that an entry declares, but with the current `allow`.
+fn declared_export(name: &str, entry: &ExportEntry, current: Option<&v1::Export>) -> v1::Export {
+    v1::Export {
+        name: name.to_owned(),
+        path: entry.path.0.clone(),
+        clients: entry.clients.iter().map(ToString::to_string).collect(),
+        read_only: entry.read_only,
+        root_squash: !entry.no_root_squash,
+        nfs: entry.nfs,
+        insecure: entry.insecure,
+        smb_address: entry.address.map(|ip| ip.to_string()).unwrap_or_default(),
+        smb_encrypt: entry.encrypt,
+        audit_reads: entry.audit_reads,
+        block_suspects: entry.block_suspects,
+        ..current.cloned().unwrap_or_default()
+    }
+}
+
+/// Names the fields that release 0.2.0 lacks only if they change.
+fn update_request(current: &v1::Export, wanted: v1::Export) -> v1::UpdateExportRequest {
+    let mut paths = vec!["clients", "read_only", "root_squash", "nfs", "insecure", "smb_address"];
+    paths.extend((current.smb_encrypt != wanted.smb_encrypt).then_some("smb_encrypt"));
+    paths.extend((current.audit_reads != wanted.audit_reads).then_some("audit_reads"));
+    paths.extend((current.block_suspects != wanted.block_suspects).then_some("block_suspects"));
+    paths.extend((allowed(current) != allowed(&wanted)).then_some("allow"));
+    v1::UpdateExportRequest { export: Some(wanted), update_mask: Some(wire::mask(&paths)), validate_only: false }
+}
+
+fn create_request(root: u64, wanted: v1::Export) -> v1::CreateExportRequest {
+    v1::CreateExportRequest {
+        name: wanted.name,
+        root,
+        path: wanted.path,
+        clients: wanted.clients,
+        read_only: wanted.read_only,
+        no_root_squash: !wanted.root_squash,
+        nfs: wanted.nfs,
+        insecure: wanted.insecure,
+        smb_address: wanted.smb_address,
+        allow: wanted.allow,
+        smb_encrypt: wanted.smb_encrypt,
+        audit_reads: wanted.audit_reads,
+        block_suspects: wanted.block_suspects,
+        validate_only: false,
+    }
 }
 
 /// Parses the `allow` of an export, with the names as the cluster spells them.
