@@ -227,6 +227,7 @@ fn add_entry(tx: &mut Transaction<'_>, key: &EntryKey, entry: EntryRow, overwrit
     let nlink = parent.row.nlink.checked_add((entry.kind == FileKind::Directory).into());
     parent.row.nlink = nlink.ok_or(OperationError::TooManyLinks { lin: key.parent })?;
     tx.save_without_ctime(parent, ChangeFlags::ATTRIBUTES)?;
-    tx.put_version::<Entries>(key, entry)?;
-    Ok(tx.put_version::<Links>(&LinkKey { lin: entry.lin, parent: key.parent, name: key.name.clone() }, Present)?)
+    tx.insert_version::<Entries>(key, entry);
+    tx.insert_version::<Links>(&LinkKey { lin: entry.lin, parent: key.parent, name: key.name.clone() }, Present);
+    Ok(())
 }

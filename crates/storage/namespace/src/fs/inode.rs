@@ -100,7 +100,7 @@ impl Transaction<'_> {
         self.adjust_total_bytes(0, row.charge().bytes);
         self.enter_scope(lin, row.charge(), scope)?;
         let attributes = row.attributes(lin, self.revision());
-        self.put_version::<Inodes>(&lin, row)?;
+        self.insert_version::<Inodes>(&lin, row);
         Ok(attributes)
     }
 
@@ -144,7 +144,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Adds a directory entry. The caller saves the target inode.
+    /// Adds a directory entry under a free name. The caller saves the target inode.
     pub fn add_entry(&mut self, key: &EntryKey, entry: EntryRow) -> Result<(), Failure> {
         let parent = self.linked_directory(key.parent)?;
         self.add_entry_to(parent, key, entry)
@@ -157,8 +157,9 @@ impl Transaction<'_> {
         parent.row.nlink = nlink.ok_or(OperationError::TooManyLinks { lin: key.parent })?;
         parent.row.mtime = self.file_time();
         self.save(parent, ChangeFlags::ATTRIBUTES)?;
-        self.put_version::<Entries>(key, entry)?;
-        Ok(self.put_version::<Links>(&link_key(key, entry.lin), Present)?)
+        self.insert_version::<Entries>(key, entry);
+        self.insert_version::<Links>(&link_key(key, entry.lin), Present);
+        Ok(())
     }
 
     /// Removes a directory entry. The caller saves the target inode.

@@ -286,6 +286,12 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
+    /// Like [`Self::put_version`], for a key that has no head row, which saves looking for one.
+    pub fn insert_version<T: Versioned>(&mut self, key: &T::Key, row: T::Row) {
+        let row = encode(&Stamped { revision: self.revision(), row });
+        self.write(T::FAMILY, key.encode(), Some(row));
+    }
+
     /// Deletes a head row, moving it to the history if a snapshot sees it.
     pub fn delete_version<T: Versioned>(&mut self, key: &T::Key) -> Result<Retired, StoreError> {
         self.delete_version_as_of::<T>(key, self.revision())

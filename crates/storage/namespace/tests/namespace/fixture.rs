@@ -280,6 +280,11 @@ pub fn iterator_seeks(work: impl FnOnce()) -> u64 {
     counted(&[PerfMetric::SeekOnMemtableCount], work)
 }
 
+/// Returns the point lookups that `work` performs in families that have unflushed rows.
+pub fn point_lookups(work: impl FnOnce()) -> u64 {
+    counted(&[PerfMetric::GetFromMemtableCount], work)
+}
+
 fn counted(metrics: &[PerfMetric], work: impl FnOnce()) -> u64 {
     set_perf_stats(PerfStatsLevel::EnableCount);
     let mut context = PerfContext::default();

@@ -3,7 +3,7 @@
 use namespace::SeekResult;
 use types::{AttributeChanges, BLOCK_LENGTH_MAX, Change, Clearing, Content, Lin, Outcome, Seek, SessionId};
 
-use crate::fixture::{Fixture, attributes, extent, part, rows_scanned};
+use crate::fixture::{Fixture, attributes, extent, part, point_lookups, rows_scanned};
 
 /// Creates a file of `count` one-byte extents from one block.
 fn fragmented_file(fixture: &mut Fixture, session: SessionId, block: u64, count: u32) -> Lin {
@@ -105,4 +105,18 @@ fn snapshot_read_skips_later_growth() {
         assert_eq!(then.seek(f, 0, Seek::Hole, 100).unwrap(), SeekResult::Found(1));
     });
     assert!(steps < 100, "{steps} steps");
+}
+
+#[test]
+fn snapshot_adds_no_lookups_to_a_create() {
+    let mut fixture = Fixture::new();
+    let lookups = |fixture: &mut Fixture, prefix: &str| {
+        // The first creates fill the cache of rows.
+        fixture.file(Lin::ROOT, &format!("{prefix} 1"));
+        fixture.file(Lin::ROOT, &format!("{prefix} 2"));
+        point_lookups(|| _ = fixture.file(Lin::ROOT, prefix))
+    };
+    let without = lookups(&mut fixture, "before");
+    fixture.snapshot("snapshot");
+    assert_eq!(lookups(&mut fixture, "after"), without);
 }
