@@ -119,6 +119,11 @@ impl Membership {
         self.view = view;
     }
 
+    /// Announces the inodes that will be read next; see [`View::with_read_ahead`].
+    pub(crate) fn read_ahead(&mut self, lins: impl IntoIterator<Item = Lin>) {
+        self.view = self.view.with_read_ahead(lins);
+    }
+
     /// Returns the snapshot view.
     pub const fn view(&self) -> &View {
         &self.view

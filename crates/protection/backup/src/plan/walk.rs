@@ -29,16 +29,16 @@ pub enum Descent {
     Skip,
 }
 
-/// Calls `visit` for `root` and its descendants, once per hard link.
+/// Calls `visit` for `root` and its descendants, once per hard link. It gets a view with read-ahead for the entries nearby.
 pub fn walk(
     view: &View,
     root: Lin,
-    mut visit: impl FnMut(&Visit) -> Result<Descent, PlanError>,
+    mut visit: impl FnMut(&View, &Visit) -> Result<Descent, PlanError>,
 ) -> Result<(), PlanError> {
     let Some(attributes) = optional(view.attributes(root))? else { return Ok(()) };
     let mut directories = Vec::new();
     let found = Visit { lin: root, kind: attributes.kind, link: None };
-    if visit(&found)? == Descent::Into && found.kind == FileKind::Directory {
+    if visit(view, &found)? == Descent::Into && found.kind == FileKind::Directory {
         directories.push(root);
     }
     while let Some(directory) = directories.pop() {
@@ -47,9 +47,10 @@ pub fn walk(
         loop {
             let page = view.read_directory(directory, after.as_ref(), PAGE)?;
             after = page.get(PAGE - 1).map(|last| last.name.clone());
+            let ahead = view.with_read_ahead(page.iter().map(|entry| entry.lin));
             for entry in page {
                 let found = Visit { lin: entry.lin, kind: entry.kind, link: Some((directory, entry.name)) };
-                if visit(&found)? == Descent::Into && found.kind == FileKind::Directory {
+                if visit(&ahead, &found)? == Descent::Into && found.kind == FileKind::Directory {
                     below.push(found.lin);
                 }
             }

@@ -26,7 +26,7 @@ pub async fn find_lost_blocks(
 ) -> Result<(), PlanError> {
     let (sender, mut extents) = runtime::producer_channel(READS_MAX);
     let walked = view.clone();
-    let list = runtime::blocking(move || walk(&walked, root, |file| send_extents(&walked, file, quick, &sender)));
+    let list = runtime::blocking(move || walk(&walked, root, |view, file| send_extents(view, file, quick, &sender)));
     let read = async move {
         let mut batch = Vec::new();
         while extents.recv_many(&mut batch, READS_MAX).await > 0 {

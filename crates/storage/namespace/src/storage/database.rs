@@ -11,11 +11,13 @@ use rocksdb::{
     WriteOptions, checkpoint::Checkpoint,
 };
 use self_cell::self_cell;
+use types::Lin;
 
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::storage::digests::DigestCache;
+use crate::storage::read_ahead::ReadAhead;
 
 /// Memtable size per family. With `atomic_flush`, one full memtable flushes all families.
 const MEMTABLE_BYTES: usize = 32 << 20;
@@ -68,6 +70,8 @@ pub struct Database {
     db: DB,
     /// The rows read through snapshots, for each family.
     rows_read: [AtomicU64; Family::ALL.len()],
+    /// The point lookups and iterators of snapshots.
+    lookups: AtomicU64,
     pub digests: DigestCache,
     /// The first error that showed a file to be damaged.
     pub damage: OnceLock<String>,
@@ -120,7 +124,7 @@ impl Database {
 
     fn new(db: DB) -> Self {
         let rows_read = Family::ALL.map(|_| AtomicU64::new(0));
-        Self { db, rows_read, digests: DigestCache::default(), damage: OnceLock::new() }
+        Self { db, rows_read, lookups: AtomicU64::new(0), digests: DigestCache::default(), damage: OnceLock::new() }
     }
 
     /// Wraps a RocksDB error, and remembers one that shows damage.
@@ -230,15 +234,40 @@ self_cell!(
 );
 
 /// A RocksDB snapshot that keeps its database open.
-pub struct DbSnapshot(OwnedSnapshot);
+pub struct DbSnapshot {
+    snapshot: Arc<OwnedSnapshot>,
+    ahead: ReadAhead,
+}
 
 impl DbSnapshot {
     pub fn new(database: Arc<Database>) -> Self {
-        Self(OwnedSnapshot::new(database, |database| database.db.snapshot()))
+        let snapshot = Arc::new(OwnedSnapshot::new(database, |database| database.db.snapshot()));
+        Self { snapshot, ahead: ReadAhead::default() }
+    }
+
+    /// Returns the same snapshot, with read-ahead for these inodes.
+    pub fn with_read_ahead(&self, lins: Vec<Lin>) -> Self {
+        Self { snapshot: Arc::clone(&self.snapshot), ahead: ReadAhead::new(lins) }
+    }
+
+    /// See [`ReadAhead::rows_from`].
+    fn rows_ahead(&self, family: Family, start: &[u8]) -> Option<(&[Pair], &[u8])> {
+        self.ahead.rows_from(family, start, |range| self.walk_stored(family, range, Direction::Forward))
+    }
+
+    fn walk_stored(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
+        self.snapshot.borrow_owner().lookups.fetch_add(1, Relaxed);
+        let rows_read = self.rows_read(family);
+        Box::new(self.walk_uncounted(family, range, direction).inspect(move |_| _ = rows_read.fetch_add(1, Relaxed)))
+    }
+
+    /// Returns and resets the number of point lookups and iterators of all snapshots of the database.
+    pub fn take_lookups(&self) -> u64 {
+        self.snapshot.borrow_owner().lookups.swap(0, Relaxed)
     }
 
     pub fn digests(&self) -> &DigestCache {
-        &self.0.borrow_owner().digests
+        &self.snapshot.borrow_owner().digests
     }
 
     /// Like [`Rows::walk`], but does not count the rows as read.
@@ -248,8 +277,8 @@ impl DbSnapshot {
         range: KeyRange,
         direction: Direction,
     ) -> impl Iterator<Item = Result<Pair, StoreError>> {
-        let database = self.0.borrow_owner();
-        let iterator = self.0.borrow_dependent().raw_iterator_cf_opt(database.family(family), bounded(range));
+        let database = self.snapshot.borrow_owner();
+        let iterator = self.snapshot.borrow_dependent().raw_iterator_cf_opt(database.family(family), bounded(range));
         Cursor::start(iterator, direction, database)
     }
 
@@ -261,22 +290,37 @@ impl DbSnapshot {
     fn rows_read(&self, family: Family) -> &AtomicU64 {
         let position = Family::ALL.binary_search(&family).ok();
         position
-            .and_then(|position| self.0.borrow_owner().rows_read.get(position))
+            .and_then(|position| self.snapshot.borrow_owner().rows_read.get(position))
             .expect("`ALL` lists every family in order")
     }
 }
 
 impl Rows for DbSnapshot {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        if let Some((rows, loaded_end)) = self.rows_ahead(family, key)
+            && key < loaded_end
+        {
+            return Ok(rows.first().filter(|(found, _)| found == key).map(|(_, value)| value.clone()));
+        }
         self.rows_read(family).fetch_add(1, Relaxed);
-        let database = self.0.borrow_owner();
-        let value = self.0.borrow_dependent().get_cf(database.family(family), key);
+        let database = self.snapshot.borrow_owner();
+        database.lookups.fetch_add(1, Relaxed);
+        let value = self.snapshot.borrow_dependent().get_cf(database.family(family), key);
         value.map_err(|cause| database.error("reading a row", cause))
     }
 
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
-        let rows_read = self.rows_read(family);
-        Box::new(self.walk_uncounted(family, range, direction).inspect(move |_| _ = rows_read.fetch_add(1, Relaxed)))
+        if let Some(end) = &range.end
+            && let Some((rows, loaded_end)) = self.rows_ahead(family, &range.start)
+            && end.as_slice() <= loaded_end
+        {
+            let rows = rows.iter().take(rows.partition_point(|(key, _)| key < end)).cloned().map(Ok);
+            return match direction {
+                Direction::Forward => Box::new(rows),
+                Direction::Reverse => Box::new(rows.rev()),
+            };
+        }
+        self.walk_stored(family, range, direction)
     }
 }
 

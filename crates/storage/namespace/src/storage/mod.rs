@@ -19,5 +19,6 @@ pub mod inode;
 pub mod meta;
 pub mod overlay;
 pub mod read;
+mod read_ahead;
 pub mod transaction;
 pub mod tree;

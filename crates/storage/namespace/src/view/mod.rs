@@ -46,7 +46,7 @@ pub use usage::UsageWalk;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use types::{RecordKind, Revision, Snapshot, SnapshotId, SnapshotState, Timestamp};
+use types::{Lin, RecordKind, Revision, Snapshot, SnapshotId, SnapshotState, Timestamp};
 
 use crate::check::{self, CheckReport, Inconsistency};
 use crate::error::{Failure, StoreError, no_record};
@@ -89,6 +89,12 @@ impl View {
         Ok(Self { point: ReadPoint::At(revision), ..self.clone() })
     }
 
+    /// Returns the same view for a caller that is about to read these inodes, in any order. Their attributes, names, extents
+    /// and extended attributes are then read with a few scans instead of lookups for each, and take up to 16 MiB of memory.
+    pub fn with_read_ahead(&self, lins: impl IntoIterator<Item = Lin>) -> Self {
+        Self { rows: Arc::new(self.rows.with_read_ahead(lins.into_iter().collect())), ..self.clone() }
+    }
+
     fn live_snapshot(&self, id: SnapshotId) -> Result<Snapshot, Failure> {
         let row = self.rows.row::<Snapshots>(&id)?.filter(|row| row.snapshot.state == SnapshotState::Live);
         let missing = || no_record(RecordKind::Snapshot, id);
@@ -112,6 +118,11 @@ impl View {
     /// Returns the rows of a family that all views of the store have read since the last call, except in [`View::scan`].
     pub fn take_rows_read(&self, family: Family) -> u64 {
         self.rows.take_rows_read(family)
+    }
+
+    /// Returns the point lookups and scans that all views of the store have started since the last call, except in [`View::scan`].
+    pub fn take_lookups(&self) -> u64 {
+        self.rows.take_lookups()
     }
 
     /// Returns the last log index applied when the view was created.

@@ -131,7 +131,7 @@ impl<'a> Planner<'a> {
     pub fn run(mut self) -> Result<PlanTotals, PlanError> {
         match self.base.take() {
             Some(mut base) => self.nominate_differences(&mut base)?,
-            None => walk(&self.now.view().clone(), Lin::ROOT, |found| self.nominate_member(found))?,
+            None => walk(&self.now.view().clone(), Lin::ROOT, |view, found| self.nominate_member(view, found))?,
         }
         let Self { builder, mut totals, emit, .. } = self;
         if let Some(unit) = builder.finish() {
@@ -142,7 +142,8 @@ impl<'a> Planner<'a> {
     }
 
     /// Visits an entry during a full backup.
-    fn nominate_member(&mut self, found: &Visit) -> Result<Descent, PlanError> {
+    fn nominate_member(&mut self, view: &View, found: &Visit) -> Result<Descent, PlanError> {
+        self.now.renew(view.clone());
         if let Some((parent, name)) = &found.link
             && !self.now.contains_entry(*parent, name, found.lin)?
         {
@@ -167,6 +168,9 @@ impl<'a> Planner<'a> {
         let mut after = None;
         loop {
             let page = self.changes.changed_since(self.base_snapshot, self.snapshot, after, PAGE)?;
+            for set in [&mut self.now, &mut *base] {
+                set.read_ahead(page.changes.iter().map(|change| change.lin));
+            }
             for change in &page.changes {
                 self.nominate_subtree(base, change.lin)?;
                 // Rewriting a cache tag rescopes its directory without changing it.
@@ -203,7 +207,7 @@ impl<'a> Planner<'a> {
             Ok::<_, Failure>(attributes.is_some_and(|found| found.kind == FileKind::Directory && found.nlink > 0))
         };
         if is_directory(base.view())? && is_directory(self.now.view())? && self.is_rescoped(base, lin)? {
-            walk(&self.now.view().clone(), lin, |found| self.nominate_affected(base, found))?;
+            walk(&self.now.view().clone(), lin, |_, found| self.nominate_affected(base, found))?;
         }
         Ok(())
     }

@@ -281,3 +281,20 @@ fn rewritten_nested_cache_tags_nominate_directories_once() {
     let lins: Vec<_> = units[0].items.iter().map(|item| item.lin).collect();
     assert_eq!(lins, [outer, tags[0], inner, tags[1], blob]);
 }
+
+#[test]
+fn plan_takes_no_lookup_for_each_file() {
+    let mut fixture = Fixture::new();
+    let inside = fixture.mkdir(Lin::ROOT, "in");
+    let base = fixture.snapshot("base");
+    for number in 0..300 {
+        fixture.file(inside, &number.to_string(), b"content");
+    }
+    let snapshot = fixture.snapshot("now");
+    for base in [None, Some(base)] {
+        fixture.view().take_lookups();
+        assert!(nominated(&fixture, &["/in"], base, snapshot).len() > 300);
+        let lookups = fixture.view().take_lookups();
+        assert!(lookups < 60, "{lookups} lookups since {base:?}");
+    }
+}

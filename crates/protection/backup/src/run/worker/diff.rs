@@ -89,6 +89,13 @@ impl Differ {
         Ok(())
     }
 
+    /// Announces the items that will be compared next.
+    pub fn read_ahead(&mut self, items: &[Item]) {
+        for set in std::iter::once(&mut self.now).chain(&mut self.base) {
+            set.read_ahead(items.iter().map(|item| item.lin));
+        }
+    }
+
     /// Passes an item's differences to `emit`, with pieces in offset order.
     pub fn diff<E: From<Failure>>(
         &mut self,

@@ -183,6 +183,7 @@ pub(crate) fn find(
 ) -> Result<(), WorkerError> {
     let mut batch = Vec::new();
     let mut bytes = 0;
+    differ.read_ahead(&unit.items);
     for item in &unit.items {
         differ.diff(*item, &mut |difference| {
             bytes += match &difference {
@@ -237,4 +238,33 @@ fn only_tiered(state: &dyn control::State, site: types::SiteId, pieces: Vec<Opti
         Some(view.as_ref()?.block_location(extent.block).ok()??.cloud()?.site)
     };
     pieces.into_iter().map(|piece| piece.filter(|piece| site_of(piece) == Some(site))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{PolicySpec, SiteId};
+
+    use super::*;
+    use crate::fixture::Fixture;
+    use crate::plan::{Item, Membership};
+
+    #[test]
+    fn unit_takes_no_lookup_for_each_file() {
+        let mut fixture = Fixture::new();
+        let base = fixture.snapshot("base");
+        let items = (0..100).map(|number| Item::whole(fixture.file(Lin::ROOT, &number.to_string(), b"content")));
+        let unit = Unit::new(items.collect(), 0, None);
+        let snapshot = fixture.snapshot("now");
+        let view = fixture.view();
+        let definition = PolicySpec::new("all", SiteId(1), &["/"]).definition;
+        let set = |snapshot| Membership::new(view.at(snapshot).unwrap(), &definition).unwrap();
+        for (base, lookups) in [(None, 2), (Some(set(base)), 4)] {
+            let mut differ = Differ::new(set(snapshot), base, &[]);
+            let (sender, mut found) = mpsc::channel(1);
+            view.take_lookups();
+            find(&mut differ, &unit, &sender).unwrap();
+            assert_eq!(view.take_lookups(), lookups);
+            assert_eq!(found.try_recv().unwrap().len(), 300);
+        }
+    }
 }

@@ -1,9 +1,9 @@
 //! Operation cost, measured in rows scanned, must be proportional to the change and not to earlier activity.
 
-use namespace::SeekResult;
+use namespace::{SeekResult, View};
 use types::{AttributeChanges, BLOCK_LENGTH_MAX, Change, Clearing, Content, Lin, Outcome, Seek, SessionId};
 
-use crate::fixture::{Fixture, attributes, extent, part, point_lookups, rows_scanned};
+use crate::fixture::{Fixture, attributes, extent, part, point_lookups, resize, rows_scanned};
 
 /// Creates a file of `count` one-byte extents from one block.
 fn fragmented_file(fixture: &mut Fixture, session: SessionId, block: u64, count: u32) -> Lin {
@@ -119,4 +119,26 @@ fn snapshot_adds_no_lookups_to_a_create() {
     let without = lookups(&mut fixture, "before");
     fixture.snapshot("snapshot");
     assert_eq!(lookups(&mut fixture, "after"), without);
+}
+
+#[test]
+fn read_ahead_saves_lookups_and_changes_no_result() {
+    let (mut fixture, session) = Fixture::with_pool();
+    // One file has more extents than are read ahead.
+    let extents = |block| if block == 30 { 500 } else { 2 };
+    let lins: Vec<Lin> = (0..40).map(|block| fragmented_file(&mut fixture, session, block, extents(block))).collect();
+    let snapshot = fixture.snapshot("before").id;
+    resize(&mut fixture, lins[3], 1);
+    fixture.remove(Lin::ROOT, "5").unwrap();
+    let read = |view: &View, lins: &[Lin]| {
+        let inode = |&lin: &Lin| (view.file(lin).ok(), view.links(lin).ok(), view.list_extents(lin, 1, 1000).ok());
+        lins.iter().rev().map(inode).collect::<Vec<_>>()
+    };
+    for (view, families) in [(fixture.view(), 4), (fixture.view().at(snapshot).unwrap(), 7)] {
+        let ahead = view.with_read_ahead(lins.iter().copied());
+        view.take_lookups();
+        read(&ahead, &lins[..30]);
+        assert_eq!(view.take_lookups(), families);
+        assert_eq!(read(&ahead, &lins), read(&view, &lins));
+    }
 }

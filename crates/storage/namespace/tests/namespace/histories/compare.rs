@@ -19,7 +19,9 @@ impl History {
         self.compare_head(&view);
         for taken in self.model.live() {
             let then = view.at(taken.snapshot.id).unwrap();
-            assert_eq!(Tree::read(&then), taken.tree, "snapshot {}", taken.snapshot.id);
+            // Every other snapshot is read ahead.
+            let lins = taken.tree.0.keys().copied().filter(|_| taken.snapshot.id.0.is_multiple_of(2));
+            assert_eq!(Tree::read(&then.with_read_ahead(lins)), taken.tree, "snapshot {}", taken.snapshot.id);
         }
         self.model.audit.compare(&view.audit_log(None, usize::MAX).unwrap());
         self.compare_holes(&view);
