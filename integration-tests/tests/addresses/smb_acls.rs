@@ -124,6 +124,10 @@ fn files_have_streams_acls_and_previous_versions() {
     eventually("the quota", || ann.ok("ls").contains("65536 blocks of size 1024"));
     cli.all_ok(&["fs mkdir -m 777 /office/small", "quota set /office/small --bytes 1MiB"]);
     ann.fails("put new small/file", "NT_STATUS_DISK_FULL");
+    ann.ok("del small/file; mkdir folder; put old folder/small; put new folder/large");
+    ann.fails("rename folder small/folder", "NT_STATUS_DISK_FULL");
+    ann.ok("del folder/large; rename folder small/folder");
+    assert_eq!(ann.read("small/folder/small"), b"old");
 }
 
 /// Ann and carl work in a department whose share eve may read. Bob is only in their primary group.

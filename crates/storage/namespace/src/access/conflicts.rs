@@ -119,6 +119,15 @@ impl Transaction<'_> {
         self.check_targets(Accessor::default(), modified, false)
     }
 
+    /// Fails if another session may have buffered changes in one of these directories.
+    pub fn check_exclusive_leases(&mut self, directories: &[Lin]) -> Result<(), Failure> {
+        if !self.others_have_leases()? {
+            return Ok(());
+        }
+        let accessor = Accessor { session: self.caller, root: None };
+        self.check_targets(accessor, directories.iter().map(|&lin| (lin, None)).collect(), true)
+    }
+
     /// Spares a client that is alone the search for the directories of each file.
     fn others_have_leases(&self) -> Result<bool, Failure> {
         let all = self.progress.leases.held.all;

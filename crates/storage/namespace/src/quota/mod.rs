@@ -5,6 +5,7 @@
 //! - [`accounting`] tracks the usage of each account.
 //! - [`groups`] starts and stops that for groups.
 //! - [`scopes`] determines which directory quotas an inode counts toward.
+//! - [`subtree`] moves a directory with its contents between them.
 //! - [`ancestor_index`] bounds how deeply directory quotas can nest.
 //!
 //! This module sets and removes quotas. Files are charged their logical size, holes included, because truncation could
@@ -16,6 +17,7 @@ pub mod ancestor_index;
 pub mod enforcement;
 mod groups;
 mod scopes;
+mod subtree;
 
 use types::{Account, Limits, OperationError, Outcome, QuotaOperation, SessionId};
 

@@ -13,7 +13,8 @@
 //! reaches it, so that directory keeps its usage and scope rows even if it loses its quota, or is removed.
 //!
 //! **Moves.** A move between scopes is allowed only if its usage can be transferred in one step: a file with one link,
-//! an empty directory, or a directory with its own quota. Anything else fails with `EXDEV`, as between XFS projects.
+//! a directory with its own quota, or a [subtree](super::subtree) of bounded size. Anything else fails with `EXDEV`, as between
+//! XFS projects.
 //!
 //! **Moves during a recount.** A moved directory takes its new scope immediately, but its descendants keep the old one
 //! until they are recounted. A removed directory therefore keeps its scope row while anything is still charged to it.
@@ -23,6 +24,7 @@ use std::collections::BTreeSet;
 
 use types::{Account, FileKind, Lin, OperationError};
 
+use super::subtree::SUBTREE_MOVE_LEVEL;
 use crate::error::{Failure, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{EntryKey, Key as _, KeyRange};
@@ -126,10 +128,11 @@ impl Transaction<'_> {
         let new = self.scope_in(to)?;
         let inode = self.inode(lin)?;
         let is_directory = inode.row.kind == FileKind::Directory;
-        let may_move = old == new
+        let moves_alone = old == new
             || self.is_transferable(&inode)?
             || self.encloses_unenforced(old, new)?
             || (!is_directory && self.encloses_unenforced(new, old)?);
+        let may_move = moves_alone || (is_directory && self.format_level()? >= SUBTREE_MOVE_LEVEL);
         // A rename within one directory cannot create a scope cycle.
         if !may_move || (is_directory && from != to && self.has_stale_scope(to)?) {
             return Err(OperationError::CrossesQuota { lin }.into());
@@ -137,7 +140,7 @@ impl Transaction<'_> {
         if is_directory {
             self.move_quotas(lin, from, to)?;
         }
-        Ok(self.rescope(&inode, new, Arrival::Enforced)?)
+        if moves_alone { Ok(self.rescope(&inode, new, Arrival::Enforced)?) } else { self.rescope_subtree(lin, new) }
     }
 
     /// Returns whether a directory or an ancestor has a scope that is not one of its ancestors. The walk is bounded
@@ -248,14 +251,18 @@ impl Transaction<'_> {
             Arrival::Enforced => self.charge_directories(&new, total)?,
             Arrival::Exempt => self.charge_exempt(&new, total)?,
         }
-        match scope {
-            Some(scope) => self.put::<Scopes>(&lin, &scope),
-            None => self.delete::<Scopes>(&lin),
-        }
+        self.set_scope(lin, scope);
         if row.kind == FileKind::Directory && row.size > 0 && !self.has_quota(lin)? {
             self.begin_recount(lin)?;
         }
         Ok(())
+    }
+
+    pub(super) fn set_scope(&mut self, lin: Lin, scope: Option<Lin>) {
+        match scope {
+            Some(scope) => self.put::<Scopes>(&lin, &scope),
+            None => self.delete::<Scopes>(&lin),
+        }
     }
 
     /// Queues a directory for a recount from its first entry.

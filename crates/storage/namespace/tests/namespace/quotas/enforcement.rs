@@ -11,7 +11,7 @@ use crate::fixture::{Fixture, OperationResult, attributes, create, extent, name,
 
 const OWNER: u32 = 1;
 
-fn bytes(limit: u64) -> Limits {
+pub fn bytes(limit: u64) -> Limits {
     Limits { bytes: Some(limit), inodes: None }
 }
 
@@ -19,7 +19,7 @@ fn inodes(limit: u64) -> Limits {
     Limits { bytes: None, inodes: Some(limit) }
 }
 
-fn set(fixture: &mut Fixture, account: Account, limits: Limits) {
+pub fn set(fixture: &mut Fixture, account: Account, limits: Limits) {
     fixture.run(Operation::Quota(QuotaOperation::Set { account, limits })).unwrap();
 }
 
@@ -34,7 +34,7 @@ fn count(fixture: &mut Fixture, entries_max: u32) -> u64 {
     }
 }
 
-fn count_all(fixture: &mut Fixture) {
+pub fn count_all(fixture: &mut Fixture) {
     while count(fixture, 1000) > 0 {}
 }
 
@@ -43,19 +43,19 @@ fn resize(fixture: &mut Fixture, lin: Lin, size: u64) -> OperationResult {
 }
 
 /// Creates a sparse file of the given size.
-fn sized(fixture: &mut Fixture, parent: Lin, name: &str, size: u64) -> Lin {
+pub fn sized(fixture: &mut Fixture, parent: Lin, name: &str, size: u64) -> Lin {
     let lin = fixture.file(parent, name);
     resize(fixture, lin, size).unwrap();
     lin
 }
 
 /// Returns bytes and inodes.
-fn used(view: &View, account: Account) -> (u64, u64) {
+pub fn used(view: &View, account: Account) -> (u64, u64) {
     let quota = view.quota(account).unwrap();
     (quota.used_bytes, quota.used_inodes)
 }
 
-fn over(result: &OperationResult) -> (Account, Resource, u64, u64, u64) {
+pub fn over(result: &OperationResult) -> (Account, Resource, u64, u64, u64) {
     match result {
         Err(rejected @ OperationError::OverQuota { account, resource, used, needed, limit }) => {
             assert_eq!(rejected.kind(), ErrorKind::OverQuota);
@@ -65,7 +65,7 @@ fn over(result: &OperationResult) -> (Account, Resource, u64, u64, u64) {
     }
 }
 
-fn crosses(result: &OperationResult) {
+pub fn crosses(result: &OperationResult) {
     assert!(matches!(result, Err(OperationError::CrossesQuota { .. })), "{result:?}");
 }
 
@@ -286,7 +286,7 @@ fn sized_answer(fixture: &mut Fixture, parent: Lin, text: &str, size: u64) -> Op
 }
 
 /// Creates two sibling directories with quotas and one without.
-fn neighbours(fixture: &mut Fixture) -> (Lin, Lin, Lin) {
+pub fn neighbours(fixture: &mut Fixture) -> (Lin, Lin, Lin) {
     let [one, other, free] = ["one", "other", "free"].map(|text| fixture.directory(Lin::ROOT, text));
     set(fixture, Account::Directory(one), bytes(1000));
     set(fixture, Account::Directory(other), bytes(100));

@@ -3,3 +3,4 @@
 mod allowances;
 mod enforcement;
 mod histories;
+mod subtrees;

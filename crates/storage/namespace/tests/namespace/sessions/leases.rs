@@ -292,3 +292,17 @@ fn headroom_is_the_least_of_all_quotas() {
         assert_eq!(fixture.view().quota_headroom(lin, owner(1, 2)).unwrap(), Headroom { bytes: 15, inodes: 4 });
     }
 }
+
+#[test]
+fn move_between_quotas_recalls_exclusive_leases_below() {
+    let (mut fixture, session) = Fixture::with_pool();
+    fixture.set_format_level(2);
+    let [limited, tree] = ["limited", "tree"].map(|text| fixture.directory(Lin::ROOT, text));
+    let account = types::Account::Directory(limited);
+    fixture
+        .run(Operation::Quota(QuotaOperation::Set { account, limits: Limits { bytes: Some(1), inodes: None } }))
+        .unwrap();
+    let below = fixture.directory(tree, "below");
+    assert_eq!(acquire(&mut fixture, session, &[below], LeaseMode::Exclusive), [below]);
+    assert!(is_leased(&fixture.rename((Lin::ROOT, "tree"), (limited, "tree"), types::RenameMode::Replace)));
+}

@@ -2,20 +2,16 @@
 
 use bytes::Bytes;
 use types::{
-    Author, Change, Condition, Content, Create, FileKind, LeaseOperation, Lin, LoggedChange, NewInode, NodeId,
-    Operation, OperationError, Outcome, Precondition, Principal, RecordUpdate, RecordWrite, Removal, RenameMode,
-    Request, RequestKey, ResumedLog, Rewrite, SessionId,
+    Author, Change, Content, Create, FileKind, LeaseOperation, Lin, LoggedChange, NewInode, NodeId, Operation,
+    OperationError, Outcome, Precondition, Principal, Removal, RenameMode, Request, RequestKey, ResumedLog, Rewrite,
+    SessionId,
 };
 
 use crate::fixture::{Fixture, OperationResult, extent, name, rename};
 
 fn at_level(level: u32) -> (Fixture, SessionId) {
     let (mut fixture, session) = Fixture::with_pool();
-    let value = Some(format!("{{\"level\":{level}}}").into());
-    let write = RecordWrite { kind: "format level".into(), name: "cluster".into(), condition: Condition::Any, value };
-    let mut update = RecordUpdate::default();
-    update.writes.push(write);
-    fixture.run(update.into()).unwrap();
+    fixture.set_format_level(level);
     (fixture, session)
 }
 
