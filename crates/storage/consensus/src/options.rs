@@ -28,6 +28,8 @@ pub struct Options {
     /// Free bytes that a received snapshot must leave for the log. A node that cannot write its log exits and cannot
     /// restart.
     pub reserve_bytes: u64,
+    /// The size of the state store's cache.
+    pub cache_bytes: usize,
     /// Describes damage to the state store that [`heal`](crate::heal) cannot repair. The member then serves what is readable.
     pub state_damage: Option<String>,
 }
@@ -104,6 +106,7 @@ impl Options {
             segment_bytes: 64 << 20,
             // Four log segments.
             reserve_bytes: 256 << 20,
+            cache_bytes: namespace::CACHE_BYTES,
             state_damage: None,
         }
     }

@@ -74,6 +74,7 @@ pub use session::LEASE_TICKS;
 pub use storage::budget::{is_bounded_by_size, is_quick};
 #[doc(hidden)]
 pub use storage::damage;
+pub use storage::database::CACHE_BYTES;
 pub use storage::genesis::GENESIS;
 pub use view::{
     Allowance, Backlog, Change, ChangeCursor, ChangePage, DirectoryEntry, ExtentSearch, File, FileExtents, Lease,

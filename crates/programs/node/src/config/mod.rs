@@ -6,6 +6,7 @@
 mod error;
 mod instance;
 mod limits;
+mod memory;
 mod overrides;
 mod validate;
 
@@ -198,6 +199,8 @@ pub struct MetadataConfig {
     pub reserve_mib: u32,
     /// Applied Raft log entries to retain. A node that lags further is sent a Raft snapshot.
     pub log_entries: u32,
+    /// The size of the metadata cache, in MiB. By default it follows the memory of the machine or control group.
+    pub cache_mib: Option<u32>,
 }
 
 /// Client session settings.
@@ -281,7 +284,7 @@ impl Default for MetadataConfig {
     /// The reserve holds four Raft log segments and leaves space for compactions. 50,000 entries are minutes of full
     /// load, so a restart does not need a Raft snapshot.
     fn default() -> Self {
-        Self { reserve_mib: 256, log_entries: 50_000 }
+        Self { reserve_mib: 256, log_entries: 50_000, cache_mib: None }
     }
 }
 

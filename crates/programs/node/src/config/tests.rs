@@ -126,6 +126,7 @@ fn invalid_values_are_reported_by_key() {
         ("[limits]\nsessions = { per_user = 2, per_address = 1, total = 3 }", "limits.sessions"),
         ("[confinement]\ndirectories = ['']", "confinement.directories"),
         ("[metadata]\nlog_entries = 10", "metadata.log_entries"),
+        ("[metadata]\ncache_mib = 1", "metadata.cache_mib"),
     ] {
         let error = read(&format!("{MINIMAL}\n{section}\n")).unwrap_err();
         assert!(matches!(&error, ConfigError::Value { key: found, .. } if *found == key), "{key}: {error}");

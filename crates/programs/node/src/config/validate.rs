@@ -34,6 +34,8 @@ const SCRUB_DAYS: RangeInclusive<u32> = 1..=365;
 const MIB_PER_SECOND: RangeInclusive<u32> = 1..=16_384;
 /// The minimum is a follower's normal lag under load.
 const LOG_ENTRIES: RangeInclusive<u32> = 1000..=100_000_000;
+/// The minimum leaves room beside the indexes that every lookup needs.
+const CACHE_MIB: RangeInclusive<u32> = 16..=1_048_576;
 
 /// The largest request and the largest response must fit.
 const REQUEST_MIB_MIN: u32 = 64;
@@ -56,6 +58,7 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     let has_receiver = config.audit.syslog.is_some();
     require(has_receiver || !config.audit.syslog_files, "audit.syslog_files", || "requires `audit.syslog`".to_owned())?;
     require_in(LOG_ENTRIES, "metadata.log_entries", config.metadata.log_entries)?;
+    config.metadata.cache_mib.map_or(Ok(()), |mib| require_in(CACHE_MIB, "metadata.cache_mib", mib))?;
     require_in(ALERT_INTERVAL_SECONDS, "alerts.interval_seconds", config.alerts.interval_seconds)?;
     require_in(LEASE_SECONDS, "sessions.lease_seconds", config.sessions.lease_seconds)?;
     require(config.sessions.unpublished_mib > 0, "sessions.unpublished_mib", || "must be at least 1".to_owned())?;

@@ -141,7 +141,9 @@ async fn start_raft(daemon: &Daemon, node: NodeId, peers: &Peers) -> Result<Repl
     let transport = Arc::new(PeerTransport::new(node, clock.clone(), peers.clone()));
     let context = Context { tasks, clock: clock.clone(), files, metrics, transport };
     let state_damage = daemon.repair.state_damage();
-    let options = Options { state_damage, ..raft_options(&daemon.config, &daemon.dir, node) };
+    let cache_bytes = daemon.config.metadata.cache_bytes(&daemon.platform.files);
+    tracing::info!(mib = cache_bytes >> 20, "sized the metadata cache");
+    let options = Options { cache_bytes, state_damage, ..raft_options(&daemon.config, &daemon.dir, node) };
     let mut raft = Stopped::open(options, context).await?;
     check_format_level(&raft.view()?)?;
     peers.registry.load(&raft.view()?)?;

@@ -272,6 +272,7 @@ fn open(options: &Options, context: &Context) -> Result<(LogStore, StateStore), 
         Some(reason) => StateStore::open_damaged(&context.files, &state, reason)?,
         None => StateStore::open(&context.files, &state)?,
     };
+    store.current().resize_cache(options.cache_bytes);
     let applied = store.applied()?.position.map(|position| position.index);
     check_committed(&log, applied, options)?;
     match log.purged().map(|purged| purged.index) {

@@ -209,6 +209,7 @@ impl StateStore {
         checkpoint.move_to(&dir)?;
         shared.files.sync_dir(&shared.dir)?;
         let store = Store::open(&dir)?;
+        store.resize_cache(self.current().cache_bytes());
         let found = applied_state(&store.applied())?.position;
         if found != announced {
             drop(store);

@@ -162,6 +162,16 @@ impl Store {
         self.pending_check.lock().take()
     }
 
+    /// Limits the cache of rows, indexes and filters to `bytes`. It takes memory only as it fills.
+    pub fn resize_cache(&self, bytes: usize) {
+        self.database.resize_cache(bytes);
+    }
+
+    /// Returns the limit of that cache.
+    pub fn cache_bytes(&self) -> usize {
+        self.database.cache_bytes()
+    }
+
     /// Returns the apply position.
     pub fn applied(&self) -> Applied {
         let writer = self.writer.lock();

@@ -23,8 +23,8 @@ use crate::storage::read_ahead::ReadAhead;
 const MEMTABLE_BYTES: usize = 32 << 20;
 /// Total size of all memtables.
 const MEMTABLES_BYTES: usize = 128 << 20;
-/// Block cache size, shared by all families. It includes their indexes and filters.
-const CACHE_BYTES: usize = 128 << 20;
+/// The initial size of the block cache, shared by all families. It includes their indexes and filters.
+pub const CACHE_BYTES: usize = 128 << 20;
 /// Fraction of the `dentry` memtable used for its Bloom filter: about two bytes per name.
 const NAMES_BLOOM_RATIO: f64 = 0.02;
 /// Bounds memory and file descriptors.
@@ -68,6 +68,7 @@ impl Direction {
 /// An open RocksDB with all families.
 pub struct Database {
     db: DB,
+    cache: Cache,
     /// The rows read through snapshots, for each family.
     rows_read: [AtomicU64; Family::ALL.len()],
     /// The point lookups and iterators of snapshots.
@@ -80,17 +81,19 @@ pub struct Database {
 impl Database {
     /// Opens or creates the database. The parent directory must exist.
     pub fn open(dir: &Path) -> Result<Self, StoreError> {
-        Self::open_with(dir, &family_options())
+        let cache = Cache::new_lru_cache(CACHE_BYTES);
+        Self::open_with(dir, &family_options(&cache), cache)
     }
 
     /// Like [`Self::open`], but never compacts. RocksDB refuses all writes once a compaction has read a damaged table.
     pub fn open_damaged(dir: &Path) -> Result<Self, StoreError> {
-        let mut family_options = family_options();
+        let cache = Cache::new_lru_cache(CACHE_BYTES);
+        let mut family_options = family_options(&cache);
         family_options.set_disable_auto_compactions(true);
-        Self::open_with(dir, &family_options)
+        Self::open_with(dir, &family_options, cache)
     }
 
-    fn open_with(dir: &Path, family_options: &Options) -> Result<Self, StoreError> {
+    fn open_with(dir: &Path, family_options: &Options, cache: Cache) -> Result<Self, StoreError> {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
@@ -109,7 +112,7 @@ impl Database {
             ColumnFamilyDescriptor::new(family.name(), options)
         });
         let db = DB::open_cf_descriptors(&options, dir, families).map_err(failed(dir, "opening"))?;
-        Ok(Self::new(db))
+        Ok(Self::new(db, cache))
     }
 
     /// Opens a database without changing it, with a block cache of its own. A damaged table fails only when it is read.
@@ -117,14 +120,33 @@ impl Database {
         let mut options = Options::default();
         options.set_paranoid_checks(false);
         options.set_max_open_files(READ_ONLY_FILES_MAX);
-        let family_options = family_options();
+        let cache = Cache::new_lru_cache(CACHE_BYTES);
+        let family_options = family_options(&cache);
         let families = Family::ALL.map(|family| ColumnFamilyDescriptor::new(family.name(), family_options.clone()));
-        DB::open_cf_descriptors_read_only(&options, dir, families, false).map(Self::new).map_err(failed(dir, "opening"))
+        let db = DB::open_cf_descriptors_read_only(&options, dir, families, false).map_err(failed(dir, "opening"))?;
+        Ok(Self::new(db, cache))
     }
 
-    fn new(db: DB) -> Self {
+    fn new(db: DB, cache: Cache) -> Self {
         let rows_read = Family::ALL.map(|_| AtomicU64::new(0));
-        Self { db, rows_read, lookups: AtomicU64::new(0), digests: DigestCache::default(), damage: OnceLock::new() }
+        Self {
+            db,
+            cache,
+            rows_read,
+            lookups: AtomicU64::new(0),
+            digests: DigestCache::default(),
+            damage: OnceLock::new(),
+        }
+    }
+
+    pub fn resize_cache(&self, bytes: usize) {
+        // Clones share the cache.
+        self.cache.clone().set_capacity(bytes);
+    }
+
+    pub fn cache_bytes(&self) -> usize {
+        let capacity = self.db.property_int_value_cf(self.family(Family::Inode), "rocksdb.block-cache-capacity");
+        capacity.ok().flatten().map_or(CACHE_BYTES, |bytes| bytes as usize)
     }
 
     /// Wraps a RocksDB error, and remembers one that shows damage.
@@ -373,9 +395,9 @@ fn bounded(range: KeyRange) -> ReadOptions {
     options
 }
 
-fn family_options() -> Options {
+fn family_options(cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
-    table.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
+    table.set_block_cache(cache);
     table.set_bloom_filter(10.0, false);
     table.set_format_version(5);
     // Whole indexes and filters would stay in memory, and grow with the data. Their partitions are cached like other
