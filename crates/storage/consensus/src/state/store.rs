@@ -402,6 +402,15 @@ mod tests {
     }
 
     #[test]
+    fn installed_store_keeps_the_cache_size() {
+        let (_dir, store) = store();
+        store.apply(&[entry(1)]).unwrap();
+        store.current().resize_cache(1 << 30);
+        store.install(Arc::new(store.checkpoint().unwrap())).unwrap();
+        assert_eq!(store.current().cache_bytes(), 1 << 30);
+    }
+
+    #[test]
     fn flush_of_replaced_store_allows_no_purge() {
         let (_dir, store) = store();
         store.current().apply(&[entry(1), entry(2)]).unwrap();
