@@ -16,8 +16,28 @@ use super::long_path::with_short_path;
 use super::source::{self, FileId, LocalInode};
 use crate::error::CliError;
 
-/// Channel capacity. Each entry may hold up to 1 MiB of file data.
-const QUEUE_CAPACITY: usize = 64;
+/// Batches that wait for the upload. Each may hold up to 2 MiB of file data.
+const QUEUE_CAPACITY: usize = 32;
+/// Entries are sent in batches, because waking another thread costs more than reading a small file.
+const BATCH_ENTRIES: usize = 64;
+/// The total file size at which a batch is sent.
+const BATCH_BYTES: u64 = 1 << 20;
+
+/// A scan in progress. Dropping it stops the scan.
+pub struct Scan {
+    batches: mpsc::Receiver<Vec<Scanned>>,
+    batch: std::vec::IntoIter<Scanned>,
+}
+
+impl Scan {
+    /// Returns the next item, or `None` at the end.
+    pub async fn recv(&mut self) -> Option<Scanned> {
+        while self.batch.as_slice().is_empty() {
+            self.batch = self.batches.recv().await?.into_iter();
+        }
+        self.batch.next()
+    }
+}
 
 /// What a scan yields.
 pub enum Scanned {
@@ -54,7 +74,7 @@ pub fn scan(
     window: Vec<PathBuf>,
     seen_files: SeenFiles,
     is_needed: impl Fn(usize, &Name, &NewInode) -> bool + Send + 'static,
-) -> mpsc::Receiver<Scanned> {
+) -> Scan {
     let (sender, receiver) = producer_channel(QUEUE_CAPACITY);
     tasks.spawn_blocking("read directories", OnError::Log, move || {
         for (directory, path) in window.iter().enumerate() {
@@ -64,7 +84,7 @@ pub fn scan(
             }
         }
     });
-    receiver
+    Scan { batches: receiver, batch: Vec::new().into_iter() }
 }
 
 struct ReceiverClosed;
@@ -74,20 +94,28 @@ fn scan_one(
     path: &Path,
     seen_files: &SeenFiles,
     is_needed: &impl Fn(usize, &Name, &NewInode) -> bool,
-    sender: &mpsc::Sender<Scanned>,
+    sender: &mpsc::Sender<Vec<Scanned>>,
 ) -> Result<(), ReceiverClosed> {
     let send = |found| send_blocking(sender, found).map_err(|_| ReceiverClosed);
     let names = match names(path) {
         Ok(names) => names,
-        Err(error) => return send(Scanned::Unlisted(error)),
+        Err(error) => return send(vec![Scanned::Unlisted(error)]),
     };
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for name in names {
         let path = path.join(&name);
         let Ok(name) = Name::new(Bytes::copy_from_slice(name.as_bytes())) else { continue };
         let result = load(&path, seen_files, |inode| is_needed(directory, &name, inode));
-        send(Scanned::Entry(Box::new(ScannedEntry { directory, name, path, result })))?;
+        bytes += result.as_ref().map_or(0, |found| found.inode.size);
+        batch.push(Scanned::Entry(Box::new(ScannedEntry { directory, name, path, result })));
+        if batch.len() >= BATCH_ENTRIES || bytes >= BATCH_BYTES {
+            send(std::mem::take(&mut batch))?;
+            bytes = 0;
+        }
     }
-    send(Scanned::Complete(directory))
+    batch.push(Scanned::Complete(directory));
+    send(batch)
 }
 
 /// Returns the entry names sorted, so that uploads are deterministic.
@@ -110,6 +138,20 @@ fn load(path: &Path, seen_files: &SeenFiles, is_needed: impl Fn(&NewInode) -> bo
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn batches_end_at_a_number_of_entries_or_bytes() {
+        let dir = tempfile::tempdir().unwrap();
+        for number in 100..200 {
+            let file = runtime::Files::real().create(&dir.path().join(number.to_string())).unwrap();
+            file.write_all_at(if number == 109 { BATCH_BYTES } else { 0 }, b"content").unwrap();
+        }
+        let tasks = Tasks::new("test");
+        let mut found = scan(&tasks, vec![dir.path().to_owned()], SeenFiles::default(), |_, _, _| true);
+        for length in [10, 64, 27] {
+            assert_eq!(found.batches.recv().await.unwrap().len(), length);
+        }
+    }
 
     #[tokio::test]
     async fn scan_is_ordered_and_reads_hard_linked_files_once() {
