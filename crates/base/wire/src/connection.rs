@@ -20,8 +20,16 @@ pub const REQUEST_LENGTH_MAX: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub struct Connection {
     channel: RequestIdChannel,
-    /// Only for a peer that is reached through TLS.
-    data: Option<Arc<data::Pool>>,
+    data: Option<DataPath>,
+}
+
+/// What carries the calls of [`data`] in place of gRPC.
+#[derive(Clone, derive_more::Debug)]
+enum DataPath {
+    /// For a peer that is reached through TLS.
+    Pool(Arc<data::Pool>),
+    #[debug("InProcess")]
+    InProcess(data::Handler),
 }
 
 macro_rules! clients {
@@ -90,7 +98,7 @@ impl Connection {
             Endpoint::Tcp { address, tls } => Some(Arc::new(data::Pool::new(address.clone(), tls.clone()))),
             Endpoint::Unix(_) | Endpoint::InProcess(_) => None,
         };
-        Self { channel: with_request_ids(Transport::Channel(channel)), data }
+        Self { channel: with_request_ids(Transport::Channel(channel)), data: data.map(DataPath::Pool) }
     }
 
     /// Returns a connection that passes each request to `handler`, without a socket.
@@ -98,11 +106,20 @@ impl Connection {
         Self { channel: with_request_ids(Transport::InProcess(handler)), data: None }
     }
 
+    /// Passes the calls of the data path to `handler`, which shares their blocks instead of copying them.
+    #[must_use]
+    pub fn with_data_handler(self, handler: data::Handler) -> Self {
+        Self { data: Some(DataPath::InProcess(handler)), ..self }
+    }
+
     /// Calls a method of the data path, over a [`data`] connection if one is available and otherwise over gRPC. The caller
     /// must set a timeout.
     pub async fn call<M: data::Method>(&self, request: M) -> Result<Response<M::Response>, Status> {
+        if let Some(DataPath::InProcess(handler)) = &self.data {
+            return data::call_in_process(handler, request).await.map(Response::new);
+        }
         let length = request.encoded_len();
-        if let Some(pool) = self.data.as_ref().filter(|_| length <= data::BODY_LENGTH_MAX)
+        if let Some(DataPath::Pool(pool)) = self.data.as_ref().filter(|_| length <= data::BODY_LENGTH_MAX)
             && let Some(connection) = pool.take(length).await
         {
             return connection.call(request).await.map(Response::new);

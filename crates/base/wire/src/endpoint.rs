@@ -44,7 +44,7 @@ pub enum Endpoint {
         /// The expected server and the client's identity.
         tls: ClientTls,
     },
-    /// The node of this process, through [`Connection::in_process`].
+    /// The node of this process, through [`Connection::in_process`] or [`Connection::with_data_handler`].
     InProcess(Connection),
 }
 

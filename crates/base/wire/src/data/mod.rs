@@ -8,17 +8,33 @@
 mod frame;
 mod pool;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message;
-use tonic::{Response, Status};
+use tonic::codegen::http;
+use tonic::{Request, Response, Status};
 
 pub use self::frame::{BODY_LENGTH_MAX, Body, Frame, FrameHead};
 pub(crate) use self::pool::Pool;
+use crate::request_id::attach_metadata;
 use crate::{Connection, peer, v1};
 
 /// The protocol's name in the TLS handshake (RFC 7301).
 pub const ALPN: &[u8] = b"holdfast-data/1";
+
+/// Serves the calls of the data path within the process. As in a [`Frame`], the headers of a response hold any error.
+pub type Handler = Arc<dyn Fn(http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> + Send + Sync>;
+
+pub(crate) async fn call_in_process<M: Method>(handler: &Handler, message: M) -> Result<M::Response, Status> {
+    let (metadata, ..) = attach_metadata(Request::new(()))?.into_parts();
+    let mut request = http::Request::new(Body::encode(message));
+    *request.uri_mut() = http::Uri::from_static(M::PATH);
+    *request.headers_mut() = metadata.into_headers();
+    let response = handler(request).await;
+    Status::from_header_map(response.headers()).map_or_else(|| response.into_body().decode(), Err)
+}
 
 /// A message whose blocks travel beside it, so that encoding does not copy them.
 pub trait Payload: Message + Default + 'static {

@@ -20,9 +20,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Creates the gateway. Its tasks form a separate root group, which shutdown does not wait for: without a quorum they would
 /// keep retrying, although no client has been promised their result.
-pub fn new_gateway(daemon: &Daemon, state: ReplicatedState) -> Gateway {
+pub fn new_gateway(daemon: &Arc<Daemon>, state: ReplicatedState) -> Gateway {
     let Platform { clock, seed, .. } = daemon.platform.clone();
-    let endpoints = vec![Endpoint::Unix(daemon.config.admin.socket.clone())];
+    let socket = Endpoint::Unix(daemon.config.admin.socket.clone()).connect_lazily();
+    let socket = socket.expect("only the address and TLS settings of a TCP endpoint can be invalid");
+    let endpoints = vec![Endpoint::InProcess(socket.with_data_handler(crate::rpc::in_process(daemon)))];
     let tasks = Tasks::new("gateway");
     Gateway::new(
         state,

@@ -38,7 +38,7 @@ struct Keys {
 ///
 /// # Errors
 /// A file is missing, corrupt, or belongs to another node.
-pub async fn open(daemon: &Daemon, identity: Identity, volumes: Volumes) -> Result<Arc<Member>, NodeError> {
+pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) -> Result<Arc<Member>, NodeError> {
     let Platform { tasks, clock, files, metrics, .. } = &daemon.platform;
     let config = &daemon.config;
     let node = identity.node;

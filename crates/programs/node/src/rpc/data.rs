@@ -5,10 +5,12 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use auth::{Authorizer, AuthorizerLayer, PeerCertificate, TlsConnection};
+use auth::{Authorizer, AuthorizerLayer, Listener, PeerCertificate, RolePolicy, TlsConnection};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use runtime::OnError;
+use runtime::net::PeerCredentials;
+use tokio::sync::oneshot;
 use tonic::transport::server::Connected as _;
 use tonic::{Request, Response, Status};
 use tower::{Layer as _, Service};
@@ -22,7 +24,7 @@ use wire::{REQUEST_TIMEOUT_MAX, peer, v1};
 
 use super::budget::{charge, decode_budget};
 use super::fs::{BlocksService, LeasesService, NamespaceService};
-use super::middleware::{TrackingLayer, TrackingService};
+use super::middleware::{TrackingLayer, TrackingService, stopping};
 use super::peer::{RaftService, ReplicasService};
 use crate::audit::Origin;
 use crate::daemon::Daemon;
@@ -101,6 +103,17 @@ impl DataServer {
         }
     }
 
+    /// Serves a request from this process, until its caller gives up or the listeners stop.
+    async fn answer(mut self, request: http::Request<Body>, mut caller: oneshot::Sender<http::Response<Body>>) {
+        let shutdown = self.daemon.listeners.shutdown();
+        tokio::select! {
+            biased;
+            Ok(response) = self.service.call(request) => drop(caller.send(response)),
+            () = caller.closed() => {}
+            () = shutdown.cancelled() => {}
+        }
+    }
+
     /// Answers a request that exceeds a limit, and audits that.
     async fn refuse(
         &mut self,
@@ -116,6 +129,24 @@ impl DataServer {
 async fn write(response: http::Response<Body>, connection: &mut TlsConnection) -> io::Result<()> {
     let (head, body) = response.into_parts();
     Frame { path: String::new(), metadata: head.headers, body }.write(connection).await
+}
+
+/// Returns the handler through which the node calls itself. Its requests count as those of this process on the admin socket.
+pub fn in_process(daemon: &Arc<Daemon>) -> wire::data::Handler {
+    let authorizer = AuthorizerLayer::new(RolePolicy::of_protocol(), Listener::Local, daemon.platform.clock.clone());
+    let process = PeerCredentials { uid: rustix::process::geteuid().as_raw(), pid: Some(std::process::id()) };
+    // The daemon owns the callers.
+    let daemon = Arc::downgrade(daemon);
+    Arc::new(move |mut request: http::Request<Body>| {
+        request.extensions_mut().insert(Some(process));
+        let (sender, response) = oneshot::channel();
+        if let Some(daemon) = daemon.upgrade() {
+            let server = DataServer::new(&daemon, &TrackingLayer::new(&daemon, "gateway"), &authorizer);
+            // In the caller's task, requests to other nodes would inherit its requester and session.
+            daemon.listeners.spawn("own request", OnError::Log, server.answer(request, sender));
+        }
+        response.map(|response| response.unwrap_or_else(|_| stopping().into_http())).boxed()
+    })
 }
 
 /// Passes each request to the handler of its method.

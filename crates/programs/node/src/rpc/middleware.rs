@@ -21,7 +21,7 @@ use crate::daemon::Daemon;
 
 const RAFT_PREFIX: &str = "/holdfast.peer.v1.Raft/";
 
-fn stopping() -> Status {
+pub fn stopping() -> Status {
     let message = "node is shutting down: use another node or retry later";
     Failure::new(ErrorKind::Unavailable, ErrorCode::Stopping, message).into()
 }

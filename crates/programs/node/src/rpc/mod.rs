@@ -22,6 +22,7 @@ use types::{ConditionFault, ErrorKind, OperationError, Principal, Record, Stored
 use wire::{ErrorCode, Failure, InvalidMessage, RequestId};
 
 use self::admin::AdminService;
+pub use self::data::in_process;
 pub use self::fs::SessionCharges;
 pub use self::server::{delegated, serve_local, serve_network, serve_probes};
 

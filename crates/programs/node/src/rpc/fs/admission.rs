@@ -118,7 +118,7 @@ fn admit_with<'a, T>(
     }
 }
 
-/// The node's own gateway calls it through the Unix socket.
+/// The node's own gateway calls it through the Unix socket, or directly with the same credentials.
 fn is_from_this_process<T>(request: &Request<T>) -> bool {
     let peer = request.extensions().get::<Option<PeerCredentials>>().copied().flatten();
     peer.is_some_and(|peer| peer.pid == Some(std::process::id()))
