@@ -56,6 +56,10 @@ impl Client {
     /// Sends a record and returns the reply, or `None` if the server closes the connection.
     pub fn exchange(&self, record: &[u8]) -> Option<(reply_body<'static>, Vec<u8>)> {
         self.send_fragment(record, true);
+        self.receive()
+    }
+
+    pub fn receive(&self) -> Option<(reply_body<'static>, Vec<u8>)> {
         let mut mark = [0; 4];
         (&self.stream).read_exact(&mut mark).ok()?;
         let mut reply = vec![0; (u32::from_be_bytes(mark) ^ 1 << 31) as usize];

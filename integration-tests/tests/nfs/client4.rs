@@ -97,6 +97,11 @@ pub fn put(handle: &[u8]) -> Op {
     op(opcode::PUTFH).opaque(handle)
 }
 
+fn open(name: &str, access: u32, deny: u32) -> Op {
+    let open = op(opcode::OPEN).words(&[0, access, deny]).longs(&[0]).opaque("opener");
+    open.words(&[OPEN4_CREATE, UNCHECKED4]).mode(0o644).words(&[CLAIM_NULL]).opaque(name)
+}
+
 /// Encoded results.
 #[derive(Debug, PartialEq)]
 pub struct Results(pub Vec<u8>);
@@ -122,12 +127,16 @@ impl Results {
     }
 }
 
-/// Sends a `COMPOUND`, and returns the results from the first operation's code on.
-pub fn compound(rpc: &Client, minor_version: u32, operations: &[Op]) -> Result<Results> {
+fn compound_record(rpc: &Client, minor_version: u32, operations: &[Op]) -> Vec<u8> {
     let mut record = rpc.record(COMPOUND, &Void);
     record.extend(Op(Vec::new()).opaque("").words(&[minor_version, operations.len() as u32]).0);
     record.extend(operations.iter().flat_map(|operation| &operation.0));
-    let mut results = Results(rpc.exchange(&record).unwrap().1);
+    record
+}
+
+/// Sends a `COMPOUND`, and returns the results from the first operation's code on.
+pub fn compound(rpc: &Client, minor_version: u32, operations: &[Op]) -> Result<Results> {
+    let mut results = Results(rpc.exchange(&compound_record(rpc, minor_version, operations)).unwrap().1);
     let status = results.word();
     results.take(8);
     if status == 0 { Ok(results) } else { Err(status) }
@@ -158,7 +167,7 @@ impl Session {
         results.take(16);
         let _server_owner = results.opaque();
         let scope = results.opaque();
-        let channel = [0, 1 << 20, 1 << 20, 4096, 16, 4, 0];
+        let channel = [0, 1 << 20, 1 << 20, 4096, 16, 32, 0];
         let create = op(opcode::CREATE_SESSION)
             .raw(&client_and_sequence)
             .words(&[0])
@@ -215,12 +224,22 @@ impl Session {
 
     /// Opens a file, creating it with mode 644 if necessary.
     pub fn open(&mut self, directory: &[u8], name: &str, access: u32, deny: u32) -> Result<File> {
-        let open = op(opcode::OPEN).words(&[0, access, deny]).longs(&[0]).opaque("opener");
-        let open = open.words(&[OPEN4_CREATE, UNCHECKED4]).mode(0o644).words(&[CLAIM_NULL]).opaque(name);
-        let mut results = self.call_all(&[put(directory), open, op(opcode::GETFH)])?.skip(2);
+        let mut results = self.call_all(&[put(directory), open(name, access, deny), op(opcode::GETFH)])?.skip(2);
         let state = results.take(16);
         let handle = results.0.split_off(results.0.len() - 32);
         Ok(File { handle, state })
+    }
+
+    /// Opens files for writing all at once, as the first requests of the other slots.
+    pub fn open_concurrently(&self, directory: &[u8], names: &[String]) {
+        for (slot, name) in (1..).zip(names) {
+            let sequence = op(opcode::SEQUENCE).raw(&self.id).words(&[1, slot, slot, 0]);
+            let record = compound_record(&self.rpc, 1, &[sequence, put(directory), open(name, WRITE, 0)]);
+            self.rpc.send_fragment(&record, true);
+        }
+        for _ in names {
+            assert_eq!(Results(self.rpc.receive().unwrap().1).word(), 0);
+        }
     }
 
     pub fn reclaim(&mut self, file: &File, access: u32) -> Result<File> {

@@ -3,13 +3,17 @@
 //! Any node can resume such a session. It skips far ahead in the sequence numbers, so the state machine rejects whatever the
 //! previous node still proposes, including the end of the session.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use cluster::{ClusterError, ReplicatedState, format_level};
 use namespace::SessionState;
 use runtime::Clock;
 use rustix::io::Errno;
-use types::{Author, Change, Lin, Lock, Operation, OperationError, Outcome, Principal, Request, RequestKey, SessionId};
+use tokio::sync::watch;
+use types::{
+    Author, Change, Lin, Lock, Operation, OperationError, Origin, Outcome, Principal, Request, RequestKey, SessionId,
+    Subject,
+};
 use vfs::{Error, Node, Result};
 
 use crate::{Access, Gateway, errno, retry};
@@ -20,6 +24,8 @@ pub const OWNER: Principal = Principal::Anonymous;
 /// of two nodes that do so at once fences the other.
 const SKIPPED_MIN: u64 = 1 << 32;
 const RELEASES_PER_PROPOSAL: usize = 256;
+/// The number of results that the cluster caches for a session, which bounds the span of sequence numbers in flight.
+const WINDOW: u64 = 1024;
 
 /// Why an operation of a [`ClientSession`] failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +52,39 @@ pub struct ClientSession {
     next_sequence: u64,
     /// Committed before any later change.
     releases: VecDeque<Change>,
+    /// The sequence numbers of the slots in use.
+    slots: watch::Sender<BTreeSet<u64>>,
+    /// Proposals below this sequence number may have an unknown outcome, and must not apply after a later one.
+    abandoned_below: u64,
+    /// The handles that were closed within the last [`WINDOW`], by ascending sequence number.
+    closed: VecDeque<(u64, Lin)>,
+}
+
+/// A sequence number for one request, which runs concurrently with the session's others. Those wait once they are far ahead, so
+/// its holder must not wait for the session.
+pub struct RequestSlot {
+    pub(crate) key: RequestKey,
+    slots: watch::Sender<BTreeSet<u64>>,
+}
+
+impl RequestSlot {
+    /// Returns the sequence number.
+    pub const fn sequence(&self) -> u64 {
+        self.key.sequence
+    }
+}
+
+impl Drop for RequestSlot {
+    fn drop(&mut self) {
+        self.slots.send_if_modified(|slots| slots.remove(&self.key.sequence));
+    }
+}
+
+/// The caller for whom a handle is authorized, and to whom it is attributed.
+#[derive(Clone)]
+pub struct Opener {
+    pub(crate) subject: Option<Subject>,
+    pub(crate) origin: Option<Origin>,
 }
 
 impl Gateway {
@@ -76,7 +115,16 @@ impl Gateway {
 
     fn client_session(&self, id: SessionId, next_sequence: u64) -> ClientSession {
         let clock = self.options.clock.clone();
-        ClientSession { state: self.state.clone(), clock, id, next_sequence, releases: VecDeque::new() }
+        ClientSession {
+            state: self.state.clone(),
+            clock,
+            id,
+            next_sequence,
+            releases: VecDeque::new(),
+            slots: watch::Sender::default(),
+            abandoned_below: 0,
+            closed: VecDeque::new(),
+        }
     }
 }
 
@@ -91,25 +139,46 @@ impl ClientSession {
         if let Change::OpenHandle { lin } | Change::Lock { lin, .. } = &change {
             caller.ensure_unblocked(Node::head(*lin))?;
         }
-        let author = if matches!(change, Change::OpenHandle { .. }) { self.author(caller)? } else { None };
         self.commit_releases().await?;
-        let operation = match caller.subject() {
-            Some(subject) => Operation::ChangeAs { subject: Box::new(subject.clone()), change },
-            None => Operation::Change(change),
-        };
-        self.propose_by(author, vec![operation]).await
+        let request = self.request(caller.opener(), change)?;
+        self.propose_all(vec![request]).await?.into_iter().collect()
     }
 
-    /// Returns the author that names the opener of a handle. Format level 1 cannot store it.
-    fn author(&self, caller: &Access) -> Result<Option<Author>> {
+    /// Opens up to 1,024 handles in one commit, and returns whether each was granted.
+    pub async fn open_handles(&mut self, files: Vec<(Lin, Opener)>) -> Result<Vec<bool>, SessionError> {
+        self.commit_releases().await?;
+        let requests = files.into_iter().map(|(lin, opener)| self.request(opener, Change::OpenHandle { lin }));
+        let requests = requests.collect::<Result<_>>()?;
+        Ok(self.propose_all(requests).await?.iter().map(Result::is_ok).collect())
+    }
+
+    /// Reserves a sequence number for [`Access::create_and_open`] or [`Access::open_handle`].
+    pub async fn slot(&mut self) -> Result<RequestSlot, SessionError> {
+        self.commit_releases().await?;
+        let key = self.allocate(1).await;
+        self.slots.send_if_modified(|slots| slots.insert(key.sequence));
+        Ok(RequestSlot { key, slots: self.slots.clone() })
+    }
+
+    /// Returns whether a release may have overtaken the request with this sequence number, which has opened a handle.
+    pub fn may_have_closed(&self, lin: Lin, sequence: u64) -> bool {
+        let mut later = self.closed.iter().rev().take_while(|(number, _)| *number > sequence);
+        sequence + WINDOW < self.next_sequence
+            || later.any(|(_, closed)| *closed == lin)
+            || self.releases.contains(&Change::CloseHandle { lin })
+    }
+
+    /// Only the opener of a handle is recorded. Format level 1 cannot store it.
+    fn request(&self, Opener { subject, origin }: Opener, change: Change) -> Result<Request> {
         let level = self.state.peek(|view| format_level::current(&view)).map_err(errno)?;
         let node = self.state.node;
-        Ok((level >= 2).then(|| Author {
-            principal: Principal::Node(node),
-            node,
-            request_id: None,
-            origin: caller.origin(),
-        }))
+        let has_author = level >= 2 && matches!(change, Change::OpenHandle { .. });
+        let author = has_author.then_some(Author { principal: Principal::Node(node), node, request_id: None, origin });
+        let operation = match subject {
+            Some(subject) => Operation::ChangeAs { subject: Box::new(subject), change },
+            None => Operation::Change(change),
+        };
+        Ok(Request { key: None, author, operation })
     }
 
     /// Closes handles or releases all locks of owners. If that fails, the next use of the session repeats it.
@@ -159,26 +228,41 @@ impl ClientSession {
         Ok(())
     }
 
+    /// Proposes operations, and returns the first rejection.
     async fn propose(&mut self, operations: Vec<Operation>) -> Result<(), SessionError> {
-        self.propose_by(None, operations).await
+        let requests = operations.into_iter().map(|operation| Request { key: None, author: None, operation }).collect();
+        self.propose_all(requests).await?.into_iter().collect()
     }
 
-    /// Proposes operations, and returns the first rejection. Earlier ones of unknown outcome can no longer apply afterwards.
-    async fn propose_by(&mut self, author: Option<Author>, operations: Vec<Operation>) -> Result<(), SessionError> {
-        let low_water = self.next_sequence;
-        self.next_sequence += operations.len() as u64;
-        let keyed = |(sequence, operation)| Request {
-            key: Some(RequestKey { session: self.id, sequence, low_water }),
-            author: author.clone(),
-            operation,
-        };
-        let requests: Vec<_> = (low_water..).zip(operations).map(keyed).collect();
-        let results = retry(&self.clock, || self.state.propose_all(requests.clone())).await?;
-        match results.into_iter().find_map(Result::err) {
-            None => Ok(()),
-            Some(OperationError::NoSession { .. } | OperationError::OutsideWindow { .. }) => Err(SessionError::Lost),
-            Some(OperationError::Locked { held, .. }) => Err(SessionError::Locked(held.lock)),
-            Some(error) => Err(errno(error.into()).into()),
+    /// Numbers and proposes requests. Earlier proposals of unknown outcome can no longer apply afterwards.
+    async fn propose_all(&mut self, mut requests: Vec<Request>) -> Result<Vec<Result<(), SessionError>>, SessionError> {
+        let first = self.allocate(requests.len() as u64).await;
+        self.closed.retain(|(sequence, _)| sequence + WINDOW >= first.sequence);
+        for (sequence, request) in (first.sequence..).zip(&mut requests) {
+            request.key = Some(RequestKey { sequence, ..first });
+            if let Operation::Change(Change::CloseHandle { lin }) = request.operation {
+                self.closed.push_back((sequence, lin));
+            }
         }
+        let results = retry(&self.clock, || self.state.propose_all(requests.clone())).await;
+        let results = results.inspect_err(|_| self.abandoned_below = self.next_sequence)?;
+        let convert = |result| match result {
+            Ok(_) => Ok(Ok(())),
+            Err(OperationError::NoSession { .. } | OperationError::OutsideWindow { .. }) => Err(SessionError::Lost),
+            Err(OperationError::Locked { held, .. }) => Ok(Err(SessionError::Locked(held.lock))),
+            Err(error) => Ok(Err(errno(error.into()).into())),
+        };
+        results.into_iter().map(convert).collect()
+    }
+
+    /// Returns the key of the first of `count` requests, once the slots in use allow its low-water mark to be high enough.
+    async fn allocate(&mut self, count: u64) -> RequestKey {
+        let sequence = self.next_sequence;
+        self.next_sequence += count;
+        let lowest = self.next_sequence.saturating_sub(WINDOW).max(self.abandoned_below);
+        // The session has the sender, so this cannot fail.
+        let _ = self.slots.subscribe().wait_for(|slots| slots.first().is_none_or(|oldest| *oldest >= lowest)).await;
+        let low_water = self.slots.borrow().first().copied().unwrap_or(sequence);
+        RequestKey { session: self.id, sequence, low_water }
     }
 }

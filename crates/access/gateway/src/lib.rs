@@ -1,7 +1,8 @@
 //! File access inside a node, for protocols whose clients cannot store blocks themselves: NFS and the `Files` service.
 //!
-//! A [`Gateway`] is one [`Vfs`] that all such clients share. It reaches the cluster through the node's own admin socket, and
-//! opens its session on first use. It adds four things to the `Vfs`:
+//! A [`Gateway`] is one [`Vfs`] that all such clients share. It reads names and attributes from the node's state, and passes
+//! blocks and changes to the node's handlers. Other requests use the admin socket. It opens its session on first use.
+//! It adds four things to the `Vfs`:
 //!
 //! - **Authorization** of every operation for its caller; see [`Access`].
 //! - **Attribution** of every change to its caller, and reads and denials for the file audit.
@@ -35,7 +36,7 @@ use wire::{Failure, Requester};
 
 pub use self::access::Access;
 use self::access::Caller;
-pub use self::client_session::{ClientSession, SessionError};
+pub use self::client_session::{ClientSession, Opener, RequestSlot, SessionError};
 pub use self::fence::{
     AddressConnection, AddressLease, address_session_label, is_session_label, is_unusable, session_label, sessions_of,
 };
@@ -91,7 +92,8 @@ impl Gateway {
     /// # Errors
     /// `EAGAIN` or `EIO`.
     pub async fn export(&self, name: String) -> Result<Option<Export>> {
-        Ok(self.read(move |view| Ok(view.record::<Export>(&name)?)).await?.map(|stored| stored.value))
+        self.catch_up().await?;
+        Ok(self.state.peek(|view| view.record::<Export>(&name)).map_err(errno)?.map(|stored| stored.value))
     }
 
     /// Starts an NFS request with `AUTH_SYS` credentials, through an export that has just been read. The caller has checked
@@ -133,7 +135,8 @@ impl Gateway {
         })
     }
 
-    /// Starts an administrator's request, which may do anything in the whole file system.
+    /// Starts an administrator's request, which may do anything in the whole file system. The caller has just made a
+    /// linearizable read.
     pub async fn admin_access(&self, actor: Actor) -> Result<Access> {
         let requester = Some(Requester::relaying(&actor, None));
         self.access_as(Caller { requester, actor: Some(actor), ..Caller::default() }).await
@@ -141,6 +144,7 @@ impl Gateway {
 
     /// Like [`Self::admin_access`], for the node itself.
     pub async fn unrestricted_access(&self) -> Result<Access> {
+        self.catch_up().await?;
         self.access_as(Caller::default()).await
     }
 
@@ -199,20 +203,31 @@ impl Gateway {
         let tasks = self.tasks().child("session");
         let stop = CancelOnDrop(tasks.shutdown());
         let client = Client::connect(Options { tasks: tasks.clone(), ..self.options.clone() }).await?;
-        let vfs = Vfs::new(client, session_label(self.state.node), None, clock.clone(), tasks.clone()).await?;
+        let vfs = Vfs::new(client.clone(), session_label(self.state.node), None, clock.clone(), tasks.clone()).await?;
         vfs.forbid_new_sessions();
-        let files = Arc::new(OpenFiles::new(vfs, clock.clone(), seed.u64(), stop));
+        let files = Arc::new(OpenFiles::new(vfs, client, clock.clone(), seed.u64(), stop));
         let closing = OpenFiles::close_idle_periodically(Arc::downgrade(&files), clock.clone(), tasks.shutdown());
         tasks.spawn("idle files", OnError::Log, closing);
         Ok(files)
     }
 
-    /// Reads the current state. Afterwards the local state is current too, which [`Access`] relies on.
+    /// Reads the current state. Afterwards the local state is current too.
     async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(namespace::View) -> Result<T, ClusterError> + Clone + Send + 'static,
+        read: impl FnOnce(namespace::View) -> Result<T, ClusterError> + Send + 'static,
     ) -> Result<T> {
-        retry(&self.options.clock, move || self.state.read_leased(read.clone())).await
+        self.catch_up().await?;
+        self.state.read_local(read).await.map_err(errno)
+    }
+
+    /// Makes the local state current, which [`Access`] relies on.
+    async fn catch_up(&self) -> Result<()> {
+        // The lock is held while a session opens. Without the files, `Access` merely catches up once more.
+        let files = self.files.try_lock().ok().and_then(|files| files.clone());
+        match files {
+            Some(files) => files.catch_up(&self.state).await,
+            None => retry(&self.options.clock, || self.state.latest_leased()).await.map(drop),
+        }
     }
 }
 

@@ -7,12 +7,17 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
+use client::Client;
+use cluster::ReplicatedState;
 use control::CancelOnDrop;
 use parking_lot::Mutex;
 use runtime::{Clock, Shutdown};
 use rustix::io::Errno;
 use tokio::time::Instant;
-use vfs::{FileHandle, Node, Result, Stat, Vfs, WriteMode};
+use vfs::{FileHandle, Node, Result, Stamp, Stat, Vfs, WriteMode};
+
+use crate::retry;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Above this many open files, opening another first closes all that are not in use.
@@ -20,7 +25,10 @@ const OPEN_FILES_MAX: usize = 8192;
 
 pub struct OpenFiles {
     pub vfs: Arc<Vfs>,
-    clock: Clock,
+    pub client: Client,
+    pub clock: Clock,
+    /// The node's local state includes all that `vfs` had committed by then.
+    caught_up: Mutex<Option<Stamp>>,
     table: Mutex<Table>,
     /// Stops the tasks of `vfs` once it has been replaced and its last request has finished.
     _tasks: CancelOnDrop,
@@ -39,14 +47,28 @@ struct OpenFile {
 }
 
 impl OpenFiles {
-    pub fn new(vfs: Arc<Vfs>, clock: Clock, verifier: u64, tasks: CancelOnDrop) -> Self {
-        Self { vfs, clock, table: Mutex::new(Table { verifier, files: HashMap::new() }), _tasks: tasks }
+    pub fn new(vfs: Arc<Vfs>, client: Client, clock: Clock, verifier: u64, tasks: CancelOnDrop) -> Self {
+        let table = Mutex::new(Table { verifier, files: HashMap::new() });
+        Self { vfs, client, clock, caught_up: Mutex::default(), table, _tasks: tasks }
+    }
+
+    /// Makes the node's local state current.
+    pub async fn catch_up(&self, state: &ReplicatedState) -> Result<()> {
+        let started = self.vfs.stamp();
+        retry(&self.clock, || state.latest_leased()).await?;
+        *self.caught_up.lock() = Some(started);
+        Ok(())
+    }
+
+    /// Returns whether the local state is known to have this gateway's changes to an inode. A follower applies them late.
+    pub fn has_caught_up(&self, node: Node) -> bool {
+        self.caught_up.lock().is_some_and(|stamp| self.vfs.is_unchanged_since(node, stamp))
     }
 
     /// Reads data that is at least as new as `stat`. A client would cache older data under those attributes indefinitely.
-    pub async fn read(&self, stat: &Stat, offset: u64, length: u32) -> Result<Vec<u8>> {
+    pub async fn read(&self, stat: &Stat, offset: u64, length: u32) -> Result<Vec<Bytes>> {
         let (file, _) = self.open(stat.node, None).await;
-        Ok(self.vfs.read_version(&file.handle, stat, offset, length).await?.concat())
+        self.vfs.read_version(&file.handle, stat, offset, length).await
     }
 
     /// Buffers a write, and returns the verifier from before it.

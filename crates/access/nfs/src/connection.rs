@@ -55,6 +55,7 @@ pub async fn serve(server: Server, listener: TcpListener, connections: Connectio
     let budget = ByteBudget::new(BUDGET_BYTES);
     let shutdown = tasks.shutdown();
     let address_budgets = PerKey::default();
+    tasks.spawn("handles", OnError::Exit, v4::maintain_handles(Arc::clone(&server), tasks.clone()));
     tasks.spawn("leases", OnError::Exit, v4::maintain_leases(Arc::clone(&server), tasks.clone()));
     loop {
         let (stream, peer) = match shutdown.unless_cancelled(listener.accept()).await {

@@ -32,12 +32,12 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    pub const fn time(self) -> Instant {
+    pub(crate) const fn time(self) -> Instant {
         self.time
     }
 
     /// Returns whether this stamp was taken before `event`, which [`Invalidations::advance`] returned.
-    pub const fn precedes(self, event: Self) -> bool {
+    pub(crate) const fn precedes(self, event: Self) -> bool {
         self.sequence < event.sequence
     }
 }
@@ -115,6 +115,11 @@ impl AttributeCache {
 
     pub fn get(&self, node: Node) -> Option<Attributes> {
         self.get_stamped(node).map(|(_, value)| value)
+    }
+
+    /// Returns whether an entry has been inserted within its time to live, even if it has been invalidated since.
+    pub fn is_recent(&self, node: Node) -> bool {
+        self.entries.peek(&node).is_some_and(|(stamp, _)| self.invalidations.clock.now() < stamp.time + CACHE_TTL)
     }
 
     pub fn get_stamped(&self, node: Node) -> Option<(Stamp, Attributes)> {

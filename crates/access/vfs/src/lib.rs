@@ -45,7 +45,7 @@ use rustix::io::Errno;
 use types::{FileKind, LeaseMode, Lin, Snapshot, Timestamp};
 
 pub use attributes::{Stat, Version};
-pub use cache::CACHE_TTL;
+pub use cache::{CACHE_TTL, Stamp};
 pub use client::StatFs;
 pub use directory::{DirectoryEntry, DirectoryReader};
 pub use error::{Error, Result};

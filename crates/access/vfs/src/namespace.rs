@@ -65,6 +65,37 @@ impl NewFile {
     pub const fn new(kind: FileKind, mode: u32, creator: Creator) -> Self {
         Self { kind, mode, umask: 0, creator, target: Bytes::new(), device: None, atime: None, mtime: None }
     }
+
+    /// Applies the umask, and the directory's set-group-ID bit and encoded default ACL.
+    pub fn into_create(self, directory: &Attributes, default_acl: Option<Bytes>, name: Name) -> Create {
+        let is_directory = self.kind == FileKind::Directory;
+        let mut inode = NewInode {
+            uid: self.creator.uid,
+            gid: self.creator.gid,
+            atime: self.atime,
+            mtime: self.mtime,
+            target: self.target,
+            content: self.device.map_or(Content::Empty, Content::Device),
+            ..NewInode::new(self.kind, self.mode & !self.umask)
+        };
+        if self.kind != FileKind::Symlink
+            && let Some(default) = default_acl
+            && let Some(acl) = Acl::decode(&default)
+        {
+            inode.mode = self.mode & (acl.mode() | !0o777);
+            if !acl.is_minimal() {
+                inode.xattrs.push((Bytes::from_static(Acl::ACCESS), acl.with_mode(inode.mode).encode()));
+            }
+            if is_directory {
+                inode.xattrs.push((Bytes::from_static(Acl::DEFAULT), default));
+            }
+        }
+        if directory.mode & SET_GID != 0 {
+            inode.gid = directory.gid;
+            inode.mode |= if is_directory { SET_GID } else { 0 };
+        }
+        Create::new(directory.lin, name, inode)
+    }
 }
 
 /// The virtual `.snapshot` exists already. A mount must not log a change that the cluster will refuse.
@@ -201,38 +232,13 @@ impl Vfs {
         }
     }
 
-    /// Applies the umask, and the parent's set-group-ID bit and default ACL.
     pub(crate) async fn prepare_create(&self, parent: Node, name: Name, new: NewFile) -> Result<Create> {
-        let parent_lin = parent.writable()?;
+        parent.writable()?;
         check_new_name(&name)?;
         let directory = self.attributes(parent).await?;
-        let is_directory = new.kind == FileKind::Directory;
-        let mut inode = NewInode {
-            uid: new.creator.uid,
-            gid: new.creator.gid,
-            atime: new.atime,
-            mtime: new.mtime,
-            target: new.target,
-            content: new.device.map_or(Content::Empty, Content::Device),
-            ..NewInode::new(new.kind, new.mode & !new.umask)
-        };
-        if new.kind != FileKind::Symlink
-            && let Some(default) = self.find_xattr(parent, Acl::DEFAULT).await?
-            && let Some(acl) = Acl::decode(&default)
-        {
-            inode.mode = new.mode & (acl.mode() | !0o777);
-            if !acl.is_minimal() {
-                inode.xattrs.push((Bytes::from_static(Acl::ACCESS), acl.with_mode(inode.mode).encode()));
-            }
-            if is_directory {
-                inode.xattrs.push((Bytes::from_static(Acl::DEFAULT), default));
-            }
-        }
-        if directory.mode & SET_GID != 0 {
-            inode.gid = directory.gid;
-            inode.mode |= if is_directory { SET_GID } else { 0 };
-        }
-        Ok(Create::new(parent_lin, name, inode))
+        let default_acl =
+            if new.kind == FileKind::Symlink { None } else { self.find_xattr(parent, Acl::DEFAULT).await? };
+        Ok(new.into_create(&directory, default_acl, name))
     }
 
     pub(crate) async fn log_create(self: &Arc<Self>, mut create: Create) -> Option<Stat> {
@@ -250,7 +256,11 @@ impl Vfs {
         Some(self.created(attributes, inode))
     }
 
-    pub(crate) async fn commit_create(&self, create: Create) -> Result<Stat> {
+    /// Commits the result of [`NewFile::into_create`] synchronously.
+    ///
+    /// # Errors
+    /// As [`Self::create`].
+    pub async fn commit_create(&self, create: Create) -> Result<Stat> {
         let parent = create.parent;
         let name = create.name.clone();
         let inode = create.inode.clone();
@@ -276,7 +286,7 @@ impl Vfs {
     }
 
     /// Caches what a new inode contains.
-    fn created(&self, attributes: Attributes, new: NewInode) -> Stat {
+    pub fn created(&self, attributes: Attributes, new: NewInode) -> Stat {
         let node = Node::head(attributes.lin);
         let version = self.version(&attributes);
         let device = if let Content::Device(device) = new.content { Some(device) } else { None };

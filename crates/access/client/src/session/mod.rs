@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use runtime::{Clock, OnError, Shutdown};
 use tokio::sync::{Notify, Semaphore};
 use tracing::{debug, warn};
-use types::{Attributes, Change, ErrorKind, Outcome, SessionId};
+use types::{Attributes, Change, ErrorKind, Outcome, RequestKey, SessionId};
 use wire::{ErrorCode, Failure, InvalidMessage, v1};
 
 use crate::error::check_count;
@@ -159,6 +159,25 @@ impl Client {
         let keep_alive = keep_alive(Arc::downgrade(&shared), shared.ended.clone());
         self.shared.tasks.spawn("session", OnError::Log, keep_alive);
         Ok(Session { shared })
+    }
+
+    /// Applies one change in a session whose sequence numbers the caller allocates. Only an admin may use another's session.
+    ///
+    /// # Errors
+    /// As for [`Session::execute_one`].
+    pub async fn execute_keyed(&self, key: RequestKey, change: Change) -> Result<Outcome, ClientError> {
+        let action = EXECUTE;
+        let invalid = |source| ClientError::InvalidResponse { action, source };
+        let change = Some(v1::Change::try_from(change).map_err(invalid)?);
+        let changes = vec![v1::NumberedChange { sequence: key.sequence, change }];
+        let request = v1::ExecuteRequest { session: key.session.0, low_water: key.low_water, changes };
+        let send = |to: wire::Connection| {
+            let request = request.clone();
+            async move { to.call(request).await }
+        };
+        let result = self.router().call(action, send).await?.results.pop();
+        let result = result.ok_or(ClientError::missing(action, "results"))?;
+        ChangeResult::try_from(result).map_err(invalid)?.map_err(|failure| ClientError::Rejected { action, failure })
     }
 }
 

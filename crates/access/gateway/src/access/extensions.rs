@@ -1,14 +1,15 @@
-//! What NFSv4 needs beyond NFSv3: the holders of a file, holes, clones and extended attributes.
+//! What NFSv4 needs beyond NFSv3: open handles, the holders of a file, holes, clones and extended attributes.
 
 use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::{Accessor, NamedLock, Need};
 use rustix::io::Errno;
-use types::{CLONE_ALIGNMENT, Permissions, Seek, SessionId, XattrMode};
-use vfs::{Fallocate, Node, Result, View};
+use types::{Attributes, CLONE_ALIGNMENT, Change, Create, ErrorKind, Outcome, Permissions, Seek, SessionId, XattrMode};
+use vfs::{Fallocate, NewFile, Node, Result, Stat, View};
+use wire::ErrorCode;
 
 use super::{Access, regular_file};
-use crate::{client_session, errno};
+use crate::{AddressLease, Opener, RequestSlot, SessionError, client_session, errno};
 
 impl Access {
     /// Also admits the unlinked files that some [`crate::ClientSession`] has open in this export.
@@ -18,6 +19,48 @@ impl Access {
             subject.principal = Some(client_session::OWNER);
         }
         self
+    }
+
+    /// Creates a regular file with a handle in a client's session, in one commit.
+    pub async fn create_and_open(
+        &self,
+        slot: RequestSlot,
+        parent: Node,
+        name: Bytes,
+        new: NewFile,
+    ) -> Result<Stat, SessionError> {
+        let create = Create { open: true, ..self.prepare_create(parent, name, new).await? };
+        let inode = create.inode.clone();
+        // The session then existed before the address moved, so the client's next server finds and fences it.
+        AddressLease::confirm_current().await?;
+        let result = self.execute_in(slot, Change::Create(create)).await;
+        self.vfs().discard_attributes(parent);
+        let stat = self.vfs().created(result?, inode);
+        self.files.open_created(stat.node, parent).await;
+        Ok(stat)
+    }
+
+    /// Opens a handle in a client's session, for a file that has a name.
+    pub async fn open_handle(&self, slot: RequestSlot, node: Node) -> Result<(), SessionError> {
+        self.ensure_unblocked(node)?;
+        self.execute_in(slot, Change::OpenHandle { lin: node.lin }).await.map(drop)
+    }
+
+    async fn execute_in(&self, slot: RequestSlot, change: Change) -> Result<Attributes, SessionError> {
+        let error = match self.as_caller(self.files.client.execute_keyed(slot.key, change)).await {
+            Ok(Outcome::Inode(attributes)) => return Ok(attributes),
+            Ok(_) => return Err(SessionError::Failed(Errno::IO.into())),
+            Err(error) => error,
+        };
+        // After an unknown outcome, only the client's recovery can release a handle that may exist.
+        let is_lost = matches!(error.code(), ErrorCode::NoSession | ErrorCode::OutsideWindow)
+            || error.kind() == ErrorKind::Unavailable;
+        Err(if is_lost { SessionError::Lost } else { SessionError::Failed(error.into()) })
+    }
+
+    /// Returns the caller's identity, with which a handle can be opened after the request has ended.
+    pub fn opener(&self) -> Opener {
+        Opener { subject: self.subject().cloned(), origin: self.origin() }
     }
 
     /// Returns the current locks on a file that the caller may open. A snapshot has none.

@@ -4,22 +4,23 @@
 //! never leave the `Vfs`, so they are authorized here, by the same rules.
 
 mod extensions;
+mod reads;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cluster::{ClusterError, ReplicatedState};
+use cluster::ReplicatedState;
 use futures::{Stream, StreamExt as _};
-use namespace::{Accessor, Need};
+use namespace::Need;
 use rustix::io::Errno;
 use types::{
-    Acl, Actor, AttributeChanges, Credentials, FileAccess, FileAuditor, FileKind, Lin, Name, Permissions, Removal,
-    RenameMode, Subject,
+    Acl, Actor, AttributeChanges, Create, Credentials, FileAccess, FileAuditor, FileKind, Lin, Name, Permissions,
+    Removal, RenameMode, Subject,
 };
 use vfs::{DirectoryEntry, Error, NewFile, Node, Result, SNAPSHOT_DIRECTORY, Stat, Vfs, View, WriteMode};
 use wire::Requester;
 
-use crate::errno;
+use self::reads::Rows;
 use crate::open_files::OpenFiles;
 
 /// The file system as one request may use it.
@@ -102,7 +103,8 @@ impl Access {
         if self.caller.is_blocked {
             return Ok(Permissions::NONE);
         }
-        let acl = self.vfs().access_acl(stat.node).await?;
+        let acl = if stat.attributes.xattrs == 0 { None } else { self.with_acl(stat.node, Acl::ACCESS).await?.1 };
+        let acl = acl.and_then(|value| Acl::decode(&value));
         Ok(self.credentials().permissions(&stat.attributes, acl.as_ref()))
     }
 
@@ -113,14 +115,22 @@ impl Access {
 
     /// Looks up a name, which may be `.` or `..`. The parent of the export's root is the root itself.
     pub async fn lookup(&self, directory: Node, name: Bytes) -> Result<Stat> {
-        self.authorize(directory, Need::Search).await?;
-        let node = match &name[..] {
-            b"." => directory,
-            b".." => self.parent(directory).await?,
-            _ => self.vfs().lookup(directory, &Name::new(name)?).await?.node,
+        let may_be_virtual = directory.view == View::SnapshotList || name.starts_with(SNAPSHOT_DIRECTORY);
+        let node = match Name::new(name.clone()) {
+            Ok(name) if !may_be_virtual => self.find_entry(directory, name).await?,
+            _ => Box::pin(self.find_virtual_entry(directory, name)).await?,
         };
         // A directory may have been outside the export when a snapshot was taken.
         self.stat(node).await.map_err(|error| if error.0 == Errno::STALE { Errno::NOENT.into() } else { error })
+    }
+
+    async fn find_virtual_entry(&self, directory: Node, name: Bytes) -> Result<Node> {
+        self.authorize(directory, Need::Search).await?;
+        match &name[..] {
+            b"." => Ok(directory),
+            b".." => self.parent(directory).await,
+            _ => Ok(self.vfs().lookup(directory, &Name::new(name)?).await?.node),
+        }
     }
 
     /// Resolves a path from the root of the export. Symbolic links are not followed.
@@ -140,7 +150,7 @@ impl Access {
         if directory.lin == self.root().lin {
             return Ok(directory);
         }
-        let links = self.read_state(directory, move |view| view.links(directory.lin)).await?;
+        let links = self.read_state(directory, Rows::Any, move |view| view.links(directory.lin)).await?;
         Ok(Node { lin: links.first().ok_or(Errno::STALE)?.0, ..directory })
     }
 
@@ -159,12 +169,17 @@ impl Access {
         self.vfs().list(directory.node, after, limit).await
     }
 
-    /// Reads up to `length` bytes of a regular file, and returns them with attributes that are no newer.
-    pub async fn read(&self, node: Node, offset: u64, length: u32) -> Result<(Stat, Vec<u8>)> {
+    /// Reads up to `length` bytes of a regular file, and returns them in parts, with attributes that are no newer.
+    pub async fn read(&self, node: Node, offset: u64, length: u32) -> Result<(Stat, Vec<Bytes>)> {
         let stat = regular_file(self.stat_for(node, Need::Read).await?)?;
         let data = match stat.attributes.size.saturating_sub(offset).min(length.into()) {
             0 => Vec::new(),
-            length => self.files.read(&stat, offset, length as u32).await?,
+            length => {
+                if offset == 0 {
+                    self.load_content(&stat).await?;
+                }
+                self.files.read(&stat, offset, length as u32).await?
+            }
         };
         if self.caller.audits_reads {
             self.audit(node, false);
@@ -208,23 +223,37 @@ impl Access {
 
     /// Changes mode, owner, size or times, durably.
     pub async fn set_attributes(&self, node: Node, changes: AttributeChanges) -> Result<Stat> {
-        self.before_change(node).await;
+        self.vfs().write_back_node(node).await;
+        // A new mode updates the ACL, which the `Vfs` finds by the attributes that `stat` caches. For a directory, a concurrent
+        // create may replace them with older ones.
+        if changes.mode.is_some() && self.stat(node).await?.attributes.kind == FileKind::Directory {
+            self.vfs().discard_attributes(node);
+        }
         self.as_caller(self.vfs().set_attributes(node, changes)).await
     }
 
     /// Creates a file of any type.
     pub async fn create(&self, parent: Node, name: Bytes, new: NewFile) -> Result<Stat> {
-        self.before_change(parent).await;
-        let stat = self.as_caller(self.vfs().create(parent, new_name(name)?, new)).await?;
+        let create = self.prepare_create(parent, name, new).await?;
+        let stat = self.as_caller(self.vfs().commit_create(create)).await?;
         if stat.attributes.kind == FileKind::File {
             self.files.open_created(stat.node, parent).await;
         }
         Ok(stat)
     }
 
+    async fn prepare_create(&self, parent: Node, name: Bytes, new: NewFile) -> Result<Create> {
+        let name = new_name(name)?;
+        if parent.view != View::Head {
+            return Err(Errno::ROFS.into());
+        }
+        let (directory, default_acl) = self.with_acl(parent, Acl::DEFAULT).await?;
+        Ok(new.into_create(&directory, default_acl, name))
+    }
+
     /// Returns the mode that a file would have got by being created with `mode`, to which a umask has been applied.
     pub async fn inherited_mode(&self, file: Node, mode: u32) -> Result<u32> {
-        let default = self.vfs().find_xattr(self.parent(file).await?, Acl::DEFAULT).await?;
+        let (_, default) = self.with_acl(self.parent(file).await?, Acl::DEFAULT).await?;
         let default = default.and_then(|value| Acl::decode(&value));
         Ok(default.map_or(mode, |acl| Acl::without_umask(mode) & (acl.mode() | !0o777)))
     }
@@ -279,47 +308,6 @@ impl Access {
             return Err(Errno::ROFS.into());
         }
         regular_file(self.stat_for(node, Need::Write).await?)
-    }
-
-    async fn stat_for(&self, node: Node, need: Need) -> Result<Stat> {
-        self.authorize(node, need).await?;
-        self.vfs().revalidate(node).await
-    }
-
-    async fn authorize(&self, node: Node, need: Need) -> Result<()> {
-        let Some(subject) = self.subject().cloned() else { return Ok(()) };
-        if !matches!(need, Need::Attributes | Need::Open) {
-            self.ensure_unblocked(node)?;
-        }
-        let result = self.read_state(node, move |view| view.authorize(&subject, node.lin, need)).await;
-        if matches!(result, Err(Error(Errno::ACCESS | Errno::ROFS))) {
-            self.audit_denial(node);
-        }
-        result
-    }
-
-    /// Reads the version of the file system that `node` belongs to. The local state was current when the request began, but
-    /// on a follower it may lack an inode that the request has created since. An exclusive lease on the inode is recalled.
-    async fn read_state<T: Send + 'static>(
-        &self,
-        node: Node,
-        read: impl FnOnce(namespace::View) -> Result<T, namespace::Failure> + Clone + Send + Sync + 'static,
-    ) -> Result<T> {
-        let reader = Accessor { session: None, root: self.subject().map(|subject| subject.root) };
-        let read = move |view: namespace::View| match node.view {
-            View::Snapshot(id) => view.at(id).ok().map(read).transpose().map_err(ClusterError::from),
-            View::Head | View::SnapshotList => {
-                view.check_leases(reader, [node.lin])?;
-                Ok(Some(read(view)?))
-            }
-        };
-        let result = match self.state.read_local(read.clone()).await.map_err(errno) {
-            Err(Error(Errno::STALE | Errno::AGAIN)) => {
-                Box::pin(self.state.recalling(|| self.state.read_leased(read.clone()))).await.map_err(errno)
-            }
-            result => result,
-        };
-        Ok(result?.ok_or(Errno::STALE)?)
     }
 
     pub(crate) fn subject(&self) -> Option<&Subject> {

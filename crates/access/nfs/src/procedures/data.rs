@@ -1,11 +1,13 @@
 //! The contents of files and symbolic links.
 
-use nfs3_types::nfs3::{COMMIT3resok, READ3resok, READLINK3resok, WRITE3resok, stable_how, writeverf3};
+use bytes::Bytes;
+use nfs3_types::nfs3::{COMMIT3resok, READLINK3resok, WRITE3resok, nfsstat3, stable_how, writeverf3};
 use rustix::io::Errno;
 use vfs::Node;
 
 use super::{Context, file_wcc};
 use crate::convert::{Result, Status};
+use crate::rpc::{append_opaque, encode};
 
 impl Context<'_> {
     pub(super) async fn read_link(&self, node: Node) -> Result<READLINK3resok<'static>> {
@@ -13,18 +15,21 @@ impl Context<'_> {
         Ok(READLINK3resok { symlink_attributes, data: self.access.vfs().read_link(node).await?.to_vec().into() })
     }
 
-    pub(super) async fn read(&self, node: Node, offset: u64, count: u32) -> Result<READ3resok<'static>> {
+    /// Returns an encoded `READ3res`. That type would need one more copy of the data.
+    pub(super) async fn read(&self, node: Node, offset: u64, count: u32) -> Result<Bytes> {
         let (stat, data) = self.access.read(node, offset, count).await?;
-        let length = data.len() as u32;
+        let length = data.iter().map(Bytes::len).sum::<usize>() as u32;
         let eof = length < count || offset.saturating_add(length.into()) >= stat.attributes.size;
-        Ok(READ3resok { file_attributes: self.post_op(&stat), count: length, eof, data: data.into() })
+        let mut results =
+            [encode(&nfsstat3::NFS3_OK), encode(&self.post_op(&stat)), encode(&length), encode(&eof)].concat();
+        append_opaque(&mut results, &data);
+        Ok(results.into())
     }
 
     pub(super) async fn write(&self, node: Node, offset: u64, stable: stable_how, data: &[u8]) -> Result<WRITE3resok> {
         let is_stable = stable != stable_how::UNSTABLE;
         let (before, verifier) = self.access.write(node, offset, data, is_stable).await.map_err(write_error)?;
-        // Usually the attributes that were just cached, with the buffered writes applied.
-        let after = self.access.vfs().stat(node).await.map(|stat| self.post_op(&stat)).unwrap_or_default();
+        let after = self.fetch_post_op(node).await;
         Ok(WRITE3resok {
             file_wcc: file_wcc(&before, after),
             count: data.len() as u32,

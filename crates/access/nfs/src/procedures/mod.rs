@@ -41,7 +41,7 @@ impl Context<'_> {
             Procedure::Lookup { name } => reply(self.lookup(node, name)).await,
             Procedure::Access { requested } => reply(self.check_access(node, requested)).await,
             Procedure::ReadLink => reply(self.read_link(node)).await,
-            Procedure::Read { offset, count } => reply(self.read(node, offset, count)).await,
+            Procedure::Read { offset, count } => Box::pin(self.read(node, offset, count)).await,
             Procedure::Write { offset, stable, data } => reply(self.write(node, offset, stable, &data)).await,
             Procedure::Create { name, how } => reply(self.create(node, name, how)).await,
             Procedure::MkDir { name, attributes } => {
@@ -113,7 +113,7 @@ impl Context<'_> {
 
     /// Fetches attributes for a call that has already succeeded, and therefore omits them if that fails.
     async fn fetch_post_op(&self, node: Node) -> post_op_attr {
-        self.access.vfs().revalidate(node).await.map_or(Nfs3Option::None, |stat| self.post_op(&stat))
+        self.access.stat_after_change(node).await.map_or(Nfs3Option::None, |stat| self.post_op(&stat))
     }
 
     async fn directory_wcc(&self, directory: Node) -> wcc_data {

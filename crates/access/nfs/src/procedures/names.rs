@@ -12,6 +12,7 @@ use vfs::{Creator, NewFile, Node, Stat};
 
 use super::Context;
 use crate::convert::{Result, Status, attribute_changes, option};
+use crate::v4::Unlinking;
 
 const EXISTS: Status = Status(nfsstat3::NFS3ERR_EXIST);
 
@@ -77,16 +78,25 @@ impl Context<'_> {
     }
 
     pub(super) async fn remove(&self, directory: Node, name: Bytes, expect: Removal) -> Result<REMOVE3resok> {
+        let _unlinking = self.prepare_unlink(directory, &name).await;
         self.access.remove(directory, name, expect).await?;
         Ok(REMOVE3resok { dir_wcc: self.directory_wcc(directory).await })
     }
 
     pub(super) async fn rename(&self, from: (Node, Bytes), to: (Node, Bytes)) -> Result<RENAME3resok> {
         let directories = (from.0, to.0);
+        let _unlinking = self.prepare_unlink(to.0, &to.1).await;
         self.access.rename(from, to).await?;
         let (fromdir_wcc, todir_wcc) =
             tokio::join!(self.directory_wcc(directories.0), self.directory_wcc(directories.1));
         Ok(RENAME3resok { fromdir_wcc, todir_wcc })
+    }
+
+    /// Lets the file behind a name outlive it, if a version 4 client of this node has it open.
+    pub async fn prepare_unlink(&self, directory: Node, name: &Bytes) -> Option<Unlinking<'_>> {
+        // The change itself reports any error.
+        let lin = self.access.find_unchecked(directory, name.clone()).await.ok()?;
+        Some(self.server.v4.prepare_unlink(lin).await)
     }
 
     pub(super) async fn link(&self, node: Node, directory: Node, name: Bytes) -> Result<LINK3resok> {

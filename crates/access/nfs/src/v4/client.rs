@@ -1,6 +1,6 @@
 //! One client, and the cluster session that has its opens and locks (docs/protocols/access.md#nfs-state).
 //!
-//! The session is opened by the first `OPEN`, or resumed by the first reclaim. Its label is all that another node needs to find
+//! The session is opened for the first handle, or resumed by the first reclaim. Its label is all that another node needs to find
 //! it. If the session is lost, so is the whole client, whose own recovery then tells programs which locks are gone.
 
 use std::collections::HashMap;
@@ -9,14 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use gateway::{Access, AddressLease, ClientSession, Gateway, SessionError};
+use gateway::{Access, AddressLease, ClientSession, Gateway, RequestSlot, SessionError};
 use parking_lot::Mutex;
 use runtime::limits::{Account, Charge};
 use tokio::time::Instant;
 use types::{Change, LOCK_LEASE, Lin, Lock, LockRange, SessionId};
-use vfs::Node;
+use vfs::{Node, View};
 
 use super::files::{FileState, Files, Kind};
+use super::handles::{Due, Handles};
 use super::status::{Result, Status};
 use super::xdr::StateId;
 
@@ -25,10 +26,17 @@ pub const LABEL_PREFIX: &str = "NFS client ";
 /// Most of [`LOCK_LEASE`] is left for the client to reach another node.
 const RENEWAL_WITH_LOCKS: Duration = Duration::from_secs(4);
 const RENEWAL_WITHOUT_LOCKS: Duration = Duration::from_secs(30);
+/// Twice the number of calls that a session can have in progress.
+const FILE_LOCKS: usize = 64;
 
 pub struct Client {
     pub id: u64,
     pub files: Mutex<Files>,
+    pub handles: Mutex<Handles>,
+    /// Each serializes the opens and closes of some files, and is taken before `session`.
+    file_locks: Vec<tokio::sync::Mutex<()>>,
+    /// Locked while [`Self::maintain_handles`] runs.
+    maintaining_handles: tokio::sync::Mutex<()>,
     gateway: Arc<Gateway>,
     /// That of the floating address which the client has connected to, if any.
     address_lease: Option<AddressLease>,
@@ -69,6 +77,9 @@ impl Client {
         Self {
             id: gateway.client_options().seed.u64(),
             files: Mutex::default(),
+            handles: Mutex::default(),
+            file_locks: std::iter::repeat_with(tokio::sync::Mutex::default).take(FILE_LOCKS).collect(),
+            maintaining_handles: tokio::sync::Mutex::default(),
             maintained: tokio::sync::Mutex::new(gateway.client_options().clock.now()),
             reclaimed: Mutex::default(),
             gateway,
@@ -101,6 +112,34 @@ impl Client {
     pub async fn lock(&self) -> Result<ClientGuard<'_>> {
         let session = self.session.lock().await;
         if self.is_lost() { Err(Status::DELAY) } else { Ok(ClientGuard { client: self, session }) }
+    }
+
+    /// Keeps other calls from opening, downgrading or closing a file.
+    #[expect(clippy::indexing_slicing, reason = "the index is reduced modulo the length")]
+    pub async fn lock_file(&self, node: Node) -> tokio::sync::MutexGuard<'_, ()> {
+        self.file_locks[node.lin.get() as usize % FILE_LOCKS].lock().await
+    }
+
+    /// Runs a request that opens a handle, without holding up the client's other calls. Returns its result, and its sequence
+    /// number for [`ClientGuard::adopt_handle`].
+    pub async fn open_concurrently<T, F>(&self, open: impl FnOnce(RequestSlot) -> F) -> Result<(T, u64)>
+    where
+        F: Future<Output = Result<T, SessionError>>,
+    {
+        let slot = self.lock().await?.slot().await?;
+        let sequence = slot.sequence();
+        match Box::pin(open(slot)).await {
+            Ok(opened) => Ok((opened, sequence)),
+            Err(error) => Err(self.lock().await?.fail(error)),
+        }
+    }
+
+    /// Commits the deferred opens and closes that are due, unless that is in progress.
+    pub async fn maintain_handles(&self) {
+        let Ok(_running) = self.maintaining_handles.try_lock() else { return };
+        if let Ok(mut guard) = self.lock().await {
+            guard.commit_deferred(Due::At(self.now())).await;
+        }
     }
 
     /// Returns whether this node has lost the floating address that the client uses, for now or for good.
@@ -169,7 +208,7 @@ impl Client {
         self.renewed.lock().is_some_and(|(_, renewed)| renewed + age <= self.now())
     }
 
-    fn now(&self) -> Instant {
+    pub fn now(&self) -> Instant {
         self.gateway.client_options().clock.now()
     }
 }
@@ -188,12 +227,68 @@ impl ClientGuard<'_> {
     /// Commits a change for a caller, and returns the lock that prevents it, if any.
     pub async fn execute(&mut self, caller: &Access, change: Change) -> Result<Option<Lock>> {
         let sent = self.client.now();
+        let result = self.session().await?.execute(caller, change).await;
+        self.record(result, sent)
+    }
+
+    /// Commits the handle of an open file, unless it has one. Files in snapshots need none.
+    pub async fn ensure_handle(&mut self, caller: &Access, Node { lin, view }: Node) -> Result<()> {
+        let handles = &self.client.handles;
+        if view == View::Head && !handles.lock().is_held(lin) {
+            handles.lock().close_unless_held(lin, self.client.now());
+            self.execute(caller, Change::OpenHandle { lin }).await?;
+            handles.lock().hold(lin);
+        }
+        Ok(())
+    }
+
+    /// Gives an open file the handle from [`Client::open_concurrently`], if it is certain to exist still.
+    pub fn adopt_handle(&self, lin: Lin, sequence: u64) {
+        if self.session.as_ref().is_some_and(|session| !session.may_have_closed(lin, sequence)) {
+            self.client.handles.lock().hold(lin);
+        }
+    }
+
+    /// Commits deferred opens and closes. After a failure they remain due.
+    pub async fn commit_deferred(&mut self, due: Due) {
+        // Until the client has finished reclaiming, it may come back for any handle. If its address has moved, a new session
+        // would hide the one that it has on another node.
+        let may_commit = self.client.has_reclaimed() && (self.session.is_some() || !self.client.is_cut_off());
+        if may_commit && self.open_deferred(due).await.is_ok() {
+            let closed = self.client.handles.lock().take_closes(due);
+            self.release(closed.into_iter().map(|lin| Change::CloseHandle { lin }).collect()).await;
+        }
+    }
+
+    async fn open_deferred(&mut self, due: Due) -> Result<()> {
+        loop {
+            let batch = self.client.handles.lock().begin_opens(due, self.client.now());
+            if batch.is_empty() {
+                return Ok(());
+            }
+            let granted = self.session().await?.open_handles(batch.clone()).await;
+            let granted = granted.map_err(|error| self.fail(error))?;
+            let mut handles = self.client.handles.lock();
+            for ((lin, _), is_granted) in batch.into_iter().zip(granted) {
+                // A refusal means that the file is gone, or that the opener could no longer read it anyway.
+                if is_granted { handles.hold(lin) } else { handles.cancel_open(lin) }
+            }
+        }
+    }
+
+    async fn slot(&mut self) -> Result<RequestSlot> {
+        let slot = self.session().await?.slot().await;
+        slot.map_err(|error| self.fail(error))
+    }
+
+    /// Returns the session, which is opened on first use.
+    async fn session(&mut self) -> Result<&mut ClientSession> {
+        let sent = self.client.now();
         let session = match self.session.take() {
             Some(session) => session,
             None => self.client.gateway.open_session(&self.client.label).await?,
         };
-        let result = self.attach(session, sent).execute(caller, change).await;
-        self.record(result, sent)
+        Ok(self.attach(session, sent))
     }
 
     /// Closes handles or releases locks, now or as soon as the cluster is available.
@@ -207,6 +302,20 @@ impl ClientGuard<'_> {
 
     /// Takes over the session that the client had before it lost its server, and returns its ID.
     pub async fn resume(&mut self) -> Result<SessionId> {
+        self.resume_matching(|_| true).await
+    }
+
+    /// Takes over any session that the client had at this address and port, even if it has reclaimed nothing. That fences the
+    /// creates which its previous server may still be sending.
+    pub async fn fence_previous_server(&mut self) -> Result<()> {
+        let client = self.client;
+        match self.resume_matching(|label| label == client.label).await {
+            Ok(_) | Err(Status::NO_GRACE) => Ok(()),
+            Err(status) => Err(status),
+        }
+    }
+
+    async fn resume_matching(&mut self, accepts_label: impl Fn(&str) -> bool) -> Result<SessionId> {
         let client = self.client;
         if client.has_reclaimed() {
             return Err(Status::NO_GRACE);
@@ -215,7 +324,8 @@ impl ClientGuard<'_> {
             return Ok(id);
         }
         let sent = client.now();
-        let found = client.gateway.find_sessions(client.identity.clone()).await?;
+        let mut found = client.gateway.find_sessions(client.identity.clone()).await?;
+        found.retain(|session| accepts_label(&session.label));
         let best = found.iter().max_by_key(|session| session.label == client.label).ok_or(Status::NO_GRACE)?;
         match client.gateway.resume_session(best).await {
             Ok(session) => Ok(self.attach(session, sent).id()),
@@ -278,19 +388,26 @@ impl ClientGuard<'_> {
         self.session.insert(session)
     }
 
-    fn record(&mut self, result: Result<(), SessionError>, sent: Instant) -> Result<Option<Lock>> {
-        let conflict = match result {
-            Ok(()) => None,
-            Err(SessionError::Locked(lock)) => Some(lock),
-            Err(SessionError::Failed(error)) => return Err(error.into()),
-            Err(SessionError::Lost) => {
+    fn fail(&mut self, error: SessionError) -> Status {
+        match error {
+            SessionError::Failed(error) => error.into(),
+            SessionError::Locked(_) => Status::DELAY,
+            SessionError::Lost => {
                 tracing::info!(
                     client = self.client.label,
                     "an NFS client's state has expired or moved to another node"
                 );
                 self.abandon();
-                return Err(Status::DELAY);
+                Status::DELAY
             }
+        }
+    }
+
+    fn record(&mut self, result: Result<(), SessionError>, sent: Instant) -> Result<Option<Lock>> {
+        let conflict = match result {
+            Ok(()) => None,
+            Err(SessionError::Locked(lock)) => Some(lock),
+            Err(error) => return Err(self.fail(error)),
         };
         *self.client.renewed.lock() = self.session.as_ref().map(|session| (session.id(), sent));
         Ok(conflict)

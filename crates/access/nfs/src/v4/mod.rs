@@ -5,6 +5,7 @@
 //! | `request`, `opcode`, `attributes`, `xdr`, `status` | decoding and encoding |
 //! | `registry`, `session` | client IDs, leases, sessions and their reply caches, all local to this node |
 //! | `client`, `files` | a client's state IDs, and the cluster session that has its opens and locks |
+//! | `handles` | the opens and closes that are committed after their replies |
 //! | `operations` | the execution of a `COMPOUND` |
 //!
 //! A crash loses everything local. Clients then register again, with any node, and reclaim what the cluster has kept for them
@@ -13,6 +14,7 @@
 mod attributes;
 mod client;
 mod files;
+mod handles;
 pub mod opcode;
 mod operations;
 mod registry;
@@ -29,7 +31,9 @@ use parking_lot::Mutex;
 use runtime::limits::{Ledger, LimitMetrics, Shares};
 use runtime::metrics::Counter;
 use runtime::{OnError, Tasks};
+use types::Lin;
 
+pub use self::handles::{Unlinking, maintain_handles};
 pub use self::operations::execute;
 use self::registry::Registry;
 #[cfg(feature = "fuzzing")]
@@ -54,6 +58,8 @@ pub struct State {
     gateway: Arc<Gateway>,
     key: [u8; 32],
     registry: Mutex<Registry>,
+    /// The files that calls in progress are removing or replacing.
+    unlinking: Mutex<Vec<Lin>>,
     clients: Ledger,
     state_ids: Ledger,
     replays: Counter,
@@ -65,6 +71,7 @@ impl State {
             gateway,
             key: blake3::derive_key("holdfast nfs version 4", secret),
             registry: Mutex::default(),
+            unlinking: Mutex::default(),
             clients: Ledger::new("nfs_clients", CLIENTS, limits),
             state_ids: Ledger::new("nfs_state_ids", STATE_IDS, limits),
             replays,

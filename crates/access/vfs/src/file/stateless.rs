@@ -1,7 +1,11 @@
-//! Support for servers whose clients do not open files, and do their own caching.
+//! Support for servers whose clients do not open files, and do their own caching. Such a server runs on a node, so it can
+//! read the replicated state itself.
+
+use client::StoredContent;
+use types::Attributes;
 
 use super::FileHandle;
-use crate::{Node, Result, Stat, Vfs};
+use crate::{Node, Result, Stamp, Stat, Vfs};
 
 impl Vfs {
     /// Returns a handle without telling the cluster, so it does not keep a removed file alive. For a file that was just
@@ -14,13 +18,50 @@ impl Vfs {
         FileHandle::new(node, file)
     }
 
-    /// Like [`Self::stat`], but always asks the cluster.
+    /// Marks the present, for [`Self::is_unchanged_since`].
+    pub fn stamp(&self) -> Stamp {
+        self.attributes.stamp()
+    }
+
+    /// Returns whether `stamp` is at most [`crate::CACHE_TTL`] old, and this client has committed no change to the inode since.
+    pub fn is_unchanged_since(&self, node: Node, stamp: Stamp) -> bool {
+        self.attributes.is_fresh(node.lin, stamp)
+    }
+
+    /// Returns whether an inode's attributes have been fetched within [`crate::CACHE_TTL`].
+    pub fn is_recently_used(&self, node: Node) -> bool {
+        self.attributes.is_recent(node)
+    }
+
+    /// Like [`Self::stat`], with the attributes from `read`. Those must include all that this client has committed before
+    /// `read` is first polled.
     ///
     /// # Errors
-    /// `ESTALE` if the inode or its snapshot has been deleted.
-    pub async fn revalidate(&self, node: Node) -> Result<Stat> {
-        self.discard_attributes(node);
-        self.stat(node).await
+    /// Those of `read`.
+    pub async fn stat_with(&self, node: Node, read: impl Future<Output = Result<Attributes>>) -> Result<Stat> {
+        let pending = self.open_file(node).and_then(|file| file.pending());
+        let sent = self.stamp();
+        let attributes = read.await?;
+        self.remember(node, &attributes, sent);
+        let mut stat = self.stat_of(node, attributes).await?;
+        pending.inspect(|pending| pending.apply_to(&mut stat.attributes));
+        Ok(stat)
+    }
+
+    /// Caches the start of a file's content, unless some of it is known. The rule of [`Self::stat_with`] applies to `read`.
+    ///
+    /// # Errors
+    /// Those of `read`.
+    pub async fn load_content_with(
+        &self,
+        file: &Stat,
+        read: impl Future<Output = Result<StoredContent>>,
+    ) -> Result<()> {
+        if !self.extents.contains(file.node, file.version) {
+            let sent = self.stamp_extents(file.node.lin);
+            self.extents.learn_content(file.node, file.version, &read.await?, sent);
+        }
+        Ok(())
     }
 
     /// Discards the cached attributes of an inode.

@@ -276,12 +276,13 @@ impl Vfs {
         Ok(true)
     }
 
-    /// Returns the inode at which to ask for the room of a write. A new file in a directory that other clients use
-    /// takes the answer for that directory, which saves a request. Those clients may move the file, so this applies
+    /// Returns the inode at which to ask for the room of a write. A new file in a directory that cannot be leased
+    /// takes the answer for that directory, which saves a request. Other clients may move the file, so this applies
     /// only for `PLACE_TTL` after its creation.
     fn place_of(&self, file: &OpenFile, state: &WriteState) -> Lin {
         let is_new = state.created_at.is_some_and(|created| self.clock.now() < created + PLACE_TTL);
-        state.created_in.filter(|directory| is_new && self.local.lock().is_refused(*directory)).unwrap_or(file.lin)
+        let is_unleased = |directory| file.is_stateless() || self.local.lock().is_refused(directory);
+        state.created_in.filter(|directory| is_new && is_unleased(*directory)).unwrap_or(file.lin)
     }
 
     /// Makes the next write to a file ask for room again, because the file may have moved to other quotas.

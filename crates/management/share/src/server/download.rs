@@ -70,6 +70,7 @@ impl Transfer {
 
     async fn read_checked(&self, chunk: &Range<u64>) -> Result<Bytes, Abort> {
         let (stat, data) = self.read(chunk).await?;
+        let data = data.concat();
         let found = self.server.find(&self.visit).await?;
         let Some(Found { content: Content::Download(current), .. }) = found else { return Err(Abort::Changed) };
         let version = |file: &File| (file.attributes.lin, file.changed);
@@ -82,7 +83,7 @@ impl Transfer {
     }
 
     /// Reads in a task, because gateway operations must not be cancelled along with their connection.
-    async fn read(&self, chunk: &Range<u64>) -> Result<(Stat, Vec<u8>), Abort> {
+    async fn read(&self, chunk: &Range<u64>) -> Result<(Stat, Vec<Bytes>), Abort> {
         let gateway = Arc::clone(&self.server.gateway);
         let node = Node::head(self.file.attributes.lin);
         let offset = chunk.start;

@@ -7,6 +7,8 @@ pub mod client;
 #[allow(dead_code, reason = "real and simulated tests each use a part of it")]
 #[path = "../../../../../integration-tests/tests/nfs/client4.rs"]
 pub mod client4;
+mod costs;
+mod deferred;
 mod groups;
 mod nodes;
 mod protocol;

@@ -7,6 +7,7 @@ use vfs::Fallocate;
 use super::open::is_denied;
 use super::{Compound, Cursor};
 use crate::procedures::write_error;
+use crate::rpc::append_opaque;
 use crate::v4::files::{READ, WRITE};
 use crate::v4::status::{Result, Status};
 use crate::v4::xdr::StateId;
@@ -43,8 +44,9 @@ impl Compound<'_> {
         }
         let count = count.min(self.room());
         let (stat, data) = context.access.read(node, offset, count).await?;
-        let is_end = data.len() < count as usize || offset.saturating_add(data.len() as u64) >= stat.attributes.size;
-        self.output.bool(is_end).opaque(&data);
+        let length: usize = data.iter().map(Bytes::len).sum();
+        let is_end = length < count as usize || offset.saturating_add(length as u64) >= stat.attributes.size;
+        append_opaque(&mut self.output.bool(is_end).0, &data);
         Ok(())
     }
 
@@ -54,8 +56,7 @@ impl Compound<'_> {
         self.authorize_io(self.cursor()?, state, WRITE).await?;
         let (context, node) = self.inode(Status::ISDIR)?;
         let (_, verifier) = context.access.write(node, offset, &data, is_stable).await.map_err(write_error)?;
-        // Usually the attributes that were just cached, with the buffered writes applied.
-        self.stat = context.access.vfs().stat(node).await.ok();
+        self.stat = context.access.stat_after_change(node).await.ok();
         self.output.u32(data.len() as u32).u32(if is_stable { FILE_SYNC } else { UNSTABLE }).u64(verifier);
         Ok(())
     }

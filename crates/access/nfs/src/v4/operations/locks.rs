@@ -39,6 +39,7 @@ impl Compound<'_> {
         }
         let kind = if given.share().is_some() { Kind::Locks { open: given.id.other } } else { given.kind };
         let known = client.files.lock().of(node).find(|state| state.owner == owner && state.kind == kind);
+        guard.ensure_handle(&context.access, node).await?;
         // The state precedes the lock, so that `CLOSE` releases one whose outcome is unknown.
         let state = known.map_or_else(|| guard.add_state(node, owner, kind), Ok)?;
         if is_live && let Some(conflict) = guard.execute(&context.access, Change::Lock { lin: node.lin, lock }).await? {

@@ -2,9 +2,10 @@
 //!
 //! An open file is a handle in the client's session. An open that denies access also holds a shared whole-file lock, whose owner
 //! has the denied modes in its lowest bits. Each open is committed first and checked afterwards, so that of two that conflict, at
-//! least one sees the other.
+//! least one sees the other. A read-only open is [deferred](crate::v4::handles), so at first only this node sees it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use nfs3_types::nfs3::createverf3;
@@ -14,19 +15,27 @@ use vfs::{Node, Stat, View};
 use super::{Compound, Object, change, change_after, directory_stat};
 use crate::procedures::{Context, verifier_times};
 use crate::v4::attributes::{NewAttributes, SIZE, TIME_ACCESS, TIME_MODIFY};
-use crate::v4::client::{ClientGuard, LABEL_PREFIX};
+use crate::v4::client::{Client, ClientGuard, LABEL_PREFIX};
 use crate::v4::files::{BOTH, FileState, Kind, READ, Share, WRITE};
+use crate::v4::handles::{self, Due};
 use crate::v4::request::{Claim, CreateMode, Open};
 use crate::v4::status::{Result, Status};
 use crate::v4::xdr::{Bitmap, StateId};
 
 /// The bits of a reservation's owner that hold the denied modes.
 const DENY_BITS: u64 = BOTH as u64;
+/// The only kind of open that may lack a handle.
+const READ_ONLY: Share = Share { access: READ, deny: 0 };
+/// How long a reservation waits for other nodes to commit their deferred closes, and how often it checks.
+const CLOSE_WAIT: Duration = handles::DELAY.saturating_mul(3);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The file that an `OPEN` has found or created.
 struct Target {
     stat: Stat,
     is_created: bool,
+    /// The sequence number of the request that has opened a handle for it, if any.
+    opened_by: Option<u64>,
     /// The directory's change attribute, before and after.
     directory_changes: (u64, u64),
     /// The size that the file is to have.
@@ -36,7 +45,14 @@ struct Target {
 
 impl Target {
     fn existing(stat: Stat) -> Self {
-        Self { stat, is_created: false, directory_changes: (0, 0), size: None, attributes_set: Bitmap::default() }
+        Self {
+            stat,
+            is_created: false,
+            opened_by: None,
+            directory_changes: (0, 0),
+            size: None,
+            attributes_set: Bitmap::default(),
+        }
     }
 }
 
@@ -53,7 +69,7 @@ impl Compound<'_> {
         }
         let (context, node) = self.inode(Status::ISDIR)?;
         let mut target = match claim {
-            Claim::Name(name) => find_or_create(&context, node, name, create).await?,
+            Claim::Name(name) => Box::pin(find_or_create(&client, &context, node, name, create)).await?,
             Claim::Handle | Claim::Previous => Target::existing(context.access.stat(node).await?),
         };
         let node = target.stat.node;
@@ -62,12 +78,38 @@ impl Compound<'_> {
             return Err(Status::INVAL);
         }
 
-        let mut guard = client.lock().await?;
+        if share.deny != 0 && !is_reclaim {
+            Box::pin(self.wait_for_remote_closes(&context, node)).await?;
+        }
+
+        let _file = client.lock_file(node).await;
         client.use_export(context.export_id, self.peer);
         if is_reclaim {
-            check_reclaim(&mut guard, &context, node).await?;
+            check_reclaim(&mut client.lock().await?, &context, node, share).await?;
+        } else if share != READ_ONLY && target.opened_by.is_none() {
+            target.opened_by = open_handle(&client, &context, &target.stat).await?;
         }
         let owner = self.server.v4.hash("open owner", &[&owner]) & !DENY_BITS;
+        let id = Box::pin(self.add_open(&client, &context, &mut target, owner, share)).await?;
+        self.set_current(Object::Inode(context, node), Some(target.stat));
+        self.return_state(id);
+        let (before, after) = target.directory_changes;
+        self.output.change_info(before, after).u32(LOCKTYPE_POSIX).bitmap(target.attributes_set);
+        self.decline_delegation(wanted_delegation);
+        Ok(())
+    }
+
+    /// Adds or upgrades the open of an owner, or else leaves its state as it was.
+    async fn add_open(
+        &self,
+        client: &Client,
+        context: &Context<'_>,
+        target: &mut Target,
+        owner: u64,
+        share: Share,
+    ) -> Result<StateId> {
+        let node = target.stat.node;
+        let guard = client.lock().await?;
         let previous = client.files.lock().of(node).find(|state| state.owner == owner && state.share().is_some());
         let held = previous.and_then(|state| state.share()).unwrap_or_default();
         let kind = Kind::Open(held.union(share));
@@ -77,55 +119,59 @@ impl Compound<'_> {
         };
         client.files.lock().update(state);
         let opened = async {
-            self.register(&mut guard, &context, state, previous).await?;
+            if node.view == View::Head {
+                self.register(guard, context, state, target).await?;
+                self.check_reservations(client, context, state).await?;
+            }
             // Only an open that no reservation denies may truncate.
             let changes = AttributeChanges { size: target.size, ..AttributeChanges::default() };
             Ok(context.change_attributes(&target.stat, changes).await?)
         };
         let opened: Result<Stat> = Box::pin(opened).await;
-        target.stat = match (opened, previous) {
-            (Ok(stat), _) => stat,
-            (Err(status), Some(previous)) => {
+        let mut guard = client.lock().await?;
+        match (&opened, previous) {
+            (Ok(_), None) => {}
+            (Ok(_), Some(previous)) => guard.release(release_reservation(&previous, held.union(share).deny)).await,
+            (Err(_), Some(previous)) => {
                 client.files.lock().update(previous);
                 guard.release(release_reservation(&state, held.deny)).await;
-                return Err(status);
             }
-            (Err(status), None) => {
-                close(&mut guard, state).await;
-                return Err(status);
-            }
-        };
-        if let Some(previous) = previous {
-            guard.release(release_reservation(&previous, held.union(share).deny)).await;
+            (Err(_), None) => close(&mut guard, state, false).await,
         }
-        let id = client.files.lock().advance(state);
-        self.set_current(Object::Inode(context, node), Some(target.stat));
-        self.return_state(id);
-        let (before, after) = target.directory_changes;
-        self.output.change_info(before, after).u32(LOCKTYPE_POSIX).bitmap(target.attributes_set);
-        self.decline_delegation(wanted_delegation);
-        Ok(())
+        target.stat = opened?;
+        Ok(client.files.lock().advance(state))
     }
 
-    /// Commits what an open has gained since `previous`, and checks it against all others.
+    /// Commits the handle and the reservation of an open, or defers the handle.
     async fn register(
         &self,
-        guard: &mut ClientGuard<'_>,
+        mut guard: ClientGuard<'_>,
         context: &Context<'_>,
         state: FileState,
-        previous: Option<FileState>,
+        target: &Target,
     ) -> Result<()> {
+        let client = guard.client;
+        let lin = state.node.lin;
+        if let Some(sequence) = target.opened_by {
+            guard.adopt_handle(lin, sequence);
+        }
+        if state.share() == Some(READ_ONLY) && client.has_reclaimed() && target.stat.attributes.nlink > 0 {
+            context.access.ensure_unblocked(state.node)?;
+            client.handles.lock().defer_open(lin, context.access.opener(), client.now());
+            // In this order: a removal that starts later finds the deferred open.
+            if !self.server.v4.unlinking.lock().contains(&lin) {
+                return Ok(());
+            }
+        }
+        guard.ensure_handle(&context.access, state.node).await?;
+        reserve(&mut guard, context, &state).await
+    }
+
+    /// Checks an open against all others.
+    async fn check_reservations(&self, client: &Client, context: &Context<'_>, state: FileState) -> Result<()> {
         let node = state.node;
         let share = state.share().unwrap_or_default();
-        if node.view != View::Head {
-            return Ok(());
-        }
-        let is_first = previous.is_none() && guard.client.files.lock().of(node).count() == 1;
-        if is_first {
-            guard.execute(&context.access, Change::OpenHandle { lin: node.lin }).await?;
-        }
-        reserve(guard, context, &state).await?;
-        let own = guard.client.session_id().map(|session| (session, Some(state.owner)));
+        let own = client.session_id().map(|session| (session, Some(state.owner)));
         if is_denied(context, node, share.access, own).await? {
             return Err(Status::SHARE_DENIED);
         }
@@ -139,16 +185,36 @@ impl Compound<'_> {
     /// this node, it counts as both.
     async fn access_of_others(&self, context: &Context<'_>, own: &FileState) -> Result<u8> {
         let openers = Box::pin(context.access.all_openers(own.node)).await?;
-        let clients: Vec<_> = self.server.v4.registry.lock().clients().map(Arc::clone).collect();
-        let access_in = |session| {
-            let client = clients.iter().find(|client| client.session_id() == Some(session) && !client.is_lost());
-            client.map_or(BOTH, |client| {
-                let files = client.files.lock();
-                let others = files.of(own.node).filter(|state| state.id.other != own.id.other);
-                others.filter_map(|state| state.share()).fold(0, |access, share| access | share.access)
-            })
+        if self.has_remote_opener(&openers) {
+            return Ok(BOTH);
+        }
+        // A client that has left with its address counts only if the cluster confirms its open.
+        let counts = |client: &&Arc<Client>| {
+            !client.is_lost() && (!client.is_cut_off() || client.session_id().is_some_and(|id| openers.contains(&id)))
         };
-        Ok(openers.into_iter().map(access_in).fold(0, |all, access| all | access))
+        let access_of = |client: &Arc<Client>| {
+            let files = client.files.lock();
+            let others = files.of(own.node).filter(|state| state.id.other != own.id.other);
+            others.filter_map(|state| state.share()).fold(0, |access, share| access | share.access)
+        };
+        Ok(self.server.v4.registry.lock().clients().filter(counts).map(access_of).fold(0, |all, access| all | access))
+    }
+
+    /// Returns whether any of the sessions does not belong to a client of this node.
+    fn has_remote_opener(&self, openers: &[SessionId]) -> bool {
+        let registry = self.server.v4.registry.lock();
+        let is_local = |id| registry.clients().any(|client| client.session_id() == Some(id) && !client.is_lost());
+        !openers.iter().copied().all(is_local)
+    }
+
+    /// Keeps a reservation from being refused for a file that has just been closed through another node.
+    async fn wait_for_remote_closes(&self, context: &Context<'_>, node: Node) -> Result<()> {
+        let clock = &self.server.clock;
+        let deadline = clock.now() + CLOSE_WAIT;
+        while self.has_remote_opener(&context.access.openers(node).await?) && clock.now() < deadline {
+            clock.sleep(CLOSE_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     fn decline_delegation(&mut self, wanted: u8) {
@@ -171,6 +237,7 @@ impl Compound<'_> {
     pub(super) async fn downgrade(&mut self, id: StateId, share: Share) -> Result<()> {
         let (context, node) = self.inode(Status::ISDIR)?;
         let client = self.client()?;
+        let _file = client.lock_file(node).await;
         let mut guard = client.lock().await?;
         let previous = client.files.lock().get_for(self.cursor()?.resolve(id)?, node)?;
         let held = previous.share().ok_or(Status::BAD_STATEID)?;
@@ -193,10 +260,15 @@ impl Compound<'_> {
         let client = self.client()?;
         // The next holder of a lock or reservation must see the writes. A failure changes the write verifier.
         context.access.vfs().write_back_node(node).await;
+        // The close of a removed file frees its space.
+        let is_held = client.handles.lock().is_held(node.lin);
+        let may_defer =
+            !is_held || context.access.stat_after_change(node).await.is_ok_and(|stat| stat.attributes.nlink > 0);
+        let _file = client.lock_file(node).await;
         let mut guard = client.lock().await?;
         let state = client.files.lock().get_for(self.cursor()?.resolve(id)?, node)?;
         state.share().ok_or(Status::BAD_STATEID)?;
-        close(&mut guard, state).await;
+        close(&mut guard, state, may_defer).await;
         self.return_state(StateId::INVALID);
         Ok(())
     }
@@ -208,6 +280,7 @@ impl Compound<'_> {
         if client.has_reclaimed() {
             return Err(Status::COMPLETE_ALREADY);
         }
+        guard.fence_previous_server().await?;
         let mut releases = Vec::new();
         for (lin, locks) in guard.files_in_cluster().await? {
             let states: Vec<_> = client.files.lock().of(Node::head(lin)).collect();
@@ -228,7 +301,19 @@ impl Compound<'_> {
     }
 }
 
+/// Opens a handle if the file needs one and has a name, and returns the sequence number of the request.
+async fn open_handle(client: &Client, context: &Context<'_>, file: &Stat) -> Result<Option<u64>> {
+    let node = file.node;
+    if node.view != View::Head || file.attributes.nlink == 0 || client.handles.lock().is_held(node.lin) {
+        return Ok(None);
+    }
+    let ((), sequence) = client.open_concurrently(|slot| context.access.open_handle(slot, node)).await?;
+    client.handles.lock().close_unless_held(node.lin, client.now());
+    Ok(Some(sequence))
+}
+
 async fn find_or_create(
+    client: &Client,
     context: &Context<'_>,
     directory: Node,
     name: Bytes,
@@ -249,10 +334,13 @@ async fn find_or_create(
     let stat = match found {
         Err(Status::NOENT) => {
             let file = new.with_umask(context.new_file_with(FileKind::File, &wanted));
-            match context.access.create(directory, name.clone(), file).await.map_err(Status::from) {
-                Ok(stat) => {
+            let create = |slot| context.access.create_and_open(slot, directory, name.clone(), file);
+            match client.open_concurrently(create).await {
+                Ok((stat, sequence)) => {
+                    client.handles.lock().close_unless_held(stat.node.lin, client.now());
+                    let opened_by = Some(sequence);
                     let directory_changes = (change(&before), change_after(context, &before).await);
-                    return Ok(Target { stat, is_created: true, directory_changes, size, attributes_set });
+                    return Ok(Target { stat, is_created: true, opened_by, directory_changes, size, attributes_set });
                 }
                 Err(Status::EXIST) => context.access.lookup(directory, name).await?,
                 Err(status) => return Err(status),
@@ -300,12 +388,16 @@ async fn check_open(context: &Context<'_>, stat: &Stat, access: u8, exempts_owne
     Err(Status::ACCESS)
 }
 
-/// A client may reclaim the files that its session still has open. Those in snapshots need no handle.
-async fn check_reclaim(guard: &mut ClientGuard<'_>, context: &Context<'_>, node: Node) -> Result<()> {
+/// A client may reclaim the files that its session still has open. Those in snapshots need no handle, and a read-only open
+/// may not have got one yet.
+async fn check_reclaim(guard: &mut ClientGuard<'_>, context: &Context<'_>, node: Node, share: Share) -> Result<()> {
     if node.view != View::Head {
         return if guard.client.has_reclaimed() { Err(Status::NO_GRACE) } else { Ok(()) };
     }
-    let session = guard.resume().await?;
+    let session = match guard.resume().await {
+        Ok(_) | Err(Status::NO_GRACE) if share == READ_ONLY && !guard.client.has_reclaimed() => return Ok(()),
+        resumed => resumed?,
+    };
     if context.access.openers(node).await?.contains(&session) { Ok(()) } else { Err(Status::RECLAIM_BAD) }
 }
 
@@ -350,21 +442,26 @@ fn release_reservation(open: &FileState, kept: u8) -> Vec<Change> {
     obsolete.map(|(kind, owner)| unlock(open.node.lin, kind, owner)).into_iter().collect()
 }
 
-/// Removes an open with its locks, and releases whatever no other open of the client shares.
-async fn close(guard: &mut ClientGuard<'_>, open: FileState) {
+/// Removes an open with its locks, and releases whatever no other open of the client shares. Only a handle without
+/// locks is ever deferred.
+async fn close(guard: &mut ClientGuard<'_>, open: FileState, may_defer: bool) {
     let node = open.node;
     let belongs =
         |state: &FileState| state.id.other == open.id.other || state.kind == Kind::Locks { open: open.id.other };
     let (closed, kept): (Vec<_>, Vec<_>) = guard.client.files.lock().of(node).partition(belongs);
     closed.iter().for_each(|state| guard.client.files.lock().remove(state.id.other));
+    if kept.is_empty() && node.view == View::Head {
+        guard.client.handles.lock().release(node.lin, guard.client.now());
+    }
     // Until the client has finished reclaiming, it may come back for the handle and its locks.
     if !guard.client.has_reclaimed() {
         return;
     }
     let locks = closed.iter().filter_map(lock_of).filter(|lock| kept.iter().all(|state| lock_of(state) != Some(*lock)));
     let mut releases: Vec<_> = locks.map(|(kind, owner)| unlock(node.lin, kind, owner)).collect();
-    if kept.is_empty() && node.view == View::Head {
-        releases.push(Change::CloseHandle { lin: node.lin });
+    if !may_defer || !releases.is_empty() {
+        let unused = guard.client.handles.lock().take_closes(Due::File(node.lin));
+        releases.extend(unused.into_iter().map(|lin| Change::CloseHandle { lin }));
     }
     guard.release(releases).await;
 }

@@ -143,6 +143,7 @@ async fn read(caller: Caller, request: v1::ReadFileRequest, sink: Sink<v1::ReadF
     let end = request.offset.saturating_add(request.length.unwrap_or(u64::MAX));
     loop {
         let (_, data) = caller.access().await?.read(node, offset, (end - offset).min(CHUNK_BYTES) as u32).await?;
+        let data = data.concat();
         if data.is_empty() {
             return Ok(());
         }
@@ -174,7 +175,7 @@ async fn write(
     };
     let chunks = stream::iter([Ok(first.data)]).chain(rest.then(authorize));
     access.write_all(node, first.offset.unwrap_or(0), chunks.boxed()).await?;
-    Ok(access.vfs().revalidate(node).await?.attributes.into())
+    Ok(access.stat_after_change(node).await?.attributes.into())
 }
 
 async fn resolve_parent(access: &Access, path: &str) -> vfs::Result<(Node, Bytes)> {

@@ -1,0 +1,140 @@
+//! Reads of the node's own copy of the replicated state (docs/protocols/access.md#gateway-reads).
+
+use bytes::Bytes;
+use client::StoredContent;
+use cluster::ClusterError;
+use namespace::{Accessor, Failure, FileExtents, Need};
+use rustix::io::Errno;
+use types::{Attributes, Lin, Name};
+use vfs::{Error, Node, Result, Stat, View};
+
+use super::Access;
+use crate::{errno, retry};
+
+/// Enough for most files. The `Vfs` fetches the rest.
+const EXTENTS_MAX: usize = 256;
+
+/// A read of the state, which may be repeated on a newer view.
+pub(super) trait Query<T>:
+    FnOnce(namespace::View) -> Result<T, Failure> + Clone + Send + Sync + 'static
+{
+}
+
+impl<T, F: FnOnce(namespace::View) -> Result<T, Failure> + Clone + Send + Sync + 'static> Query<T> for F {}
+
+/// The rows that a query reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rows {
+    /// Those behind an inode's attributes and authorization. If it was used just now, they are in memory, and reading them
+    /// takes less time than a round trip to the blocking pool.
+    OfInode,
+    Any,
+}
+
+impl Access {
+    /// Returns the current attributes of an inode that the caller has been allowed to change. It checks no permission.
+    pub async fn stat_after_change(&self, node: Node) -> Result<Stat> {
+        let read = self.read_state(node, Rows::OfInode, move |view| view.stat(node.lin));
+        self.vfs().stat_with(node, Box::pin(read)).await
+    }
+
+    pub(super) async fn stat_for(&self, node: Node, need: Need) -> Result<Stat> {
+        let read = self.read_authorized(node, need, Rows::OfInode, move |view| view.stat(node.lin));
+        self.vfs().stat_with(node, Box::pin(read)).await
+    }
+
+    pub(super) async fn authorize(&self, node: Node, need: Need) -> Result<()> {
+        self.read_authorized(node, need, Rows::OfInode, |_| Ok(())).await
+    }
+
+    /// Looks up a name that is not virtual.
+    pub(super) async fn find_entry(&self, directory: Node, name: Name) -> Result<Node> {
+        let entry =
+            self.read_authorized(directory, Need::Search, Rows::Any, move |view| view.lookup(directory.lin, &name));
+        Ok(Node { lin: entry.await?.lin, ..directory })
+    }
+
+    /// Returns the inode behind a name that is about to change. It checks no permission, so the client must not learn the result.
+    pub async fn find_unchecked(&self, directory: Node, name: Bytes) -> Result<Lin> {
+        let name = Name::new(name)?;
+        Ok(self.read_state(directory, Rows::Any, move |view| view.lookup(directory.lin, &name)).await?.lin)
+    }
+
+    /// Returns the committed attributes of an inode with its encoded ACL of this name. It checks no permission.
+    pub(super) async fn with_acl(&self, node: Node, name: &'static [u8]) -> Result<(Attributes, Option<Bytes>)> {
+        self.read_state(node, Rows::OfInode, move |view| {
+            let attributes = view.attributes(node.lin)?;
+            let acl = match attributes.xattrs {
+                0 => None,
+                _ => control::optional(view.xattr(node.lin, &Bytes::from_static(name)))?,
+            };
+            Ok((attributes, acl))
+        })
+        .await
+    }
+
+    /// Saves the `Vfs` its request for the first extents of a regular file.
+    pub(super) async fn load_content(&self, file: &Stat) -> Result<()> {
+        let node = file.node;
+        let read = self.read_state(node, Rows::Any, move |view| first_content(&view, node.lin));
+        self.vfs().load_content_with(file, Box::pin(read)).await
+    }
+
+    async fn read_authorized<T: Send + 'static>(
+        &self,
+        node: Node,
+        need: Need,
+        rows: Rows,
+        read: impl Query<T>,
+    ) -> Result<T> {
+        if !matches!(need, Need::Attributes | Need::Open) {
+            self.ensure_unblocked(node)?;
+        }
+        let subject = self.subject().cloned();
+        let read = move |view: namespace::View| {
+            subject.map_or(Ok(()), |subject| view.authorize(&subject, node.lin, need))?;
+            read(view)
+        };
+        let result = self.read_state(node, rows, read).await;
+        if matches!(result, Err(Error(Errno::ACCESS | Errno::ROFS))) {
+            self.audit_denial(node);
+        }
+        result
+    }
+
+    /// Reads the version of the file system that `node` belongs to. The local state was current when the request began, but
+    /// on a follower it may lack what the gateway has changed or created since. An exclusive lease on the inode is recalled.
+    pub(super) async fn read_state<T: Send + 'static>(&self, node: Node, rows: Rows, read: impl Query<T>) -> Result<T> {
+        let reader = Accessor { session: None, root: self.subject().map(|subject| subject.root) };
+        let read = move |view: namespace::View| match node.view {
+            View::Snapshot(id) => view.at(id).ok().map(read).transpose().map_err(ClusterError::from),
+            View::Head | View::SnapshotList => {
+                view.check_leases(reader, [node.lin])?;
+                Ok(Some(read(view)?))
+            }
+        };
+        if !self.files.has_caught_up(node) {
+            self.files.catch_up(&self.state).await?;
+        }
+        let local = match rows == Rows::OfInode && self.vfs().is_recently_used(node) {
+            true => self.state.peek(read.clone()),
+            false => self.state.read_local(read.clone()).await,
+        };
+        let result = match local.map_err(errno) {
+            Err(Error(Errno::STALE | Errno::AGAIN)) => {
+                let latest = || self.state.read_leased(read.clone());
+                retry(&self.files.clock, || self.state.recalling(latest)).await
+            }
+            result => result,
+        };
+        Ok(result?.ok_or(Errno::STALE)?)
+    }
+}
+
+fn first_content(view: &namespace::View, lin: Lin) -> Result<StoredContent, Failure> {
+    if let namespace::StoredContent::Inline(bytes) = view.content(lin)? {
+        return Ok(StoredContent::Inline(bytes));
+    }
+    let FileExtents { extents, next, since, .. } = view.list_extents(lin, 0, EXTENTS_MAX)?;
+    Ok(StoredContent::Extents { extents, next_offset: next, since: since.unwrap_or_default() })
+}
