@@ -2,6 +2,8 @@
 
 #[path = "smb_acls.rs"]
 mod acls;
+#[path = "smb_costs.rs"]
+mod costs;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -263,7 +265,7 @@ fn shares_follow_exports() {
     finish(unaffected, "mkdir kept");
     cli.ok("fs stat /office/kept");
 
-    check_department_share(&cli, ann, bob);
+    check_department_share(&cluster, &cli, ann, bob);
     check_names_and_deleted_folders(&cli, ann);
 
     for (command, message) in [
@@ -287,14 +289,14 @@ fn shares_follow_exports() {
 }
 
 /// Only its members see it, and they must encrypt.
-fn check_department_share(cli: &Cli, member: Share<'_>, outsider: Share<'_>) {
+fn check_department_share(cluster: &Cluster, cli: &Cli, member: Share<'_>, outsider: Share<'_>) {
     const NAME: &str = "Human Resources";
     cli.all_ok(&["group create hr", "group add hr ann"]);
     cli.ok(&["export", "create", NAME, "/hr", "--smb", "--address", ADDRESS, "--encrypt", "--allow", "group:hr=write"]);
     cli.ok("export create scans$ /scans --smb --address 192.0.2.51");
     let [member, outsider] = [member, outsider].map(|user| Share { name: NAME, ..user });
     let sees = |user: Share<'_>| user.run("smbclient", &["-L", ADDRESS]).unwrap().contains(NAME);
-    member.ok("mkdir contracts");
+    costs::check_commits(cluster, member);
     assert!(sees(member) && !sees(outsider));
     outsider.fails("ls", "tree connect failed: NT_STATUS_ACCESS_DENIED");
     Share { name: "scans$", ..outsider }.ok("mkdir today");
@@ -569,6 +571,7 @@ fn share_fails_over_with_its_address() {
     lan.cluster.wait_until_ready().unwrap();
     let successor = lan.wait_for_holder(V6);
     eventually("a server", || is_listening(&lan, successor));
+    ann.ok("mkdir folder; put data folder/draft; rename folder/draft folder/renamed; put data folder/closed");
     lan.cluster.node(successor).kill().unwrap();
     let started = Instant::now();
     eventually("the server to die with its daemon", || !is_listening(&lan, successor));
@@ -576,7 +579,7 @@ fn share_fails_over_with_its_address() {
     ann.wait();
     ann.ok("put data another");
     eprintln!("the share was writable {:?} after its node was killed", started.elapsed());
-    assert_eq!(ann.read("file"), b"new");
+    assert_eq!(["file", "folder/renamed", "folder/closed"].map(|path| ann.read(path)), [b"new"; 3]);
 }
 
 /// Returns whether a node's namespace has a socket that listens on the SMB port.

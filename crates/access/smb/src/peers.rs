@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use runtime::Clock;
 use rustix::process::{Pid, Signal};
+use tokio::time::Instant;
 use types::Protocol;
 use wire::Relay;
 
@@ -21,6 +22,8 @@ use crate::{Problem, connections};
 
 /// Twice Samba's limit of processes. At this number, those that have ended are forgotten.
 const PEERS_MAX: usize = 2048;
+/// How long the process of a thread is cached. That is too short for its ID to be reused.
+const THREAD_TTL: Duration = Duration::from_millis(100);
 const LIST_SESSIONS: [&str; 2] = ["--processes", "--numeric"];
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -129,11 +132,13 @@ pub struct Peers {
     server: IpAddr,
     mount_point: String,
     known: Mutex<HashMap<ProcessId, Peer>>,
+    /// The processes of the latest threads, each with the time at which it was looked up.
+    threads: Mutex<HashMap<u32, (Instant, ProcessId)>>,
 }
 
 impl Peers {
     pub fn new(server: IpAddr, mount_point: String) -> Self {
-        Self { server, mount_point, known: Mutex::default() }
+        Self { server, mount_point, known: Mutex::default(), threads: Mutex::default() }
     }
 
     /// Returns the file that the share's `root preexec` extends.
@@ -154,10 +159,22 @@ impl Peers {
         known.retain(|id, _| id.exists());
     }
 
+    fn process_of(&self, thread: u32) -> Option<ProcessId> {
+        let now = Clock::real().now();
+        let mut threads = self.threads.lock();
+        if let Some((_, id)) = threads.get(&thread).filter(|(read, _)| now < *read + THREAD_TTL) {
+            return Some(*id);
+        }
+        threads.retain(|_, (read, _)| now < *read + THREAD_TTL);
+        let id = ProcessId::of_thread(thread)?;
+        threads.insert(thread, (now, id));
+        Some(id)
+    }
+
     /// Calls a function with the PID and the peer of a thread, unless the thread has ended.
     fn with_peer<T>(&self, thread: u32, work: impl FnOnce(u32, &mut Peer) -> T) -> Option<T> {
         let mut known = self.known.lock();
-        let id = ProcessId::of(thread).filter(|id| known.contains_key(id)).or_else(|| ProcessId::of_thread(thread))?;
+        let id = self.process_of(thread)?;
         if known.len() >= PEERS_MAX {
             self.forget_ended(&mut known);
         }

@@ -123,9 +123,9 @@ impl Server {
         let options =
             Options { retry_timeout: RETRY_TIMEOUT, ..Options::new(vec![Endpoint::Unix(socket)], tasks.clone()) };
         let client = Client::connect(options).await.map_err(cannot("connect to the node"))?;
-        // Without exclusive leases, whatever a client has closed is durable, and survives a failover.
-        let vfs = Vfs::new(client, label, Some(LeaseMode::Shared), Clock::real(), tasks.clone()).await;
+        let vfs = Vfs::new(client, label, Some(LeaseMode::Exclusive), Clock::real(), tasks.clone()).await;
         let vfs = vfs.map_err(cannot("open a session"))?;
+        vfs.act_as_server();
         vfs.forbid_new_sessions();
         vfs.rename_snapshots(settings::name_by_time);
         let audit = AuditLog::start(&tasks).map_err(cannot("create the audit log"))?;

@@ -13,7 +13,7 @@ use client::Attachment;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use types::{ALLOWANCE_BYTES, ALLOWANCE_CHANGES, FileOwner, Headroom, LeaseMode, Lin, NewInode, Place, xattr_length};
-use wire::v1;
+use wire::{Requester, v1};
 
 use crate::Vfs;
 
@@ -356,7 +356,10 @@ impl Vfs {
             (is_new || state.is_open()).then_some((state.generation, state.version))?
         };
         let session = self.sessions.current();
-        let Ok(response) = Box::pin(session.request_allowance(generation, origin)).await else {
+        // A server's allowance serves all of its exports. It records the settings of none, so the current ones always apply.
+        let requester = Requester::current().filter(|_| !self.is_server());
+        let request = Box::pin(session.request_allowance(generation, origin));
+        let Ok(response) = Requester::scope_of(requester, request).await else {
             // Another client may have removed the origin, after moving the directory out of it.
             self.local.lock().tree.reset_origin_of(place?.lin);
             return None;

@@ -151,8 +151,7 @@ impl Vfs {
         inode.attributes = current;
         let version = self.version(&inode.attributes);
         if inode.attributes.xattrs > 0 || !matches!(inode.attributes.kind, FileKind::File | FileKind::Directory) {
-            let details = Details { xattrs: inode.xattrs.clone(), target: inode.target.clone(), device: inode.device };
-            self.details.insert(node, (version, Arc::new(details)));
+            self.remember_details(node, version, &inode, stamp);
         }
         if let Some(content) = &inode.content {
             self.extents.learn_content(node, version, content, extents_stamp);
@@ -174,6 +173,16 @@ impl Vfs {
         }
         self.attributes.insert(node, sent, attributes.clone());
         Some(attributes.clone())
+    }
+
+    /// Caches the details of an inode whose attributes [`Self::remember`] has accepted.
+    pub(crate) fn remember_details(&self, node: Node, version: Version, inode: &client::Inode, sent: Stamp) {
+        let details = Details { xattrs: inode.xattrs.clone(), target: inode.target.clone(), device: inode.device };
+        // A logged extended attribute leaves the version as it is, so none may come between the check and the insertion.
+        let _local = self.local.lock();
+        if self.attributes.is_fresh(node.lin, sent) {
+            self.details.insert(node, (version, Arc::new(details)));
+        }
     }
 
     /// Discards the cached attributes of an inode.
@@ -253,7 +262,7 @@ impl Vfs {
         }
     }
 
-    async fn log_attributes(
+    pub(crate) async fn log_attributes(
         self: &Arc<Self>,
         lin: Lin,
         handle: Option<&FileHandle>,
@@ -268,6 +277,11 @@ impl Vfs {
             && (current.xattrs > 0 || !self.reserve(lin, owner, Headroom { bytes, inodes: 1 }).await)
         {
             return None;
+        }
+        // Windows sets the size of a copy before it writes the data.
+        if let Some(bytes) = changes.size.filter(|size| *size > 0) {
+            let may_extend = self.is_server() && current.size == 0;
+            (may_extend && self.reserve(lin, owner, Headroom { bytes, inodes: 0 }).await).then_some(())?;
         }
         // Checked last, because the lease may belong to a session that has just replaced the one with the locks.
         handle.map_or(Ok(()), |handle| self.check_locks(handle)).ok()?;

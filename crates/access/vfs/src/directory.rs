@@ -58,6 +58,7 @@ impl DirectoryReader {
             let (start, after) = self.page_starts.last().cloned().unwrap_or_default();
             let stamp = vfs.attributes.stamp();
             let (entries, more) = vfs.list(self.node, after.as_ref(), PAGE_ENTRIES).await?;
+            vfs.note_listed(&entries);
             let last = entries.last().map(|entry| entry.name.clone());
             let is_last = !more || last.is_none();
             if last.is_some() {

@@ -2,7 +2,8 @@
 //! translate their requests into calls on [`Vfs`].
 //!
 //! - **Directory leases** let a client that is alone in a directory answer from its cache, and commit changes in the
-//!   background through an ordered log; see [`lease`] and [`log`]. [`Vfs::sync`] makes them durable.
+//!   background through an ordered log; see [`lease`] and [`log`]. [`Vfs::sync`] makes them durable, and in a
+//!   [file server](Vfs::act_as_server) so does [`Vfs::flush`].
 //! - **Without an exclusive lease, metadata changes are synchronous.** The exception is [`Vfs::set_attributes_buffered`].
 //! - **File data has close-to-open consistency**, as in NFS. Writes are buffered until [`Vfs::flush`], or for about a second.
 //!   [`Vfs::open`] revalidates the file, and so does acquiring a lock.
@@ -29,13 +30,15 @@ mod lease;
 mod log;
 mod namespace;
 mod node;
+mod prefetch;
+mod server;
 mod session;
 mod unmount;
 mod windows_acl;
 mod xattr;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
 use client::Client;
@@ -66,6 +69,7 @@ use crate::fail_stop::FailStop;
 use crate::file::{BlockCache, ExtentCache, Fragments, LockShares, OpenFile};
 use crate::lease::Local;
 use crate::log::Signals;
+use crate::prefetch::ListedFiles;
 use crate::session::Sessions;
 
 /// One client's view of the file system. Caches and write buffers together stay below about 400 MiB.
@@ -77,6 +81,8 @@ pub struct Vfs {
     clock: Clock,
     tasks: Tasks,
     strongest_lease: Option<LeaseMode>,
+    /// See [`server`].
+    is_server: AtomicBool,
     local: Mutex<Local>,
     signals: Signals,
     allowance: Allowance,
@@ -85,6 +91,7 @@ pub struct Vfs {
     lock_shares: Mutex<LockShares>,
     attributes: AttributeCache,
     details: DetailsCache,
+    listed: ListedFiles,
     extents: ExtentCache,
     blocks: BlockCache,
     fragments: Fragments,
@@ -117,6 +124,7 @@ impl Vfs {
         let vfs = Arc::new(Self {
             sessions,
             strongest_lease,
+            is_server: AtomicBool::new(false),
             local: Mutex::new(local),
             signals: Signals::new(),
             allowance: Allowance::default(),
@@ -124,6 +132,7 @@ impl Vfs {
             lock_shares: Mutex::default(),
             attributes: AttributeCache::new(&clock),
             details: details_cache(),
+            listed: ListedFiles::default(),
             extents: ExtentCache::new(&clock),
             blocks: BlockCache::new(),
             fragments: Fragments::default(),

@@ -14,6 +14,7 @@ use crate::{Error, Node, Result, Vfs};
 pub const WINDOWS_ACL: &[u8] = b"security.NTACL";
 /// How many IDs the cluster resolves in one request.
 const RESOLVED_IDS_MAX: usize = 1000;
+const ACTION: &str = "set the ACL";
 
 /// Everything that decides who may access an inode.
 #[derive(Clone, Debug)]
@@ -117,9 +118,7 @@ impl Vfs {
             Errno::INVAL
         })?;
         let Some(update) = update else { return Ok(()) };
-        let result = self.commit_acls(lin, &file, &update, value).await;
-        self.invalidate_attributes(lin);
-        result
+        self.store_acls(lin, &file, &update, value).await
     }
 
     async fn users_among(&self, ids: &[u32]) -> Result<Vec<u32>> {
@@ -133,8 +132,7 @@ impl Vfs {
 
     /// The mode comes last and only after the rest, because its group bits would widen the old ACL. Until then the stored Windows
     /// ACL does not agree with the inode, and is not shown.
-    async fn commit_acls(&self, lin: Lin, file: &FileAcls, update: &AclUpdate, value: Bytes) -> Result<()> {
-        const ACTION: &str = "set the ACL";
+    async fn store_acls(self: &Arc<Self>, lin: Lin, file: &FileAcls, update: &AclUpdate, value: Bytes) -> Result<()> {
         let set = |name: &'static [u8], value: Bytes| Change::SetXattr {
             lin,
             name: Bytes::from_static(name),
@@ -146,14 +144,30 @@ impl Vfs {
             None => file.default.as_ref().map(|_| Change::RemoveXattr { lin, name: Bytes::from_static(Acl::DEFAULT) }),
         };
         let access = set(Acl::ACCESS, update.access.encode());
-        let changes = &[access, set(WINDOWS_ACL, value)].into_iter().chain(default).collect::<Vec<_>>();
-        for result in self.after_log(|session| async move { session.execute(changes.clone()).await }).await? {
-            result.map_err(|failure| Error::from(ClientError::Rejected { action: ACTION, failure }))?;
+        let mut unlogged = Vec::new();
+        for change in [access, set(WINDOWS_ACL, value)].into_iter().chain(default) {
+            if !unlogged.is_empty() || self.log_xattr(&change).await.is_none() {
+                unlogged.push(change);
+            }
+        }
+        if !unlogged.is_empty() {
+            self.commit_acls(lin, &unlogged).await?;
         }
         let mode = file.mode & !0o777 | update.access.mode();
         if mode != file.mode {
             let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
-            self.commit(ACTION, Change::SetAttributes { lin, changes }).await?;
+            if self.log_attributes(lin, None, changes.clone()).await.is_none() {
+                self.commit_acls(lin, &[Change::SetAttributes { lin, changes }]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn commit_acls(&self, lin: Lin, changes: &[Change]) -> Result<()> {
+        let results = self.after_log(|session| async move { session.execute(changes.to_vec()).await }).await;
+        self.invalidate_attributes(lin);
+        for result in results? {
+            result.map_err(|failure| Error::from(ClientError::Rejected { action: ACTION, failure }))?;
         }
         Ok(())
     }

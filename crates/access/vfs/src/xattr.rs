@@ -25,6 +25,9 @@ impl Vfs {
         if attributes.xattrs == 0 {
             return Ok(None);
         }
+        if self.cached_details(node, &attributes).is_none() {
+            Box::pin(self.prefetch_xattrs(node)).await;
+        }
         match self.cached_details(node, &attributes) {
             Some(details) if is_public || self.would_fetch_the_same(&attributes, &details) => Ok(Some(details)),
             _ => self.fetch_details(node).await.map(Some),
@@ -127,6 +130,9 @@ impl Vfs {
     }
 
     async fn commit_xattr(&self, lin: Lin, change: Change) -> Result<()> {
+        if Box::pin(self.log_xattr(&change)).await.is_some() {
+            return Ok(());
+        }
         let result = self.commit("change an extended attribute", change).await;
         self.invalidate_attributes(lin);
         result.map(drop)

@@ -9,6 +9,8 @@ use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use types::{Actor, Credentials, Origin, Protocol};
 
+use crate::v1;
+
 /// The gRPC metadata key that carries the export's name.
 pub const EXPORT_HEADER: &str = "holdfast-export";
 /// The gRPC metadata key that carries the [`Credentials`], in their text form.
@@ -171,6 +173,35 @@ impl Requester {
     }
 }
 
+impl v1::LogRequester {
+    /// Describes the requester of `count` changes, without its [`Requester::caller`].
+    pub fn new(requester: Option<&Requester>, count: usize) -> Self {
+        let confining = requester.filter(|requester| requester.is_confined());
+        Self {
+            count: u32::try_from(count).unwrap_or(u32::MAX),
+            export: confining.map(|requester| requester.export.clone()),
+            credentials: confining.map(|requester| requester.credentials.to_string()),
+            relay: requester.and_then(|requester| requester.relay).map(Relay::header),
+        }
+    }
+
+    /// Returns the metadata that a request of this requester would have.
+    ///
+    /// # Errors
+    /// A value contains a control character.
+    pub fn metadata(&self) -> Result<MetadataMap, Status> {
+        let mut metadata = MetadataMap::new();
+        let values =
+            [(EXPORT_HEADER, &self.export), (CREDENTIALS_HEADER, &self.credentials), (RELAY_HEADER, &self.relay)];
+        for (key, text) in values {
+            let Some(text) = text else { continue };
+            let invalid = |_| Status::invalid_argument(format!("invalid value of {key}"));
+            metadata.insert(key, MetadataValue::try_from(text.as_str()).map_err(invalid)?);
+        }
+        Ok(metadata)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -190,6 +221,8 @@ mod tests {
         let origin = Some(Origin { protocol: Protocol::Smb, uid: Some(7), address, is_verified: true });
         for (requester, headers) in [(confined.clone(), 3), (confined.clone().unconfined().unwrap(), 1)] {
             let metadata = sent(&requester);
+            let in_log = v1::LogRequester::new(Some(&requester), 1).metadata().unwrap();
+            assert_eq!(in_log.into_headers(), metadata.clone().into_headers());
             assert_eq!((metadata.len(), Relay::origin_in(&metadata)), (headers, origin));
             assert_eq!(Requester::scope_sync(Some(requester), Requester::confining).is_some(), headers == 3);
         }

@@ -60,8 +60,22 @@ impl Session {
         position: LogPosition,
         changes: Vec<(Timestamp, Change)>,
     ) -> Result<Vec<ChangeResult>, ClientError> {
+        self.apply_logged_for(Vec::new(), position, changes).await
+    }
+
+    /// Like [`Self::apply_logged`], with the changes divided among `requesters` if there are any. That needs a connection to a
+    /// node's own socket.
+    ///
+    /// # Errors
+    /// Also fails, without applying anything, if the node does not admit one of the requesters.
+    pub async fn apply_logged_for(
+        &self,
+        requesters: Vec<v1::LogRequester>,
+        position: LogPosition,
+        changes: Vec<(Timestamp, Change)>,
+    ) -> Result<Vec<ChangeResult>, ClientError> {
         let plain = |(time, change)| ReplayedChange { time, change, precondition: None };
-        self.replay_logged(position, changes.into_iter().map(plain).collect()).await
+        self.send_log(requesters, position, changes.into_iter().map(plain).collect()).await
     }
 
     /// Like [`Self::apply_logged`], for the changes that follow [`Self::resume_log`]. They need no leases.
@@ -70,6 +84,15 @@ impl Session {
     /// As for [`Self::apply_logged`].
     pub async fn replay_logged(
         &self,
+        position: LogPosition,
+        changes: Vec<ReplayedChange>,
+    ) -> Result<Vec<ChangeResult>, ClientError> {
+        self.send_log(Vec::new(), position, changes).await
+    }
+
+    async fn send_log(
+        &self,
+        requesters: Vec<v1::LogRequester>,
         position: LogPosition,
         changes: Vec<ReplayedChange>,
     ) -> Result<Vec<ChangeResult>, ClientError> {
@@ -83,6 +106,7 @@ impl Session {
             index: position.index,
             changes,
             uses_allowances: true,
+            requesters,
         };
         let send = |to: Connection| {
             let request = request.clone();

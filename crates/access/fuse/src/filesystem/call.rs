@@ -10,8 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::RequestId;
+use quick_cache::sync::Cache;
 use runtime::{Clock, Shutdown};
 use rustix::io::Errno;
+use tokio::time::Instant;
 use types::{Credentials, Protocol};
 use vfs::{Relay, Requester, Result};
 
@@ -42,9 +44,13 @@ impl Filesystem {
             let relay = Relay { protocol: Protocol::Native, uid: request.uid(), address: None, is_confined: false };
             return self.call(request, Some(Requester::attributed(relay)));
         };
-        let credentials =
-            if self.is_server_itself(request) { Credentials::NOBODY } else { Process::of(request).credentials() };
+        let credentials = if self.is_server_itself(request) { Credentials::NOBODY } else { self.credentials(request) };
         self.call(request, Some(Requester { export, credentials, relay: self.relay(request), caller: None }))
+    }
+
+    pub(super) fn credentials(&self, request: &fuser::Request) -> Credentials {
+        let process = Process::of(request);
+        if self.0.is_for_server { self.0.groups.credentials_of(process) } else { process.credentials() }
     }
 
     /// Returns the client for which a file server makes a request.
@@ -182,7 +188,7 @@ async fn give_up(signal: &Shutdown, is_connected: impl Fn() -> bool) {
 }
 
 /// The thread that made a system call.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Process {
     pub uid: u32,
     pub gid: u32,
@@ -202,6 +208,30 @@ impl Process {
         if !credentials.is_root() {
             credentials.groups = supplementary_groups(self.thread);
         }
+        credentials
+    }
+}
+
+/// The credentials of a file server's threads, which cost more to read than most requests to answer. Unlike other programs, the
+/// server changes a thread's groups only together with its user.
+pub(super) struct RecentGroups(Cache<Process, (Instant, Credentials)>);
+
+impl RecentGroups {
+    const THREADS_MAX: usize = 1024;
+    /// Too short for the ID of a thread to be reused.
+    const TTL: Duration = Duration::from_millis(100);
+
+    pub(super) fn new() -> Self {
+        Self(Cache::new(Self::THREADS_MAX))
+    }
+
+    fn credentials_of(&self, process: Process) -> Credentials {
+        let now = Clock::real().now();
+        if let Some((_, credentials)) = self.0.get(&process).filter(|(expires, _)| now < *expires) {
+            return credentials;
+        }
+        let credentials = process.credentials();
+        self.0.insert(process, (now + Self::TTL, credentials.clone()));
         credentials
     }
 }

@@ -29,7 +29,7 @@ use rustix::io::Errno;
 use types::{AttributeChanges, Export, FileKind, Name, RenameMode};
 use vfs::{DirectoryReader, FileHandle, NewFile, Node, Result, Stat, StatFs, Vfs, WriteMode};
 
-use self::call::Process;
+use self::call::{Process, RecentGroups};
 use self::inodes::{KernelInodes, Location, Stale};
 use self::open::Retries;
 use crate::inode_numbers::InodeNumbers;
@@ -59,6 +59,7 @@ struct State {
     numbers: InodeNumbers,
     inodes: KernelInodes,
     retries: Retries,
+    groups: RecentGroups,
     files: Handles<OpenFile>,
     /// The inode and handle numbers of releases in progress.
     releasing: Mutex<BTreeSet<(u64, u64)>>,
@@ -159,6 +160,7 @@ impl Filesystem {
             has_coherent_direct_io: AtomicBool::new(false),
             inodes: KernelInodes::default(),
             retries: Retries::default(),
+            groups: RecentGroups::new(),
             files: Handles::new(),
             releasing: Mutex::default(),
             directories: Handles::new(),
@@ -249,13 +251,14 @@ impl State {
     async fn create(&self, parent: INodeNo, name: Name, new: NewFile) -> Result<Found> {
         let parent = self.node(parent)?;
         let new = self.with_umask(new);
-        let stat = self.vfs.create(parent, name.clone(), new).await.map_err(in_removed_directory)?;
+        let create = Box::pin(self.vfs.create(parent, name.clone(), new));
+        let stat = self.change(None, create).await.map_err(in_removed_directory)?;
         self.found(parent, &name, stat).await
     }
 
     async fn link(&self, ino: INodeNo, parent: INodeNo, name: Name) -> Result<Found> {
         let parent = self.node(parent)?;
-        let stat = self.vfs.link(self.node(ino)?, parent, name.clone()).await?;
+        let stat = self.change(None, Box::pin(self.vfs.link(self.node(ino)?, parent, name.clone()))).await?;
         self.found(parent, &name, stat).await
     }
 
@@ -263,7 +266,7 @@ impl State {
         let source = (from.parent, self.stored_name(from.parent, &from.name).await?);
         let target = (to.parent, self.stored_name(to.parent, &to.name).await?);
         let is_respelled = target.1 != to.name;
-        let renamed = self.vfs.rename(source, target, mode).await?;
+        let renamed = self.change(None, Box::pin(self.vfs.rename(source, target, mode))).await?;
         let is_move = from.parent != to.parent;
         let exchanged = (mode == RenameMode::Exchange).then_some((renamed.target, from));
         for (lin, location) in std::iter::once((renamed.source, to)).chain(exchanged) {
@@ -346,8 +349,8 @@ impl State {
     }
 
     async fn get_attributes(&self, ino: INodeNo, handle: Option<fuser::FileHandle>) -> Result<FileAttr> {
-        // A request with a handle is only the kernel's revalidation before a read.
-        if handle.is_none() {
+        // A request with a handle is only the kernel's revalidation before a read. Samba keeps the times of open files itself.
+        if handle.is_none() && !self.is_for_server {
             self.vfs.settle_times(self.node(ino)?).await;
         }
         let stat = self.stat(ino).await?;

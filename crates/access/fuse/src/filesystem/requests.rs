@@ -36,7 +36,7 @@ impl Filesystem {
         serve!(self.caller(request).changing(), reply, |fs| {
             let parent = fs.node(parent)?;
             let name = fs.stored_name(parent, &name?).await?;
-            fs.vfs.remove(parent, name, expect).await
+            fs.change(None, Box::pin(fs.vfs.remove(parent, name, expect))).await
         });
     }
 }
@@ -98,9 +98,17 @@ impl fuser::Filesystem for Filesystem {
         let changes = AttributeChanges { mode, uid, gid, size, atime, mtime };
         let caller = Process::of(request);
         let call = self.opener_or_caller(request, fh);
-        serve!(call.changing(), reply, |fs| fs.set_attributes(ino, fh, changes, caller, clears_set_id).await, |attr| {
-            reply.attr(&CACHE_TTL, &attr);
-        });
+        serve!(
+            call.changing(),
+            reply,
+            |fs| {
+                let set = Box::pin(fs.set_attributes(ino, fh, changes, caller, clears_set_id));
+                fs.change(Some(fs.node(ino)?), set).await
+            },
+            |attr| {
+                reply.attr(&CACHE_TTL, &attr);
+            }
+        );
     }
 
     /// The kernel sends this only if it does not check permissions itself.
@@ -354,7 +362,7 @@ impl fuser::Filesystem for Filesystem {
         let name = convert::xattr_name(name);
         let value = Bytes::copy_from_slice(value);
         let mode = convert::xattr_mode(flags);
-        let caller = Process::of(request).credentials();
+        let caller = self.credentials(request);
         let call = self.caller_or_server(request).changing();
         serve!(call, reply, |fs| fs.set_xattr(ino, name?, value, mode, &caller).await);
     }

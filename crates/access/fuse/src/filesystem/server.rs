@@ -1,6 +1,8 @@
-//! What only the mounts of a file server do: Windows ACLs, the group and mode of new files, and other spellings of names.
+//! What only the mounts of a file server do: durable changes, Windows ACLs, the group and mode of new files, and other
+//! spellings of names.
 
 use std::collections::BTreeSet;
+use std::pin::Pin;
 
 use bytes::Bytes;
 use fuser::INodeNo;
@@ -23,6 +25,15 @@ const MAPPED: &str = "\":<>\\|";
 const STREAM_SUFFIX: &str = ":$DATA";
 
 impl State {
+    /// Runs a change of a name, or of the attributes of `target`. A file server [waits for its commit](vfs::Vfs::durably).
+    pub(super) async fn change<T>(
+        &self,
+        target: Option<Node>,
+        change: Pin<Box<impl Future<Output = Result<T>>>>,
+    ) -> Result<T> {
+        if self.is_for_server { self.vfs.durably(target, change).await } else { change.await }
+    }
+
     pub(super) fn with_umask(&self, new: NewFile) -> NewFile {
         let is_masked = self.is_for_server && new.target.is_empty();
         if is_masked { NewFile { umask: new.umask | UMASK, ..new } } else { new }
@@ -58,13 +69,13 @@ impl State {
     ) -> Result<()> {
         let node = self.node(ino)?;
         if self.is_for_server && name == WINDOWS_ACL {
-            let result = Box::pin(self.vfs.set_windows_acl(node, value)).await;
+            let result = self.change(Some(node), Box::pin(self.vfs.set_windows_acl(node, value))).await;
             // The kernel caches the mode and the POSIX ACLs.
             self.invalidate(ino, Stale::Attributes).await;
             return result;
         }
         let name = self.stored_xattr_name(node, name).await?;
-        Box::pin(self.vfs.set_xattr(node, name, value, mode, by)).await
+        self.change(Some(node), Box::pin(self.vfs.set_xattr(node, name, value, mode, by))).await
     }
 
     /// Returns the attribute that holds a named stream, which may have been stored as a Mac spells it.

@@ -11,7 +11,7 @@
 //! The refusal of one open file, or of a blocked user, does not stop the mount. Only that file and that user see errors.
 //!
 //! A gateway serves many clients and cannot be mounted again, so it neither rescues nor stops. It has no change log, and reports
-//! a failed write-back through the file concerned; see [`crate::log::Losses`].
+//! a failed write-back through the file concerned; see [`crate::log::Losses`]. Nor does a [file server](crate::server) rescue.
 
 mod paths;
 mod rescue;
@@ -223,6 +223,10 @@ impl Vfs {
 
     /// Reports that a record has made a conflict copy, or has been skipped.
     pub(crate) fn report_conflict(&self, record: &Record) {
+        if self.is_server() {
+            tracing::warn!(inodes = ?record.affected, "conflict with another client");
+            self.record_loss(record, Errno::IO.into());
+        }
         let Some(stop) = self.fail_stop.get() else { return };
         let location = stop.names.lock().locate_entry(record);
         stop.state.send_modify(|state| state.incidents.push(Incident { location, owner: 0, change: None }));

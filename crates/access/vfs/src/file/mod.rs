@@ -77,6 +77,8 @@ pub struct OpenFile {
     next_handle_id: AtomicU64,
     /// Whether this client has removed or replaced one of the file's names.
     unlinked_here: AtomicBool,
+    /// See [`Vfs::is_new_file`].
+    pub(crate) is_new: AtomicBool,
     /// The process that first opened the file, in whose name it is registered.
     opener: Option<Requester>,
 }
@@ -113,6 +115,7 @@ pub struct FileHandle {
     opener: Option<Requester>,
     /// The content of a small file that was opened without registering it.
     inline: Option<Bytes>,
+    pub(crate) is_creator: bool,
 }
 
 impl FileHandle {
@@ -129,6 +132,7 @@ impl FileHandle {
             reads: Mutex::default(),
             opener,
             inline: None,
+            is_creator: false,
         }
     }
 
@@ -267,6 +271,7 @@ impl Vfs {
         let Some(file) = &handle.file else { return };
         // A failure has been logged, and nobody is left to report it to.
         let _ = self.write_back(file).await;
+        file.is_new.fetch_and(!handle.is_creator, Ordering::SeqCst);
         // Giving up during an outage would leak the locks until the session ends.
         while self.unlock_handle(handle).await.is_err_and(|error| error.0 == Errno::IO)
             && self.sessions.ensure_open().is_ok()
@@ -363,6 +368,7 @@ impl Vfs {
                 copying: tokio::sync::Mutex::default(),
                 next_handle_id: AtomicU64::new(0),
                 unlinked_here: AtomicBool::new(false),
+                is_new: AtomicBool::new(false),
                 opener: Requester::current(),
             })
         });
@@ -399,7 +405,8 @@ impl Vfs {
 
 fn created(stat: Stat, parent: Node, file: Arc<OpenFile>, now: Instant) -> (Stat, FileHandle) {
     file.writes.lock().note_creation(parent.lin, now);
-    let mut handle = FileHandle::new(stat.node, Some(file));
+    file.is_new.store(true, Ordering::SeqCst);
+    let mut handle = FileHandle { is_creator: true, ..FileHandle::new(stat.node, Some(file)) };
     handle.allow_mappings();
     (stat, handle)
 }

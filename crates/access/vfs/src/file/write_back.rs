@@ -20,7 +20,6 @@ use super::{FileHandle, OpenFile};
 use crate::allowance::WriteThrough;
 use crate::cache::Stamp;
 use crate::fail_stop::Cause;
-use crate::lease::may_lose_privileges;
 use crate::log::queue::{Body, Record};
 use crate::{Error, Node, Requester, Result, Vfs};
 
@@ -100,13 +99,17 @@ impl OpenFile {
 }
 
 impl Vfs {
-    /// Makes all writes to the file visible to other clients (`close(2)`). Without an exclusive lease, they are then durable.
+    /// Makes all writes to the file visible to other clients (`close(2)`). In a server, or without an exclusive lease, they are
+    /// then durable.
     ///
     /// # Errors
     /// Any write to the file has failed since the handle was opened: `EDQUOT`, `ENOSPC` or `EIO`.
     pub async fn flush(self: &Arc<Self>, handle: &FileHandle) -> Result<()> {
         if let Some(file) = &handle.file {
             self.write_back(file).await?;
+            if self.is_server() {
+                self.commit_logged(handle).await?;
+            }
         }
         self.check(handle)
     }
@@ -118,7 +121,7 @@ impl Vfs {
     pub async fn sync(self: &Arc<Self>, handle: &FileHandle) -> Result<()> {
         let Some(file) = &handle.file else { return Ok(()) };
         let written = self.write_back_for(file, Purpose::Sync).await;
-        let logged = self.sync_log(file.lin).await;
+        let logged = if self.is_server() { self.commit_logged(handle).await } else { self.sync_log(file.lin).await };
         written.and(self.check(handle)).and(logged)
     }
 
@@ -127,7 +130,7 @@ impl Vfs {
     /// # Errors
     /// The mount has stopped, changes of this user have failed since this was last reported, or the cluster is unreachable.
     pub async fn sync_directory(&self, node: Node) -> Result<()> {
-        self.sync_log(node.lin).await
+        if self.is_server() { self.drain_changes().await } else { self.sync_log(node.lin).await }
     }
 
     pub(super) fn check(&self, handle: &FileHandle) -> Result<()> {
@@ -242,20 +245,22 @@ impl Vfs {
         // Such a buffer goes to the log even if the lease has run out. If it was revoked, the replay then finds any conflict.
         let local = if state.relies_on_lease() { Some(self.local.lock()) } else { self.leases() };
         let mut local = local.filter(|local| !local.log.is_full() && !is_lock_lost)?;
-        let file = local.tree.owned(lin).filter(|file| !may_lose_privileges(file))?;
+        let file = local.tree.owned(lin).filter(|file| !local.tree.may_lose_privileges(file))?;
         if let Some(writer) = state.writer.as_ref().filter(|writer| writer.is_confined()) {
             // The export may have become read-only since. The allowance that covered the writes outlasts that.
             let export = local.attachment.as_ref()?;
             let who = export.effective(writer.credentials.clone());
-            who.may_access_data(file, None, types::Permissions::WRITE).then_some(())?;
+            who.may_access_data(file, self.cached_acl(file)?.as_ref(), types::Permissions::WRITE).then_some(())?;
         }
         let version = self.version(file);
         let size = file.size;
         if let (true, [piece]) = (state.appending, update.ranges.as_mut_slice()) {
             piece.offset = size;
         }
+        let fills_file = matches!(update.ranges.as_slice(), [piece] if piece.range() == (0..size));
+        let is_first = size == 0 || (update.created_in.is_some() && fills_file);
         update.created_in =
-            local.tree.covered(lin).map(|file| file.directory).filter(|_| size == 0 && purpose != Purpose::Sync);
+            local.tree.covered(lin).map(|file| file.directory).filter(|_| is_first && purpose != Purpose::Sync);
         let written: Vec<_> = update.ranges.iter().map(Piece::range).collect();
         let time = state.changed;
         local.tree.write(lin, &written, update.mtime, time)?;

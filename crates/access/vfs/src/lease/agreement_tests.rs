@@ -212,7 +212,7 @@ impl History {
     fn authorize(&self, who: &Credentials, change: &mut Change, now: Timestamp) -> Option<()> {
         if let Change::Patch { lin, .. } = *change {
             let file = self.tree.owned(lin).filter(|file| file.kind == FileKind::File)?;
-            return who.may_access_data(file, None, Permissions::WRITE).then_some(());
+            return who.may_access_data(file, self.acls.get(&lin), Permissions::WRITE).then_some(());
         }
         self.tree.authorize(who, change, |inode| Some(self.acls.get(&inode.lin).cloned()), now)
     }
@@ -224,10 +224,13 @@ impl History {
             Change::Create(Create { inode, .. }) => (FileOwner { uid: inode.uid, gid: inode.gid }, charge_of(inode)),
             Change::Link { lin, .. } => (file(lin).owner(), Headroom { bytes: NAME_CHARGE, inodes: 0 }),
             Change::Patch { lin, .. } => (file(lin).owner(), Headroom { bytes: 4000, inodes: 0 }),
-            Change::SetAttributes { lin, changes } if changes.uid.or(changes.gid).is_some() => {
+            Change::SetAttributes { lin, changes }
+                if changes.uid.or(changes.gid).is_some() || changes.size > Some(0) =>
+            {
                 let file = file(lin);
                 let owner = FileOwner { uid: changes.uid.unwrap_or(file.uid), gid: changes.gid.unwrap_or(file.gid) };
-                (owner, Headroom { bytes: file.size + NAME_CHARGE, inodes: 1 })
+                let acl = self.acls.get(lin).map_or(0, |acl| types::xattr_length(Acl::ACCESS, &acl.encode()));
+                (owner, Headroom { bytes: file.size + changes.size.unwrap_or(0) + acl + NAME_CHARGE, inodes: 1 })
             }
             _ => return None,
         })

@@ -8,6 +8,7 @@ use std::ops::Range;
 use types::{
     AttributeChanges, Attributes, Change, Create, FileKind, LEASED_LINKS_MAX, LeaseMode, Lin, Lock, LockKind,
     LockRange, Name, Removal, Rename, RenameMode, Revision, SPARSE_SIZE_MIN, SYMLINK_LENGTH_MAX, Timestamp,
+    XATTR_CAPABILITY,
 };
 
 use super::tree::{Covered, Entry, LeasedTree, Listed};
@@ -45,10 +46,17 @@ impl LeasedTree {
         (is_exclusive && has_no_other_links).then_some(attributes)
     }
 
+    /// Returns whether a write or a change of owner could remove set-ID bits or a file capability.
+    pub fn may_lose_privileges(&self, inode: &Attributes) -> bool {
+        let has_no_capability = inode.xattrs == 0 || self.covered(inode.lin).is_some_and(|file| file.has_no_capability);
+        inode.kind != FileKind::Directory && (inode.mode & SET_ID != 0 || !has_no_capability)
+    }
+
     /// Records writes to a covered file. Returns `None` if its attributes are unknown, or if the write also changes its mode or
     /// extended attributes.
     pub fn write(&mut self, lin: Lin, written: &[Range<u64>], mtime: Timestamp, ctime: Timestamp) -> Option<()> {
-        let file = self.attributes_mut(lin).filter(|file| !may_lose_privileges(file))?;
+        self.attributes(lin).filter(|file| !self.may_lose_privileges(file))?;
+        let file = self.attributes_mut(lin)?;
         let bytes: u64 = written.iter().map(|range| range.end - range.start).sum();
         file.size = written.iter().map(|range| range.end).fold(file.size, u64::max);
         file.allocated = if file.size <= SPARSE_SIZE_MIN { file.size } else { file.size.min(file.allocated + bytes) };
@@ -65,7 +73,7 @@ impl LeasedTree {
         }
     }
 
-    fn attributes_mut(&mut self, lin: Lin) -> Option<&mut Attributes> {
+    pub(super) fn attributes_mut(&mut self, lin: Lin) -> Option<&mut Attributes> {
         self.inodes.get_mut(&lin)?.attributes.as_mut()
     }
 
@@ -140,7 +148,12 @@ impl LeasedTree {
             directory.depth = depth;
             covering = lin;
         }
-        let covered = Covered { attributes: Some(attributes), has_no_foreign_locks: true, ..Covered::new(covering) };
+        let covered = Covered {
+            attributes: Some(attributes),
+            has_no_foreign_locks: true,
+            has_no_capability: new.xattrs.iter().all(|(name, _)| name != XATTR_CAPABILITY.as_bytes()),
+            ..Covered::new(covering)
+        };
         self.inodes.insert(lin, covered);
         Some(vec![lin, *parent])
     }
@@ -215,18 +228,19 @@ impl LeasedTree {
     fn set_attributes(&mut self, lin: Lin, changes: &AttributeChanges, now: Timestamp) -> Option<Vec<Lin>> {
         let current = self.owned(lin)?;
         let drops_privileges = changes.size.is_some() || changes.uid.is_some() || changes.gid.is_some();
-        // Only emptying a file has no effect on which of its ranges are holes.
-        let is_simple_size = changes.size.is_none_or(|size| size == 0 && current.kind == FileKind::File);
+        // The holes are known only if no data remains. The allowance keeps the size far below the limit.
+        let is_simple_size =
+            changes.size.is_none_or(|size| size.min(current.size) == 0 && current.kind == FileKind::File);
         if !is_simple_size
             || !are_valid([changes.atime, changes.mtime])
-            || (drops_privileges && may_lose_privileges(current))
+            || (drops_privileges && self.may_lose_privileges(current))
         {
             return None;
         }
         let inode = self.attributes_mut(lin)?;
-        if changes.size.is_some() {
-            inode.size = 0;
-            inode.allocated = 0;
+        if let Some(size) = changes.size {
+            inode.size = size;
+            inode.allocated = if size <= SPARSE_SIZE_MIN { size } else { 0 };
             inode.mtime = now;
         }
         changes.apply_to(inode);
@@ -237,9 +251,4 @@ impl LeasedTree {
 
 fn are_valid(times: [Option<Timestamp>; 2]) -> bool {
     times.iter().flatten().all(|time| time.nanoseconds < 1_000_000_000)
-}
-
-/// Returns whether a write or a change of owner could remove set-ID bits or a file capability.
-pub fn may_lose_privileges(inode: &Attributes) -> bool {
-    inode.kind != FileKind::Directory && (inode.mode & SET_ID != 0 || inode.xattrs > 0)
 }

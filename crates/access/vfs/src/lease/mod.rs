@@ -15,6 +15,7 @@ mod recall;
 #[cfg(test)]
 pub mod tests;
 pub mod tree;
+mod xattr;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::ops::Range;
@@ -24,7 +25,6 @@ use client::Attachment;
 use tokio::time::Instant;
 use types::{Attributes, Change, Create, FileKind, LEASE_VALIDITY, LeaseMode, Lin, Name, Outcome, SessionId};
 
-pub use self::apply::may_lose_privileges;
 use self::tree::{Entry, LeasedTree};
 use crate::cache::Stamp;
 use crate::log::Losses;
@@ -332,6 +332,10 @@ impl Vfs {
     /// log has room. Returns the attributes.
     pub(crate) async fn own(&self, lin: Lin) -> Option<Attributes> {
         let directory = self.leases()?.tree.covered(lin)?.directory;
+        // A server gains only where it creates files. Elsewhere, the lease would just delay other readers.
+        if self.is_server() && !self.leases()?.tree.is_exclusive(lin) {
+            return None;
+        }
         self.own_in(directory, lin).await
     }
 
@@ -383,7 +387,12 @@ impl Vfs {
             inode.atime.get_or_insert(time);
             inode.mtime.get_or_insert(time);
         }
-        let affected = local.tree.apply(&change, time)?;
+        let affected = match &change {
+            Change::SetXattr { lin, name, value, mode } => {
+                self.apply_xattr(&mut local.tree, *lin, (name.clone(), value.clone()), *mode, time)?
+            }
+            change => local.tree.apply(change, time)?,
+        };
         let attributes = affected.first().and_then(|lin| local.tree.attributes(*lin)).cloned();
         self.append(&mut local, Body::Change(change), time, affected);
         Some(Logged { attributes })

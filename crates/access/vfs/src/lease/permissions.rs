@@ -42,6 +42,10 @@ impl LeasedTree {
                 let file = self.attributes(*lin).filter(|file| !sets_time || who.owns(file))?;
                 who.prepare_attributes(file, acl_of(file)?.as_ref(), changes, now).ok()
             }
+            Change::SetXattr { lin, name, value, .. } => {
+                let file = self.attributes(*lin)?;
+                who.check_xattr_change(file, acl_of(file)?.as_ref(), name, Some(value)).ok()
+            }
             Change::Lock { lin, .. } => {
                 let file = self.attributes(*lin)?;
                 who.may_open(file, acl_of(file)?.as_ref()).then_some(())

@@ -80,11 +80,13 @@ pub struct Covered {
     pub links_here: u32,
     /// Whether it is known that no other session has locks on it. Meaningful under an exclusive lease.
     pub has_no_foreign_locks: bool,
+    /// Whether it is known that `security.capability` is not among its extended attributes.
+    pub has_no_capability: bool,
 }
 
 impl Covered {
     pub const fn new(directory: Lin) -> Self {
-        Self { directory, attributes: None, links_here: 1, has_no_foreign_locks: false }
+        Self { directory, attributes: None, links_here: 1, has_no_foreign_locks: false, has_no_capability: false }
     }
 }
 
@@ -308,6 +310,7 @@ impl LeasedTree {
     pub fn forget_attributes(&mut self, lin: Lin) {
         if let Some(covered) = self.inodes.get_mut(&lin) {
             covered.attributes = None;
+            covered.has_no_capability = false;
             // It may have had too many links to be covered.
             covered.has_no_foreign_locks = false;
         }

@@ -68,6 +68,10 @@ pub struct Losses {
     /// For each user who has lost a change, the error that the user's next `fsync` of any file reports.
     unreported: HashMap<Option<u32>, Error>,
     inodes: HashMap<Lin, Loss>,
+    /// The number of all losses.
+    count: u64,
+    /// Each user's latest error, with the value that `count` had before it.
+    latest: HashMap<Option<u32>, (u64, Error)>,
 }
 
 struct Loss {
@@ -77,6 +81,7 @@ struct Loss {
 
 impl Losses {
     pub fn record(&mut self, lost: &Record, error: Error) {
+        self.record_for_user(lost, error);
         self.first.get_or_insert(error);
         if self.unreported.len() >= LOSSES_MAX {
             self.unreported.clear();
@@ -86,6 +91,24 @@ impl Losses {
             self.inodes.clear();
         }
         self.inodes.extend(lost.affected.first().map(|lin| (*lin, Loss { error, is_reported: false })));
+    }
+
+    /// Records a loss that only [`Self::of_user_since`] reports.
+    pub fn record_for_user(&mut self, lost: &Record, error: Error) {
+        if self.latest.len() >= LOSSES_MAX {
+            self.latest.clear();
+        }
+        self.latest.insert(lost.user(), (self.count, error));
+        self.count += 1;
+    }
+
+    pub const fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Returns the error of a user's latest loss, unless that is among the first `count`.
+    pub fn of_user_since(&self, user: Option<u32>, count: u64) -> Option<Error> {
+        self.latest.get(&user).filter(|(before, _)| *before >= count).map(|(_, error)| *error)
     }
 
     pub const fn first(&self) -> Option<Error> {
@@ -199,6 +222,11 @@ impl Vfs {
         self.ensure_writable().and(drained)
     }
 
+    /// Waits until the cluster has all logged changes to any inode.
+    pub(crate) async fn drain_changes(&self) -> Result<()> {
+        self.wait_for_log(|local| (!local.log.is_clean()).then(|| local.log.appended())).await
+    }
+
     /// Waits until the cluster has all logged changes to an inode.
     pub(crate) async fn drain_changes_to(&self, lin: Lin) -> Result<()> {
         self.wait_for_log(|local| local.log.pending(lin)).await
@@ -212,7 +240,7 @@ impl Vfs {
     /// Makes all logged changes durable, for an `fsync` of an inode. A sync covers all earlier changes of its user, and none
     /// succeeds once the mount has stopped.
     pub(crate) async fn sync_log(&self, lin: Lin) -> Result<()> {
-        let drained = self.wait_for_log(|local| (!local.log.is_clean()).then(|| local.log.appended())).await;
+        let drained = self.drain_changes().await;
         let user = Requester::current().as_ref().and_then(Requester::user);
         let unreported = self.local.lock().losses.report(lin, user);
         self.stopped_by().or(unreported).map_or(drained, Err)

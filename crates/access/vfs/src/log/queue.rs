@@ -56,6 +56,7 @@ impl Record {
                 let xattrs: usize = inode.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
                 inode.size as usize + inode.target.len() + xattrs
             }
+            Body::Change(Change::SetXattr { name, value, .. }) => name.len() + value.len(),
             Body::Change(_) => 0,
         }
     }
@@ -236,12 +237,21 @@ impl Queue {
 
     /// Removes the records for the next request, which all have the same requester.
     pub fn take_batch(&mut self) -> VecDeque<Record> {
+        self.take_while(|first, next| first.requester == next.requester)
+    }
+
+    /// Like [`Self::take_batch`], with any requesters.
+    pub fn take_mixed_batch(&mut self) -> VecDeque<Record> {
+        self.take_while(|_, _| true)
+    }
+
+    fn take_while(&mut self, may_follow: fn(&Record, &Record) -> bool) -> VecDeque<Record> {
         let mut batch = VecDeque::<Record>::new();
         let mut bytes = 0;
         while batch.len() < BATCH_RECORDS_MAX
             && bytes < BATCH_BYTES_MAX
             && let Some(next) =
-                self.unsent.pop_front_if(|next| batch.front().is_none_or(|first| first.requester == next.requester))
+                self.unsent.pop_front_if(|next| batch.front().is_none_or(|first| may_follow(first, next)))
         {
             bytes += match &next.body {
                 Body::Write(update) if self.stored.contains_key(&next.sequence) => {

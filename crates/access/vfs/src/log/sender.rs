@@ -11,7 +11,7 @@ use std::time::Duration;
 use client::{ClientError, Published, Session};
 use rustix::io::Errno;
 use types::{Change, ErrorKind, LogPosition, Outcome};
-use wire::{ErrorCode, Failure, Requester};
+use wire::{ErrorCode, Failure, Requester, v1};
 
 use super::outgoing::{Outgoing, stage};
 use super::queue::{Body, Record};
@@ -68,7 +68,8 @@ impl Sender {
                 self.batch = self.next_batch().await;
             }
             let requester = self.batch.front().and_then(|first| first.record.requester.clone());
-            match Requester::scope_of(requester, Box::pin(self.send())).await {
+            // A server names its requesters in the request.
+            match Requester::scope_of(requester.filter(|_| !self.vfs.is_server()), Box::pin(self.send())).await {
                 Ok(()) => {}
                 Err(error) if error.kind() == ErrorKind::Unavailable && error.code() != ErrorCode::LogFenced => {
                     tracing::warn!(%error, "cannot commit changes; retrying");
@@ -82,12 +83,14 @@ impl Sender {
 
     async fn next_batch(&self) -> VecDeque<Outgoing> {
         let vfs = &self.vfs;
+        // A server's clients pause for each round trip, and their `close` sends the log anyway.
+        let quiet_time = if vfs.is_server() { DELAY_MAX } else { QUIET_TIME };
         loop {
             let due = {
                 let log = &mut vfs.local.lock().log;
-                let due = log.age().map(|age| (age.last + QUIET_TIME).min(age.first + DELAY_MAX));
+                let due = log.age().map(|age| (age.last + quiet_time).min(age.first + DELAY_MAX));
                 if due.is_some_and(|due| log.is_urgent() || due <= vfs.clock.now()) {
-                    let records = log.take_batch();
+                    let records = if vfs.is_server() { log.take_mixed_batch() } else { log.take_batch() };
                     return Outgoing::all(log, records);
                 }
                 due
@@ -115,7 +118,8 @@ impl Sender {
         self.is_sent = true;
         let mut rejection = None;
         let mut outcomes = Vec::new();
-        for result in self.session.apply_logged(self.position, changes).await? {
+        let requesters = if self.vfs.is_server() { self.requesters(changes.len()) } else { Vec::new() };
+        for result in self.session.apply_logged_for(requesters, self.position, changes).await? {
             match result {
                 Ok(outcome) => outcomes.push(outcome),
                 Err(failure) => rejection = Some(failure),
@@ -127,6 +131,13 @@ impl Sender {
             Some(failure) => self.repair(failure).await,
             None => Ok(()),
         }
+    }
+
+    /// Returns the requesters of the first `count` records.
+    fn requesters(&self, count: usize) -> Vec<v1::LogRequester> {
+        let each: Vec<_> = self.batch.iter().take(count).map(|next| next.record.requester.as_ref()).collect();
+        let runs = each.chunk_by(|one, next| one == next);
+        runs.map(|run| v1::LogRequester::new(run.first().copied().flatten(), run.len())).collect()
     }
 
     /// Removes the committed records from the batch.

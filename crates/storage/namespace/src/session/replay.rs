@@ -168,6 +168,7 @@ impl Transaction<'_> {
             }
             Change::Link { lin, .. }
             | Change::SetAttributes { lin, .. }
+            | Change::SetXattr { lin, .. }
             | Change::Write { lin, .. }
             | Change::WriteInline { lin, .. }
             | Change::Patch { lin, .. }

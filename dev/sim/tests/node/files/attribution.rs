@@ -22,14 +22,14 @@ use crate::proxy::Proxy;
 const EXPORT: &str = "all";
 
 /// One node that exports its world-writable root, and audits reads.
-struct Office {
-    daemons: Daemons,
+pub struct Office {
+    pub daemons: Daemons,
     cluster: v1::InitializeResponse,
-    admin: Client,
+    pub admin: Client,
 }
 
 impl Office {
-    async fn new() -> Self {
+    pub async fn new() -> Self {
         let daemons = Daemons::start(1);
         let cluster = daemons.form().await;
         let admin = daemons.client(0).await;
@@ -48,7 +48,7 @@ impl Office {
     }
 
     /// Creates a user in the client role.
-    async fn enrol(&self, name: &str, run_as: Option<&str>) -> Endpoint {
+    pub async fn enrol(&self, name: &str, run_as: Option<&str>) -> Endpoint {
         let key = NodeKey::generate().unwrap();
         let request = v1::CreateUserRequest {
             name: name.to_owned(),
@@ -63,7 +63,7 @@ impl Office {
         endpoint_at(self.daemons.node(0).port(), &self.cluster, Some(identity))
     }
 
-    async fn attach(&self, endpoint: Endpoint) -> Client {
+    pub async fn attach(&self, endpoint: Endpoint) -> Client {
         let client = self.daemons.connect(vec![endpoint]).await;
         client.attach(user(0)).await.unwrap();
         client
@@ -76,7 +76,7 @@ impl Office {
     }
 
     /// Waits for an event, and returns the actor of the newest.
-    async fn actor_of(&self, action: &str, path: &str) -> v1::Actor {
+    pub async fn actor_of(&self, action: &str, path: &str) -> v1::Actor {
         let request = v1::ListFileEventsRequest { action: action.to_owned(), ..Default::default() };
         let find = || async {
             let events = self.admin.file_events(request.clone()).await.unwrap().events;
@@ -91,11 +91,11 @@ impl Office {
     }
 }
 
-fn user(uid: u32) -> Requester {
+pub fn user(uid: u32) -> Requester {
     Requester { export: EXPORT.to_owned(), credentials: Credentials::new(uid, uid), relay: None, caller: None }
 }
 
-fn name(text: &str) -> Name {
+pub fn name(text: &str) -> Name {
     Name::new(text.to_owned()).unwrap()
 }
 
@@ -103,7 +103,7 @@ fn create(parent: Lin, text: &str, inode: NewInode) -> Change {
     Change::Create(Create::new(parent, name(text), inode))
 }
 
-async fn create_as(session: &Session, requester: Requester, text: &str) -> Result<(), ClientError> {
+pub async fn create_as(session: &Session, requester: Requester, text: &str) -> Result<(), ClientError> {
     let creating = session.execute_one("create", create(Lin::ROOT, text, new_file()));
     requester.scope(Box::pin(creating)).await.map(drop)
 }

@@ -10,6 +10,7 @@ mod permissions;
 mod quotas;
 mod replay;
 mod rescue;
+mod server;
 mod sessions;
 mod snapshots;
 mod updates;

@@ -17,7 +17,7 @@ use client::{ClientError, ReplayedChange, Session};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::time::Instant;
-use types::{Attributes, Change, Create, ErrorKind, Lin, LogPosition, Name, ResumedLog, SessionId, Timestamp};
+use types::{Acl, Attributes, Change, Create, ErrorKind, Lin, LogPosition, Name, ResumedLog, SessionId, Timestamp};
 use wire::{ErrorCode, Requester};
 
 use self::copy::{conflict_tag, describe_copy};
@@ -423,12 +423,16 @@ impl Replay {
         let is_unlocked = self.facts.lost_locks.contains(&lin) && !self.facts.is_hopeless;
         let cause = if is_unlocked { Cause::new("the lock on the file was lost") } else { self.cause.clone() };
         // At once, because those who wait for this record continue before the replay ends.
-        self.vfs.local.lock().losses.record(&record, cause.error);
-        if !self.facts.withhold(&record) {
+        self.vfs.record_loss(&record, cause.error);
+        // The clients of a server build on no change before it has been committed.
+        if !self.facts.withhold(&record) && !self.vfs.is_server() {
             self.vfs.stop(&cause);
             self.facts.has_rescued = true;
         }
-        if matches!(Kind::of(&record), Kind::Create | Kind::Write | Kind::Truncate) && self.facts.rescued.insert(lin) {
+        // A mode or data must not follow without the ACL that was meant to restrict them.
+        let is_acl = matches!(&record.body, Body::Change(Change::SetXattr { name, .. }) if name == Acl::ACCESS);
+        let is_basis = is_acl || matches!(Kind::of(&record), Kind::Create | Kind::Write | Kind::Truncate);
+        if is_basis && self.facts.rescued.insert(lin) {
             self.take_buffered(lin);
         }
         self.unapplied.lock().push(Unapplied { record, cause });

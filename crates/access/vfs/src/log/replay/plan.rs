@@ -41,7 +41,7 @@ impl Kind {
             Change::Rename(_) => Self::Rename,
             Change::SetAttributes { changes, .. } if changes.size.is_some() => Self::Truncate,
             Change::SetAttributes { changes, .. } if *changes == AttributeChanges::default() => Self::Probe,
-            Change::SetAttributes { .. } => Self::Attributes,
+            Change::SetAttributes { .. } | Change::SetXattr { .. } => Self::Attributes,
             Change::Lock { .. } => Self::Lock,
             Change::OpenHandle { .. } | Change::CloseHandle { .. } | Change::Unlock { .. } => Self::Handle,
             _ => Self::Lease,
@@ -244,7 +244,9 @@ pub fn redirect(record: &mut Record, original: Lin, copy: Lin) -> bool {
             // The copy has the mount's writes at the offsets that the mount saw.
             record.is_append = false;
         }
-        Body::Change(Change::SetAttributes { lin, .. } | Change::Link { lin, .. }) => *lin = copy,
+        Body::Change(Change::SetAttributes { lin, .. } | Change::SetXattr { lin, .. } | Change::Link { lin, .. }) => {
+            *lin = copy
+        }
         Body::Change(_) => {}
     }
     true

@@ -1,8 +1,11 @@
 //! The `Leases` service: the change logs and recalls of the clients that hold directory leases.
 
+use std::mem;
+
+use auth::Caller;
 use cluster::ClusterError;
 use namespace::{Lease, Need, View};
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 use types::{
     FileOwner, Headroom, LeaseOperation, Lin, LogPosition, LoggedChange, Operation, Outcome, Precondition, ResumedLog,
     SessionId, Subject,
@@ -10,7 +13,7 @@ use types::{
 use wire::v1::leases_server::Leases;
 use wire::{Failure, InvalidMessage, Numbered as _, RpcResult, v1};
 
-use super::admission::{admit, admit_holder};
+use super::admission::{Admission, admit, admit_holder, denied};
 use super::allowances;
 use super::namespace::{CHANGES_MAX, check_changes, check_space};
 use crate::audit::Origin;
@@ -29,24 +32,18 @@ impl Leases for LeasesService {
         let member = self.daemon.member()?;
         let started = member.platform.clock.now();
         member.require_formed().await?;
-        let session = SessionId(request.get_ref().session);
-        let admission = admit_holder(member, &request, Some(session)).await?;
-        let uses_allowances = request.get_ref().uses_allowances;
         let origin = Origin::of_request(&request);
-        if request.get_ref().changes.iter().any(|timed| timed.precondition.is_some()) && !can_replay(member).await? {
-            let message = "replaying a change log needs format level 2: run `holdfast cluster upgrade`";
-            return Err(Failure::new(types::ErrorKind::InvalidRequest, wire::ErrorCode::InvalidMessage, message).into());
-        }
-        let mut requests = logged_requests(request.into_inner(), admission.subject.as_ref())?;
-        admission.check_session(member, session).await?;
-        if admission.has_former_terms {
-            Box::pin(allowances::check_covered(member, session, &requests)).await?;
-        }
-        if admission.has_former_terms || !uses_allowances {
-            allowances::withhold_exclusive_leases(&mut requests);
-        }
-        check_changes(member, &admission, session, &mut requests).await?;
-        let mut results = admission.propose_all(member, requests).await?;
+        let mut results = if request.get_ref().requesters.is_empty() {
+            let (admission, requests) = admit_log(member, request).await?;
+            admission.propose_all(member, requests).await?
+        } else {
+            let mut requests = Vec::new();
+            for part in split_by_requester(request)? {
+                requests.extend(Box::pin(admit_log(member, part)).await?.1);
+            }
+            // A server reports its own denials to the file audit.
+            member.state.propose_all(requests).await?
+        };
         if let Some(rejected) = results.iter().position(Result::is_err) {
             results.truncate(rejected + 1);
         }
@@ -124,6 +121,55 @@ impl Leases for LeasesService {
         };
         Ok(Response::new(v1::ListLeasesResponse { leases: self.daemon.member()?.state.read(read).await? }))
     }
+}
+
+/// Admits the changes of one requester, and returns them ready to be proposed.
+async fn admit_log(
+    member: &Member,
+    request: Request<v1::ApplyLogRequest>,
+) -> Result<(Admission, Vec<types::Request>), Status> {
+    let session = SessionId(request.get_ref().session);
+    let admission = admit_holder(member, &request, Some(session)).await?;
+    let uses_allowances = request.get_ref().uses_allowances;
+    if request.get_ref().changes.iter().any(|timed| timed.precondition.is_some()) && !can_replay(member).await? {
+        let message = "replaying a change log needs format level 2: run `holdfast cluster upgrade`";
+        return Err(Failure::new(types::ErrorKind::InvalidRequest, wire::ErrorCode::InvalidMessage, message).into());
+    }
+    let mut requests = logged_requests(request.into_inner(), admission.subject.as_ref())?;
+    admission.check_session(member, session).await?;
+    if admission.has_former_terms {
+        Box::pin(allowances::check_covered(member, session, &requests)).await?;
+    }
+    if admission.has_former_terms || !uses_allowances {
+        allowances::withhold_exclusive_leases(&mut requests);
+    }
+    check_changes(member, &admission, session, &mut requests).await?;
+    Ok((admission, requests))
+}
+
+/// Returns the requests that a server would have sent for each of its requesters.
+fn split_by_requester(request: Request<v1::ApplyLogRequest>) -> Result<Vec<Request<v1::ApplyLogRequest>>, Status> {
+    let (_, extensions, mut rest) = request.into_parts();
+    if !matches!(extensions.get::<Caller>(), Some(Caller::Local { .. })) {
+        return Err(denied("only a server on the node may name several requesters".to_owned()).into());
+    }
+    let requesters = mem::take(&mut rest.requesters);
+    let mut changes = mem::take(&mut rest.changes).into_iter();
+    if changes.len().max(requesters.len()) > CHANGES_MAX {
+        return Err(too_many("changes", changes.len()).into());
+    }
+    let total: u64 = requesters.iter().map(|requester| u64::from(requester.count)).sum();
+    if total != changes.len() as u64 {
+        return Err(InvalidMessage::Range { field: "count", value: total }.into());
+    }
+    let mut parts = Vec::new();
+    for requester in requesters {
+        let changes = changes.by_ref().take(requester.count as usize).collect();
+        let part = v1::ApplyLogRequest { changes, ..rest.clone() };
+        parts.push(Request::from_parts(requester.metadata()?, extensions.clone(), part));
+        rest.index = rest.index.saturating_add(requester.count.into());
+    }
+    Ok(parts)
 }
 
 /// Returns whether all nodes can apply the replay of a change log.

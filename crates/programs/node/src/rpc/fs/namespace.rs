@@ -433,12 +433,14 @@ async fn check_unblocked(
     let Some(first) = requests.iter().find(|request| request.operation.change().is_some_and(needs_access)) else {
         return Ok(());
     };
-    let is_logged = matches!(first.operation, Operation::Logged(_));
+    // An SMB server can still report the refusal to its client.
+    let is_smb = admission.attribution.actor.origin.protocol == types::Protocol::Smb;
+    let has_grace = matches!(first.operation, Operation::Logged(_)) && !is_smb;
     let now = control::wall_time(&member.platform.clock);
     let admission = Box::new(admission.clone());
     let test = move |view: &View| {
         let blocked = cluster::accounts::blocklist(view)?;
-        if is_logged { admission.check_logged_user(&blocked, now) } else { admission.check_user(&blocked) }
+        if has_grace { admission.check_logged_user(&blocked, now) } else { admission.check_user(&blocked) }
     };
     check_cached(member, test).await
 }

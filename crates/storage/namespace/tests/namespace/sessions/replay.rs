@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use types::{
     Author, Change, Content, Create, FileKind, LeaseOperation, Lin, LoggedChange, NewInode, NodeId, Operation,
-    OperationError, Outcome, Precondition, Principal, Removal, RenameMode, Request, RequestKey, ResumedLog, Rewrite,
-    SessionId,
+    OperationError, Outcome, Precondition, Principal, RecordUpdate, Removal, RenameMode, Request, RequestKey,
+    ResumedLog, Rewrite, SessionId, XattrMode,
 };
 
 use crate::fixture::{Fixture, OperationResult, extent, name, rename};
@@ -55,6 +55,18 @@ fn log_resumes_after_its_session_has_been_closed() {
 }
 
 #[test]
+fn fence_rejects_a_log_and_its_replay() {
+    let (mut fixture, session) = at_level(2);
+    reserve(&mut fixture, session);
+    fixture.run(Operation::FenceSessions { sessions: vec![session], update: RecordUpdate::default() }).unwrap();
+    let fenced = Err(OperationError::NoSession { session });
+    for expected in [None, Some(Precondition::default())] {
+        assert_eq!(log(&mut fixture, session, Change::ReserveLins { count: 1 }, expected), fenced);
+    }
+    assert_eq!(fixture.run(Operation::Lease(LeaseOperation::Resume { session, previous: session, epoch: 0 })), fenced);
+}
+
+#[test]
 fn ended_logs_displace_only_those_of_their_owner() {
     let (mut fixture, other) = at_level(2);
     let open = |fixture: &mut Fixture| {
@@ -102,7 +114,8 @@ fn replayed_changes_yield_to_those_of_others() {
         log(&mut fixture, session, write(own), expect(own)).unwrap();
         assert_eq!(resume(&mut fixture, session, session, epoch).applied, Some(1));
     }
-    for change in [write(contested), remove("contested")] {
+    let xattr = Change::SetXattr { lin: contested, name: "user.a".into(), value: Bytes::new(), mode: XattrMode::Any };
+    for change in [write(contested), remove("contested"), xattr] {
         let changed = OperationError::RangeChanged { lin: contested, offset: 0 };
         assert_eq!(log(&mut fixture, session, change, expect(contested)), Err(changed));
     }

@@ -1,0 +1,65 @@
+//! The change log of a file server, whose clients expect what they have closed to survive the loss of its node.
+//!
+//! Only the changes to a *new file* wait in the log, until its creator closes it, so that they commit together. The front end
+//! runs any other change through [`Vfs::durably`]. A client therefore learns of each failure before it can build on the change,
+//! and the server needs no rescue directory.
+
+use std::sync::atomic::Ordering;
+
+use types::Lin;
+
+use crate::log::queue::{Body, Record};
+use crate::{Error, FileHandle, Node, Requester, Result, Vfs};
+
+impl Vfs {
+    /// Makes [`Self::flush`] durable under exclusive leases too, and lets one commit carry the changes of several requesters.
+    /// The client must be connected to a node's own socket. Call this before the first operation.
+    pub fn act_as_server(&self) {
+        self.is_server.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_server(&self) -> bool {
+        self.is_server.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether this client has created a file, and has yet to flush the handle that it did so with.
+    fn is_new_file(&self, node: Node) -> bool {
+        self.open_file(node).is_some_and(|file| file.is_new.load(Ordering::SeqCst))
+    }
+
+    /// Runs a change and waits until it has been committed, unless `target` is a file that its creator has yet to flush.
+    ///
+    /// # Errors
+    /// That of the change, or the one with which the cluster has refused a change of the same user meanwhile. `EIO` if the
+    /// cluster is unreachable, or if a replay has met a conflict.
+    pub async fn durably<T>(&self, target: Option<Node>, change: impl Future<Output = Result<T>>) -> Result<T> {
+        let before = self.local.lock().losses.count();
+        let result = change.await?;
+        if target.is_some_and(|node| self.is_new_file(node)) {
+            return Ok(result);
+        }
+        self.drain_changes().await?;
+        let user = Requester::current().as_ref().and_then(Requester::user);
+        self.local.lock().losses.of_user_since(user, before).map_or(Ok(result), Err)
+    }
+
+    /// Commits the logged changes to an open file. Its creator learns of any that were lost.
+    pub(crate) async fn commit_logged(&self, handle: &FileHandle) -> Result<()> {
+        let lin = handle.node().lin;
+        self.drain_changes_to(lin).await?;
+        let Some(file) = self.open_file(handle.node()).filter(|_| handle.is_creator) else { return Ok(()) };
+        file.is_new.store(false, Ordering::SeqCst);
+        // Another thread may have changed the file while it was still new.
+        self.drain_changes_to(lin).await?;
+        self.local.lock().losses.of(lin).map_or(Ok(()), Err)
+    }
+
+    /// Records that a logged change has not been applied as it was made.
+    pub(crate) fn record_loss(&self, record: &Record, error: Error) {
+        let is_new = |lin: &Lin| self.is_new_file(Node::head(*lin));
+        let is_acknowledged =
+            !self.is_server() || matches!(record.body, Body::Write(_)) || record.affected.first().is_some_and(is_new);
+        let losses = &mut self.local.lock().losses;
+        if is_acknowledged { losses.record(record, error) } else { losses.record_for_user(record, error) }
+    }
+}

@@ -1,0 +1,144 @@
+//! The change log of a file server, used as Samba uses it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use runtime::{Clock, Tasks};
+use rustix::io::Errno;
+use types::{
+    AttributeChanges, Credentials, FileKind, LeaseMode, Lin, LogPosition, Protocol, Removal, Timestamp, XattrMode,
+};
+use vfs::{Creator, DirectoryReader, FileHandle, NewFile, Node, Vfs, WriteMode};
+use wire::{Endpoint, ErrorCode, Relay, Requester, v1};
+
+use super::attribution::{Office, create_as, name, user};
+use crate::harness::{get, simulate};
+
+const ROOT: Node = Node::head(Lin::ROOT);
+const ANN: u32 = 1001;
+const BOB: u32 = 1002;
+const DOS_ATTRIBUTES: &str = "user.DOSATTRIB";
+const DATA: &[u8] = b"data";
+
+async fn serve(office: &Office) -> Arc<Vfs> {
+    let client = office.daemons.client(0).await;
+    let mode = Some(LeaseMode::Exclusive);
+    let vfs = Box::pin(Vfs::new(client, "test".to_owned(), mode, Clock::real(), Tasks::new("test"))).await.unwrap();
+    vfs.act_as_server();
+    vfs.forbid_new_sessions();
+    vfs
+}
+
+fn client(uid: u32) -> Requester {
+    let relay = Some(Relay { protocol: Protocol::Smb, uid: Some(uid), address: None, is_confined: true });
+    Requester { relay, ..user(uid) }
+}
+
+/// Copies a file as Windows does, and leaves it open.
+async fn copy_in(vfs: &Arc<Vfs>, uid: u32, text: &str) -> FileHandle {
+    let new = NewFile::new(FileKind::File, 0o666, Creator { uid, gid: uid });
+    let (_, file) = client(uid).scope(Box::pin(vfs.create_and_open(ROOT, name(text), new))).await.unwrap();
+    let node = file.node();
+    let who = Credentials::new(uid, uid);
+    let mark = vfs.set_xattr(node, DOS_ATTRIBUTES.into(), text.to_owned().into(), XattrMode::Any, &who);
+    client(uid).scope(vfs.durably(Some(node), Box::pin(mark))).await.unwrap();
+    let write = async {
+        let size = AttributeChanges { size: Some(DATA.len() as u64), ..AttributeChanges::default() };
+        vfs.set_attributes_through(&file, size).await.unwrap();
+        vfs.write(&file, WriteMode::At(0), DATA).await.unwrap();
+    };
+    Requester::scope_of(client(uid).unconfined(), Box::pin(write)).await;
+    let time = AttributeChanges { mtime: Some(Timestamp::default()), ..AttributeChanges::default() };
+    client(uid).scope(vfs.durably(Some(node), Box::pin(vfs.set_attributes(node, time)))).await.unwrap();
+    file
+}
+
+async fn close(vfs: &Arc<Vfs>, file: FileHandle) -> Result<(), Errno> {
+    let flushed = Box::pin(vfs.flush(&file)).await;
+    Box::pin(vfs.release(&file)).await;
+    flushed.map_err(|error| error.0)
+}
+
+async fn calls(office: &Office, method: &str) -> u64 {
+    office.daemons.metric(0, &format!("grpc_requests_total{{method=\"/holdfast.v1.{method}\"}}")).await.unwrap_or(0)
+}
+
+async fn dos_attributes(vfs: &Vfs, node: Node) -> Bytes {
+    Box::pin(vfs.find_xattr(node, DOS_ATTRIBUTES.as_bytes())).await.unwrap().unwrap()
+}
+
+#[test]
+fn closed_files_share_a_commit_keep_their_authors_and_outlast_the_server() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = serve(&office).await;
+        close(&vfs, copy_in(&vfs, ANN, "first").await).await.unwrap();
+        let commits = async || calls(&office, "Leases/ApplyLog").await + calls(&office, "Namespace/Execute").await;
+        let before = commits().await;
+        for file in [copy_in(&vfs, ANN, "ann").await, copy_in(&vfs, BOB, "bob").await] {
+            close(&vfs, file).await.unwrap();
+        }
+        assert_eq!(commits().await - before, 1);
+        vfs.durably(None, Box::pin(vfs.remove(ROOT, name("first"), Removal::NotDirectory))).await.unwrap();
+
+        let open = copy_in(&vfs, ANN, "open").await;
+        let connection = Endpoint::Unix(office.daemons.node(0).socket()).connect().await.unwrap();
+        connection.namespace().close_session(v1::CloseSessionRequest { session: vfs.session_id().0 }).await.unwrap();
+        close(&vfs, open).await.unwrap_err();
+
+        let successor = serve(&office).await;
+        let entries = Box::pin(DirectoryReader::new(ROOT).read(&successor, 0)).await.unwrap().to_vec();
+        assert_eq!(entries.len(), 2);
+        let before = calls(&office, "Namespace/Describe").await;
+        for entry in entries {
+            assert_eq!(dos_attributes(&successor, entry.node).await, entry.name.as_bytes());
+        }
+        assert_eq!(calls(&office, "Namespace/Describe").await - before, 1);
+        for (uid, text) in [(ANN, "ann"), (BOB, "bob")] {
+            assert_eq!(get(&office.admin, text).await.unwrap(), DATA);
+            assert_eq!(office.actor_of("create", &format!("/{text}")).await.uid, Some(uid));
+        }
+    });
+}
+
+#[test]
+fn refusal_reaches_only_the_client_concerned() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = serve(&office).await;
+        close(&vfs, copy_in(&vfs, ANN, "first").await).await.unwrap();
+        office.admin.block_user(&BOB.to_string(), true).await.unwrap();
+        // The server has yet to learn of the block, and has cached all that these changes need.
+        let innocent = copy_in(&vfs, ANN, "ann").await;
+        let refused = copy_in(&vfs, BOB, "bob").await;
+        let remove = vfs.durably(None, Box::pin(vfs.remove(ROOT, name("first"), Removal::NotDirectory)));
+        assert_eq!(client(BOB).scope(remove).await.unwrap_err().0, Errno::ACCESS);
+        assert_eq!(close(&vfs, refused).await, Err(Errno::ACCESS));
+        assert_eq!(dos_attributes(&vfs, innocent.node()).await, "ann");
+        close(&vfs, innocent).await.unwrap();
+        for text in ["first", "ann"] {
+            assert_eq!(get(&office.admin, text).await.unwrap(), DATA);
+        }
+
+        let remote = office.attach(office.enrol("eve", None).await).await.open_session("eve").await.unwrap();
+        let unconfined = vec![v1::LogRequester::new(None, 0)];
+        let result = remote.apply_logged_for(unconfined, LogPosition::default(), Vec::new()).await;
+        assert_eq!(result.unwrap_err().code(), ErrorCode::Denied);
+    });
+}
+
+#[test]
+fn close_fails_if_another_client_has_taken_the_name() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = serve(&office).await;
+        let other = office.admin.open_session("other").await.unwrap();
+        let connection = Endpoint::Unix(office.daemons.node(0).socket()).connect().await.unwrap();
+        let file = copy_in(&vfs, ANN, "report").await;
+        let reset = v1::ResetLeasesRequest { session: vfs.session_id().0, ..Default::default() };
+        connection.leases().reset(reset).await.unwrap();
+        // The replay and the other client race for the name, and only one may be told that it has won.
+        let is_taken = create_as(&other, user(BOB), "report").await.is_ok();
+        assert_eq!(close(&vfs, file).await, if is_taken { Err(Errno::IO) } else { Ok(()) });
+    });
+}
