@@ -10,10 +10,10 @@ use control::Task;
 use namespace::View;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{Condition, FloatingAddress, NodeId, RecordUpdate, Revision, Stored};
+use types::{Condition, Export, FloatingAddress, NodeId, RecordUpdate, Revision, Stored};
 
-use crate::host::{self, Holding, Host, Table};
-use crate::plan::{Candidate, Lease, Step, next_step};
+use crate::host::{self, Connections, Holding, Host, Table};
+use crate::plan::{Candidate, Lease, SmbAddresses, Step, next_step};
 use crate::{IDLE_INTERVAL, POLL_INTERVAL, TAKEOVER};
 
 /// A node that has not renewed for this long gets no further addresses.
@@ -117,6 +117,16 @@ fn modes(view: &View) -> Result<BTreeMap<NodeId, Mode>, ClusterError> {
     Ok(view.nodes()?.iter().map(|node| (node.id, states.of(node.id).mode)).collect())
 }
 
+fn smb_addresses(view: &View) -> Result<SmbAddresses, ClusterError> {
+    let mut smb = SmbAddresses::default();
+    for ip in view.records::<Export>()?.into_iter().filter_map(|stored| stored.value.smb_address) {
+        if smb.all.insert(ip) && !Connections::read(view, ip)?.0.is_empty() {
+            smb.in_use.insert(ip);
+        }
+    }
+    Ok(smb)
+}
+
 impl Task for Controller {
     type Error = ClusterError;
 
@@ -149,7 +159,12 @@ impl Task for Controller {
                 || self.first_seen.get(&address.created).is_some_and(|seen| now >= *seen + GRACE)
         };
         let addresses: Vec<_> = table.addresses.iter().filter(is_examined).map(|stored| &stored.value).collect();
-        let Some(step) = next_step(&addresses, &nodes) else { return Ok(interval) };
+        // The shares only ever prevent or redirect a step, so they need not be read while all is settled.
+        if next_step(&addresses, &nodes, &SmbAddresses::default()).is_none() {
+            return Ok(interval);
+        }
+        let smb = self.state.read_local(|view| smb_addresses(&view)).await?;
+        let Some(step) = next_step(&addresses, &nodes, &smb) else { return Ok(interval) };
         self.execute(&table, step).await.map(|()| Duration::ZERO)
     }
 

@@ -1,5 +1,8 @@
 //! Which address moves next. A pure function of the records and of what the leader has observed.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use types::{FloatingAddress, NodeId};
 
 use crate::host::{Host, Obstacle};
@@ -26,6 +29,14 @@ pub enum Lease {
     Expired,
 }
 
+/// The addresses that have SMB shares. A move closes their clients' files.
+#[derive(Debug, Default)]
+pub struct SmbAddresses {
+    pub all: BTreeSet<IpAddr>,
+    /// Those with connections, which do not move merely for the balance.
+    pub in_use: BTreeSet<IpAddr>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Frees all addresses of a node.
@@ -36,12 +47,13 @@ pub enum Step {
 }
 
 /// Returns the next step. Free addresses come first, then those of nodes that are out of service, and then the balance.
-pub fn next_step(addresses: &[&FloatingAddress], nodes: &[Candidate]) -> Option<Step> {
+pub fn next_step(addresses: &[&FloatingAddress], nodes: &[Candidate], smb: &SmbAddresses) -> Option<Step> {
     if let Some(expired) = nodes.iter().find(|node| node.lease == Lease::Expired && !node.host.held.is_empty()) {
         return Some(Step::Expire(expired.node));
     }
     let mut free = addresses.iter().filter(|address| !nodes.iter().any(|node| node.host.holds(address.ip)));
-    if let Some(step) = free.find_map(|&address| Some(Step::Assign(address.clone(), target(address, nodes)?.node))) {
+    if let Some(step) = free.find_map(|&address| Some(Step::Assign(address.clone(), target(address, nodes, smb)?.node)))
+    {
         return Some(step);
     }
     let holdings = || nodes.iter().flat_map(|node| node.host.held.iter().map(move |holding| (node, holding)));
@@ -52,17 +64,21 @@ pub fn next_step(addresses: &[&FloatingAddress], nodes: &[Candidate]) -> Option<
     };
     let (from, holding) = holdings()
         .filter(|(_, holding)| !holding.is_recalled)
-        .find(|(from, holding)| target(&holding.address, nodes).is_some_and(|to| is_better(from, to)))?;
+        .filter(|(from, holding)| !from.is_in_service || !smb.in_use.contains(&holding.address.ip))
+        .find(|(from, holding)| target(&holding.address, nodes, smb).is_some_and(|to| is_better(from, to)))?;
     Some(Step::Recall(holding.address.clone(), from.node))
 }
 
 /// Returns the best node for an address. One that is out of service is still better than none.
-fn target<'a>(address: &FloatingAddress, nodes: &'a [Candidate]) -> Option<&'a Candidate> {
+fn target<'a>(address: &FloatingAddress, nodes: &'a [Candidate], smb: &SmbAddresses) -> Option<&'a Candidate> {
     if nodes.iter().any(|node| node.host.report(address) == Some(&Some(Obstacle::InUse))) {
         return None;
     }
     let able = nodes.iter().filter(|node| node.lease <= Lease::Current && node.host.can_host(address));
-    able.min_by_key(|node| (!node.is_in_service, node.lease, node.host.held.len()))
+    // A rolling restart begins with the nodes that serve no SMB, so from one of those the address need not move again.
+    let avoids_smb = smb.all.contains(&address.ip) && nodes.iter().any(|node| !node.is_in_service);
+    let is_avoided = |node: &Candidate| avoids_smb && smb.all.iter().any(|ip| node.host.holds(*ip));
+    able.min_by_key(|node| (!node.is_in_service, is_avoided(node), node.lease, node.host.held.len()))
 }
 
 #[cfg(test)]
@@ -83,7 +99,21 @@ mod tests {
     }
 
     fn next(nodes: &[Candidate]) -> Option<Step> {
-        next_step(&[&address(1), &address(2)], nodes)
+        next_step(&[&address(1), &address(2)], nodes, &SmbAddresses::default())
+    }
+
+    #[test]
+    fn rolling_restart_moves_an_smb_address_once() {
+        let all = BTreeSet::from([address(1).ip, address(2).ip]);
+        let smb = SmbAddresses { in_use: all.clone(), all };
+        let next = |nodes: &[Candidate]| next_step(&[&address(1), &address(2)], nodes, &smb);
+        let stopping = |held: &[u8]| Candidate { is_in_service: false, ..node(1, Lease::Steady, held) };
+        // Node 3 has just been restarted, and node 2 will be next.
+        let mut nodes = [stopping(&[1]), node(2, Lease::Steady, &[2]), node(3, Lease::Current, &[])];
+        assert_eq!(next(&nodes), Some(Step::Recall(address(1), NodeId(1))));
+        nodes[0] = stopping(&[]);
+        assert_eq!(next(&nodes), Some(Step::Assign(address(1), NodeId(3))));
+        assert_eq!(next(&[node(1, Lease::Steady, &[]), node(2, Lease::Steady, &[1, 2])]), None);
     }
 
     #[test]
