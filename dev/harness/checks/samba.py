@@ -5,13 +5,15 @@ import json
 import re
 import shutil
 import subprocess
+import sys
+import sysconfig
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
-from harness.cluster import Cluster, run, wait_until
+from harness.cluster import Cluster, cache, run, wait_until
 
-SUITES = ["create", "read", "rename", "lock", "streams", "dir", "acls"]
+SUITES = ["create", "read", "rename", "lock", "streams", "dir", "acls", "lease", "durable-open", "durable-v2-open"]
 # The cluster ignores a DACL without entries, for the sake of macOS. This case expects such a DACL to deny access.
 KNOWN_DIFFERENCES = {("create", "nulldacl")}
 ADDRESS = "192.0.2.51"
@@ -198,13 +200,18 @@ def node():
 
 
 def check(selection):
-    """Runs the selected suites of smbtorture and, if `domain` is among them, the domain member. Returns whether they pass."""
-    selection = selection or [*SUITES, "domain"]
+    """Runs the selected suites of smbtorture and the checks `caching` and `domain`. Returns whether they pass."""
+    selection = selection or [*SUITES, "caching", "domain"]
     if not all(map(shutil.which, ["smbd", "smbtorture", "winbindd", "samba-tool"])):
         raise SystemExit("conformance: Samba is missing: run scripts/setup --smb")
     with node() as cluster:
-        suites = [suite for suite in selection if suite != "domain"]
+        suites = [suite for suite in selection if suite not in ("caching", "domain")]
         passed = not suites or compare_with_local_share(cluster, cluster.directory, suites)
+        if "caching" in selection:
+            sys.path.append(sysconfig.get_path("purelib", "venv", dict(base=cache() / "python-smb")))
+            from harness.checks import smb_caching
+
+            smb_caching.check(cluster)
         if "domain" in selection:
             serve_domain_user(cluster, cluster.directory)
         return passed

@@ -4,6 +4,8 @@
 mod acls;
 #[path = "smb_costs.rs"]
 mod costs;
+#[path = "smb_files.rs"]
+mod files;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use testkit::cluster::{Cli, eventually};
 
-use super::{DENIED, Share, is_isolated, serving_node, users, wait_until_served};
+use super::{DENIED, Share, files, is_isolated, serving_node, users, wait_until_served};
 use crate::support::write_random;
 
 #[test]
@@ -110,6 +110,10 @@ fn files_have_streams_acls_and_previous_versions() {
     assert_eq!(ann.read("11\u{f022}05"), b"old");
     ann.ok("rename caf\u{e9} bistro; rename 11\u{f022}05 time");
     cli.exits(3, "fs stat /office/cafe\u{301}");
+
+    files::check_case_is_ignored(&cli, ann);
+    files::check_copy_shares_blocks(&cli, ann);
+    files::check_watcher_is_notified(&cli, ann);
 
     // Previous Versions, after a save as office programs do it.
     cli.all_ok(&["snapshot create by-hand", "snapshot create again"]);

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use types::{Actor, Directory, FileAccess, Lin, Protocol};
 use wire::Relay;
 
-use crate::settings;
+use crate::{names, settings};
 
 const FIFO: &str = "/run/samba/private/audit";
 /// Of each kind, between two of the daemon's checks.
@@ -124,7 +124,7 @@ impl<'a> Record<'a> {
             effective_uid: line.effective_uid,
             address: address.split('%').next()?.parse().ok()?,
             root,
-            path: settings::stored_path(file),
+            path: names::stored_path(file),
         };
         Some(Self { operation, result, is_stream: file != name, access })
     }

@@ -16,6 +16,10 @@
 //! | `logins`, `connections` | both | the limits on wrong passwords and on connections |
 //! | `audit` | both | the reads and denials in Samba's log |
 //! | `open_files` | both | who has which file open, and ending a connection |
+//! | `changes` | the daemon | the changes that were not made through SMB |
+//! | `leases` | both | which shares let clients cache, and breaking their leases |
+//! | `names` | both | the characters that Windows forbids |
+//! | `features`, `messages` | the child | what the installed Samba supports; messages to its processes |
 //! | `peers` | the child | the account and the address of each `smbd` process |
 //! | `groups` | the child | the local groups, and their SIDs |
 //! | `windows_acl` | the child | the translation between Windows and POSIX ACLs |
@@ -24,10 +28,15 @@
 mod admin;
 mod audience;
 mod audit;
+mod changes;
 mod connections;
 mod domain;
+mod features;
 mod groups;
+mod leases;
 mod logins;
+mod messages;
+mod names;
 mod open_files;
 mod peers;
 mod process;

@@ -16,7 +16,7 @@ use crate::peers::{self, Session};
 use crate::process::{Order, Reply, UNEXPECTED};
 use crate::sandbox::{run, samba};
 use crate::settings::{self, Settings};
-use crate::{Problem, Smb, cannot};
+use crate::{Problem, Smb, cannot, names};
 
 /// More than the API returns, which first selects by path.
 const FILES_MAX: usize = 100_000;
@@ -125,10 +125,21 @@ pub async fn list(settings: &Settings) -> Result<Vec<SmbOpenFile>, Problem> {
 
 /// Runs [`Order::EndProcess`] in the child. Only a process that serves a client can be ended.
 pub async fn end_process(process: u32) -> Result<bool, Problem> {
-    in_time(peers::end_sessions(|session| session.process == process)).await
+    in_time(async {
+        if !peers::sessions().await?.iter().any(|session| session.process == process) {
+            return Ok(false);
+        }
+        // Durable handles would outlast the process, but not a tree disconnect. A process that does not answer is ended anyway.
+        for message in [&["close-share", "*"][..], &["ping"]] {
+            let _ =
+                run("close the files", samba("smbcontrol", &["--timeout=2", &process.to_string()]).args(message)).await;
+        }
+        peers::end_sessions(|session| session.process == process).await.map(|_| true)
+    })
+    .await
 }
 
-async fn in_time<T>(work: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
+pub async fn in_time<T>(work: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
     Clock::real().timeout(COMMAND_TIMEOUT, Box::pin(work)).await.map_err(|_| "smbstatus does not respond")?
 }
 
@@ -142,8 +153,8 @@ struct Status {
 }
 
 #[derive(Deserialize)]
-struct ServerId {
-    pid: String,
+pub struct ServerId {
+    pub pid: String,
 }
 
 #[derive(Deserialize)]
@@ -220,7 +231,7 @@ impl Status {
         Some(SmbOpenFile {
             process,
             share: settings.shares.iter().find(|share| share.root == root)?.name.clone(),
-            path: settings::stored_path(&file.filename).into_bytes(),
+            path: names::stored_path(&file.filename).into_bytes(),
             uid: if open.uid == 0 { peers::sole_account(&self.logins(), process).unwrap_or(0) } else { open.uid },
             address: login.and_then(|login| parse_address(&login.hostname)).map(|client| client.ip()),
             is_writing,

@@ -44,11 +44,15 @@ fn parse_sessions(table: &str) -> Vec<Session> {
     table.lines().filter_map(parse).collect()
 }
 
+pub async fn sessions() -> Result<Vec<Session>, Problem> {
+    let mut command = samba("smbstatus", &LIST_SESSIONS);
+    Ok(parse_sessions(&run("list the sessions", command.kill_on_drop(true)).await?))
+}
+
 /// Ends the connections that have a selected session, and returns whether there were any. Waits briefly until their processes
 /// have closed their files.
 pub async fn end_sessions(is_selected: impl Fn(&Session) -> bool) -> Result<bool, Problem> {
-    let mut command = samba("smbstatus", &LIST_SESSIONS);
-    let sessions = parse_sessions(&run("list the sessions", command.kill_on_drop(true)).await?);
+    let sessions = sessions().await?;
     let selected = sessions.iter().filter(|session| is_selected(session));
     let processes: Vec<_> = selected.filter_map(|session| ProcessId::of(session.process)).collect();
     for pid in processes.iter().filter_map(|process| Pid::from_raw(process.pid.cast_signed())) {

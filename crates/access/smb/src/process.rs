@@ -12,6 +12,7 @@ use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use types::{SessionId, SmbDomain};
 
 use crate::audit::{Accesses, Line};
+use crate::changes::Changes;
 use crate::domain::Accounts;
 use crate::logins::FailedLogin;
 use crate::open_files::SmbOpenFile;
@@ -66,6 +67,8 @@ pub enum Order {
     ListOpenFiles,
     /// Fetches the reads and denials since the last such order.
     TakeAccesses,
+    /// Breaks the leases on changed files, and notifies the clients that watch them.
+    Announce(Changes),
     /// Creates a computer account. The domain's workgroup and SID are not known yet.
     Join { domain: Box<SmbDomain>, user: String, password: String },
     /// Lists the domain's accounts. `secrets` is the dump of `secrets.tdb`.
@@ -82,6 +85,8 @@ pub enum Reply {
     /// The server survives a failure.
     OpenFiles(Result<Vec<SmbOpenFile>, Problem>),
     Accesses(Accesses),
+    /// Whether the leases have been broken. The server survives a failure.
+    Announced(Result<(), Problem>),
     /// With the dump of `secrets.tdb`.
     Joined(Box<SmbDomain>, String),
     Found(Accounts),
@@ -89,11 +94,15 @@ pub enum Reply {
     Failed(Problem),
 }
 
+/// Returns whether a file exists in the system's directories of libraries. Blocks.
+pub fn has_library(name: &str) -> bool {
+    let libraries = [&format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH), "/usr/lib64", "/usr/lib"];
+    libraries.iter().any(|directory| Path::new(directory).join(name).is_file())
+}
+
 /// Returns what this node lacks to run a server, as a member of a domain if `is_member`. Blocks.
 pub fn check_prerequisites(is_member: bool) -> Result<(), Problem> {
     let has_program = |name: &str| PATH.split(':').any(|directory| Path::new(directory).join(name).is_file());
-    let libraries = [&format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH), "/usr/lib64", "/usr/lib"];
-    let has_library = |name: &str| libraries.iter().any(|directory| Path::new(directory).join(name).is_file());
     if !["smbd", "net", "tdbdump", "tdbtool", "setpriv", "unshare", "umount"].into_iter().all(has_program)
         || !has_library("samba/vfs/fruit.so")
     {
@@ -196,7 +205,8 @@ impl Process {
     /// Failed logins go to the audit log instead of the node's, which has no rate limit.
     fn note(&mut self, line: &str) {
         let failures = FailedLogin::parse_all(line);
-        if failures.is_empty() {
+        // Samba logs an error for each notification that it withholds.
+        if failures.is_empty() && !line.contains("user_can_stat_name_under_fsp: ") {
             let message = Line::parse(line).map_or(line, |line| line.message);
             self.last_line = message.trim().replace(char::is_control, " ");
             tracing::info!("Samba: {}", self.last_line);

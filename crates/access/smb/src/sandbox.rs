@@ -76,6 +76,7 @@ pub async fn write_settings(settings: &Settings, mapped: &mut Mapping) -> Result
     }
     write("/etc/passwd", &settings.passwd(), 0o644)?;
     write(&format!("{DIRECTORY}/private/smbpasswd"), &settings.smbpasswd(), 0o600)?;
+    write("/etc/mtab", &settings.mtab(), 0o644)?;
     write(CONFIGURATION, &settings.smb_conf(), 0o644)
 }
 

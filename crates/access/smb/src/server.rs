@@ -20,12 +20,13 @@ use vfs::Vfs;
 use wire::Endpoint;
 
 use crate::audit::{self, AuditLog};
+use crate::changes::Changes;
 use crate::groups::{self, Mapping};
 use crate::peers::{self, Peers};
 use crate::process::{Order, Reply, UNEXPECTED};
 use crate::sandbox::{self, run, samba};
 use crate::settings::{self, CONFIGURATION, DIRECTORY, LOCAL_SID, Settings};
-use crate::{PORT, Problem, cannot, connections, domain, open_files, windows_acl};
+use crate::{PORT, Problem, cannot, connections, domain, features, leases, messages, open_files, windows_acl};
 
 const SECRETS: &str = "/run/samba/private/secrets.tdb";
 /// Longer than an SMB client waits.
@@ -90,6 +91,7 @@ async fn follow_orders() -> Result<(), Problem> {
                     None => Ok(Vec::new()),
                 }),
                 (Order::TakeAccesses, Some(server)) => Reply::Accesses(server.audit.take()),
+                (Order::Announce(changes), Some(server)) => Reply::Announced(Box::pin(server.announce(changes)).await),
                 (Order::Search { domain, secrets }, None) => Box::pin(search(&domain, &secrets)).await?,
                 (Order::Join { domain, user, password }, None) => Box::pin(join(*domain, &user, &password)).await?,
                 _ => return Err(UNEXPECTED.to_owned()),
@@ -214,7 +216,9 @@ impl Server {
                 clock.sleep(START_INTERVAL).await;
             }
         }
-        self.listener = self.spawn("smbd", &audit::smbd_arguments())?;
+        let mut arguments = features::smbd_arguments().await;
+        arguments.extend(audit::smbd_arguments());
+        self.listener = self.spawn("smbd", &arguments)?;
         while runtime::net::connect(&address.to_string()).await.is_err() {
             clock.sleep(START_INTERVAL).await;
         }
@@ -264,7 +268,18 @@ impl Server {
         if !uids.is_empty() {
             peers::end_sessions(|session| uids.contains(&session.uid)).await?;
         }
-        Ok(())
+        leases::break_leases(&BTreeSet::new(), &(&old.caching - &new.caching)).await
+    }
+
+    /// Leases come first, so that a client that is notified does not read its cache.
+    async fn announce(&self, Changes { notifications, mut files, roots }: Changes) -> Result<(), Problem> {
+        let Some(Settings { caching, .. }) = &self.applied else { return Ok(()) };
+        files.retain(|lin| !caching.is_empty() && self.vfs.may_have_open(*lin));
+        let broken = leases::break_leases(&files, &(&roots & caching)).await;
+        if let Err(error) = blocking(move || messages::notify(&notifications)).await {
+            tracing::warn!("cannot notify the clients of changes: {error}");
+        }
+        broken
     }
 
     async fn disconnect_blocked_hosts(&self, old: &Settings, new: &Settings) {

@@ -14,6 +14,7 @@ use types::{
 };
 
 use crate::audience::{self, Audience};
+use crate::features::MODULES;
 use crate::logins::Lockouts;
 use crate::status::Membership;
 use crate::{PORT, Problem};
@@ -48,6 +49,8 @@ pub struct Settings {
     pub lockouts: Lockouts,
     /// The UIDs of the blocked users.
     pub blocked: BTreeSet<u32>,
+    /// The roots of the shares that grant leases and durable handles.
+    pub caching: BTreeSet<Lin>,
 }
 
 fn is_word(text: &str, length_max: usize, punctuation: &str) -> bool {
@@ -138,21 +141,6 @@ pub fn split_mount_point(path: &str) -> Option<(Lin, &str)> {
     let path = path.strip_prefix(DIRECTORY)?.strip_prefix("/shares/")?;
     let (name, rest) = path.split_once('/').unwrap_or((path, ""));
     Some((Lin(name.split_once('-')?.1.parse().ok()?), rest))
-}
-
-/// Converts a path in a share from the clients' spelling to the stored one, as `catia:mappings` do.
-pub fn stored_path(path: &str) -> String {
-    let stored = |letter: char| match letter {
-        '\u{f020}' => '"',
-        '\u{f022}' => ':',
-        '\u{f023}' => '<',
-        '\u{f024}' => '>',
-        '\u{f026}' => '\\',
-        '\u{f027}' => '|',
-        other => other,
-    };
-    let names: Vec<_> = path.split('/').filter(|name| !matches!(*name, "" | "." | "..")).collect();
-    names.join("/").chars().map(stored).collect()
 }
 
 /// Returns the start of `smb.conf`, which keeps all of Samba's state in [`DIRECTORY`].
@@ -263,14 +251,12 @@ usershare max shares = 0
 # A password that a client changed here would not reach the other nodes.
 unix password sync = yes
 passwd program = /bin/false
-# Samba learns nothing of changes through NFS or mounts, so clients must not cache files.
-oplocks = no
-level2 oplocks = no
-smb2 leases = no
-durable handles = no
+# The server tells Samba of the changes through NFS and mounts, which inotify would not see.
 kernel change notify = no
+# Whoever watches a tree must not learn the names in directories that they cannot list.
+honor change notify privilege = yes
 map archive = no
-vfs objects = full_audit catia fruit streams_xattr acl_xattr shadow_copy2
+vfs objects = {MODULES}
 # The server takes reads and denials from these lines of the log.
 full_audit:syslog = no
 full_audit:prefix = %I|%u
@@ -346,6 +332,7 @@ shadow:sort = desc
         let invalid = audience.map(|audience| audience.invalid_users(|trustee| self.may_be_root(share, trustee)));
         let blocked_users = self.blocked.iter().map(|uid| audience::sid(Trustee::User(*uid)));
         let mount_point = mount_point(share);
+        let is_caching = self.caching.contains(&share.root);
         let blocked_hosts: Vec<_> = share.blocked.iter().map(host_pattern).collect();
         format!(
             "
@@ -354,6 +341,9 @@ path = {mount_point}
 # The mount learns from this file's size that another user may have begun to use the connection.
 root preexec = truncate -s +1 {mount_point}.%d
 read only = {}
+oplocks = {is_caching}
+level2 oplocks = {is_caching}
+durable handles = {is_caching}
 server smb encrypt = {}
 hosts allow = {}
 hosts deny = ALL
@@ -380,6 +370,11 @@ full_audit:success = create_file{}
             format!("{name}:{}:{no_lanman_hash}:{hash}:[{flags:<11}]:LCT-60000000:\n", user.run_as.uid)
         };
         self.users.iter().map(line).collect()
+    }
+
+    /// `glusterfs_fuse` examines every mount that is listed here, and tells their files apart by the first field.
+    pub fn mtab(&self) -> String {
+        self.shares.iter().map(mount_point).map(|path| format!("{path} {path} fuse.holdfast rw 0 0\n")).collect()
     }
 
     pub fn passwd(&self) -> String {
@@ -452,6 +447,7 @@ pub mod tests {
             audiences: BTreeMap::new(),
             lockouts: Lockouts::default(),
             blocked: BTreeSet::new(),
+            caching: BTreeSet::new(),
         }
     }
 

@@ -7,12 +7,12 @@ use cluster::{ClusterError, format_level};
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{
-    DomainAccount, DomainMember, Export, FloatingAddress, LocalGroup, LocalUser, Node, NodeId, Record, SmbDomain,
+    DomainAccount, DomainMember, Export, FloatingAddress, Lin, LocalGroup, LocalUser, Node, NodeId, Record, SmbDomain,
 };
 use wire::{AlertCode, v1};
 
-use crate::Problem;
 use crate::audience::Audience;
+use crate::{Problem, features, leases};
 
 /// The name of the only [`SmbDomain`] record.
 pub const DOMAIN: &str = "membership";
@@ -70,6 +70,9 @@ pub struct Plan {
     /// The UIDs of the blocked users. Omitted while empty, as it is at format level 1.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub blocked: BTreeSet<u32>,
+    /// The roots of the shares that grant leases. Omitted while empty, as it is at format level 1.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub caching: BTreeSet<Lin>,
 }
 
 /// The local groups of a user of the domain.
@@ -97,7 +100,9 @@ impl Plan {
         let shares: Vec<_> = shares(view)?.into_iter().filter(|share| share.smb_address == Some(ip)).collect();
         let mut audiences = BTreeMap::new();
         let mut domain_revision = None;
+        let mut caching = BTreeSet::new();
         if format_level::current(view)? >= 2 {
+            caching = leases::caching_roots(view, &shares)?;
             domain_revision = view.record::<SmbDomain>(DOMAIN)?.map(|stored| stored.modified.0);
             for share in &shares {
                 audiences.extend(Audience::read(view, share.root)?.map(|audience| (share.name.clone(), audience)));
@@ -106,6 +111,7 @@ impl Plan {
         Ok(Self {
             shares,
             audiences,
+            caching,
             domain_revision,
             blocked: cluster::accounts::blocklist(view)?.users.iter().filter_map(|user| user.uid).collect(),
             domain_members: domain_members(view)?,
@@ -204,9 +210,8 @@ impl ShareStatus {
 }
 
 fn warning(node: &str, version: &str) -> Option<String> {
-    let mut numbers = version.split('.').map(|number| number.parse::<u32>().ok());
     let (major, minor) = RECOMMENDED_SAMBA;
-    ((numbers.next()??, numbers.next()??) < RECOMMENDED_SAMBA).then(|| {
+    features::is_before(version, RECOMMENDED_SAMBA).then(|| {
         format!(
             "node {node} runs Samba {version}, with which Previous Versions cannot bring back a deleted folder: install Samba \
              {major}.{minor} from Debian's backports, and restart holdfastd"

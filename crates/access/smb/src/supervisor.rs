@@ -19,6 +19,7 @@ use types::{
     RecordUpdate, SessionId, SmbDomain,
 };
 
+use crate::changes::Feed;
 use crate::connections::{self, Admitted, Connection};
 use crate::logins::{Guesses, Lockouts};
 use crate::open_files::Request;
@@ -211,6 +212,7 @@ impl Context {
         let mut report = Report { samba: samba_version().await, ..Report::default() };
         let mut limits = Limits::default();
         let mut requests = self.running.register(ip);
+        let mut feed = Feed::default();
         let mut _connections = Vec::new();
         while plan.domain == domain && !self.state.peek(|view| gateway::is_unusable(&view, session)).unwrap_or(false) {
             let clients = blocking(move || connections::list(ip)).await;
@@ -219,6 +221,7 @@ impl Context {
             if !unwanted.is_empty() {
                 self.call(&mut process, Order::Disconnect(unwanted)).await?;
             }
+            feed = Box::pin(self.announce_changes(&mut process, feed, &plan)).await?;
             let digest = Some(plan.digest());
             let has_other_lockouts = applied.as_ref().is_some_and(|settings| settings.lockouts != limits.lockouts);
             if digest != report.applied || report.problem.is_some() || has_other_lockouts {
@@ -255,6 +258,20 @@ impl Context {
             }
         }
         Ok(())
+    }
+
+    /// Tells the server what has changed through other protocols, and returns the advanced feed.
+    async fn announce_changes(&self, process: &mut Process, mut feed: Feed, plan: &Plan) -> Result<Feed, Problem> {
+        let shares = plan.shares.clone();
+        let read = move |view: View| feed.read(&view, &shares).map(|changes| (feed, changes));
+        let (mut feed, changes) = self.state.read_local(read).await.map_err(cannot("read the file audit"))?;
+        if !changes.is_empty()
+            && let Reply::Announced(Err(problem)) = self.call(process, Order::Announce(changes)).await?
+        {
+            tracing::warn!("SMB clients may be caching changed files: {problem}; retrying");
+            feed.has_gap = true;
+        }
+        Ok(feed)
     }
 
     /// Takes the server's reads and denials to the file audit.
@@ -344,7 +361,7 @@ impl Context {
         let secrets = Arc::clone(&self.secrets);
         blocking(move || {
             let secret = |id| String::from_utf8(secrets.export(SharedSecret::Smb(id)).ok()??).ok();
-            let Plan { shares, users, groups, domain, audiences, domain_members, blocked, .. } = plan;
+            let Plan { shares, users, groups, domain, audiences, domain_members, blocked, caching, .. } = plan;
             let mut settings = Settings {
                 address,
                 shares,
@@ -356,6 +373,7 @@ impl Context {
                 audiences,
                 lockouts,
                 blocked,
+                caching,
             };
             if let Some(domain) = domain {
                 let dump = secret(domain.secret).ok_or(NO_COMPUTER_ACCOUNT)?;

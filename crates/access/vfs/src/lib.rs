@@ -26,6 +26,7 @@ mod error;
 mod export;
 mod fail_stop;
 mod file;
+mod ignore_case;
 mod lease;
 mod log;
 mod namespace;
@@ -187,6 +188,11 @@ impl Vfs {
         self.drain_log().await?;
         let is_directory = self.attributes(node).await?.kind == FileKind::Directory;
         Ok(self.client.stat_fs((is_directory && node.view == View::Head).then_some(node.lin)).await?)
+    }
+
+    /// Returns whether this client may have a file open.
+    pub fn may_have_open(&self, lin: Lin) -> bool {
+        self.open_files.lock().contains_key(&lin)
     }
 
     /// Returns this machine's wall-clock time.

@@ -7,6 +7,7 @@ mod inodes;
 mod locks;
 mod mappings;
 mod open;
+mod real_name;
 mod reply;
 mod requests;
 mod server;

@@ -368,6 +368,10 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        if let Some(name) = self.0.asked_name(name) {
+            serve!(self.caller(request), reply, |fs| fs.real_name(ino, &name).await, |name| xattr(reply, &name, size));
+            return;
+        }
         let name = convert::xattr_name(name);
         let call = self.caller_or_server(request);
         serve!(call, reply, |fs| fs.get_xattr(ino, name?).await, |value| xattr(reply, &value, size));

@@ -1,0 +1,143 @@
+//! Which shares let their clients cache files, and breaking those clients' leases (docs/protocols/access.md#smb-leases).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster::ClusterError;
+use namespace::View;
+use runtime::blocking;
+use serde::Deserialize;
+use types::{Export, Lin, User};
+
+use crate::open_files::{ServerId, in_time};
+use crate::sandbox::{run, samba};
+use crate::{Problem, cannot, messages, settings};
+
+/// Returns the current path of an export with a final slash, or `None` if its directory has been removed.
+pub fn prefix_of(view: &View, export: &Export) -> Result<Option<Vec<u8>>, ClusterError> {
+    let path = control::optional(view.directory_path(export.root))?.flatten();
+    Ok(path.map(|path| [path.strip_suffix(b"/").unwrap_or(&path), b"/"].concat()))
+}
+
+/// Returns the roots of those among `shares` that grant leases.
+pub fn caching_roots(view: &View, shares: &[Export]) -> Result<BTreeSet<Lin>, ClusterError> {
+    // Without the file audit, the server would not learn of an admin's changes.
+    if view.file_audit()?.bytes_max == 0 {
+        return Ok(BTreeSet::new());
+    }
+    let users = view.records::<User>()?.into_iter().map(|stored| stored.value);
+    let granted = users.filter(|user| !user.revoked).flat_map(|user| user.exports).collect();
+    let mut exports = Vec::new();
+    for stored in view.records::<Export>()? {
+        exports.extend(prefix_of(view, &stored.value)?.map(|prefix| (stored.value, prefix)));
+    }
+    Ok(shares.iter().filter(|share| may_cache(share, &exports, &granted)).map(|share| share.root).collect())
+}
+
+/// Returns whether only admins can reach a share's files in another way. `exports` has the result of [`prefix_of`] for each, and `granted`
+/// names those that a client certificate can mount.
+fn may_cache(share: &Export, exports: &[(Export, Vec<u8>)], granted: &BTreeSet<String>) -> bool {
+    let Some((_, own)) = exports.iter().find(|(export, _)| export.id == share.id) else { return false };
+    let has_other_clients = |export: &Export| {
+        export.nfs || granted.contains(&export.name) || (export.smb_address.is_some() && export.id != share.id)
+    };
+    let mut overlapping = exports.iter().filter(|(_, other)| own.starts_with(other) || other.starts_with(own));
+    // The audit would miss the reads from a client's cache.
+    !share.audit_reads && !overlapping.any(|(export, _)| has_other_clients(export))
+}
+
+/// The output of `smbstatus --json --locks`.
+#[derive(Deserialize)]
+struct Status {
+    #[serde(default)]
+    open_files: BTreeMap<String, File>,
+}
+
+#[derive(Deserialize)]
+struct File {
+    service_path: String,
+    fileid: FileId,
+    #[serde(default)]
+    opens: BTreeMap<String, Open>,
+}
+
+/// Samba prints these unsigned numbers as signed ones.
+#[derive(Deserialize)]
+struct FileId {
+    devid: i64,
+    inode: i64,
+    extid: i64,
+}
+
+#[derive(Deserialize)]
+struct Open {
+    server_id: ServerId,
+    /// A string or a number, depending on Samba's version.
+    share_file_id: serde_json::Value,
+}
+
+/// Breaks the leases on some files, and all leases in the shares with some roots. Does not wait for the clients.
+pub async fn break_leases(files: &BTreeSet<Lin>, roots: &BTreeSet<Lin>) -> Result<(), Problem> {
+    if files.is_empty() && roots.is_empty() {
+        return Ok(());
+    }
+    let mut command = samba("smbstatus", &["--json", "--numeric", "--locks"]);
+    let json = in_time(run("list the leases", command.kill_on_drop(true))).await?;
+    let status: Status = serde_json::from_str(&json).map_err(cannot("read the output of smbstatus"))?;
+    let is_selected = |file: &File| {
+        files.contains(&Lin(file.fileid.inode.cast_unsigned()))
+            || settings::split_mount_point(&file.service_path).is_some_and(|(root, _)| roots.contains(&root))
+    };
+    let handles = handles_by_process(status.open_files.into_values().filter(is_selected));
+    // A process that is stuck must not keep the others from getting their messages.
+    let send = move || handles.iter().map(|(process, handles)| messages::break_leases(*process, handles)).collect();
+    let results: Vec<_> = blocking(send).await;
+    results.into_iter().try_for_each(|result| result.map_err(cannot("break a lease")))
+}
+
+/// Leaves out the durable handles of disconnected clients, which Samba does not resume if their files have changed.
+fn handles_by_process(files: impl Iterator<Item = File>) -> BTreeMap<u32, Vec<[u64; 4]>> {
+    let mut handles = BTreeMap::<u32, Vec<_>>::new();
+    for File { fileid: FileId { devid, inode, extid }, opens, .. } in files {
+        for Open { server_id, share_file_id } in opens.into_values() {
+            if let Ok(process) = server_id.pid.parse()
+                && let Some(id) = share_file_id.as_u64().or_else(|| share_file_id.as_str()?.parse().ok())
+            {
+                let handle = [devid.cast_unsigned(), inode.cast_unsigned(), extid.cast_unsigned(), id];
+                handles.entry(process).or_default().push(handle);
+            }
+        }
+    }
+    handles
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn share_grants_leases_only_if_nothing_else_serves_its_files() {
+        let plain = settings::tests::example().shares.remove(0);
+        let share = Export { smb_address: Some([192, 0, 2, 51].into()), ..plain.clone() };
+        let unused = Export { id: 2, ..plain };
+        let caches = |share: &Export, other: &Export, path: &str| {
+            let exports = [(share.clone(), b"/hr/".to_vec()), (other.clone(), path.as_bytes().to_vec())];
+            may_cache(share, &exports, &BTreeSet::from(["mounted".to_owned()]))
+        };
+        assert!(caches(&share, &unused, "/"));
+        for other in [
+            Export { nfs: true, ..unused.clone() },
+            Export { name: "mounted".to_owned(), ..unused.clone() },
+            Export { id: 2, ..share.clone() },
+        ] {
+            let found = ["/", "/hr/", "/hr/a/", "/hr2/"].map(|path| caches(&share, &other, path));
+            assert_eq!(found, [false, false, false, true]);
+        }
+        for share in [
+            Export { nfs: true, ..share.clone() },
+            Export { name: "mounted".to_owned(), ..share.clone() },
+            Export { audit_reads: true, ..share },
+        ] {
+            assert!(!caches(&share, &unused, "/other/"));
+        }
+    }
+}

@@ -1,0 +1,120 @@
+"""Checks that SMB clients get leases and durable handles, and lose them when something else can change their files."""
+
+import json
+import os
+import socket
+import struct
+import uuid
+
+from smbprotocol.connection import Connection
+from smbprotocol.create_contexts import SMB2CreateContextRequest
+from smbprotocol.exceptions import ObjectNameNotFound
+from smbprotocol.open import CreateDisposition, ImpersonationLevel, Open, RequestedOplockLevel
+from smbprotocol.session import Session
+from smbprotocol.tree import TreeConnect
+
+from harness.checks.samba import ADDRESS, PASSWORD, smbclient
+from harness.cluster import wait_until
+from harness.smb_client import SHARE_ALL, Access, structure
+
+READ_WRITE_HANDLE = 7
+OPLOCK_BREAK = 0x12
+UNSOLICITED = 2**64 - 1
+
+
+class Handle:
+    """A file that is open on a connection of its own. It asks for a lease and a durable handle (MS-SMB2 2.2.13.2)."""
+
+    def __init__(self, name):
+        self.name = name
+        self.key = uuid.uuid4()
+        self.is_broken = False
+        self.open(b"DH2Q", bytes(16) + self.key.bytes)
+
+    def open(self, context, value):
+        self.connection = Connection(self.key, ADDRESS)
+        self.connection.connect()
+        self.intercept_breaks()
+        session = Session(self.connection, "cacher", PASSWORD, require_encryption=False, auth_protocol="ntlm")
+        session.connect()
+        tree = TreeConnect(session, rf"\\{ADDRESS}\cached")
+        tree.connect()
+        values = {b"RqLs": self.key.bytes + struct.pack("<I12x", READ_WRITE_HANDLE), context: value}
+        contexts = [structure(SMB2CreateContextRequest, buffer_name=name, buffer_data=data) for name, data in values.items()]
+        self.file = Open(tree, self.name)
+        arguments = ImpersonationLevel.Impersonation, Access.GENERIC_READ | Access.GENERIC_WRITE, 0, SHARE_ALL
+        replies = self.file.create(*arguments, CreateDisposition.FILE_OPEN_IF, 0, contexts, RequestedOplockLevel.SMB2_OPLOCK_LEVEL_LEASE)
+        self.lease = sum(reply["lease_state"].get_value() for reply in replies or [] if "lease_state" in reply.fields)
+
+    def intercept_breaks(self):
+        """The library does not expect them."""
+        receive = self.connection.transport.recv
+
+        def receive_reply(timeout):
+            while (message := receive(timeout)) and struct.unpack_from("<12xH10xQ", message) == (OPLOCK_BREAK, UNSOLICITED):
+                self.is_broken = True
+            return message
+
+        self.connection.transport.recv = receive_reply
+
+    def cut(self):
+        self.connection.transport._sock.shutdown(socket.SHUT_WR)
+        wait_until(lambda: not self.connection.transport.connected, "the server to notice")
+
+    def resume(self):
+        """Returns whether the server still had the handle."""
+        try:
+            self.open(b"DH2C", self.file.file_id + self.key.bytes + bytes(4))
+        except ObjectNameNotFound:
+            return False
+        return True
+
+    def expect_break(self, cause):
+        assert self.lease == READ_WRITE_HANDLE and not self.is_broken, self.name
+        cause()
+        wait_until(lambda: self.is_broken, f"the break of the lease on {self.name}", 20)
+
+
+def check_durable_handles(cluster, directory):
+    for size in 10, 60_000:
+        data = os.urandom(size)
+        handle = Handle(f"durable-{size}")
+        handle.file.write(data)
+        handle.cut()
+        wait_until(handle.resume, f"the handle of {handle.name}", 10, interval=1)
+        assert handle.file.read(0, size) == data
+    handle.cut()
+    (directory / handle.name).write_text("changed meanwhile")
+    assert not handle.resume(), "a client has kept its cache of a changed file"
+
+    handle = Handle("closed")
+    rows = map(json.loads, cluster.cli("--json", "fs", "open", "/cached/closed").splitlines())
+    cluster.cli("fs", "open", "--close", next(row["id"] for row in rows if row["id"].startswith("smb-")))
+    assert not handle.resume(), "a handle has survived `fs open --close`"
+
+
+def check_breaks(cluster, directory):
+    untouched = Handle("untouched")
+    untouched.file.write(b"its own change")
+    untouched.file.flush()
+    # The file audit merges the second write into the event of the first.
+    for text in b"first", b"second":
+        handle = Handle("written")
+        handle.expect_break(lambda text=text: (directory / "written").write_bytes(text))
+        wait_until(lambda handle=handle, text=text: handle.file.read(0, 100) == text, "the new data", 20)
+        handle.file.close()
+    (directory / "new").write_text("new")
+    Handle("replaced").expect_break(lambda: (directory / "new").rename(directory / "replaced"))
+    untouched.expect_break(lambda: cluster.cli("export", "create", "above", "/", "--nfs", "--clients", "192.0.2.0/24"))
+    assert not Handle("shared").lease
+    cluster.cli("export", "delete", "above")
+
+
+def check(cluster):
+    cluster.cli("smb", "user", "create", "cacher")
+    cluster.cli("export", "create", "cached", "/cached", "--smb", "--address", ADDRESS)
+    wait_until(lambda: smbclient(f"cacher%{PASSWORD}", "cached", "ls"), "the share")
+    with cluster.mounted(cluster.directory / "admin") as (mount, _):
+        check_durable_handles(cluster, mount / "cached")
+        check_breaks(cluster, mount / "cached")
+    print("caching: durable handles resume, and leases break", flush=True)
