@@ -83,6 +83,15 @@ fn require_real_host() -> io::Result<()> {
     }
 }
 
+/// Returns a UDP socket that receives at `address`.
+pub async fn listen_udp(address: SocketAddr) -> Result<UdpSocket, NetError> {
+    let binding = async {
+        require_real_host()?;
+        UdpSocket::bind(address).await
+    };
+    binding.await.map_err(|source| error(address, NetOperation::Listen, source))
+}
+
 /// Returns a UDP socket that sends to `host:port`.
 pub async fn connect_udp(address: &str) -> Result<UdpSocket, NetError> {
     let connecting = async {
