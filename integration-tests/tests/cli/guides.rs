@@ -108,7 +108,7 @@ fn wait_for_three_replicas(shell: &mut Shell) {
 
 fn check_nfs_without_configuration(shell: &mut Shell) {
     shell.run("holdfast export create photos /photos --nfs --no-root-squash --clients 127.0.0.1");
-    let read = "nfs-cat 'nfs://127.0.0.1/photos/one?nfsport=2049&mountport=2049' | cmp - ~/photos/one";
+    let read = "nfs-cat 'nfs://127.0.0.1/photos/one' | cmp - ~/photos/one";
     shell.run(read);
     shell.run("holdfast export delete photos");
 }

@@ -53,17 +53,23 @@ impl Client {
         (&self.stream).write_all(&[&mark.to_be_bytes(), fragment].concat()).unwrap();
     }
 
+    /// Returns the next record, or `None` if the server closes the connection.
+    pub fn receive(&self) -> Option<Vec<u8>> {
+        let mut mark = [0; 4];
+        (&self.stream).read_exact(&mut mark).ok()?;
+        let mut record = vec![0; (u32::from_be_bytes(mark) ^ 1 << 31) as usize];
+        (&self.stream).read_exact(&mut record).unwrap();
+        Some(record)
+    }
+
     /// Sends a record and returns the reply, or `None` if the server closes the connection.
     pub fn exchange(&self, record: &[u8]) -> Option<(reply_body<'static>, Vec<u8>)> {
         self.send_fragment(record, true);
-        self.receive()
+        self.receive_reply()
     }
 
-    pub fn receive(&self) -> Option<(reply_body<'static>, Vec<u8>)> {
-        let mut mark = [0; 4];
-        (&self.stream).read_exact(&mut mark).ok()?;
-        let mut reply = vec![0; (u32::from_be_bytes(mark) ^ 1 << 31) as usize];
-        (&self.stream).read_exact(&mut reply).unwrap();
+    pub fn receive_reply(&self) -> Option<(reply_body<'static>, Vec<u8>)> {
+        let mut reply = self.receive()?;
         let (rpc_msg { body: msg_body::REPLY(body), .. }, length) = rpc_msg::unpack(&mut &reply[..]).unwrap() else {
             panic!("not a reply")
         };

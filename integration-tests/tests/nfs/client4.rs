@@ -15,7 +15,9 @@ pub const BOTH: u32 = 3;
 
 /// The program, version and procedure.
 pub const COMPOUND: [u32; 3] = [nfs3::PROGRAM, 4, 1];
+pub const CALLBACK_PROGRAM: u32 = 0x4000_0000;
 
+const AUTH_NONE: u32 = 0;
 const OPEN4_NOCREATE: u32 = 0;
 const OPEN4_CREATE: u32 = 1;
 const UNCHECKED4: u32 = 0;
@@ -46,6 +48,7 @@ pub mod opcode {
     pub const SAVEFH: u32 = 32;
     pub const SETATTR: u32 = 34;
     pub const WRITE: u32 = 38;
+    pub const BIND_CONN_TO_SESSION: u32 = 41;
     pub const EXCHANGE_ID: u32 = 42;
     pub const CREATE_SESSION: u32 = 43;
     pub const LAYOUTGET: u32 = 50;
@@ -153,7 +156,7 @@ pub struct File {
 pub struct Session {
     pub rpc: Client,
     pub scope: Vec<u8>,
-    id: Vec<u8>,
+    pub id: Vec<u8>,
     /// That of the last request.
     pub sequence: u32,
 }
@@ -173,7 +176,7 @@ impl Session {
             .words(&[0])
             .words(&channel)
             .words(&channel)
-            .words(&[0, 0]);
+            .words(&[CALLBACK_PROGRAM, 1, AUTH_NONE]);
         let id = compound(&rpc, 2, &[create])?.skip(1).take(16);
         Ok(Self { rpc, scope, id, sequence: 0 })
     }
@@ -238,7 +241,7 @@ impl Session {
             self.rpc.send_fragment(&record, true);
         }
         for _ in names {
-            assert_eq!(Results(self.rpc.receive().unwrap().1).word(), 0);
+            assert_eq!(Results(self.rpc.receive_reply().unwrap().1).word(), 0);
         }
     }
 

@@ -30,7 +30,7 @@ use control::CancelOnDrop;
 use parking_lot::Mutex;
 use runtime::{Clock, OnError, Tasks};
 use rustix::io::Errno;
-use types::{Actor, Credentials, Export, FileAuditor, Origin, Protocol};
+use types::{Actor, Credentials, Export, FileAuditor, HeldLock, Lin, Origin, Protocol};
 use vfs::{Error, Result, Vfs};
 use wire::{Failure, Requester};
 
@@ -182,6 +182,21 @@ impl Gateway {
             Ok::<_, ClusterError>(view.records::<Export>()?.iter().any(|export| export.value.check_nfs(client).is_ok()))
         };
         self.state.read_local(admits).await.unwrap_or(false) || self.state.read_leased(admits).await.unwrap_or(false)
+    }
+
+    /// Returns for each lock that a session wants on a file whether another conflicts with it. The answer comes from this node's
+    /// state, which may be stale. A file that is gone has no locks.
+    ///
+    /// # Errors
+    /// `EAGAIN` or `EIO`.
+    pub async fn have_conflicts(&self, wanted: Vec<(Lin, HeldLock)>) -> Result<Vec<bool>> {
+        let read = move |view: namespace::View| {
+            let has_conflict = |(lin, wanted): (Lin, HeldLock)| {
+                matches!(view.conflicting_lock(lin, wanted.session, &wanted.lock), Ok(Some(_)))
+            };
+            Ok::<_, ClusterError>(wanted.into_iter().map(has_conflict).collect())
+        };
+        self.state.read_local(read).await.map_err(errno)
     }
 
     /// Commits buffered writes and closes the session.

@@ -5,9 +5,10 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use nfs3_types::mount::{self, MOUNT_PROGRAM};
 use nfs3_types::nfs3::{self, NFS_PROGRAM, createhow3, mknoddata3, sattr3, sattrguard3, stable_how};
-use nfs3_types::portmap::{self, PMAP_PROG, mapping};
+use nfs3_types::portmap;
 use types::Removal;
 
+use crate::portmap::{MOUNT_VERSION_MIN, Query};
 use crate::rpc::{Decoder, Rejection};
 use crate::{TRANSFER_BYTES_MAX, v4};
 
@@ -20,9 +21,7 @@ const NULL_PROCEDURE: u32 = 0;
 pub enum Call {
     /// Any procedure without effect and results. That includes `UMNT`, since mounts are not recorded.
     Null,
-    GetPort {
-        is_served: bool,
-    },
+    Portmap(Query),
     Mount {
         path: Bytes,
     },
@@ -69,16 +68,16 @@ impl Call {
         match program {
             _ if procedure == NULL_PROCEDURE => Ok(Self::Null),
             mount::PROGRAM => Ok(match MOUNT_PROGRAM::try_from(procedure).map_err(|_| Rejection::Procedure)? {
+                // The older versions differ only in this procedure, whose handles are those of NFSv2.
+                MOUNT_PROGRAM::MOUNTPROC3_MNT if version != mount::VERSION => {
+                    return Err(Rejection::ProgramVersion { low: mount::VERSION, high: mount::VERSION });
+                }
                 MOUNT_PROGRAM::MOUNTPROC3_MNT => Self::Mount { path: input.opaque()? },
                 MOUNT_PROGRAM::MOUNTPROC3_DUMP => Self::ListMounts,
                 MOUNT_PROGRAM::MOUNTPROC3_EXPORT => Self::ListExports,
                 _ => Self::Null,
             }),
-            portmap::PROGRAM if procedure == PMAP_PROG::PMAPPROC_GETPORT as u32 => {
-                let mapping { prog, vers, prot, .. } = input.fixed()?;
-                let is_supported = supported_versions(prog).is_some_and(|versions| versions.contains(&vers));
-                Ok(Self::GetPort { is_served: is_supported && prot == portmap::IPPROTO_TCP })
-            }
+            portmap::PROGRAM => Query::decode(version, procedure, input).map(Self::Portmap),
             nfs3::PROGRAM if version == v4::VERSION => match procedure {
                 v4::COMPOUND => Ok(Self::Compound(v4::Request::decode(input)?)),
                 _ => Err(Rejection::Procedure),
@@ -112,8 +111,8 @@ impl Call {
 const fn supported_versions(program: u32) -> Option<RangeInclusive<u32>> {
     match program {
         nfs3::PROGRAM => Some(nfs3::VERSION..=v4::VERSION),
-        mount::PROGRAM => Some(mount::VERSION..=mount::VERSION),
-        portmap::PROGRAM => Some(portmap::VERSION..=portmap::VERSION),
+        mount::PROGRAM => Some(MOUNT_VERSION_MIN..=mount::VERSION),
+        portmap::PROGRAM => Some(crate::portmap::VERSIONS),
         _ => None,
     }
 }

@@ -4,6 +4,7 @@
 //! buffered only for addresses that some export admits, and need a share of their address's budget and of a global one to execute.
 //! The one record that a connection is receiving is outside both, so that stalled senders cannot exhaust them.
 
+use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,11 +13,12 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use gateway::AddressLease;
 use nfs3_types::rpc::{accept_stat_data, fragment_header};
+use parking_lot::Mutex;
 use runtime::limits::{Connections, PeerAddress, PerKey, Slot};
 use runtime::net::{ReadHalf, TcpListener, WriteHalf};
 use runtime::{ByteBudget, OnError, Shutdown, Tasks};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::{Server, TRANSFER_BYTES_MAX, rpc, v4};
 
@@ -32,13 +34,14 @@ const ADDRESS_BUDGET_BYTES: u64 = BUDGET_BYTES / 2;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(360);
 /// For receiving or sending one record.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(30);
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const CALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
+pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-struct Connection {
+pub struct Connection {
     server: Arc<Server>,
-    client: SocketAddr,
+    pub client: SocketAddr,
     /// The address that the client has connected to.
-    local: SocketAddr,
+    pub local: SocketAddr,
     writer: tokio::sync::Mutex<WriteHalf>,
     /// Stops the reading of calls. Those in progress complete, because they may be committing other clients' writes.
     closed: Shutdown,
@@ -47,6 +50,8 @@ struct Connection {
     address_budget: Arc<ByteBudget>,
     /// Set if the client has connected to a floating address.
     lease: Option<AddressLease>,
+    /// The callbacks that await their replies, by XID. A session has at most one.
+    callbacks: Mutex<HashMap<u32, oneshot::Sender<Bytes>>>,
 }
 
 /// Serves connections in `tasks` until it is shut down.
@@ -84,6 +89,7 @@ pub async fn serve(server: Server, listener: TcpListener, connections: Connectio
             slot,
             address_budget: address_budgets.get(address, || ByteBudget::new(ADDRESS_BUDGET_BYTES)),
             lease,
+            callbacks: Mutex::default(),
         });
         let budget = budget.clone();
         let calls = tasks.clone();
@@ -109,6 +115,10 @@ impl Connection {
                 return Ok(());
             }
             let record = clock.timeout(RECORD_TIMEOUT, reader.read_record(self)).await.map_err(io::Error::other)??;
+            if let Some(xid) = rpc::reply_xid(&record) {
+                self.finish_callback(xid, record);
+                continue;
+            }
             let record_bytes = record.len();
             self.server.calls.inc();
             let request = match rpc::decode(record) {
@@ -133,13 +143,30 @@ impl Connection {
             tasks.spawn("call", OnError::Log, async move {
                 let header = rpc::accepted(request.xid, accept_stat_data::SUCCESS);
                 let blocked_calls = connection.server.refusals.blocked_calls();
-                let executing = connection.server.execute(connection.client, connection.local, request);
+                let executing = connection.server.execute(&connection, request);
                 connection.send(header, AddressLease::scope(connection.lease.clone(), executing).await).await;
                 drop((slot, share));
                 if is_admitted && connection.server.refusals.blocked_calls() != blocked_calls {
                     Box::pin(connection.close_if_refused()).await;
                 }
             });
+        }
+    }
+
+    /// Sends a call to the client, and returns the reply unless that takes too long.
+    pub async fn call_back(&self, xid: u32, call: Bytes) -> Option<Bytes> {
+        let (sender, receiver) = oneshot::channel();
+        self.callbacks.lock().insert(xid, sender);
+        self.send(call, Bytes::new()).await;
+        let reply = self.server.clock.timeout(CALLBACK_TIMEOUT, receiver).await;
+        self.callbacks.lock().remove(&xid);
+        reply.ok()?.ok()
+    }
+
+    /// A reply that comes too late is dropped.
+    fn finish_callback(&self, xid: u32, reply: Bytes) {
+        if let Some(sender) = self.callbacks.lock().remove(&xid) {
+            let _ = sender.send(reply);
         }
     }
 
@@ -151,7 +178,7 @@ impl Connection {
         }
     }
 
-    /// Sends a reply as one fragment. If that fails, the stream is unusable and the connection is closed.
+    /// Sends a message as one fragment. If that fails, the stream is unusable and the connection is closed.
     async fn send(&self, header: Bytes, results: Bytes) {
         let mark = fragment_header::new((header.len() + results.len()) as u32, true).into_xdr_buf();
         let mut record = Bytes::copy_from_slice(&mark).chain(header).chain(results);

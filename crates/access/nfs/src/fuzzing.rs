@@ -9,8 +9,9 @@ use crate::handle::Handles;
 use crate::rpc::{self, Decoder};
 use crate::v4;
 
-/// Decodes an RPC record, and the handle and cookie in it.
+/// Decodes an RPC record as a reply and as a call, and the handle and cookie in it.
 pub fn call(bytes: &[u8]) {
+    let _ = v4::sequence_status(Bytes::copy_from_slice(bytes));
     let Some(Ok(request)) = rpc::decode(Bytes::copy_from_slice(bytes)) else { return };
     assert!(request.call.reply_bytes() <= crate::TRANSFER_BYTES_MAX as usize, "replies must be bounded");
     let Call::Nfs { handle, procedure } = request.call else { return };

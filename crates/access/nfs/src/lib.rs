@@ -1,4 +1,4 @@
-//! An NFS server over TCP, for versions 3 (RFC 1813), 4.1 and 4.2. NFS, MOUNT and the portmapper's `GETPORT` share one port.
+//! An NFS server over TCP, for versions 3 (RFC 1813), 4.1 and 4.2. NFS and MOUNT share one port.
 //!
 //! | module | responsibility |
 //! | --- | --- |
@@ -8,6 +8,7 @@
 //! | `duplicates` | the duplicate request cache |
 //! | `handle`, `cookie` | file handles and directory cookies, which are valid on every node and across restarts |
 //! | `mount`, `procedures` | the two protocols of version 3, translated into calls on a [`Gateway`] |
+//! | `portmap` | the portmapper on port 111, or the registration with the host's |
 //! | `v4` | versions 4.1 and 4.2, which share handles, cookies and the rules in `procedures` |
 //!
 //! The server has no durable state of its own. A crash loses only unstable writes, which clients then send again because
@@ -26,6 +27,7 @@ mod fifo_cache;
 pub mod fuzzing;
 mod handle;
 mod mount;
+mod portmap;
 mod procedures;
 mod refusals;
 mod rpc;
@@ -45,8 +47,10 @@ use runtime::{Clock, Metrics};
 use types::{Auditor, Credentials, Export};
 
 pub use self::connection::serve;
+pub use self::portmap::serve_portmapper;
 
 use self::call::{Call, Procedure};
+use self::connection::Connection;
 use self::convert::{Result, Status};
 use self::cookie::Cookies;
 use self::duplicates::DuplicateCache;
@@ -54,7 +58,7 @@ use self::fifo_cache::FifoCache;
 use self::handle::Handles;
 use self::procedures::Context;
 use self::refusals::RefusalLog;
-use self::rpc::{Request, encode};
+use self::rpc::Request;
 
 /// The largest `READ` or `WRITE`, in bytes.
 const TRANSFER_BYTES_MAX: u32 = 1 << 20;
@@ -67,7 +71,6 @@ const EXPORT_NAMES_MAX: usize = 4096;
 pub struct Server {
     gateway: Arc<Gateway>,
     clock: Clock,
-    port: u16,
     handles: Handles,
     cookies: Cookies,
     duplicates: DuplicateCache,
@@ -80,10 +83,9 @@ pub struct Server {
 }
 
 impl Server {
-    /// Creates a server for `port`. All nodes of a cluster must pass the same `secret`, which authenticates file handles.
+    /// Creates a server. All nodes of a cluster must pass the same `secret`, which authenticates file handles.
     pub fn new(
         gateway: Arc<Gateway>,
-        port: u16,
         secret: &[u8],
         auditor: Arc<dyn Auditor>,
         clock: Clock,
@@ -94,7 +96,6 @@ impl Server {
         Self {
             v4: v4::State::new(Arc::clone(&gateway), secret, retransmissions.clone(), limits),
             gateway,
-            port,
             handles: Handles::new(secret),
             cookies: Cookies::new(secret),
             duplicates: DuplicateCache::new(clock.clone(), retransmissions),
@@ -106,16 +107,17 @@ impl Server {
         }
     }
 
-    /// Executes a call that `client` has sent to the address `local`, and returns its encoded results.
-    async fn execute(&self, client: SocketAddr, local: SocketAddr, request: Request) -> Bytes {
+    /// Executes a call that has arrived on `connection`, and returns its encoded results.
+    async fn execute(&self, connection: &Arc<Connection>, request: Request) -> Bytes {
+        let client = connection.client;
         let Request { xid, credentials, call, encoded_call } = request;
         match call {
             Call::Null => Bytes::new(),
-            Call::GetPort { is_served } => encode(&u32::from(if is_served { self.port } else { 0 })),
+            Call::Portmap(query) => query.answer(connection.local),
             Call::Mount { path } => self.mount(client, credentials, &path).await,
             Call::ListMounts => mount::empty_list(),
             Call::ListExports => self.list_exports(client).await,
-            Call::Compound(compound) => Box::pin(v4::execute(self, client, local, credentials, compound)).await,
+            Call::Compound(compound) => Box::pin(v4::execute(self, connection, credentials, compound)).await,
             Call::Nfs { handle, procedure } => {
                 let absent_attributes = procedure.attributes_in_failure();
                 let key = (!procedure.is_idempotent())

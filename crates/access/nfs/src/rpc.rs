@@ -9,10 +9,13 @@ use nfs3_types::xdr_codec::{Pack, Unpack};
 use types::Credentials;
 
 use crate::call::Call;
+use crate::v4::Encoder;
 
 /// The limits of `opaque_auth` and `authsys_parms`.
-const AUTH_BYTES_MAX: usize = 400;
+pub const AUTH_BYTES_MAX: usize = 400;
 const GROUPS_MAX: u32 = 16;
+/// An encoded `opaque_auth` of the flavor `AUTH_NONE`.
+pub const NO_AUTHENTICATION: [u8; 8] = [0; 8];
 
 /// A decoded call.
 #[derive(Debug)]
@@ -104,6 +107,32 @@ impl Rejection {
 pub fn accepted(xid: u32, reply_data: accept_stat_data) -> Bytes {
     let reply = accepted_reply { verf: opaque_auth::default(), reply_data };
     encode(&rpc_msg { xid, body: msg_body::REPLY(reply_body::MSG_ACCEPTED(reply)) })
+}
+
+/// Encodes the header of a call, which the arguments must follow. `credentials` is an encoded `opaque_auth`.
+pub fn start_call(xid: u32, [program, version, procedure]: [u32; 3], credentials: &[u8]) -> Encoder {
+    let mut call = Encoder::default();
+    call.u32(xid).u32(msg_type::CALL as u32).u32(RPC_VERSION_2).u32(program).u32(version).u32(procedure);
+    call.raw(credentials).raw(&NO_AUTHENTICATION);
+    call
+}
+
+/// Returns the XID of a record that is a reply.
+pub fn reply_xid(mut record: &[u8]) -> Option<u32> {
+    let xid = record.try_get_u32().ok()?;
+    (record.try_get_u32().ok()? == msg_type::REPLY as u32).then_some(xid)
+}
+
+/// Returns the results in a reply, or `None` if the call was not executed.
+pub fn decode_results(reply: Bytes) -> Option<Decoder> {
+    const MSG_ACCEPTED: u32 = 0;
+    const SUCCESS: u32 = 0;
+    let mut input = Decoder::new(reply);
+    let _xid_and_type = input.fixed::<u64>().ok()?;
+    input.fixed::<u32>().ok().filter(|status| *status == MSG_ACCEPTED)?;
+    let _flavor = input.fixed::<u32>().ok()?;
+    let _verifier = input.opaque().ok()?;
+    (input.fixed::<u32>().ok()? == SUCCESS).then_some(input)
 }
 
 pub fn encode(value: &impl Pack) -> Bytes {

@@ -1,10 +1,11 @@
-//! NFS versions 4.1 (RFC 8881) and 4.2 (RFC 7862, RFC 8276), without pNFS, delegations, callbacks and RPCSEC_GSS.
+//! NFS versions 4.1 (RFC 8881) and 4.2 (RFC 7862, RFC 8276), without pNFS, delegations and RPCSEC_GSS.
 //!
 //! | module | responsibility |
 //! | --- | --- |
 //! | `request`, `opcode`, `attributes`, `xdr`, `status` | decoding and encoding |
 //! | `registry`, `session` | client IDs, leases, sessions and their reply caches, all local to this node |
 //! | `client`, `files` | a client's state IDs, and the cluster session that has its opens and locks |
+//! | `back_channel` | the notification of clients that wait for locks |
 //! | `handles` | the opens and closes that are committed after their replies |
 //! | `operations` | the execution of a `COMPOUND` |
 //!
@@ -12,6 +13,7 @@
 //! (docs/protocols/access.md#nfs-state).
 
 mod attributes;
+mod back_channel;
 mod client;
 mod files;
 mod handles;
@@ -26,6 +28,7 @@ mod xdr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use gateway::Gateway;
 use parking_lot::Mutex;
 use runtime::limits::{Ledger, LimitMetrics, Shares};
@@ -33,13 +36,17 @@ use runtime::metrics::Counter;
 use runtime::{OnError, Tasks};
 use types::Lin;
 
+#[cfg(feature = "fuzzing")]
+pub use self::back_channel::sequence_status;
 pub use self::handles::{Unlinking, maintain_handles};
 pub use self::operations::execute;
 use self::registry::Registry;
 #[cfg(feature = "fuzzing")]
 pub use self::request::OPERATIONS_MAX;
 pub use self::request::Request;
+pub use self::xdr::Encoder;
 use crate::Server;
+use crate::fifo_cache::FifoCache;
 use crate::handle::keyed_hash;
 
 pub const VERSION: u32 = 4;
@@ -52,6 +59,10 @@ const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CLIENTS: Shares = Shares { per_user: 2, per_address: 256, total: 1024 };
 /// A state ID takes about 250 bytes.
 const STATE_IDS: Shares = Shares { per_user: 65_536, per_address: 131_072, total: 524_288 };
+/// Further ones are not notified, and poll.
+const LOCK_WAITERS: Shares = Shares { per_user: 256, per_address: 512, total: 2048 };
+/// A name has at most 1 KiB, and 20 bytes on Linux.
+const LOCK_OWNER_NAMES_MAX: usize = 16_384;
 
 /// What a node keeps for version 4.
 pub struct State {
@@ -62,6 +73,9 @@ pub struct State {
     unlinking: Mutex<Vec<Lin>>,
     clients: Ledger,
     state_ids: Ledger,
+    lock_waiters: Ledger,
+    /// By their hashes. A notification needs the name, which a client sends only with an owner's first lock on a file.
+    lock_owner_names: Mutex<FifoCache<u64, Bytes>>,
     replays: Counter,
 }
 
@@ -74,6 +88,8 @@ impl State {
             unlinking: Mutex::default(),
             clients: Ledger::new("nfs_clients", CLIENTS, limits),
             state_ids: Ledger::new("nfs_state_ids", STATE_IDS, limits),
+            lock_waiters: Ledger::new("nfs_lock_waiters", LOCK_WAITERS, limits),
+            lock_owner_names: Mutex::new(FifoCache::new(LOCK_OWNER_NAMES_MAX)),
             replays,
         }
     }

@@ -1,8 +1,11 @@
 //! NFS sessions, whose slots make requests execute exactly once (RFC 8881, section 2.10.6). They are local to a node.
 
+use std::sync::{Arc, OnceLock};
+
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::back_channel::BackChannel;
 use super::request::{OPERATIONS_MAX, Sequence, array};
 use super::status::{Result, Status};
 use super::xdr::Encoder;
@@ -80,6 +83,8 @@ impl Channel {
 pub struct Session {
     pub key: SessionKey,
     pub channel: Channel,
+    /// Unset if the server cannot call the client in the way that it has asked for.
+    pub back_channel: OnceLock<Arc<BackChannel>>,
     slots: Mutex<Vec<Slot>>,
 }
 
@@ -112,7 +117,12 @@ pub enum Admission {
 
 impl Session {
     pub fn new(key: SessionKey, channel: Channel) -> Self {
-        Self { key, channel, slots: Mutex::new(vec![Slot::default(); channel.slots as usize]) }
+        Self {
+            key,
+            channel,
+            back_channel: OnceLock::new(),
+            slots: Mutex::new(vec![Slot::default(); channel.slots as usize]),
+        }
     }
 
     pub fn begin(&self, sequence: Sequence, fingerprint: u64) -> Result<Admission> {

@@ -19,7 +19,7 @@ const PORT_STEP: u16 = 100;
 const NETWORK_PORT: u16 = 7400;
 const METRICS_PORT: u16 = 7401;
 const CONSOLE_PORT: u16 = 7480;
-const NFS_PORT: u16 = 2049;
+pub(super) const NFS_PORT: u16 = 2049;
 const NUMBER_MODE: u32 = 0o600;
 
 /// The directory that `--data-dir` names, and the set of default ports of its node.

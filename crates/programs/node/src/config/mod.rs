@@ -149,6 +149,15 @@ pub struct NfsConfig {
     /// Whether a caller's supplementary groups come from this host's NSS instead of the call.
     #[serde(default)]
     pub manage_gids: bool,
+    /// Whether to serve port 111, or register with the host's `rpcbind`; see [`Self::has_portmapper`].
+    pub portmapper: Option<bool>,
+}
+
+impl NfsConfig {
+    /// An IP address has one portmapper, so by default only the node with the standard port uses it.
+    pub fn has_portmapper(&self) -> bool {
+        self.portmapper.unwrap_or(self.listen.port() == instance::NFS_PORT)
+    }
 }
 
 /// The Prometheus endpoint. Like NFS, it admits clients by their address.

@@ -63,7 +63,7 @@ impl Overrides {
         }
         if file.is_none() {
             let address = instance.and_then(|instance| instance.nfs_listener(listen.ip()));
-            config.nfs = address.map(|listen| NfsConfig { listen, manage_gids: false });
+            config.nfs = address.map(|listen| NfsConfig { listen, manage_gids: false, portmapper: None });
         }
         config.completed(path)
     }

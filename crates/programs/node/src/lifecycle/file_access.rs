@@ -40,7 +40,7 @@ pub fn new_gateway(daemon: &Arc<Daemon>, state: ReplicatedState) -> Gateway {
 /// A port cannot be bound, or a certificate cannot be loaded.
 pub async fn start(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
     let listener = match &daemon.config.nfs {
-        Some(nfs) => Some((runtime::net::listen(nfs.listen).await?, nfs.listen.port())),
+        Some(nfs) => Some(runtime::net::listen(nfs.listen).await?),
         None => None,
     };
     let links = match daemon.config.share.clone() {
@@ -59,21 +59,25 @@ pub async fn start(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
 /// Starts the servers, and reports a panic in the gateway's tasks.
 async fn supervise(
     daemon: &Daemon,
-    listener: Option<(TcpListener, u16)>,
+    listener: Option<TcpListener>,
     links: Option<share::Listener>,
 ) -> Result<(), NodeError> {
     // The daemon owns the sender, so this cannot fail.
     let _ = daemon.serving.subscribe().wait_for(|is_serving| *is_serving).await.map(drop);
     let Ok(member) = daemon.member() else { return Ok(()) };
-    if let Some((listener, port)) = listener {
+    if let Some(listener) = listener {
         let Platform { clock, metrics, .. } = &member.platform;
         let secret = format!("{} {}", member.identity.cluster, member.gear_seed);
         let auditor = Arc::clone(&daemon.observations);
         let gateway = Arc::clone(&member.gateway);
         let limits = &daemon.limits.metrics;
-        let server = nfs::Server::new(gateway, port, secret.as_bytes(), auditor, clock.clone(), metrics, limits);
+        let server = nfs::Server::new(gateway, secret.as_bytes(), auditor, clock.clone(), metrics, limits);
         let tasks = member.file_servers.child("nfs");
         tasks.spawn("listener", OnError::Exit, nfs::serve(server, listener, daemon.limits.nfs.clone(), tasks.clone()));
+        if let Some(config) = daemon.config.nfs.as_ref().filter(|config| config.has_portmapper()) {
+            let serving = nfs::serve_portmapper(config.listen, daemon.limits.nfs.clone(), clock.clone(), tasks.clone());
+            tasks.spawn("portmapper", OnError::Log, serving);
+        }
     }
     if let Some(links) = links {
         let state = member.state.clone();

@@ -10,6 +10,7 @@ pub mod client4;
 mod costs;
 mod deferred;
 mod groups;
+mod lock_waiters;
 mod nodes;
 mod protocol;
 mod tiering;

@@ -1,11 +1,12 @@
 //! Byte-range locks. They are the cluster's own, so they conflict with those of every mount and node.
 
 use bytes::Bytes;
-use types::{Change, FileKind, Lock, LockKind, LockMode, LockRange, SessionId};
+use types::{Change, FileKind, HeldLock, Lock, LockKind, LockMode, LockRange, SessionId};
 use vfs::{Node, View};
 
 use super::Compound;
 use crate::procedures::Context;
+use crate::v4::back_channel::{WAITER_LIFETIME, Waiter};
 use crate::v4::files::{Kind, READ, WRITE};
 use crate::v4::request::{self, READ_LT, WRITE_LT};
 use crate::v4::status::{Result, Status};
@@ -13,7 +14,7 @@ use crate::v4::xdr::StateId;
 
 impl Compound<'_> {
     pub(super) async fn lock(&mut self, request: request::Lock) -> Result<()> {
-        let request::Lock { mode, is_reclaim, range, state, new_owner } = request;
+        let request::Lock { mode, is_blocking, is_reclaim, range, state, new_owner } = request;
         let (context, node) = self.inode(Status::ISDIR)?;
         let client = self.client()?;
         let mut guard = client.lock().await?;
@@ -30,7 +31,7 @@ impl Compound<'_> {
             (false, false) => return Err(Status::GRACE),
             _ => {}
         }
-        let owner = new_owner.map_or(given.owner, |owner| self.lock_owner(&owner));
+        let owner = new_owner.map_or(given.owner, |name| self.remember_lock_owner(name));
         let lock = Lock { kind: LockKind::Range, owner, range, mode };
         // Snapshots are immutable, so locks in them always succeed.
         let is_live = node.view == View::Head;
@@ -46,6 +47,9 @@ impl Compound<'_> {
             if known.is_none() {
                 client.files.lock().remove(state.id.other);
             }
+            if is_blocking {
+                self.notify_when_free(context.export_id, node, lock);
+            }
             return Err(self.deny(conflict));
         }
         if is_reclaim && is_live {
@@ -54,6 +58,30 @@ impl Compound<'_> {
         let id = client.files.lock().advance(state);
         self.return_state(id);
         Ok(())
+    }
+
+    /// Returns the result flags of `OPEN` that describe locks.
+    pub(super) fn locking_flags(&self) -> u32 {
+        const LOCKTYPE_POSIX: u32 = 0x4;
+        const MAY_NOTIFY_LOCK: u32 = 0x20;
+        LOCKTYPE_POSIX | if self.back_channel().is_some() { MAY_NOTIFY_LOCK } else { 0 }
+    }
+
+    /// Returns `None` if the client is left to poll.
+    fn notify_when_free(&self, export_id: u64, node: Node, lock: Lock) -> Option<()> {
+        let back_channel = self.back_channel()?;
+        let client = self.client().ok()?;
+        let owner = self.server.v4.lock_owner_names.lock().get(&lock.owner)?.clone();
+        let account = self.server.v4.lock_waiters.account(&client.id.to_string(), self.route().peer.into());
+        back_channel.add_waiter(Waiter {
+            lin: node.lin,
+            wanted: HeldLock { session: client.session_id()?, lock },
+            handle: self.server.handles.encode(export_id, node),
+            owner,
+            expiry: self.server.clock.now() + WAITER_LIFETIME,
+            _charge: account.charge(1).ok()?,
+        });
+        Some(())
     }
 
     pub(super) async fn test_lock(&mut self, mode: LockMode, range: LockRange, owner: Bytes) -> Result<()> {
@@ -123,6 +151,12 @@ impl Compound<'_> {
 
     fn lock_owner(&self, owner: &[u8]) -> u64 {
         self.server.v4.hash("lock owner", &[owner])
+    }
+
+    fn remember_lock_owner(&self, name: Bytes) -> u64 {
+        let owner = self.lock_owner(&name);
+        self.server.v4.lock_owner_names.lock().get_or_insert_with(owner, || name);
+        owner
     }
 
     /// Appends `LOCK4denied`. It does not reveal the holder.

@@ -25,6 +25,7 @@ use super::request::{Operation, Request, Sequence};
 use super::session::Session;
 use super::status::{Result, Status};
 use super::xdr::{Bitmap, Encoder, StateId};
+use crate::connection::Connection;
 use crate::procedures::Context;
 use crate::{OUTAGE_MIN, Server};
 
@@ -55,6 +56,7 @@ struct Occupied {
 
 struct Compound<'a> {
     server: &'a Server,
+    connection: &'a Arc<Connection>,
     peer: SocketAddr,
     local: SocketAddr,
     credentials: Credentials,
@@ -70,11 +72,10 @@ struct Compound<'a> {
     output: Encoder,
 }
 
-/// Executes a request that `peer` has sent to the address `local`, and returns the encoded results.
+/// Executes a request that has arrived on `connection`, and returns the encoded results.
 pub async fn execute(
     server: &Server,
-    peer: SocketAddr,
-    local: SocketAddr,
+    connection: &Arc<Connection>,
     credentials: Credentials,
     mut request: Request,
 ) -> Bytes {
@@ -88,8 +89,9 @@ pub async fn execute(
     }
     let mut compound = Compound {
         server,
-        peer,
-        local,
+        connection,
+        peer: connection.client,
+        local: connection.local,
         credentials,
         request,
         slot: None,
@@ -188,10 +190,10 @@ impl<'a> Compound<'a> {
             O::Invalid(status) => done(Err(status)),
 
             O::ExchangeId { verifier, owner, is_update } => Box::pin(self.exchange_id(verifier, owner, is_update)),
-            O::CreateSession { client, sequence, fore, back } => {
-                Box::pin(self.create_session(client, sequence, fore, back))
+            O::CreateSession { client, sequence, fore, back, callback } => {
+                Box::pin(self.create_session(client, sequence, fore, back, callback))
             }
-            O::BindConnection { session } => done(self.bind_connection(session)),
+            O::BindConnection { session, direction } => done(self.bind_connection(session, direction)),
             O::DestroySession { session } => {
                 done(self.server.v4.registry.lock().destroy_session(self.route(), session))
             }

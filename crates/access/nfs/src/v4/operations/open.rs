@@ -58,7 +58,6 @@ impl Target {
 
 impl Compound<'_> {
     pub(super) async fn open(&mut self, Open { share, wanted_delegation, owner, create, claim }: Open) -> Result<()> {
-        const LOCKTYPE_POSIX: u32 = 4;
         let client = self.client()?;
         let is_reclaim = matches!(claim, Claim::Previous);
         if !is_reclaim && !client.has_reclaimed() {
@@ -94,7 +93,8 @@ impl Compound<'_> {
         self.set_current(Object::Inode(context, node), Some(target.stat));
         self.return_state(id);
         let (before, after) = target.directory_changes;
-        self.output.change_info(before, after).u32(LOCKTYPE_POSIX).bitmap(target.attributes_set);
+        let flags = self.locking_flags();
+        self.output.change_info(before, after).u32(flags).bitmap(target.attributes_set);
         self.decline_delegation(wanted_delegation);
         Ok(())
     }

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use types::NfsRefusal;
 
 use super::{Compound, Occupied, RPC_HEADER_BYTES};
+use crate::v4::back_channel::{BackChannel, Callback};
 use crate::v4::client::Client;
 use crate::v4::registry::{Created, Identity, Route};
-use crate::v4::request::Sequence;
+use crate::v4::request::{Direction, Sequence};
 use crate::v4::session::{Admission, Channel, SessionKey};
 use crate::v4::status::{Result, Status};
 
@@ -75,7 +76,9 @@ impl Compound<'_> {
         sequence: u32,
         fore: Channel,
         back: Channel,
+        callback: Option<Callback>,
     ) -> Result<()> {
+        const CONN_BACK_CHAN: u32 = 0x2;
         let registry = &self.server.v4.registry;
         let key = SessionKey { client, random: self.server.gateway.client_options().seed.u64() };
         let wanted = Created { sequence, key, fore, back };
@@ -86,23 +89,52 @@ impl Compound<'_> {
         for client in ended {
             client.end().await;
         }
-        // The reply cache is not persistent, and there is no back channel.
-        let flags = 0;
+        let is_bound = callback.is_some_and(|callback| self.create_back_channel(created.key, callback));
+        // The reply cache is not persistent.
+        let flags = if is_bound { CONN_BACK_CHAN } else { 0 };
         created.key.encode(&mut self.output).u32(created.sequence).u32(flags);
         created.fore.encode(&mut self.output);
         created.back.encode(&mut self.output);
         Ok(())
     }
 
-    /// Any connection from the client's address may use a session, so this only checks that it exists.
-    pub(super) fn bind_connection(&mut self, key: SessionKey) -> Result<()> {
+    /// Returns whether it uses this connection.
+    fn create_back_channel(&self, key: SessionKey, callback: Callback) -> bool {
+        let found = self.server.v4.registry.lock().session(self.route(), key, self.server.clock.now());
+        let Ok((_, session)) = found else { return false };
+        let binds_connection = callback.binds_connection;
+        let new = || BackChannel::new(Arc::clone(&self.server.gateway), key, self.request.minor_version, callback);
+        let back_channel = session.back_channel.get_or_init(new);
+        if binds_connection {
+            back_channel.bind(Arc::downgrade(self.connection));
+        }
+        binds_connection
+    }
+
+    /// Any connection from the client's address may use the fore channel. The back channel uses the one that was bound last.
+    pub(super) fn bind_connection(&mut self, key: SessionKey, direction: Direction) -> Result<()> {
         const FORE: u32 = 1;
-        self.server.v4.registry.lock().session(self.route(), key, self.server.clock.now())?;
-        key.encode(&mut self.output).u32(FORE).bool(false);
+        const BACK: u32 = 2;
+        let (_, session) = self.server.v4.registry.lock().session(self.route(), key, self.server.clock.now())?;
+        let channels = match (direction, session.back_channel.get()) {
+            (Direction::Fore, _) | (Direction::ForeOrBoth, None) => FORE,
+            (_, None) => return Err(Status::INVAL),
+            (_, Some(back_channel)) => {
+                back_channel.bind(Arc::downgrade(self.connection));
+                if direction == Direction::Back { BACK } else { FORE | BACK }
+            }
+        };
+        key.encode(&mut self.output).u32(channels).bool(false);
         Ok(())
     }
 
+    /// Returns that of the request's session, if the client expects callbacks.
+    pub(super) fn back_channel(&self) -> Option<&Arc<BackChannel>> {
+        self.slot.as_ref()?.session.back_channel.get().filter(|back_channel| back_channel.is_wanted())
+    }
+
     pub(super) fn sequence(&mut self, sequence: Sequence) -> Result<()> {
+        const CB_PATH_DOWN_SESSION: u32 = 0x200;
         let state = &self.server.v4;
         let (client, session) =
             state.registry.lock().session(self.route(), sequence.session, self.server.clock.now())?;
@@ -114,7 +146,8 @@ impl Compound<'_> {
             return Err(Status::REQ_TOO_BIG);
         }
         let highest_slot = channel.slots - 1;
-        let status_flags = 0;
+        let is_down = session.back_channel.get().is_some_and(|back_channel| back_channel.is_down());
+        let status_flags = if is_down { CB_PATH_DOWN_SESSION } else { 0 };
         sequence.session.encode(&mut self.output).u32(sequence.number).u32(sequence.slot);
         self.output.u32(highest_slot).u32(highest_slot).u32(status_flags);
         channel.check_reply(RPC_HEADER_BYTES + self.output.len(), sequence.must_cache)?;

@@ -7,19 +7,24 @@ use bytes::Bytes;
 use types::{Clearing, Device, FileKind, LockMode, LockRange, Seek, XattrMode};
 use vfs::Fallocate;
 
-use super::{Claim, Create, CreateMode, Lock, OPERATIONS_MAX, Open, Operation, READ_LT, Request, Sequence, WRITE_LT};
+use super::{
+    Claim, Create, CreateMode, Direction, Lock, OPERATIONS_MAX, Open, Operation, READ_LT, Request, Sequence, WRITE_LT,
+};
 use crate::TRANSFER_BYTES_MAX;
 use crate::call::DIRECTORY_BYTES_MAX;
-use crate::rpc::{Decoder, Rejection, decode_auth_sys};
+use crate::rpc::{AUTH_BYTES_MAX, Decoder, NO_AUTHENTICATION, Rejection, decode_auth_sys};
 use crate::v4::attributes::{NewAttributes, OF_EXCLUSIVE_CREATE};
+use crate::v4::back_channel::{self, Callback};
 use crate::v4::files::Share;
 use crate::v4::opcode;
 use crate::v4::session::{Channel, SessionKey};
 use crate::v4::status::{Result, Status};
-use crate::v4::xdr::{Bitmap, StateId};
+use crate::v4::xdr::{Bitmap, Encoder, StateId};
 
 /// `NFS4_OPAQUE_LIMIT`, for tags and owners.
 const OPAQUE_BYTES_MAX: usize = 1024;
+const READW_LT: u32 = 3;
+const WRITEW_LT: u32 = 4;
 const TESTED_IDS_MAX: u32 = 256;
 const CALLBACK_FLAVORS_MAX: u32 = 16;
 /// Enough to tell a retransmission from another request, without hashing the data of a write.
@@ -73,10 +78,10 @@ impl Operation {
             opcode::LINK => Self::Link { name: name(input)? },
             opcode::LOCK => Self::Lock(decode_lock(input)?),
             opcode::LOCKT => {
-                Self::TestLock { mode: lock_mode(input)?, range: lock_range(input)?, owner: owner(input)? }
+                Self::TestLock { mode: lock_mode(input.fixed()?)?, range: lock_range(input)?, owner: owner(input)? }
             }
             opcode::LOCKU => {
-                lock_mode(input)?;
+                lock_mode(input.fixed()?)?;
                 skip_word(input)?;
                 Self::Unlock { state: StateId::decode(input)?, range: lock_range(input)? }
             }
@@ -210,42 +215,54 @@ fn decode_create_session(input: &mut Decoder) -> Result<Operation> {
     let flags = input.fixed::<u32>()?;
     let fore = Channel::decode(input)?;
     let back = Channel::decode(input)?;
-    let _callback_program = input.fixed::<u32>()?;
-    array(input, CALLBACK_FLAVORS_MAX, skip_callback_security)?;
+    let program = input.fixed()?;
+    let credentials = array(input, CALLBACK_FLAVORS_MAX, callback_credentials)?.into_iter().flatten().next();
     if flags & !DEFINED_FLAGS != 0 {
         return Err(Status::INVAL);
     }
-    Ok(Operation::CreateSession { client, sequence, fore, back })
+    let callback = credentials.filter(|_| back.operations >= back_channel::OPERATIONS).map(|credentials| Callback {
+        program,
+        credentials,
+        binds_connection: flags & CONN_BACK_CHAN != 0,
+    });
+    Ok(Operation::CreateSession { client, sequence, fore, back, callback })
 }
 
-fn skip_callback_security(input: &mut Decoder) -> Result<()> {
+/// Reads `callback_sec_parms4`, and returns it as an encoded `opaque_auth` if the server can use it.
+fn callback_credentials(input: &mut Decoder) -> Result<Option<Bytes>> {
     const AUTH_NONE: u32 = 0;
     const AUTH_SYS: u32 = 1;
     const RPCSEC_GSS: u32 = 6;
     match input.fixed()? {
-        AUTH_NONE => {}
-        AUTH_SYS => drop(decode_auth_sys(input)?),
+        AUTH_NONE => Ok(Some(Bytes::from_static(&NO_AUTHENTICATION))),
+        AUTH_SYS => {
+            let mut body = input.rest().clone();
+            decode_auth_sys(input)?;
+            body.truncate(body.len() - input.rest().len());
+            let mut credentials = Encoder::default();
+            credentials.u32(AUTH_SYS).opaque(&body);
+            Ok((body.len() <= AUTH_BYTES_MAX).then(|| credentials.0.into()))
+        }
         RPCSEC_GSS => {
             let _service = input.fixed::<u32>()?;
             let _handles = [input.opaque()?, input.opaque()?];
+            Ok(None)
         }
-        _ => return Err(Status::BADXDR),
+        _ => Err(Status::BADXDR),
     }
-    Ok(())
 }
 
 fn decode_bind_connection(input: &mut Decoder) -> Result<Operation> {
-    const FORE: u32 = 1;
-    const FORE_OR_BOTH: u32 = 3;
     let session = SessionKey::decode(input)?;
-    let direction = input.fixed()?;
+    let direction = match input.fixed::<u32>()? {
+        1 => Direction::Fore,
+        2 => Direction::Back,
+        3 => Direction::ForeOrBoth,
+        7 => Direction::BackOrBoth,
+        _ => return Err(Status::INVAL),
+    };
     let _rdma = input.fixed::<bool>()?;
-    // There is no back channel.
-    if matches!(direction, FORE | FORE_OR_BOTH) {
-        Ok(Operation::BindConnection { session })
-    } else {
-        Err(Status::INVAL)
-    }
+    Ok(Operation::BindConnection { session, direction })
 }
 
 fn decode_create(input: &mut Decoder) -> Result<Create> {
@@ -323,21 +340,27 @@ fn decode_create_mode(input: &mut Decoder) -> Result<(CreateMode, NewAttributes)
 }
 
 fn decode_lock(input: &mut Decoder) -> Result<Lock> {
-    let mode = lock_mode(input)?;
+    let kind = input.fixed()?;
+    let mode = lock_mode(kind)?;
+    let is_blocking = matches!(kind, READW_LT | WRITEW_LT);
     let is_reclaim = input.fixed()?;
     let range = lock_range(input)?;
     let has_new_owner = input.fixed::<bool>()?;
     let _open_sequence = has_new_owner.then(|| input.fixed::<u32>()).transpose()?;
     let state = StateId::decode(input)?;
     let _lock_sequence = input.fixed::<u32>()?;
-    Ok(Lock { mode, is_reclaim, range, state, new_owner: has_new_owner.then(|| owner(input)).transpose()? })
+    Ok(Lock {
+        mode,
+        is_blocking,
+        is_reclaim,
+        range,
+        state,
+        new_owner: has_new_owner.then(|| owner(input)).transpose()?,
+    })
 }
 
-/// A client that wants to wait for a lock polls for it.
-fn lock_mode(input: &mut Decoder) -> Result<LockMode> {
-    const READW_LT: u32 = 3;
-    const WRITEW_LT: u32 = 4;
-    match input.fixed::<u32>()? {
+const fn lock_mode(kind: u32) -> Result<LockMode> {
+    match kind {
         READ_LT | READW_LT => Ok(LockMode::Shared),
         WRITE_LT | WRITEW_LT => Ok(LockMode::Exclusive),
         _ => Err(Status::BADXDR),

@@ -8,6 +8,7 @@ use vfs::Fallocate;
 
 pub use self::decode::array;
 use super::attributes::NewAttributes;
+use super::back_channel::Callback;
 use super::files::Share;
 use super::session::{Channel, SessionKey};
 use super::status::Status;
@@ -51,9 +52,11 @@ pub enum Operation {
         sequence: u32,
         fore: Channel,
         back: Channel,
+        callback: Option<Callback>,
     },
     BindConnection {
         session: SessionKey,
+        direction: Direction,
     },
     DestroySession {
         session: SessionKey,
@@ -233,11 +236,22 @@ pub enum Claim {
 #[derive(Debug)]
 pub struct Lock {
     pub mode: LockMode,
+    /// Whether the client will wait if the lock is denied.
+    pub is_blocking: bool,
     pub is_reclaim: bool,
     pub range: LockRange,
     /// That of the open file if there is a new owner, and otherwise that of the owner's locks.
     pub state: StateId,
     pub new_owner: Option<Bytes>,
+}
+
+/// `channel_dir_from_client4`: the channels that a connection is to carry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Fore,
+    Back,
+    ForeOrBoth,
+    BackOrBoth,
 }
 
 impl Request {
