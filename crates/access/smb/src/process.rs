@@ -153,6 +153,8 @@ impl Process {
         // An upgrade may have replaced the file.
         command.args([program.trim_end_matches(" (deleted)"), SERVER_COMMAND]);
         command.env_clear().env("PATH", PATH);
+        // Without it, glibc examines that file again for each time that Samba formats.
+        command.env("TZ", ":/etc/localtime");
         command.envs(std::env::var_os("LD_LIBRARY_PATH").map(|path| ("LD_LIBRARY_PATH", path)));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(cannot("run setpriv"))?;

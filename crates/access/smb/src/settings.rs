@@ -256,6 +256,8 @@ kernel change notify = no
 # Whoever watches a tree must not learn the names in directories that they cannot list.
 honor change notify privilege = yes
 map archive = no
+# The mount only buffers a small write, which takes less time than handing it to a thread.
+aio write size = 65536
 vfs objects = {MODULES}
 # The server takes reads and denials from these lines of the log.
 full_audit:syslog = no
