@@ -155,6 +155,9 @@ impl Process {
         command.env_clear().env("PATH", PATH);
         // Without it, glibc examines that file again for each time that Samba formats.
         command.env("TZ", ":/etc/localtime");
+        // Above the largest SMB message and a write buffer, whose pages would otherwise be faulted in for each use; see mallopt(3).
+        command.env("MALLOC_MMAP_THRESHOLD_", (16 << 20).to_string());
+        command.env("MALLOC_TRIM_THRESHOLD_", (32 << 20).to_string());
         command.envs(std::env::var_os("LD_LIBRARY_PATH").map(|path| ("LD_LIBRARY_PATH", path)));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(cannot("run setpriv"))?;

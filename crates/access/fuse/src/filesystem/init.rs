@@ -27,7 +27,9 @@ const BACKGROUND_REQUESTS_MAX: u16 = 64;
 impl Filesystem {
     pub(super) fn negotiate(&self, config: &mut KernelConfig) {
         // With this capability the kernel would check permissions in spite of the mount options.
-        let unwanted = if self.is_pinned() { InitFlags::FUSE_POSIX_ACL } else { InitFlags::empty() };
+        let mut unwanted = if self.is_pinned() { InitFlags::FUSE_POSIX_ACL } else { InitFlags::empty() };
+        // Samba examines every entry that it lists, which would otherwise take a lookup each.
+        unwanted.set(InitFlags::FUSE_READDIRPLUS_AUTO, self.0.is_for_server);
         // Each call fails only for a value that the kernel or the library does not support.
         let _ = config.add_capabilities(CAPABILITIES.difference(unwanted) & config.capabilities());
         let _ = config.set_max_write(WRITE_BYTES_MAX);

@@ -101,8 +101,9 @@ impl<T> Handles<T> {
 struct OpenFile {
     handle: FileHandle,
     flags: OFlags,
-    /// Whether the kernel keeps the page cache coherent with writes that bypass it, as Linux 6.6 and later do.
-    has_coherent_direct_io: bool,
+    /// Whether it is meant for writing only, and the kernel keeps the page cache coherent with writes that bypass it, as Linux 6.6
+    /// and later do.
+    prefers_direct_io: bool,
 }
 
 impl OpenFile {
@@ -116,7 +117,7 @@ impl OpenFile {
     /// A handle that only writes saves a copy: the kernel would drop its pages when it next sees the modification time.
     fn bypasses_page_cache(&self) -> bool {
         let appends = self.is_writer() && self.flags.contains(OFlags::APPEND);
-        appends || (self.flags.contains(OFlags::WRONLY) && self.has_coherent_direct_io)
+        appends || self.prefers_direct_io
     }
 
     fn write_mode(&self, offset: u64, length: usize, appends: bool) -> WriteMode {

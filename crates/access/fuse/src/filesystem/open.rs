@@ -72,8 +72,10 @@ impl Drop for Opened {
 
 impl State {
     fn opened(self: &Arc<Self>, stat: Stat, handle: vfs::FileHandle, flags: OFlags) -> Opened {
-        let has_coherent_direct_io = self.has_coherent_direct_io.load(Ordering::Relaxed);
-        Opened { state: Arc::clone(self), stat, file: Some(OpenFile { handle, flags, has_coherent_direct_io }) }
+        // Samba opens every file for reading too.
+        let only_writes = flags.contains(OFlags::WRONLY) || (self.is_for_server && flags.contains(OFlags::CREATE));
+        let prefers_direct_io = only_writes && self.has_coherent_direct_io.load(Ordering::Relaxed);
+        Opened { state: Arc::clone(self), stat, file: Some(OpenFile { handle, flags, prefers_direct_io }) }
     }
 
     /// Looks up a name. For a second attempt to open it, keeps the file from being deleted until the open arrives.
