@@ -185,8 +185,10 @@ mod tests {
     }
 
     #[test]
-    fn only_nfs_and_mount_over_tcp_have_a_port() {
-        for (program, protocol, port) in [(NFS, TCP, 2049), (MOUNT, TCP, 2049), (MOUNT, UDP, 0), (NLM, TCP, 0)] {
+    fn only_what_is_served_has_a_port() {
+        for (program, protocol, port) in
+            [(NFS, TCP, 2049), (MOUNT, TCP, 2049), (MOUNT, UDP, 0), (NLM, TCP, 0), (PORTMAP, TCP, 111)]
+        {
             let reply = reply_to_datagram(call([PORTMAP, 2, 3], &[program, 3, protocol, 0]), server()).unwrap();
             assert_eq!(rpc::decode_results(reply).unwrap().fixed::<u32>(), Ok(port));
         }

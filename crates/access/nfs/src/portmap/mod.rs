@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nfs3_types::portmap::{IPPROTO_TCP, PMAP_PORT, mapping};
+use nfs3_types::portmap::{self, IPPROTO_TCP, PMAP_PORT, mapping};
 use nfs3_types::xdr_codec::{List, Opaque};
 use nfs3_types::{mount, nfs3};
 use runtime::limits::Connections;
@@ -36,8 +36,8 @@ const REGISTRATION_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
 pub enum Query {
-    Port { is_served: bool },
-    Address { is_served: bool },
+    Port { program: u32, is_tcp: bool },
+    Address { program: u32, is_tcp: bool },
     List,
 }
 
@@ -48,18 +48,17 @@ impl Query {
         const GETADDR: u32 = 3;
         const DUMP: u32 = 4;
         const GETVERSADDR: u32 = 9;
-        let has_program = |wanted: u32| SERVICES.iter().any(|(program, _)| *program == wanted);
         match (version, procedure) {
             (2, GETPORT) => {
                 let mapping { prog, prot, .. } = input.fixed()?;
-                Ok(Self::Port { is_served: has_program(prog) && prot == IPPROTO_TCP })
+                Ok(Self::Port { program: prog, is_tcp: prot == IPPROTO_TCP })
             }
             (2, DUMP) => Ok(Self::List),
             (3 | 4, GETADDR) | (4, GETVERSADDR) => {
                 let program = input.fixed()?;
                 let _version = input.fixed::<u32>()?;
                 let transport = input.opaque()?;
-                Ok(Self::Address { is_served: has_program(program) && transport.starts_with(b"tcp") })
+                Ok(Self::Address { program, is_tcp: transport.starts_with(b"tcp") })
             }
             _ => Err(Rejection::Procedure),
         }
@@ -67,14 +66,19 @@ impl Query {
 
     /// Returns the encoded results for a client that can reach the server at `nfs`.
     pub fn answer(self, nfs: SocketAddr) -> Bytes {
-        let port = u32::from(nfs.port());
+        let port_of = |wanted: u32, is_tcp: bool| match wanted {
+            // `rpcinfo` asks for this first.
+            portmap::PROGRAM => Some(PMAP_PORT),
+            _ => (is_tcp && SERVICES.iter().any(|(program, _)| *program == wanted)).then_some(nfs.port()),
+        };
         match self {
-            Self::Port { is_served } => encode(&if is_served { port } else { 0 }),
-            Self::Address { is_served } => {
-                let address = if is_served { universal_address(nfs) } else { String::new() };
-                encode(&Opaque::owned(address.into_bytes()))
+            Self::Port { program, is_tcp } => encode(&port_of(program, is_tcp).map_or(0, u32::from)),
+            Self::Address { program, is_tcp } => {
+                let address = port_of(program, is_tcp).map(|port| universal_address(SocketAddr::new(nfs.ip(), port)));
+                encode(&Opaque::owned(address.unwrap_or_default().into_bytes()))
             }
             Self::List => {
+                let port = u32::from(nfs.port());
                 encode(&List(SERVICES.map(|(prog, vers)| mapping { prog, vers, prot: IPPROTO_TCP, port }).to_vec()))
             }
         }
