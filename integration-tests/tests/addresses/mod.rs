@@ -173,6 +173,7 @@ fn lock_follows_its_address_to_another_node() {
     let home = first.lookup("home").unwrap();
     let file = first.open(&home, "file", BOTH, 0).unwrap();
     first.lock(&file, 0, false).unwrap();
+    Session::new(connect(V4), "forgetful").open(&home, "reserved", BOTH, BOTH).unwrap();
     let verifier = first.write(&file, 0, b"old").unwrap();
     lan.cluster.node(old).signal(Signal::STOP).unwrap();
 
@@ -183,6 +184,8 @@ fn lock_follows_its_address_to_another_node() {
     second.reclaim_complete();
     assert_ne!(second.write(&file, 0, b"new").unwrap(), verifier, "the client must send its writes again");
     second.commit(&file).unwrap();
+    Session::new(connect(V4), "forgetful");
+    second.open(&home, "reserved", BOTH, 0).expect("a client that reclaims nothing takes its session over too");
 
     lan.cluster.node(old).signal(Signal::CONT).unwrap();
     eventually("the node to notice", || lan.cluster.node(old).log().contains("released a floating address"));

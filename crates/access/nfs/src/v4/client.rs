@@ -138,7 +138,8 @@ impl Client {
     pub async fn maintain_handles(&self) {
         let Ok(_running) = self.maintaining_handles.try_lock() else { return };
         if let Ok(mut guard) = self.lock().await {
-            guard.commit_deferred(Due::At(self.now())).await;
+            // A failure is retried in the next round.
+            let _ = guard.commit_deferred(Due::At(self.now())).await;
         }
     }
 
@@ -250,14 +251,16 @@ impl ClientGuard<'_> {
     }
 
     /// Commits deferred opens and closes. After a failure they remain due.
-    pub async fn commit_deferred(&mut self, due: Due) {
+    pub async fn commit_deferred(&mut self, due: Due) -> Result<()> {
         // Until the client has finished reclaiming, it may come back for any handle. If its address has moved, a new session
         // would hide the one that it has on another node.
         let may_commit = self.client.has_reclaimed() && (self.session.is_some() || !self.client.is_cut_off());
-        if may_commit && self.open_deferred(due).await.is_ok() {
+        if may_commit {
+            self.open_deferred(due).await?;
             let closed = self.client.handles.lock().take_closes(due);
             self.release(closed.into_iter().map(|lin| Change::CloseHandle { lin }).collect()).await;
         }
+        Ok(())
     }
 
     async fn open_deferred(&mut self, due: Due) -> Result<()> {
@@ -305,10 +308,14 @@ impl ClientGuard<'_> {
         self.resume_matching(|_| true).await
     }
 
-    /// Takes over any session that the client had at this address and port, even if it has reclaimed nothing. That fences the
+    /// Takes over any session that the client had at this floating address, even if it has reclaimed nothing. That fences the
     /// creates which its previous server may still be sending.
     pub async fn fence_previous_server(&mut self) -> Result<()> {
         let client = self.client;
+        // Behind NAT, several nodes may have the same address of their own, and the client may be using them all.
+        if client.address_lease.is_none() {
+            return Ok(());
+        }
         match self.resume_matching(|label| label == client.label).await {
             Ok(_) | Err(Status::NO_GRACE) => Ok(()),
             Err(status) => Err(status),

@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use gateway::Opener;
 use runtime::{OnError, Tasks};
+use rustix::io::Errno;
 use tokio::time::Instant;
 use types::Lin;
 
 use super::State;
 use super::client::Client;
+use super::status::Status;
 use crate::Server;
 
 /// Handles are opened or closed after between one and two times this.
@@ -130,15 +132,17 @@ impl Drop for Unlinking<'_> {
 
 impl State {
     /// Prepares for a file to lose a name: it must survive if it is open, and its space must be freed if it is not.
-    pub async fn prepare_unlink(&self, lin: Lin) -> Unlinking<'_> {
+    /// Fails with `EAGAIN` if a handle cannot be committed for now.
+    pub async fn prepare_unlink(&self, lin: Lin) -> vfs::Result<Unlinking<'_>> {
         self.unlinking.lock().push(lin);
         let unlinking = Unlinking { state: self, lin };
         for client in self.clients_with_work(Due::File(lin)) {
-            if let Ok(mut guard) = client.lock().await {
-                Box::pin(guard.commit_deferred(Due::File(lin))).await;
+            let Ok(mut guard) = client.lock().await else { continue };
+            if Box::pin(guard.commit_deferred(Due::File(lin))).await == Err(Status::DELAY) {
+                return Err(Errno::AGAIN.into());
             }
         }
-        unlinking
+        Ok(unlinking)
     }
 
     fn clients_with_work(&self, due: Due) -> Vec<Arc<Client>> {

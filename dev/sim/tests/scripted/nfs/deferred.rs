@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nfs3_types::nfs3::stable_how::FILE_SYNC;
-use sim::cluster::{eventually, simulate, sleep};
+use sim::cluster::{simulate, sleep};
 
 use super::Fixture;
 use super::client4::{BOTH, File, READ, Session, WRITE};
@@ -88,9 +88,4 @@ fn clients_recover_from_a_crash(fixture: &mut Fixture) {
     let file = reader.reclaim(&file, READ).unwrap();
     reader.reclaim_complete();
     assert_eq!(reader.read(&file).unwrap(), b"reclaimed");
-
-    fixture.cluster.node(2).start().unwrap();
-    eventually("the node to serve", || fixture.client_after_start(2).mount("/home").is_ok());
-    Session::new(fixture.client(2, 1000), "closed");
-    assert!(cli.rows("fs open /home/closed").is_empty(), "a client that reclaims nothing takes its session over too");
 }
