@@ -1,6 +1,7 @@
 //! The settings that depend on the installed Samba. They are arguments of `smbd`, so that they stay the same while it runs.
 
 use crate::process::{has_library, samba_version};
+use crate::status::RECOMMENDED_SAMBA;
 
 /// The modules that every server loads.
 pub const MODULES: &str = "full_audit catia fruit streams_xattr acl_xattr shadow_copy2";
@@ -11,6 +12,11 @@ const DIRECTORY_LEASES_SINCE: (u32, u32) = (4, 22);
 pub fn is_before(version: &str, release: (u32, u32)) -> bool {
     let mut numbers = version.split('.').map_while(|number| number.parse::<u32>().ok());
     numbers.next().zip(numbers.next()).is_some_and(|own| own < release)
+}
+
+/// Returns whether the server can break the leases of a version. That relies on the file IDs that its `smbstatus` prints.
+pub fn can_break_leases(version: &str) -> bool {
+    !is_before(version, RECOMMENDED_SAMBA)
 }
 
 pub async fn smbd_arguments() -> Vec<String> {

@@ -71,8 +71,7 @@ struct FileId {
 #[derive(Deserialize)]
 struct Open {
     server_id: ServerId,
-    /// A string or a number, depending on Samba's version.
-    share_file_id: serde_json::Value,
+    share_file_id: String,
 }
 
 /// Breaks the leases on some files, and all leases in the shares with some roots. Does not wait for the clients.
@@ -100,7 +99,7 @@ fn handles_by_process(files: impl Iterator<Item = File>) -> BTreeMap<u32, Vec<[u
     for File { fileid: FileId { devid, inode, extid }, opens, .. } in files {
         for Open { server_id, share_file_id } in opens.into_values() {
             if let Ok(process) = server_id.pid.parse()
-                && let Some(id) = share_file_id.as_u64().or_else(|| share_file_id.as_str()?.parse().ok())
+                && let Ok(id) = share_file_id.parse::<u64>()
             {
                 let handle = [devid.cast_unsigned(), inode.cast_unsigned(), extid.cast_unsigned(), id];
                 handles.entry(process).or_default().push(handle);

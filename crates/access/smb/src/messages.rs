@@ -4,6 +4,7 @@
 //! The formats are those of its `messages_dgm.c`, `messages_util.c` and `messaging.idl`.
 
 use std::os::unix::net::UnixDatagram;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -23,13 +24,20 @@ fn server_id(process: u32) -> Vec<u8> {
     [&u64::from(process).to_le_bytes()[..], &[0; 4], &[u8::MAX; 12]].concat()
 }
 
+/// Debian's Samba has its sockets in the lock directory, and others in the private one.
+fn socket_of(process: u32) -> io::Result<PathBuf> {
+    let directories = ["lock/msg.sock", "private/msg.sock"].map(|name| Path::new(DIRECTORY).join(name));
+    let directory = directories.into_iter().find(|directory| directory.is_dir());
+    Ok(directory.ok_or_else(|| io::Error::other("Samba's sockets are missing"))?.join(process.to_string()))
+}
+
 /// Blocks. A process that has ended needs no message.
 fn send(process: u32, kind: u32, bodies: impl IntoIterator<Item = Vec<u8>>) -> io::Result<()> {
     const UNFRAGMENTED: &[u8] = &[0; 8];
     let header = [UNFRAGMENTED, &server_id(process), &server_id(std::process::id()), &kind.to_le_bytes()].concat();
     let socket = UnixDatagram::unbound()?;
     socket.set_write_timeout(Some(SEND_TIMEOUT))?;
-    let sent = socket.connect(format!("{DIRECTORY}/private/msg.sock/{process}")).and_then(|()| {
+    let sent = socket.connect(socket_of(process)?).and_then(|()| {
         bodies.into_iter().try_for_each(|body| socket.send(&[header.as_slice(), &body].concat()).map(drop))
     });
     match sent {

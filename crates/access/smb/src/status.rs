@@ -17,8 +17,8 @@ use crate::{Problem, features, leases};
 /// The name of the only [`SmbDomain`] record.
 pub const DOMAIN: &str = "membership";
 
-/// From this version on, Previous Versions can bring back a deleted folder.
-const RECOMMENDED_SAMBA: (u32, u32) = (4, 22);
+/// From this version on, Previous Versions can bring back a deleted folder, and shares grant leases.
+pub const RECOMMENDED_SAMBA: (u32, u32) = (4, 22);
 
 /// A node's report. Only that node writes it, and only when it changes.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

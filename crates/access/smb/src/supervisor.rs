@@ -26,7 +26,7 @@ use crate::open_files::Request;
 use crate::process::{Order, Process, Reply, UNEXPECTED, check_prerequisites, samba_version};
 use crate::settings::Settings;
 use crate::status::{self, DOMAIN, Host, Plan, Report};
-use crate::{NO_COMPUTER_ACCOUNT, POLL_INTERVAL, PORT, Problem, RunningServers, Smb, cannot};
+use crate::{NO_COMPUTER_ACCOUNT, POLL_INTERVAL, PORT, Problem, RunningServers, Smb, cannot, features};
 
 const RESTART_PAUSE: Duration = Duration::from_secs(3);
 /// For a server's start, and for each update.
@@ -225,6 +225,9 @@ impl Context {
             let digest = Some(plan.digest());
             let has_other_lockouts = applied.as_ref().is_some_and(|settings| settings.lockouts != limits.lockouts);
             if digest != report.applied || report.problem.is_some() || has_other_lockouts {
+                if !report.samba.as_deref().is_some_and(features::can_break_leases) {
+                    plan.caching.clear();
+                }
                 let (settings, problem) = self.settings(address.clone(), plan, limits.lockouts.clone()).await?;
                 if applied.as_ref() != Some(&settings) {
                     self.call(&mut process, Order::Apply(Box::new(settings.clone()))).await?;
