@@ -1,6 +1,6 @@
 //! The change log of a file server, whose clients expect what they have closed to survive the loss of its node.
 //!
-//! Only the changes to a *new file* wait in the log, until its creator closes it, so that they commit together. The front end
+//! Only the creator's changes to a *new file* wait in the log, until it is closed, so that they commit together. The front end
 //! runs any other change through [`Vfs::durably`]. A client therefore learns of each failure before it can build on the change,
 //! and the server needs no rescue directory.
 
@@ -22,12 +22,13 @@ impl Vfs {
         self.is_server.load(Ordering::SeqCst)
     }
 
-    /// Returns whether this client has created a file, and has yet to flush the handle that it did so with.
-    fn is_new_file(&self, node: Node) -> bool {
-        self.open_file(node).is_some_and(|file| file.is_new.load(Ordering::SeqCst))
+    /// Returns whether `user` has created a file, and has yet to flush the handle that created it.
+    fn is_new_file(&self, node: Node, user: Option<u32>) -> bool {
+        let file = self.open_file(node).filter(|file| file.is_new.load(Ordering::SeqCst));
+        file.is_some_and(|file| file.opener.as_ref().and_then(Requester::user) == user)
     }
 
-    /// Runs a change and waits until it has been committed, unless `target` is a file that its creator has yet to flush.
+    /// Runs a change and waits until it has been committed, unless `target` is a file that the same user has created and not flushed.
     ///
     /// # Errors
     /// That of the change, or the one with which the cluster has refused a change of the same user meanwhile. `EIO` if the
@@ -35,11 +36,11 @@ impl Vfs {
     pub async fn durably<T>(&self, target: Option<Node>, change: impl Future<Output = Result<T>>) -> Result<T> {
         let before = self.local.lock().losses.count();
         let result = change.await?;
-        if target.is_some_and(|node| self.is_new_file(node)) {
+        let user = Requester::current().as_ref().and_then(Requester::user);
+        if target.is_some_and(|node| self.is_new_file(node, user)) {
             return Ok(result);
         }
         self.drain_changes().await?;
-        let user = Requester::current().as_ref().and_then(Requester::user);
         self.local.lock().losses.of_user_since(user, before).map_or(Ok(result), Err)
     }
 
@@ -56,7 +57,7 @@ impl Vfs {
 
     /// Records that a logged change has not been applied as it was made.
     pub(crate) fn record_loss(&self, record: &Record, error: Error) {
-        let is_new = |lin: &Lin| self.is_new_file(Node::head(*lin));
+        let is_new = |lin: &Lin| self.is_new_file(Node::head(*lin), record.user());
         let is_acknowledged =
             !self.is_server() || matches!(record.body, Body::Write(_)) || record.affected.first().is_some_and(is_new);
         let losses = &mut self.local.lock().losses;

@@ -80,7 +80,7 @@ pub struct OpenFile {
     /// See [`Vfs::is_new_file`].
     pub(crate) is_new: AtomicBool,
     /// The process that first opened the file, in whose name it is registered.
-    opener: Option<Requester>,
+    pub(crate) opener: Option<Requester>,
 }
 
 impl OpenFile {

@@ -111,8 +111,10 @@ fn refusal_reaches_only_the_client_concerned() {
         // The server has yet to learn of the block, and has cached all that these changes need.
         let innocent = copy_in(&vfs, ANN, "ann").await;
         let refused = copy_in(&vfs, BOB, "bob").await;
-        let remove = vfs.durably(None, Box::pin(vfs.remove(ROOT, name("first"), Removal::NotDirectory)));
-        assert_eq!(client(BOB).scope(remove).await.unwrap_err().0, Errno::ACCESS);
+        let who = Credentials::new(BOB, BOB);
+        let mark = vfs.set_xattr(innocent.node(), DOS_ATTRIBUTES.into(), "bob".into(), XattrMode::Any, &who);
+        let marked = client(BOB).scope(vfs.durably(Some(innocent.node()), Box::pin(mark))).await;
+        assert_eq!(marked.unwrap_err().0, Errno::ACCESS);
         assert_eq!(close(&vfs, refused).await, Err(Errno::ACCESS));
         assert_eq!(dos_attributes(&vfs, innocent.node()).await, "ann");
         close(&vfs, innocent).await.unwrap();
