@@ -4,6 +4,7 @@ import json
 import os
 import socket
 import struct
+import time
 import uuid
 
 from smbprotocol.connection import Connection
@@ -97,7 +98,9 @@ def check_breaks(cluster, directory):
     untouched = Handle("untouched")
     untouched.file.write(b"its own change")
     untouched.file.flush()
-    # The file audit merges the second write into the event of the first.
+    (directory / "written").write_text("original")
+    time.sleep(2)
+    # The file audit merges these writes into the event of the creation, which has been announced by now.
     for text in b"first", b"second":
         handle = Handle("written")
         handle.expect_break(lambda text=text: (directory / "written").write_bytes(text))

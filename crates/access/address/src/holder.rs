@@ -26,6 +26,8 @@ const ANNOUNCEMENTS: u32 = 4;
 const LATENESS_MAX: Duration = Duration::from_millis(250);
 /// How long a node declines an address that the kernel has refused.
 const FAILURE_PAUSE: Duration = Duration::from_secs(30);
+/// How long a recalled address stays for its SMB clients to write what they have cached.
+const RECALL_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// Keeps this node's interfaces in line with its record.
 pub struct Holder {
@@ -50,6 +52,8 @@ struct Added {
     inherited: Connections,
     /// As in the replicated state.
     recorded: Connections,
+    /// When its recall was first seen.
+    recalled: Option<Instant>,
 }
 
 impl Holder {
@@ -93,7 +97,7 @@ impl Holder {
         });
     }
 
-    /// Returns what this node's record should be.
+    /// Returns what this node's record should be, apart from recalls.
     async fn examine(&self, table: &Table, before: &Host, interfaces: &Arc<Interfaces>) -> Host {
         let floating: BTreeSet<IpAddr> = self.possibly_present(before).iter().map(|address| address.ip).collect();
         let mut reports = Vec::new();
@@ -112,11 +116,16 @@ impl Holder {
         };
         let reports = blocking(move || reports.into_iter().map(check).collect()).await;
         let mut host = Host { renewals: before.renewals, held: Vec::new(), reports };
-        let kept = before.held.iter().filter(|holding| !holding.is_recalled && host.can_host(&holding.address));
+        let kept = before.held.iter().filter(|holding| host.can_host(&holding.address));
         let current =
             |holding: &Holding| Holding { is_up: self.added.contains_key(&holding.address), ..holding.clone() };
         host.held = kept.map(current).collect();
         host
+    }
+
+    fn delays_recall(&mut self, address: &FloatingAddress, now: Instant) -> bool {
+        let Some(added) = self.added.get_mut(address) else { return false };
+        self.machine.is_caching(address.ip) && now < *added.recalled.get_or_insert(now) + RECALL_DELAY_MAX
     }
 
     /// Includes the addresses that an earlier process may have left.
@@ -155,7 +164,12 @@ impl Holder {
                 tracing::info!(%address, "taking a floating address");
                 let recorded = self.state.read_local(move |view| Connections::read(&view, ip)).await;
                 let recorded = recorded.map_err(io::Error::other)?;
-                entry.insert(Added { announcements: ANNOUNCEMENTS, inherited: recorded.clone(), recorded })
+                entry.insert(Added {
+                    announcements: ANNOUNCEMENTS,
+                    inherited: recorded.clone(),
+                    recorded,
+                    recalled: None,
+                })
             }
         };
         if !interfaces.has(ip) {
@@ -208,6 +222,7 @@ impl Task for Holder {
             blocking(Interfaces::list).await.map_err(|error| network_error("list the interfaces", &error))?;
         let interfaces = Arc::new(interfaces);
         let mut host = self.examine(&table, &before, &interfaces).await;
+        host.held.retain(|holding| !holding.is_recalled || self.delays_recall(&holding.address, clock.now()));
         for address in self.possibly_present(&before) {
             if host.held.iter().all(|holding| holding.address != address) {
                 self.remove(address, &interfaces).await?;

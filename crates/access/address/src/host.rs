@@ -142,6 +142,12 @@ pub fn can_host(view: &View, node: NodeId, address: &FloatingAddress) -> Result<
     Ok(view.record::<Host>(&node.to_string())?.is_some_and(|stored| stored.value.can_host(address)))
 }
 
+/// Returns whether the leader has asked a node to release an address.
+pub fn is_recalled(view: &View, node: NodeId, ip: IpAddr) -> Result<bool, StoreError> {
+    let held = view.record::<Host>(&node.to_string())?.map(|stored| stored.value.held).unwrap_or_default();
+    Ok(held.iter().any(|holding| holding.address.ip == ip && holding.is_recalled))
+}
+
 /// Commits an update that frees addresses of `node`, and fences its gateway in the same operation. The node's leases on those
 /// addresses must have ended, or must have lapsed if the update applies. It still holds those in `kept`.
 pub async fn free(

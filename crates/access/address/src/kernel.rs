@@ -63,6 +63,8 @@ pub struct Machine {
     packets: Arc<OnceLock<OwnedFd>>,
     /// The addresses whose SMB shares this node cannot serve, and why.
     declined: watch::Sender<BTreeMap<IpAddr, String>>,
+    /// The addresses whose SMB clients may have cached writes.
+    caching: watch::Sender<BTreeSet<IpAddr>>,
 }
 
 /// The machine's interfaces at one time, by name.
@@ -143,12 +145,21 @@ impl Interfaces {
 impl Machine {
     /// `nfs` is the address on which the node's NFS server listens, if it has one.
     pub fn new(nfs: Option<SocketAddr>) -> Self {
-        Self { nfs, packets: Arc::default(), declined: watch::Sender::default() }
+        Self { nfs, packets: Arc::default(), declined: watch::Sender::default(), caching: watch::Sender::default() }
     }
 
     /// Replaces the addresses that this node leaves to others because it cannot serve their SMB shares, each with the reason.
     pub fn decline(&self, addresses: BTreeMap<IpAddr, String>) {
         self.declined.send_replace(addresses);
+    }
+
+    /// Says whether the clients of an address may have cached writes. A recall waits a few seconds for that to end.
+    pub fn set_caching(&self, ip: IpAddr, is_caching: bool) {
+        self.caching.send_if_modified(|all| if is_caching { all.insert(ip) } else { all.remove(&ip) });
+    }
+
+    pub(crate) fn is_caching(&self, ip: IpAddr) -> bool {
+        self.caching.borrow().contains(&ip)
     }
 
     /// Returns why this node cannot host an address. `floating` are the addresses that it may have added itself.

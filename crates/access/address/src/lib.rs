@@ -21,7 +21,7 @@ use std::time::Duration;
 pub use admin::{Addresses, alerts};
 pub use controller::Controller;
 pub use holder::{Holder, released};
-pub use host::{can_host, clients, serving_node};
+pub use host::{can_host, clients, is_recalled, serving_node};
 pub use kernel::{Kernel, Machine};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,16 +1,20 @@
 //! Which shares let their clients cache files, and breaking those clients' leases (docs/protocols/access.md#smb-leases).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use cluster::ClusterError;
 use namespace::View;
-use runtime::blocking;
+use runtime::{Clock, blocking};
 use serde::Deserialize;
 use types::{Export, Lin, User};
 
-use crate::open_files::{ServerId, in_time};
+use crate::open_files::{Flags, ServerId, in_time};
 use crate::sandbox::{run, samba};
-use crate::{Problem, cannot, messages, settings};
+use crate::{POLL_INTERVAL, Problem, cannot, messages, settings};
+
+/// It leaves time for a flush before a recalled address moves.
+const BREAK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the current path of an export with a final slash, or `None` if its directory has been removed.
 pub fn prefix_of(view: &View, export: &Export) -> Result<Option<Vec<u8>>, ClusterError> {
@@ -72,6 +76,25 @@ struct FileId {
 struct Open {
     server_id: ServerId,
     share_file_id: String,
+    #[serde(default)]
+    caching: Flags,
+}
+
+async fn list() -> Result<Status, Problem> {
+    let mut command = samba("smbstatus", &["--json", "--numeric", "--locks"]);
+    let json = in_time(run("list the leases", command.kill_on_drop(true))).await?;
+    serde_json::from_str(&json).map_err(cannot("read the output of smbstatus"))
+}
+
+/// Waits briefly until no client may cache writes. Each sends those that it has before it acknowledges a break.
+pub async fn wait_for_cached_writes() {
+    let has_writer =
+        |status: Status| status.open_files.values().flat_map(|file| file.opens.values()).any(|open| open.caching.write);
+    let clock = Clock::real();
+    let deadline = clock.now() + BREAK_TIMEOUT;
+    while clock.now() < deadline && list().await.is_ok_and(has_writer) {
+        clock.sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Breaks the leases on some files, and all leases in the shares with some roots. Does not wait for the clients.
@@ -79,9 +102,7 @@ pub async fn break_leases(files: &BTreeSet<Lin>, roots: &BTreeSet<Lin>) -> Resul
     if files.is_empty() && roots.is_empty() {
         return Ok(());
     }
-    let mut command = samba("smbstatus", &["--json", "--numeric", "--locks"]);
-    let json = in_time(run("list the leases", command.kill_on_drop(true))).await?;
-    let status: Status = serde_json::from_str(&json).map_err(cannot("read the output of smbstatus"))?;
+    let status = list().await?;
     let is_selected = |file: &File| {
         files.contains(&Lin(file.fileid.inode.cast_unsigned()))
             || settings::split_mount_point(&file.service_path).is_some_and(|(root, _)| roots.contains(&root))
@@ -97,7 +118,7 @@ pub async fn break_leases(files: &BTreeSet<Lin>, roots: &BTreeSet<Lin>) -> Resul
 fn handles_by_process(files: impl Iterator<Item = File>) -> BTreeMap<u32, Vec<[u64; 4]>> {
     let mut handles = BTreeMap::<u32, Vec<_>>::new();
     for File { fileid: FileId { devid, inode, extid }, opens, .. } in files {
-        for Open { server_id, share_file_id } in opens.into_values() {
+        for Open { server_id, share_file_id, .. } in opens.into_values() {
             if let Ok(process) = server_id.pid.parse()
                 && let Ok(id) = share_file_id.parse::<u64>()
             {

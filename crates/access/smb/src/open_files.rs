@@ -184,12 +184,12 @@ struct Open {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "SCREAMING_SNAKE_CASE")]
-struct Flags {
+pub struct Flags {
     read_data: bool,
     write_data: bool,
     append_data: bool,
-    /// In a share mode: others may write.
-    write: bool,
+    /// In a share mode: others may write. In a lease: the client may cache writes.
+    pub write: bool,
 }
 
 #[derive(Default, Deserialize)]

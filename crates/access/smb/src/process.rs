@@ -69,6 +69,8 @@ pub enum Order {
     TakeAccesses,
     /// Breaks the leases on changed files, and notifies the clients that watch them.
     Announce(Changes),
+    /// Waits briefly for the clients whose leases have been broken, and commits all writes.
+    Flush,
     /// Creates a computer account. The domain's workgroup and SID are not known yet.
     Join { domain: Box<SmbDomain>, user: String, password: String },
     /// Lists the domain's accounts. `secrets` is the dump of `secrets.tdb`.
@@ -85,8 +87,6 @@ pub enum Reply {
     /// The server survives a failure.
     OpenFiles(Result<Vec<SmbOpenFile>, Problem>),
     Accesses(Accesses),
-    /// Whether the leases have been broken. The server survives a failure.
-    Announced(Result<(), Problem>),
     /// With the dump of `secrets.tdb`.
     Joined(Box<SmbDomain>, String),
     Found(Accounts),

@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 use tokio::sync::mpsc;
-use types::{LeaseMode, SmbDomain};
+use types::{LeaseMode, Lin, SmbDomain};
 use vfs::Vfs;
 use wire::Endpoint;
 
@@ -90,8 +90,19 @@ async fn follow_orders() -> Result<(), Problem> {
                     Some(settings) => Box::pin(open_files::list(settings)).await,
                     None => Ok(Vec::new()),
                 }),
-                (Order::TakeAccesses, Some(server)) => Reply::Accesses(server.audit.take()),
-                (Order::Announce(changes), Some(server)) => Reply::Announced(Box::pin(server.announce(changes)).await),
+                (Order::TakeAccesses, Some(server)) => {
+                    // This order comes with every check, so it also serves to retry.
+                    Box::pin(server.break_leases(&BTreeSet::new())).await;
+                    Reply::Accesses(server.audit.take())
+                }
+                (Order::Announce(changes), Some(server)) => {
+                    Box::pin(server.announce(changes)).await;
+                    Reply::Applied
+                }
+                (Order::Flush, Some(server)) => {
+                    Box::pin(server.flush()).await?;
+                    Reply::Applied
+                }
                 (Order::Search { domain, secrets }, None) => Box::pin(search(&domain, &secrets)).await?,
                 (Order::Join { domain, user, password }, None) => Box::pin(join(*domain, &user, &password)).await?,
                 _ => return Err(UNEXPECTED.to_owned()),
@@ -118,6 +129,8 @@ struct Server {
     /// The PID of the `smbd` that accepts connections.
     listener: Option<u32>,
     audit: AuditLog,
+    /// The roots of the shares whose leases are all still to be broken.
+    unbroken: BTreeSet<Lin>,
 }
 
 impl Server {
@@ -140,6 +153,7 @@ impl Server {
             mapped: Mapping::new(),
             listener: None,
             audit,
+            unbroken: BTreeSet::new(),
         })
     }
 
@@ -241,7 +255,7 @@ impl Server {
     }
 
     /// Samba checks a client only when it connects, so those whose rights may have changed are disconnected.
-    async fn reload(&self, old: &Settings, new: &Settings) -> Result<(), Problem> {
+    async fn reload(&mut self, old: &Settings, new: &Settings) -> Result<(), Problem> {
         let control = async |arguments: &[&str]| run("reload Samba", &mut samba("smbcontrol", arguments)).await;
         control(&["smbd", "reload-config"]).await?;
         for share in &old.shares {
@@ -268,18 +282,34 @@ impl Server {
         if !uids.is_empty() {
             peers::end_sessions(|session| uids.contains(&session.uid)).await?;
         }
-        leases::break_leases(&BTreeSet::new(), &(&old.caching - &new.caching)).await
+        self.unbroken.extend(old.caching.difference(&new.caching));
+        Box::pin(self.break_leases(&BTreeSet::new())).await;
+        Ok(())
+    }
+
+    /// Breaks the leases on some files, and those in `unbroken`. A failure leaves them for the next call.
+    async fn break_leases(&mut self, files: &BTreeSet<Lin>) {
+        let Err(problem) = leases::break_leases(files, &self.unbroken).await else { return self.unbroken.clear() };
+        tracing::warn!("clients may be caching changed files: {problem}; retrying");
+        if !files.is_empty() {
+            self.unbroken.extend(self.applied.iter().flat_map(|settings| &settings.caching));
+        }
     }
 
     /// Leases come first, so that a client that is notified does not read its cache.
-    async fn announce(&self, Changes { notifications, mut files, roots }: Changes) -> Result<(), Problem> {
-        let Some(Settings { caching, .. }) = &self.applied else { return Ok(()) };
+    async fn announce(&mut self, Changes { notifications, mut files, roots }: Changes) {
+        let Some(Settings { caching, .. }) = &self.applied else { return };
         files.retain(|lin| !caching.is_empty() && self.vfs.may_have_open(*lin));
-        let broken = leases::break_leases(&files, &(&roots & caching)).await;
+        self.unbroken.extend(roots.intersection(caching));
+        self.break_leases(&files).await;
         if let Err(error) = blocking(move || messages::notify(&notifications)).await {
             tracing::warn!("cannot notify the clients of changes: {error}");
         }
-        broken
+    }
+
+    async fn flush(&self) -> Result<(), Problem> {
+        leases::wait_for_cached_writes().await;
+        Box::pin(self.vfs.flush_all()).await.map_err(cannot("commit the clients' writes"))
     }
 
     async fn disconnect_blocked_hosts(&self, old: &Settings, new: &Settings) {

@@ -41,7 +41,6 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Starts and stops this node's servers, and publishes their state.
 pub struct Servers {
     context: Context,
-    machine: address::Machine,
     children: Supervisor<FloatingAddress>,
 }
 
@@ -53,6 +52,7 @@ struct Context {
     auditor: Arc<dyn Auditor>,
     file_auditor: Arc<dyn FileAuditor>,
     running: RunningServers,
+    machine: address::Machine,
     socket: PathBuf,
     clock: Clock,
     reports: watch::Sender<BTreeMap<IpAddr, Report>>,
@@ -119,8 +119,9 @@ impl Servers {
         let clock = runner.clock.clone();
         let Smb { state, secrets, running, .. } = smb;
         let reports = watch::Sender::default();
-        let context = Context { state, gateway, secrets, auditor, file_auditor, running, socket, clock, reports };
-        Self { context, machine, children: runner.supervisor(RESTART_PAUSE) }
+        let context =
+            Context { state, gateway, secrets, auditor, file_auditor, running, machine, socket, clock, reports };
+        Self { context, children: runner.supervisor(RESTART_PAUSE) }
     }
 }
 
@@ -137,7 +138,9 @@ impl Task for Servers {
         let Situation { addresses, is_member, with_substitute, published } = situation;
         let obstacle = blocking(move || check_prerequisites(is_member)).await.err();
         // Without a substitute the address stays, for its NFS clients.
-        self.machine.decline(with_substitute.into_iter().filter_map(|ip| Some((ip, obstacle.clone()?))).collect());
+        self.context
+            .machine
+            .decline(with_substitute.into_iter().filter_map(|ip| Some((ip, obstacle.clone()?))).collect());
 
         let held = |address: FloatingAddress| gateway.lease(address.ip).map(|lease| (address, lease));
         let wanted: BTreeMap<_, _> = addresses.into_iter().filter_map(held).collect();
@@ -170,6 +173,7 @@ impl Context {
         let name = format!("SMB at {}", address.ip);
         let serving = async move {
             let result = AddressLease::unless_ended(Some(&lease), Box::pin(this.serve(&address, &lease))).await;
+            this.machine.set_caching(address.ip, false);
             let result = result.unwrap_or(Ok(()));
             this.reports.send_modify(|reports| match &result {
                 Ok(()) => drop(reports.remove(&address.ip)),
@@ -230,6 +234,7 @@ impl Context {
                 }
                 let (settings, problem) = self.settings(address.clone(), plan, limits.lockouts.clone()).await?;
                 if applied.as_ref() != Some(&settings) {
+                    self.machine.set_caching(ip, !settings.caching.is_empty());
                     self.call(&mut process, Order::Apply(Box::new(settings.clone()))).await?;
                     applied = Some(settings);
                 }
@@ -238,6 +243,9 @@ impl Context {
             }
             self.watch(&mut process, &mut requests).await?;
             self.audit_files(&mut process).await?;
+            if let Some(settings) = &mut applied {
+                Box::pin(self.prepare_move(&mut process, settings)).await?;
+            }
             plan = self.plan(ip).await?;
         }
         Ok(())
@@ -263,16 +271,26 @@ impl Context {
         Ok(())
     }
 
+    /// Ends caching if the address has been recalled. A client with a lease may not have sent or closed a file that its program has closed.
+    async fn prepare_move(&self, process: &mut Process, applied: &mut Settings) -> Result<(), Problem> {
+        let ip = applied.address.ip;
+        let is_recalled = self.state.peek(|view| address::is_recalled(&view, self.state.node, ip)).unwrap_or(false);
+        if is_recalled && !applied.caching.is_empty() {
+            applied.caching.clear();
+            self.call(process, Order::Apply(Box::new(applied.clone()))).await?;
+            self.call(process, Order::Flush).await?;
+            self.machine.set_caching(ip, false);
+        }
+        Ok(())
+    }
+
     /// Tells the server what has changed through other protocols, and returns the advanced feed.
     async fn announce_changes(&self, process: &mut Process, mut feed: Feed, plan: &Plan) -> Result<Feed, Problem> {
         let shares = plan.shares.clone();
         let read = move |view: View| feed.read(&view, &shares).map(|changes| (feed, changes));
-        let (mut feed, changes) = self.state.read_local(read).await.map_err(cannot("read the file audit"))?;
-        if !changes.is_empty()
-            && let Reply::Announced(Err(problem)) = self.call(process, Order::Announce(changes)).await?
-        {
-            tracing::warn!("SMB clients may be caching changed files: {problem}; retrying");
-            feed.has_gap = true;
+        let (feed, changes) = self.state.read_local(read).await.map_err(cannot("read the file audit"))?;
+        if !changes.is_empty() {
+            self.call(process, Order::Announce(changes)).await?;
         }
         Ok(feed)
     }

@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 
 use rustix::io::Errno;
-use types::{Name, Permissions};
+use types::{Lin, Name, Permissions};
 
-use crate::lease::tree::{Directory, Entry, Listed};
+use crate::lease::tree::{Directory, Entry, Listed, ListedRange, RANGES_MAX};
 use crate::{Node, Result, SNAPSHOT_DIRECTORY, Vfs, View};
 
-const ENTRIES_PER_SEEK: u32 = 4;
+const ENTRIES_PER_SEEK: u32 = 8;
 /// Only a directory with very many names that start alike but for their case needs more.
 const SEEKS_MAX: usize = 128;
 /// The only letter with two lower-case forms that Samba takes as equal.
@@ -36,19 +36,38 @@ impl Spellings {
         Ok(Some(just_before(spelling)?).max(last.cloned()))
     }
 
-    /// Returns the first cached entry that has one of the spellings, and is not known to be absent.
-    fn find_cached(&self, directory: &Directory) -> Result<Option<(Name, Entry)>> {
-        let mut last = None;
-        while let Some(after) = self.next_seek(last)?
-            && let Some((name, entry)) = directory.entries_after(Some(&after)).next()
-        {
-            if *entry != Entry::Absent && self.contains(name) {
-                return Ok(Some((name.clone(), *entry)));
-            }
-            last = Some(name);
+    /// Searches as far as the cache of a leased directory reaches.
+    fn search_cache(&self, directory: &Directory) -> Result<Search> {
+        let mut last: Option<Name> = None;
+        while let Some(after) = self.next_seek(last.as_ref())? {
+            let ranges = directory.ranges.iter().filter(|range| range.after <= after);
+            let end = match ranges.map(|range| &range.through).fold(&directory.listed, Ord::max) {
+                Listed::Everything => None,
+                Listed::Through(end) if *end > after => Some(end),
+                _ => return Ok(Search::Seek(after)),
+            };
+            let next = directory.entries_after(Some(&after)).next();
+            last = match next.filter(|(name, _)| end.is_none_or(|end| *name <= end)) {
+                Some((name, Entry::Present { .. })) if self.contains(name) => return Ok(Search::Found(name.clone())),
+                Some((name, Entry::Unknown)) if self.contains(name) => return Ok(Search::Uncertain),
+                Some((name, _)) => Some(name.clone()),
+                None if end.is_none() => break,
+                None => end.cloned(),
+            };
         }
-        Ok(None)
+        Ok(Search::Absent)
     }
+}
+
+/// The result of a search in the cache.
+#[derive(Debug, PartialEq, Eq)]
+enum Search {
+    Found(Name),
+    Absent,
+    /// One of the spellings has been changed with an unknown result.
+    Uncertain,
+    /// The entries that follow this name are missing.
+    Seek(Name),
 }
 
 fn cases_of(letter: char) -> BTreeSet<char> {
@@ -94,32 +113,48 @@ impl Vfs {
             return Err(Errno::OPNOTSUPP.into());
         }
         let spellings = Spellings::of(name);
-        let cached = self.with_leased(directory, |leased| {
-            spellings.find_cached(leased).map(|found| (found, leased.listed == Listed::Everything))
-        });
-        let is_usable = cached.is_some() && self.is_permitted(directory.lin, Permissions::READ).await;
-        match cached.filter(|_| is_usable).transpose()? {
-            Some((Some((name, Entry::Present { .. })), _)) => return Ok(Some(name)),
-            Some((None, true)) => return Ok(None),
-            // Under a lease, any name that the log affects is cached.
-            Some((None, false)) => {}
-            _ => self.drain_changes_to(directory.lin).await?,
+        if let Ok(lin) = directory.writable() {
+            for _ in 0..RANGES_MAX {
+                match self.search_lease(lin, &spellings).await.transpose()? {
+                    Some(Search::Found(name)) => return Ok(Some(name)),
+                    Some(Search::Absent) => return Ok(None),
+                    Some(Search::Seek(after)) if Box::pin(self.cache_range(lin, &after)).await? => {}
+                    _ => break,
+                }
+            }
         }
         Box::pin(self.find_stored(directory, &spellings)).await
     }
 
-    fn with_leased<T>(&self, directory: Node, read: impl FnOnce(&Directory) -> T) -> Option<T> {
-        self.leases()?.tree.directory(directory.writable().ok()?).map(read)
+    /// Returns `None` without a lease, or if the cluster must decide whether the caller may list the directory.
+    async fn search_lease(&self, directory: Lin, spellings: &Spellings) -> Option<Result<Search>> {
+        let search = self.leases()?.tree.directory(directory).map(|leased| spellings.search_cache(leased))?;
+        self.is_permitted(directory, Permissions::READ).await.then_some(search)
+    }
+
+    /// Returns whether the cache has room. The log need not be committed first, because any name that it affects is cached.
+    async fn cache_range(&self, directory: Lin, after: &Name) -> Result<bool> {
+        let sent = self.attributes.stamp();
+        let (entries, more) = self.client.read_entries(directory, Some(after), ENTRIES_PER_SEEK, None).await?;
+        let through =
+            entries.last().filter(|_| more).map_or(Listed::Everything, |last| Listed::Through(last.name.clone()));
+        let page: Vec<_> =
+            entries.into_iter().map(|it| (it.name, Entry::Present { lin: it.lin, kind: it.kind })).collect();
+        let mut local = self.local.lock();
+        if local.has_room() {
+            local.tree.learn_range(directory, ListedRange { after: after.clone(), through }, &page, sent);
+        }
+        Ok(local.has_room())
     }
 
     async fn find_stored(&self, directory: Node, spellings: &Spellings) -> Result<Option<Name>> {
-        let is_removed = |name: &Name| self.with_leased(directory, |leased| leased.entry(name)) == Some(Entry::Absent);
+        self.drain_changes_to(directory.lin).await?;
         let mut last = None;
         for _ in 0..SEEKS_MAX {
             let Some(after) = spellings.next_seek(last.as_ref())? else { return Ok(None) };
             let (mut entries, more) =
                 self.client.read_entries(directory.lin, Some(&after), ENTRIES_PER_SEEK, directory.snapshot()).await?;
-            let found = entries.iter().find(|entry| spellings.contains(&entry.name) && !is_removed(&entry.name));
+            let found = entries.iter().find(|entry| spellings.contains(&entry.name));
             if found.is_some() || !more {
                 return Ok(found.map(|entry| entry.name.clone()));
             }
@@ -133,29 +168,39 @@ impl Vfs {
 mod tests {
     use std::ops::Bound;
 
-    use super::*;
+    use runtime::Clock;
+    use types::{FileKind, LeaseMode};
 
-    /// Returns whether a name is found, and the number of seeks.
-    fn search(names: &BTreeSet<Name>, wanted: &str) -> (bool, usize) {
-        let spellings = Spellings::of(wanted);
-        let mut last = None;
-        let mut seeks = 0;
-        while let Some(after) = spellings.next_seek(last).unwrap() {
-            seeks += 1;
-            last = names.range((Bound::Excluded(after), Bound::Unbounded)).next();
-            if last.is_none_or(|name| spellings.contains(name)) {
-                return (last.is_some(), seeks);
+    use super::*;
+    use crate::cache::Invalidations;
+    use crate::lease::tests::{DIRECTORY, FILE};
+    use crate::lease::tree::LeasedTree;
+
+    /// Returns a function that searches under one lease, and returns whether the name is found and the number of seeks.
+    fn searcher(names: BTreeSet<Name>) -> impl FnMut(&str) -> (bool, usize) {
+        let stamps = Invalidations::new(&Clock::real());
+        let mut tree = LeasedTree::default();
+        tree.grant(DIRECTORY, LeaseMode::Shared, stamps.advance());
+        move |wanted: &str| {
+            for seeks in 0..SEEKS_MAX {
+                let search = Spellings::of(wanted).search_cache(tree.directory(DIRECTORY).unwrap()).unwrap();
+                let Search::Seek(after) = search else { return (search != Search::Absent, seeks) };
+                let next = names.range((Bound::Excluded(after.clone()), Bound::Unbounded)).next().cloned();
+                let through = next.clone().map_or(Listed::Everything, Listed::Through);
+                let page = next.map(|name| (name, Entry::Present { lin: FILE, kind: FileKind::File }));
+                tree.learn_range(DIRECTORY, ListedRange { after, through }, page.as_slice(), stamps.stamp());
             }
+            panic!("the search for {wanted} does not end");
         }
-        (false, seeks)
     }
 
     #[test]
     fn search_in_a_large_directory_takes_few_seeks() {
-        let names = (0..60_000).map(|number| Name::new(format!("Report {number}.pdf")).unwrap()).collect();
-        assert_eq!(search(&names, "REPORT 31000.PDF"), (true, 2));
-        assert_eq!(search(&names, "Report 60000.pdf"), (false, 3));
-        assert_eq!(search(&names, "notes.txt"), (false, 2));
+        let mut search =
+            searcher((0..60_000).map(|number| Name::new(format!("Report {number}.pdf")).unwrap()).collect());
+        assert_eq!(search("REPORT 31000.PDF"), (true, 2));
+        assert_eq!(search("Report 60000.pdf"), (false, 2));
+        assert_eq!(search("Report 60001.pdf"), (false, 0));
     }
 
     #[test]
@@ -168,8 +213,9 @@ mod tests {
             let folded: BTreeSet<_> = stored().map(|word| word.to_uppercase()).collect();
             let mut names: BTreeSet<_> = stored().map(|word| Name::new(word.clone()).unwrap()).collect();
             names.insert(Name::new(b"x@\xff\xff".to_vec()).unwrap());
+            let mut search = searcher(names);
             for word in &words {
-                assert_eq!(search(&names, word).0, folded.contains(&word.to_uppercase()), "{word}");
+                assert_eq!(search(word).0, folded.contains(&word.to_uppercase()), "{word}");
             }
         }
     }

@@ -467,7 +467,10 @@ impl Vfs {
     }
 
     /// Commits the buffers of all files, and the log.
-    pub(crate) async fn flush_all(self: &Arc<Self>) -> Result<()> {
+    ///
+    /// # Errors
+    /// Those of [`Self::sync`].
+    pub async fn flush_all(self: &Arc<Self>) -> Result<()> {
         self.flush_all_for(Purpose::Flush).await
     }
 

@@ -39,6 +39,16 @@ impl Listed {
     }
 }
 
+/// A part of a directory that has been listed apart from its beginning.
+#[derive(Clone, Debug)]
+pub struct ListedRange {
+    pub after: Name,
+    pub through: Listed,
+}
+
+/// For each directory. A search that ignores case lists a few, which the searches for similar names need again.
+pub const RANGES_MAX: usize = 32;
+
 /// A leased directory.
 #[derive(Debug)]
 pub struct Directory {
@@ -46,6 +56,8 @@ pub struct Directory {
     /// Responses to earlier requests may be stale.
     pub since: Stamp,
     pub listed: Listed,
+    /// Oldest first.
+    pub ranges: VecDeque<ListedRange>,
     entries: BTreeMap<Name, Entry>,
     /// A directory that exists in the cluster and has the same quotas and pool: this one, unless the client created it.
     pub origin: Lin,
@@ -60,7 +72,8 @@ pub struct Directory {
 
 impl Directory {
     pub fn entry(&self, name: &Name) -> Entry {
-        let default = || if self.listed.includes(name) { Entry::Absent } else { Entry::Unknown };
+        let is_in_range = || self.ranges.iter().any(|range| range.after < *name && range.through.includes(name));
+        let default = || if self.listed.includes(name) || is_in_range() { Entry::Absent } else { Entry::Unknown };
         self.entries.get(name).copied().unwrap_or_else(default)
     }
 
@@ -144,6 +157,7 @@ impl LeasedTree {
             mode,
             since,
             listed: Listed::Nothing,
+            ranges: VecDeque::new(),
             entries: BTreeMap::new(),
             origin: lin,
             depth: 0,
@@ -294,6 +308,21 @@ impl LeasedTree {
             Entry::Unknown => !in_page(name),
         });
         self.entries += entries.len();
+    }
+
+    /// Caches all entries of a range. Unlike [`Self::learn_page`], it takes no time for the directory's other entries.
+    pub fn learn_range(&mut self, parent: Lin, range: ListedRange, page: &[(Name, Entry)], sent: Stamp) {
+        if !self.accepts(parent, sent) {
+            return;
+        }
+        for (name, entry) in page {
+            self.learn_entry(parent, name, *entry, sent);
+        }
+        let Some(Directory { ranges, .. }) = self.directories.get_mut(&parent) else { return };
+        if ranges.len() == RANGES_MAX {
+            ranges.pop_front();
+        }
+        ranges.push_back(range);
     }
 
     /// Caches attributes that were requested at `sent`, if a lease covers them. Returns whether it does.
