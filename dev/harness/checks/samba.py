@@ -14,8 +14,12 @@ from pathlib import Path
 from harness.cluster import Cluster, cache, run, wait_until
 
 SUITES = ["create", "read", "rename", "lock", "streams", "dir", "acls", "lease", "durable-open", "durable-v2-open"]
-# The cluster ignores a DACL without entries, for the sake of macOS. This case expects such a DACL to deny access.
-KNOWN_DIFFERENCES = {("create", "nulldacl")}
+KNOWN_DIFFERENCES = {
+    # The cluster ignores a DACL without entries, for the sake of macOS. This case expects such a DACL to deny access.
+    ("create", "nulldacl"),
+    # It expects a file's allocated size to grow in steps of 4 KiB.
+    ("durable-open", "alloc-size"),
+}
 ADDRESS = "192.0.2.51"
 CONTROLLER = "192.0.2.10"
 REALM = "AD.EXAMPLE.ORG"

@@ -77,6 +77,9 @@ class Handle:
 
 
 def check_durable_handles(cluster, directory):
+    # The first file exists, and the second is new.
+    (directory / "durable-10").write_text("old")
+    time.sleep(2)
     for size in 10, 60_000:
         data = os.urandom(size)
         handle = Handle(f"durable-{size}")
@@ -113,6 +116,23 @@ def check_breaks(cluster, directory):
     cluster.cli("export", "delete", "above")
 
 
+def check_restore(cluster):
+    work = cluster.directory
+    (work / "bucket").mkdir()
+    (work / "passphrase").write_text("correct horse battery staple")
+    passphrase = "--passphrase-file", work / "passphrase"
+    cluster.cli("site", "add", "cloud", *passphrase, f"file://{work}/bucket")
+    cluster.cli("repo", "kit", "cloud", *passphrase, "--output", work / "kit")
+    cluster.cli("policy", "create", "cached", "--site", "cloud", "/cached")
+    Handle("restored").file.close()
+    cluster.cli("backup", "run", "cached")
+    handle = Handle("restored")
+    handle.file.write(b"damage")
+    handle.file.flush()
+    restore = "restore", "--kit", work / "kit", "--path", "/cached", "--to-cluster", "--overwrite", "/cached"
+    handle.expect_break(lambda: cluster.cli(*restore))
+
+
 def check(cluster):
     cluster.cli("smb", "user", "create", "cacher")
     cluster.cli("export", "create", "cached", "/cached", "--smb", "--address", ADDRESS)
@@ -120,4 +140,5 @@ def check(cluster):
     with cluster.mounted(cluster.directory / "admin") as (mount, _):
         check_durable_handles(cluster, mount / "cached")
         check_breaks(cluster, mount / "cached")
+    check_restore(cluster)
     print("caching: durable handles resume, and leases break", flush=True)
