@@ -345,12 +345,13 @@ impl Vfs {
     ///
     /// # Errors
     /// `ENOENT`, `ENOTEMPTY`, `EISDIR` or `ENOTDIR`.
-    pub async fn remove(&self, parent: Node, name: Name, expect: Removal) -> Result<()> {
+    pub async fn remove(self: &Arc<Self>, parent: Node, name: Name, expect: Removal) -> Result<()> {
         let parent = parent.writable()?;
         let name = self.unaliased(Node::head(parent), name).await?;
         if expect == Removal::Directory {
             self.local.lock().last_rmdir = Some(self.clock.now());
         }
+        self.commit_possible_copies().await?;
         let removed = self.load_entry(parent, &name).await?;
         let _unlinking = removed.map(|lin| self.prepare_unlink(lin));
         let change = Change::Remove { parent, name: name.clone(), expect };
@@ -382,6 +383,7 @@ impl Vfs {
         if mode == RenameMode::Exchange {
             check_new_name(&from.1)?;
         }
+        self.commit_possible_copies().await?;
         let source = self.load_entry(from_parent, &from.1).await?;
         let target = self.load_entry(to_parent, &to.1).await?;
         // A file must not be replaced by one whose data is still buffered, or could not be committed.
@@ -404,6 +406,8 @@ impl Vfs {
         }
         // An open file may be leaving the protection of a lease.
         source.into_iter().chain(target).for_each(|lin| self.register_if_open(lin));
+        let may_move_directory =
+            source.is_none() || source.into_iter().chain(target).any(|lin| self.may_be_directory(lin));
         let sent = self.attributes.stamp();
         let result = self.commit("rename the file", change).await;
         let entry = result.as_ref().map(|_| Entry::Unknown).map_err(|error| *error);
@@ -418,13 +422,17 @@ impl Vfs {
         if from_parent != to_parent {
             source.into_iter().chain(target).for_each(|lin| self.forget_place_of(lin));
         }
-        // A directory that moves may get other quotas.
-        let mut local = self.local.lock();
-        if from_parent != to_parent && source.into_iter().chain(target).any(|lin| local.tree.directory(lin).is_some()) {
+        // The leased directories below one that moves may get other quotas.
+        if from_parent != to_parent && may_move_directory {
+            let mut local = self.local.lock();
             local.tree.reset_origins();
             self.allowance.forget(self.clock.now());
         }
         result.map(|_| Renamed { source, target })
+    }
+
+    fn may_be_directory(&self, lin: Lin) -> bool {
+        self.cached_attributes(Node::head(lin)).is_none_or(|inode| inode.kind == FileKind::Directory)
     }
 
     /// Forgets the lease of a directory that has been removed synchronously, if there is one.

@@ -146,6 +146,22 @@ impl Vfs {
         file.writes.lock().error
     }
 
+    /// In a server, commits the current user's buffered writes before a removal or a rename. A client that caches handles closes
+    /// a copy only after its program has removed the original.
+    pub(crate) async fn commit_possible_copies(self: &Arc<Self>) -> Result<()> {
+        if !self.is_server() {
+            return Ok(());
+        }
+        let user = Requester::current().as_ref().and_then(Requester::user);
+        let mut files: Vec<_> = self.open_files.lock().values().filter(|file| !file.is_idle()).cloned().collect();
+        files.retain(|file| file.writes.lock().writer.as_ref().is_some_and(|writer| writer.user() == user));
+        if files.is_empty() {
+            return Ok(());
+        }
+        let write_back = futures::future::try_join_all(files.iter().map(|file| self.write_back(file)));
+        Box::pin(self.durably(None, write_back)).await.map(drop)
+    }
+
     /// Flushes a file before a program reads its times, as NFS clients do: git and tar rely on the times not changing afterwards.
     /// That is unnecessary if a program has already chosen the modification time.
     pub async fn settle_times(self: &Arc<Self>, node: Node) {

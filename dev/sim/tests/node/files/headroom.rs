@@ -1,7 +1,8 @@
 //! A `vfs` needs to know the room that quotas leave before it may log a change.
 
 use runtime::{Clock, Tasks};
-use types::{Change, FileKind, LeaseMode, Lin, Name, Removal, Rename, RenameMode, Revision};
+use rustix::io::Errno;
+use types::{Account, Change, FileKind, LeaseMode, Limits, Lin, Name, Removal, Rename, RenameMode, Revision};
 use vfs::{Creator, NewFile, Node, Stat, Vfs};
 
 use crate::harness::{Daemons, simulate};
@@ -55,5 +56,45 @@ fn changes_are_still_logged_after_another_client_removes_the_origin() {
             logged += usize::from(is_logged(&create(inner.node, &format!("file-{number}"), FileKind::File).await));
         }
         assert_ne!(logged, 0);
+    });
+}
+
+#[test]
+fn leased_directory_below_a_moved_one_gets_the_new_quota() {
+    simulate(async || {
+        const INODES: u64 = 10;
+        let daemons = Daemons::start(1);
+        daemons.form().await;
+        let mode = Some(LeaseMode::Exclusive);
+        let client = daemons.client(0).await;
+        let vfs = Vfs::new(client, "test".to_owned(), mode, Clock::real(), Tasks::new("test")).await.unwrap();
+        let mkdir = async |parent: Node, text: &str| {
+            let new = NewFile::new(FileKind::Directory, 0o755, Creator { uid: 0, gid: 0 });
+            Box::pin(vfs.create(parent, name(text), new)).await.map(|stat| stat.node).map_err(|error| error.0)
+        };
+        let other = daemons.client(0).await.open_session("other").await.unwrap();
+        let mkdir_as_other = async |parent: Lin, text: &str| {
+            let directory = types::Create::new(parent, name(text), types::NewInode::new(FileKind::Directory, 0o755));
+            other.execute_one("create a directory", Change::Create(directory)).await.unwrap();
+        };
+        mkdir_as_other(Lin::ROOT, "limited").await;
+        let limited = crate::harness::find(other.client(), "limited").await;
+        let limits = Limits { inodes: Some(INODES), ..Limits::default() };
+        other.client().set_quota(Account::Directory(limited), limits).await.unwrap();
+        let root = Node::head(Lin::ROOT);
+        let outer = mkdir(root, "outer").await.unwrap();
+        let inner = mkdir(outer, "inner").await.unwrap();
+        vfs.sync_directory(inner).await.unwrap();
+        // This recalls the lease on `outer` only.
+        mkdir_as_other(outer.lin, "other").await;
+        let destination = (Node::head(limited), name("outer"));
+        Box::pin(vfs.rename((root, name("outer")), destination, RenameMode::Replace)).await.unwrap();
+
+        let mut last = Ok(inner);
+        for number in 0..INODES {
+            last = mkdir(inner, &number.to_string()).await;
+        }
+        assert_eq!(last.err(), Some(Errno::DQUOT));
+        vfs.sync_directory(inner).await.unwrap();
     });
 }

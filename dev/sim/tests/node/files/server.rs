@@ -102,6 +102,24 @@ fn closed_files_share_a_commit_keep_their_authors_and_outlast_the_server() {
 }
 
 #[test]
+fn removal_commits_a_copy_that_is_still_open() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = serve(&office).await;
+        close(&vfs, copy_in(&vfs, ANN, "original").await).await.unwrap();
+        let copy = copy_in(&vfs, ANN, "copy").await;
+        let write = vfs.write(&copy, WriteMode::At(0), b"the last write");
+        Requester::scope_of(client(ANN).unconfined(), Box::pin(write)).await.unwrap();
+        let remove = vfs.remove(ROOT, name("original"), Removal::NotDirectory);
+        client(ANN).scope(vfs.durably(None, Box::pin(remove))).await.unwrap();
+
+        let connection = Endpoint::Unix(office.daemons.node(0).socket()).connect().await.unwrap();
+        connection.namespace().close_session(v1::CloseSessionRequest { session: vfs.session_id().0 }).await.unwrap();
+        assert_eq!(get(&office.admin, "copy").await.unwrap(), b"the last write".as_slice());
+    });
+}
+
+#[test]
 fn refusal_reaches_only_the_client_concerned() {
     simulate(async || {
         let office = Box::pin(Office::new()).await;
