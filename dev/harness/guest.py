@@ -32,7 +32,10 @@ def install_qemu():
     missing = [package for program, package in PACKAGES.items() if not shutil.which(program)]
     if missing:
         run(["apt-get", "update"])
-        run(["apt-get", "install", "--yes", "--no-install-recommends", *missing])
+        # Backported utilities conflict with the emulator of the release.
+        utilities = subprocess.run(["dpkg-query", "--show", "qemu-utils"], capture_output=True, text=True).stdout
+        release = ["--target-release", "bookworm-backports"] if "~bpo12" in utilities else []
+        run(["apt-get", "install", "--yes", "--no-install-recommends", *release, *missing])
 
 
 def prepare():
