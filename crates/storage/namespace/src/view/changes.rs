@@ -172,9 +172,10 @@ impl View {
             range = range.after(&cursor.0);
         }
         let mut page = ChangePage::default();
-        for row in self.rows.rows::<Changes>(range).take(limit) {
-            let (key, row) = row?;
-            page.changes.extend(self.change_of(key.lin, ChangeFlags::from_bits(row.flags), base, to)?);
+        let rows = self.rows.rows::<Changes>(range).take(limit).collect::<Result<Vec<_>, _>>()?;
+        let ahead = self.with_read_ahead(rows.iter().map(|(key, _)| key.lin));
+        for (key, row) in rows {
+            page.changes.extend(ahead.change_of(key.lin, ChangeFlags::from_bits(row.flags), base, to)?);
             page.step(key);
         }
         Ok(page.finish(limit))

@@ -283,7 +283,7 @@ fn rewritten_nested_cache_tags_nominate_directories_once() {
 }
 
 #[test]
-fn plan_reads_neighbouring_files_together() {
+fn plan_takes_no_lookup_for_each_file() {
     let mut fixture = Fixture::new();
     let inside = fixture.mkdir(Lin::ROOT, "in");
     let base = fixture.snapshot("base");
@@ -291,11 +291,10 @@ fn plan_reads_neighbouring_files_together() {
         fixture.file(inside, &number.to_string(), b"content");
     }
     let snapshot = fixture.snapshot("now");
-    // The change index verifies each of its rows against both snapshots.
-    for (base, per_file) in [(None, 0), (Some(base), 3)] {
+    for base in [None, Some(base)] {
         fixture.view().take_lookups();
         assert!(nominated(&fixture, &["/in"], base, snapshot).len() > 300);
         let lookups = fixture.view().take_lookups();
-        assert!(lookups < 60 + 300 * per_file, "{lookups} lookups since {base:?}");
+        assert!(lookups < 60, "{lookups} lookups since {base:?}");
     }
 }
