@@ -26,7 +26,6 @@ pub struct Connection {
 /// What carries the calls of [`data`] in place of gRPC.
 #[derive(Clone, derive_more::Debug)]
 enum DataPath {
-    /// For a peer that is reached through TLS.
     Pool(Arc<data::Pool>),
     #[debug("InProcess")]
     InProcess(data::Handler),
@@ -94,11 +93,8 @@ clients! {
 
 impl Connection {
     pub(crate) fn new(channel: Channel, endpoint: &Endpoint) -> Self {
-        let data = match endpoint {
-            Endpoint::Tcp { address, tls } => Some(Arc::new(data::Pool::new(address.clone(), tls.clone()))),
-            Endpoint::Unix(_) | Endpoint::InProcess(_) => None,
-        };
-        Self { channel: with_request_ids(Transport::Channel(channel)), data: data.map(DataPath::Pool) }
+        let pool = Arc::new(data::Pool::new(endpoint.clone()));
+        Self { channel: with_request_ids(Transport::Channel(channel)), data: Some(DataPath::Pool(pool)) }
     }
 
     /// Returns a connection that passes each request to `handler`, without a socket.

@@ -6,21 +6,30 @@ use std::task::{Context, Poll};
 
 use futures::stream::{self, BoxStream, StreamExt as _};
 use runtime::net::{PeerCredentials, UnixListener, UnixStream};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tonic::transport::server::Connected;
 
 /// A connection on a Unix socket. Each of its requests has an `Option<PeerCredentials>` among its extensions.
 #[derive(Debug)]
-pub struct LocalConnection(UnixStream);
+pub struct LocalConnection(BufReader<UnixStream>);
 
 impl LocalConnection {
     /// Returns the connections that `listener` accepts. The stream never ends.
     pub fn incoming(listener: UnixListener) -> BoxStream<'static, io::Result<Self>> {
         let accept = |listener: UnixListener| async move {
             let accepted = listener.accept().await;
-            Some((accepted.map(Self), listener))
+            Some((accepted.map(BufReader::new).map(Self), listener))
         };
         stream::unfold(listener, accept).boxed()
+    }
+
+    /// Waits for the client's first write. If that is `preface`, consumes it and returns `true`. Cancel-safe.
+    pub async fn take_preface(&mut self, preface: &[u8]) -> bool {
+        let matches = self.0.fill_buf().await.is_ok_and(|received| received == preface);
+        if matches {
+            self.0.consume(preface.len());
+        }
+        matches
     }
 }
 
@@ -28,7 +37,7 @@ impl Connected for LocalConnection {
     type ConnectInfo = Option<PeerCredentials>;
 
     fn connect_info(&self) -> Option<PeerCredentials> {
-        self.0.peer_credentials().ok()
+        self.0.get_ref().peer_credentials().ok()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! HTTP/2 and gRPC take more CPU time than serving a small read does, and copy each block three times. A data connection
 //! carries one call at a time, so it needs no stream table, flow control or task of its own: the caller writes a
-//! [`Frame`] and reads the response. It uses the port, certificates, messages and metadata of gRPC, and is selected by
+//! [`Frame`] and reads the response. It uses the listeners, certificates, messages and metadata of gRPC, and is selected by
 //! [`ALPN`]. It is only a shortcut: every method remains a gRPC method, and a call that finds no data connection uses that.
 
 mod frame;
@@ -21,7 +21,7 @@ pub(crate) use self::pool::Pool;
 use crate::request_id::attach_metadata;
 use crate::{Connection, peer, v1};
 
-/// The protocol's name in the TLS handshake (RFC 7301).
+/// The protocol's name in the TLS handshake (RFC 7301). On a Unix socket, the client sends it first and the node repeats it.
 pub const ALPN: &[u8] = b"holdfast-data/1";
 
 /// Serves the calls of the data path within the process. As in a [`Frame`], the headers of a response hold any error.

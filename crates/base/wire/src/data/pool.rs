@@ -4,6 +4,7 @@
 //! never repeated here: its caller knows whether that is safe.
 
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -11,18 +12,17 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 use runtime::Clock;
 use runtime::host::fault_point;
-use runtime::net::{self, BufferedStream};
+use runtime::net;
 use rustls::pki_types::ServerName;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use tonic::{Request, Status};
 
 use super::{ALPN, Body, Frame, Method};
 use crate::request_id::attach_metadata;
-use crate::{ClientTls, MESSAGE_LENGTH_MAX};
+use crate::{ClientTls, Endpoint, MESSAGE_LENGTH_MAX};
 
 /// Calls beyond this many share the gRPC channel.
 const CONNECTIONS_MAX: usize = 16;
@@ -39,13 +39,16 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 /// As long as the pings of the gRPC channel take to find a dead peer. A caller's timeout may allow minutes for a slow link.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-type Stream = Box<TlsStream<BufferedStream>>;
+trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
+
+type Stream = Box<dyn Duplex>;
 
 #[derive(derive_more::Debug)]
-#[debug("Pool {{ address: {address:?}, .. }}")]
+#[debug("Pool {{ peer: {:?}, .. }}", peer.name())]
 pub(crate) struct Pool {
-    address: String,
-    tls: ClientTls,
+    peer: Endpoint,
     /// Created on first use; `None` without a client certificate.
     connector: OnceLock<Option<TlsConnector>>,
     in_use: Semaphore,
@@ -74,9 +77,9 @@ pub(crate) struct Reserved<'a> {
 }
 
 impl Pool {
-    pub fn new(address: String, tls: ClientTls) -> Self {
+    pub fn new(peer: Endpoint) -> Self {
         let in_use = Semaphore::new(CONNECTIONS_MAX);
-        Self { address, tls, connector: OnceLock::new(), in_use, state: Mutex::default(), clock: Clock::real() }
+        Self { peer, connector: OnceLock::new(), in_use, state: Mutex::default(), clock: Clock::real() }
     }
 
     /// Returns an idle or a new connection for a request of `length` bytes, or `None` if the call should use gRPC. That also
@@ -107,21 +110,40 @@ impl Pool {
     }
 
     async fn connect(&self) -> Option<Stream> {
-        let connector = self.connector.get_or_init(|| Some(Arc::new(self.tls.to_rustls(ALPN)?).into())).as_ref()?;
         let handshake = async {
-            let name = ServerName::try_from(self.tls.server_name.clone()).map_err(io::Error::other)?;
-            let socket = net::connect(&self.address).await.map_err(|error| error.source)?;
-            net::limit_silence(&socket, SILENCE_MAX)?;
-            connector.connect(name, net::buffered(socket)).await
+            match &self.peer {
+                Endpoint::Tcp { address, tls } => self.connect_tls(address, tls).await,
+                Endpoint::Unix(path) => connect_unix(path).await,
+                Endpoint::InProcess(_) => Err(io::ErrorKind::Unsupported.into()),
+            }
         };
         let stream = self.clock.timeout(CONNECT_TIMEOUT, handshake).await.map_err(io::Error::other).flatten();
-        let stream = stream.inspect_err(|error| tracing::debug!(self.address, %error, "cannot open a data connection"));
-        let stream = stream.ok().filter(|stream| stream.get_ref().1.alpn_protocol() == Some(ALPN));
-        if stream.is_none() {
+        if let Err(error) = &stream {
+            tracing::debug!(peer = self.peer.name(), %error, "cannot open a data connection");
             self.state.lock().connect_after = Some(self.clock.now() + RECONNECT_DELAY);
         }
-        stream.map(Box::new)
+        stream.ok()
     }
+
+    async fn connect_tls(&self, address: &str, tls: &ClientTls) -> io::Result<Stream> {
+        let connector = self.connector.get_or_init(|| Some(Arc::new(tls.to_rustls(ALPN)?).into()));
+        let connector = connector.as_ref().ok_or(io::ErrorKind::PermissionDenied)?;
+        let name = ServerName::try_from(tls.server_name.clone()).map_err(io::Error::other)?;
+        let socket = net::connect(address).await.map_err(|error| error.source)?;
+        net::limit_silence(&socket, SILENCE_MAX)?;
+        let stream = connector.connect(name, net::buffered(socket)).await?;
+        let is_accepted = stream.get_ref().1.alpn_protocol() == Some(ALPN);
+        if is_accepted { Ok(Box::new(stream)) } else { Err(io::ErrorKind::Unsupported.into()) }
+    }
+}
+
+/// A node of release 0.2.0 answers with HTTP/2 frames.
+async fn connect_unix(path: &Path) -> io::Result<Stream> {
+    let mut stream = BufReader::new(net::connect_unix(path).await.map_err(|error| error.source)?);
+    stream.write_all(ALPN).await?;
+    let mut answer = [0; ALPN.len()];
+    stream.read_exact(&mut answer).await?;
+    if answer == ALPN { Ok(Box::new(stream)) } else { Err(io::ErrorKind::Unsupported.into()) }
 }
 
 impl Reserved<'_> {
@@ -145,7 +167,7 @@ impl Reserved<'_> {
             Err(error) => {
                 // The others have probably broken too.
                 state.idle.clear();
-                Err(Status::unavailable(format!("the connection to {} broke: {error}", self.pool.address)))
+                Err(Status::unavailable(format!("the connection to {} broke: {error}", self.pool.peer.name())))
             }
         }
     }

@@ -4,12 +4,14 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use auth::{Authorizer, AuthorizerLayer, Listener, PeerCertificate, RolePolicy, TlsConnection};
+use auth::{Authorizer, AuthorizerLayer, Listener, LocalConnection, PeerCertificate, RolePolicy, TlsConnection};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use runtime::OnError;
 use runtime::net::PeerCredentials;
+use runtime::{OnError, Shutdown};
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::oneshot;
 use tonic::transport::server::Connected as _;
 use tonic::{Request, Response, Status};
@@ -28,6 +30,9 @@ use super::middleware::{TrackingLayer, TrackingService, stopping};
 use super::peer::{RaftService, ReplicasService};
 use crate::audit::Origin;
 use crate::daemon::Daemon;
+
+/// A local client that has sent nothing by then may be waiting for the settings of HTTP/2.
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The server of one listener's data connections.
 #[derive(Clone)]
@@ -48,30 +53,49 @@ impl DataServer {
         }
         // An unauthenticated peer must not make the node buffer a request.
         if connection.is_authenticated() {
-            self.daemon.network.spawn("data connection", OnError::Log, self.clone().serve(connection));
+            let serving = until_closed(Box::pin(self.clone().serve(connection)), self.daemon.network.shutdown());
+            self.daemon.network.spawn("data connection", OnError::Log, serving);
         }
         None
     }
 
-    async fn serve(mut self, mut connection: TlsConnection) {
+    /// Like [`Self::offer`], for the admin socket.
+    pub async fn offer_local(self, mut connection: LocalConnection) -> Option<LocalConnection> {
+        let daemon = Arc::clone(&self.daemon);
+        if !daemon.platform.clock.timeout(PREFACE_TIMEOUT, connection.take_preface(ALPN)).await.unwrap_or(false) {
+            return Some(connection);
+        }
+        let serving = until_closed(Box::pin(self.serve_local(connection)), daemon.listeners.shutdown());
+        daemon.listeners.spawn("data connection", OnError::Log, serving);
+        None
+    }
+
+    async fn serve_local(mut self, mut connection: LocalConnection) -> io::Result<Infallible> {
+        let process = connection.connect_info();
+        connection.write_all(ALPN).await?;
+        loop {
+            let frame = Frame::read(&mut connection, BODY_LENGTH_MAX).await?;
+            let mut request = self.request(frame)?;
+            request.extensions_mut().insert(process);
+            let Ok(response) = self.service.call(request).await;
+            write(response, &mut connection).await?;
+        }
+    }
+
+    fn request(&self, Frame { path, metadata, body }: Frame) -> io::Result<http::Request<Body>> {
+        self.daemon.requests.count_data_request();
+        let mut request = http::Request::new(body);
+        *request.uri_mut() = path.try_into().map_err(io::Error::other)?;
+        *request.headers_mut() = metadata;
+        Ok(request)
+    }
+
+    async fn serve(mut self, mut connection: TlsConnection) -> io::Result<Infallible> {
         let certificate = connection.connect_info();
-        let shutdown = self.daemon.network.shutdown();
         let clock = self.daemon.platform.clock.clone();
-        let exchanges = async {
-            loop {
-                let exchange = self.exchange(&mut connection, &certificate);
-                if let Err(error) =
-                    clock.timeout(REQUEST_TIMEOUT_MAX, exchange).await.map_err(io::Error::other).flatten()
-                {
-                    return tracing::debug!(%error, "data connection closed");
-                }
-            }
-        };
-        tokio::select! {
-            // A request that has just been drained still gets its response.
-            biased;
-            () = exchanges => {}
-            () = shutdown.cancelled() => {}
+        loop {
+            let exchange = self.exchange(&mut connection, &certificate);
+            clock.timeout(REQUEST_TIMEOUT_MAX, exchange).await.map_err(io::Error::other)??;
         }
     }
 
@@ -85,11 +109,8 @@ impl DataServer {
                 return self.refuse(refusal.into(), connection, certificate).await;
             }
         };
-        let Frame { path, metadata, body } = head.read_body(connection).await?;
-        self.daemon.requests.count_data_request();
-        let mut request = http::Request::new(body);
-        *request.uri_mut() = path.try_into().map_err(io::Error::other)?;
-        *request.headers_mut() = metadata;
+        let frame = head.read_body(connection).await?;
+        let mut request = self.request(frame)?;
         request.extensions_mut().insert(certificate.clone());
         let lists = certificate.allowance.clone().map(decode_budget);
         let Ok(response) = wire::with_decode_budget(lists, self.service.call(request)).await;
@@ -126,7 +147,16 @@ impl DataServer {
     }
 }
 
-async fn write(response: http::Response<Body>, connection: &mut TlsConnection) -> io::Result<()> {
+async fn until_closed(exchanges: BoxFuture<'static, io::Result<Infallible>>, shutdown: Shutdown) {
+    tokio::select! {
+        // A request that has just been drained still gets its response.
+        biased;
+        Err(error) = exchanges => tracing::debug!(%error, "data connection closed"),
+        () = shutdown.cancelled() => {}
+    }
+}
+
+async fn write(response: http::Response<Body>, connection: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     let (head, body) = response.into_parts();
     Frame { path: String::new(), metadata: head.headers, body }.write(connection).await
 }

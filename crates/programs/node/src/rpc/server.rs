@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use auth::{Acceptor, AuthorityCertificate};
 use auth::{AuthorizerLayer, ConnectionQueues, Listener, LocalConnection, RolePolicy, TlsConnection};
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use runtime::OnError;
 use runtime::net::{TcpListener, UnixListener};
 use tokio::sync::mpsc;
@@ -52,7 +52,7 @@ const UNAUTHENTICATED_STREAMS_MAX: u32 = 2;
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(50);
 /// Accepted connections queued for each server.
 const ACCEPT_QUEUE: usize = 16;
-/// Connections that can wait for this node to look for their certificates in the newest state.
+/// Connections that can wait for this node to look for their certificates in the newest state, or for their first bytes.
 const ADMISSIONS_MAX: usize = 512;
 /// The longest such wait. It is reached only without a leader.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,11 +60,19 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Serves the admin socket until the listeners are shut down.
 pub async fn serve_local(daemon: Arc<Daemon>, listener: UnixListener) -> Result<(), NodeError> {
     let stopped = daemon.listeners.shutdown().cancelled_owned();
+    let tracking = TrackingLayer::new(&daemon, "admin");
+    let authorizer = AuthorizerLayer::new(RolePolicy::of_protocol(), Listener::Local, daemon.platform.clock.clone());
+    let data = DataServer::new(&daemon, &tracking, &authorizer);
+    let connections = LocalConnection::incoming(listener)
+        .map_ok(move |connection| data.clone().offer_local(connection).map(Ok).boxed())
+        .try_buffer_unordered(ADMISSIONS_MAX)
+        .filter_map(|offered| ready(offered.transpose()))
+        .boxed();
     builder()
-        .layer(TrackingLayer::new(&daemon, "admin"))
-        .layer(AuthorizerLayer::new(RolePolicy::of_protocol(), Listener::Local, daemon.platform.clock.clone()))
+        .layer(tracking)
+        .layer(authorizer)
         .add_routes(routes(&daemon))
-        .serve_with_incoming_shutdown(LocalConnection::incoming(listener), stopped)
+        .serve_with_incoming_shutdown(connections, stopped)
         .await
         .map_err(|source| NodeError::Server { server: "admin", source })
 }

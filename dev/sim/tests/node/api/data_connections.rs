@@ -7,7 +7,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::{TlsConnector, rustls};
 use types::{Credentials, ErrorKind};
 use wire::data::{ALPN, Body, Frame, Method as _};
-use wire::{Connection, ErrorCode, Failure, Requester, peer, v1};
+use wire::{Connection, Endpoint, ErrorCode, Failure, Requester, peer, v1};
 
 use super::listeners::{admin, endpoint_at};
 use crate::harness::{Daemons, content, get, put, simulate};
@@ -39,6 +39,23 @@ fn blocks_and_log_entries_travel_on_data_connections() {
         for node in 0..3 {
             assert!(data_requests(&daemons, node).await >= CALLS, "node {node}");
         }
+    });
+}
+
+#[test]
+fn admin_socket_serves_data_connections() {
+    simulate(async || {
+        let mut daemons = Daemons::start(1);
+        daemons.form().await;
+        let connection = Endpoint::Unix(daemons.node(0).socket()).connect().await.unwrap();
+        let before = data_requests(&daemons, 0).await;
+        for _ in 0..CALLS {
+            assert_eq!(fetch_unknown_block(&connection).await.code, ErrorCode::NoBlock);
+            let denied = Failure::from(connection.call(peer::RaftMessage::default()).await.unwrap_err());
+            assert_eq!(denied.kind, ErrorKind::Denied);
+        }
+        assert!(data_requests(&daemons, 0).await >= before + CALLS);
+        assert!(daemons.terminate(0).await.success(), "an idle connection does not delay the shutdown");
     });
 }
 

@@ -175,7 +175,7 @@ async fn write(
     };
     let chunks = stream::iter([Ok(first.data)]).chain(rest.then(authorize));
     access.write_all(node, first.offset.unwrap_or(0), chunks.boxed()).await?;
-    Ok(access.stat_after_change(node).await?.attributes.into())
+    Ok(access.stat_unchecked(node).await?.attributes.into())
 }
 
 async fn resolve_parent(access: &Access, path: &str) -> vfs::Result<(Node, Bytes)> {
