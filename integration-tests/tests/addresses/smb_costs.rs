@@ -1,6 +1,7 @@
 //! How many commits common work takes over SMB.
 
 use std::fs;
+use std::process::Command;
 
 use testkit::cluster::Cluster;
 
@@ -27,4 +28,16 @@ pub fn check_commits(cluster: &Cluster, user: Share<'_>) {
     let used = commits() - before;
     // With fewer, a file would have been closed before it was durable.
     assert!((FILES..=2 * FILES).contains(&used), "{used} commits for {FILES} files");
+
+    let before = commits();
+    let commands: Vec<_> = (0..FILES).map(|number| format!("mkdir letters/folder-{number}")).collect();
+    user.ok(&commands.join("; "));
+    let used = commits() - before;
+    assert!(used >= FILES, "{used} commits for {FILES} directories");
+    // Earlier versions set the ACL of a directory that clients can already see.
+    let version = Command::new("smbclient").arg("--version").output().unwrap().stdout;
+    assert!(
+        used < 2 * FILES || version.as_slice() < b"Version 4.22".as_slice(),
+        "{used} commits for {FILES} directories"
+    );
 }

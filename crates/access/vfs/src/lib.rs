@@ -84,6 +84,7 @@ pub struct Vfs {
     strongest_lease: Option<LeaseMode>,
     /// See [`server`].
     is_server: AtomicBool,
+    temporary: server::TemporaryDirectories,
     local: Mutex<Local>,
     signals: Signals,
     allowance: Allowance,
@@ -126,6 +127,7 @@ impl Vfs {
             sessions,
             strongest_lease,
             is_server: AtomicBool::new(false),
+            temporary: server::TemporaryDirectories::default(),
             local: Mutex::new(local),
             signals: Signals::new(),
             allowance: Allowance::default(),

@@ -1,15 +1,29 @@
 //! The change log of a file server, whose clients expect what they have closed to survive the loss of its node.
 //!
-//! Only the creator's changes to a *new file* wait in the log, until it is closed, so that they commit together. The front end
-//! runs any other change through [`Vfs::durably`]. A client therefore learns of each failure before it can build on the change,
+//! Only the creator's changes to a *new file* wait in the log, until it is closed, so that they commit together. So do those
+//! to a *temporary directory*, until it is renamed. The front end runs any other change through [`Vfs::durably`]. A client therefore learns of each failure before it can build on the change,
 //! and the server needs no rescue directory.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use types::Lin;
+use quick_cache::sync::Cache;
+use types::{Lin, Name};
 
 use crate::log::queue::{Body, Record};
-use crate::{Error, FileHandle, Node, Requester, Result, Vfs};
+use crate::{Error, FileHandle, NewFile, Node, Requester, Result, Stat, Vfs};
+
+/// Each of Samba's processes has at most one at a time.
+const TEMPORARY_DIRECTORIES_MAX: usize = 4096;
+
+/// The temporary directories, each with the count of losses from before its creation.
+pub struct TemporaryDirectories(Cache<Lin, u64>);
+
+impl Default for TemporaryDirectories {
+    fn default() -> Self {
+        Self(Cache::new(TEMPORARY_DIRECTORIES_MAX))
+    }
+}
 
 impl Vfs {
     /// Makes [`Self::flush`] durable under exclusive leases too, and lets one commit carry the changes of several requesters.
@@ -28,7 +42,8 @@ impl Vfs {
         file.is_some_and(|file| file.opener.as_ref().and_then(Requester::user) == user)
     }
 
-    /// Runs a change and waits until it has been committed, unless `target` is a file that the same user has created and not flushed.
+    /// Runs a change and waits until it has been committed, unless `target` is a temporary directory, or a file that the same user
+    /// has created and not flushed.
     ///
     /// # Errors
     /// That of the change, or the one with which the cluster has refused a change of the same user meanwhile. `EIO` if the
@@ -37,11 +52,32 @@ impl Vfs {
         let before = self.local.lock().losses.count();
         let result = change.await?;
         let user = Requester::current().as_ref().and_then(Requester::user);
-        if target.is_some_and(|node| self.is_new_file(node, user)) {
+        if target.is_some_and(|node| self.is_new_file(node, user) || self.temporary.0.contains_key(&node.lin)) {
             return Ok(result);
         }
         self.drain_changes().await?;
         self.local.lock().losses.of_user_since(user, before).map_or(Ok(result), Err)
+    }
+
+    /// Creates a directory that no client sees until the server has renamed it, and has called [`Self::finish_temporary`].
+    ///
+    /// # Errors
+    /// As [`Self::create`].
+    pub async fn create_temporary(self: &Arc<Self>, parent: Node, name: Name, new: NewFile) -> Result<Stat> {
+        let losses = self.local.lock().losses.count();
+        let stat = self.create(parent, name, new).await?;
+        self.temporary.0.insert(stat.node.lin, losses);
+        Ok(stat)
+    }
+
+    /// Ends the temporary state of an inode that has been renamed [durably](Self::durably), if it has one.
+    ///
+    /// # Errors
+    /// The one with which the cluster has refused a change of the same user since the directory was created.
+    pub fn finish_temporary(&self, lin: Lin) -> Result<()> {
+        let Some((_, losses)) = self.temporary.0.remove(&lin) else { return Ok(()) };
+        let user = Requester::current().as_ref().and_then(Requester::user);
+        self.local.lock().losses.of_user_since(user, losses).map_or(Ok(()), Err)
     }
 
     /// Commits the logged changes to an open file. Its creator learns of any that were lost.

@@ -253,9 +253,11 @@ impl State {
     async fn create(&self, parent: INodeNo, name: Name, new: NewFile) -> Result<Found> {
         let parent = self.node(parent)?;
         let new = self.with_umask(new);
-        let create = Box::pin(self.vfs.create(parent, name.clone(), new));
-        let stat = self.change(None, create).await.map_err(in_removed_directory)?;
-        self.found(parent, &name, stat).await
+        let created = match self.is_temporary_directory(&name) {
+            true => Box::pin(self.vfs.create_temporary(parent, name.clone(), new)).await,
+            false => self.change(None, Box::pin(self.vfs.create(parent, name.clone(), new))).await,
+        };
+        self.found(parent, &name, created.map_err(in_removed_directory)?).await
     }
 
     async fn link(&self, ino: INodeNo, parent: INodeNo, name: Name) -> Result<Found> {
@@ -279,7 +281,7 @@ impl State {
                 self.inodes.relocate(self.numbers.number(Node::head(lin))?, location);
             }
         }
-        Ok(())
+        renamed.source.map_or(Ok(()), |lin| self.vfs.finish_temporary(lin))
     }
 
     /// Makes the kernel look a name up again. After a rename it keeps the entry, which had a lease in its old directory.

@@ -23,6 +23,8 @@ const RESERVED: &str = "\"*:<>?\\|";
 const MAPPED: &str = "\":<>\\|";
 /// How the extended attribute of a named stream ends.
 const STREAM_SUFFIX: &str = ":$DATA";
+/// Samba 4.22 creates a directory under such a name, and renames it once it has its ACL and attributes.
+const TEMPORARY_DIRECTORY_PREFIX: &[u8] = b".::TMPNAME:D:";
 
 impl State {
     /// Runs a change of a name, or of the attributes of `target`. A file server [waits for its commit](vfs::Vfs::durably).
@@ -32,6 +34,10 @@ impl State {
         change: Pin<Box<impl Future<Output = Result<T>>>>,
     ) -> Result<T> {
         if self.is_for_server { self.vfs.durably(target, change).await } else { change.await }
+    }
+
+    pub(super) fn is_temporary_directory(&self, name: &Name) -> bool {
+        self.is_for_server && name.as_bytes().starts_with(TEMPORARY_DIRECTORY_PREFIX)
     }
 
     pub(super) fn with_umask(&self, new: NewFile) -> NewFile {
