@@ -157,7 +157,7 @@ impl Process {
         command.env("TZ", ":/etc/localtime");
         // Above the largest SMB message and a write buffer, whose pages would otherwise be faulted in for each use; see mallopt(3).
         command.env("MALLOC_MMAP_THRESHOLD_", (16 << 20).to_string());
-        command.env("MALLOC_TRIM_THRESHOLD_", (32 << 20).to_string());
+        command.env("MALLOC_TRIM_THRESHOLD_", (64 << 20).to_string());
         command.envs(std::env::var_os("LD_LIBRARY_PATH").map(|path| ("LD_LIBRARY_PATH", path)));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(cannot("run setpriv"))?;

@@ -7,8 +7,10 @@ use std::process::{Command, ExitCode};
 const TUNED: &str = "HOLDFAST_MALLOC_TUNED";
 /// Memory grows with the number of arenas. Small allocations come from a cache in each thread, without a lock.
 const ARENAS_MAX: usize = 4;
-/// Above the size of a block, so that the data path reuses its buffers.
-const MMAP_THRESHOLD: usize = 8 << 20;
+/// Above the size of a block and of a file's write buffer, so that the data path reuses its buffers.
+const MMAP_THRESHOLD: usize = 10 << 20;
+/// Above what a sequential writer has in flight. Those pages would otherwise be faulted in again for each batch.
+const TRIM_THRESHOLD: usize = 64 << 20;
 
 fn main() -> ExitCode {
     if std::env::var_os(TUNED).is_none() {
@@ -28,7 +30,7 @@ fn restart_with_allocator_settings() {
     let settings = [
         ("MALLOC_ARENA_MAX", cores.min(ARENAS_MAX)),
         ("MALLOC_MMAP_THRESHOLD_", MMAP_THRESHOLD),
-        ("MALLOC_TRIM_THRESHOLD_", 2 * MMAP_THRESHOLD),
+        ("MALLOC_TRIM_THRESHOLD_", TRIM_THRESHOLD),
     ];
     let mut command = Command::new(program);
     let mut arguments = std::env::args_os();

@@ -1,6 +1,7 @@
 //! The buffered writes of one file, as disjoint ranges.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -45,8 +46,7 @@ impl WriteBuffer {
         overlapping.filter_map(copy).collect()
     }
 
-    /// Buffers a write in place of what it overlaps. Ranges that merely touch a later one are joined by [`Self::into_pieces`],
-    /// so that writing a file backwards does not copy the buffer each time.
+    /// Buffers a write in place of what it overlaps.
     pub fn write(&mut self, mut offset: u64, mut data: &[u8]) {
         while !data.is_empty() {
             let next = self.ranges.range(offset + 1..).next().map_or(u64::MAX, |(start, _)| *start);
@@ -67,7 +67,20 @@ impl WriteBuffer {
             }
             range.extend_from_slice(appended);
             self.bytes += appended.len();
+            let length = range.len();
+            self.absorb_successor(start, length);
             (offset, data) = (offset + part.len() as u64, rest);
+        }
+    }
+
+    /// Joins a range with the one that it touches, as when an NFS write has overtaken its predecessor. A longer successor is left
+    /// to [`Self::into_pieces`], so that writing a file backwards does not copy the buffer each time.
+    fn absorb_successor(&mut self, start: u64, length: usize) {
+        if let Entry::Occupied(successor) = self.ranges.entry(start + length as u64)
+            && successor.get().len() <= length
+        {
+            let successor = successor.remove();
+            self.ranges.entry(start).or_default().extend(successor);
         }
     }
 
@@ -89,6 +102,15 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn reordered_sequential_writes_stay_in_one_range() {
+        let mut buffer = WriteBuffer::default();
+        for offset in [0, 20, 10, 30, 50, 60, 40] {
+            buffer.write(offset, &[1; 10]);
+        }
+        assert_eq!(buffer.range_count(), 1);
+    }
 
     proptest! {
         #[test]

@@ -26,6 +26,8 @@ use crate::{Error, Node, Requester, Result, Vfs};
 /// The largest buffer that moves to the change log, in bytes and ranges.
 const LOGGED_BYTES_MAX: usize = 1 << 20;
 const LOGGED_RANGES_MAX: usize = 64;
+/// A write counts as sequential in spite of this many gaps near its end. NFS clients send their writes concurrently.
+const EARLY_RANGES_MAX: usize = 16;
 /// A buffer is committed once its first write is this old.
 const BUFFER_AGE_MAX: Duration = Duration::from_millis(750);
 const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
@@ -240,15 +242,18 @@ impl Vfs {
     }
 
     /// Returns the last, unfinished chunk of a sequential write to the buffer, so that the file is cut into the same blocks as
-    /// any other copy of it. Returns whether it did.
+    /// any other copy of it. A few writes that have overtaken their predecessors go back too. Returns whether it did.
     fn keep_unfinished_chunk(&self, state: &mut WriteState, update: &mut FileUpdate) -> bool {
-        let [piece] = update.ranges.as_slice() else { return false };
-        if state.appending || update.attributes.is_some() {
+        let [piece, early @ ..] = update.ranges.as_slice() else { return false };
+        let early_bytes: usize = early.iter().map(|piece| piece.bytes.len()).sum();
+        let is_sequential = early.len() <= EARLY_RANGES_MAX && early_bytes <= piece.bytes.len();
+        if !is_sequential || state.appending || update.attributes.is_some() {
             return false;
         }
         let chunks = self.sessions.current().complete_chunks(piece.clone());
         let Some(end) = chunks.last().map(|last| last.range().end) else { return false };
         state.buffer.write(end, &piece.bytes.slice((end - piece.offset) as usize..));
+        early.iter().for_each(|piece| state.buffer.write(piece.offset, &piece.bytes));
         state.first_write = state.last_write;
         update.ranges = chunks;
         true

@@ -12,7 +12,7 @@ use vfs::{Creator, DirectoryReader, FileHandle, NewFile, Node, Vfs, WriteMode};
 use wire::{Endpoint, ErrorCode, Relay, Requester, v1};
 
 use super::attribution::{Office, create_as, name, user};
-use crate::harness::{get, simulate};
+use crate::harness::{content, get, simulate};
 
 const ROOT: Node = Node::head(Lin::ROOT);
 const ANN: u32 = 1001;
@@ -116,6 +116,31 @@ fn removal_commits_a_copy_that_is_still_open() {
         let connection = Endpoint::Unix(office.daemons.node(0).socket()).connect().await.unwrap();
         connection.namespace().close_session(v1::CloseSessionRequest { session: vfs.session_id().0 }).await.unwrap();
         assert_eq!(get(&office.admin, "copy").await.unwrap(), b"the last write".as_slice());
+    });
+}
+
+#[test]
+fn reordered_writes_are_cut_into_the_same_blocks() {
+    const MIB: usize = 1 << 20;
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = serve(&office).await;
+        let data = content(1, 10 * MIB);
+        let mut offsets = Vec::new();
+        for (text, order) in
+            [("ordered", [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]), ("reordered", [0, 1, 2, 3, 4, 5, 6, 8, 7, 9])]
+        {
+            let new = NewFile::new(FileKind::File, 0o666, Creator { uid: 0, gid: 0 });
+            let (stat, file) = Box::pin(vfs.create_and_open(ROOT, name(text), new)).await.unwrap();
+            for start in order.map(|index| index * MIB) {
+                Box::pin(vfs.write(&file, WriteMode::At(start as u64), &data[start..start + MIB])).await.unwrap();
+            }
+            close(&vfs, file).await.unwrap();
+            assert!(get(&office.admin, text).await.unwrap() == data);
+            let page = office.admin.list_extents(stat.node.lin, 0, None).await.unwrap();
+            offsets.push(page.extents.iter().map(|extent| extent.offset).collect::<Vec<_>>());
+        }
+        assert_eq!(offsets[0], offsets[1]);
     });
 }
 
