@@ -116,12 +116,18 @@ impl Access {
     /// Looks up a name, which may be `.` or `..`. The parent of the export's root is the root itself.
     pub async fn lookup(&self, directory: Node, name: Bytes) -> Result<Stat> {
         let may_be_virtual = directory.view == View::SnapshotList || name.starts_with(SNAPSHOT_DIRECTORY);
-        let node = match Name::new(name.clone()) {
-            Ok(name) if !may_be_virtual => self.find_entry(directory, name).await?,
-            _ => Box::pin(self.find_virtual_entry(directory, name)).await?,
+        let stored = Name::new(name.clone()).ok().filter(|_| !may_be_virtual);
+        // The check of the directory's path covers its entries, unless the ancestors' permissions count.
+        let is_authorized = stored.is_some()
+            && directory.view == View::Head
+            && self.subject().is_none_or(|subject| subject.skips_ancestors);
+        let node = match stored {
+            Some(name) => self.find_entry(directory, name).await?,
+            None => Box::pin(self.find_virtual_entry(directory, name)).await?,
         };
+        let stat = if is_authorized { self.stat_unchecked(node).await } else { self.stat(node).await };
         // A directory may have been outside the export when a snapshot was taken.
-        self.stat(node).await.map_err(|error| if error.0 == Errno::STALE { Errno::NOENT.into() } else { error })
+        stat.map_err(|error| if error.0 == Errno::STALE { Errno::NOENT.into() } else { error })
     }
 
     async fn find_virtual_entry(&self, directory: Node, name: Bytes) -> Result<Node> {

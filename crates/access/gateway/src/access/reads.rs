@@ -25,15 +25,15 @@ impl<T, F: FnOnce(namespace::View) -> Result<T, Failure> + Clone + Send + Sync +
 /// The rows that a query reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rows {
-    /// Those behind an inode's attributes and authorization. If it was used just now, they are in memory, and reading them
-    /// takes less time than a round trip to the blocking pool.
+    /// Those behind an inode's attributes and authorization, and at most one of its entries. If it was used just now, they are
+    /// normally in memory, and reading them takes less time than a round trip to the blocking pool.
     OfInode,
     Any,
 }
 
 impl Access {
-    /// Returns the current attributes of an inode that the caller has been allowed to change. It checks no permission.
-    pub async fn stat_after_change(&self, node: Node) -> Result<Stat> {
+    /// Returns the current attributes of an inode that the caller has been allowed to find or change. It checks no permission.
+    pub async fn stat_unchecked(&self, node: Node) -> Result<Stat> {
         let read = self.read_state(node, Rows::OfInode, move |view| view.stat(node.lin));
         self.vfs().stat_with(node, Box::pin(read)).await
     }
@@ -50,7 +50,7 @@ impl Access {
     /// Looks up a name that is not virtual.
     pub(super) async fn find_entry(&self, directory: Node, name: Name) -> Result<Node> {
         let entry =
-            self.read_authorized(directory, Need::Search, Rows::Any, move |view| view.lookup(directory.lin, &name));
+            self.read_authorized(directory, Need::Search, Rows::OfInode, move |view| view.lookup(directory.lin, &name));
         Ok(Node { lin: entry.await?.lin, ..directory })
     }
 

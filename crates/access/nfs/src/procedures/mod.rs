@@ -113,7 +113,7 @@ impl Context<'_> {
 
     /// Fetches attributes for a call that has already succeeded, and therefore omits them if that fails.
     async fn fetch_post_op(&self, node: Node) -> post_op_attr {
-        self.access.stat_after_change(node).await.map_or(Nfs3Option::None, |stat| self.post_op(&stat))
+        self.access.stat_unchecked(node).await.map_or(Nfs3Option::None, |stat| self.post_op(&stat))
     }
 
     async fn directory_wcc(&self, directory: Node) -> wcc_data {

@@ -62,15 +62,15 @@ impl Budget {
     }
 }
 
-/// Returns whether an operation is [quick](is_quick) or a patch, for whomever it is made. A patch replaces no more rows than it
-/// has bytes, and usually one.
+/// Returns whether an operation is [quick](is_quick) or a write without blocks, for whomever it is made. Such a write replaces no more
+/// rows than it has bytes, and usually one.
 pub fn is_bounded_by_size(operation: &Operation) -> bool {
     let change = match operation {
         Operation::Change(change) | Operation::ChangeAs { change, .. } => change,
         Operation::Logged(logged) => &logged.change,
         _ => return is_quick(operation),
     };
-    matches!(change, Change::Patch { .. }) || is_quick_change(change)
+    matches!(change, Change::Patch { .. } | Change::WriteInline { .. }) || is_quick_change(change)
 }
 
 /// Returns whether an operation touches few rows regardless of the state. Anything that replaces or truncates data is

@@ -56,7 +56,7 @@ impl Compound<'_> {
         self.authorize_io(self.cursor()?, state, WRITE).await?;
         let (context, node) = self.inode(Status::ISDIR)?;
         let (_, verifier) = context.access.write(node, offset, &data, is_stable).await.map_err(write_error)?;
-        self.stat = context.access.stat_after_change(node).await.ok();
+        self.stat = context.access.stat_unchecked(node).await.ok();
         self.output.u32(data.len() as u32).u32(if is_stable { FILE_SYNC } else { UNSTABLE }).u64(verifier);
         Ok(())
     }

@@ -321,7 +321,7 @@ async fn directory_stat(context: &Context<'_>, node: Node) -> Result<Stat> {
 
 /// Returns the change attribute after a change that has succeeded, and so must not fail.
 async fn change_after(context: &Context<'_>, before: &Stat) -> u64 {
-    match context.access.stat_after_change(before.node).await {
+    match context.access.stat_unchecked(before.node).await {
         Ok(after) => change(&after),
         Err(_) => change(before).wrapping_add(1),
     }

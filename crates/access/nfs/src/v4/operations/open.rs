@@ -263,7 +263,7 @@ impl Compound<'_> {
         // The close of a removed file frees its space.
         let is_held = client.handles.lock().is_held(node.lin);
         let may_defer =
-            !is_held || context.access.stat_after_change(node).await.is_ok_and(|stat| stat.attributes.nlink > 0);
+            !is_held || context.access.stat_unchecked(node).await.is_ok_and(|stat| stat.attributes.nlink > 0);
         let _file = client.lock_file(node).await;
         let mut guard = client.lock().await?;
         let state = client.files.lock().get_for(self.cursor()?.resolve(id)?, node)?;
