@@ -351,8 +351,8 @@ impl Vfs {
         if expect == Removal::Directory {
             self.local.lock().last_rmdir = Some(self.clock.now());
         }
-        self.commit_possible_copies().await?;
         let removed = self.load_entry(parent, &name).await?;
+        self.commit_possible_copies(removed).await?;
         let _unlinking = removed.map(|lin| self.prepare_unlink(lin));
         let change = Change::Remove { parent, name: name.clone(), expect };
         if self.own_entry(parent, removed).await && self.log_change(&change).is_some() {
@@ -383,7 +383,7 @@ impl Vfs {
         if mode == RenameMode::Exchange {
             check_new_name(&from.1)?;
         }
-        self.commit_possible_copies().await?;
+        self.commit_possible_copies(None).await?;
         let source = self.load_entry(from_parent, &from.1).await?;
         let target = self.load_entry(to_parent, &to.1).await?;
         // A file must not be replaced by one whose data is still buffered, or could not be committed.

@@ -72,6 +72,8 @@ pub struct WriteState {
     /// The number of failed write-backs, and the latest error.
     pub(super) failures: u64,
     pub(super) error: Option<Error>,
+    /// The value of `failures` when a loss last kept the writer from removing another file.
+    pub(super) failures_at_removal: Option<u64>,
     pub(super) mappings: Mappings,
 }
 

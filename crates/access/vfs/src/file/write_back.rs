@@ -150,18 +150,34 @@ impl Vfs {
 
     /// In a server, commits the current user's buffered writes before a removal or a rename. A client that caches handles closes
     /// a copy only after its program has removed the original.
-    pub(crate) async fn commit_possible_copies(self: &Arc<Self>) -> Result<()> {
+    ///
+    /// # Errors
+    /// That of an open file of the user, other than `removed`, which has lost writes. Each loss fails one call, so that the user
+    /// can still make room.
+    pub(crate) async fn commit_possible_copies(self: &Arc<Self>, removed: Option<Lin>) -> Result<()> {
         if !self.is_server() {
             return Ok(());
         }
         let user = Requester::current().as_ref().and_then(Requester::user);
-        let mut files: Vec<_> = self.open_files.lock().values().filter(|file| !file.is_idle()).cloned().collect();
+        let mut files: Vec<_> =
+            self.open_files.lock().values().filter(|file| Some(file.lin) != removed).cloned().collect();
         files.retain(|file| file.writes.lock().writer.as_ref().is_some_and(|writer| writer.user() == user));
         if files.is_empty() {
             return Ok(());
         }
-        let write_back = futures::future::try_join_all(files.iter().map(|file| self.write_back(file)));
-        Box::pin(self.durably(None, write_back)).await.map(drop)
+        let dirty = files.iter().filter(|file| !file.is_idle());
+        let write_back = futures::future::try_join_all(dirty.map(|file| self.write_back(file)));
+        let committed = Box::pin(self.durably(None, write_back)).await;
+        files.iter().find_map(|file| self.take_loss_of_copy(file)).map_or_else(|| committed.map(drop), Err)
+    }
+
+    /// Returns the error that has cost a file some writes, unless that loss has been returned before.
+    fn take_loss_of_copy(&self, file: &OpenFile) -> Option<Error> {
+        let logged = self.local.lock().losses.of(file.lin);
+        let mut state = file.writes.lock();
+        let error = state.error.or(logged)?;
+        let failures = state.failures;
+        (state.failures_at_removal.replace(failures) != Some(failures)).then_some(error)
     }
 
     /// Flushes a file before a program reads its times, as NFS clients do: git and tar rely on the times not changing afterwards.

@@ -1,6 +1,7 @@
 //! The change log of a file server, used as Samba uses it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use runtime::{Clock, Tasks};
@@ -116,6 +117,28 @@ fn removal_commits_a_copy_that_is_still_open() {
         let connection = Endpoint::Unix(office.daemons.node(0).socket()).connect().await.unwrap();
         connection.namespace().close_session(v1::CloseSessionRequest { session: vfs.session_id().0 }).await.unwrap();
         assert_eq!(get(&office.admin, "copy").await.unwrap(), b"the last write".as_slice());
+    });
+}
+
+#[test]
+fn removal_fails_if_an_open_copy_has_lost_its_writes() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = serve(&office).await;
+        close(&vfs, copy_in(&vfs, ANN, "original").await).await.unwrap();
+        office.admin.block_user(&ANN.to_string(), true).await.unwrap();
+        let _copy = copy_in(&vfs, ANN, "copy").await;
+        Clock::real().sleep(Duration::from_secs(5)).await;
+        office.admin.block_user(&ANN.to_string(), false).await.unwrap();
+        Clock::real().sleep(Duration::from_secs(10)).await;
+
+        let remove = async || {
+            let remove = vfs.remove(ROOT, name("original"), Removal::NotDirectory);
+            client(ANN).scope(vfs.durably(None, Box::pin(remove))).await
+        };
+        remove().await.unwrap_err();
+        assert_eq!(get(&office.admin, "original").await.unwrap(), DATA);
+        remove().await.unwrap();
     });
 }
 
