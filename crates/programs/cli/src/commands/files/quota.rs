@@ -19,7 +19,7 @@ use crate::ui::text;
 /// Quota commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Set or replace a quota; omitted limits are unlimited
+    /// Set or replace a quota; `--bytes` alone also limits the inodes, to 1,024 and one for each 4 KiB
     ///
     /// A quota counts file lengths, including holes, and inodes of all types. Data that only snapshots reference is not
     /// counted.
