@@ -161,7 +161,7 @@ fn reordered_writes_are_cut_into_the_same_blocks() {
             close(&vfs, file).await.unwrap();
             assert!(get(&office.admin, text).await.unwrap() == data);
             let page = office.admin.list_extents(stat.node.lin, 0, None).await.unwrap();
-            offsets.push(page.extents.iter().map(|extent| extent.offset).collect::<Vec<_>>());
+            offsets.push(page.extents.iter().map(types::FileExtent::offset).collect::<Vec<_>>());
         }
         assert_eq!(offsets[0], offsets[1]);
     });
