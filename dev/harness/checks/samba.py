@@ -218,4 +218,6 @@ def check(selection):
             smb_caching.check(cluster)
         if "domain" in selection:
             serve_domain_user(cluster, cluster.directory)
-        return passed
+    if "caching" in selection:
+        smb_caching.check_planned_move()
+    return passed

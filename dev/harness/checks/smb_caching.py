@@ -2,10 +2,14 @@
 
 import json
 import os
+import re
+import shutil
 import socket
 import struct
+import tempfile
 import time
 import uuid
+from pathlib import Path
 
 from smbprotocol.connection import Connection
 from smbprotocol.create_contexts import SMB2CreateContextRequest
@@ -14,8 +18,9 @@ from smbprotocol.open import CreateDisposition, ImpersonationLevel, Open, Reques
 from smbprotocol.session import Session
 from smbprotocol.tree import TreeConnect
 
-from harness.checks.samba import ADDRESS, PASSWORD, smbclient
-from harness.cluster import wait_until
+from harness import network
+from harness.checks.samba import ADDRESS, PASSWORD, server_pid, smbclient
+from harness.cluster import run, wait_until
 from harness.smb_client import SHARE_ALL, Access, structure
 
 READ_WRITE_HANDLE = 7
@@ -133,12 +138,64 @@ def check_restore(cluster):
     handle.expect_break(lambda: cluster.cli(*restore))
 
 
-def check(cluster):
+def check_failed_break(cluster, directory):
+    """The server needs `smbstatus` to find the leases."""
+    server = server_pid(cluster)
+    enter = ["nsenter", "--target", server, "--mount", f"--pid=/proc/{server}/ns/pid_for_children"]
+    status = shutil.which("smbstatus")
+
+    def write_while_status_fails():
+        run([*enter, "mount", "--bind", "/bin/false", status])
+        (directory / "retried").write_text("changed")
+        wait_until(lambda: b"may be caching changed files" in (cluster.node(1) / "log").read_bytes(), "the break to fail", 20)
+        run([*enter, "umount", "--lazy", status])
+
+    Handle("retried").expect_break(write_while_status_fails)
+
+
+def check_planned_move():
+    """A client sends its cached writes when its lease is broken, and never closes the file. Runs three nodes in new namespaces."""
+    if obstacle := network.isolate():
+        raise SystemExit(f"conformance: {obstacle}")
+    with tempfile.TemporaryDirectory(prefix="holdfast-conformance-") as work:
+        cluster = network.RoutedCluster(Path(work), 3, 3, '[nfs]\nlisten = "0.0.0.0:2049"\n')
+        cluster.environment["HOLDFAST_SMB_PASSWORD"] = PASSWORD
+        try:
+            network.Lan(cluster.network, [1, 2, 3])
+            cluster.bootstrap()
+            cluster.cli("address", "create", f"{ADDRESS}/24", "--interface", network.Lan.INTERFACE)
+            create_share(cluster)
+            write_during_maintenance(cluster)
+        finally:
+            cluster.stop()
+            cluster.remove()
+    print("caching: cached writes survive a planned move", flush=True)
+
+
+def write_during_maintenance(cluster):
+    def holders():
+        return set(re.findall(r"on (n\d)", cluster.cli("export", "list")))
+
+    [first] = holders()
+    text = os.urandom(30_000).hex()
+    handle = Handle("moved")
+    handle.expect_break(lambda: cluster.cli("node", "maintenance", first))
+    handle.file.write(text.encode())
+    wait_until(lambda: holders() - {first}, "the address to move")
+    assert cluster.cli("fs", "cat", "/cached/moved") == text, "a planned move has lost cached writes"
+
+
+def create_share(cluster):
     cluster.cli("smb", "user", "create", "cacher")
     cluster.cli("export", "create", "cached", "/cached", "--smb", "--address", ADDRESS)
     wait_until(lambda: smbclient(f"cacher%{PASSWORD}", "cached", "ls"), "the share")
+
+
+def check(cluster):
+    create_share(cluster)
     with cluster.mounted(cluster.directory / "admin") as (mount, _):
         check_durable_handles(cluster, mount / "cached")
+        check_failed_break(cluster, mount / "cached")
         check_breaks(cluster, mount / "cached")
     check_restore(cluster)
     print("caching: durable handles resume, and leases break", flush=True)
