@@ -60,6 +60,11 @@ impl LeaderTransfer {
         true
     }
 
+    /// Returns whether a transfer is in progress. It ends only once this node has left the term in which it began.
+    pub fn is_running(&self) -> bool {
+        self.running.available_permits() == 0
+    }
+
     /// Offers leadership to the voters round-robin until time runs out.
     async fn offer(&self, term: u64, successors: &[NodeId]) -> Option<()> {
         let end = self.clock.now() + self.timing.election_max + self.timing.heartbeat;

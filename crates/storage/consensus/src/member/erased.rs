@@ -27,6 +27,7 @@ pub(crate) trait DynMember: Send + Sync {
     fn is_leader(&self) -> bool;
     fn rollback(&self) -> Option<crate::Rollback>;
     fn propose(&self, requests: Vec<Request>) -> Pending<'_, Vec<RequestResult>>;
+    fn try_read_leased(&self) -> bool;
     /// Waits until this node has applied the read index of the next round of `reads`.
     fn wait_readable<'a>(&'a self, reads: &'a ReadBatcher) -> Pending<'a, ()>;
     fn wait_applied(&self, index: u64) -> Pending<'_, ()>;
@@ -61,6 +62,10 @@ impl DynMember for LocalMember {
 
     fn propose(&self, requests: Vec<Request>) -> Pending<'_, Vec<RequestResult>> {
         self.propose(requests).boxed()
+    }
+
+    fn try_read_leased(&self) -> bool {
+        self.try_read_leased()
     }
 
     fn wait_readable<'a>(&'a self, reads: &'a ReadBatcher) -> Pending<'a, ()> {

@@ -71,7 +71,7 @@ impl Handle {
     /// # Errors
     /// See [`Handle::read`].
     pub async fn read_leased(&self) -> Result<View, ConsensusError> {
-        self.read_after(&self.lease_reads).await
+        if self.member.try_read_leased() { self.local_view() } else { self.read_after(&self.lease_reads).await }
     }
 
     async fn read_after(&self, reads: &ReadBatcher) -> Result<View, ConsensusError> {

@@ -188,6 +188,7 @@ pub(crate) async fn start_with_flush(
         incomplete,
         partner,
         log_scrubber: log.scrubber(),
+        log_end: log.end(),
         rollback: parking_lot::Mutex::new(incomplete.map(|_| Rollback::CatchingUp)),
         votes_from: clock.now() + timing.election_min,
         options,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::poll;
+use futures::{FutureExt as _, poll};
 use namespace::StoreError;
 use parking_lot::Mutex;
 use runtime::{Clock, Files, Metrics, Tasks, WallTime};
@@ -133,6 +133,26 @@ async fn suspend_invalidates_lease_read_in_flight() {
     clock.suspend(Duration::from_secs(3600));
     reading.await;
     single.assert_leased_reads(1);
+}
+
+#[tokio::test]
+async fn leader_reads_without_a_round_only_while_its_lease_is_proved() {
+    let clock = Clock::simulated(WallTime::default());
+    let single =
+        SingleMember::bootstrap(clock.clone(), Retention::default(), |store| Arc::new(move || store.flush())).await;
+    single.write(1).await;
+    // The core shares this thread, so a read that needs it cannot end at its first poll.
+    let is_immediate = || single.handle.read_leased().now_or_never().is_some();
+    assert!(!is_immediate());
+    tokio::time::pause();
+    single.handle.read_leased().await.unwrap();
+    assert!(is_immediate());
+    tokio::time::advance(Duration::from_millis(20)).await;
+    assert!(!is_immediate());
+    single.handle.read_leased().await.unwrap();
+    assert!(is_immediate());
+    clock.suspend(Duration::from_secs(3600));
+    assert!(!is_immediate());
 }
 
 /// Returns a flush that signals when it starts and then waits for the test to supply its result.

@@ -33,8 +33,8 @@ use crate::raft::{AppendRequest, AppendResponse, LogId, RpcError, StreamAppendRe
 
 /// Maximum requests in flight, so that they do not pile up for an unresponsive follower.
 const COMMITS_MAX: usize = 4;
-/// Several round trips of a single writer, but much less than a heartbeat.
-const COMMIT_WAIT: Duration = Duration::from_millis(5);
+/// The time in which a single SMB client copies several files, but much less than a heartbeat.
+const COMMIT_WAIT: Duration = Duration::from_millis(20);
 
 /// The outcome of one request.
 struct Completion {

@@ -13,6 +13,9 @@
 //!
 //! A leader stops serving lease reads when it starts a leadership transfer or learns of another leader.
 //!
+//! Each check asks the Raft core, and proves the lease for a few milliseconds ahead. Within that time, a leader that has
+//! applied its whole log reads without asking again.
+//!
 //! # Limits
 //!
 //! A hypervisor pause that stops all clocks cannot be detected. If another leader is elected during the pause, lease
@@ -21,9 +24,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::LinearizerOption;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::{LinearizerOption, ServerState};
 use parking_lot::Mutex;
 use runtime::Clock;
 use tokio::time::Instant;
@@ -34,6 +37,8 @@ use crate::raft::{Rejection, not_leader};
 
 /// Smaller differences are noise from reading two clocks in sequence.
 const TOLERANCE: Duration = Duration::from_millis(50);
+/// A check proves the lease for this fraction of its length ahead.
+const AHEAD_DIVISOR: u32 = 64;
 
 /// This node's leader lease; cheap to clone.
 #[derive(Clone)]
@@ -43,18 +48,22 @@ pub(crate) struct Lease {
     clock: Clock,
     length: Duration,
     detector: Arc<SuspendDetector>,
+    /// Until when a check has proved the lease, comparable with [`Self::moment`].
+    proved_until: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Lease {
     pub fn new(node: NodeId, raft: Raft, clock: Clock, election_min: Duration) -> Self {
         let detector = Arc::new(SuspendDetector::new(&clock));
-        Self { node, raft, clock, length: election_min * 4 / 5, detector }
+        Self { node, raft, clock, length: election_min * 4 / 5, detector, proved_until: Arc::default() }
     }
 
     /// Returns the read index, or `None` if the lease is not valid and a quorum round is needed.
     pub async fn index(&self) -> Result<Option<u64>, Rejection> {
         let awake = self.detector.awake_for(&self.clock);
-        let age_max = self.length.min(awake);
+        let ahead = self.length / AHEAD_DIVISOR;
+        let until = self.moment() + ahead;
+        let age_max = self.length.saturating_sub(ahead).min(awake);
         if age_max.is_zero() || !self.is_voter() {
             return Ok(None);
         }
@@ -68,7 +77,23 @@ impl Lease {
             Err(RaftError::Fatal(_)) => return Err(Rejection::NotLeader { leader: None }),
         };
         let still_valid = self.detector.awake_for(&self.clock) >= awake && self.is_voter();
+        if still_valid {
+            *self.proved_until.lock() = Some(until);
+        }
         Ok(still_valid.then_some(index))
+    }
+
+    /// Returns whether the latest call of [`Self::index`] still proves the lease. The caller must rule out a leadership
+    /// transfer first.
+    pub fn is_proved(&self) -> bool {
+        let is_leader = self.raft.metrics().borrow_watched().state == ServerState::Leader;
+        let until = *self.proved_until.lock();
+        is_leader && self.is_voter() && until.is_some_and(|until| self.moment() < until)
+    }
+
+    /// Returns the time on a clock that keeps running while the machine is suspended.
+    fn moment(&self) -> Instant {
+        self.clock.now() + self.clock.suspended()
     }
 
     fn is_voter(&self) -> bool {
