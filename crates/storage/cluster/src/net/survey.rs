@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::Vote;
+use control::secrets::SharedSecret;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use types::{Node, NodeId, VolumeId};
@@ -87,7 +88,7 @@ impl Survey {
         if status.reachable || !last_known.contains_key(&node.id) {
             last_known.insert(node.id, status.clone());
         }
-        Ok(v1::NodeStatus { role: self.role(node.id).into(), ..status })
+        Ok(with_role(status, self.role(node.id)))
     }
 
     async fn query_peer(&self, node: &Node) -> Option<v1::NodeStatus> {
@@ -103,6 +104,18 @@ impl Survey {
             None => v1::NodeRole::Unspecified,
         }
     }
+}
+
+/// Replaces the role that a peer has reported. A peer that has not learned of its promotion has not fetched the CA key, and does
+/// not miss it yet.
+fn with_role(mut status: v1::NodeStatus, role: v1::NodeRole) -> v1::NodeStatus {
+    if role == v1::NodeRole::Voter && status.role() == v1::NodeRole::Learner {
+        let key = SharedSecret::Authority.to_string();
+        status.missing_secrets.retain(|secret| *secret != key);
+        status.missing_secrets.push(key);
+    }
+    status.set_role(role);
+    status
 }
 
 /// Returns the ID of the node that a status describes, or 0 if it is not registered yet.
@@ -130,4 +143,20 @@ pub fn volumes_except(status: &v1::NodeStatus, exclude: impl Fn(&v1::FailedVolum
     let is_excluded =
         |volume: &str| status.failed_volumes.iter().any(|failed| failed.volume == volume && exclude(failed));
     volumes.filter(|volume| !is_excluded(volume)).filter_map(|volume| volume.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use v1::NodeRole::{Learner, Voter};
+
+    use super::*;
+
+    #[test]
+    fn voter_that_still_reports_as_a_learner_misses_the_ca_key() {
+        let missing = |reported: v1::NodeRole, role| {
+            with_role(v1::NodeStatus { role: reported.into(), ..Default::default() }, role).missing_secrets
+        };
+        assert_eq!(missing(Learner, Voter), ["authority"]);
+        assert!(missing(Voter, Voter).is_empty() && missing(Learner, Learner).is_empty());
+    }
 }
