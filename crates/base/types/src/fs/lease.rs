@@ -144,7 +144,7 @@ pub enum LeaseOperation {
         /// The epoch to end.
         epoch: u64,
     },
-    /// Lets these directories get shared leases again after half a second. Needs format level 2.
+    /// Lets these directories get leases again after half a second, exclusive ones only once a minute. Needs format level 2.
     ShortenCooldowns(Vec<Lin>),
     /// Recalls all leases of a session, without a cooldown. Needs format level 2.
     RecallSession(SessionId),

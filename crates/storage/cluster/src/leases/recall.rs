@@ -13,7 +13,7 @@ use crate::{ClusterError, ReplicatedState};
 /// How long one request waits for holders: until a silent one has been revoked, but less than a client waits for a response.
 /// After a change of the leader it can take longer, and the client then repeats its request.
 const WAIT_MAX: Duration = Duration::from_secs(13);
-/// A directory whose holders have answered within this time may soon be cached again. After a slower answer it gets no lease
+/// A directory whose holders have answered within this time may soon be leased again. After a slower answer it gets no lease
 /// for the whole cooldown, or the next change would wait as long.
 const PROMPT_ANSWER: Duration = Duration::from_secs(1);
 /// How long a poll waits for a recall. Holders poll continuously, so this is also how often they renew their leases.
@@ -104,7 +104,7 @@ impl ReplicatedState {
             let is_recalling = move |view: &View| Ok(view.is_recalling(&waited_for)?);
             if !self.watch_recalls(deadline, is_recalling, |is_recalling| !is_recalling).await? {
                 let is_prompt = self.clock.now() - started < PROMPT_ANSWER;
-                if is_prompt && !conflict.keep_shared && self.peek(|view| has_level_2(&view))? {
+                if is_prompt && self.peek(|view| has_level_2(&view))? {
                     self.propose_lease_operation(LeaseOperation::ShortenCooldowns(conflict.directories)).await?;
                 }
                 return Ok(());

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use types::{
     ACQUIRED_LEASES_MAX, FileKind, LEASES_MAX, LeaseConflict, LeaseMode, LeaseOperation, Lin, LogPosition,
-    OperationError, Outcome, Quantity, Recall, SessionId,
+    OperationError, Outcome, Quantity, Recall, SessionId, Timestamp,
 };
 
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::{Key as _, KeyRange, RecallKey, SessionLeaseKey};
-use crate::schema::rows::{HeldLeases, LeaseRow, Present, RecallRow, SessionLeases};
+use crate::schema::rows::{CooldownRow, HeldLeases, LeaseRow, Present, RecallRow, SessionLeases};
 use crate::schema::tables::{Cooldowns, Inodes, Leases, Recalls, SessionLease, Sessions};
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::read::Read as _;
@@ -25,12 +25,37 @@ pub const HOLDERS_MAX: usize = 256;
 pub const HELD_MAX: u64 = 2 * LEASES_MAX;
 /// How long a recalled directory stays unavailable, so that two clients do not take its lease from each other in turn.
 const COOLDOWN: Duration = Duration::from_secs(60);
-/// What remains of a shortened cooldown for shared leases: time for the requests that waited for the recall to be repeated.
+/// What remains of a shortened cooldown: time for the requests that waited for the recall to be repeated.
 const SHORT_COOLDOWN: Duration = Duration::from_millis(500);
+/// Recalls within this time count as one conflict: another client's lookup and its change cause one each.
+const CONFLICT_DURATION: Duration = Duration::from_secs(1);
 
 /// Returns whether a cooldown that lasts `until` then is in force. One from before state time was set back is not.
-pub fn is_cooling_down(until: types::Timestamp, now: types::Timestamp) -> bool {
+fn is_cooling_down(until: Timestamp, now: Timestamp) -> bool {
     now < until && until <= now.plus(COOLDOWN)
+}
+
+impl CooldownRow {
+    /// Returns whether the row no longer has any effect.
+    pub fn is_over(&self, now: Timestamp) -> bool {
+        !is_cooling_down(self.exclusive_from, now) && self.recently_shortened(now).is_none()
+    }
+
+    fn recently_shortened(&self, now: Timestamp) -> Option<Timestamp> {
+        self.shortened.filter(|shortened| is_cooling_down(shortened.plus(COOLDOWN), now))
+    }
+
+    /// A single visit of another client must not slow a writer down for the whole cooldown. A second conflict within that time
+    /// shows that both are active, so only shared leases return early then.
+    fn shorten(&mut self, now: Timestamp) {
+        let until = now.plus(SHORT_COOLDOWN);
+        self.shared_from = self.shared_from.min(until);
+        let first = self.recently_shortened(now).unwrap_or(now);
+        if now < first.plus(CONFLICT_DURATION) {
+            self.exclusive_from = self.exclusive_from.min(until);
+            self.shortened = Some(first);
+        }
+    }
 }
 
 /// Applies an operation of a node.
@@ -66,10 +91,7 @@ pub fn perform(tx: &mut Transaction<'_>, operation: &LeaseOperation) -> Result<O
         LeaseOperation::EndCooldowns(ref directories) => {
             tx.budget.charge(directories.len());
             for directory in directories {
-                if tx
-                    .row::<Cooldowns>(directory)?
-                    .is_some_and(|cooldown| !is_cooling_down(cooldown.exclusive_from, tx.now()))
-                {
+                if tx.row::<Cooldowns>(directory)?.is_some_and(|cooldown| cooldown.is_over(tx.now())) {
                     tx.delete::<Cooldowns>(directory);
                 }
             }
@@ -218,10 +240,9 @@ impl Transaction<'_> {
 
     fn shorten_cooldowns(&mut self, directories: &[Lin]) -> Result<(), StoreError> {
         self.budget.charge(directories.len());
-        let until = self.now().plus(SHORT_COOLDOWN);
         for directory in directories {
             if let Some(mut cooldown) = self.row::<Cooldowns>(directory)? {
-                cooldown.shared_from = cooldown.shared_from.min(until);
+                cooldown.shorten(self.now());
                 self.put::<Cooldowns>(directory, &cooldown);
             }
         }

@@ -11,7 +11,6 @@ use crate::error::{Failure, StoreError};
 use crate::schema::keys::{Key as _, KeyRange, RecallKey};
 use crate::schema::rows::{LeaseCounts, RecallRow};
 use crate::schema::tables::{Cooldowns, Leases, Recalls};
-use crate::session::leases::is_cooling_down;
 use crate::storage::history::ReadPoint;
 use crate::storage::read::Read as _;
 use crate::storage::tree;
@@ -150,10 +149,7 @@ impl View {
     /// Returns up to `limit` directories whose cooldown is over and can be deleted.
     pub fn finished_cooldowns(&self, limit: usize) -> Result<Vec<Lin>, StoreError> {
         let finished = self.rows.rows::<Cooldowns>(KeyRange::all()).filter_map(|row| {
-            row.map(|(directory, cooldown)| {
-                (!is_cooling_down(cooldown.exclusive_from, self.state_time())).then_some(directory)
-            })
-            .transpose()
+            row.map(|(directory, cooldown)| cooldown.is_over(self.state_time()).then_some(directory)).transpose()
         });
         finished.take(limit).collect()
     }

@@ -36,6 +36,9 @@ pub struct CooldownRow {
     pub shared_from: Timestamp,
     /// Never before `shared_from`.
     pub exclusive_from: Timestamp,
+    /// When the cooldown for exclusive leases was last shortened. Set only from format level 2.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub shortened: Option<Timestamp>,
 }
 
 /// Numbers of leases, of one session or of all.

@@ -77,14 +77,7 @@ impl Model {
                     self.leases.recalls.entry((*session, None)).or_insert((self.revision, false));
                 }
             }
-            LeaseOperation::ShortenCooldowns(ref directories) => {
-                for directory in directories {
-                    let ends = self.leases.cooldowns.get_mut(directory);
-                    if let Some(end) = ends.and_then(|ends| ends.get_mut(&LeaseMode::Shared)) {
-                        *end = (*end).min(now.plus(Duration::from_millis(500)));
-                    }
-                }
-            }
+            LeaseOperation::ShortenCooldowns(_) => unreachable!("the histories do not shorten cooldowns"),
             LeaseOperation::RecallSession(session) => {
                 for (directory, _) in self.leases.held.keys().filter(|(_, holder)| *holder == session) {
                     self.leases.recalls.entry((session, Some(*directory))).or_insert((self.revision, false)).1 = false;

@@ -85,22 +85,36 @@ fn inode_with_lin_reserved_before_a_snapshot_is_new_in_the_diff() {
 }
 
 #[test]
-fn shortened_cooldown_bars_only_exclusive_leases_of_that_directory() {
+fn cooldown_of_exclusive_leases_is_shortened_once_a_minute() {
     let (mut fixture, session) = Fixture::with_pool();
     let parent = fixture.directory(Lin::ROOT, "parent");
     let child = fixture.directory(parent, "child");
-    assert_eq!(acquire(&mut fixture, session, &[parent], LeaseMode::Exclusive), [parent]);
-    let conflict = types::LeaseConflict { directories: vec![parent], keep_shared: false, requester: None };
-    fixture.run(Operation::Lease(LeaseOperation::Recall(conflict))).unwrap();
-    let recalls = vec![types::Recall { directory: Some(parent), keep_shared: false }];
-    logged(&mut fixture, session, None, Change::ReleaseLeases { recalls }).unwrap();
-    assert_eq!(acquire(&mut fixture, session, &[parent], LeaseMode::Shared), []);
-
-    fixture.run(Operation::Lease(LeaseOperation::ShortenCooldowns(vec![parent]))).unwrap();
+    let run = |fixture: &mut Fixture, operation| fixture.run(Operation::Lease(operation)).unwrap();
     // Each entry advances the fixture's clock by a second.
+    let recall_and_shorten = |fixture: &mut Fixture| {
+        let conflict = types::LeaseConflict { directories: vec![parent], keep_shared: false, requester: None };
+        run(fixture, LeaseOperation::Recall(conflict));
+        let recalls = vec![types::Recall { directory: Some(parent), keep_shared: false }];
+        logged(fixture, session, None, Change::ReleaseLeases { recalls }).unwrap();
+        assert_eq!(acquire(fixture, session, &[parent], LeaseMode::Shared), []);
+        run(fixture, LeaseOperation::ShortenCooldowns(vec![parent]));
+        run(fixture, LeaseOperation::EndCooldowns(vec![parent]));
+    };
+    assert_eq!(acquire(&mut fixture, session, &[parent], LeaseMode::Exclusive), [parent]);
+    recall_and_shorten(&mut fixture);
+    assert_eq!(acquire(&mut fixture, session, &[parent], LeaseMode::Exclusive), [parent]);
+
+    recall_and_shorten(&mut fixture);
     assert_eq!(acquire(&mut fixture, session, &[parent], LeaseMode::Shared), [parent]);
     assert_eq!(acquire(&mut fixture, session, &[parent, child], LeaseMode::Exclusive), [child]);
     fixture.check();
+
+    for _ in 0..60 {
+        run(&mut fixture, LeaseOperation::EndCooldowns(Vec::new()));
+    }
+    assert_eq!(fixture.view().finished_cooldowns(1).unwrap(), [parent]);
+    recall_and_shorten(&mut fixture);
+    assert_eq!(acquire(&mut fixture, session, &[parent], LeaseMode::Exclusive), [parent]);
 }
 
 #[test]
