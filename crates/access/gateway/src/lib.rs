@@ -93,7 +93,7 @@ impl Gateway {
     /// `EAGAIN` or `EIO`.
     pub async fn export(&self, name: String) -> Result<Option<Export>> {
         self.catch_up().await?;
-        Ok(self.state.peek(|view| view.record::<Export>(&name)).map_err(errno)?.map(|stored| stored.value))
+        Ok(self.state.peek(|view| view.cached_record::<Export>(&name)).map_err(errno)?.map(|stored| stored.value))
     }
 
     /// Starts an NFS request with `AUTH_SYS` credentials, through an export that has just been read. The caller has checked

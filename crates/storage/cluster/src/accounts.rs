@@ -32,7 +32,7 @@ impl DirectoryCache {
         if level < FORMAT_LEVEL {
             return read(view, level);
         }
-        let version = view.record::<AccountsVersion>(AccountsVersion::NAME)?.map(|stored| stored.modified);
+        let version = view.cached_record::<AccountsVersion>(AccountsVersion::NAME)?.map(|stored| stored.modified);
         // The lock is held while reading, so that concurrent requests do not each read every record.
         let mut cached = self.0.lock();
         if let Some(current) = cached.as_ref().filter(|cached| cached.version == version) {
@@ -92,7 +92,7 @@ pub fn changed(update: RecordUpdate) -> RecordUpdate {
 
 /// Returns the blocked users.
 pub fn blocklist(view: &View) -> Result<Blocklist, StoreError> {
-    Ok(view.record::<Blocklist>(Blocklist::NAME)?.map(|stored| stored.value).unwrap_or_default())
+    Ok(view.cached_record::<Blocklist>(Blocklist::NAME)?.map(|stored| stored.value).unwrap_or_default())
 }
 
 /// Returns the filter for a user and a network, either of which may be empty to select all.

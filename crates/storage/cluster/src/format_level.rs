@@ -41,7 +41,7 @@ impl Default for Levels {
 
 /// Returns the cluster's format level. It only grows, so a stale view errs on the safe side.
 pub fn current(view: &View) -> Result<u32, StoreError> {
-    Ok(view.record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default().level)
+    Ok(view.cached_record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default().level)
 }
 
 /// Checks that a release whose newest level is `supported` may be a member of a cluster at `level`.

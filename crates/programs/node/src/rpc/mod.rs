@@ -85,8 +85,8 @@ fn check_address(address: &str) -> Result<(), InvalidMessage> {
 }
 
 /// Returns a record, or the error that an update of a missing one would get.
-fn existing<R: Record>(view: &View, name: &str) -> Result<Stored<R>, ClusterError> {
-    let found = if name.contains('\0') { None } else { view.record(name)? };
+fn existing<R: Record + Clone + Send + 'static>(view: &View, name: &str) -> Result<Stored<R>, ClusterError> {
+    let found = if name.contains('\0') { None } else { view.cached_record(name)? };
     found.ok_or_else(|| {
         let kind = R::KIND.to_owned();
         let name = name.chars().take(NAME_LENGTH_MAX).collect();

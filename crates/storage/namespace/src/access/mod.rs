@@ -194,8 +194,8 @@ pub fn has_path(
     }
     // A directory that an earlier link led through is a dead end.
     let mut visited = BTreeSet::new();
-    for link in tree::links(rows, point, lin) {
-        let mut next = Some(link?.0);
+    for parent in tree::parents(rows, point, lin)? {
+        let mut next = Some(parent?);
         while let Some(directory) = next {
             cost.set(cost.get() + 1);
             if !visited.insert(directory) || !admits(directory)? {
@@ -207,7 +207,7 @@ pub fn has_path(
             if visited.len() >= DIRECTORIES_MAX {
                 return Err(OperationError::TooDeep { lin, limit: DIRECTORIES_MAX as u64 }.into());
             }
-            next = tree::parent(rows, point, directory)?;
+            next = tree::parent_of_directory(rows, point, directory)?;
         }
     }
     Ok(false)

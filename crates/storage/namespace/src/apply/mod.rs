@@ -49,8 +49,9 @@ pub fn entries(
             break;
         }
     }
+    let write = if tx.may_change_records() { Database::write } else { Database::write_without_records };
     let (state, batch) = tx.finish();
-    database.write(batch)?;
+    write(database, batch)?;
     Ok((state, results))
 }
 

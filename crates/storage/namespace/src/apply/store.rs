@@ -230,7 +230,7 @@ impl Store {
         if let Some(latest) = self.latest.lock().as_ref().filter(|latest| latest.sequence == sequence) {
             return Ok(latest.view.clone());
         }
-        let view = View::new(Arc::clone(&self.database))?;
+        let view = View::new(&self.database)?;
         *self.latest.lock() = Some(LatestView { sequence, view: view.clone() });
         Ok(view)
     }

@@ -200,7 +200,7 @@ impl ClosedStore {
     }
 
     fn view(&self) -> Option<View> {
-        View::new(Arc::clone(&self.database)).ok()
+        View::new(&self.database).ok()
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
     DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, Options, ReadOptions, Snapshot, WriteBatch,
@@ -17,7 +18,9 @@ use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::storage::digests::DigestCache;
+use crate::storage::link_hints::LinkHints;
 use crate::storage::read_ahead::ReadAhead;
+use crate::storage::record_cache::RecordCache;
 
 /// Memtable size per family. With `atomic_flush`, one full memtable flushes all families.
 const MEMTABLE_BYTES: usize = 32 << 20;
@@ -45,6 +48,11 @@ pub trait Rows {
     /// Iterates over a range in ascending key order.
     fn scan(&self, family: Family, range: KeyRange) -> Pairs<'_> {
         self.walk(family, range, Direction::Forward)
+    }
+
+    /// Returns the database's hints, unless links must always be scanned for.
+    fn link_hints(&self) -> Option<&LinkHints> {
+        None
     }
 }
 
@@ -74,6 +82,9 @@ pub struct Database {
     /// The point lookups and iterators of snapshots.
     lookups: AtomicU64,
     pub digests: DigestCache,
+    link_hints: LinkHints,
+    /// The cache for new snapshots. `None` while a batch that may change records is being written.
+    records: Mutex<Option<Arc<RecordCache>>>,
     /// The first error that showed a file to be damaged.
     pub damage: OnceLock<String>,
 }
@@ -135,6 +146,8 @@ impl Database {
             rows_read,
             lookups: AtomicU64::new(0),
             digests: DigestCache::default(),
+            link_hints: LinkHints::default(),
+            records: Mutex::new(Some(Arc::default())),
             damage: OnceLock::new(),
         }
     }
@@ -161,6 +174,14 @@ impl Database {
     /// Writes a batch without the RocksDB WAL; the Raft log serves as the WAL
     /// (docs/protocols/storage-cluster.md#write-ahead-log).
     pub fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
+        *self.records.lock() = None;
+        self.write_without_records(batch)?;
+        *self.records.lock() = Some(Arc::default());
+        Ok(())
+    }
+
+    /// Like [`Self::write`], for a batch that changes no record. The cached records stay valid.
+    pub fn write_without_records(&self, batch: WriteBatch) -> Result<(), StoreError> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.db.write_opt(batch, &options).map_err(|cause| self.error("writing a batch", cause))
@@ -240,6 +261,10 @@ impl Rows for Database {
         let iterator = self.db.raw_iterator_cf_opt(self.family(family), bounded(range));
         Box::new(Cursor::start(iterator, direction, self))
     }
+
+    fn link_hints(&self) -> Option<&LinkHints> {
+        Some(&self.link_hints)
+    }
 }
 
 /// Returns whether an iterator stopped at its tombstone limit.
@@ -259,17 +284,20 @@ self_cell!(
 pub struct DbSnapshot {
     snapshot: Arc<OwnedSnapshot>,
     ahead: ReadAhead,
+    pub records: Arc<RecordCache>,
 }
 
 impl DbSnapshot {
-    pub fn new(database: Arc<Database>) -> Self {
-        let snapshot = Arc::new(OwnedSnapshot::new(database, |database| database.db.snapshot()));
-        Self { snapshot, ahead: ReadAhead::default() }
+    pub fn new(database: &Arc<Database>) -> Self {
+        // The lock keeps a write of records from starting before the snapshot exists.
+        let records = database.records.lock();
+        let snapshot = Arc::new(OwnedSnapshot::new(Arc::clone(database), |database| database.db.snapshot()));
+        Self { snapshot, ahead: ReadAhead::default(), records: records.clone().unwrap_or_default() }
     }
 
     /// Returns the same snapshot, with read-ahead for these inodes.
     pub fn with_read_ahead(&self, lins: Vec<Lin>) -> Self {
-        Self { snapshot: Arc::clone(&self.snapshot), ahead: ReadAhead::new(lins) }
+        Self { snapshot: Arc::clone(&self.snapshot), ahead: ReadAhead::new(lins), records: Arc::clone(&self.records) }
     }
 
     /// See [`ReadAhead::rows_from`].
@@ -343,6 +371,10 @@ impl Rows for DbSnapshot {
             };
         }
         self.walk_stored(family, range, direction)
+    }
+
+    fn link_hints(&self) -> Option<&LinkHints> {
+        self.snapshot.borrow_owner().link_hints()
     }
 }
 

@@ -17,6 +17,7 @@ use crate::schema::family::Family;
 use crate::schema::keys::{KeyRange, next_key};
 use crate::storage::cache::RowCache;
 use crate::storage::database::{Database, Direction, Pair, Pairs, Rows, hit_tombstone_limit};
+use crate::storage::link_hints::LinkHints;
 
 /// Consecutive deleted rows that an iterator skips before it consults the tombstone cache.
 const SKIPPED_MAX: u64 = 256;
@@ -102,6 +103,11 @@ impl<'a> Overlay<'a> {
         }
     }
 
+    /// Returns `false` only if the batch writes no row of a family.
+    pub fn may_write(&self, family: Family) -> bool {
+        self.written.contains_key(&family)
+    }
+
     /// Returns the committed writes as a batch, and the cache as it will be once that is written.
     pub fn into_batch(self) -> (RowCache, WriteBatch) {
         let mut cache = self.cache.into_inner();
@@ -162,6 +168,10 @@ impl Rows for Overlay<'_> {
             Direction::Reverse => Box::new(put.rev()),
         };
         Box::new(Merged { base: base.peekable(), put: put.peekable(), direction })
+    }
+
+    fn link_hints(&self) -> Option<&LinkHints> {
+        self.base.link_hints()
     }
 }
 

@@ -22,6 +22,7 @@ use crate::storage::database::{Database, Direction, Pairs, Rows};
 use crate::storage::digests::DigestCache;
 use crate::storage::event_cache::EventCache;
 use crate::storage::history::history_key;
+use crate::storage::link_hints::LinkHints;
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
 use crate::storage::overlay::Overlay;
 use crate::storage::read::Read as _;
@@ -210,6 +211,10 @@ impl<'a> Transaction<'a> {
     /// Returns whether the batch should be written, to bound memory.
     pub const fn is_full(&self) -> bool {
         self.rows >= ROWS_MAX || self.bytes >= BYTES_MAX
+    }
+
+    pub fn may_change_records(&self) -> bool {
+        self.overlay.may_write(Family::Record)
     }
 
     /// Commits the current operation's writes to the batch.
@@ -410,6 +415,10 @@ impl Rows for Transaction<'_> {
 
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
         self.overlay.walk(family, range, direction)
+    }
+
+    fn link_hints(&self) -> Option<&LinkHints> {
+        self.overlay.link_hints()
     }
 }
 

@@ -74,7 +74,7 @@ pub struct View {
 }
 
 impl View {
-    pub(crate) fn new(database: Arc<Database>) -> Result<Self, StoreError> {
+    pub(crate) fn new(database: &Arc<Database>) -> Result<Self, StoreError> {
         let rows = Arc::new(DbSnapshot::new(database));
         let progress = Arc::new(meta::progress(&*rows)?);
         Ok(Self { rows, progress, point: ReadPoint::Head })

@@ -19,6 +19,19 @@ impl View {
         self.rows.row::<Records>(&key)?.map(|row| decode(stored(key, row))).transpose()
     }
 
+    /// Like [`Self::record`], for one that most requests read. It is decoded only once until any record changes.
+    pub fn cached_record<R: Record + Clone + Send + 'static>(
+        &self,
+        name: &str,
+    ) -> Result<Option<Stored<R>>, StoreError> {
+        if let Some(cached) = self.rows.records.get::<Option<Stored<R>>>(name) {
+            return Ok(cached);
+        }
+        let record = self.record::<R>(name)?;
+        self.rows.records.insert(name, record.clone());
+        Ok(record)
+    }
+
     /// Returns all records of a kind, sorted by name.
     pub fn records<R: Record>(&self) -> Result<Vec<Stored<R>>, StoreError> {
         self.records_with_prefix("")

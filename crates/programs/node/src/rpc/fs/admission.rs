@@ -319,7 +319,7 @@ impl Admission {
 
 /// Returns the record of the user that holds a certificate, unless the certificate is revoked.
 pub fn current_user(view: &View, name: &str, generation: u64) -> Result<User, ClusterError> {
-    let user = view.record::<User>(name)?.map(|user| user.value);
+    let user = view.cached_record::<User>(name)?.map(|user| user.value);
     let revoked = || denied(format!("the certificate of user {name:?} has been revoked"));
     user.filter(|user| user.generation == generation && !user.revoked).ok_or_else(revoked)
 }

@@ -1,9 +1,12 @@
 //! Operation cost, measured in rows scanned, must be proportional to the change and not to earlier activity.
 
 use namespace::{SeekResult, View};
-use types::{AttributeChanges, BLOCK_LENGTH_MAX, Change, Clearing, Content, Lin, Outcome, Seek, SessionId};
+use types::{
+    AttributeChanges, BLOCK_LENGTH_MAX, Blocklist, Change, Clearing, Condition, Content, Lin, Outcome, RecordUpdate,
+    RenameMode, Seek, SessionId,
+};
 
-use crate::fixture::{Fixture, attributes, extent, part, point_lookups, resize, rows_scanned};
+use crate::fixture::{Fixture, attributes, extent, iterator_seeks, part, point_lookups, resize, rows_scanned};
 
 /// Creates a file of `count` one-byte extents from one block.
 fn fragmented_file(fixture: &mut Fixture, session: SessionId, block: u64, count: u32) -> Lin {
@@ -141,4 +144,36 @@ fn read_ahead_saves_lookups_and_changes_no_result() {
         assert_eq!(view.take_lookups(), families);
         assert_eq!(read(&ahead, &lins), read(&view, &lins));
     }
+}
+
+#[test]
+fn record_is_looked_up_once_until_a_record_changes() {
+    let (mut fixture, _) = Fixture::with_pool();
+    let exists = |view: &View| view.cached_record::<Blocklist>(Blocklist::NAME).unwrap().is_some();
+    let before = fixture.view();
+    assert!(!exists(&before));
+    let update = RecordUpdate::default().put(Blocklist::NAME, &Blocklist::default(), Condition::Absent);
+    fixture.run(update.into()).unwrap();
+    assert!(exists(&fixture.view()) && !exists(&before));
+
+    fixture.file(Lin::ROOT, "file");
+    let after = fixture.view();
+    assert_eq!(point_lookups(|| assert!(exists(&after))), 0);
+}
+
+#[test]
+fn known_path_needs_no_scan_and_follows_a_move() {
+    let (mut fixture, _) = Fixture::with_pool();
+    let old = fixture.directory(Lin::ROOT, "old");
+    let new = fixture.directory(Lin::ROOT, "new");
+    let moved = fixture.directory(old, "moved");
+    let file = fixture.file(moved, "file");
+    let before = fixture.view();
+    assert!(before.is_beneath(file, Lin::ROOT).unwrap());
+    assert_eq!(iterator_seeks(|| assert!(before.is_beneath(moved, Lin::ROOT).unwrap())), 0);
+
+    fixture.rename((old, "moved"), (new, "moved"), RenameMode::Replace).unwrap();
+    let is_beneath_each = |view: &View| [old, new].map(|root| view.is_beneath(file, root).unwrap());
+    assert_eq!(is_beneath_each(&fixture.view()), [false, true]);
+    assert_eq!(is_beneath_each(&before), [true, false]);
 }
