@@ -85,6 +85,7 @@ pub struct Vfs {
     /// See [`server`].
     is_server: AtomicBool,
     temporary: server::TemporaryDirectories,
+    recent_usage: server::RecentUsage,
     local: Mutex<Local>,
     signals: Signals,
     allowance: Allowance,
@@ -128,6 +129,7 @@ impl Vfs {
             strongest_lease,
             is_server: AtomicBool::new(false),
             temporary: server::TemporaryDirectories::default(),
+            recent_usage: server::RecentUsage::default(),
             local: Mutex::new(local),
             signals: Signals::new(),
             allowance: Allowance::default(),
@@ -182,11 +184,16 @@ impl Vfs {
         excuse(flushed).and(discarded).and(excuse(closed))
     }
 
-    /// Returns the capacity and usage of the file system, or of the tightest quota that applies to a directory.
+    /// Returns the capacity and usage of the file system, or of the tightest quota that applies to a directory. A server's
+    /// answer may be [`CACHE_TTL`] old.
     ///
     /// # Errors
     /// `EIO` if the cluster is unreachable.
     pub async fn stat_fs(&self, node: Node) -> Result<StatFs> {
+        if self.is_server() { self.recent_usage(node).await } else { self.fetch_usage(node).await }
+    }
+
+    async fn fetch_usage(&self, node: Node) -> Result<StatFs> {
         self.drain_log().await?;
         let is_directory = self.attributes(node).await?.kind == FileKind::Directory;
         Ok(self.client.stat_fs((is_directory && node.view == View::Head).then_some(node.lin)).await?)

@@ -8,13 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quick_cache::sync::Cache;
+use tokio::time::Instant;
 use types::{Lin, Name};
 
 use crate::log::queue::{Body, Record};
-use crate::{Error, FileHandle, NewFile, Node, Requester, Result, Stat, Vfs};
+use crate::{CACHE_TTL, Error, FileHandle, NewFile, Node, Requester, Result, Stat, StatFs, Vfs};
 
 /// Each of Samba's processes has at most one at a time.
 const TEMPORARY_DIRECTORIES_MAX: usize = 4096;
+/// Samba asks mostly for the roots of its shares, of which a cluster has at most 256.
+const USAGES_MAX: usize = 1024;
 
 /// The temporary directories, each with the count of losses from before its creation.
 pub struct TemporaryDirectories(Cache<Lin, u64>);
@@ -22,6 +25,15 @@ pub struct TemporaryDirectories(Cache<Lin, u64>);
 impl Default for TemporaryDirectories {
     fn default() -> Self {
         Self(Cache::new(TEMPORARY_DIRECTORIES_MAX))
+    }
+}
+
+/// The latest answers of [`Vfs::stat_fs`], each with the time at which it expires.
+pub struct RecentUsage(Cache<Node, (Instant, StatFs)>);
+
+impl Default for RecentUsage {
+    fn default() -> Self {
+        Self(Cache::new(USAGES_MAX))
     }
 }
 
@@ -34,6 +46,17 @@ impl Vfs {
 
     pub(crate) fn is_server(&self) -> bool {
         self.is_server.load(Ordering::SeqCst)
+    }
+
+    /// SMB clients ask for the free space with each listing. A current answer takes a commit and a request to every node.
+    pub(crate) async fn recent_usage(&self, node: Node) -> Result<StatFs> {
+        let now = self.clock.now();
+        if let Some((_, usage)) = self.recent_usage.0.get(&node).filter(|(expires, _)| now < *expires) {
+            return Ok(usage);
+        }
+        let usage = Box::pin(self.fetch_usage(node)).await?;
+        self.recent_usage.0.insert(node, (now + CACHE_TTL, usage));
+        Ok(usage)
     }
 
     /// Returns whether `user` has created a file, and has yet to flush the handle that created it.

@@ -57,7 +57,12 @@ impl Access {
     /// Returns the inode behind a name that is about to change. It checks no permission, so the client must not learn the result.
     pub async fn find_unchecked(&self, directory: Node, name: Bytes) -> Result<Lin> {
         let name = Name::new(name)?;
-        Ok(self.read_state(directory, Rows::Any, move |view| view.lookup(directory.lin, &name)).await?.lin)
+        let sent = self.vfs().stamp();
+        let entry = self.read_state(directory, Rows::OfInode, move |view| view.lookup(directory.lin, &name)).await?;
+        if directory.view == View::Head {
+            self.vfs().note_entry(directory.lin, &entry.name, entry.lin, entry.kind, sent);
+        }
+        Ok(entry.lin)
     }
 
     /// Returns the committed attributes of an inode with its encoded ACL of this name. It checks no permission.

@@ -2,9 +2,10 @@
 //! read the replicated state itself.
 
 use client::StoredContent;
-use types::Attributes;
+use types::{Attributes, FileKind, Lin, Name};
 
 use super::FileHandle;
+use crate::lease::tree::Entry;
 use crate::{Node, Result, Stamp, Stat, Vfs};
 
 impl Vfs {
@@ -46,6 +47,11 @@ impl Vfs {
         let mut stat = self.stat_of(node, attributes).await?;
         pending.inspect(|pending| pending.apply_to(&mut stat.attributes));
         Ok(stat)
+    }
+
+    /// Saves the next removal or replacement of a name its request for the inode. The name was looked up after `sent`.
+    pub fn note_entry(&self, parent: Lin, name: &Name, lin: Lin, kind: FileKind, sent: Stamp) {
+        self.attributes.insert_lookup(parent, name, sent, Entry::Present { lin, kind });
     }
 
     /// Caches the start of a file's content, unless some of it is known. The rule of [`Self::stat_with`] applies to `read`.

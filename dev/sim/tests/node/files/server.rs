@@ -103,6 +103,38 @@ fn closed_files_share_a_commit_keep_their_authors_and_outlast_the_server() {
 }
 
 #[test]
+fn file_takes_one_commit_again_soon_after_another_clients_visit() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = serve(&office).await;
+        close(&vfs, copy_in(&vfs, ANN, "first").await).await.unwrap();
+        assert_eq!(get(&office.admin, "first").await.unwrap(), DATA);
+        let other = office.admin.open_session("other").await.unwrap();
+        create_as(&other, user(BOB), "visit").await.unwrap();
+        Clock::real().sleep(Duration::from_secs(6)).await;
+
+        let before = calls(&office, "Namespace/Execute").await;
+        close(&vfs, copy_in(&vfs, ANN, "second").await).await.unwrap();
+        assert_eq!(calls(&office, "Namespace/Execute").await - before, 0);
+    });
+}
+
+#[test]
+fn free_space_is_fetched_once_a_second() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let vfs = serve(&office).await;
+        for fetches in 1..=2 {
+            for _ in 0..3 {
+                Box::pin(vfs.stat_fs(ROOT)).await.unwrap();
+            }
+            assert_eq!(calls(&office, "Namespace/StatFs").await, fetches);
+            Clock::real().sleep(vfs::CACHE_TTL).await;
+        }
+    });
+}
+
+#[test]
 fn removal_commits_a_copy_that_is_still_open() {
     simulate(async || {
         let office = Box::pin(Office::new()).await;

@@ -64,6 +64,9 @@ fn version_3(fixture: &Fixture) {
     let read =
         cost(fixture, "three", |name| assert_eq!(reader.read(&reader.lookup(&home, name).unwrap()).unwrap(), DATA));
     assert_eq!(read, Cost { commits: 0, fetches: 0 });
+
+    let remove = cost(fixture, "three", |name| writer.remove(&home, name).unwrap());
+    assert_eq!(remove, Cost { commits: 1, fetches: 0 });
 }
 
 fn version_4(fixture: &Fixture) {
