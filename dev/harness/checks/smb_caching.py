@@ -9,6 +9,7 @@ import struct
 import tempfile
 import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from smbprotocol.connection import Connection
@@ -179,8 +180,10 @@ def write_during_maintenance(cluster):
     [first] = holders()
     text = os.urandom(30_000).hex()
     handle = Handle("moved")
-    handle.expect_break(lambda: cluster.cli("node", "maintenance", first))
-    handle.file.write(text.encode())
+    # The command returns only after the move.
+    with ThreadPoolExecutor(1) as pool:
+        handle.expect_break(lambda: pool.submit(cluster.cli, "node", "maintenance", first))
+        handle.file.write(text.encode())
     wait_until(lambda: holders() - {first}, "the address to move")
     assert cluster.cli("fs", "cat", "/cached/moved") == text, "a planned move has lost cached writes"
 
