@@ -72,9 +72,9 @@ def holdfast(work, role="admin", file_audit=True):
         yield [*program, "mount"]
 
 
-def holdfast_client(work, file_audit=True):
+def holdfast_client(work):
     """Mounts in the client role, whose blocks and permissions the nodes verify."""
-    return holdfast(work, role="client", file_audit=file_audit)
+    return holdfast(work, role="client")
 
 
 @contextmanager

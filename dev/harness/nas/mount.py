@@ -13,6 +13,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 
 from harness import systems
@@ -20,12 +21,14 @@ from harness.cluster import run
 from harness.nas.rows import (
     MIB,
     SMALL_FILE_BYTES,
+    UNAUDITED,
     Row,
     Workloads,
     check,
     is_peer,
     ratio_cells,
-    start,
+    report_audit_cost,
+    run_rounds,
     table_header,
     table_row,
     verdict,
@@ -41,6 +44,7 @@ LISTING_SECONDS = 0.1
 SYSTEMS = {
     "holdfast": systems.holdfast,
     "holdfast-client": systems.holdfast_client,
+    UNAUDITED: partial(systems.holdfast, file_audit=False),
     "glusterfs": systems.glusterfs,
     "cephfs": systems.cephfs,
 }
@@ -331,7 +335,7 @@ def process_pool(size):
 def benchmark(system, source, arguments):
     """Returns the rate of each row, and the client's peak resident memory in MiB."""
     print(system, file=sys.stderr)
-    with tempfile.TemporaryDirectory(dir=source.parent) as work, start(SYSTEMS, system, work, arguments) as command:
+    with tempfile.TemporaryDirectory(dir=source.parent) as work, SYSTEMS[system](Path(work)) as command:
         options = ["--sync"] if arguments.sync and not is_peer(system) else []
         with systems.Mount([*command, *options], Path(work) / "mnt") as mount:
             # Waits until the system accepts writes.
@@ -378,12 +382,10 @@ def report(rounds, rows):
 
 
 def compare(arguments):
-    rounds = {system: [] for system in arguments.systems}
     with tempfile.TemporaryDirectory(prefix="holdfast-nas-") as root:
         source = Path(root) / "tree"
         shutil.copytree(arguments.tree, source, symlinks=True)
         run(["tar", "-cf", source.with_suffix(".tar"), "-C", root, source.name])
-        for _ in range(arguments.rounds):
-            for system, results in rounds.items():
-                results.append(benchmark(system, source, arguments))
-    report(rounds, arguments.rows)
+        rounds = run_rounds(arguments, lambda system: benchmark(system, source, arguments))
+    report({system: [results[system] for results in rounds] for system in arguments.systems}, arguments.rows)
+    report_audit_cost([{system: rates for system, (rates, _) in results.items()} for results in rounds], arguments.rows)

@@ -3,16 +3,18 @@
 import os
 import sys
 import time
+from functools import partial
 
 from harness import file_servers, libnfs, nfs4
 from harness.nas import remote
-from harness.nas.rows import MIB, SMALL_FILE_BYTES, Row, check, with_prerequisites
+from harness.nas.rows import MIB, SMALL_FILE_BYTES, UNAUDITED, Row, check, report_audit_cost, run_rounds, with_prerequisites
 
 CONCURRENT_CLIENTS = 16
 # The clients split a transfer into calls that they send at once, as a kernel's read-ahead and write-back do.
 TRANSFER = 8 * MIB
 SYSTEMS = {
     "holdfast": file_servers.holdfast_nfs,
+    UNAUDITED: partial(file_servers.holdfast_nfs, file_audit=False),
     "ganesha-glusterfs": file_servers.ganesha_glusterfs,
     "ganesha-local": file_servers.ganesha_local,
 }
@@ -102,7 +104,9 @@ def benchmark(system, arguments):
 
 def compare(arguments):
     remote.prepare_local_files(arguments.tree)
-    rounds = [{system: benchmark(system, arguments) for system in arguments.systems} for _ in range(arguments.rounds)]
+    rounds = run_rounds(arguments, lambda system: benchmark(system, arguments))
     for version in arguments.versions:
         print(f"\nVersion {version}:\n")
-        remote.report(ROWS, arguments.rows, [{system: rates[version] for system, rates in results.items()} for results in rounds])
+        of_version = [{system: rates[version] for system, rates in results.items()} for results in rounds]
+        remote.report(ROWS, arguments.rows, of_version)
+        report_audit_cost(of_version, arguments.rows)

@@ -15,7 +15,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from harness import systems
-from harness.nas.rows import SMALL_FILE_BYTES, Workloads, check, is_peer, ratio_cells, start, table_header, table_row, walk
+from harness.nas.rows import SMALL_FILE_BYTES, Workloads, check, is_peer, ratio_cells, table_header, table_row, walk
 
 # The client's own files are on a tmpfs, so that they do not compete with the servers for the disk.
 LOCAL = Path("/run/nas")
@@ -157,7 +157,7 @@ def prepare_local_files(tree):
 @contextmanager
 def serving(known, system, arguments):
     print(system, file=sys.stderr)
-    with tempfile.TemporaryDirectory(prefix="holdfast-nas-") as work, start(known, system, work, arguments) as server:
+    with tempfile.TemporaryDirectory(prefix="holdfast-nas-") as work, known[system](Path(work)) as server:
         yield server
         if arguments.keep:
             print(f"the cluster in {work} runs until it is interrupted; reach it with `nsenter --all --target PID`", file=sys.stderr)
@@ -168,7 +168,7 @@ def report(rows, names, rounds):
     """Prints the median of the rounds, each of which has rates by system and row. Returns the ratios to the better peer, by row."""
 
     def medians(name):
-        measured = [system for system, rates in rounds[0].items() if name in rates]
+        measured = [system for system in rounds[0] if all(name in results[system] for results in rounds)]
         return {system: statistics.median(results[system][name] for results in rounds) for system in measured}
 
     table_header("workload", "per second", *rounds[0], "ratio", "target")

@@ -1,6 +1,8 @@
 """The timing of a row, and what else the benchmarks of all protocols share."""
 
+import math
 import os
+import statistics
 import sys
 import time
 from collections import namedtuple
@@ -9,6 +11,8 @@ from pathlib import Path
 
 MIB = 1 << 20
 SMALL_FILE_BYTES = 1000
+UNAUDITED = "holdfast-unaudited"
+AUDIT_TARGET = 0.95
 
 # `after` names the row that leaves the files and caches that this one starts from. `target` is the lowest ratio to the better peer,
 # or to Holdfast's own rate in the row `baseline`.
@@ -75,9 +79,24 @@ def is_peer(system):
     return not system.startswith("holdfast")
 
 
-def start(known, system, work, arguments):
-    options = {} if is_peer(system) else {"file_audit": not arguments.no_file_audit}
-    return known[system](Path(work), **options)
+def run_rounds(arguments, benchmark):
+    """Returns the results of `benchmark` by system, for each round. Every second round reverses the order of the systems."""
+    rounds = []
+    for number in range(arguments.rounds):
+        order = arguments.systems[::-1] if number % 2 else arguments.systems
+        results = {system: benchmark(system) for system in order}
+        rounds.append({system: results[system] for system in arguments.systems})
+    return rounds
+
+
+def report_audit_cost(rounds, names):
+    """Prints Holdfast's rate as a fraction of that without the file audit, if `rounds` has both, by system and row."""
+    if not {"holdfast", UNAUDITED} <= rounds[0].keys():
+        return
+    means = [statistics.geometric_mean(rates["holdfast"][name] / rates[UNAUDITED][name] for name in names) for rates in rounds]
+    mean = statistics.geometric_mean(means)
+    error = f", standard error {statistics.stdev(means) / math.sqrt(len(means)):.3f}" if len(means) > 1 else ""
+    print(f"\naudit on / off, geometric mean of all rows and rounds: {mean:.3f}{error}; target {AUDIT_TARGET}: {verdict(mean > AUDIT_TARGET)}")
 
 
 def table_row(*cells):

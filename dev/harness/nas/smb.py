@@ -4,18 +4,21 @@ import os
 import re
 import statistics
 import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 from harness import file_servers
 from harness.nas import remote
 from harness.nas.remote import LOCAL
-from harness.nas.rows import MIB, Row, check, is_peer, with_prerequisites
+from harness.nas.rows import MIB, UNAUDITED, Row, check, is_peer, report_audit_cost, run_rounds, with_prerequisites
 from harness.workload import fsync
 
 CONCURRENT_CLIENTS = 8
 HUGE_FOLDER_FACTOR = 10
 SYSTEMS = {
     "holdfast": file_servers.holdfast_smb,
+    UNAUDITED: partial(file_servers.holdfast_smb, file_audit=False),
     "samba-glusterfs": file_servers.samba_glusterfs,
     "samba-cephfs": file_servers.samba_cephfs,
     "samba-local": file_servers.samba_local,
@@ -147,7 +150,16 @@ def benchmark(system, arguments):
     names = [name for name in with_prerequisites(ROWS, arguments.rows) if not (is_peer(system) and name in OWN_ROWS)]
     with remote.serving(SYSTEMS, system, arguments) as share:
         workloads = SmbWorkloads(share, arguments)
-        return {name: workloads.measure(name) for name in names}
+        rates = {}
+        for name in names:
+            try:
+                rates[name] = workloads.measure(name)
+            except SystemExit as failure:
+                # Samba over CephFS sometimes fails a concurrent `mkdir`. That row is the peers' last, and has no target.
+                if not is_peer(system) or name != "parallel-copy":
+                    raise
+                print(failure, file=sys.stderr)
+        return rates
 
 
 def compare(arguments):
@@ -155,9 +167,10 @@ def compare(arguments):
     if "write" in with_prerequisites(ROWS, arguments.rows):
         with open(LOCAL / "large", "wb") as file:
             file.writelines(os.urandom(MIB) for _ in range(arguments.size_mib))
-    rounds = [{system: benchmark(system, arguments) for system in arguments.systems} for _ in range(arguments.rounds)]
+    rounds = run_rounds(arguments, lambda system: benchmark(system, arguments))
     ratios = remote.report(ROWS, arguments.rows, rounds)
     if MEAN_ROWS.keys() <= ratios.keys():
         first = [ratios[name] for name in MEAN_ROWS]
         remote.summary_row(f"geometric mean of the first {len(first)} rows", rounds, statistics.geometric_mean(first), MEAN_TARGET)
         remote.summary_row("the worst of them", rounds, min(first), ROW_TARGET)
+    report_audit_cost(rounds, arguments.rows)
