@@ -82,6 +82,8 @@ impl Authority {
     /// Creates the CA that replaces this one in the rotation with this number.
     pub fn successor(&self, rotation: u64, now: Timestamp) -> Result<(Self, NextRoot), PkiError> {
         let mut params = root_params(self.cluster, &format!("authority-{rotation}"), now)?;
+        // Unlike a node's certificate, a link is never renewed. If this clock is ahead, the link must still be valid for all others.
+        params.not_before = params.not_before.min(self.not_before()?);
         let successor = Self::self_signed(self.cluster, params.clone())?;
         params.use_authority_key_identifier_extension = true;
         let link = params
@@ -90,6 +92,10 @@ impl Authority {
         let next =
             NextRoot { certificate: successor.certificate.pem.clone(), link: super::certificate_pem(link.der()) };
         Ok((successor, next))
+    }
+
+    fn not_before(&self) -> Result<OffsetDateTime, PkiError> {
+        Ok(super::principal::parse(&self.certificate.der)?.validity().not_before.to_datetime())
     }
 
     fn self_signed(cluster: ClusterId, params: CertificateParams) -> Result<Self, PkiError> {

@@ -150,6 +150,21 @@ mod tests {
     }
 
     #[test]
+    fn rotation_on_a_node_whose_clock_is_ahead_leaves_a_valid_chain() {
+        let first = Authority::create(CLUSTER, NOW).unwrap();
+        let known = Roots::new(first.certificate());
+        let (second, next) = first.successor(1, NOW.plus(std::time::Duration::from_hours(30 * 24))).unwrap();
+        let roots = known.clone().switched_to(next).without_overlap();
+        let server = second.issue_server(&roots).unwrap();
+        verify(&server, &known).unwrap();
+
+        // A node that misses the next rotation is recognized by its key, but only after this error.
+        let (_, next) = second.successor(2, NOW).unwrap();
+        let later = roots.switched_to(next).without_overlap();
+        assert_eq!(verify(&server, &later), Err(CertificateError::UnknownIssuer.into()));
+    }
+
+    #[test]
     fn recent_roots_verify_a_new_server_and_a_retired_root_signs_none() {
         let mut authority = Authority::create(CLUSTER, NOW).unwrap();
         let mut history = vec![Roots::new(authority.certificate())];
