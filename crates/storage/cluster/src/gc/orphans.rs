@@ -7,8 +7,8 @@
 //! may be the only copy, so it is kept until every replica of the group has the block
 //! (docs/protocols/storage-data.md#replica-moves) on a volume that is reachable, working and reconciled.
 //!
-//! A pass checks the blocks that were written since the last one, those of the placement groups that have left, and those
-//! that an earlier pass could not decide on. It checks all blocks only after a volume is opened, and once a week.
+//! A pass checks the blocks that were written since the last one, those of the placement groups that have or may have left, and
+//! those that an earlier pass could not decide on. It checks all blocks only after a volume is opened, and once a week.
 //!
 //! Orphans enter quarantine, and are deleted once a later pass and a linearizable read both confirm that they are still
 //! unneeded. The quarantine and the blocks to check are in memory and bounded; a restart only delays deletion.
@@ -32,7 +32,7 @@ use runtime::metrics::{Counter, Gauge, Metrics};
 use runtime::{Clock, TaskReporter};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-use types::{BlockId, NodeId, PgId, PlacementGroup, Replica, ReplicaState, VolumeId};
+use types::{BlockId, NodeId, PgId, PgVersion, PlacementGroup, Replica, ReplicaState, VolumeId};
 
 use super::new_blocks::NewBlocks;
 use crate::membership::NodeStates;
@@ -45,8 +45,7 @@ const PAGE: usize = 1000;
 const PAUSE_PER_BLOCK: Duration = Duration::from_micros(100);
 /// The delay between passes, in ticks.
 const PASS_INTERVAL_TICKS: u32 = 10;
-/// The delay between passes over all blocks. They find what a node missed, such as a group that left and came back while
-/// it was cut off.
+/// The delay between passes over all blocks. They find whatever the selection of candidates has missed.
 const FULL_PASS_INTERVAL: Duration = Duration::from_hours(7 * 24);
 /// How often to look for moves that have finished.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,6 +83,7 @@ pub struct OrphanCollector {
     /// The start of the last pass over all blocks.
     full_pass: Option<Instant>,
     hosted: Hosted,
+    versions: GroupVersions,
     pending: BTreeMap<VolumeId, Pending>,
     /// The new blocks that may still be published.
     unpublished: BTreeMap<VolumeId, BlockRanges>,
@@ -99,7 +99,7 @@ pub struct OrphanCollector {
 #[derive(Default)]
 struct Pending {
     blocks: BlockRanges,
-    /// The placement groups that have left.
+    /// The placement groups that have left, or may have.
     groups: BTreeSet<PgId>,
     /// Whether a stray replica had to be kept because another volume is not known to be reliable.
     has_strays: bool,
@@ -155,6 +155,7 @@ impl OrphanCollector {
             retry_delay: RETRY_DELAY_MIN,
             full_pass: None,
             hosted: Hosted::default(),
+            versions: GroupVersions::default(),
             pending: BTreeMap::new(),
             unpublished: BTreeMap::new(),
             quarantine: Quarantine::default(),
@@ -176,6 +177,10 @@ impl OrphanCollector {
         let ended = self.hosted.update(self.state.node, &groups);
         for &(pg, volume) in &ended {
             self.pending.entry(volume).or_default().groups.insert(pg);
+        }
+        let skipped = self.versions.update(&groups);
+        for volume in self.volumes.ids() {
+            self.pending.entry(volume).or_default().groups.extend(&skipped);
         }
         Ok(!ended.is_empty())
     }
@@ -395,6 +400,22 @@ impl Hosted {
     }
 }
 
+/// The last version seen of each placement group.
+#[derive(Default)]
+struct GroupVersions(BTreeMap<PgId, PgVersion>);
+
+impl GroupVersions {
+    /// Returns the groups that have changed more than once since the last call.
+    ///
+    /// Such a group may have left this node and come back. Meanwhile, its blocks were freed only on its other members.
+    fn update(&mut self, groups: &[PlacementGroup]) -> Vec<PgId> {
+        let before = std::mem::replace(&mut self.0, groups.iter().map(|group| (group.id, group.version)).collect());
+        let has_skipped =
+            |group: &&PlacementGroup| before.get(&group.id).is_some_and(|old| group.version.0 > old.0 + 1);
+        groups.iter().filter(has_skipped).map(|group| group.id).collect()
+    }
+}
+
 /// Blocks awaiting deletion, with the tick at which each was first found.
 #[derive(Default)]
 struct Quarantine {
@@ -426,7 +447,7 @@ impl Quarantine {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
-    use types::SessionId;
+    use types::{PoolId, SessionId};
     use uuid::Uuid;
 
     use super::*;
@@ -442,6 +463,24 @@ mod tests {
         let permit = |volume| locks.lock(volume).now_or_never().flatten();
         let held = permit(first);
         assert!(held.is_some() && permit(first).is_none() && permit(second).is_some());
+    }
+
+    #[test]
+    fn group_that_may_have_left_and_returned_is_checked_once() {
+        let groups = |versions: [u64; 3]| -> Vec<_> {
+            let group = |(id, version)| PlacementGroup {
+                id: PgId(id),
+                pool: PoolId(1),
+                version: PgVersion(version),
+                replicas: Vec::new(),
+                scheme: None,
+            };
+            (1..).zip(versions).map(group).collect()
+        };
+        let mut versions = GroupVersions::default();
+        assert_eq!(versions.update(&groups([5, 5, 5])), []);
+        assert_eq!(versions.update(&groups([5, 6, 7])), [PgId(3)]);
+        assert_eq!(versions.update(&groups([5, 6, 7])), []);
     }
 
     #[test]
