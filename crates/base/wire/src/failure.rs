@@ -17,6 +17,8 @@ const DOMAIN: &str = "holdfast";
 /// The `ErrorInfo` metadata keys of the category and the POSIX error number.
 const KIND: &str = "errorKind";
 const ERRNO: &str = "errno";
+/// What tonic reports for a response that ends within its message, or before it. It has no other way to tell those errors.
+const TRUNCATED_RESPONSE: [&str; 2] = ["Unexpected EOF decoding stream.", "Missing response message."];
 
 /// An error as sent over the wire. Callers branch on `kind` and, where that is too coarse, on `code`.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -256,7 +258,8 @@ impl From<Status> for Failure {
                 Some(source) => format!("{}: {source}", status.message()),
                 None => status.message().to_owned(),
             };
-            Self::new(error_kind(status.code()), ErrorCode::Transport, message)
+            let kind = if is_interrupted(&status) { ErrorKind::Unavailable } else { error_kind(status.code()) };
+            Self::new(kind, ErrorCode::Transport, message)
         });
         let header = status.metadata().get(REQUEST_HEADER).and_then(|name| name.to_str().ok());
         match header.and_then(RequestId::parse) {
@@ -279,6 +282,17 @@ const fn grpc_code(kind: ErrorKind) -> Code {
         ErrorKind::Unsupported => Code::Unimplemented,
         ErrorKind::Internal => Code::Internal,
     }
+}
+
+/// Returns whether the peer has ended the stream or the connection before the response was complete.
+///
+/// gRPC gives most HTTP/2 errors a code that means a permanent failure (gRPC over HTTP/2, "Errors"). That includes the `GOAWAY` with
+/// which a node drops a client that has not answered its ping, such as a suspended laptop.
+fn is_interrupted(status: &Status) -> bool {
+    // A status that the peer has sent has no source.
+    let is_local = std::error::Error::source(status).is_some();
+    matches!(status.code(), Code::Internal | Code::ResourceExhausted)
+        && (is_local || TRUNCATED_RESPONSE.contains(&status.message()))
 }
 
 /// Classifies an error raised by the gRPC layer.
@@ -367,6 +381,17 @@ mod tests {
         assert!(lost.is_transient());
         assert_eq!((lost.kind, lost.code.as_str()), (ErrorKind::Unavailable, "transport"));
         assert_eq!(Failure::from(Status::unauthenticated("no")).kind, ErrorKind::Denied);
+    }
+
+    #[tokio::test]
+    async fn truncated_response_is_transient() {
+        for body in ["", "\0\0\0\0\x05ab"] {
+            let answer = move |_| async move { Ok::<_, Status>(tonic::codegen::http::Response::new(body.to_owned())) };
+            let mut client = v1::cluster_client::ClusterClient::new(tower::service_fn(answer));
+            let failure = Failure::from(client.status(v1::ClusterStatusRequest::default()).await.unwrap_err());
+            assert!(failure.is_transient(), "{failure:?}");
+        }
+        assert!(!Failure::from(Status::internal("failed to decode Protobuf message")).is_transient());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod audit;
+mod broken_connections;
 mod data_connections;
 mod idempotency;
 pub mod listeners;
