@@ -46,7 +46,8 @@ fn may_cache(share: &Export, exports: &[(Export, Vec<u8>)], granted: &BTreeSet<S
     };
     let mut overlapping = exports.iter().filter(|(_, other)| own.starts_with(other) || other.starts_with(own));
     // The audit would miss the reads from a client's cache.
-    !share.audit_reads && !overlapping.any(|(export, _)| has_other_clients(export))
+    let is_disabled = share.smb_no_caching || share.audit_reads;
+    !is_disabled && !overlapping.any(|(export, _)| has_other_clients(export))
 }
 
 /// The output of `smbstatus --json --locks`.
@@ -155,6 +156,7 @@ mod tests {
         for share in [
             Export { nfs: true, ..share.clone() },
             Export { name: "mounted".to_owned(), ..share.clone() },
+            Export { smb_no_caching: true, ..share.clone() },
             Export { audit_reads: true, ..share },
         ] {
             assert!(!caches(&share, &unused, "/other/"));

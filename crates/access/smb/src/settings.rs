@@ -429,6 +429,7 @@ pub mod tests {
             insecure: false,
             smb_address: None,
             smb_encrypt: false,
+            smb_no_caching: false,
             audit_reads: false,
             blocked: Vec::new(),
             blocks_suspects: false,

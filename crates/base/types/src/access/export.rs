@@ -38,6 +38,9 @@ pub struct Export {
     /// Whether SMB clients must encrypt. Needs format level 2.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub smb_encrypt: bool,
+    /// Whether SMB clients get no leases, oplocks or durable handles. Needs format level 2.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub smb_no_caching: bool,
     /// Whether the file audit records reads. Needs format level 2.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub audit_reads: bool,

@@ -16,7 +16,7 @@ use crate::{Page, PageError, PageResult};
 const ACCESS: &str = "access";
 const QUOTA: &str = "quota";
 const SETTINGS: &str = "settings";
-const SETTINGS_MASK: [&str; 10] = [
+const SETTINGS_MASK: [&str; 11] = [
     "clients",
     "read_only",
     "root_squash",
@@ -24,6 +24,7 @@ const SETTINGS_MASK: [&str; 10] = [
     "insecure",
     "smb_address",
     "smb_encrypt",
+    "smb_no_caching",
     "audit_reads",
     "block_suspects",
     "blocked",
@@ -199,6 +200,7 @@ fn settings_card(page: &Page, export: &v1::Export, submitted: &Fields, addresses
         .checked("nfs", export.nfs)
         .checked("insecure", export.insecure)
         .checked("smb_encrypt", export.smb_encrypt)
+        .checked("smb_no_caching", export.smb_no_caching)
         .checked("audit_reads", export.audit_reads)
         .checked("block_suspects", export.block_suspects);
     let fields = submitted.section_or(SETTINGS, &initial);

@@ -64,6 +64,7 @@ async fn submit(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
         insecure: settings.insecure,
         smb_address: settings.smb_address,
         smb_encrypt: settings.smb_encrypt,
+        smb_no_caching: settings.smb_no_caching,
         audit_reads: settings.audit_reads,
         block_suspects: settings.block_suspects,
         allow: Changes::parse(page, fields).await?.set,
@@ -91,6 +92,7 @@ fn settings(fields: &Fields) -> Result<v1::Export, PageError> {
         insecure: fields.is_checked("insecure"),
         smb_address: fields.text("smb_address").to_owned(),
         smb_encrypt: fields.is_checked("smb_encrypt"),
+        smb_no_caching: fields.is_checked("smb_no_caching"),
         audit_reads: fields.is_checked("audit_reads"),
         block_suspects: fields.is_checked("block_suspects"),
         blocked: fields.parse("blocked", "Blocked addresses", networks)?.unwrap_or_default(),
@@ -161,6 +163,7 @@ fn settings_controls(fields: &Fields, addresses: &[String]) -> Markup {
             (fields.input("clients", "Client networks", clients_hint))
         }
         (fields.checkbox("smb_encrypt", "Require SMB clients to encrypt"))
+        (fields.checkbox("smb_no_caching", "Let no SMB client cache files or delay a close"))
         (fields.checkbox("read_only", "Read-only"))
         (fields.checkbox("nfs", "Admit NFS clients from these networks, without authentication"))
         (fields.checkbox("insecure", "Admit NFS clients that use ports from 1024 on"))

@@ -81,6 +81,9 @@ pub struct Create {
     /// Require SMB clients to encrypt
     #[arg(long, requires = "smb")]
     encrypt: bool,
+    /// Let no SMB client cache files, so that a file is safe from a node's crash once the program has closed it
+    #[arg(long, requires = "smb")]
+    no_caching: bool,
     /// Also record in the file audit who reads files
     #[arg(long)]
     audit_reads: bool,
@@ -111,7 +114,7 @@ impl SmbOptions {
 #[group(required = true, multiple = true, args = [
     "clients", "no_clients", "read_only", "read_write", "root_squash", "no_root_squash", "nfs", "no_nfs", "insecure", "secure",
     "smb", "no_smb", "encrypt", "no_encrypt", "allow", "disallow", "block", "unblock", "audit_reads", "no_audit_reads",
-    "block_suspects", "no_block_suspects",
+    "block_suspects", "no_block_suspects", "caching", "no_caching",
 ])]
 pub struct Update {
     /// Export name
@@ -157,6 +160,12 @@ pub struct Update {
     /// Let SMB clients choose whether to encrypt
     #[arg(long, conflicts_with = "encrypt")]
     no_encrypt: bool,
+    /// Let SMB clients cache files if nothing else serves them
+    #[arg(long)]
+    caching: bool,
+    /// Let no SMB client cache files, so that a file is safe from a node's crash once the program has closed it
+    #[arg(long, conflicts_with = "caching")]
+    no_caching: bool,
     /// Give access, or change its level, such as group:finance=write or user:carl=read, to existing files too
     #[arg(long, value_name = "WHO=LEVEL", value_parser = acl::parse_entry)]
     allow: Vec<v1::AclEntry>,
@@ -247,10 +256,11 @@ async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1
         insecure,
         smb,
         encrypt,
+        no_caching,
         audit_reads,
         block_suspects,
     } = arguments;
-    if encrypt || audit_reads || block_suspects || !allow.is_empty() {
+    if encrypt || no_caching || audit_reads || block_suspects || !allow.is_empty() {
         // A node of release 0.2.0 would ignore these options, but refuses this request.
         client.get_acl(v1::GetAclRequest { path: "/".into() }).await?;
     }
@@ -272,6 +282,7 @@ async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1
         insecure,
         smb_address: smb.address(),
         smb_encrypt: encrypt,
+        smb_no_caching: no_caching,
         allow: acl::resolve_entries(client, allow).await?,
         audit_reads,
         block_suspects,
@@ -347,6 +358,7 @@ impl From<Update> for v1::UpdateExportRequest {
             ("insecure", update.insecure || update.secure || update.no_nfs),
             ("smb_address", update.smb.smb || update.no_smb),
             ("smb_encrypt", update.encrypt || update.no_encrypt),
+            ("smb_no_caching", update.caching || update.no_caching),
             ("allow", !update.allow.is_empty() || !update.disallow.is_empty()),
             ("blocked", !update.block.is_empty() || !update.unblock.is_empty()),
             ("audit_reads", update.audit_reads || update.no_audit_reads),
@@ -364,6 +376,7 @@ impl From<Update> for v1::UpdateExportRequest {
             smb_address: smb.address(),
             smb_encrypt: encrypt,
             allow,
+            smb_no_caching: update.no_caching,
             audit_reads: update.audit_reads,
             block_suspects: update.block_suspects,
             ..v1::Export::default()
@@ -391,6 +404,9 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     }
     if export.smb_encrypt {
         lines.push("SMB clients must encrypt.".to_owned());
+    }
+    if export.smb_no_caching {
+        lines.push("SMB clients may not cache files.".to_owned());
     }
     if export.audit_reads {
         lines.push("The file audit also records reads.".to_owned());
@@ -468,6 +484,7 @@ fn value(export: &v1::Export) -> Value {
         "smb_problem": known(&export.smb_problem),
         "smb_warning": known(&export.smb_warning),
         "smb_encrypt": export.smb_encrypt,
+        "smb_no_caching": export.smb_no_caching,
         "blocked": export.blocked,
         "audit_reads": export.audit_reads,
         "block_suspects": export.block_suspects,

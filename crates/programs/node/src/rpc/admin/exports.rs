@@ -243,6 +243,7 @@ impl Update {
             insecure,
             smb_address,
             smb_encrypt,
+            smb_no_caching,
             allow,
             audit_reads,
             blocked,
@@ -259,6 +260,7 @@ impl Update {
             insecure,
             smb_address: parse_smb_address(&smb_address)?,
             smb_encrypt,
+            smb_no_caching,
             audit_reads,
             blocked: networks(&blocked)?,
             blocks_suspects: block_suspects,
@@ -285,6 +287,7 @@ fn new_export(request: &v1::CreateExportRequest, id: u64) -> Result<Export, Fail
         insecure: request.insecure,
         smb_address: parse_smb_address(&request.smb_address)?,
         smb_encrypt: request.smb_encrypt,
+        smb_no_caching: request.smb_no_caching,
         audit_reads: request.audit_reads,
         blocked: Vec::new(),
         blocks_suspects: request.block_suspects,
@@ -308,6 +311,7 @@ fn check_format_level(view: &View, export: &Export, changes_allow: bool) -> Resu
     let features = [
         (export.name.contains([' ', '$']), "an export name with a blank or `$`"),
         (export.smb_encrypt, "requiring SMB encryption"),
+        (export.smb_no_caching, "turning off SMB caching"),
         (export.audit_reads, "auditing reads"),
         (!export.blocked.is_empty(), "blocking an address"),
         (export.blocks_suspects, "blocking suspects"),
@@ -363,6 +367,7 @@ fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result
         smb_node: smb.node.unwrap_or_default(),
         smb_problem: smb.problem.unwrap_or_default(),
         smb_encrypt,
+        smb_no_caching: export.value.smb_no_caching,
         smb_warning: smb.warning.unwrap_or_default(),
         allow: acl::export::allowed(view, directory, root)?,
         audit_reads: export.value.audit_reads,
@@ -383,10 +388,12 @@ fn summary(export: &Export) -> String {
     let insecure = if *insecure { ",insecure" } else { "" };
     let smb = smb_address.map(|ip| format!(",smb={ip}")).unwrap_or_default();
     let encrypt = if *smb_encrypt { ",encrypt" } else { "" };
+    let caching = if export.smb_no_caching { ",no_caching" } else { "" };
     let reads = if export.audit_reads { ",audit_reads" } else { "" };
     let suspects = if export.blocks_suspects { ",block_suspects" } else { "" };
     let blocked: Vec<_> = export.blocked.iter().map(|network| format!(",block={network}")).collect();
-    let options = format!("{access}{squash}{nfs}{insecure}{smb}{encrypt}{reads}{suspects}{}", blocked.concat());
+    let options =
+        format!("{access}{squash}{nfs}{insecure}{smb}{encrypt}{caching}{reads}{suspects}{}", blocked.concat());
     format!("{name}: {path} {}({options})", clients.join(","))
 }
 

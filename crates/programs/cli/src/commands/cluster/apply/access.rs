@@ -98,6 +98,7 @@ fn declared_export(name: &str, entry: &ExportEntry, current: Option<&v1::Export>
         insecure: entry.insecure,
         smb_address: entry.address.map(|ip| ip.to_string()).unwrap_or_default(),
         smb_encrypt: entry.encrypt,
+        smb_no_caching: entry.no_caching,
         audit_reads: entry.audit_reads,
         block_suspects: entry.block_suspects,
         ..current.cloned().unwrap_or_default()
@@ -108,6 +109,7 @@ fn declared_export(name: &str, entry: &ExportEntry, current: Option<&v1::Export>
 fn update_request(current: &v1::Export, wanted: v1::Export) -> v1::UpdateExportRequest {
     let mut paths = vec!["clients", "read_only", "root_squash", "nfs", "insecure", "smb_address"];
     paths.extend((current.smb_encrypt != wanted.smb_encrypt).then_some("smb_encrypt"));
+    paths.extend((current.smb_no_caching != wanted.smb_no_caching).then_some("smb_no_caching"));
     paths.extend((current.audit_reads != wanted.audit_reads).then_some("audit_reads"));
     paths.extend((current.block_suspects != wanted.block_suspects).then_some("block_suspects"));
     paths.extend((allowed(current) != allowed(&wanted)).then_some("allow"));
@@ -127,6 +129,7 @@ fn create_request(root: u64, wanted: v1::Export) -> v1::CreateExportRequest {
         smb_address: wanted.smb_address,
         allow: wanted.allow,
         smb_encrypt: wanted.smb_encrypt,
+        smb_no_caching: wanted.smb_no_caching,
         audit_reads: wanted.audit_reads,
         block_suspects: wanted.block_suspects,
         validate_only: false,
@@ -168,6 +171,7 @@ fn export_fields(export: &v1::Export) -> Fields {
         ("smb", json!(!export.smb_address.is_empty())),
         ("address", json!(Some(&export.smb_address).filter(|address| !address.is_empty()))),
         ("encrypt", json!(export.smb_encrypt)),
+        ("no_caching", json!(export.smb_no_caching)),
         ("audit_reads", json!(export.audit_reads)),
         ("block_suspects", json!(export.block_suspects)),
         ("allow", json!(allowed(export))),

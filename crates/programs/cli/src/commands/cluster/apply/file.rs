@@ -66,6 +66,8 @@ pub struct ExportEntry {
     #[serde(default)]
     pub encrypt: bool,
     #[serde(default)]
+    pub no_caching: bool,
+    #[serde(default)]
     pub audit_reads: bool,
     #[serde(default)]
     pub block_suspects: bool,
