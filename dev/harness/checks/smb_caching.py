@@ -122,6 +122,14 @@ def check_breaks(cluster, directory):
     cluster.cli("export", "delete", "above")
 
 
+def check_no_caching(cluster):
+    wait_until(lambda: Handle(f"probe-{uuid.uuid4()}").lease, "the share to grant leases", 20)
+    Handle("held").expect_break(lambda: cluster.cli("export", "update", "cached", "--no-caching"))
+    assert not Handle("uncached").lease
+    cluster.cli("export", "update", "cached", "--caching")
+    assert Handle("cached-again").lease
+
+
 def check_restore(cluster):
     work = cluster.directory
     (work / "bucket").mkdir()
@@ -201,4 +209,5 @@ def check(cluster):
         check_failed_break(cluster, mount / "cached")
         check_breaks(cluster, mount / "cached")
     check_restore(cluster)
+    check_no_caching(cluster)
     print("caching: durable handles resume, and leases break", flush=True)
