@@ -2,10 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use client::TEMPORARY_PREFIX;
+
 /// The content of each file, by path.
 pub(crate) type Tree = BTreeMap<String, Vec<u8>>;
 /// The number of the file at each path.
 pub(crate) type Names = BTreeMap<String, usize>;
+
+/// Leaves out the one conflict copy that a mount may have been making when it was killed.
+pub(crate) fn without_unfinished_copy(found: &Tree) -> Tree {
+    let is_temporary = |path: &&String| path.rsplit('/').next().is_some_and(|name| name.starts_with(TEMPORARY_PREFIX));
+    let unfinished = found.keys().find(is_temporary);
+    let mut finished = found.clone();
+    finished.retain(|path, _| Some(path) != unfinished);
+    finished
+}
 
 /// A change by a mount. Files are numbered in the order of their creation, and only grow.
 enum Step {
@@ -223,6 +234,13 @@ mod tests {
         history().check_prefix(&tree(&[("a", "old")])).unwrap();
         history().check_prefix(&tree(&[("a", "old"), ("b", ""), ("new", "n")])).unwrap();
         history().check_prefix(&tree(&[("a", "new"), ("b", "")])).unwrap();
+    }
+
+    #[test]
+    fn killed_mount_leaves_at_most_one_unfinished_copy() {
+        let check = |files| history().check_prefix(&without_unfinished_copy(&tree(files)));
+        check(&[("a", "old"), ("1/.holdfast-put-1", "")]).unwrap();
+        check(&[("a", "old"), ("1/.holdfast-put-1", ""), ("1/.holdfast-put-2", "")]).unwrap_err();
     }
 
     #[test]

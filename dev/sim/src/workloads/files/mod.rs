@@ -18,7 +18,7 @@ use rustix::io::Errno;
 use self::revocation::Revocation;
 use self::writer::Mount;
 use super::operator::Operator;
-use crate::checkers::durable::{History, Tree};
+use crate::checkers::durable::{History, Tree, without_unfinished_copy};
 use crate::checkers::exclusive;
 use crate::checkers::shared::Versions;
 use crate::disk::files_below;
@@ -258,6 +258,7 @@ impl Journal {
     fn check_tree(&self, run: &Run, found: &Tree) -> Result<(), String> {
         let history = self.history.borrow();
         if !self.is_unmounted.get() {
+            let found = &without_unfinished_copy(found);
             // After an error, it may have been killed before it had written a rescue.
             return if self.refusal().is_some() { history.check_synced(found) } else { history.check_prefix(found) };
         }
