@@ -13,11 +13,24 @@ const WRAPPED: [&str; 8] = [
     "syscall",
 ];
 
+/// C++ functions of RocksDB, with their replacements. RocksDB calls them itself, which a wrap would not affect.
+const REPLACED: [(&str, &str); 2] = [
+    ("_ZN7rocksdb19GenerateRawUniqueIdEPmS0_b", "simulated_rocksdb_unique_id"),
+    (
+        "_ZN7rocksdb4port15GenerateRfcUuidEPNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEE",
+        "simulated_rocksdb_uuid",
+    ),
+];
+
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     for name in WRAPPED {
         println!("cargo::rustc-link-arg=-Wl,--wrap={name}");
     }
+    for (name, replacement) in REPLACED {
+        println!("cargo::rustc-link-arg=-Wl,--defsym={name}={replacement},--export-dynamic-symbol={name}");
+    }
+    println!("cargo::rustc-link-arg=-Wl,--export-dynamic-symbol=time");
     // The `getrandom` crate finds this function with `dlsym`, which a wrap would not affect.
     println!("cargo::rustc-link-arg=-Wl,--export-dynamic-symbol=getrandom");
 }

@@ -3,6 +3,9 @@
 //! `build.rs` makes the linker send each call of `NAME` to `__wrap_NAME`, and `__real_NAME` to the original. Calls inside
 //! shared libraries are not affected. A wrapper changes nothing unless its thread has called [`activate`].
 //!
+//! RocksDB writes identifiers and times into its files, on threads of its own. The functions that supply them are replaced
+//! on every thread. Otherwise the checksums in a snapshot transfer would differ between runs, and with them its lengths.
+//!
 //! The wrappers read only thread-locals without destructors, so they are safe to call at any point of a thread's life. They
 //! never call Tokio, which reads the clock while it holds a lock.
 //!
@@ -12,12 +15,13 @@
 
 use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_uchar, c_uint, c_void};
+use std::mem::MaybeUninit;
 use std::ptr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use libc::{clockid_t, cpu_set_t, pid_t, timespec};
+use libc::{clockid_t, cpu_set_t, pid_t, time_t, timespec};
 
 /// The wall-clock time at which each world begins: 2026-01-01 00:00 UTC.
 pub(crate) const EPOCH: Duration = Duration::from_secs(1_767_225_600);
@@ -25,6 +29,7 @@ pub(crate) const EPOCH: Duration = Duration::from_secs(1_767_225_600);
 const UPTIME: Duration = Duration::from_secs(1_000_000);
 /// The process ID outside simulated processes.
 const WORLD_PID: pid_t = 1;
+const SPLITMIX_INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
 
 thread_local! {
     static IS_ACTIVE: Cell<bool> = const { Cell::new(false) };
@@ -137,8 +142,12 @@ fn virtual_time(clock: clockid_t) -> Option<Duration> {
 
 /// SplitMix64, whose state fits in a `Cell`.
 fn next_random() -> u64 {
-    let state = RANDOM_STATE.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let state = RANDOM_STATE.get().wrapping_add(SPLITMIX_INCREMENT);
     RANDOM_STATE.set(state);
+    mix(state)
+}
+
+fn mix(state: u64) -> u64 {
     let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)
@@ -255,4 +264,29 @@ unsafe extern "C" fn __wrap_rocksdb_flushoptions_set_wait(options: *mut c_void, 
 unsafe extern "C" fn __wrap_rocksdb_options_set_atomic_flush(options: *mut c_void, is_atomic: c_uchar) {
     // SAFETY: these are the caller's options.
     unsafe { __real_rocksdb_options_set_atomic_flush(options, if IS_ACTIVE.get() { 0 } else { is_atomic }) };
+}
+
+/// Replaces `rocksdb::GenerateRawUniqueId`, the source of database and session IDs.
+#[unsafe(no_mangle)]
+extern "C" fn simulated_rocksdb_unique_id(upper: &mut MaybeUninit<u64>, lower: &mut MaybeUninit<u64>, _no_uuid: bool) {
+    static STATE: AtomicU64 = AtomicU64::new(SPLITMIX_INCREMENT);
+    for half in [upper, lower] {
+        half.write(mix(STATE.fetch_add(SPLITMIX_INCREMENT, Ordering::Relaxed)));
+    }
+}
+
+/// Replaces `rocksdb::port::GenerateRfcUuid`. RocksDB answers the failure with [`simulated_rocksdb_unique_id`].
+#[unsafe(no_mangle)]
+extern "C" fn simulated_rocksdb_uuid(_output: *mut c_void) -> bool {
+    false
+}
+
+/// Replaces time(2), from which RocksDB takes the creation times of its tables. Rust code does not call it.
+#[unsafe(no_mangle)]
+extern "C" fn time(output: Option<&mut MaybeUninit<time_t>>) -> time_t {
+    let now = EPOCH.as_secs().cast_signed();
+    if let Some(output) = output {
+        output.write(now);
+    }
+    now
 }

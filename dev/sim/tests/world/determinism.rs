@@ -16,12 +16,12 @@ fn simulate(arguments: &str) -> String {
     report
 }
 
-/// Returns the length of each table in a node's state store.
-fn tables(machine: &Path) -> BTreeMap<PathBuf, u64> {
+/// Returns the content of each table in a node's state store, which a snapshot transfer sends.
+fn tables(machine: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
     let files = list(machine.join("data/raft/state")).flat_map(list);
     let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
-    tables.map(|path| (path.clone(), path.metadata().unwrap().len())).collect()
+    tables.map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
 }
 
 #[test]
@@ -34,8 +34,8 @@ fn killed_nodes_restart_with_equal_traces_and_tables() {
     std::fs::remove_dir_all(kept).unwrap();
     assert!(first_trace.contains("fired 3 kill\nseed 119 passed"), "three nodes must be killed");
     assert!(first_trace == second_trace, "the traces differ; run the seed with --twice to see where");
-    assert!(first.len() > 10, "{first:?}");
-    assert_eq!(first, second);
+    assert!(first.len() > 10, "{:?}", first.keys());
+    assert!(first == second, "the tables differ");
 }
 
 #[test]
