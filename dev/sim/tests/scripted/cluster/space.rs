@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use sim::cluster::patient::wait_for;
-use sim::cluster::{Cli, Cluster, simulate};
+use sim::cluster::{Cli, Cluster, simulate, world};
 
 use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 
@@ -133,6 +133,36 @@ fn recovery_fits_where_the_coded_data_fitted() {
             assert!(new.cli(2).bytes("fs cat /file") == content);
             write_random(&old.path("new"), UNIT);
             cli.all_ok(&["fs put DIR/new /new", "fsck"]);
+        }
+    });
+}
+
+/// A slow disk spaces out the looks that n3 takes at its placement groups, so that it misses their absence in some rounds.
+#[test]
+fn node_releases_what_was_freed_while_its_groups_left_and_returned() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(3, "[sessions]\nlease_seconds = 6\n").unwrap();
+        let cli = cluster.cli(1);
+        for number in 0..12 {
+            fs::create_dir_all(cluster.path(&format!("tree/{number}"))).unwrap();
+            write_random(&cluster.path(&format!("tree/{number}/file")), 20_000);
+        }
+        let slow = cluster.nodes()[2].machine();
+        let plans = || cluster.nodes()[0].log().matches("changing placement").count();
+        for _ in 0..3 {
+            cli.ok("fs put -r DIR/tree /tree");
+            wait_until_stored(&cli, "all replicas", |bytes| bytes >= 12 * 20_000);
+            // New blocks are checked anyway, until a pass has found them in use.
+            world().advance(Duration::from_secs(20));
+
+            slow.set_disk_delay(Duration::from_millis(500));
+            let before = plans();
+            cli.ok("pool set default --replicas 2");
+            world().advance_until("replicas to be removed", DEADLINE, || plans() > before).unwrap();
+            cli.all_ok(&["fs rm -r /tree", "pool set default --replicas 3"]);
+            world().advance(Duration::from_secs(5));
+            slow.set_disk_delay(Duration::ZERO);
+            wait_until_stored(&cli, "the blocks to be deleted", |bytes| bytes == 0);
         }
     });
 }

@@ -17,6 +17,8 @@ use wire::v1::cluster_client::ClusterClient;
 use wire::v1::namespace_client::NamespaceClient;
 use wire::{Endpoint, ErrorCode, peer, v1};
 
+use crate::support::cluster_with_clocks;
+
 const DENIED: i32 = 5;
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -365,6 +367,28 @@ fn rotation_starts_over_when_its_new_key_is_overwritten() {
         obstacles.iter().try_for_each(fs::remove_dir).unwrap();
         new_root(&cluster, &original);
         cluster.cli(1).ok(&format!("job wait {job}"));
+    });
+}
+
+/// Every chain includes the link of the first rotation, so that link must be valid by the correct time.
+#[test]
+fn node_returns_after_a_rotation_that_follows_one_under_a_wrong_clock() {
+    simulate(|| {
+        let (mut cluster, clocks) = cluster_with_clocks();
+        let cli = cluster.cli(1);
+        let original = read(keystore(&cluster, 1).join("authority.crt"));
+        clocks[0].set_offset(48);
+        cli.ok("cluster rotate-ca --detach");
+        eventually("the first rotation", || read(keystore(&cluster, 1).join("authority.crt")) != original);
+        clocks[0].set_offset(0);
+        let second = new_root(&cluster, &original);
+        cli.ok("job wait rotate-ca-1");
+
+        cluster.node(3).kill().unwrap();
+        cli.ok("cluster rotate-ca");
+        cluster.node(3).start().unwrap();
+        new_root(&cluster, &second);
+        cluster.wait_until_ready().unwrap();
     });
 }
 
