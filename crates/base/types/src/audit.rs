@@ -300,6 +300,12 @@ actions! {
     UnblockUser = "user.unblock",
     /// A session or an SMB connection was ended, to close its files.
     CloseFile = "fs.close",
+    /// The cluster became a standby.
+    FollowRepository = "cluster.follow",
+    /// The promotion of the cluster to the primary was started.
+    PromoteCluster = "cluster.promote",
+    /// The primary became read-only.
+    DemoteCluster = "cluster.demote",
 }
 
 /// An action and the resource that it targets.

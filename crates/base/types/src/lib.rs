@@ -48,6 +48,7 @@ pub use backup::schedule::{
     ScheduledRun, ScheduledTask, SnapshotSchedule,
 };
 pub use backup::site::{Site, SiteSettings, SiteState};
+pub use backup::standby::{ClusterRole, StandbyStep};
 pub use cluster::address::{FloatingAddress, InvalidAddress};
 pub use cluster::consistency::{ConsistencyCheck, Divergence};
 pub use cluster::distance::{Distances, RoundTrips};

@@ -2,11 +2,12 @@
 
 use types::{Condition, ConditionFault, OperationError, Record, RecordUpdate, RecordWrite};
 
-use crate::error::Failure;
+use crate::error::{Failure, StoreError};
 use crate::schema::keys::RecordKey;
 use crate::schema::rows::RecordRow;
 use crate::schema::tables::Records;
 use crate::schema::validate::check_record_name;
+use crate::storage::database::Rows;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
@@ -29,8 +30,8 @@ pub fn write(tx: &mut Transaction<'_>, write: &RecordWrite) -> Result<(), Failur
 }
 
 /// Reads a record that the state machine maintains itself.
-pub fn get<R: Record>(tx: &Transaction<'_>, name: &str) -> Result<Option<R>, Failure> {
-    let row = tx.row::<Records>(&RecordKey { kind: R::KIND.to_owned(), name: name.to_owned() })?;
+pub fn get<R: Record>(rows: &impl Rows, name: &str) -> Result<Option<R>, Failure> {
+    let row = rows.row::<Records>(&RecordKey { kind: R::KIND.to_owned(), name: name.to_owned() })?;
     Ok(row.and_then(|row| serde_json::from_slice(&row.value).ok()))
 }
 
@@ -46,4 +47,14 @@ fn violation(condition: Condition, current: Option<&RecordRow>) -> Option<Condit
         (Condition::Unchanged(revision), Some(row)) if row.modified != revision => Some(ConditionFault::Modified),
         _ => None,
     }
+}
+
+/// Returns the cluster's format level. A crate above this one owns the record.
+pub fn format_level(rows: &impl Rows) -> Result<u32, StoreError> {
+    #[derive(serde::Deserialize)]
+    struct Levels {
+        level: u32,
+    }
+    let row = rows.row::<Records>(&RecordKey { kind: "format level".to_owned(), name: "cluster".to_owned() })?;
+    Ok(row.and_then(|row| serde_json::from_slice::<Levels>(&row.value).ok()).map_or(1, |levels| levels.level))
 }

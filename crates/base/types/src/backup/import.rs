@@ -15,6 +15,8 @@ pub struct ImportLock;
 impl ImportLock {
     /// The name of a cluster recovery's lock. While it exists, clients cannot change files and no backup starts.
     pub const RECOVERY: &'static str = "recovery";
+    /// Starts the names of the locks under which a standby applies its steps. They may create a LIN that has existed before.
+    pub const STANDBY_PREFIX: &'static str = "standby-";
 }
 
 impl Record for ImportLock {
@@ -102,6 +104,8 @@ pub enum ImportStep {
         /// When that backup was taken.
         taken: Timestamp,
     },
+    /// Changes what a standby has imported before. Needs format level 2.
+    Standby(crate::StandbyStep),
 }
 
 /// What keeps an imported inode alive.

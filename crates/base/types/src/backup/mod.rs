@@ -7,3 +7,4 @@ pub(crate) mod maintenance;
 pub(crate) mod policy;
 pub(crate) mod schedule;
 pub(crate) mod site;
+pub(crate) mod standby;

@@ -248,6 +248,12 @@ numbered! {
     Data = 8, "data", "it is the default pool or still holds data";
     /// The snapshot is locked.
     Locked = 9, "locked", "it is locked, and a lock can only be extended; `holdfast snapshot list` shows when it ends";
+    /// The cluster is a standby, or has been demoted.
+    NotPrimary = 10, "not_primary", "the cluster is read-only, because it is not the primary; see `holdfast status`";
+    /// A standby is between two recovery points.
+    Following = 11, "following", "the standby is applying changes; retry shortly";
+    /// The clients of a standby read the snapshot.
+    Served = 12, "served", "the clients of this standby read it";
 }
 
 impl UseKind {
@@ -263,6 +269,9 @@ impl UseKind {
             | Self::Recovery
             | Self::Tiered
             | Self::Data
+            | Self::NotPrimary
+            | Self::Following
+            | Self::Served
             | Self::Locked => self.to_string(),
         }
     }

@@ -79,7 +79,7 @@ impl OperationError {
             | Self::NoRecord { what: RecordKind::PlacementGroup | RecordKind::Pool, .. } => return None,
             Self::DirectoryLink { .. } | Self::NotPermitted { .. } => Errno::EPERM,
             Self::AccessDenied { .. } => Errno::EACCES,
-            Self::ReadOnlyExport => Errno::EROFS,
+            Self::ReadOnlyExport | Self::InUse { by: UseKind::NotPrimary, .. } => Errno::EROFS,
             Self::NoEntry { .. } | Self::Unlinked { .. } | Self::NoRecord { .. } | Self::Name(NameError::Empty) => {
                 Errno::ENOENT
             }

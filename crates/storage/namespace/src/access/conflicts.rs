@@ -6,7 +6,7 @@ use std::cell::Cell;
 
 use types::{
     Anchor, Append, Change, CloneRange, Create, FileKind, ImportStep, LEASED_LINKS_MAX, LeaseConflict, Lin, Name,
-    OperationError, Rename, SessionId, Subject,
+    OperationError, Rename, SessionId, StandbyStep, Subject,
 };
 
 use super::has_path;
@@ -109,6 +109,18 @@ impl Transaction<'_> {
             }
             ImportStep::AddXattrs { lin, .. } => vec![(lin, None)],
             ImportStep::Link { lin, parent, ref name, .. } => vec![(lin, None), (parent, overwrite.then_some(name))],
+            ImportStep::Standby(ref step) => match *step {
+                StandbyStep::Rename { parent, from: ref name, .. } | StandbyStep::Remove { parent, ref name } => {
+                    vec![(parent, Some(name))]
+                }
+                StandbyStep::MoveDirectory { lin, parent, .. } => vec![(lin, None), (parent, None)],
+                StandbyStep::Update { lin, .. }
+                | StandbyStep::SetXattrs { lin, .. }
+                | StandbyStep::Write { lin, .. } => {
+                    vec![(lin, None)]
+                }
+                StandbyStep::Snapshot { .. } => Vec::new(),
+            },
             // No lease covers a file without a name.
             ImportStep::Create { anchor: Anchor::Handle(_), .. }
             | ImportStep::Extend { .. }

@@ -22,6 +22,7 @@ use types::{
 };
 
 use crate::error::{Failure, StoreError, no_record};
+use crate::fs::standby;
 use crate::schema::keys::{Key as _, KeyRange, XattrKey};
 use crate::schema::rows::Stamped;
 use crate::schema::tables::{Leases, Opens, Sessions, Snapshots, Xattrs};
@@ -61,6 +62,8 @@ pub struct Protected {
 pub struct Guard<'a, R> {
     rows: &'a R,
     point: ReadPoint,
+    /// Whether that is the head, or the snapshot that a standby serves in its place.
+    is_current: bool,
     subject: &'a Subject,
     /// The rows read so far, for the apply budget.
     cost: &'a Cell<usize>,
@@ -69,15 +72,17 @@ pub struct Guard<'a, R> {
 }
 
 impl<'a, R: Rows> Guard<'a, R> {
-    /// Fails for a snapshot that is hidden from clients.
+    /// Fails for a snapshot that is hidden from clients, unless a standby serves it.
     pub fn new(rows: &'a R, point: ReadPoint, subject: &'a Subject, cost: &'a Cell<usize>) -> Result<Self, Failure> {
+        let mut is_current = true;
         if let ReadPoint::At(revision) = point {
             let id = SnapshotId(revision.0);
-            if !rows.row::<Snapshots>(&id)?.is_some_and(|row| row.snapshot.is_visible()) {
+            is_current = standby::served(rows)? == Some(id);
+            if !is_current && !rows.row::<Snapshots>(&id)?.is_some_and(|row| row.snapshot.is_visible()) {
                 return Err(no_record(RecordKind::Snapshot, id).into());
             }
         }
-        Ok(Self { rows, point, subject, cost, session: None })
+        Ok(Self { rows, point, is_current, subject, cost, session: None })
     }
 
     /// Checks the path to an inode and the permission on it.
@@ -130,7 +135,7 @@ impl<'a, R: Rows> Guard<'a, R> {
         let lin = file.lin;
         let Subject { root, credentials, .. } = self.subject;
         // In a snapshot, a directory may be below a private one that it has left since, and hold files that were never shared.
-        let skips_ancestors = self.subject.skips_ancestors && matches!(self.point, ReadPoint::Head);
+        let skips_ancestors = self.subject.skips_ancestors && self.is_current;
         let is_searchable = |directory| match skips_ancestors || credentials.owns(file) {
             true => Ok(true),
             false => Ok(self.check(&self.inode(directory)?, Need::Search).is_ok()),
@@ -162,7 +167,7 @@ impl<'a, R: Rows> Guard<'a, R> {
 
     /// Returns whether a session of the subject has had the inode open in this export since before it was unlinked.
     fn has_handle(&self, lin: Lin) -> Result<bool, StoreError> {
-        if self.subject.principal.is_none() || !matches!(self.point, ReadPoint::Head) {
+        if self.subject.principal.is_none() || !self.is_current {
             return Ok(false);
         }
         for open in self.rows.rows::<Opens>(KeyRange::prefix(lin.encode())) {

@@ -105,7 +105,7 @@ fn perform_change_as(tx: &mut Transaction<'_>, subject: Option<&Subject>, change
 
 fn perform_change(tx: &mut Transaction<'_>, change: &Change, mut enforcement: Enforcement) -> Result<Outcome, Failure> {
     if import::modifies_files(change) {
-        import::reject_during_recovery(tx)?;
+        import::check_writable(tx)?;
     }
     tx.check_precondition(change)?;
     tx.note_unlogged_change(change)?;

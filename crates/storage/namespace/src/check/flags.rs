@@ -38,18 +38,28 @@ impl<R: Rows> Checker<'_, R> {
         for row in self.rows.rows::<Changes>(KeyRange::all()) {
             let (key, row) = row?;
             let flags = ChangeFlags::from_bits(row.flags);
-            let exists = version::<Inodes>(self.rows, ReadPoint::Head, &key.lin)?.is_some();
+            let exists = self.inode_of(key, row)?.is_some();
             let removed = flags.contains(ChangeFlags::REMOVED) != exists;
             self.expect(removed, Family::Changed, &key.encode(), "REMOVED flag does not match the inode table");
             let is_new = oldest.is_some_and(|oldest| oldest.0 < key.lin.0);
             let created = flags.contains(ChangeFlags::CREATED) || !is_new;
             self.expect(created, Family::Changed, &key.encode(), "CREATED flag is missing");
-            if let Some(oldest) = oldest.filter(|_| !exists) {
+            if let Some(oldest) = oldest.filter(|_| !exists)
+                && !self.is_recreated_after(key)?
+            {
                 let changed = self.changes_before_removal(key.lin, oldest)?;
                 self.expect(flags.contains(changed), Family::Changed, &key.encode(), NOT_FLAGGED);
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the history has a later inode with the LIN of a tombstone, whose changes are not the tombstone's.
+    fn is_recreated_after(&self, tombstone: ChangedKey) -> Result<bool, StoreError> {
+        let Some(pair) = self.rows.scan(Inodes::HISTORY, KeyRange::prefix(tombstone.lin.encode())).last() else {
+            return Ok(false);
+        };
+        Ok(split_history_key::<Inodes>(&pair?.0)?.1 > tombstone.revision)
     }
 
     /// Checks that each row written, replaced or removed since `oldest` is flagged.

@@ -11,9 +11,10 @@ use super::inode_versions::InodeVersions;
 use super::set_checksum::bucket_of;
 use super::{Checker, INODE_NOT_UPDATED};
 use crate::error::StoreError;
+use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, DeadKey, Key as _, KeyRange};
-use crate::schema::rows::{Stamped, revision_and_rest};
+use crate::schema::rows::{ChangedRow, Stamped, revision_and_rest};
 use crate::schema::tables::{Changes, Deadlist, Entries, Extents, Inodes, Links, Snapshots, Versioned, Xattrs};
 use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, Version, history_key, split_history_key, version};
@@ -26,8 +27,8 @@ impl<R: Rows> Checker<'_, R> {
     /// Checks that each change index row belongs to a live inode or is a tombstone on a deadlist.
     pub(super) fn changes(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Changes>(KeyRange::all()) {
-            let (key, _) = row?;
-            match version::<Inodes>(self.rows, ReadPoint::Head, &key.lin)? {
+            let (key, row) = row?;
+            match self.inode_of(key, row)? {
                 Some(inode) => {
                     let current = inode.row.changed == key.revision;
                     self.expect(
@@ -41,6 +42,13 @@ impl<R: Rows> Checker<'_, R> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the inode of a change index row. The tombstone of a LIN that has been created again has none.
+    pub(super) fn inode_of(&self, key: ChangedKey, row: ChangedRow) -> Result<Option<Version<Inodes>>, StoreError> {
+        let is_tombstone = ChangeFlags::from_bits(row.flags).contains(ChangeFlags::REMOVED);
+        let inode = version::<Inodes>(self.rows, ReadPoint::Head, &key.lin)?;
+        Ok(inode.filter(|inode| !is_tombstone || inode.row.changed <= key.revision))
     }
 
     /// Checks that old versions are valid and do not overlap in time, and that the owning inode was updated at each
@@ -106,9 +114,8 @@ impl<R: Rows> Checker<'_, R> {
     fn death(&self, dead: &DeadKey) -> Result<Option<Revision>, StoreError> {
         if dead.family == Family::Changed {
             let key: ChangedKey = decode_key(dead.family, &dead.key)?;
-            let is_dead = dead.birth.0 == key.lin.0
-                && self.rows.row::<Changes>(&key)?.is_some()
-                && version::<Inodes>(self.rows, ReadPoint::Head, &key.lin)?.is_none();
+            let Some(row) = self.rows.row::<Changes>(&key)? else { return Ok(None) };
+            let is_dead = dead.birth.0 == key.lin.0 && self.inode_of(key, row)?.is_none();
             return Ok(is_dead.then_some(key.revision));
         }
         if !HISTORIES.contains(&dead.family) {
@@ -131,11 +138,9 @@ impl<R: Rows> Checker<'_, R> {
             }
         }
         for row in self.rows.rows::<Changes>(KeyRange::all()) {
-            let (key, _) = row?;
+            let (key, row) = row?;
             let dead = tombstone(key);
-            if bucket_of(&dead_row_id(Family::Changed, &dead)) == bucket
-                && version::<Inodes>(self.rows, ReadPoint::Head, &key.lin)?.is_none()
-            {
+            if bucket_of(&dead_row_id(Family::Changed, &dead)) == bucket && self.inode_of(key, row)?.is_none() {
                 lists.insert((Family::Changed, dead), 0);
             }
         }

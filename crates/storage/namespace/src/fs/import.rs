@@ -5,12 +5,13 @@
 
 use bytes::Bytes;
 use types::{
-    Anchor, Change, ConditionFault, FileKind, Import, ImportLock, ImportStep, Lin, Name, NewExtent, NewInode,
-    OperationError, Outcome, Quantity, Record as _, RecordKind, SessionId, Timestamp, UseKind,
+    Anchor, Change, ClusterRole, ConditionFault, FileKind, Import, ImportLock, ImportStep, Lin, Name, NewExtent,
+    NewInode, OperationError, Outcome, Quantity, Record as _, RecordKind, SessionId, Timestamp, UseKind,
 };
 
 use super::create::{body, store_content};
 use super::inode::{LINKS_MAX, entry_exists, entry_key};
+use super::standby;
 use super::xattr::{check_xattr, increment_count};
 use crate::backup::{policy, site};
 use crate::blocks::location::Imported;
@@ -37,7 +38,17 @@ pub fn perform(tx: &mut Transaction<'_>, import: &Import) -> Result<Outcome, Fai
     tx.check_leases_for_import(step, overwrite)?;
     tx.imported.extend(tiered.iter().map(|(block, copy)| (*block, Imported::Tiered(copy.clone()))));
     tx.imported.extend(coded.iter().map(|&(block, shards)| (block, Imported::Coded(shards))));
+    let is_standby = lock.starts_with(ImportLock::STANDBY_PREFIX);
     match step {
+        ImportStep::Standby(step) => match standby::perform(tx, step)? {
+            Outcome::Done => Ok(()),
+            outcome => return Ok(outcome),
+        },
+        ImportStep::Create { lin, inode, ctime, anchor } if is_standby => {
+            standby::check_reusable(tx, *lin)?;
+            create(tx, *lin, inode, *ctime, anchor, false)?;
+            Ok(tx.index_recreation(*lin)?)
+        }
         ImportStep::ReserveLins { count } => return reserve(tx, *count),
         ImportStep::AttachSite(site) => return site::insert(tx, site),
         ImportStep::SetBase { policy, target, taken } => policy::set_base(tx, *policy, target, *taken),
@@ -47,7 +58,7 @@ pub fn perform(tx: &mut Transaction<'_>, import: &Import) -> Result<Outcome, Fai
         ImportStep::AddXattrs { lin, xattrs } => add_xattrs(tx, *lin, xattrs),
         ImportStep::Link { lin, size, parent, name } => link(tx, *lin, *size, *parent, name, overwrite),
     }?;
-    tx.settle_accounts(if overwrite { Enforcement::Skip } else { Enforcement::Enforced })?;
+    tx.settle_accounts(if overwrite || is_standby { Enforcement::Skip } else { Enforcement::Enforced })?;
     tx.free_unused_blocks()?;
     Ok(Outcome::Done)
 }
@@ -72,15 +83,27 @@ pub const fn modifies_files(change: &Change) -> bool {
     )
 }
 
-/// Fails during a cluster recovery. Its snapshots become the bases of incremental backups, so a client's change in one
-/// of them would never be backed up.
+/// Fails during a cluster recovery, and unless the cluster is the primary. The snapshots of a recovery become the bases of
+/// incremental backups, so a client's change in one of them would never be backed up.
+pub fn check_writable(tx: &Transaction<'_>) -> Result<(), Failure> {
+    reject_if_locked(tx, |role| *role == ClusterRole::Demoting)
+}
+
+/// Like [`check_writable`], for backups and the maintenance of sites, which a former primary still runs.
 pub fn reject_during_recovery(tx: &Transaction<'_>) -> Result<(), Failure> {
+    reject_if_locked(tx, |role| !matches!(role, ClusterRole::Standby { .. }))
+}
+
+fn reject_if_locked(tx: &Transaction<'_>, is_exempt: fn(&ClusterRole) -> bool) -> Result<(), Failure> {
     if !is_recovering(tx)? {
         return Ok(());
     }
-    let what = RecordKind::File;
-    let by = UseKind::Recovery;
-    Err(OperationError::InUse { what, name: "/".to_owned(), by, user: String::new() }.into())
+    let by = match standby::role(tx)? {
+        None => UseKind::Recovery,
+        Some(role) if is_exempt(&role) => return Ok(()),
+        Some(_) => UseKind::NotPrimary,
+    };
+    Err(OperationError::InUse { what: RecordKind::File, name: "/".to_owned(), by, user: String::new() }.into())
 }
 
 pub fn is_recovering(tx: &Transaction<'_>) -> Result<bool, StoreError> {

@@ -20,6 +20,7 @@ pub mod remove;
 pub mod rename;
 pub mod rewrite;
 pub mod set_attributes;
+pub mod standby;
 pub mod tails;
 pub mod truncate;
 pub mod write;

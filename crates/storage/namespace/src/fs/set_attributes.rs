@@ -40,7 +40,7 @@ pub fn set_attributes(tx: &mut Transaction<'_>, lin: Lin, changes: &AttributeCha
 }
 
 /// Truncates a file, or extends it with a hole.
-fn resize(tx: &mut Transaction<'_>, inode: &mut Inode, size: u64) -> Result<(), Failure> {
+pub fn resize(tx: &mut Transaction<'_>, inode: &mut Inode, size: u64) -> Result<(), Failure> {
     let lin = inode.lin;
     match inode.row.kind {
         FileKind::File => check_length(size)?,

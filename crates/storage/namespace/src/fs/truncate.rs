@@ -5,8 +5,8 @@
 //! *orphans*: invisible from that revision on. Later entries drop them as of the truncation's revision, so snapshots
 //! are unaffected. A write first drops the orphans that it overlaps, so extents never overlap.
 //!
-//! The extended attributes of a deleted inode are dropped the same way. LINs are never reused, so they are unreachable
-//! in the meantime.
+//! The extended attributes of a deleted inode are dropped the same way. They are unreachable in the meantime, because
+//! only a standby creates a LIN again, and it waits for them.
 
 use types::{Lin, OperationError, RecordKind, Revision, UseKind};
 
@@ -44,6 +44,10 @@ impl Truncations {
     pub fn of(rows: &impl Rows, content: ContentKey) -> Result<Self, StoreError> {
         let truncations = rows.rows::<Orphans>(KeyRange::prefix(content.encode()));
         Ok(Self(truncations.map(|row| row.map(|(key, row)| (key.death, row.from))).collect::<Result<_, _>>()?))
+    }
+
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Returns the revision that orphaned an extent, if any.

@@ -5,14 +5,11 @@
 
 use std::cmp::Ordering;
 
-use serde::Deserialize;
 use types::{Lin, LoggedChange, OperationError, Quantity, Timestamp};
 
 use crate::error::{Failure, StoreError};
-use crate::schema::keys::RecordKey;
-use crate::schema::tables::{Records, Sessions};
+use crate::schema::tables::Sessions;
 use crate::schema::validate::check_times;
-use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
 /// How far the time of a logged change may be from the leader's clock, in seconds.
@@ -25,14 +22,9 @@ pub const RESERVATIONS_MAX: usize = 4;
 pub const DURABLE_LOG_LEVEL: u32 = 2;
 
 impl Transaction<'_> {
-    /// Returns the cluster's format level. A crate above this one owns the record.
+    /// Returns the cluster's format level.
     pub fn format_level(&self) -> Result<u32, StoreError> {
-        #[derive(Deserialize)]
-        struct Levels {
-            level: u32,
-        }
-        let row = self.row::<Records>(&RecordKey { kind: "format level".to_owned(), name: "cluster".to_owned() })?;
-        Ok(row.and_then(|row| serde_json::from_slice::<Levels>(&row.value).ok()).map_or(1, |levels| levels.level))
+        crate::record::format_level(self)
     }
 
     /// Advances the session's log over a change and renews the session. Returns `false` if the change was applied before.

@@ -5,6 +5,9 @@
 //! (docs/protocols/protection-backups.md#change-index), and otherwise merges its flags in place. The inode stores the
 //! row's revision. A removed LIN leaves a tombstone, which is deleted with the last snapshot that sees the LIN.
 //!
+//! A standby may create a removed LIN again. The tombstone then stays beside the new row, and a diff lists the LIN for
+//! the row of the inode that its base sees, or else its other snapshot.
+//!
 //! The row also names the last writer of the file's data. Further writes by the same one leave it unchanged.
 
 use types::{Lin, Revision};
@@ -12,9 +15,10 @@ use types::{Lin, Revision};
 use crate::error::StoreError;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
-use crate::schema::keys::{ChangedKey, DeadKey, Key as _};
+use crate::schema::keys::{ChangedKey, DeadKey, Key as _, KeyRange};
 use crate::schema::rows::ChangedRow;
-use crate::schema::tables::Changes;
+use crate::schema::tables::{Changes, Inodes, Versioned as _};
+use crate::storage::database::Rows as _;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
 
@@ -25,9 +29,19 @@ impl Transaction<'_> {
         // `CREATED` covers only rows whose revision is the LIN, and a reserved LIN is older.
         let is_reserved = lin.0 != self.revision().0;
         let flags = if is_reserved { ChangeFlags::ALL.without(ChangeFlags::REMOVED) } else { ChangeFlags::CREATED };
-        let row = ChangedRow { flags: flags.bits(), session: self.caller, uid: self.caller_uid };
+        let row = ChangedRow { flags: flags.bits(), session: self.caller, uid: self.caller_uid, recreated: None };
         self.put::<Changes>(&ChangedKey { revision: self.revision(), lin }, &row);
         self.revision()
+    }
+
+    /// Marks the row of a LIN that this operation has created, if a snapshot sees an earlier inode with that LIN.
+    pub fn index_recreation(&mut self, lin: Lin) -> Result<(), StoreError> {
+        let key = ChangedKey { revision: self.revision(), lin };
+        let earlier = self.scan(Inodes::HISTORY, KeyRange::prefix(lin.encode())).next().transpose()?;
+        if let Some(row) = self.row::<Changes>(&key)?.filter(|_| earlier.is_some()) {
+            self.put::<Changes>(&key, &ChangedRow { recreated: Some(key.revision), ..row });
+        }
+        Ok(())
     }
 
     /// Records a change to a LIN indexed at revision `row`, and returns the row's new revision.

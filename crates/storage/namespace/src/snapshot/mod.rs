@@ -11,11 +11,12 @@ pub mod pins;
 use std::time::Duration;
 
 use types::{
-    OperationError, Outcome, Quantity, RecordKind, Revision, ScheduleId, Snapshot, SnapshotId, SnapshotState,
-    Timestamp, UseKind,
+    ClusterRole, OperationError, Outcome, Quantity, RecordKind, Revision, ScheduleId, Snapshot, SnapshotId,
+    SnapshotState, Timestamp, UseKind,
 };
 
 use crate::error::{Failure, StoreError, no_record, out_of_range, record_exists};
+use crate::fs::standby;
 use crate::schema::family::Family;
 use crate::schema::keys::{DeadKey, Key as _, KeyRange, NameKey, Named};
 use crate::schema::rows::SnapshotRow;
@@ -44,6 +45,9 @@ pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failu
     let mut row = existing(tx, id)?;
     if row.is_locked(&tx.progress.time) {
         return Err(in_use(row, UseKind::Locked).into());
+    }
+    if standby::served(tx)? == Some(id) {
+        return Err(in_use(row, UseKind::Served).into());
     }
     if row.snapshot.pins > 0 {
         row.snapshot.pins = row.snapshot.pins.saturating_sub(crate::backup::policy::give_up_base(tx, &row.snapshot)?);
@@ -130,8 +134,19 @@ pub fn unused_name(tx: &Transaction<'_>, name: &str) -> Result<String, StoreErro
     })
 }
 
-/// Takes a snapshot, on behalf of a snapshot schedule if one is given.
+/// Takes a snapshot, on behalf of a snapshot schedule if one is given. Fails on a standby that is between two recovery points.
 pub fn take(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) -> Result<Snapshot, Failure> {
+    if matches!(standby::role(tx)?, Some(ClusterRole::Standby { is_settled: false, .. })) {
+        let by = UseKind::Following;
+        return Err(
+            OperationError::InUse { what: RecordKind::File, name: "/".to_owned(), by, user: String::new() }.into()
+        );
+    }
+    take_as_it_is(tx, name, schedule)
+}
+
+/// Like [`take`], whatever the head holds.
+pub fn take_as_it_is(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) -> Result<Snapshot, Failure> {
     check_record_name(name)?;
     let key = name_key(name);
     if tx.row::<Names>(&key)?.is_some() {

@@ -10,6 +10,7 @@ use super::View;
 use crate::error::{Failure, StoreError};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ChangedKey, Key as _, KeyRange, next_key};
+use crate::schema::rows::ChangedRow;
 use crate::schema::tables::{Changes, Inodes, Links, Sessions};
 use crate::session::closed::{self, ClosedSession};
 use crate::storage::history::{ReadPoint, version, versions};
@@ -175,7 +176,7 @@ impl View {
         let rows = self.rows.rows::<Changes>(range).take(limit).collect::<Result<Vec<_>, _>>()?;
         let ahead = self.with_read_ahead(rows.iter().map(|(key, _)| key.lin));
         for (key, row) in rows {
-            page.changes.extend(ahead.change_of(key.lin, ChangeFlags::from_bits(row.flags), base, to)?);
+            page.changes.extend(ahead.change_of(key, row, base, to)?);
             page.step(key);
         }
         Ok(page.finish(limit))
@@ -184,16 +185,22 @@ impl View {
     /// Verifies a candidate from the index against the inode at both snapshots.
     fn change_of(
         &self,
-        lin: Lin,
-        flags: ChangeFlags,
+        ChangedKey { revision, lin }: ChangedKey,
+        row: ChangedRow,
         base: Revision,
         to: Revision,
     ) -> Result<Option<Change>, StoreError> {
         let birth =
             |at| Ok::<_, StoreError>(version::<Inodes>(&*self.rows, ReadPoint::At(at), &lin)?.map(|v| v.revision));
-        let flags = flags.without(ChangeFlags::CREATED | ChangeFlags::REMOVED);
+        let flags = ChangeFlags::from_bits(row.flags);
+        let is_tombstone = flags.contains(ChangeFlags::REMOVED);
+        // A LIN that a standby has created again has a row for each of its inodes.
+        let is_own = |birth: Revision| row.recreated <= Some(birth) && (!is_tombstone || birth <= revision);
+        let lifecycle = ChangeFlags::CREATED | ChangeFlags::REMOVED;
+        let flags = flags.without(lifecycle);
         let flags = match (birth(base)?, birth(to)?) {
-            (before, now) if before == now => return Ok(None),
+            (before, now) if before == now || !before.or(now).is_some_and(is_own) => return Ok(None),
+            (Some(_), Some(now)) if !is_own(now) => ChangeFlags::ALL.without(lifecycle),
             (None, _) => flags | ChangeFlags::CREATED,
             (_, None) => flags | ChangeFlags::REMOVED,
             _ => flags,

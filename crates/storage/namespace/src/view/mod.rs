@@ -46,7 +46,7 @@ pub use usage::UsageWalk;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use types::{Lin, RecordKind, Revision, Snapshot, SnapshotId, SnapshotState, Timestamp};
+use types::{ClusterRole, Lin, RecordKind, Revision, Snapshot, SnapshotId, SnapshotState, Timestamp};
 
 use crate::check::{self, CheckReport, Inconsistency};
 use crate::error::{Failure, StoreError, no_record};
@@ -87,6 +87,25 @@ impl View {
     pub fn at(&self, snapshot: SnapshotId) -> Result<Self, Failure> {
         let revision = self.live_snapshot(snapshot)?.revision;
         Ok(Self { point: ReadPoint::At(revision), ..self.clone() })
+    }
+
+    /// Returns the view that clients get for the head. On a standby that is the last recovery point which it has completed
+    /// (docs/protocols/protection-standby.md#what-clients-read).
+    pub fn served(self) -> Result<Self, Failure> {
+        match self.role()? {
+            Some(ClusterRole::Standby { served: Some(snapshot), .. }) => self.at(snapshot),
+            _ => Ok(self),
+        }
+    }
+
+    /// Returns the cluster's role, unless it is a primary.
+    pub fn role(&self) -> Result<Option<ClusterRole>, StoreError> {
+        Ok(self.cached_record::<ClusterRole>(ClusterRole::NAME)?.map(|stored| stored.value))
+    }
+
+    /// Returns the cluster's format level.
+    pub fn format_level(&self) -> Result<u32, StoreError> {
+        crate::record::format_level(&*self.rows)
     }
 
     /// Returns the same view for a caller that is about to read these inodes, in any order. Their attributes, names, extents

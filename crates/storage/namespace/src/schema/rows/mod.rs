@@ -282,6 +282,9 @@ pub struct ChangedRow {
     /// The user on whose behalf it did so, if an export confines the session.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub uid: Option<u32>,
+    /// The revision at which a standby created the LIN again, if a snapshot saw its earlier inode. That one has a tombstone.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub recreated: Option<Revision>,
 }
 
 /// A snapshot and its internal state.

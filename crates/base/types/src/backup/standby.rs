@@ -1,0 +1,115 @@
+//! The roles of the two clusters that share a repository, and the steps with which a standby follows it
+//! (docs/protocols/protection-standby.md).
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{ClusterId, Condition, Content, ImportLock, Lin, Name, Record, RecordUpdate, SnapshotId, Timestamp};
+
+/// The role of a cluster that is not a primary. The record exists only together with [`ImportLock::RECOVERY`], and needs
+/// format level 2.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClusterRole {
+    /// It follows a repository.
+    Standby {
+        /// The snapshot that clients read instead of the head; `None` during the first copy.
+        served: Option<SnapshotId>,
+        /// Whether the head equals what clients read, so that others may take a snapshot of it.
+        is_settled: bool,
+    },
+    /// It still accepts changes, but grants no leases.
+    Demoting,
+    /// An administrator has made it read-only. It still runs backups.
+    Demoted,
+    /// It is read-only, because it has found that a standby was promoted.
+    Superseded {
+        /// The name of the site at which it found that.
+        site: String,
+        /// The cluster that owns that site's repository.
+        owner: ClusterId,
+    },
+}
+
+impl Record for ClusterRole {
+    const KIND: &'static str = "cluster role";
+}
+
+impl ClusterRole {
+    /// The name of the only record.
+    pub const NAME: &'static str = "cluster";
+
+    /// Returns the update that gives a cluster this role, if its lock meets `lock` and its present role meets `role`.
+    pub fn assume(&self, lock: Condition, role: Condition) -> RecordUpdate {
+        RecordUpdate::default().put(ImportLock::RECOVERY, &ImportLock, lock).put(Self::NAME, self, role)
+    }
+}
+
+/// A change that only a standby imports. It changes no timestamp that it does not name, and can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StandbyStep {
+    /// Renames an entry within its directory, unless it is missing.
+    Rename {
+        /// The directory.
+        parent: Lin,
+        /// The present name.
+        from: Name,
+        /// A free name.
+        to: Name,
+    },
+    /// Moves a directory from wherever it is. One that is open but was removed returns.
+    MoveDirectory {
+        /// The directory.
+        lin: Lin,
+        /// Its new parent.
+        parent: Lin,
+        /// A free name.
+        name: Name,
+    },
+    /// Removes an entry, unless it is missing. A directory must be empty.
+    Remove {
+        /// The directory that has the entry.
+        parent: Lin,
+        /// The name.
+        name: Name,
+    },
+    /// Sets the attributes of an inode. A file that is open but was removed also loses its data.
+    Update {
+        /// The inode.
+        lin: Lin,
+        /// Permission, set-id and sticky bits.
+        mode: u32,
+        /// Owner.
+        uid: u32,
+        /// Group.
+        gid: u32,
+        /// The length in bytes. It applies only to a regular file.
+        size: u64,
+        /// Access time.
+        atime: Timestamp,
+        /// Modification time.
+        mtime: Timestamp,
+        /// Status change time.
+        ctime: Timestamp,
+    },
+    /// Sets extended attributes, and removes those without a value.
+    SetXattrs {
+        /// The inode.
+        lin: Lin,
+        /// Names and values.
+        xattrs: Vec<(Bytes, Option<Bytes>)>,
+    },
+    /// Replaces whole extents of a file, so that their offsets remain those of the repository.
+    Write {
+        /// The file, which already has its final length.
+        lin: Lin,
+        /// The offsets at which no extent starts any more.
+        dropped: Vec<u64>,
+        /// New extents, which replace all that they overlap, or the entire content.
+        content: Content,
+    },
+    /// Takes a snapshot, even if the head is not settled. Returns [`Outcome::Snapshot`](crate::Outcome::Snapshot).
+    Snapshot {
+        /// An unused name.
+        name: String,
+    },
+}
