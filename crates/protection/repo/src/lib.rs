@@ -50,7 +50,7 @@ pub use format::object::{
     STRIPE_LENGTH, SealedObject, SealedSlot, SlotKey, StoredBlock, Trailer,
 };
 pub use format::{mirror, names};
-pub use journal::{Chain, JournalEntry, JournalObject, Journals};
+pub use journal::{Chain, JournalCursor, JournalEntry, JournalObject, Journals};
 pub use maintenance::check::{
     CheckDepth, CheckOptions, CheckReport, Finding, RowFinding, Uncommitted, check_without_key,
 };

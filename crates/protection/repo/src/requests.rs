@@ -19,7 +19,17 @@ pub(crate) async fn try_all<T, E>(futures: Vec<impl Future<Output = Result<T, E>
 
 /// Streams the objects under a prefix in name order, requesting `page` names at a time as they are consumed.
 pub(crate) fn list_all(site: &Site, prefix: String, page: usize) -> BoxStream<'_, Result<Listed, SiteError>> {
-    let pages = stream::try_unfold(Some((prefix, None::<String>)), move |next| async move {
+    list_after(site, prefix, None, page)
+}
+
+/// Like [`list_all`], for the names that sort after `after`.
+pub(crate) fn list_after(
+    site: &Site,
+    prefix: String,
+    after: Option<String>,
+    page: usize,
+) -> BoxStream<'_, Result<Listed, SiteError>> {
+    let pages = stream::try_unfold(Some((prefix, after)), move |next| async move {
         let Some((prefix, after)) = next else { return Ok::<_, SiteError>(None) };
         let objects = site.list(&prefix, after.as_deref(), page).await?;
         let next = objects.last().filter(|_| objects.len() == page).map(|last| (prefix, Some(last.name.clone())));

@@ -189,6 +189,16 @@ pub(crate) async fn list_first(site: &Site, prefix: &str, limit: usize) -> Resul
     Ok((sizes, end.is_none()))
 }
 
+/// Like [`list`], for the names that sort after `after`.
+pub(crate) async fn list_after(site: &Site, prefix: &str, after: &str) -> Result<Sizes, SiteError> {
+    let [primary, mirror] = ["", MIRROR_PREFIX].map(|copy| {
+        let after = Some(format!("{copy}{after}"));
+        requests::list_after(site, format!("{copy}{prefix}"), after, site.page_max()).try_collect::<Vec<_>>()
+    });
+    let (primary, mirror) = futures::try_join!(primary, mirror)?;
+    Ok(sizes(primary.into_iter().chain(mirror)))
+}
+
 fn sizes(objects: impl Iterator<Item = site::Listed>) -> Sizes {
     let mut sizes = Sizes::new();
     for object in objects {

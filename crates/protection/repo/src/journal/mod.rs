@@ -7,17 +7,19 @@
 
 mod entry;
 mod replay;
+mod tail;
 
 pub(crate) use entry::VERSION;
 pub use entry::{JournalEntry, JournalObject};
 pub(crate) use replay::Overlay;
+pub use tail::JournalCursor;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use types::Timestamp;
 
-use crate::mirror::{self, DamageLog};
+use crate::mirror::{self, DamageLog, Sizes};
 use crate::names::{Interval, JOURNAL_PREFIX, JournalId, Name};
 use crate::repository::Shared;
 use crate::repository::verify::Verifier;
@@ -46,6 +48,8 @@ pub struct Chain {
     pub last: JournalEntry,
     /// The objects of all entries in order, each with the number of its entry.
     pub(crate) objects: Vec<(u64, JournalObject)>,
+    /// The number of the newest entry that lists no unreadable extent, or 0.
+    pub last_complete: u64,
     length: u64,
     hash: Option<[u8; 32]>,
 }
@@ -63,6 +67,10 @@ impl Repository<Listed> {
 impl Journals {
     pub(crate) async fn list(shared: Arc<Shared>, manifest: &Manifest) -> Result<Self, RepoError> {
         let names = mirror::list(&shared.site, JOURNAL_PREFIX).await?;
+        Ok(Self::of(shared, manifest, &names))
+    }
+
+    fn of(shared: Arc<Shared>, manifest: &Manifest, names: &Sizes) -> Self {
         let anchors = manifest.anchors();
         let retained = |name: &String| match name.parse::<Name>() {
             Ok(Name::Journal(interval)) if anchors.contains(&interval.journal.anchor) => Some(interval),
@@ -74,7 +82,7 @@ impl Journals {
         journals
             .incomplete
             .retain(|tail| !matches!(names.get(&Name::Journal(*tail).to_string()), Some([Some(_), Some(_)])));
-        Ok(journals)
+        journals
     }
 
     /// Returns all intervals, sorted by journal and number. They have not been authenticated.
@@ -147,9 +155,18 @@ impl Journals {
 
     /// Like [`Self::read`]. With a verifier, both copies of each entry are read.
     pub(crate) async fn read_with(&self, last: Interval, verifier: Option<Verifier<'_>>) -> Result<Chain, RepoError> {
+        self.read_from(Chain::default(), last, verifier).await
+    }
+
+    /// Extends `chain` up to `last`.
+    async fn read_from(
+        &self,
+        mut chain: Chain,
+        last: Interval,
+        verifier: Option<Verifier<'_>>,
+    ) -> Result<Chain, RepoError> {
         let wanted = |interval: &&Interval| interval.journal == last.journal && interval.number <= last.number;
         let intervals: Vec<Interval> = self.intervals.iter().filter(wanted).copied().collect();
-        let mut chain = Chain::default();
         let mut reason = None;
         for batch in intervals.chunks(BATCH) {
             let entries = try_all(batch.iter().map(|interval| self.entry(*interval, verifier)).collect()).await?;
@@ -219,6 +236,9 @@ impl Chain {
     fn push(&mut self, mut entry: JournalEntry, hash: [u8; 32]) {
         let number = self.length + 1;
         self.objects.extend(std::mem::take(&mut entry.objects).into_iter().map(|object| (number, object)));
+        if entry.unreadable.is_empty() {
+            self.last_complete = number;
+        }
         (self.last, self.length, self.hash) = (entry, number, Some(hash));
     }
 }

@@ -58,6 +58,20 @@ impl Journals {
         options: &RebuildOptions,
     ) -> Result<(Repository<Listed>, Chain), RepoError> {
         let chain = Box::pin(self.read(interval)).await?;
+        let overlay = Box::pin(self.overlay(repository, interval, &chain, &[], options)).await?;
+        let info = self.describe(interval, &chain);
+        Ok((repository.clone().with_overlay(Arc::new(overlay), info), chain))
+    }
+
+    /// Merges a chain into local runs. Of the objects in `earlier`, it takes only the blocks.
+    pub(super) async fn overlay(
+        &self,
+        repository: &Repository<Listed>,
+        interval: Interval,
+        chain: &Chain,
+        earlier: &[JournalObject],
+        options: &RebuildOptions,
+    ) -> Result<Overlay, RepoError> {
         let files = options.files.clone();
         let dir = options.dir.clone();
         let mut overlay = blocking(move || {
@@ -70,10 +84,9 @@ impl Journals {
         let context = options.context(repository, &dir);
         // Row groups are cached by the name of their run.
         let writer = interval.journal.writer(NodeId(0), Incarnation(options.seed.u64()));
-        overlay.runs =
-            Box::pin(self.merge(context, &overlay.site, writer, OVERLAY_EPOCH, interval, &chain)).await?.runs;
-        let info = self.describe(interval, &chain);
-        Ok((repository.clone().with_overlay(Arc::new(overlay), info), chain))
+        let merged = Box::pin(merge(context, &overlay.site, writer, OVERLAY_EPOCH, chain, earlier)).await;
+        overlay.runs = self.unless_gap(merged, chain, interval)?.runs;
+        Ok(overlay)
     }
 
     /// Uploads runs that turn `interval` into the backup `writer.epoch`, and returns that backup for a commit. The anchor
@@ -88,39 +101,33 @@ impl Journals {
         interval: Interval,
     ) -> Result<(BackupInfo, Vec<RunReference>, Chain), RepoError> {
         let chain = Box::pin(self.read(interval)).await?;
-        let Coalesced { runs, totals, .. } =
-            Box::pin(self.merge(context, context.site, writer, writer.epoch, interval, &chain)).await?;
+        let merged = Box::pin(merge(context, context.site, writer, writer.epoch, &chain, &[])).await;
+        let Coalesced { runs, totals, .. } = self.unless_gap(merged, &chain, interval)?;
         let epoch = writer.epoch;
         let base = Some(interval.journal.anchor);
         Ok((BackupInfo { epoch, base, totals, held: false, ..self.describe(interval, &chain) }, runs, chain))
     }
 
-    /// Merges a chain into runs at `to`. Rows get the epoch of `writer`, and objects are numbered within `numbers`.
-    async fn merge(
+    /// Turns damage to an object of `chain` into the gap that it leaves before `interval`.
+    pub(super) fn unless_gap<T>(
         &self,
-        context: CoalesceContext<'_>,
-        to: &Site,
-        writer: Writer,
-        numbers: Epoch,
-        interval: Interval,
+        result: Result<T, RepoError>,
         chain: &Chain,
-    ) -> Result<Coalesced, RepoError> {
-        let reports: Vec<ObjectReport> = chain.objects.iter().map(|(_, object)| report(object)).collect();
-        let objects = chain.objects.iter().map(|(_, object)| object.writer).zip(&reports).collect();
-        let listed = ObjectList::in_order(numbers, objects)?;
-        // Not level 0, which promises that the runs can be rebuilt from the objects in name order.
-        match Box::pin(coalesce_list(context, to, writer, 1, listed, CoalesceOptions::default())).await {
+        interval: Interval,
+    ) -> Result<T, RepoError> {
+        match result {
             Err(error) if error.is_damage() => {
                 let name = error.finding().map(|(name, _)| name.to_owned());
                 let damaged = chain.objects.iter().find(|(_, object)| Some(object.name().to_string()) == name);
-                Err(self.gap_before(interval, damaged.map_or(1, |(number, _)| *number), error.to_string()))
+                let number = damaged.or(chain.objects.first()).map_or(1, |(number, _)| *number);
+                Err(self.gap_before(interval, number, error.to_string()))
             }
-            merged => merged,
+            result => result,
         }
     }
 
     /// Returns the anchor's summary as of an interval.
-    fn describe(&self, interval: Interval, Chain { last, .. }: &Chain) -> BackupInfo {
+    pub(super) fn describe(&self, interval: Interval, Chain { last, .. }: &Chain) -> BackupInfo {
         BackupInfo {
             snapshot_time: interval.time,
             origin: None,
@@ -130,6 +137,23 @@ impl Journals {
             ..self.anchor(interval.journal).cloned().unwrap_or_default()
         }
     }
+}
+
+/// Merges a chain into runs at `to`. Rows get the epoch of `writer`, and objects are numbered within `numbers`.
+async fn merge(
+    context: CoalesceContext<'_>,
+    to: &Site,
+    writer: Writer,
+    numbers: Epoch,
+    chain: &Chain,
+    earlier: &[JournalObject],
+) -> Result<Coalesced, RepoError> {
+    let objects: Vec<&JournalObject> = earlier.iter().chain(chain.objects.iter().map(|(_, object)| object)).collect();
+    let reports: Vec<ObjectReport> = objects.iter().copied().map(report).collect();
+    let mut listed = ObjectList::in_order(numbers, objects.iter().map(|object| object.writer).zip(&reports).collect())?;
+    listed.referenced = earlier.iter().map(|object| object.writer).collect();
+    // Not level 0, which promises that the runs can be rebuilt from the objects in name order.
+    coalesce_list(context, to, writer, 1, listed, CoalesceOptions::default()).await
 }
 
 fn report(object: &JournalObject) -> ObjectReport {

@@ -157,6 +157,18 @@ impl Repository<Listed> {
 }
 
 impl Backup {
+    /// Returns a view of only the rows of an overlay.
+    pub(crate) fn of_overlay(shared: Arc<Shared>, overlay: Overlay, info: BackupInfo) -> Self {
+        let visibility = Visibility { set: info.set, epoch: info.epoch, voids: [].into() };
+        let runs = RunSet::new(overlay.runs.clone(), None);
+        Self {
+            shared,
+            runs: Arc::new(RunSet { overlay: Some(Arc::new(overlay)), ..runs }),
+            info: Arc::new(info),
+            visibility,
+        }
+    }
+
     /// Returns the backup's summary.
     pub fn info(&self) -> &BackupInfo {
         &self.info

@@ -211,6 +211,12 @@ impl Repository<Listed> {
         Ok((newer.manifest().pruned > self.manifest().pruned).then_some(newer))
     }
 
+    /// Returns whether the site lists a commit that sorts before the head, and so may be newer. Costs two requests.
+    pub async fn may_be_outdated(&self) -> Result<bool, RepoError> {
+        let (first, _) = mirror::list_first(&self.shared.site, COMMITS_PREFIX, 1).await?;
+        Ok(first.into_keys().next() != self.head().map(|head| head.name().to_string()))
+    }
+
     /// Returns the head's manifest, which is empty before the first commit.
     pub fn manifest(&self) -> &Manifest {
         static EMPTY: std::sync::LazyLock<Manifest> = std::sync::LazyLock::new(Manifest::default);

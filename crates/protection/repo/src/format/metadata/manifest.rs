@@ -46,6 +46,9 @@ pub struct Manifest {
     /// What is deleted but still kept.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub soft_delete: SoftDelete,
+    /// The last generation that began with the promotion of a standby. The owners of earlier ones must stop accepting changes.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub promotion: Option<types::Generation>,
 }
 
 /// Summary of a backup.

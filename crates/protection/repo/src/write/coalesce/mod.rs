@@ -13,7 +13,7 @@
 
 mod spool;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use runtime::{Files, Seed};
@@ -117,6 +117,8 @@ pub(crate) struct ObjectList<'a> {
     numbers: BTreeMap<Writer, ObjectNumber>,
     /// Objects of earlier epochs are resumed. `None` for a journal, whose objects have the epoch of its anchor.
     resumed_before: Option<Epoch>,
+    /// Further objects that contribute only their blocks.
+    pub(crate) referenced: BTreeSet<Writer>,
 }
 
 struct OpenObject {
@@ -208,7 +210,7 @@ impl<'a> ObjectList<'a> {
             let limit = || RepoError::Limit { name: report.name.clone(), limit: "at most 2^23 objects per backup" };
             numbers.insert(*writer, ObjectNumber::new(epoch, ordinal).ok_or_else(limit)?);
         }
-        Ok(Self { objects, numbers, resumed_before: None })
+        Ok(Self { objects, numbers, resumed_before: None, referenced: BTreeSet::new() })
     }
 
     fn number_of(&self, object: &Writer, needed_by: &ObjectReport) -> Result<ObjectNumber, RepoError> {
@@ -229,7 +231,7 @@ async fn open(
         let reader =
             ObjectReader::open_sized(context.site, *writer, context.repository, report.size, read_ahead).await?;
         let mut directory = reader.directory(context.keys).await?;
-        if Some(writer.epoch) < listed.resumed_before {
+        if Some(writer.epoch) < listed.resumed_before || listed.referenced.contains(writer) {
             directory.keep_only_blocks();
         }
         let references = directory.references.iter().map(|object| listed.number_of(object, report));
