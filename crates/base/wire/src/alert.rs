@@ -110,6 +110,12 @@ alert_codes! {
     ProtectionLagging = "protection_lagging", Error,
         "The recovery point at the site is older than the policy promises.",
         "Check the site with `holdfast site test`.";
+    StandbyLagging = "standby_lagging", Error,
+        "A promotion may take longer, or lose more changes than the primary has left unprotected.",
+        "See `holdfast job show SUBJECT`.";
+    ClusterSuperseded = "cluster_superseded", Error,
+        "Files cannot be changed here, and the last changes may exist nowhere else.",
+        "Move the clients to the new primary, then run `holdfast cluster follow` here: see docs/standby.md.";
     SiteDamaged = "site_damaged", Error,
         "Restores from the site may fail.",
         "Remove the cause, then run `holdfast repo verify SUBJECT`.";
@@ -146,6 +152,9 @@ alert_codes! {
     ClusterTimeAhead = "cluster_time_ahead", Error,
         "Cluster time stands still: new snapshots and files have wrong dates, and expiry is delayed.",
         "Correct the clocks, or run `holdfast cluster accept-time --rewind` if they are right: see docs/runbooks.md.";
+    ClusterDemoted = "cluster_demoted", Warning,
+        "Files cannot be changed here.",
+        "Promote the standby and run `holdfast cluster follow` here, or undo this with `holdfast cluster promote`.";
     VolumeNearlyFull = "volume_nearly_full", Warning,
         "Writes will fail when it is full.",
         "See `holdfast fs df`. Delete files and snapshots, or add capacity with `holdfast disk add`.";

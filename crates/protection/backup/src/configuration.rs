@@ -83,6 +83,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("authority", Recovery::Dropped),
     ("balance", Recovery::Dropped),
     ("closed session", Recovery::Dropped),
+    ("cluster role", Recovery::Dropped),
     ("console password", Recovery::Dropped),
     ("ended log", Recovery::Dropped),
     ("erasure check", Recovery::Dropped),

@@ -53,7 +53,8 @@ pub use metrics::BackupMetrics;
 pub use options::Options;
 pub use parity::ParityMonitor;
 pub use plan::{
-    Item, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool, members,
+    Item, Piece, Pieces, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool,
+    members,
 };
 pub use prune::{Edit, Pruned};
 pub use ransomware::{dismiss as dismiss_ransomware_alert, incident as ransomware_incident};

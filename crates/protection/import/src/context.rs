@@ -12,7 +12,7 @@ use namespace::View;
 use placement::Topology;
 use runtime::{Clock, Files, Seed};
 use types::{
-    ClusterId, Condition, Constraint, ErrorKind, Import, ImportLock, ImportStep, Lin, NodeId, Operation,
+    ClusterId, ClusterRole, Condition, Constraint, ErrorKind, Import, ImportLock, ImportStep, Lin, NodeId, Operation,
     OperationError, Outcome, RecordUpdate, ReplicaSet, Stored, Timestamp, WritePriority,
 };
 use wire::JobName;
@@ -110,20 +110,16 @@ impl ImportContext {
             let stored = stored.ok_or_else(|| missing(id))?;
             let mut job = stored.value.clone();
             let result = change(&mut job);
-            let mut update = RecordUpdate::default();
             if job == stored.value {
-                return Ok((update, (job, result)));
+                return Ok((RecordUpdate::default(), (job, result)));
             }
             if job.is_serving {
                 job.recall_started.get_or_insert(now);
             }
             if job.has_ended() && !stored.value.has_ended() {
                 job.finished = Some(now);
-                update = update.delete::<ImportLock>(&stored.value.lock(), Condition::Any);
-            } else if job.lock() != stored.value.lock() {
-                update = update.delete::<ImportLock>(&stored.value.lock(), Condition::Any);
-                update = update.put(&job.lock(), &ImportLock, Condition::Any);
             }
+            let update = derived_records(&stored.value, &job);
             Ok((update.put(&stored.name, &job, Condition::Unchanged(stored.modified)), (job, result)))
         };
         self.state.transact(by, read, plan).await
@@ -142,6 +138,22 @@ impl ImportContext {
     }
 }
 
+/// Returns the changes to the locks and to the role of the cluster that follow from a change of a job.
+fn derived_records(before: &Job, after: &Job) -> RecordUpdate {
+    let mut update = RecordUpdate::default();
+    for lock in before.locks().difference(&after.locks()) {
+        update = update.delete::<ImportLock>(lock, Condition::Any);
+    }
+    for lock in after.locks().difference(&before.locks()) {
+        update = update.put(lock, &ImportLock, Condition::Any);
+    }
+    match after.role() {
+        role if role == before.role() => update,
+        Some(role) => update.put(ClusterRole::NAME, &role, Condition::Any),
+        None => update.delete::<ClusterRole>(ClusterRole::NAME, Condition::Any),
+    }
+}
+
 fn missing(id: u64) -> ImportError {
     ImportError::rejected(ErrorKind::NotFound, JobName::restore(id).not_found().message)
 }
@@ -149,7 +161,7 @@ fn missing(id: u64) -> ImportError {
 /// Returns the operation that applies a step for as long as the job runs.
 pub fn import(job: &Job, step: ImportStep) -> Operation {
     Operation::Import(Box::new(Import {
-        lock: job.lock(),
+        lock: job.step_lock(),
         step,
         tiered: Vec::new(),
         overwrite: false,

@@ -32,6 +32,9 @@ pub enum ImportError {
     /// No reachable node has the job's grant.
     #[error("the key has not reached this node: repeat the command that started the job")]
     NoGrant,
+    /// The follower of a standby has to start again, or leave its work to another node.
+    #[error("the job has changed")]
+    Superseded,
 }
 
 impl ImportError {
@@ -49,7 +52,7 @@ impl ImportError {
         match self {
             Self::Rejected { .. } => true,
             Self::Repository(error) => error.is_damage() || matches!(error, RepoError::Fenced { .. }),
-            Self::Open(_) | Self::Cluster(_) | Self::Pruned | Self::NoGrant => false,
+            Self::Open(_) | Self::Cluster(_) | Self::Pruned | Self::NoGrant | Self::Superseded => false,
         }
     }
 
@@ -59,7 +62,7 @@ impl ImportError {
             Self::Cluster(error) => return error.into(),
             Self::Rejected { kind, .. } => (kind, ErrorCode::Restore),
             Self::Open(ref error) | Self::Repository(ref error) => (error.kind(), ErrorCode::Repository),
-            Self::Pruned => (ErrorKind::Unavailable, ErrorCode::Repository),
+            Self::Pruned | Self::Superseded => (ErrorKind::Unavailable, ErrorCode::Repository),
             Self::NoGrant => (ErrorKind::Unavailable, ErrorCode::NoGrant),
         };
         Failure::new(kind, code, self.to_string())

@@ -2,20 +2,24 @@
 
 use std::time::Duration;
 
+use control::secrets::SharedSecret;
 use repo::{Fallback, Listed, PrivateKey, RecoveryKit, RepoError, Repository, Secret, Unlock};
 use runtime::{Clock, blocking};
 use serde::{Deserialize, Serialize};
 use site::{Config, Credentials, Retry, Site};
 use types::{RepositoryId, SiteSettings};
 
-use crate::ImportError;
 use crate::job::{Job, Source};
+use crate::{ImportContext, ImportError};
 
 /// Enough for the largest read, of 8 MiB, at 2 Mbit/s.
 const REQUEST_DEADLINE: Duration = Duration::from_mins(1);
 /// About six seconds. After that the work goes to other nodes, and the job shows the error.
 const RETRIES: u32 = 6;
 const RETRY_FIRST: Duration = Duration::from_millis(100);
+/// A new job's grant is sent right after its record is committed.
+const LOAD_ATTEMPTS: u32 = 100;
+const LOAD_PAUSE: Duration = Duration::from_millis(25);
 
 /// A repository's private key and its site's credentials.
 pub struct Grant {
@@ -51,6 +55,28 @@ impl Grant {
             fallbacks: self.fallbacks.clone(),
         };
         serde_json::to_vec(&encoded).expect("a grant serializes to JSON")
+    }
+
+    /// Returns a hash that tells this grant from an earlier one of the same job.
+    pub fn fingerprint(&self) -> [u8; 32] {
+        blake3::derive_key("holdfast grant fingerprint v1", &self.encode())
+    }
+
+    /// Reads a job's grant from the keystore, or fetches it from another node.
+    pub async fn load(context: &ImportContext, id: u64) -> Result<Self, ImportError> {
+        for attempt in 0..LOAD_ATTEMPTS {
+            let keystore = context.keystore.clone();
+            if let Some(grant) =
+                blocking(move || keystore.grant(id)).await?.and_then(|json| Self::decode(json.expose()))
+            {
+                return Ok(grant);
+            }
+            match attempt % 10 {
+                9 => context.host.request(SharedSecret::Grant(id)).await,
+                _ => context.clock.sleep(LOAD_PAUSE).await,
+            }
+        }
+        Err(ImportError::NoGrant)
     }
 
     pub fn decode(json: &str) -> Option<Self> {
@@ -102,7 +128,7 @@ impl Access {
     }
 }
 
-async fn connect(url: &str, config: Config, clock: &Clock) -> Result<Site, site::SiteError> {
+pub async fn connect(url: &str, config: Config, clock: &Clock) -> Result<Site, site::SiteError> {
     let location: site::Location = url.parse()?;
     site::settings::validate(&location, &config.settings)?;
     let site = blocking(move || Site::connect(&location, move || Ok(config.clone()))).await?;

@@ -72,7 +72,8 @@ pub async fn replay(
     Ok(Box::pin(journals.replay(repository, interval, &options)).await?.0)
 }
 
-fn options(context: &ImportContext, scratch: &Path) -> RebuildOptions {
+/// Returns the options for a replay in a new directory below `scratch`.
+pub fn options(context: &ImportContext, scratch: &Path) -> RebuildOptions {
     let dir = scratch.join(context.seed.uuid().to_string());
     RebuildOptions { files: context.files.clone(), seed: context.seed.clone(), dir }
 }

@@ -13,7 +13,7 @@
 //!    is in use.
 //!
 //! The restore of a path consists of stage 2 alone, with new LINs. To [`overwrite`] files, it first compares them.
-//! Only [`copy`] and [`recall`] read file data.
+//! A [`standby`] follows the repository after stage 2, and runs the adoption and stage 4 when it is promoted.
 
 mod configure;
 mod context;
@@ -32,12 +32,13 @@ mod requests;
 mod runner;
 mod settings;
 mod space;
+mod standby;
 #[cfg(test)]
 mod tests;
 
 pub use configure::FirstId;
 pub use context::{Host, ImportContext};
 pub use error::ImportError;
-pub use job::{get_job, is_recovered, is_recovering, list_jobs};
+pub use job::{alerts, get_job, is_recovered, is_recovering, list_jobs};
 pub use runner::ImportTask;
 pub use settings::{Provenance, RestoredTree, orphaned_exports};

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use backup::Configuration;
+use control::optional;
 use namespace::View;
 use repo::{BackupInfo, CommitKind, Listed, NewCommit, RepoError, Repository, Writer};
 use restore::sites::is_before;
@@ -15,7 +16,12 @@ use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, S
 use crate::grant::Grant;
 use crate::job::{Job, SPARE_LINS, Source};
 use crate::journal::{self, Promoted};
-use crate::{ImportContext, ImportError, configure, space};
+use crate::{ImportContext, ImportError, configure, space, standby};
+
+/// What to do about a recovery into a cluster that is not empty.
+pub const RECOVERY_ADVICE: &str = "recover into a new cluster, or use `holdfast restore --to-cluster`";
+/// The LINs that a promotion leaves to the former primary, which may go on creating files until it notices.
+const SKIPPED_LINS: u64 = 1 << 40;
 
 /// Checks that the accounts and the data fit, adopts the repository if the job asks for it, chooses the backups and reserves their LINs.
 pub async fn run(
@@ -27,7 +33,7 @@ pub async fn run(
 ) -> Result<(), ImportError> {
     // The request checked this too, but only since then are clients unable to write.
     let view = context.view().await?;
-    runtime::blocking(move || check_empty(&view)).await?;
+    runtime::blocking(move || check_empty(&view, RECOVERY_ADVICE)).await?;
     job.sources = choose_sources(&repository, job.scope.until())?;
     let settings = read_configuration(&repository, &job.sources).await?;
     Box::pin(configure::check_ids(context, &settings)).await?;
@@ -75,6 +81,59 @@ pub async fn run(
     let before = context.reserve_lins(job, configuration.revision.0.saturating_add(spare)).await?;
     (job.lin_offset, job.lins_end) = (Some(0), before + configuration.revision.0 + 1);
     Ok(())
+}
+
+/// Prepares the first copy of a standby, or turns a former primary into one.
+pub async fn follow(
+    context: &ImportContext,
+    job: &mut Job,
+    repository: &Repository<Listed>,
+) -> Result<(), ImportError> {
+    let standby = job.standby.clone().unwrap_or_default();
+    if let Some(unsent) = standby.unsent {
+        return Box::pin(standby::step_down(context, job, unsent)).await;
+    }
+    let view = context.view().await?;
+    runtime::blocking(move || check_empty(&view, "only a new cluster can follow")).await?;
+    job.sources = vec![Source::of(standby.newest_backup(repository)?)];
+    job.commit = repository.head().map(|head| head.number);
+    let configuration = read_configuration(repository, &job.sources).await?;
+    Box::pin(configure::check_ids(context, &configuration)).await?;
+    Box::pin(space::check_recovery(context, job, repository, &configuration)).await?;
+    let before = context.reserve_lins(job, configuration.revision.0).await?;
+    (job.lin_offset, job.lins_end) = (Some(0), before + configuration.revision.0 + 1);
+    Ok(())
+}
+
+/// Prepares the adoption by a standby, which has written its owner object and applied everything since.
+pub async fn promote(
+    context: &ImportContext,
+    job: &mut Job,
+    repository: &Repository<Listed>,
+) -> Result<(), ImportError> {
+    let standby = job.standby.clone().unwrap_or_default();
+    let backup = standby.newest_backup(repository)?;
+    let snapshot = standby.base.filter(|base| base.epoch == backup.epoch).map(|base| base.snapshot);
+    let snapshot = match snapshot {
+        Some(id) => context.state.read(move |view| optional(view.at(id))).await?.map(|_| id),
+        None => None,
+    };
+    job.sources =
+        vec![Source { snapshot, is_exact: snapshot.is_some(), time: standby.served_time(), ..Source::of(backup) }];
+    job.configuration_time = Some(backup.snapshot_time);
+    let configuration = read_configuration(repository, &choose_sources(repository, None)?).await?;
+    let has_kit = job.site.state.kit_exported;
+    job.site.state = site_state(repository, &configuration);
+    check_location(job, &configuration, has_kit);
+    if let Some(problem) = standby.damage.map(|damage| damage.reason).or(standby.obstacle) {
+        job.warn(format!("later changes are lost: {problem}"));
+    }
+    let ticket = Box::pin(prepare_adoption(context, job, repository, Promoted::default(), &configuration)).await?;
+    job.commit = Some(ticket.commit.number);
+    job.site.state.head = Some(ticket.commit.clone());
+    job.adoption = Some(ticket);
+    let behind = configuration.revision.0.saturating_sub(context.view().await?.revision().0);
+    context.reserve_lins(job, behind.saturating_add(SKIPPED_LINS)).await.map(drop)
 }
 
 /// Gives an S3 site that has no upload checksum of its own an earlier one.
@@ -173,6 +232,9 @@ async fn prepare_adoption(
     let writer = writer(context, &job.site);
     let time = context.view().await?.state_time();
     let mut commit = NewCommit::after(repository.head_state(), repository.id(), writer, CommitKind::Adopt, time);
+    if job.standby.is_some() {
+        commit.manifest.promotion = Some(job.site.generation);
+    }
     // The next backups build on them.
     job.sources.iter().for_each(|source| commit.manifest.undelete(source.epoch));
     if !promoted.backups.is_empty() {
@@ -194,7 +256,7 @@ pub async fn upload_adoption(job: &Job, repository: &Repository<Listed>) -> Resu
 }
 
 /// Fails unless the cluster is new. Restored inodes keep their LINs, so no trace of any other inode may exist.
-pub fn check_empty(view: &View) -> Result<(), ImportError> {
+pub fn check_empty(view: &View, advice: &str) -> Result<(), ImportError> {
     let contents = [
         (view.usage().inodes > 1 || view.has_deferred_work(), "files"),
         (!view.snapshots()?.is_empty(), "snapshots"),
@@ -205,10 +267,7 @@ pub fn check_empty(view: &View) -> Result<(), ImportError> {
     if found.is_empty() {
         return Ok(());
     }
-    let message = format!(
-        "the cluster is not empty (it has {}): recover into a new cluster, or use `holdfast restore --to-cluster`",
-        found.join(", ")
-    );
+    let message = format!("the cluster is not empty (it has {}): {advice}", found.join(", "));
     Err(ImportError::rejected(ErrorKind::Conflict, message))
 }
 

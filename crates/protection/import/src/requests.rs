@@ -9,7 +9,8 @@ use namespace::View;
 use repo::{Interval, Listed, PrivateKey, Repository, Secret};
 use site::Credentials;
 use types::{
-    Action, Condition, Epoch, ErrorKind, Generation, ImportLock, Lin, Name, Principal, RecordUpdate, Site, SiteId,
+    Action, ClusterRole, Condition, Epoch, ErrorKind, Generation, ImportLock, Lin, Name, Principal, RecordUpdate, Site,
+    SiteId, UseKind,
 };
 use wire::v1::start_restore_request::Scope as Requested;
 use wire::{InvalidMessage, JobName, RequestId, v1};
@@ -17,6 +18,7 @@ use wire::{InvalidMessage, JobName, RequestId, v1};
 use crate::grant::{Access, Grant};
 use crate::job::{Job, Mode, Scope, Source, Stage};
 use crate::plan::components;
+use crate::standby::{self, Standby, snapshots};
 use crate::{ImportContext, ImportError, parents, prepare};
 
 /// Each running job takes memory on every node.
@@ -44,17 +46,21 @@ impl ImportContext {
         let repository = grant.open(&rehearsal, &self.clock).await?;
         let job = match request.scope.ok_or(InvalidMessage::Missing { field: "scope" })? {
             Requested::Cluster(v1::RecoverCluster { adopt, instant, at, has_kit, new_authority, deleted }) => {
-                let repository = if deleted { repository.with_deleted() } else { repository };
+                let repository = if deleted { repository.clone().with_deleted() } else { repository.clone() };
                 let at = at.map(types::Timestamp::try_from).transpose()?;
                 prepare::choose_sources(&repository, at)?;
                 site.state.kit_exported = has_kit;
                 Job::new(Scope::Cluster { adopt, instant, at, new_authority, deleted }, site)
             }
-            Requested::Path(path) => self.path_job(path, site, &repository.with_deleted()).await?,
+            Requested::Follow(v1::FollowRepository { has_kit, policy }) => {
+                site.state.kit_exported = has_kit;
+                Job { standby: Some(Standby { policy, ..Standby::default() }), ..Job::new(rehearsal.scope, site) }
+            }
+            Requested::Path(path) => self.path_job(path, site, &repository.clone().with_deleted()).await?,
         };
         let job = Job { request: RequestId::current().map(|request| request.to_string()), ..job };
         let jobs = self.jobs().await?;
-        let is_equal = |other: &&Job| other.scope == job.scope && other.site.repository == job.site.repository;
+        let is_equal = |other: &&Job| other.is_like(&job);
         let is_open = |other: &&Job| !other.has_ended() || (job.request.is_some() && other.request == job.request);
         let job = match jobs.iter().filter(is_equal).find(is_open) {
             Some(equal) if equal.site.id != SiteId(0) && equal.site.url != job.site.url => {
@@ -67,10 +73,18 @@ impl ImportContext {
                     let checksum = equal.site.settings.checksum.take();
                     (equal.site.url, equal.site.settings) = (job.site.url.clone(), job.site.settings.clone());
                     prepare::inherit_checksum(&mut equal.site, checksum);
+                    equal.standby.iter_mut().for_each(|standby| standby.damage = None);
                 };
                 self.update(equal.id, relocate).await?.0
             }
-            None => self.create(principal, job, &jobs).await?,
+            None => {
+                check_exclusion(&job, &jobs)?;
+                let standby = match &job.standby {
+                    Some(wanted) => Some(Box::pin(standby::admit(self, &repository, &wanted.policy)).await?),
+                    None => None,
+                };
+                self.create(principal, Job { standby, ..job }, &jobs).await?
+            }
         };
         // Only now, so that a node may delete any grant whose job is not running.
         if job.is_importing() {
@@ -82,7 +96,12 @@ impl ImportContext {
     /// Stops a job, unless it has ended.
     pub fn cancel(&self, principal: Principal, id: u64) -> BoxFuture<'_, Result<(), ImportError>> {
         let by = By::user(principal, Action::CancelJob, JobName::restore(id).to_string());
-        Box::pin(async move { self.update_by(by, id, |job| job.enter(Stage::Cancelled)).await.map(drop) })
+        Box::pin(async move {
+            let (job, was_running) = self.update_by(by, id, Job::cancel).await?;
+            let Some(standby) = job.standby.filter(|_| was_running) else { return Ok(()) };
+            let kept = standby.served.filter(|_| !standby.is_settled).map(|served| served.snapshot);
+            snapshots::delete_working(self, |snapshot| Some(snapshot) != kept).await
+        })
     }
 
     /// Accepts the result of a job that has ended, so that it no longer counts as incomplete.
@@ -113,7 +132,8 @@ impl ImportContext {
         .await
     }
 
-    async fn jobs(&self) -> Result<Vec<Job>, ImportError> {
+    /// Returns all jobs, newest first.
+    pub(crate) async fn jobs(&self) -> Result<Vec<Job>, ImportError> {
         let records = self.state.read(|view| view.records::<Job>()).await?;
         let mut jobs: Vec<_> = records.into_iter().map(|record| record.value).collect();
         jobs.sort_by_key(|job| std::cmp::Reverse(job.id));
@@ -122,11 +142,10 @@ impl ImportContext {
 
     /// Creates the record of a new job. `jobs` are the existing ones, newest first.
     async fn create(&self, principal: Principal, mut job: Job, jobs: &[Job]) -> Result<Job, ImportError> {
-        check_exclusion(&job, jobs)?;
         let view = self.view().await?;
         let is_recovery = |job: &Job| matches!(job.scope, Scope::Cluster { .. });
         let recovered = jobs.iter().find(|old| is_recovery(old) && old.stage == Stage::Finished);
-        if let Some(old) = recovered.filter(|_| is_recovery(&job) && view.usage().inodes > 1) {
+        if let Some(old) = recovered.filter(|_| is_recovery(&job) && job.standby.is_none() && view.usage().inodes > 1) {
             let name = JobName::restore(old.id);
             let message = format!(
                 "the cluster is not empty, because job {name} has already recovered it: see `holdfast job wait {name}`, and \
@@ -136,9 +155,8 @@ impl ImportContext {
         }
         (job.id, job.started) = (jobs.first().map_or(1, |newest| newest.id + 1), view.state_time());
         let checked = job.clone();
-        let (action, resource) = runtime::blocking(move || check_destination(&view, &checked)).await?;
-        let mut update = RecordUpdate::default().put(&job.id.to_string(), &job, Condition::Absent);
-        update = update.put(&job.lock(), &ImportLock, Condition::Absent).audited(action, resource);
+        let mut update = runtime::blocking(move || check_destination(&view, &checked)).await?;
+        update = update.put(&job.id.to_string(), &job, Condition::Absent);
         // The outcome of this job replaces that of an earlier attempt.
         let is_repeated = |old: &&Job| old.has_open_failure() && old.scope.subject() == job.scope.subject();
         for old in jobs.iter().filter(is_repeated).filter(|old| !old.is_incomplete()) {
@@ -254,18 +272,31 @@ fn check_exclusion(job: &Job, jobs: &[Job]) -> Result<(), ImportError> {
     }
 }
 
-/// Fails if the job would overwrite something without being asked to. Otherwise returns its audit event.
-fn check_destination(view: &View, job: &Job) -> Result<(Action, String), ImportError> {
-    match &job.scope {
-        Scope::Cluster { .. } => prepare::check_empty(view).map(|()| (Action::RecoverCluster, job.site.url.clone())),
+/// Fails if the job would overwrite something without being asked to. Otherwise returns the audited update that takes its lock.
+fn check_destination(view: &View, job: &Job) -> Result<RecordUpdate, ImportError> {
+    let present = view.record::<ClusterRole>(ClusterRole::NAME)?;
+    if let Some(role) = job.role() {
+        let lock = if present.is_some() { Condition::Present } else { Condition::Absent };
+        let update = role.assume(lock, Condition::as_read(present.as_ref()));
+        return Ok(update.audited(Action::FollowRepository, job.site.url.clone()));
+    }
+    if present.is_some() {
+        return Err(ImportError::rejected(ErrorKind::Conflict, UseKind::NotPrimary.to_string()));
+    }
+    let (action, resource) = match &job.scope {
+        Scope::Cluster { .. } => {
+            prepare::check_empty(view, prepare::RECOVERY_ADVICE)?;
+            (Action::RecoverCluster, job.site.url.clone())
+        }
         Scope::Path { destination, names, mode: Mode::Create, .. } => match names.last() {
             Some(name) if optional(view.lookup(job.parent, name))?.is_none() => {
-                Ok((Action::StartRestore, job.scope.subject()))
+                (Action::StartRestore, job.scope.subject())
             }
-            _ => Err(exists(destination)),
+            _ => return Err(exists(destination)),
         },
-        Scope::Path { .. } => Ok((Action::OverwriteFiles, job.scope.subject())),
-    }
+        Scope::Path { .. } => (Action::OverwriteFiles, job.scope.subject()),
+    };
+    Ok(RecordUpdate::default().put(&job.lock(), &ImportLock, Condition::Absent).audited(action, resource))
 }
 
 fn exists(destination: &[u8]) -> ImportError {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use backup::sites::SiteHead;
 use cluster::ClusterError;
-use control::secrets::SharedSecret;
 use control::{Supervisor, Task, TaskRunner};
 use futures::FutureExt as _;
 use futures::future::{join_all, try_join_all};
@@ -22,7 +21,7 @@ use crate::grant::Grant;
 use crate::job::{Job, Queue, Report, Scope, Source, Stage, Worker};
 use crate::plan::Plan;
 use crate::settings::{Provenance, RestoredTree};
-use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall, space};
+use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall, space, standby};
 
 /// Units that a node copies at once: one can be downloaded while another is written.
 pub const WORKERS: u8 = 3;
@@ -31,8 +30,6 @@ const POLL_BUSY: Duration = Duration::from_millis(25);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The pause between passes over a stage, for each archived object that they ask for.
 const THAW_DELAY: Duration = Duration::from_secs(1);
-/// A new job's grant is sent right after its record is committed.
-const GRANT_ATTEMPTS: u32 = 100;
 
 /// The background task that starts and stops a runner for each job.
 pub struct ImportTask {
@@ -78,8 +75,8 @@ impl Task for ImportTask {
         if let Some(index) = self.idle_at.take() {
             self.context.state.idle_after(index).await;
         }
-        let read = |view: View| Ok::<_, StoreError>((view.applied_index(), running_jobs(view)?));
-        let (index, running) = self.context.state.read_local(read).await?;
+        let read = |view: View| Ok::<_, StoreError>((view.applied_index(), view.role()?, running_jobs(view)?));
+        let (index, role, running) = self.context.state.read_local(read).await?;
         self.runners.reconcile(running.clone(), |&id, _| {
             let runner = Runner {
                 context: self.context.clone(),
@@ -92,7 +89,8 @@ impl Task for ImportTask {
         });
         self.delete_grants(&running).await?;
         self.idle_at = running.is_empty().then_some(index);
-        Ok(if running.values().any(|is_importing| *is_importing) { POLL_BUSY } else { POLL_IDLE })
+        let is_busy = role.is_none() && running.values().any(|is_importing| *is_importing);
+        Ok(if is_busy { POLL_BUSY } else { POLL_IDLE })
     }
 }
 
@@ -139,7 +137,7 @@ impl Runner {
     async fn report(&self, seen: &Job, error: &ImportError) {
         tracing::warn!(job = self.id, %error, "restore failed on this node");
         let node = self.context.node;
-        let is_permanent = error.is_permanent();
+        let is_permanent = error.is_permanent() && !seen.never_fails();
         let advice = Box::pin(space::advice(&self.context, seen, error)).await.unwrap_or_default();
         let reason = format!("{error}{advice}");
         let is_damage = error.is_damage();
@@ -163,7 +161,7 @@ impl Runner {
     async fn run_stage(&mut self, job: &Job) -> Result<(), ImportError> {
         match job.stage {
             Stage::Copy(index) => {
-                let repository = self.grant().await?.open(job, &self.context.clock).await?;
+                let repository = self.grant(job).await?.open(job, &self.context.clock).await?;
                 let result = Box::pin(self.copy(job, index, &repository)).await;
                 if result.as_ref().is_err_and(ImportError::is_damage) {
                     self.check_not_pruned(job, repository.manifest().pruned).await?;
@@ -176,6 +174,13 @@ impl Runner {
                 try_join_all(workers).await.map(drop)
             }
             _ if self.claim(job, self.worker(0)).await?.is_none() => Ok(()),
+            Stage::Follow => {
+                self.plan = None;
+                // The wait for the claim may have taken days.
+                let job = self.context.job(self.id).await?;
+                let grant = self.grant(&job).await?;
+                Box::pin(standby::follower::run(&self.context, self.scratch.clone(), self.worker(0), grant, &job)).await
+            }
             _ => {
                 let mut next = job.clone();
                 Box::pin(self.run_alone(&mut next)).await?;
@@ -195,9 +200,11 @@ impl Runner {
             Stage::RecallRest => return Box::pin(recall::rest(context, &job.site)).await,
             _ => {}
         }
-        let grant = self.grant().await?;
+        let grant = self.grant(job).await?;
         let repository = grant.open(job, &context.clock).await?;
         match job.stage {
+            Stage::Prepare if job.standby.is_some() => Box::pin(prepare::follow(context, job, &repository)).await,
+            Stage::Promote => Box::pin(prepare::promote(context, job, &repository)).await,
             Stage::Prepare => Box::pin(prepare::run(context, &self.scratch, job, &grant, repository))
                 .await
                 .map_err(prepare::end_if_misconfigured),
@@ -228,21 +235,11 @@ impl Runner {
         Ok(())
     }
 
-    async fn grant(&self) -> Result<Grant, ImportError> {
-        for attempt in 0..GRANT_ATTEMPTS {
-            let keystore = self.context.keystore.clone();
-            let id = self.id;
-            if let Some(grant) =
-                blocking(move || keystore.grant(id)).await?.and_then(|json| Grant::decode(json.expose()))
-            {
-                return Ok(grant);
-            }
-            match attempt % 10 {
-                9 => self.context.host.request(SharedSecret::Grant(id)).await,
-                _ => self.context.clock.sleep(POLL_BUSY).await,
-            }
-        }
-        Err(ImportError::NoGrant)
+    /// A node that has missed the credentials of a promotion leaves the job to the others.
+    async fn grant(&self, job: &Job) -> Result<Grant, ImportError> {
+        let grant = Grant::load(&self.context, self.id).await?;
+        let wanted = job.standby.as_ref().and_then(|standby| standby.promotion);
+        if wanted.is_none_or(|wanted| wanted == grant.fingerprint()) { Ok(grant) } else { Err(ImportError::NoGrant) }
     }
 
     /// Replays the source's journal, if it has one.
@@ -273,7 +270,7 @@ impl Runner {
         }
         let job = self.publish(job, &plan).await?;
         if job.stage == Stage::Copy(index) {
-            let fallbacks = self.grant().await?.fallbacks(&self.context.clock);
+            let fallbacks = self.grant(&job).await?.fallbacks(&self.context.clock);
             self.failed = Shutdown::new();
             let workers: Vec<_> = (0..WORKERS)
                 .map(|index| {
@@ -374,7 +371,7 @@ impl Runner {
 
     /// Rules out that objects are missing only because a prune has replaced them.
     async fn check_not_pruned(&self, job: &Job, pruned: Option<u64>) -> Result<(), ImportError> {
-        let repository = self.grant().await?.open(job, &self.context.clock).await?;
+        let repository = self.grant(job).await?.open(job, &self.context.clock).await?;
         if repository.manifest().pruned == pruned { Ok(()) } else { Err(ImportError::Pruned) }
     }
 

@@ -15,6 +15,23 @@ impl Client {
         call_or_locally!(self, "start the restore", restores.start(request), Long).await
     }
 
+    /// Starts the promotion of a standby, or makes a demoted cluster writable again.
+    ///
+    /// # Errors
+    /// `Conflict` if the cluster is the primary or cannot reach the newest recovery point; `Denied` if it cannot write to the site.
+    pub async fn promote(&self, request: v1::PromoteRequest) -> Result<v1::PromoteResponse, ClientError> {
+        call_or_locally!(self, "promote the cluster", restores.promote(request), Long).await
+    }
+
+    /// Makes the primary read-only.
+    ///
+    /// # Errors
+    /// `Conflict` if the cluster is not the primary, has no policy or is restoring files.
+    pub async fn demote(&self) -> Result<(), ClientError> {
+        let request = v1::DemoteRequest {};
+        call!(self, "demote the cluster", restores.demote(request), Long).await.map(drop)
+    }
+
     /// Starts a job that makes `path` equal to its version in a snapshot, or with `dry_run` reports what differs.
     ///
     /// # Errors

@@ -115,7 +115,7 @@ impl Access {
             View::Snapshot(id) => view.at(id).ok().map(read).transpose().map_err(ClusterError::from),
             View::Head | View::SnapshotList => {
                 view.check_leases(reader, [node.lin])?;
-                Ok(Some(read(view)?))
+                Ok(Some(read(view.served()?)?))
             }
         };
         if !self.files.has_caught_up(node) {

@@ -50,6 +50,7 @@ impl Visit {
         let Some(link) = link.map(|link| link.value) else { return Ok(None) };
         // Buffered changes may decide whether the link is active.
         view.check_leases(Accessor::default(), link.ended(now).is_none().then_some(link.root))?;
+        let view = &view.clone().served()?;
         let Ok(reader) = link.open(view, now)? else { return Ok(None) };
         match self.content(&link, &reader) {
             Err(leased @ Failure::Rejected(OperationError::Leased(_))) => Err(leased),

@@ -25,7 +25,8 @@ impl FormerClusters for Recorded {
                 return Ok(None);
             }
             let read = move |view: View| {
-                Ok::<_, ClusterError>((view.record::<FormerCluster>(&cluster.to_string())?, view.is_recovering()?))
+                let is_recovering = view.is_recovering()? && view.role()?.is_none();
+                Ok::<_, ClusterError>((view.record::<FormerCluster>(&cluster.to_string())?, is_recovering))
             };
             match member.state.read_local(read).await.map_err(io::Error::other)? {
                 (_, true) => return Err(io::Error::other("a recovery is running")),

@@ -17,7 +17,7 @@ use super::pack::{Packing, SharedPacker, Uploaded};
 use super::record::{Journal, Point, Position, Prepared};
 use super::{delete_snapshots, snapshot_prefix};
 use crate::run::worker::WorkerError;
-use crate::sites::{OpenError, OpenRepository, Repositories, SiteSpace};
+use crate::sites::{OpenError, OpenRepository, Repositories, SiteSpace, promotion};
 use crate::{BackupContext, Options};
 
 /// Retries of a request. Few, so that `holdfast status` soon shows the failure.
@@ -141,7 +141,13 @@ impl Writer {
             // If this fails too, the growing exposure still shows.
             let _ = Journal::update(&self.context, self.target, record).await;
         }
-        let factor = if error.is_transient() { 1 } else { PERMANENT_PAUSE_FACTOR };
+        let is_undecided = match *error {
+            JournalError::Repository(RepoError::Fenced { cluster, .. }) => {
+                !promotion::note_fencing(&self.context, &self.options, self.target.site, cluster).await
+            }
+            _ => false,
+        };
+        let factor = if error.is_transient() || is_undecided { 1 } else { PERMANENT_PAUSE_FACTOR };
         self.context.clock.sleep(self.options.restart_pause * factor).await;
     }
 

@@ -6,6 +6,7 @@ mod head;
 pub(crate) mod history;
 pub(crate) mod maintenance;
 mod open;
+pub(crate) mod promotion;
 mod read_keys;
 mod secrets;
 pub(crate) mod space;

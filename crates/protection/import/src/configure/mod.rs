@@ -4,6 +4,7 @@
 
 mod accounts;
 mod ids;
+mod mirror;
 mod placement;
 mod records;
 mod users;
@@ -22,10 +23,12 @@ use types::{
 };
 
 pub use self::ids::{FirstId, check_ids};
+pub use self::mirror::mirror;
 use crate::context::import;
 use crate::grant::Grant;
 use crate::job::{Job, Scope, Source};
 use crate::prepare::{has_last_backup, read_configuration};
+use crate::standby::snapshots;
 use crate::{ImportContext, ImportError};
 
 /// Quotas set concurrently.
@@ -112,7 +115,8 @@ pub async fn run(
             configurer.job.warn(format!("policy {:?} was not restored: it backs up to another site", policy.spec.name));
         }
     }
-    configurer.delete_unused_snapshots().await
+    configurer.delete_unused_snapshots().await?;
+    if job.standby.is_some() { snapshots::delete_working(context, |_| true).await } else { Ok(()) }
 }
 
 struct Configurer<'a> {

@@ -93,6 +93,10 @@ impl Configurer<'_> {
     /// Returns the names of the floating addresses to restore.
     fn choose_addresses<'a>(&mut self, saved: &'a Configuration) -> BTreeSet<&'a str> {
         let mut names = BTreeSet::new();
+        // A standby has addresses of its own.
+        if self.job.standby.is_some() {
+            return names;
+        }
         for (name, address) in saved_records::<FloatingAddress>(saved) {
             let reason = match FloatingAddress::new(&address.to_string(), &address.interface) {
                 _ if !self.job.scope.adopts() => "a rehearsal must not take it from the live cluster",

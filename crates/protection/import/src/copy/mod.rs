@@ -3,10 +3,10 @@
 //! A file is created with all of its data in one operation. A large one is written without a name and linked when it
 //! is complete; if its worker dies, the next one continues it. No reader ever sees a part of a file.
 
-mod fetch;
+pub mod fetch;
 mod postponed;
 mod reuse;
-mod session;
+pub mod session;
 
 use control::optional;
 use futures::StreamExt as _;
@@ -221,23 +221,12 @@ impl Copier<'_> {
 
     /// Returns the step that creates an item: under its first name if it is complete, and otherwise empty and unnamed.
     fn create(&self, item: &Item, content: Content, is_complete: bool) -> ImportStep {
-        let InodeRecord { kind, mode, uid, gid, size, atime, mtime, ctime, ref target, ref xattrs, .. } = item.inode;
-        let inode = NewInode {
-            uid,
-            gid,
-            atime: Some(atime),
-            mtime: Some(mtime),
-            target: if kind == FileKind::Symlink { target.clone() } else { bytes::Bytes::new() },
-            xattrs: xattrs.iter().take(XATTRS_PER_STEP).cloned().collect(),
-            content: item.inode.device().map_or(content, Content::Device),
-            size: if is_complete { size } else { 0 },
-            ..NewInode::new(kind, mode)
-        };
+        let inode = NewInode { size: if is_complete { item.inode.size } else { 0 }, ..new_inode(&item.inode, content) };
         let anchor = match item.links.first().filter(|_| is_complete) {
             Some((parent, name)) => Anchor::Entry(self.lin(*parent), name.clone()),
             None => Anchor::Handle(self.session.id),
         };
-        ImportStep::Create { lin: self.lin(item.lin), inode, ctime, anchor }
+        ImportStep::Create { lin: self.lin(item.lin), inode, ctime: item.inode.ctime, anchor }
     }
 
     /// Returns `create`, if given, and the steps that add the remaining attributes and names.
@@ -307,6 +296,22 @@ impl Copier<'_> {
     }
 }
 
+/// Returns the inode of a row, with the extended attributes that fit into one step.
+pub fn new_inode(record: &InodeRecord, content: Content) -> NewInode {
+    let InodeRecord { kind, mode, uid, gid, size, atime, mtime, ref target, ref xattrs, .. } = *record;
+    NewInode {
+        uid,
+        gid,
+        atime: Some(atime),
+        mtime: Some(mtime),
+        target: if kind == FileKind::Symlink { target.clone() } else { bytes::Bytes::new() },
+        xattrs: xattrs.iter().take(XATTRS_PER_STEP).cloned().collect(),
+        content: record.device().map_or(content, Content::Device),
+        size,
+        ..NewInode::new(kind, mode)
+    }
+}
+
 fn rejected(error: &types::OperationError) -> PathFailure {
     let reason = match error {
         types::OperationError::IsDirectory { .. } => {
@@ -319,7 +324,7 @@ fn rejected(error: &types::OperationError) -> PathFailure {
 }
 
 /// Returns the key that places the block at `offset` of a file of `size` bytes in the directory `parent`.
-fn placement(lin: Lin, parent: Option<Lin>, size: u64, offset: u64) -> PlacementKey {
+pub fn placement(lin: Lin, parent: Option<Lin>, size: u64, offset: u64) -> PlacementKey {
     match parent {
         Some(parent) if size < SMALL_FILE_LENGTH => PlacementKey::of_directory(parent),
         Some(parent) => PlacementKey::of_file(lin, offset).owned_by(parent),

@@ -14,6 +14,7 @@ use placement::PlacementKey;
 use types::{
     BlockId, CloudCopy, Content, ErasurePolicy, ErrorKind, Extent, Import, ImportStep, NewExtent, NewInode,
     NewReplicas, Operation, OperationError, Outcome, PgId, PgVersion, PlacementGroup, ReplicaSet, SessionId,
+    StandbyStep,
 };
 use wire::{ErrorCode, Failure};
 
@@ -113,6 +114,7 @@ impl<'a> Publisher<'a> {
     fn import(&self, step: ImportStep) -> Import {
         let extents = match &step {
             ImportStep::Create { inode: NewInode { content: Content::Extents(extents), .. }, .. }
+            | ImportStep::Standby(StandbyStep::Write { content: Content::Extents(extents), .. })
             | ImportStep::Extend { extents, .. } => extents.as_slice(),
             _ => &[],
         };
@@ -120,7 +122,7 @@ impl<'a> Publisher<'a> {
         let tiered = extents.iter().filter_map(|new| pending.remove_entry(&new.extent.block)).collect();
         let mut pending = self.coded.lock();
         let coded = extents.iter().filter_map(|new| pending.remove_entry(&new.extent.block)).collect();
-        Import { lock: self.job.lock(), step, tiered, overwrite: self.job.scope.overwrites(), coded }
+        Import { lock: self.job.step_lock(), step, tiered, overwrite: self.job.scope.overwrites(), coded }
     }
 
     /// Stores blocks as replicas or shards, and returns their extents in order.

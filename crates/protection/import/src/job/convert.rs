@@ -1,15 +1,18 @@
 //! The wire forms of a job.
 
 use namespace::{StoreError, View};
-use types::{ErrorKind, Timestamp};
+use types::{ClusterRole, ErrorKind, Timestamp};
 use wire::v1::job_progress::Unit;
 use wire::v1::{self, JobState, RestorePhase, restore_job};
-use wire::{ErrorCode, Failure, JobDetails as _, JobName};
+use wire::{AlertCode, ErrorCode, Failure, JobDetails as _, JobName};
 
 use super::{Counts, Job, Mode, Report, Scope, Source, Stage};
+use crate::standby::Standby;
 
 /// The failed paths that the problems of a job name.
 const FAILURES_SHOWN: usize = 5;
+/// How long a standby may be behind the repository without an alert.
+const LAG_SECONDS_MAX: u64 = 300;
 
 /// Returns a restore job as the API presents all jobs. `now` is the wall clock time.
 pub fn get_job(view: &View, id: u64, now: Timestamp) -> Result<Option<v1::Job>, StoreError> {
@@ -19,6 +22,38 @@ pub fn get_job(view: &View, id: u64, now: Timestamp) -> Result<Option<v1::Job>, 
 /// Like [`get_job`], for all restore jobs in no particular order.
 pub fn list_jobs(view: &View, now: Timestamp) -> Result<Vec<v1::Job>, StoreError> {
     view.records::<Job>()?.into_iter().map(|stored| describe(view, stored.value, now)).collect()
+}
+
+/// Returns the alerts about the role of the cluster.
+pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, StoreError> {
+    let alert = match view.role()? {
+        None => None,
+        Some(ClusterRole::Standby { .. }) => {
+            view.records::<Job>()?.iter().find_map(|job| lag_alert(&job.value, view.state_time()))
+        }
+        Some(ClusterRole::Demoting) => Some(AlertCode::ClusterDemoted.alert("", "The cluster is being demoted.")),
+        Some(ClusterRole::Demoted) => Some(AlertCode::ClusterDemoted.alert("", "The cluster has been demoted.")),
+        Some(ClusterRole::Superseded { site, owner }) => {
+            let summary = format!("Cluster {owner} has been promoted, and has taken over site {site}.");
+            Some(AlertCode::ClusterSuperseded.alert("", summary))
+        }
+    };
+    Ok(Vec::from_iter(alert))
+}
+
+fn lag_alert(job: &Job, now: Timestamp) -> Option<v1::Alert> {
+    let caught_up = job.standby.as_ref().filter(|_| job.stage == Stage::Follow)?.caught_up?;
+    let summary = format!("The standby was last up to date at {}.", policy::schedule::utc(caught_up));
+    let alert = AlertCode::StandbyLagging.alert(&JobName::restore(job.id).to_string(), summary);
+    (now.seconds_after(caught_up) > LAG_SECONDS_MAX).then_some(alert)
+}
+
+/// Describes the progress of a standby.
+fn following(standby: &Standby, now: Timestamp) -> String {
+    let Some(served) = standby.served_time() else { return "catching up".to_owned() };
+    let verb = if standby.promotion.is_some() { "promoting" } else { "following" };
+    let checked = standby.caught_up.map(|time| format!("; up to date {} s ago", now.seconds_after(time)));
+    format!("{verb}: the files are as of {} s ago{}", now.seconds_after(served), checked.unwrap_or_default())
 }
 
 /// Returns the details of a job, including what an instant recovery has yet to download.
@@ -37,6 +72,7 @@ fn describe(view: &View, job: Job, now: Timestamp) -> Result<v1::Job, StoreError
     let has_open_failure = job.has_open_failure();
     let error_kind = if job.is_over_quota { ErrorKind::OverQuota } else { ErrorKind::Internal };
     let subject = job.scope.subject();
+    let following = job.standby.as_ref().map(|standby| following(standby, now)).unwrap_or_default();
     let details = details(view, job)?;
     let bytes = |counts: Option<v1::RestoreCounts>| counts.unwrap_or_default().bytes;
     let (state, progress) = match details.phase() {
@@ -55,6 +91,7 @@ fn describe(view: &View, job: Job, now: Timestamp) -> Result<v1::Job, StoreError
             let progress = v1::JobProgress::counted("recalling", done, total, Unit::Bytes, recall_started, now);
             (JobState::Running, Some(progress))
         }
+        RestorePhase::Following => (JobState::Running, Some(v1::JobProgress::in_phase(&following))),
         RestorePhase::Finished if details.failed > 0 => (JobState::Partial, None),
         RestorePhase::Finished => (JobState::Succeeded, None),
         RestorePhase::Failed => (JobState::Failed, None),
@@ -88,7 +125,12 @@ fn describe(view: &View, job: Job, now: Timestamp) -> Result<v1::Job, StoreError
 impl From<Job> for v1::RestoreJob {
     fn from(job: Job) -> Self {
         let incomplete = job.is_incomplete();
-        let waiting = job.problem.clone().or_else(|| thaw_advice(&job));
+        let waiting = job.problem.clone().or_else(|| thaw_advice(&job)).or_else(|| job.standby.as_ref()?.problem());
+        let standby = job.standby.as_ref().map(|standby| v1::StandbyStatus {
+            served_time: standby.served_time().map(Into::into),
+            caught_up_time: standby.caught_up.map(Into::into),
+            unsent_snapshot: standby.unsent.clone().unwrap_or_default(),
+        });
         let changes = match (&job.scope, job.differences.clone()) {
             (Scope::Path { destination, mode, .. }, Some(differences)) => {
                 let undo_snapshot = job.undo.clone().map(|undo| undo.name).unwrap_or_default();
@@ -104,7 +146,8 @@ impl From<Job> for v1::RestoreJob {
         let (phase, problem) = match job.stage {
             Stage::Prepare | Stage::Adopt | Stage::Compare => (RestorePhase::Preparing, waiting),
             Stage::Copy(_) | Stage::Snapshot(_) => (RestorePhase::Copying, waiting),
-            Stage::Configure => (RestorePhase::Configuring, waiting),
+            Stage::Configure | Stage::Promote => (RestorePhase::Configuring, waiting),
+            Stage::Follow => (RestorePhase::Following, waiting),
             Stage::RecallFiles | Stage::RecallRest => (RestorePhase::Recalling, waiting),
             Stage::Finished => (RestorePhase::Finished, None),
             Stage::Failed(reason) => (RestorePhase::Failed, Some(reason)),
@@ -139,6 +182,7 @@ impl From<Job> for v1::RestoreJob {
             configuration_time: job.configuration_time.map(Into::into),
             incomplete,
             changes,
+            standby,
         }
     }
 }

@@ -10,11 +10,14 @@ use bytes::Bytes;
 use repo::ExtentRecord;
 pub use restore::{Counts, PathFailure, Report};
 use serde::{Deserialize, Serialize};
-use types::{CommitTicket, Epoch, ImportLock, Lin, Name, Record, SetId, SnapshotId, Timestamp, WritePriority};
+use types::{
+    ClusterRole, CommitTicket, Epoch, ImportLock, Lin, Name, Record, SetId, SnapshotId, Timestamp, WritePriority,
+};
 
-pub use self::convert::{get_job, list_jobs};
+pub use self::convert::{alerts, get_job, list_jobs};
 pub use self::queue::{PlanSummary, Queue, Worker};
 use crate::in_place::{self, Differences};
+use crate::standby::Standby;
 
 /// Warnings kept per job.
 const WARNINGS_MAX: usize = 50;
@@ -72,6 +75,9 @@ pub struct Job {
     /// Of an overwrite: the result of the comparison.
     pub differences: Option<Differences>,
     pub undo: Option<Undo>,
+    /// Of a recovery that follows the repository. Needs format level 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<Standby>,
 }
 
 /// The snapshot that an overwrite took before its first change.
@@ -138,6 +144,8 @@ pub enum Stage {
     Finished,
     Failed(String),
     Cancelled,
+    Follow,
+    Promote,
 }
 
 impl Scope {
@@ -245,6 +253,7 @@ impl Job {
             parent: Lin::ROOT,
             differences: None,
             undo: None,
+            standby: None,
         }
     }
 
@@ -287,6 +296,33 @@ impl Job {
             Scope::Cluster { .. } if !self.is_serving => ImportLock::RECOVERY.to_owned(),
             Scope::Cluster { .. } | Scope::Path { .. } => self.id.to_string(),
         }
+    }
+
+    /// Returns the name of the lock that the job's imports need. Each attempt of a standby has its own.
+    pub fn step_lock(&self) -> String {
+        match &self.standby {
+            Some(Standby { attempt: attempt @ 1.., .. }) => {
+                format!("{}{}-{attempt}", ImportLock::STANDBY_PREFIX, self.id)
+            }
+            _ => self.lock(),
+        }
+    }
+
+    /// Returns the names of all locks that the job holds.
+    pub fn locks(&self) -> BTreeSet<String> {
+        if self.has_ended() { BTreeSet::new() } else { [self.lock(), self.step_lock()].into() }
+    }
+
+    /// Returns the role that the job gives the cluster.
+    pub fn role(&self) -> Option<ClusterRole> {
+        let standby = self.standby.as_ref().filter(|_| !self.has_ended())?;
+        let served = standby.served.filter(|_| self.stage == Stage::Follow).map(|served| served.snapshot);
+        Some(ClusterRole::Standby { served, is_settled: standby.is_settled && !matches!(self.stage, Stage::Copy(_)) })
+    }
+
+    /// Returns whether no error may end the job, because that would make a standby writable.
+    pub const fn never_fails(&self) -> bool {
+        self.standby.is_some() && !matches!(self.stage, Stage::Prepare | Stage::Copy(_))
     }
 
     /// Returns whether unit numbers still mean what they did in an earlier copy of the record.
@@ -343,6 +379,20 @@ impl Job {
             ));
         }
         self.problem = None;
+        if let Some(standby) = &mut self.standby {
+            let next = match self.stage {
+                Stage::Prepare if standby.unsent.is_none() => Stage::Copy(0),
+                Stage::Prepare | Stage::Copy(_) => Stage::Follow,
+                Stage::Follow => Stage::Promote,
+                Stage::Promote => Stage::Adopt,
+                Stage::Adopt => Stage::Configure,
+                _ => Stage::Finished,
+            };
+            if next == Stage::Follow {
+                (standby.is_settled, self.commit) = (false, None);
+            }
+            return self.enter(next);
+        }
         self.enter(match (&self.stage, &self.scope) {
             (Stage::Prepare, _) if self.adoption.is_some() || self.scope.is_instant() => Stage::Adopt,
             (Stage::Prepare | Stage::Adopt, _) => Stage::Copy(0),
@@ -368,6 +418,30 @@ impl Job {
             self.archived.clear();
             self.stage = stage;
         }
+    }
+
+    /// Ends the job, and returns whether it was running.
+    pub fn cancel(&mut self) -> bool {
+        let was_running = !self.has_ended();
+        let is_unsettled = |standby: &&Standby| was_running && !standby.is_settled;
+        if let Some(served) = self.standby.as_ref().filter(is_unsettled).and_then(|standby| standby.served) {
+            self.warn(format!(
+                "the files are between two recovery points: roll / back to the snapshot with the ID {} in \
+                 `holdfast snapshot list`",
+                served.snapshot
+            ));
+        }
+        self.enter(Stage::Cancelled);
+        was_running
+    }
+
+    /// Returns whether a request for `other` asks for this job.
+    pub fn is_like(&self, other: &Self) -> bool {
+        let has_same_policy = match (&self.standby, &other.standby) {
+            (Some(own), Some(wanted)) => wanted.policy.is_empty() || wanted.policy == own.policy,
+            (own, wanted) => own.is_none() && wanted.is_none(),
+        };
+        self.scope == other.scope && self.site.repository == other.site.repository && has_same_policy
     }
 
     pub fn warn(&mut self, warning: String) {

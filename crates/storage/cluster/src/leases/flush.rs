@@ -131,6 +131,19 @@ impl ReplicatedState {
         self.warn_about(silent).await
     }
 
+    /// Recalls all leases, while none can be granted. Returns once they have been released or revoked, or with a
+    /// [warning](wire::warning) that names the holders of exclusive ones which have not answered.
+    ///
+    /// # Errors
+    /// Raft failed.
+    pub async fn recall_all_leases(&self) -> Result<(), ClusterError> {
+        let Audience { writers, readers, .. } =
+            self.read(|view: View| Audience::read(&view, &Updated::Export(Lin::ROOT))).await?;
+        Box::pin(self.recall_sessions(&writers | &readers)).await?;
+        let silent = self.read(|view: View| view.writers_below(Lin::ROOT)).await?;
+        self.warn_about(silent.into_iter().collect()).await
+    }
+
     /// Recalls all leases of sessions. One that has not answered at the end of the wait has stopped using them.
     async fn recall_sessions(&self, sessions: BTreeSet<SessionId>) -> Result<(), ClusterError> {
         let deadline = self.clock.now() + LEASE_VALIDITY;

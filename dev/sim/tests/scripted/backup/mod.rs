@@ -1,7 +1,7 @@
 //! Backups: what they contain, when they run and where they go.
 
 mod apply;
-mod bucket;
+pub mod bucket;
 mod continuous;
 mod copies;
 mod outages;

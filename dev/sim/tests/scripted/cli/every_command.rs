@@ -298,6 +298,8 @@ fn every_command_succeeds_and_prints_json() {
         ran.insert("protect".to_owned());
         // It needs an empty cluster; see `recovery.rs`.
         ran.insert("cluster recover".to_owned());
+        // They need a second cluster; see `recovery/standby/`.
+        ran.extend(["cluster follow", "cluster promote", "cluster demote"].map(str::to_owned));
         // They need network interfaces; see `addresses/`.
         ran.extend(["address create", "address show", "address delete"].map(str::to_owned));
         // They need a domain controller; see `scripts/conformance --smb`.

@@ -31,6 +31,7 @@ use zeroize::Zeroizing;
 use crate::commands::cluster::labels::LabelOptions;
 use crate::commands::cluster::node_names::NodeNames;
 use crate::commands::examples;
+use crate::commands::recovery::import::standby;
 use crate::config::AdminIdentity;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -120,6 +121,21 @@ pub enum Command {
         "holdfast cluster recover --kit cloud.kit --no-adopt",
     ]))]
     Recover(Box<crate::commands::recovery::import::Recover>),
+    /// Make this cluster a standby, which applies each backup and journal entry that the primary adds to the repository
+    ///
+    /// The cluster must be empty, or the former primary. It is read-only until `cluster promote`. Its nodes hold the private
+    /// key meanwhile. Credentials that can only read suffice. A former primary first keeps its files in a snapshot.
+    #[command(after_help = examples(&["holdfast cluster follow --kit cloud.kit"]))]
+    Follow(Box<standby::Follow>),
+    /// Make this standby the primary, or undo `cluster demote`
+    ///
+    /// The standby fences the primary at the site, applies the rest of its changes, and becomes writable. That needs
+    /// credentials that may write. The former primary becomes read-only when it next tries to write to the site.
+    #[command(after_help = examples(&["holdfast cluster promote --dry-run", "holdfast cluster promote"]))]
+    Promote(standby::Promote),
+    /// Make this primary read-only and back it up, so that a standby can take over without a loss
+    #[command(after_help = examples(&["holdfast cluster demote"]))]
+    Demote,
     /// Accept a clock jump reported by `cluster status`, or set cluster time back
     ///
     /// Cluster time follows the leader's clock, but runs at most ten minutes ahead of the time that is known to have
@@ -173,6 +189,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Recover(arguments) => {
             Box::pin(crate::commands::recovery::import::recover(*arguments, invocation)).await
         }
+        Command::Follow(arguments) => Box::pin(standby::follow(*arguments, invocation)).await,
+        Command::Promote(arguments) => Box::pin(standby::promote(arguments, invocation)).await,
+        Command::Demote => Box::pin(standby::demote(invocation)).await,
         Command::AcceptTime { rewind, time } => {
             let client = invocation.connect().await?;
             let now = text::exact_time(if rewind {

@@ -50,7 +50,7 @@ impl NamespaceService {
         let state = &self.member()?.state;
         match snapshot {
             Some(snapshot) => self.read_at(Some(snapshot), read).await,
-            None => Ok(state.recalling(|| state.read_leased(read.clone())).await?),
+            None => Ok(state.recalling(|| state.read_leased(served(read.clone()))).await?),
         }
     }
 
@@ -63,7 +63,7 @@ impl NamespaceService {
     ) -> Result<T, Status> {
         let state = &self.member()?.state;
         let Some(snapshot) = snapshot.map(SnapshotId) else {
-            return Ok(state.recalling(|| state.read(read.clone())).await?);
+            return Ok(state.recalling(|| state.read(served(read.clone()))).await?);
         };
         let local = state.read_local(move |view| Ok::<_, ClusterError>(view.at(snapshot).ok())).await?;
         let view = match local {
@@ -83,6 +83,11 @@ impl NamespaceService {
         admission.check_session(member, session).await?;
         Ok(member.state.propose(operation).await?)
     }
+}
+
+/// Makes a read of the head see what a standby serves.
+fn served<T>(read: impl FnOnce(View) -> Result<T, ClusterError>) -> impl FnOnce(View) -> Result<T, ClusterError> {
+    move |view| read(view.served()?)
 }
 
 #[tonic::async_trait]

@@ -56,19 +56,31 @@ pub enum Command {
     Undelete(Selection),
 }
 
+/// Starts a backup, and waits for all its copies unless `detach`.
+pub async fn run_now(
+    policy: &types::Policy,
+    shrinkage: Shrinkage,
+    full: bool,
+    detach: bool,
+    client: &client::Client,
+    invocation: &mut Invocation,
+) -> Result<(), CliError> {
+    let started = client.run_backup(policy.id, shrinkage, full).await?;
+    let name = JobName::backup(started.id);
+    match (policy.targets.len() == 1, detach) {
+        (true, true) => job::show(&client.job(&name).await?, client, &mut invocation.output).await,
+        (true, false) => job::wait(&name, client, &mut invocation.output).await,
+        (false, _) => Box::pin(copies::follow(policy, &started, !detach, client, invocation)).await,
+    }
+}
+
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     match command {
         Command::Run { policy, full, accept_shrunk, detach } => {
             let policy = client.policy(&policy).await?;
             let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };
-            let started = client.run_backup(policy.id, shrinkage, full).await?;
-            let name = JobName::backup(started.id);
-            match (policy.targets.len() == 1, detach) {
-                (true, true) => job::show(&client.job(&name).await?, &client, &mut invocation.output).await,
-                (true, false) => job::wait(&name, &client, &mut invocation.output).await,
-                (false, _) => Box::pin(copies::follow(&policy, &started, !detach, &client, invocation)).await,
-            }
+            Box::pin(run_now(&policy, shrinkage, full, detach, &client, invocation)).await
         }
         Command::List(arguments) => arguments.run(&client, &mut invocation.output).await,
         Command::Hold(backups) => backups.edit(Edit::Hold, &client, &mut invocation.output).await,

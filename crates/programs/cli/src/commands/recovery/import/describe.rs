@@ -64,6 +64,20 @@ pub fn summary(job: &RestoreJob) -> Option<String> {
         let target = format!("{} from {origin}", destination(job));
         return Some(rollback::describe(changes, &format!("restore {target}"), &format!("restored {target}")));
     }
+    if let Some(standby) = &job.standby {
+        let time = text::time_of(standby.served_time).map(text::exact_time)?;
+        let mut lines = match job.phase() {
+            RestorePhase::Following => vec![format!("following {}; the files are as of {time}", job.url)],
+            RestorePhase::Finished => {
+                [vec![format!("promoted; the files are as of {time}")], recovery_notes(job)].concat()
+            }
+            _ => return None,
+        };
+        if !standby.unsent_snapshot.is_empty() && job.phase() == RestorePhase::Following {
+            lines.push(format!("the files that this cluster had are in snapshot {}", standby.unsent_snapshot));
+        }
+        return Some(lines.join("\n"));
+    }
     match (job.phase(), &job.scope) {
         (RestorePhase::Finished, Some(restore_job::Scope::Path(_))) => {
             Some(format!("{restored} to {}", destination(job)))
@@ -123,6 +137,11 @@ pub fn value(job: &RestoreJob) -> Value {
         "tiered_bytes": job.tiered_bytes,
         "configuration_time": text::time_of(job.configuration_time).map(text::exact_time),
         "incomplete": job.incomplete,
+        "standby": job.standby.as_ref().map(|standby| json!({
+            "recovery_point": text::time_of(standby.served_time).map(text::exact_time),
+            "caught_up": text::time_of(standby.caught_up_time).map(text::exact_time),
+            "unsent_snapshot": Some(&standby.unsent_snapshot).filter(|name| !name.is_empty()),
+        })),
     });
     let changes = job.changes.as_ref().map_or_else(|| json!({}), rollback::changes_value);
     text::merged(text::merged(json!(copied(job.restored)), fields), changes)

@@ -1,8 +1,9 @@
-//! Jobs that restore into the cluster: `cluster recover` and `restore --to-cluster`. The result of
+//! Jobs that restore into the cluster: `cluster recover`, `cluster follow` and `restore --to-cluster`. The result of
 //! `snapshot restore` has the same form.
 
 mod describe;
 mod recover;
+pub mod standby;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -66,7 +67,8 @@ pub async fn wait(name: &JobName, until: Until, client: &Client, output: &mut Ou
     let mut warned = BTreeSet::new();
     let show = |described: &v1::Job| {
         let job: RestoreJob = described.unpack().unwrap_or_default();
-        if until == Until::Serving && job.phase() == RestorePhase::Recalling {
+        let is_following = job.standby.as_ref().is_some_and(|standby| standby.caught_up_time.is_some());
+        if until == Until::Serving && (job.phase() == RestorePhase::Recalling || is_following) {
             return ControlFlow::Break(());
         }
         let archived = job.archived_objects.iter().map(|name| format!("{}/{name} is archived", job.url));

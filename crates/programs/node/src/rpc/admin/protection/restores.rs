@@ -7,7 +7,7 @@ use import::ImportError;
 use import::in_place::undo_snapshot_name;
 use namespace::View;
 use tonic::{Request, Response, Status};
-use types::{SnapshotId, User, UserRole};
+use types::{ClusterRole, SnapshotId, User, UserRole};
 use wire::v1::restores_server::Restores;
 use wire::v1::start_restore_request::Scope;
 use wire::{RpcResult, v1};
@@ -40,8 +40,38 @@ impl Restores for AdminService {
             _ => Holders::ALL,
         };
         member.state.flush_holders(holders).await?;
+        let follows = matches!(request.get_ref().scope, Some(Scope::Follow(_)));
         let name = Box::pin(member.imports().start(principal, request.into_inner())).await;
-        read_job(member, name.map_err(ImportError::into_failure)?).await.map(Response::new)
+        let name = name.map_err(ImportError::into_failure)?;
+        if follows {
+            // The snapshot that a standby serves changes without a recall.
+            Box::pin(member.state.recall_all_leases()).await?;
+        }
+        read_job(member, name).await.map(Response::new)
+    }
+
+    async fn promote(&self, request: Request<v1::PromoteRequest>) -> RpcResult<v1::PromoteResponse> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let imports = member.imports();
+        if let Some(confinement) = member.config.confinement.of_caller(&request)
+            && let Some(credentials) = request.get_ref().credentials.clone()
+            && let Some(site) = imports.followed_site().await.map_err(ImportError::into_failure)?
+        {
+            confinement.check_site(&site.url, &site.settings, &credentials.into()).await?;
+        }
+        let promoted = Box::pin(imports.promote(principal, request.into_inner())).await;
+        Ok(Response::new(promoted.map_err(ImportError::into_failure)?))
+    }
+
+    async fn demote(&self, request: Request<v1::DemoteRequest>) -> RpcResult<v1::DemoteResponse> {
+        let member = self.daemon.member()?;
+        let principal = principal(&request)?;
+        let imports = member.imports();
+        Box::pin(imports.demote(principal.clone(), ClusterRole::Demoting)).await.map_err(ImportError::into_failure)?;
+        Box::pin(member.state.recall_all_leases()).await?;
+        Box::pin(imports.demote(principal, ClusterRole::Demoted)).await.map_err(ImportError::into_failure)?;
+        Ok(Response::new(v1::DemoteResponse {}))
     }
 
     async fn start_from_snapshot(&self, request: Request<v1::StartFromSnapshotRequest>) -> RpcResult<v1::Job> {

@@ -1,0 +1,140 @@
+//! `holdfast cluster follow`, `promote` and `demote`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use client::{Client, ClientError};
+use runtime::Clock;
+use serde_json::json;
+use types::{Shrinkage, Timestamp};
+use wire::JobName;
+use wire::v1::{self, start_restore_request};
+
+use super::{Until, wait};
+use crate::commands::cluster::job;
+use crate::commands::protection::backup;
+use crate::commands::protection::site::SiteOptions;
+use crate::commands::recovery::repo::open::RepositoryOptions;
+use crate::error::CliError;
+use crate::invocation::Invocation;
+use crate::ui::output::notify;
+use crate::ui::text;
+
+/// How often, and how many times, a demotion looks whether the journals have all changes.
+const JOURNAL_POLL: Duration = Duration::from_millis(250);
+const JOURNAL_POLLS_MAX: u32 = 120;
+
+/// Arguments of `cluster follow`.
+#[derive(Debug, Args)]
+#[command(mut_arg("at_commit", |arg| arg.hide(true)), mut_arg("version_at", |arg| arg.hide(true)))]
+#[command(mut_arg("deleted", |arg| arg.hide(true)))]
+pub struct Follow {
+    #[command(flatten)]
+    repository: RepositoryOptions,
+    /// Follow this policy; required if the repository has several
+    #[arg(long)]
+    policy: Option<String>,
+    /// Start the job and return, rather than wait until the standby is up to date
+    #[arg(long)]
+    detach: bool,
+}
+
+/// Arguments of `cluster promote`.
+#[derive(Debug, Args)]
+pub struct Promote {
+    /// Only say how old the data is
+    #[arg(long)]
+    dry_run: bool,
+    /// Give up the changes that the standby cannot apply; on a demoted cluster, do not check that it still owns its sites
+    #[arg(long)]
+    force: bool,
+    /// Read credentials that may write from this file [default: the environment, or else those of `cluster follow`]
+    #[arg(long, value_name = "FILE")]
+    credentials_file: Option<PathBuf>,
+    /// Use this AWS profile [default: AWS_PROFILE]
+    #[arg(long, value_name = "NAME")]
+    profile: Option<String>,
+}
+
+pub async fn follow(arguments: Follow, invocation: &mut Invocation) -> Result<(), CliError> {
+    let Follow { repository, policy, detach } = arguments;
+    if repository.deleted {
+        return Err(CliError::usage("a standby does not follow deleted backups"));
+    }
+    let client = invocation.connect().await?;
+    let follow = v1::FollowRepository { policy: policy.unwrap_or_default(), has_kit: repository.kit()?.is_some() };
+    let started =
+        client.start_restore(repository.grant(None, start_restore_request::Scope::Follow(follow)).await?).await?;
+    if detach {
+        return job::show(&started, &client, &mut invocation.output).await;
+    }
+    wait(&job::name(&started)?, Until::Serving, &client, &mut invocation.output).await
+}
+
+pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    let jobs = client.unresolved_jobs().await?;
+    let mut restores = jobs.iter().filter(|job| !job.has_ended()).filter_map(v1::Job::unpack::<v1::RestoreJob>);
+    let followed = restores.find(|job| job.standby.is_some());
+    let credentials = followed.map(|job| arguments.credentials(&job.url)).transpose()?.flatten();
+    let Promote { dry_run, force, .. } = arguments;
+    let response = client.promote(v1::PromoteRequest { dry_run, force, credentials }).await?;
+    let output = &mut invocation.output;
+    let (Some(served), Some(newest)) = (text::time_of(response.served_time), text::time_of(response.newest_time))
+    else {
+        let line = if dry_run { "the cluster would become writable again" } else { "the cluster is writable again" };
+        return output.summary(line, &json!({ "writable": !dry_run }));
+    };
+    let age = text::between(newest, Timestamp { seconds: Clock::real().wall().seconds, nanoseconds: 0 });
+    let [served, newest] = [served, newest].map(text::exact_time);
+    let line = format!("the newest recovery point is {newest}, {age} ago; the standby has applied that of {served}");
+    if dry_run {
+        return output.result(line, &json!({ "recovery_point": newest, "applied": served }));
+    }
+    notify(output.format(), &line);
+    let name: JobName = response.job.parse().map_err(|_| ClientError::missing("promote the cluster", "job"))?;
+    wait(&name, Until::Ended, &client, output).await
+}
+
+impl Promote {
+    /// Returns `None` if neither an option nor the environment names credentials.
+    fn credentials(&self, url: &str) -> Result<Option<v1::SiteCredentials>, CliError> {
+        let is_given = self.credentials_file.is_some() || self.profile.is_some();
+        let options = SiteOptions::with_credentials(self.credentials_file.clone(), self.profile.clone());
+        match options.credentials(&url.parse()?) {
+            Ok(credentials) => Ok(Some(credentials.into())),
+            Err(error) if is_given => Err(error.into()),
+            Err(_) => Ok(None),
+        }
+    }
+}
+
+pub async fn demote(invocation: &mut Invocation) -> Result<(), CliError> {
+    let client = invocation.connect().await?;
+    client.demote().await?;
+    let advice = "the cluster is read-only; do not promote the standby before this command has succeeded";
+    notify(invocation.output.format(), &advice);
+    wait_for_journals(&client).await?;
+    for policy in client.policies().await? {
+        // A backup that is running may lack the last changes.
+        for open in policy.targets.iter().filter_map(|target| target.open_job) {
+            job::watch(&JobName::backup(open), &client, &invocation.output).await?;
+        }
+        Box::pin(backup::run_now(&policy, Shrinkage::Reject, false, false, &client, invocation)).await?;
+    }
+    notify(invocation.output.format(), &"all changes are backed up: run `holdfast cluster promote` on the standby");
+    Ok(())
+}
+
+/// An interval that is later than the backup would keep the standby from using that backup as its base.
+async fn wait_for_journals(client: &Client) -> Result<(), CliError> {
+    for _ in 0..JOURNAL_POLLS_MAX {
+        let exposures = client.schedule_status().await?.exposures;
+        if !exposures.iter().any(|exposure| exposure.continuous && exposure.changed && exposure.problem.is_none()) {
+            break;
+        }
+        Clock::real().sleep(JOURNAL_POLL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! Keeps the settings that decide who may read a standby equal to those of the primary's last backup.
+
+use std::collections::BTreeMap;
+
+use backup::{Configuration, SHARE_LINK};
+use control::secrets::SharedSecret;
+use namespace::{StoreError, View};
+use repo::{Listed, Repository};
+use serde_json::Value;
+use types::{
+    Blocklist, ClusterId, Condition, Export, FormerId, Issuance, LocalGroup, LocalUser, Record, RecordUpdate,
+    RecordWrite, Stored, User,
+};
+
+use super::records::saved_records;
+use crate::grant::Grant;
+use crate::{ImportContext, ImportError};
+
+/// The kinds whose records are added, changed and deleted. The rest of the configuration waits for a promotion.
+const KINDS: [&str; 6] = [LocalGroup::KIND, LocalUser::KIND, FormerId::KIND, Blocklist::KIND, Export::KIND, SHARE_LINK];
+/// Records per proposal.
+const RECORDS_PER_BATCH: usize = 64;
+
+/// Applies a saved configuration. Running it again changes nothing.
+pub async fn mirror(
+    context: &ImportContext,
+    saved: &Configuration,
+    repository: &Repository<Listed>,
+    grant: &Grant,
+) -> Result<(), ImportError> {
+    let view = context.view().await?;
+    let read = move || {
+        let records = KINDS.map(|kind| view.raw_records(kind, "").collect::<Result<Vec<_>, _>>());
+        Ok::<_, StoreError>((records.into_iter().collect::<Result<Vec<_>, _>>()?, Local::read(&view)?))
+    };
+    let (records, local) = runtime::blocking(read).await?;
+    let secrets = saved.secrets(repository.id(), &grant.private);
+    for id in Vec::from_iter(saved_records::<LocalUser>(saved).filter_map(|(_, user)| user.secret)) {
+        let is_known = local.accounts.iter().any(|account| account.value.secret == Some(id));
+        if let Some(hash) = secrets.get(&SharedSecret::Smb(id)).filter(|_| !is_known) {
+            context.host.distribute(SharedSecret::Smb(id), hash.clone().into_bytes()).await?;
+        }
+    }
+    let mut writes = local.revocations(saved, context.cluster).writes;
+    for (kind, present) in KINDS.into_iter().zip(records) {
+        let mut wanted = local.wanted(saved, kind);
+        for Stored { name, value, .. } in present {
+            if wanted.get(&name) == serde_json::from_slice::<Value>(&value).ok().as_ref() {
+                wanted.remove(&name);
+            } else if !wanted.contains_key(&name) && !saved.records_left_out.contains_key(kind) {
+                writes.push(RecordWrite { kind: kind.to_owned(), name, condition: Condition::Any, value: None });
+            }
+        }
+        writes.extend(wanted.into_iter().map(|(name, value)| RecordWrite {
+            kind: kind.to_owned(),
+            name,
+            condition: Condition::Any,
+            value: Some(value.to_string().into()),
+        }));
+    }
+    for batch in writes.chunks(RECORDS_PER_BATCH) {
+        context.state.propose(cluster::accounts::changed(RecordUpdate { writes: batch.to_vec(), audit: None })).await?;
+    }
+    Ok(())
+}
+
+/// The records of this cluster that influence what is written.
+struct Local {
+    exports: Vec<Stored<Export>>,
+    accounts: Vec<Stored<LocalUser>>,
+    users: Vec<Stored<User>>,
+}
+
+impl Local {
+    fn read(view: &View) -> Result<Self, StoreError> {
+        Ok(Self { exports: view.records()?, accounts: view.records()?, users: view.records()? })
+    }
+
+    /// Returns the documents of a kind by name. An export keeps the SMB address that it has in this cluster.
+    fn wanted(&self, saved: &Configuration, kind: &str) -> BTreeMap<String, Value> {
+        if kind != Export::KIND {
+            let records = saved.records.iter().filter(|record| record.kind == kind);
+            return records.filter_map(|record| Some((record.name.clone(), record.json().parse().ok()?))).collect();
+        }
+        let localize = |(name, export): (&str, Export)| {
+            let own = self.exports.iter().find(|own| own.value.id == export.id);
+            let export = Export { smb_address: own.and_then(|own| own.value.smb_address), ..export };
+            Some((name.to_owned(), serde_json::to_value(export).ok()?))
+        };
+        saved_records(saved).filter_map(localize).collect()
+    }
+
+    /// On a former primary: revokes the users whose certificates the new primary has inherited and revoked.
+    fn revocations(&self, saved: &Configuration, cluster: ClusterId) -> RecordUpdate {
+        let mut update = RecordUpdate::default();
+        let saved: BTreeMap<_, User> = saved_records(saved).collect();
+        for Stored { name, value: user, modified, .. } in self.users.iter().filter(|user| !user.value.revoked) {
+            let issuance = Issuance { cluster, generation: user.generation };
+            let is_same =
+                |other: &User| other.inherited.iter().any(|its| *its == issuance || user.inherited.contains(its));
+            if saved.get(name.as_str()).is_some_and(|other| other.revoked && is_same(other)) {
+                update = update.put(name, &User { revoked: true, ..user.clone() }, Condition::Unchanged(*modified));
+            }
+        }
+        update
+    }
+}

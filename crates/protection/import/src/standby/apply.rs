@@ -1,0 +1,313 @@
+//! Applies a [`Difference`] to the head (docs/protocols/protection-standby.md#applying-a-difference).
+//!
+//! Each phase reads the head before it changes it, so the same difference can be applied again after any interruption.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use control::optional;
+use namespace::{StoredContent, View};
+use repo::sort::{Sortable, Sorted, SortedReader, SpillDir};
+use repo::{Backup, BlockReader, ExtentRecord, InodeRecord, WriterKeys};
+use runtime::FileError;
+use types::{
+    Anchor, Content, ErrorKind, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, Name, NewExtent, OperationError,
+    StandbyStep,
+};
+
+use super::difference::{
+    Change, Difference, EntryChange, ExtentChange, InodeChange, has_attributes, is_same, piece_at, sorter, xattrs,
+};
+use crate::copy::fetch::{Payload, Wanted, fetch, read_options};
+use crate::copy::session::{NewBlock, Publisher};
+use crate::copy::{XATTRS_PER_STEP, new_inode, placement};
+use crate::job::{Job, PathFailure};
+use crate::plan::{UNIT_BYTES, UNIT_ROWS};
+use crate::{ImportContext, ImportError};
+
+/// Returns the steps that carry out one change, given the head and the salt of temporary names. Blocks.
+type Planner<T> = fn(&View, &T, u64) -> Result<Vec<ImportStep>, ImportError>;
+
+/// Makes the head equal to the target of `difference`, whose blocks `source` has. Returns the bytes that it has downloaded.
+pub async fn run(
+    context: &ImportContext,
+    job: &Job,
+    source: &Backup,
+    difference: &Difference,
+    spill: &Arc<SpillDir>,
+) -> Result<u64, ImportError> {
+    let salt = job.standby.as_ref().map_or(0, |standby| standby.salt);
+    let applier = Applier { context, source, spill, salt, session: Publisher::open(context, job).await? };
+    let result = Box::pin(applier.apply(difference)).await;
+    applier.session.close().await;
+    result
+}
+
+struct Applier<'a> {
+    context: &'a ImportContext,
+    source: &'a Backup,
+    spill: &'a Arc<SpillDir>,
+    salt: u64,
+    session: Publisher<'a>,
+}
+
+/// The changes of a pass that the cluster has rejected.
+struct Rejected<T> {
+    changes: Sorted<T>,
+    count: u64,
+    first: OperationError,
+}
+
+/// An extent that a file lacks.
+struct Missing {
+    lin: Lin,
+    offset: u64,
+    key: placement::PlacementKey,
+    wanted: Wanted,
+}
+
+/// The changes to the data of one file.
+#[derive(Default)]
+struct Write {
+    dropped: Vec<u64>,
+    inline: Option<Bytes>,
+    extents: Vec<NewExtent>,
+}
+
+impl Applier<'_> {
+    async fn apply(&self, difference: &Difference) -> Result<u64, ImportError> {
+        self.repeat(&difference.entries, free_name).await?;
+        self.repeat(&difference.inodes, place_inode).await?;
+        self.repeat(&difference.entries, remove_name).await?;
+        let mut extents = difference.extents.read().await?;
+        let mut fetched = 0;
+        loop {
+            let page = next_page(&mut extents, |change| change.value.map_or(0, |extent| extent.length.into())).await?;
+            if page.is_empty() {
+                return Ok(fetched);
+            }
+            fetched += Box::pin(self.write(page)).await?;
+        }
+    }
+
+    /// Carries out changes, and repeats the rejected ones for as long as others succeed. That finds an order in which
+    /// parents precede their entries, no move forms a cycle, and only empty directories are removed.
+    async fn repeat<T: Sortable>(&self, changes: &Sorted<T>, plan: Planner<T>) -> Result<(), ImportError> {
+        let mut left = Box::pin(self.pass(changes, plan)).await?;
+        while let Some(before) = left {
+            left = Box::pin(self.pass(&before.changes, plan)).await?;
+            if let Some(stuck) = left.as_ref().filter(|left| left.count == before.count) {
+                return Err(stuck.first.clone().into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn pass<T: Sortable>(
+        &self,
+        changes: &Sorted<T>,
+        plan: Planner<T>,
+    ) -> Result<Option<Rejected<T>>, ImportError> {
+        let mut reader = changes.read().await?;
+        let mut rejected = sorter(self.spill);
+        let mut count = 0;
+        let mut first = None;
+        loop {
+            let page = next_page(&mut reader, |change| change.memory_size() as u64).await?;
+            if page.is_empty() {
+                return Ok(first.map(|first| Rejected { changes: rejected.finish(), count, first }));
+            }
+            let view = self.context.view().await?;
+            let salt = self.salt;
+            let plan_all = move || {
+                let steps = page.iter().map(|change| plan(&view, change, salt)).collect::<Result<Vec<_>, _>>();
+                steps.map(|steps| (page, steps))
+            };
+            let (page, steps) = runtime::blocking(plan_all).await?;
+            for (change, rejection) in page.into_iter().zip(self.session.apply(steps).await?) {
+                let Some(error) = rejection else { continue };
+                first.get_or_insert(error);
+                count += 1;
+                rejected.push(change).await?;
+            }
+        }
+    }
+
+    /// Applies some extents, and returns the bytes that it has downloaded.
+    async fn write(&self, page: Vec<ExtentChange>) -> Result<u64, ImportError> {
+        let view = self.context.view().await?;
+        let keys = self.source.keys().clone();
+        let (mut writes, missing) = runtime::blocking(move || compare_extents(&view, &page, &keys)).await?;
+        let reader = BlockReader::new(self.source.clone(), Vec::new(), read_options());
+        let (payloads, costs) = fetch(&reader, missing.iter().map(|missing| missing.wanted).collect()).await?;
+        let mut blocks = Vec::new();
+        let mut owners = Vec::new();
+        for (Missing { lin, offset, key, .. }, payload) in missing.into_iter().zip(payloads) {
+            match payload.map_err(|failure| unreadable(lin, &failure))? {
+                Payload::Inline(bytes) => writes.entry(lin).or_default().inline = Some(bytes),
+                Payload::Block(encoded) => {
+                    blocks.push(NewBlock { offset, key, encoded });
+                    owners.push(lin);
+                }
+            }
+        }
+        for (lin, extent) in owners.into_iter().zip(self.session.put(blocks).await?) {
+            writes.entry(lin).or_default().extents.push(extent);
+        }
+        let steps = writes.into_iter().map(|(lin, write)| vec![write.into_step(lin)]).collect();
+        match self.session.apply(steps).await?.into_iter().flatten().next() {
+            Some(rejection) => Err(rejection.into()),
+            None => Ok(costs.bytes_fetched),
+        }
+    }
+}
+
+impl Write {
+    fn into_step(self, lin: Lin) -> ImportStep {
+        let content = match self.inline {
+            Some(bytes) => Content::Inline(bytes),
+            None if self.extents.is_empty() => Content::Empty,
+            None => Content::Extents(self.extents),
+        };
+        ImportStep::Standby(StandbyStep::Write { lin, dropped: self.dropped, content })
+    }
+}
+
+async fn next_page<T: Sortable>(reader: &mut SortedReader<T>, size: impl Fn(&T) -> u64) -> Result<Vec<T>, FileError> {
+    let mut page = Vec::new();
+    let mut bytes = 0;
+    while page.len() < UNIT_ROWS
+        && bytes < UNIT_BYTES
+        && let Some(change) = reader.next().await?
+    {
+        bytes += size(&change);
+        page.push(change);
+    }
+    Ok(page)
+}
+
+/// Returns the name under which an inode waits after it has lost `name` to another.
+fn temporary_name(name: &Name, salt: u64) -> Name {
+    let hash = blake3::Hasher::new().update(&salt.to_be_bytes()).update(name.as_bytes()).finalize();
+    Name::new(format!(".holdfast-standby-{}", hash.to_hex())).expect("hexadecimal digits make a valid name")
+}
+
+fn lookup(view: &View, parent: Lin, name: &Name) -> Result<Option<Lin>, ImportError> {
+    Ok(optional(view.lookup(parent, name))?.map(|entry| entry.lin))
+}
+
+/// Renames an entry whose name another inode gets. It is not removed yet, because its inode may get another name.
+fn free_name(view: &View, change: &EntryChange, salt: u64) -> Result<Vec<ImportStep>, ImportError> {
+    let Change { key: (Reverse(parent), name), value: Some(wanted) } = change else { return Ok(Vec::new()) };
+    if lookup(view, *parent, name)?.is_none_or(|lin| lin == wanted.lin) {
+        return Ok(Vec::new());
+    }
+    let rename = StandbyStep::Rename { parent: *parent, from: name.clone(), to: temporary_name(name, salt) };
+    Ok(vec![ImportStep::Standby(rename)])
+}
+
+/// Removes an entry that is deleted, or that [`free_name`] has renamed.
+fn remove_name(view: &View, change: &EntryChange, salt: u64) -> Result<Vec<ImportStep>, ImportError> {
+    let (Reverse(parent), name) = &change.key;
+    let name = if change.value.is_some() { temporary_name(name, salt) } else { name.clone() };
+    let exists = lookup(view, *parent, &name)?.is_some();
+    Ok(Vec::from_iter(exists.then_some(ImportStep::Standby(StandbyStep::Remove { parent: *parent, name }))))
+}
+
+/// Creates or updates an inode, and gives it its new names.
+fn place_inode(view: &View, change: &InodeChange, _: u64) -> Result<Vec<ImportStep>, ImportError> {
+    let (is_file, lin) = change.key;
+    let record = change.value.record.as_ref();
+    let mut links = change.value.links.iter();
+    let mut steps = match (optional(view.file(lin))?, record) {
+        (Some(local), Some(record)) => update(view, &local, record)?,
+        (Some(_), None) => Vec::new(),
+        (None, Some(record)) => create(lin, record, links.next().ok_or_else(|| inconsistent(lin, "has no name"))?),
+        (None, None) => return Err(inconsistent(lin, "has no attributes")),
+    };
+    for (parent, name) in links.cloned() {
+        if lookup(view, parent, &name)? == Some(lin) {
+            continue;
+        }
+        steps.push(match is_file {
+            true => ImportStep::Link { lin, size: record.map_or(0, |record| record.size), parent, name },
+            false => ImportStep::Standby(StandbyStep::MoveDirectory { lin, parent, name }),
+        });
+    }
+    Ok(steps)
+}
+
+/// A file starts as one hole.
+fn create(lin: Lin, record: &InodeRecord, (parent, name): &(Lin, Name)) -> Vec<ImportStep> {
+    let inode = new_inode(record, Content::Empty);
+    let create = ImportStep::Create { lin, inode, ctime: record.ctime, anchor: Anchor::Entry(*parent, name.clone()) };
+    let rest = record.xattrs.chunks(XATTRS_PER_STEP).skip(1);
+    std::iter::once(create).chain(rest.map(|xattrs| ImportStep::AddXattrs { lin, xattrs: xattrs.to_vec() })).collect()
+}
+
+fn update(view: &View, local: &namespace::File, record: &InodeRecord) -> Result<Vec<ImportStep>, ImportError> {
+    let lin = local.attributes.lin;
+    let has_other_target = matches!(&local.content, StoredContent::Target(target) if *target != record.target);
+    if local.attributes.kind != record.kind || has_other_target {
+        let message = format!("inode {lin} is another file in the repository: follow it with an empty cluster");
+        return Err(ImportError::rejected(ErrorKind::Conflict, message));
+    }
+    let mut steps = Vec::new();
+    if local.attributes.nlink == 0 || !has_attributes(&local.attributes, record) {
+        let InodeRecord { mode, uid, gid, size, atime, mtime, ctime, .. } = *record;
+        steps.push(StandbyStep::Update { lin, mode, uid, gid, size, atime, mtime, ctime });
+    }
+    let mut present = BTreeMap::from_iter(xattrs(view, &local.attributes)?);
+    let differing = record.xattrs.iter().filter(|(name, value)| present.remove(name).as_ref() != Some(value));
+    let set: Vec<_> = differing.map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
+    // Removals come first, because the number of attributes is limited.
+    let changes: Vec<_> = present.into_keys().map(|name| (name, None)).chain(set).collect();
+    steps.extend(changes.chunks(XATTRS_PER_STEP).map(|xattrs| StandbyStep::SetXattrs { lin, xattrs: xattrs.to_vec() }));
+    Ok(steps.into_iter().map(ImportStep::Standby).collect())
+}
+
+/// Returns the extents to drop from each file, and those to download. Blocks.
+fn compare_extents(
+    view: &View,
+    page: &[ExtentChange],
+    keys: &WriterKeys,
+) -> Result<(BTreeMap<Lin, Write>, Vec<Missing>), ImportError> {
+    let mut writes = BTreeMap::<Lin, Write>::new();
+    let mut missing = Vec::new();
+    for &Change { key: (lin, offset), value } in page {
+        // The extents of a deleted file have no tombstones.
+        let file = optional(view.attributes(lin))?.filter(|file| file.nlink > 0 && file.kind == FileKind::File);
+        let Some(file) = file else { continue };
+        match (piece_at(view, lin, offset)?, value) {
+            (None, None) => {}
+            (Some(_), None) => writes.entry(lin).or_default().dropped.push(offset),
+            (Some(piece), Some(extent)) if is_same(&piece, &extent, keys) => {}
+            (_, Some(extent)) => {
+                let parent = view.links_of(&file)?.first().map(|(parent, _)| *parent);
+                let wanted = Wanted { extent, is_inline: is_entire_small_file(&extent, file.size) };
+                missing.push(Missing { lin, offset, key: placement(lin, parent, file.size, offset), wanted });
+            }
+        }
+    }
+    Ok((writes, missing))
+}
+
+fn is_entire_small_file(extent: &ExtentRecord, size: u64) -> bool {
+    u64::from(extent.length) == size && extent.length as usize <= INLINE_LENGTH_MAX
+}
+
+fn inconsistent(lin: Lin, what: &str) -> ImportError {
+    ImportError::rejected(ErrorKind::Corrupt, format!("the new inode {lin} {what} in the repository"))
+}
+
+fn unreadable(lin: Lin, failure: &PathFailure) -> ImportError {
+    let (kind, reason) = match failure {
+        PathFailure::Damaged(reason) => (ErrorKind::Corrupt, reason.as_str()),
+        PathFailure::Unreadable => (ErrorKind::Corrupt, "the backup lacks it"),
+        PathFailure::Archived => (ErrorKind::Unavailable, "its object is archived, and must be thawed"),
+        PathFailure::Rejected(kind, reason) => (*kind, reason.as_str()),
+    };
+    ImportError::rejected(kind, format!("cannot read the data of inode {lin}: {reason}"))
+}

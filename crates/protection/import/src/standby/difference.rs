@@ -1,0 +1,382 @@
+//! The rows in which a recovery point differs from the head, sorted for [`apply`](super::apply), in bounded memory.
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use backup::{Item, Piece, Pieces};
+use control::optional;
+use namespace::{DirectoryEntry, Failure, View};
+use repo::sort::{Sortable, Sorted, Sorter, SpillDir};
+use repo::{Backup, EntryRecord, ExtentRecord, ExtentRow, InodeRecord, RowStream, WriterKeys};
+use runtime::FileError;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use types::{Attributes, Epoch, FileKind, Lin, Name};
+
+use crate::ImportError;
+
+/// Memory of each of the four sorters.
+const SORT_BYTES: usize = 16 << 20;
+/// Local rows that are read at once.
+const PAGE: usize = 1024;
+
+/// The new value of a key. Changes are ordered by their keys alone.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Change<K, V> {
+    pub key: K,
+    pub value: V,
+}
+
+/// An entry, by directory and name. New directories tend to be deeper, and their entries must be removed first.
+pub type EntryChange = Change<(Reverse<Lin>, Name), Option<EntryRecord>>;
+/// An extent, by file and offset.
+pub type ExtentChange = Change<(Lin, u64), Option<ExtentRecord>>;
+/// An inode, by whether it is not a directory, and by LIN.
+pub type InodeChange = Change<(bool, Lin), Inode>;
+
+/// What changes of an inode. One that is deleted only loses its entries.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Inode {
+    /// Its attributes, if they change.
+    pub record: Option<InodeRecord>,
+    /// The names that it gains.
+    pub links: Vec<(Lin, Name)>,
+}
+
+/// A value that may own memory.
+pub trait Value: Clone + Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// Returns an estimate in bytes, including the name in its key.
+    fn heap_size(&self) -> usize {
+        64
+    }
+}
+
+impl Value for Option<EntryRecord> {}
+impl Value for Option<ExtentRecord> {}
+
+impl Value for Inode {
+    fn heap_size(&self) -> usize {
+        let links = self.links.iter().map(|link| size_of_val(link) + link.1.as_bytes().len());
+        self.record.as_ref().map_or(0, InodeRecord::variable_length) + links.sum::<usize>()
+    }
+}
+
+impl<K: Ord, V> PartialEq for Change<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.key == other.key
+    }
+}
+
+impl<K: Ord, V> Eq for Change<K, V> {}
+
+impl<K: Ord, V> PartialOrd for Change<K, V> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl<K: Ord, V> Ord for Change<K, V> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.key.cmp(&other.key)
+    }
+}
+
+impl<K: Ord + Clone + Serialize + DeserializeOwned + Send + Sync + 'static, V: Value> Sortable for Change<K, V> {
+    fn memory_size(&self) -> usize {
+        size_of::<Self>() + self.value.heap_size()
+    }
+}
+
+/// Returns an empty sorter for changes.
+pub fn sorter<T: Sortable>(spill: &Arc<SpillDir>) -> Sorter<T> {
+    Sorter::new(spill, SORT_BYTES)
+}
+
+/// All changes from the head to a recovery point.
+pub struct Difference {
+    pub entries: Sorted<EntryChange>,
+    pub inodes: Sorted<InodeChange>,
+    pub extents: Sorted<ExtentChange>,
+}
+
+/// A snapshot that equals an earlier backup of the same set.
+pub struct Earlier {
+    pub view: View,
+    pub epoch: Epoch,
+}
+
+impl Difference {
+    /// Collects the rows of some entries of a journal.
+    pub async fn of_journal(rows: &Backup, spill: &Arc<SpillDir>) -> Result<Self, ImportError> {
+        let mut builder = Builder::new(spill);
+        let mut inodes = rows.inodes().await?;
+        while let Some(mut versions) = inodes.next_versions().await? {
+            if let Some((lin, record)) = versions.pop().and_then(|row| Some((row.lin, row.inode?))) {
+                builder.inode(lin, record).await?;
+            }
+        }
+        let mut entries = rows.entries().await?;
+        while let Some(mut versions) = entries.next_versions().await? {
+            if let Some(row) = versions.pop() {
+                builder.entry(row.parent, row.name, row.entry).await?;
+            }
+        }
+        let mut extents = rows.extents().await?;
+        while let Some(mut versions) = extents.next_versions().await? {
+            if let Some(row) = versions.pop() {
+                builder.extent(row.lin, row.offset, row.extent).await?;
+            }
+        }
+        Ok(builder.finish(spill).await?)
+    }
+
+    /// Compares all rows of a backup with `view`. Blocks between its reads of the repository.
+    pub async fn of_backup(
+        backup: &Backup,
+        view: &View,
+        earlier: Option<&Earlier>,
+        spill: &Arc<SpillDir>,
+    ) -> Result<Self, ImportError> {
+        backup.prefetch().await?;
+        let mut comparison = Comparison { backup, view, earlier, builder: Builder::new(spill) };
+        comparison.inodes().await?;
+        comparison.entries().await?;
+        Ok(comparison.builder.finish(spill).await?)
+    }
+}
+
+struct Builder {
+    entries: Sorter<EntryChange>,
+    /// An inode has one item for its attributes, and one for each name.
+    inodes: Sorter<InodeChange>,
+    extents: Sorter<ExtentChange>,
+}
+
+impl Builder {
+    fn new(spill: &Arc<SpillDir>) -> Self {
+        Self { entries: sorter(spill), inodes: sorter(spill), extents: sorter(spill) }
+    }
+
+    async fn inode(&mut self, lin: Lin, record: InodeRecord) -> Result<(), FileError> {
+        let key = (record.kind != FileKind::Directory, lin);
+        self.inodes.push(Change { key, value: Inode { record: Some(record), links: Vec::new() } }).await
+    }
+
+    async fn entry(&mut self, parent: Lin, name: Name, entry: Option<EntryRecord>) -> Result<(), FileError> {
+        if let Some(EntryRecord { lin, kind }) = entry {
+            let value = Inode { record: None, links: vec![(parent, name.clone())] };
+            self.inodes.push(Change { key: (kind != FileKind::Directory, lin), value }).await?;
+        }
+        self.entries.push(Change { key: (Reverse(parent), name), value: entry }).await
+    }
+
+    async fn extent(&mut self, lin: Lin, offset: u64, extent: Option<ExtentRecord>) -> Result<(), FileError> {
+        self.extents.push(Change { key: (lin, offset), value: extent }).await
+    }
+
+    async fn finish(self, spill: &Arc<SpillDir>) -> Result<Difference, FileError> {
+        let parts = self.inodes.finish();
+        let mut parts = parts.read().await?;
+        let mut inodes = sorter(spill);
+        while let Some(mut inode) = parts.next().await? {
+            while let Some(Change { value, .. }) = parts.next_if(|next| next.key == inode.key).await? {
+                inode.value.record = inode.value.record.or(value.record);
+                inode.value.links.extend(value.links);
+            }
+            inodes.push(inode).await?;
+        }
+        Ok(Difference { entries: self.entries.finish(), inodes: inodes.finish(), extents: self.extents.finish() })
+    }
+}
+
+struct Comparison<'a> {
+    backup: &'a Backup,
+    view: &'a View,
+    earlier: Option<&'a Earlier>,
+    builder: Builder,
+}
+
+/// The extents of a backup, with the next one read ahead.
+struct Extents {
+    rows: RowStream<ExtentRow>,
+    next: Option<ExtentRow>,
+}
+
+impl Extents {
+    /// Returns the next extent of a file, and skips those of lower LINs.
+    async fn next_of(&mut self, lin: Lin) -> Result<Option<ExtentRow>, ImportError> {
+        while self.next.as_ref().is_some_and(|row| row.lin <= lin) {
+            let row = std::mem::replace(&mut self.next, self.rows.next().await?);
+            if let Some(row) = row.filter(|row| row.lin == lin) {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Comparison<'_> {
+    async fn inodes(&mut self) -> Result<(), ImportError> {
+        let mut inodes = self.backup.inodes().await?;
+        let mut rows = self.backup.extents().await?;
+        let mut extents = Extents { next: rows.next().await?, rows };
+        loop {
+            let mut page = Vec::new();
+            let mut bytes = 0;
+            while page.len() < PAGE
+                && bytes < SORT_BYTES
+                && let Some(row) = inodes.next().await?
+            {
+                bytes += row.inode.as_ref().map_or(0, InodeRecord::variable_length);
+                page.extend(row.inode.map(|record| (row.lin, record)));
+            }
+            if page.is_empty() {
+                return Ok(());
+            }
+            let view = self.view.with_read_ahead(page.iter().map(|(lin, _)| *lin));
+            for (lin, record) in page {
+                let local = optional(view.file(lin))?.filter(|local| local.attributes.nlink > 0);
+                if record.kind == FileKind::File {
+                    let content = local.as_ref().map(|local| local.content.clone());
+                    let pieces = content.map(|content| Pieces::of_content(&view, Item::whole(lin), content));
+                    self.extents(lin, pieces.unwrap_or_else(|| Pieces::none(&view, lin)), &mut extents).await?;
+                }
+                let is_equal = match local {
+                    Some(local) => {
+                        has_attributes(&local.attributes, &record) && xattrs(&view, &local.attributes)? == record.xattrs
+                    }
+                    None => false,
+                };
+                if !is_equal {
+                    self.builder.inode(lin, record).await?;
+                }
+            }
+        }
+    }
+
+    async fn extents(&mut self, lin: Lin, mut local: Pieces, saved: &mut Extents) -> Result<(), ImportError> {
+        loop {
+            let row = saved.next_of(lin).await?;
+            let until = row.as_ref().map_or(u64::MAX, |row| row.offset);
+            while let Some(offset) = local.peek()?.map(Piece::offset).filter(|offset| *offset < until) {
+                local.take()?;
+                self.builder.extent(lin, offset, None).await?;
+            }
+            let Some(row) = row else { return Ok(()) };
+            let piece = if local.peek()?.map(Piece::offset) == Some(row.offset) { local.take()? } else { None };
+            if !piece.map_or(Ok(false), |piece| self.holds(&piece, &row))? {
+                self.builder.extent(lin, row.offset, row.extent).await?;
+            }
+        }
+    }
+
+    /// A part of a block is imported as a block of its own, whose digest differs. It is still right if neither the row nor
+    /// the piece has changed since an earlier backup.
+    fn holds(&self, piece: &Piece, row: &ExtentRow) -> Result<bool, Failure> {
+        if row.extent.is_some_and(|extent| is_same(piece, &extent, self.backup.keys())) {
+            return Ok(true);
+        }
+        match self.earlier.filter(|earlier| row.from <= earlier.epoch) {
+            Some(earlier) => Ok(piece_at(&earlier.view, row.lin, row.offset)?.as_ref() == Some(piece)),
+            None => Ok(false),
+        }
+    }
+
+    async fn entries(&mut self) -> Result<(), ImportError> {
+        let mut saved = self.backup.entries().await?;
+        let mut local = LocalEntries::new(self.view);
+        loop {
+            let row = saved.next().await?;
+            let mut is_equal = false;
+            let is_due =
+                |parent: Lin, name: &Name| row.as_ref().is_none_or(|row| (parent, name) <= (row.parent, &row.name));
+            while let Some((parent, entry)) = local.next_if(is_due)? {
+                match row.as_ref().filter(|row| (row.parent, &row.name) == (parent, &entry.name)) {
+                    Some(row) => is_equal = row.entry == Some(EntryRecord { lin: entry.lin, kind: entry.kind }),
+                    None => self.builder.entry(parent, entry.name, None).await?,
+                }
+            }
+            let Some(row) = row else { return Ok(()) };
+            if !is_equal {
+                self.builder.entry(row.parent, row.name, row.entry).await?;
+            }
+        }
+    }
+}
+
+/// All entries of a view, by directory and name.
+struct LocalEntries<'a> {
+    view: &'a View,
+    /// The last LIN that was examined; `None` after all.
+    examined: Option<Lin>,
+    /// The directories among those that are not listed completely, each with its last listed name.
+    directories: VecDeque<(Lin, Option<Name>)>,
+    page: VecDeque<(Lin, DirectoryEntry)>,
+}
+
+impl<'a> LocalEntries<'a> {
+    const fn new(view: &'a View) -> Self {
+        Self { view, examined: Some(Lin(0)), directories: VecDeque::new(), page: VecDeque::new() }
+    }
+
+    fn next_if(&mut self, is_due: impl Fn(Lin, &Name) -> bool) -> Result<Option<(Lin, DirectoryEntry)>, Failure> {
+        while self.page.is_empty() {
+            match (self.directories.pop_front(), self.examined) {
+                (Some((directory, after)), _) => self.list(directory, after.as_ref())?,
+                (None, Some(after)) => self.find_directories(after)?,
+                (None, None) => break,
+            }
+        }
+        Ok(self.page.pop_front_if(|(parent, entry)| is_due(*parent, &entry.name)))
+    }
+
+    fn list(&mut self, directory: Lin, after: Option<&Name>) -> Result<(), Failure> {
+        let entries = self.view.read_directory(directory, after, PAGE)?;
+        if let Some(last) = entries.get(PAGE - 1) {
+            self.directories.push_front((directory, Some(last.name.clone())));
+        }
+        self.page.extend(entries.into_iter().map(|entry| (directory, entry)));
+        Ok(())
+    }
+
+    fn find_directories(&mut self, after: Lin) -> Result<(), Failure> {
+        let lins = self.view.lins(Some(after), PAGE)?;
+        self.examined = lins.last().copied();
+        let view = self.view.with_read_ahead(lins.iter().copied());
+        for lin in lins {
+            let Attributes { kind, size, .. } = view.attributes(lin)?;
+            if kind == FileKind::Directory && size > 0 {
+                self.directories.push_back((lin, None));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether an inode has the attributes of a row, apart from those that follow from entries and extended attributes.
+pub fn has_attributes(local: &Attributes, saved: &InodeRecord) -> bool {
+    (local.kind, local.mode, local.uid, local.gid) == (saved.kind, saved.mode, saved.uid, saved.gid)
+        && (local.atime, local.mtime, local.ctime) == (saved.atime, saved.mtime, saved.ctime)
+        && (local.kind == FileKind::Directory || local.size == saved.size)
+}
+
+/// Returns the extended attributes of an inode, sorted by name. Blocks.
+pub fn xattrs(view: &View, inode: &Attributes) -> Result<Vec<(bytes::Bytes, bytes::Bytes)>, Failure> {
+    if inode.xattrs == 0 { Ok(Vec::new()) } else { view.xattrs(inode.lin) }
+}
+
+/// Returns the piece of a file that starts at `offset`. Blocks.
+pub fn piece_at(view: &View, lin: Lin, offset: u64) -> Result<Option<Piece>, Failure> {
+    let item = Item { lin, from: offset, until: offset.checked_add(1) };
+    optional(Pieces::new(view, item))?.map_or(Ok(None), |mut pieces| pieces.take())
+}
+
+/// Returns whether the digests prove that a piece has the data of an extent at the same offset.
+pub fn is_same(piece: &Piece, saved: &ExtentRecord, keys: &WriterKeys) -> bool {
+    let (length, block_offset, digest) = match piece {
+        Piece::Inline { bytes, .. } => (bytes.len(), 0, block::digest(bytes)),
+        Piece::Block(extent) => (extent.length as usize, extent.block_offset, extent.digest),
+    };
+    (length, block_offset, keys.keyed(&digest)) == (saved.length as usize, saved.block_offset, saved.digest)
+}

@@ -1,0 +1,316 @@
+//! Polls the repository, and takes the steps that lead to its newest recovery point.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use control::{CancelOnDrop, optional};
+use repo::sort::SpillDir;
+use repo::{Backup, BackupInfo, Interval, JournalCursor, Journals, Listed, RepoError, Repository};
+use runtime::blocking_future;
+use types::{ErrorKind, Revision, Timestamp};
+
+use super::difference::{Difference, Earlier};
+use super::{Base, Damage, Point, Served, Standby, Step, apply, snapshots};
+use crate::grant::Grant;
+use crate::job::{Job, Report, Source, Stage, Worker};
+use crate::prepare::read_configuration;
+use crate::{ImportContext, ImportError, configure, journal};
+
+/// The pause after a listing of the journal that had nothing new. Each costs two requests.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How soon a promotion ends that pause.
+const PROMOTION_POLL: Duration = Duration::from_millis(100);
+/// How often it looks for a new backup.
+const COMMIT_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often an idle standby records that it is still up to date.
+const IDLE_REPORT_SECONDS: u64 = 10;
+
+/// The node that follows the repository.
+pub struct Follower<'a> {
+    context: &'a ImportContext,
+    scratch: PathBuf,
+    worker: Worker,
+    grant: Grant,
+    /// The record as this node last wrote or read it.
+    job: Job,
+    standby: Standby,
+    repository: Repository<Listed>,
+    commits_listed: tokio::time::Instant,
+}
+
+/// Follows until the job is promoted or ends, or another node has taken over.
+pub async fn run(
+    context: &ImportContext,
+    scratch: PathBuf,
+    worker: Worker,
+    grant: Grant,
+    job: &Job,
+) -> Result<(), ImportError> {
+    let repository = grant.open(job, &context.clock).await?;
+    let standby = job.standby.clone().unwrap_or_default();
+    let commits_listed = context.clock.now();
+    let mut follower =
+        Follower { context, scratch, worker, grant, job: job.clone(), standby, repository, commits_listed };
+    loop {
+        match Box::pin(follower.poll()).await {
+            Err(ImportError::Superseded) => return Ok(()),
+            result => result?,
+        }
+    }
+}
+
+impl Follower<'_> {
+    async fn poll(&mut self) -> Result<(), ImportError> {
+        // This also reads what others have changed.
+        self.record(|_, _| {}).await?;
+        let now = self.context.state.view()?.state_time();
+        let journals = Box::pin(self.list()).await?;
+        let backup = self.standby.newest_backup(&self.repository)?.clone();
+        let listed = journals.as_ref().map_or(&[][..], Journals::intervals);
+        let step = self.standby.pending.map(Step::Journal).or_else(|| self.standby.choose(&backup, listed));
+        match (step, journals) {
+            (Some(Step::Journal(last)), Some(journals)) => Box::pin(self.follow_journal(&journals, last, now)).await,
+            (Some(_), _) if backup.unreadable.is_empty() => Box::pin(self.follow_backup(&backup)).await,
+            _ => {
+                let is_partial = !backup.unreadable.is_empty();
+                Box::pin(self.rest(is_partial.then(|| format!("backup {}", backup.epoch)), now)).await
+            }
+        }
+    }
+
+    /// Brings the repository up to date, and lists the intervals after the head's.
+    async fn list(&mut self) -> Result<Option<Journals>, ImportError> {
+        let now = self.context.clock.now();
+        if now - self.commits_listed >= COMMIT_POLL_INTERVAL {
+            self.commits_listed = now;
+            if self.repository.may_be_outdated().await? {
+                self.repository = self.grant.open(&self.job, &self.context.clock).await?;
+            }
+        }
+        let Some(Point { cursor, .. }) = self.standby.head else { return Ok(None) };
+        Ok(Some(self.repository.journals_after(&cursor).await?))
+    }
+
+    /// Changes the job, unless another attempt has begun. Also ends this run if a promotion has brought new credentials.
+    async fn record(&mut self, change: impl Fn(&mut Job, &mut Standby) + Send + Sync) -> Result<(), ImportError> {
+        let known = &self.standby;
+        let worker = self.worker;
+        let update = |job: &mut Job| {
+            let mut standby = job.standby.clone().filter(|standby| standby.attempt == known.attempt)?;
+            if job.stage != Stage::Follow || job.queue.claim(worker, |_| true).is_none() {
+                return None;
+            }
+            change(job, &mut standby);
+            job.standby = Some(standby.clone());
+            Some(standby)
+        };
+        let (job, standby) = self.context.update(self.job.id, update).await?;
+        self.standby = standby.filter(|standby| standby.promotion == known.promotion).ok_or(ImportError::Superseded)?;
+        self.job = job;
+        Ok(())
+    }
+
+    /// Fences all earlier attempts. Without `pending`, nothing is known about the head from now on.
+    async fn begin(&mut self, pending: Option<Interval>) -> Result<(), ImportError> {
+        let salt = self.context.seed.u64();
+        self.record(|_, standby| {
+            standby.attempt += 1;
+            standby.is_settled = false;
+            // A repeated step must find the temporary names of the first attempt.
+            if pending.is_none() || standby.pending != pending {
+                standby.salt = salt;
+            }
+            standby.pending = pending;
+            standby.head = standby.head.filter(|_| pending.is_some());
+        })
+        .await
+    }
+
+    async fn follow_backup(&mut self, info: &BackupInfo) -> Result<(), ImportError> {
+        let source = Source::of(info);
+        let is_copy = |copied: &Source| copied.is_exact && copied.epoch == info.epoch;
+        let is_copied = self.standby.attempt == 0 && self.job.sources.iter().any(is_copy);
+        let configuration = read_configuration(&self.repository, std::slice::from_ref(&source)).await?;
+        self.begin(None).await?;
+        let mut fetched = 0;
+        if !is_copied {
+            let backup = self.repository.at(info.set, info.epoch)?;
+            let spill = self.spill();
+            let difference = self.compare(&backup, &spill).await?;
+            fetched = self.apply(&backup, &difference, configuration.revision, &spill).await?;
+        }
+        Box::pin(configure::mirror(self.context, &configuration, &self.repository, &self.grant)).await?;
+        let snapshot = snapshots::take(self.context, &self.job).await?;
+        let others = self.repository.backups().iter().filter(|other| other.policy != info.policy);
+        let warnings: Vec<_> =
+            others.map(|other| format!("the files of policy {:?} are not followed", other.policy)).collect();
+        self.record(|job, standby| {
+            standby.head = Some(Point { set: info.set, cursor: JournalCursor::at(info) });
+            standby.base = Some(Base { set: info.set, epoch: info.epoch, snapshot });
+            standby.damage.take_if(|damage| damage.journal.anchor != info.epoch);
+            standby.served.get_or_insert(Served { snapshot, time: Some(info.snapshot_time) });
+            // Whatever the first copy had to leave out is here now.
+            let Report { restored, bytes_fetched, .. } = job.report;
+            job.report = Report { restored, bytes_fetched: bytes_fetched + fetched, ..Report::default() };
+            job.sources = vec![source.clone()];
+            warnings.iter().for_each(|warning| job.warn(warning.clone()));
+        })
+        .await
+    }
+
+    async fn compare(&self, backup: &Backup, spill: &Arc<SpillDir>) -> Result<Difference, ImportError> {
+        let view = self.context.view().await?;
+        let base = self.standby.base.filter(|base| base.set == backup.info().set && base.epoch <= backup.info().epoch);
+        let backup = backup.clone();
+        let spill = Arc::clone(spill);
+        let stop = CancelOnDrop::default();
+        let stopped = stop.0.clone();
+        // Mostly CPU-bound, with blocking reads of the state in between.
+        blocking_future(move || async move {
+            let open = |base: Base| optional(view.at(base.snapshot).map(|view| Earlier { view, epoch: base.epoch }));
+            let earlier = base.map(open).transpose()?.flatten();
+            let comparison = Box::pin(Difference::of_backup(&backup, &view, earlier.as_ref(), &spill));
+            stopped.unless_cancelled(comparison).await.unwrap_or(Err(ImportError::Superseded))
+        })
+        .await
+    }
+
+    async fn follow_journal(
+        &mut self,
+        journals: &Journals,
+        last: Interval,
+        listed: Timestamp,
+    ) -> Result<(), ImportError> {
+        let Err(error) = Box::pin(self.apply_entries(journals, last, listed)).await else { return Ok(()) };
+        let first = self.standby.head.map_or(0, |head| head.cursor.interval.number) + 1;
+        let number = match &error {
+            ImportError::Repository(RepoError::JournalGap { number, .. }) => *number,
+            ImportError::Rejected { kind: ErrorKind::Corrupt, .. } => first,
+            error if error.is_damage() => first,
+            _ => return Err(error),
+        };
+        tracing::warn!(job = self.job.id, %error, "the standby cannot apply the journal");
+        let damage = Damage { journal: last.journal, number, reason: error.to_string() };
+        self.record(|_, standby| {
+            standby.damage = Some(damage.clone());
+            // A step that has begun cannot be undone, except by starting over at the backup.
+            if standby.pending.take().is_some() {
+                standby.head = None;
+            }
+        })
+        .await
+    }
+
+    async fn apply_entries(
+        &mut self,
+        journals: &Journals,
+        last: Interval,
+        listed: Timestamp,
+    ) -> Result<(), ImportError> {
+        let Some(Point { set, cursor: from }) = self.standby.head else { return Ok(()) };
+        let (mut chain, mut cursor) = journals.read_after(&from, last).await?;
+        if chain.last_complete != last.number {
+            let is_complete =
+                |interval: &&Interval| (interval.journal, interval.number) == (last.journal, chain.last_complete);
+            let Some(&complete) = journals.intervals().iter().find(is_complete) else {
+                return Box::pin(self.rest(Some("the journal".to_owned()), listed)).await;
+            };
+            (chain, cursor) = journals.read_after(&from, complete).await?;
+        }
+        let options = journal::options(self.context, &self.scratch);
+        let rows = Box::pin(journals.changes(&self.repository, set, cursor.interval, &chain, &options)).await?;
+        let spill = self.spill();
+        let difference = Box::pin(Difference::of_journal(&rows, &spill)).await?;
+        self.begin(Some(cursor.interval)).await?;
+        let fetched = self.apply(&rows, &difference, chain.last.revision, &spill).await?;
+        Box::pin(self.publish(Point { set, cursor }, |job, standby| {
+            standby.damage.take_if(|damage| damage.journal != last.journal);
+            if standby.damage.is_none() && cursor.interval == last {
+                (standby.caught_up, standby.obstacle) = (Some(listed), None);
+            }
+            job.report.bytes_fetched += fetched;
+        }))
+        .await
+    }
+
+    /// `revision` is at least every LIN of the target.
+    async fn apply(
+        &self,
+        source: &Backup,
+        difference: &Difference,
+        revision: Revision,
+        spill: &Arc<SpillDir>,
+    ) -> Result<u64, ImportError> {
+        if let Some(missing) = revision.0.checked_sub(self.context.view().await?.revision().0) {
+            self.context.reserve_lins(&self.job, missing).await?;
+        }
+        Box::pin(apply::run(self.context, &self.job, source, difference, spill)).await
+    }
+
+    /// Lets clients read the head, which equals `point`.
+    async fn publish(
+        &mut self,
+        point: Point,
+        also: impl Fn(&mut Job, &mut Standby) + Send + Sync,
+    ) -> Result<(), ImportError> {
+        snapshots::extend_history(self.context, &self.job).await?;
+        let snapshot = snapshots::take(self.context, &self.job).await?;
+        self.record(|job, standby| {
+            (standby.head, standby.pending, standby.is_settled) = (Some(point), None, true);
+            standby.served = Some(Served { snapshot, time: Some(point.cursor.time()) });
+            job.problem = None;
+            also(job, standby);
+        })
+        .await?;
+        // Later snapshots may be those of a node that has taken over.
+        let base = self.standby.base.map(|base| base.snapshot);
+        snapshots::delete_working(self.context, |id| id < snapshot && Some(id) != base).await
+    }
+
+    /// Handles a listing without a step to take. `partial` names a newer recovery point that lacks data.
+    async fn rest(&mut self, partial: Option<String>, listed: Timestamp) -> Result<(), ImportError> {
+        let is_promoted = self.standby.promotion.is_some();
+        // If the backup's journal is damaged, clients already have something newer than the backup.
+        let is_newest = self.standby.damage.is_none() || is_promoted;
+        if let Some(head) = self.standby.head.filter(|_| !self.standby.is_settled && is_newest) {
+            Box::pin(self.publish(head, |_, _| {})).await?;
+        }
+        let obstacle = partial
+            .map(|what| format!("{what} lacks data that the primary cannot read: see `holdfast fs damaged` there"));
+        self.record(|job, standby| {
+            standby.obstacle.clone_from(&obstacle);
+            let is_due = standby.caught_up.is_none_or(|last| listed.seconds_after(last) >= IDLE_REPORT_SECONDS);
+            if is_due && standby.problem().is_none() {
+                standby.caught_up = Some(listed);
+            }
+            job.problem = None;
+            if is_promoted && standby.is_settled {
+                job.advance();
+            }
+        })
+        .await?;
+        if self.job.stage != Stage::Follow {
+            return Ok(());
+        }
+        self.pause().await
+    }
+
+    async fn pause(&self) -> Result<(), ImportError> {
+        let end = self.context.clock.now() + POLL_INTERVAL;
+        let name = self.job.id.to_string();
+        while self.context.clock.now() < end {
+            self.context.clock.sleep(PROMOTION_POLL).await;
+            let job = self.context.state.peek(|view| view.cached_record::<Job>(&name))?;
+            if job.and_then(|job| job.value.standby?.promotion) != self.standby.promotion {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Each attempt has a directory of its own, because the comparison of a dropped one may still be running.
+    fn spill(&self) -> Arc<SpillDir> {
+        SpillDir::new(&self.context.files, &self.scratch.join(self.context.seed.uuid().to_string()))
+    }
+}

@@ -1,0 +1,197 @@
+//! A standby: a recovery that keeps applying what the primary adds to the repository (docs/protocols/protection-standby.md).
+//!
+//! After the first copy, one node runs the [`follower`]. Each of its steps has these durable parts:
+//!
+//! 1. It records the step's target in the job, and takes a new lock, which fences all earlier attempts.
+//! 2. It [applies](apply) the [`difference`] between the head and the target.
+//! 3. It takes a [snapshot](snapshots), and records that clients now read it.
+//!
+//! After a crash the head is between two recovery points, and clients still read the older one. The next attempt repeats the step.
+
+mod apply;
+mod difference;
+pub mod follower;
+mod requests;
+pub mod snapshots;
+
+use repo::{BackupInfo, Interval, JournalCursor, JournalId, Listed, Repository};
+use serde::{Deserialize, Serialize};
+use types::{Epoch, ErrorKind, SetId, SnapshotId, Timestamp};
+
+pub use self::requests::{admit, step_down};
+use crate::ImportError;
+
+/// The part of a job's record that only a standby has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standby {
+    /// The policy whose backups it follows.
+    pub policy: String,
+    /// What the head holds, apart from a pending step; `None` if that is unknown.
+    pub head: Option<Point>,
+    /// The target of a step along the journal that has begun to change the head.
+    pub pending: Option<Interval>,
+    /// Counts the attempts at steps. Each has a lock of its own.
+    pub attempt: u64,
+    /// Makes the temporary names of the current step unique.
+    pub salt: u64,
+    /// Whether the head equals what clients read.
+    pub is_settled: bool,
+    pub served: Option<Served>,
+    pub base: Option<Base>,
+    pub damage: Option<Damage>,
+    /// Why the newest recovery point is not applied although it is intact.
+    pub obstacle: Option<String>,
+    /// When the repository last had nothing that is not applied by now, in this cluster's time.
+    pub caught_up: Option<Timestamp>,
+    /// Of a former primary: the name of the snapshot with the files that it had.
+    pub unsent: Option<String>,
+    /// Once a promotion is requested: the fingerprint of the grant whose credentials may write.
+    pub promotion: Option<[u8; 32]>,
+}
+
+/// A recovery point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Point {
+    pub set: SetId,
+    pub cursor: JournalCursor,
+}
+
+/// The snapshot that clients read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Served {
+    pub snapshot: SnapshotId,
+    /// The time of its recovery point; `None` for the files of a former primary.
+    pub time: Option<Timestamp>,
+}
+
+/// A snapshot that equals a backup, so that the first backup after a promotion may build on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Base {
+    pub set: SetId,
+    pub epoch: Epoch,
+    pub snapshot: SnapshotId,
+}
+
+/// The first entry of a journal that cannot be applied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Damage {
+    pub journal: JournalId,
+    pub number: u64,
+    pub reason: String,
+}
+
+/// What brings the head closer to the newest recovery point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    /// Make it equal to the newest backup.
+    Backup,
+    /// Apply the entries of a journal up to this one.
+    Journal(Interval),
+}
+
+impl Standby {
+    /// Returns the time of the recovery point that clients read.
+    pub fn served_time(&self) -> Option<Timestamp> {
+        self.served?.time
+    }
+
+    /// Returns why the standby cannot reach the newest recovery point.
+    pub fn problem(&self) -> Option<String> {
+        let damage = self.damage.as_ref().map(|Damage { reason, .. }| {
+            format!(
+                "{reason}: the standby continues with the primary's next backup, or tries again if you repeat \
+                 `holdfast cluster follow`"
+            )
+        });
+        damage.or_else(|| self.obstacle.clone())
+    }
+
+    /// Returns the newest backup of the policy.
+    pub fn newest_backup<'a>(&self, repository: &'a Repository<Listed>) -> Result<&'a BackupInfo, ImportError> {
+        repository.backups().iter().find(|backup| backup.policy == self.policy).ok_or_else(|| {
+            ImportError::rejected(
+                ErrorKind::NotFound,
+                format!("the repository has no backup of policy {:?}", self.policy),
+            )
+        })
+    }
+
+    /// Chooses the next step. `listed` are the intervals after the head's position, in order.
+    fn choose(&self, backup: &BackupInfo, listed: &[Interval]) -> Option<Step> {
+        let Some(Point { cursor, .. }) = self.head else { return Some(Step::Backup) };
+        let is_usable = |interval: &&Interval| {
+            self.damage
+                .as_ref()
+                .is_none_or(|damage| damage.journal != interval.journal || interval.number < damage.number)
+        };
+        let usable = || listed.iter().filter(is_usable).copied();
+        let is_complete = backup.unreadable.is_empty();
+        match usable().rfind(|interval| interval.journal.anchor == backup.epoch) {
+            Some(newest) if cursor.leads_to(newest) => return Some(Step::Journal(newest)),
+            Some(_) if is_complete => return Some(Step::Backup),
+            _ => {}
+        }
+        let continued = usable().rfind(|interval| cursor.leads_to(*interval));
+        let reached = continued.unwrap_or(cursor.interval);
+        // The old journal goes on while a backup runs, so it can be the newer one until the backup has a journal too.
+        let is_comparable = !backup.circumstances.is_time_uncertain
+            && JournalCursor::at(backup).interval.journal.generation == reached.journal.generation;
+        let is_ahead = reached.journal.anchor >= backup.epoch || (is_comparable && reached.time > backup.snapshot_time);
+        if is_ahead || !is_complete { continued.map(Step::Journal) } else { Some(Step::Backup) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Generation, Lin};
+
+    use super::*;
+
+    fn time(seconds: i64) -> Timestamp {
+        Timestamp { seconds, nanoseconds: 0 }
+    }
+
+    fn backup(epoch: u64, seconds: i64) -> BackupInfo {
+        BackupInfo { epoch: Epoch(epoch), snapshot_time: time(seconds), ..BackupInfo::default() }
+    }
+
+    fn interval(anchor: u64, revision: u64, number: u64, seconds: i64) -> Interval {
+        let journal = JournalId { generation: Generation::default(), anchor: Epoch(anchor), revision };
+        Interval { journal, number, time: time(seconds) }
+    }
+
+    fn at(interval: Interval) -> Standby {
+        let mut cursor = JournalCursor::at(&backup(1, 0));
+        cursor.interval = interval;
+        Standby { head: Some(Point { set: SetId(1), cursor }), ..Standby::default() }
+    }
+
+    #[test]
+    fn journal_is_followed_until_a_newer_recovery_point_exists() {
+        let standby = at(interval(1, 7, 3, 30));
+        let next = interval(1, 7, 4, 40);
+        assert_eq!(standby.choose(&backup(1, 0), &[]), None);
+        assert_eq!(standby.choose(&backup(1, 0), &[next]), Some(Step::Journal(next)));
+        assert_eq!(
+            standby.choose(&backup(1, 0), &[next, interval(1, 9, 1, 50)]),
+            Some(Step::Backup),
+            "it has restarted"
+        );
+
+        assert_eq!(standby.choose(&backup(2, 45), &[next]), Some(Step::Backup));
+        assert_eq!(standby.choose(&backup(2, 35), &[next]), Some(Step::Journal(next)), "the backup is older");
+        assert_eq!(standby.choose(&backup(2, 25), &[]), None);
+        assert_eq!(standby.choose(&backup(2, 25), &[interval(2, 9, 1, 50)]), Some(Step::Backup));
+        assert_eq!(at(interval(2, 9, 1, 50)).choose(&backup(1, 60), &[]), None, "the newest backup was deleted");
+    }
+
+    #[test]
+    fn damaged_entries_and_partial_backups_are_left_out() {
+        let [fourth, fifth] = [interval(1, 7, 4, 40), interval(1, 7, 5, 50)];
+        let damage = Some(Damage { journal: fifth.journal, number: 5, reason: String::new() });
+        let standby = Standby { damage, ..at(interval(1, 7, 3, 30)) };
+        assert_eq!(standby.choose(&backup(1, 0), &[fourth, fifth]), Some(Step::Journal(fourth)));
+        let partial = BackupInfo { unreadable: [Lin(5)].into(), ..backup(2, 60) };
+        assert_eq!(standby.choose(&partial, &[interval(2, 9, 1, 70)]), None);
+    }
+}

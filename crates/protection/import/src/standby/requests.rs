@@ -1,0 +1,293 @@
+//! Changes the role of the cluster on behalf of an administrator.
+
+use backup::sites::site_credentials;
+use cluster::accounts::require_level_2;
+use control::By;
+use control::secrets::SharedSecret;
+use namespace::{Failure, StoreError, View};
+use repo::{Listed, RepoError, Repository};
+use site::Config;
+use types::{
+    Action, Change, ClusterRole, Condition, ErrorKind, Generation, ImportLock, Operation, Principal, QuotaOperation,
+    RecordUpdate, Registration, Site, Stored, Timestamp, path_components,
+};
+use wire::{JobName, v1};
+
+use super::{Served, Standby, Step};
+use crate::grant::{Grant, connect};
+use crate::job::{Job, Scope, Stage};
+use crate::prepare::{self, choose_sources, read_configuration};
+use crate::{ImportContext, ImportError};
+
+/// Quotas that are removed at once.
+const QUOTA_PAGE: usize = 256;
+
+fn conflict(message: impl Into<String>) -> ImportError {
+    ImportError::rejected(ErrorKind::Conflict, message)
+}
+
+/// Returns the state with which the cluster starts to follow a policy, which may be left empty if there is only one.
+///
+/// # Errors
+/// The cluster is neither empty nor the former primary of the repository.
+pub async fn admit(
+    context: &ImportContext,
+    repository: &Repository<Listed>,
+    policy: &str,
+) -> Result<Standby, ImportError> {
+    let policies: Vec<_> = choose_sources(repository, None)?.into_iter().map(|source| source.policy).collect();
+    let policy = match policies.as_slice() {
+        [only] if policy.is_empty() => only.clone(),
+        _ if policies.iter().any(|name| name == policy) => policy.to_owned(),
+        _ => {
+            let message = format!("a standby follows one policy: choose among {} with --policy", policies.join(", "));
+            return Err(ImportError::rejected(ErrorKind::InvalidRequest, message));
+        }
+    };
+    let standby = Standby { policy, is_settled: true, ..Standby::default() };
+    let covers_all =
+        standby.newest_backup(repository)?.roots.iter().any(|root| path_components(&root.path).next().is_none());
+    let owner = repository.head().map_or(Generation::default(), |head| head.writer.generation);
+    let id = repository.id();
+    let view = context.view().await?;
+    let unsent = format!("before-follow-{}", policy::schedule::utc(Timestamp { nanoseconds: 0, ..view.state_time() }));
+    runtime::blocking(move || {
+        require_level_2(&view, "a standby")?;
+        let Some(site) = view.sites()?.into_iter().find(|site| site.repository == id) else {
+            return prepare::check_empty(&view, "only a new cluster or the former primary can follow")
+                .map(|()| standby);
+        };
+        check_former_primary(&view, &site, owner, covers_all).map(|()| Standby { unsent: Some(unsent), ..standby })
+    })
+    .await
+}
+
+/// `owner` is the generation of the repository's head.
+fn check_former_primary(view: &View, site: &Site, owner: Generation, covers_all: bool) -> Result<(), ImportError> {
+    let name = &site.name;
+    if owner <= site.generation {
+        return Err(conflict(format!(
+            "this cluster is the primary of site {name:?}: run `holdfast cluster promote` on the standby first"
+        )));
+    }
+    if !covers_all {
+        return Err(conflict(
+            "the policy does not back up /, so following it would remove this cluster's other files: use a new cluster",
+        ));
+    }
+    if view.tiered_usage()?.contains_key(&site.id) {
+        return Err(conflict(format!(
+            "this cluster has files that are tiered to site {name:?}, which it no longer owns: use a new cluster"
+        )));
+    }
+    Ok(())
+}
+
+/// The first stage on a former primary. It keeps the files in a snapshot, and deletes the settings that would hinder a standby.
+/// A promotion brings those back from the repository.
+pub async fn step_down(context: &ImportContext, job: &mut Job, unsent: String) -> Result<(), ImportError> {
+    let state = &context.state;
+    match state.propose(Operation::Change(Change::CreateSnapshot { name: unsent.clone() })).await {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error.into()),
+        _ => {}
+    }
+    let snapshot = state.read(move |view| view.snapshot_by_name(&unsent)).await?.id;
+    job.standby.iter_mut().for_each(|standby| standby.served = Some(Served { snapshot, time: None }));
+    let repository = job.site.repository;
+    if let Some(site) = state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == repository) {
+        for policy in state.read(|view| view.policies()).await? {
+            if policy.spec.sites.contains(&site.id) {
+                state.propose(Operation::Register(Registration::DeletePolicy { policy: policy.id })).await?;
+            }
+        }
+        state.propose(Operation::Register(Registration::RemoveSite { site: site.id })).await?;
+    }
+    // They would refuse links and moves between directories.
+    let mut after = None;
+    loop {
+        let quotas = state.read(move |view| view.quotas(after, QUOTA_PAGE)).await?;
+        let Some(last) = quotas.last() else { return Ok(()) };
+        after = Some(last.account);
+        let remove = |quota: types::Quota| Operation::Quota(QuotaOperation::Remove { account: quota.account });
+        state.submit_all(quotas.into_iter().map(remove).collect()).await?;
+    }
+}
+
+impl ImportContext {
+    /// Returns the location of the repository that this cluster follows, if it is a standby.
+    pub async fn followed_site(&self) -> Result<Option<Site>, ImportError> {
+        Ok(self.standby_job().await?.map(|job| job.site))
+    }
+
+    async fn standby_job(&self) -> Result<Option<Job>, ImportError> {
+        Ok(self.jobs().await?.into_iter().find(|job| job.standby.is_some() && !job.has_ended()))
+    }
+
+    /// Starts the promotion of a standby, or makes a demoted cluster writable again. The response lacks the job.
+    ///
+    /// # Errors
+    /// The cluster is the primary, its credentials cannot write, or it cannot reach the newest recovery point. Nothing has changed then.
+    pub async fn promote(
+        &self,
+        principal: Principal,
+        request: v1::PromoteRequest,
+    ) -> Result<v1::PromoteResponse, ImportError> {
+        let Some(mut job) = self.standby_job().await? else {
+            return Box::pin(self.resume(principal, &request)).await.map(|()| v1::PromoteResponse::default());
+        };
+        let standby = job.standby.clone().unwrap_or_default();
+        let name = JobName::restore(job.id);
+        let served = standby.served_time().ok_or_else(|| {
+            conflict(format!("the standby has no complete recovery point yet: see `holdfast job show {name}`"))
+        })?;
+        let mut grant = Grant::load(self, job.id).await?;
+        if let Some(credentials) = request.credentials.map(site::Credentials::from) {
+            let proxy_login = credentials.proxy_login.or(grant.credentials.proxy_login);
+            grant.credentials = site::Credentials { proxy_login, ..credentials };
+        }
+        let repository = grant.open(&job, &self.clock).await?;
+        let newest = match Box::pin(newest_point(&standby, &repository)).await {
+            Err(ImportError::Rejected { .. }) if request.force => served,
+            newest => newest?,
+        };
+        if !request.dry_run {
+            Box::pin(self.take_over(principal, &mut job, &grant, &repository)).await?;
+        }
+        Ok(v1::PromoteResponse {
+            job: name.to_string(),
+            url: job.site.url,
+            served_time: Some(served.into()),
+            newest_time: Some(newest.into()),
+        })
+    }
+
+    /// Fences the primary, and only then tells the follower, whose next listing is therefore final.
+    async fn take_over(
+        &self,
+        principal: Principal,
+        job: &mut Job,
+        grant: &Grant,
+        repository: &Repository<Listed>,
+    ) -> Result<(), ImportError> {
+        if let Scope::Cluster { adopt: adopt @ false, .. } = &mut job.scope {
+            *adopt = true;
+            let saved = read_configuration(repository, &choose_sources(repository, None)?).await?;
+            let saved = saved.sites.into_iter().find(|saved| saved.repository == job.site.repository);
+            prepare::inherit_checksum(&mut job.site, saved.and_then(|saved| saved.settings.checksum));
+            let repository = grant.open(job, &self.clock).await?;
+            let newest = repository.head().map_or(Generation::default(), |head| head.writer.generation);
+            let adopted = repo::adopt(repository.site(), repository.id(), self.cluster, newest).await;
+            job.site.generation = adopted.map_err(|error| {
+                let advice = if error.kind() == ErrorKind::Denied { "; give credentials that may write" } else { "" };
+                ImportError::rejected(error.kind(), format!("cannot take over the repository: {error}{advice}"))
+            })?;
+        }
+        self.host.distribute(SharedSecret::Grant(job.id), grant.encode()).await?;
+        let promote = |current: &mut Job| {
+            if current.stage == Stage::Follow {
+                (current.scope, current.site) = (job.scope.clone(), job.site.clone());
+            }
+            current.standby.iter_mut().for_each(|standby| standby.promotion = Some(grant.fingerprint()));
+        };
+        self.update_by(By::user(principal, Action::PromoteCluster, job.site.url.clone()), job.id, promote)
+            .await
+            .map(drop)
+    }
+
+    /// Makes a demoted cluster writable, if it still owns its repositories.
+    async fn resume(&self, principal: Principal, request: &v1::PromoteRequest) -> Result<(), ImportError> {
+        let read = |view: View| Ok::<_, StoreError>((view.record::<ClusterRole>(ClusterRole::NAME)?, view.sites()?));
+        let (role, sites) = self.state.read(read).await?;
+        let role = role.filter(|role| !matches!(role.value, ClusterRole::Standby { .. }));
+        let role = role.ok_or_else(|| conflict("this cluster is not a standby: it is the primary already"))?;
+        for site in sites.into_iter().filter(|site| !site.is_read_only() && !request.force) {
+            Box::pin(self.check_owner(site)).await?;
+        }
+        if !request.dry_run {
+            let update = RecordUpdate::default()
+                .delete::<ClusterRole>(ClusterRole::NAME, Condition::Unchanged(role.modified))
+                .delete::<ImportLock>(ImportLock::RECOVERY, Condition::Any);
+            self.state.propose_for(principal, update.audited(Action::PromoteCluster, String::new()).into()).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_owner(&self, record: Site) -> Result<(), ImportError> {
+        let keystore = self.keystore.clone();
+        let copy = record.clone();
+        let checked = async {
+            let credentials = runtime::blocking(move || site_credentials(&keystore, &copy)).await?;
+            let config = Config { settings: (*record.settings).clone(), credentials };
+            let site = connect(&record.url, config, &self.clock).await?;
+            repo::check_owner(&site, record.repository, record.generation).await
+        };
+        Box::pin(checked).await.map_err(|error| match error {
+            RepoError::Fenced { cluster, .. } => conflict(format!(
+                "cluster {cluster} has taken over site {:?}: run `holdfast cluster follow` here first, or pass --force to \
+                 let both clusters accept changes",
+                record.name
+            )),
+            error => ImportError::Open(error),
+        })
+    }
+
+    /// Takes a step of a demotion: to [`ClusterRole::Demoting`], and then to [`ClusterRole::Demoted`]. It is skipped if the
+    /// cluster is further already.
+    ///
+    /// # Errors
+    /// The cluster has no policy, is not the primary, or is restoring files.
+    pub async fn demote(&self, principal: Principal, next: ClusterRole) -> Result<(), ImportError> {
+        let view = self.view().await?;
+        runtime::blocking(move || require_level_2(&view, "a demotion")).await?;
+        let read = |view: &View| {
+            let role = view.record::<ClusterRole>(ClusterRole::NAME)?;
+            Ok::<_, Failure>((role, view.records::<ImportLock>()?.len(), view.policies()?.len()))
+        };
+        let plan = |(role, locks, policies): (Option<Stored<ClusterRole>>, usize, usize)| {
+            let update = match role.as_ref().map(|role| &role.value) {
+                Some(ClusterRole::Standby { .. } | ClusterRole::Superseded { .. }) => {
+                    return Err(conflict("this cluster is not the primary"));
+                }
+                Some(ClusterRole::Demoting) if next == ClusterRole::Demoted => {
+                    next.assume(Condition::Present, Condition::as_read(role.as_ref()))
+                }
+                Some(_) => RecordUpdate::default(),
+                None if next == ClusterRole::Demoted => return Err(conflict("the cluster was promoted meanwhile")),
+                None if locks > 0 => return Err(conflict("a restore is running: see `holdfast job list`")),
+                None if policies == 0 => return Err(conflict("the cluster has no backup policy, and so no standby")),
+                None => next.assume(Condition::Absent, Condition::Absent).audited(Action::DemoteCluster, String::new()),
+            };
+            Ok((update, ()))
+        };
+        self.state.transact(By::principal(principal), read, plan).await
+    }
+}
+
+/// Returns the time of the repository's newest recovery point, and fails if the standby is known to be unable to reach it.
+async fn newest_point(standby: &Standby, repository: &Repository<Listed>) -> Result<Timestamp, ImportError> {
+    let refuse = |problem: String| {
+        conflict(format!(
+            "the standby cannot reach the newest recovery point: {problem}; pass --force to promote it all the same"
+        ))
+    };
+    if let Some(problem) = standby.damage.as_ref().map(|damage| damage.reason.clone()).or(standby.obstacle.clone()) {
+        return Err(refuse(problem));
+    }
+    let backup = standby.newest_backup(repository)?;
+    let mut cursor = standby.head.map_or_else(|| repo::JournalCursor::at(backup), |head| head.cursor);
+    let mut journals = repository.journals_after(&cursor).await?;
+    let last = match standby.choose(backup, journals.intervals()) {
+        None => None,
+        Some(Step::Journal(last)) => Some(last),
+        Some(Step::Backup) => {
+            cursor = repo::JournalCursor::at(backup);
+            journals = repository.journals_after(&cursor).await?;
+            journals.intervals().iter().copied().rfind(|interval| cursor.leads_to(*interval))
+        }
+    };
+    let Some(last) = last else { return Ok(cursor.time()) };
+    match journals.read_after(&cursor, last).await {
+        Err(error @ RepoError::JournalGap { .. }) => Err(refuse(error.to_string())),
+        read => Ok(read?.1.time()),
+    }
+}

@@ -1,0 +1,227 @@
+//! A standby follows the primary through the bucket, takes over, and hands back.
+
+mod random;
+
+use std::fs;
+use std::time::Duration;
+
+use nfs3_types::nfs3::nfsstat3;
+use serde_json::Value;
+use sim::cluster::patient::wait_for;
+use sim::cluster::{Cli, Cluster, simulate, sleep};
+use site::Operation;
+use testkit::tree::{TreeOptions, make};
+use types::{Change, Lin};
+
+use super::DEADLINE;
+use crate::backup::bucket::{Bucket, Refusal, Request};
+use crate::nfs;
+use crate::support::{Holder, PROMPT_ALERTS, Webhook, assert_same, create, snapshots, write_random};
+
+const FOLLOW: &str = "cluster follow --kit DIR/kit --credentials-file DIR/credentials";
+
+/// Forms a cluster whose policy `p` protects `/` continuously, and has one backup.
+fn start_primary() -> (Cluster, Cli, Bucket) {
+    let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+    let cli = cluster.cli(1);
+    let bucket = Bucket::add(&cli, "");
+    write_random(&cluster.path("block"), 300_000);
+    write_random(&cluster.path("note"), 3000);
+    cli.all_ok(&[
+        "fs mkdir /data",
+        "fs put DIR/block /data/first",
+        "export create data /data --nfs --insecure --clients 127.0.0.0/8 --no-root-squash",
+        "policy create p / --site cloud --continuous 1s",
+        "backup run p",
+    ]);
+    (cluster, cli, bucket)
+}
+
+/// Returns all paths with all attributes, including inode numbers and change times.
+fn listing(cli: &Cli) -> String {
+    cli.ok("--json fs ls -lR /")
+}
+
+#[track_caller]
+fn wait_until_equal(standby: &Cli, primary: &Cli) {
+    let wanted = listing(primary);
+    let compare = || match standby.try_ok("--json fs ls -lR /") {
+        Ok(found) if found.text() == wanted => Ok(()),
+        found => Err(format!("{:?}\nwanted\n{wanted}\n{}", found.map(|found| found.text()), standby.run("status"))),
+    };
+    wait_for("the standby to catch up", DEADLINE, compare).unwrap();
+    assert_same(&primary.download("fs get -r /data"), &standby.download("fs get -r /data"));
+}
+
+fn wait_until_protected(primary: &Cli) {
+    let poll = || {
+        let exposure = primary.run_json("status").last_row()["exposure"][0].clone();
+        if exposure["changed"] == false { Ok(()) } else { Err(exposure) }
+    };
+    wait_for("the journal", DEADLINE, poll).unwrap();
+}
+
+/// Checks that the next backup builds on the last one, and restores to the same files.
+#[track_caller]
+fn assert_continues_backups(cli: &Cli) {
+    let backup = cli.json("backup run p");
+    assert!(backup["base"].is_u64(), "{backup}");
+    let restored = cli.download("restore --kit DIR/kit --credentials-file DIR/credentials --path /data");
+    assert_same(&cli.download("fs get -r /data"), &restored);
+    cli.all_ok(&["repo check --kit DIR/kit --credentials-file DIR/credentials --deep", "fsck"]);
+}
+
+#[test]
+fn standby_takes_over_after_a_disaster_and_hands_back() {
+    simulate(|| {
+        let (mut first_site, first, bucket) = start_primary();
+        let second_site = Cluster::formed(3).unwrap();
+        let second = second_site.cli(2).in_dir(first.dir());
+        make(&first.dir().join("tree"), TreeOptions { entries: 30, bytes_max: 256 << 10 }, &testkit::seed()).unwrap();
+        second.ok(FOLLOW);
+        first.all_ok(&["fs put -r DIR/tree /data/tree", "quota set /data --bytes 1TiB", "fs put DIR/note /data/kept"]);
+        first.all_ok(&["user create guest --role viewer --output DIR/guest", "backup run p"]);
+        first.ok("fs mv /data/first /data/tree/moved");
+        wait_until_equal(&second, &first);
+        assert_eq!(second.json("export list"), first.json("export list"));
+        assert!(second.ok("status").contains("following: the files are as of"));
+        second.fails("fs mkdir /refused", "not the primary");
+        assert_eq!(snapshots(&second, "standby-").len(), 1);
+
+        let followed = listing(&first);
+        bucket.refuse(|request| (request.operation == Operation::Put).then_some(Refusal::Unavailable));
+        first.all_ok(&["fs put DIR/block /data/unsent", "fs rm /data/kept"]);
+        first_site.node(1).kill().unwrap();
+        bucket.accept_all();
+        assert!(second.json("cluster promote --dry-run")["recovery_point"].is_string());
+        second.fails("fs mkdir /refused", "not the primary");
+        let promoted = second.json("cluster promote");
+        assert_eq!((&promoted["generation"], &promoted["warnings"]), (&2.into(), &Value::Array(Vec::new())));
+        assert_eq!(listing(&second), followed);
+        second.fails("cluster promote", "the primary already");
+        second.all_ok(&["fs put DIR/note /data/later", "quota show /data", "user revoke guest"]);
+        assert_continues_backups(&second);
+
+        first_site.node(1).start().unwrap();
+        let webhook = Webhook::subscribe(&first, "hook");
+        webhook.wait_for("firing", "cluster_superseded");
+        first.fails("fs mkdir /refused", "not the primary");
+        first.fails("cluster promote", "has taken over");
+        let following = first.json(FOLLOW);
+        wait_until_equal(&first, &second);
+        assert!(following["bytes_fetched"].as_u64().unwrap() < 20_000, "only two notes differ: {following}");
+        let unsent = following["standby"]["unsent_snapshot"].as_str().unwrap();
+        assert!(
+            first.bytes(&format!("fs cat --at {unsent} /data/unsent")) == fs::read(first.dir().join("block")).unwrap()
+        );
+        assert_eq!(first.json("user show guest")["revoked"], true);
+
+        second.all_ok(&["fs put DIR/block /data/last", "cluster demote"]);
+        second.fails("fs mkdir /refused", "not the primary");
+        first.ok("cluster promote");
+        assert_eq!(listing(&first), listing(&second));
+        second.ok(FOLLOW);
+        first.ok("fs rm -r /data/tree");
+        assert_continues_backups(&first);
+        wait_until_equal(&second, &first);
+        second.ok("fsck");
+    });
+}
+
+#[test]
+fn demotion_takes_buffered_changes_and_can_be_undone() {
+    simulate(|| {
+        let (mut cluster, cli, _bucket) = start_primary();
+        let webhook = Webhook::subscribe(&cli, "hook");
+        let mut holder = Holder::new(&mut cluster);
+        holder.lease(Lin::ROOT);
+        holder.while_buffering(Change::Create(create(Lin::ROOT, "late")), || cli.ok("cluster demote"));
+        assert_eq!(cli.ok("repo cat --kit DIR/kit --credentials-file DIR/credentials /late"), "late");
+        webhook.wait_for("firing", "cluster_demoted");
+        cli.fails(FOLLOW, "is the primary of site");
+        cli.fails(
+            "restore --kit DIR/kit --credentials-file DIR/credentials --path /late --to-cluster /again",
+            "not the primary",
+        );
+        cli.all_ok(&["cluster demote", "cluster promote", "fs mkdir /writable"]);
+    });
+}
+
+#[test]
+fn clients_read_the_last_recovery_point_while_a_step_is_incomplete() {
+    simulate(|| {
+        let (_primary_site, primary, bucket) = start_primary();
+        let mut fixture = nfs::Fixture::new(1);
+        let standby = fixture.cluster.cli(1).in_dir(primary.dir());
+        let webhook = Webhook::subscribe(&standby, "hook");
+        standby.ok(FOLLOW);
+        let before = listing(&standby);
+        let client = fixture.client(1, 0);
+        let root = client.mount("/data").unwrap();
+        assert_eq!(client.mkdir(&root, "refused").unwrap_err(), nfsstat3::NFS3ERR_ROFS);
+
+        // Footers are shorter than the data, which is fetched after the names have changed.
+        fixture.cluster.node(1).pause();
+        write_random(&primary.dir().join("large"), 3 << 20);
+        primary.all_ok(&["fs put DIR/large /data/new", "fs mv /data/new /data/first"]);
+        wait_until_protected(&primary);
+        let is_data = |request: &Request| request.operation == Operation::GetRange && request.length > 600 << 10;
+        bucket.refuse(move |request| is_data(request).then_some(Refusal::Unavailable));
+        fixture.cluster.node(1).resume();
+        wait_for("the download", DEADLINE, || bucket.take_requests().iter().any(is_data).then_some(()).ok_or("none"))
+            .unwrap();
+        assert_eq!(listing(&standby), before);
+        let old = client.read(&client.lookup(&root, "first").unwrap()).unwrap();
+        assert!(old == fs::read(primary.dir().join("block")).unwrap());
+        standby.fails("snapshot create between", "applying changes");
+        sleep(Duration::from_mins(5));
+        webhook.wait_for("firing", "standby_lagging restore-1");
+
+        fixture.cluster.node(1).kill().unwrap();
+        bucket.accept_all();
+        fixture.cluster.node(1).start().unwrap();
+        wait_until_equal(&standby, &primary);
+        standby.all_ok(&["snapshot create settled", "fsck"]);
+    });
+}
+
+#[test]
+fn refused_requests_change_nothing() {
+    simulate(|| {
+        let (mut primary_site, primary, bucket) = start_primary();
+        let mut standby_site = Cluster::formed(1).unwrap();
+        let standby = standby_site.cli(1).in_dir(primary.dir());
+        standby.fails("cluster promote", "not a standby");
+        standby.fails("cluster demote", "no backup policy");
+        standby.fails(&format!("{FOLLOW} --policy other"), "choose among p");
+        standby.ok("fs mkdir /used");
+        standby.fails(FOLLOW, "not empty");
+        standby.all_ok(&["fs rm -r /used", FOLLOW]);
+        standby.fails("cluster demote", "not the primary");
+
+        primary.ok("fs mkdir /data/intact");
+        wait_until_equal(&standby, &primary);
+        let intact = listing(&primary);
+        standby_site.node(1).kill().unwrap();
+        bucket.take_requests();
+        for name in ["lost", "after-the-gap"] {
+            primary.ok(&format!("fs mkdir /data/{name}"));
+            wait_until_protected(&primary);
+        }
+        primary_site.node(1).kill().unwrap();
+        let is_entry = |request: &Request| request.operation == Operation::Put && request.name.starts_with("journal/");
+        let entry = bucket.take_requests().into_iter().find(is_entry).unwrap().name;
+        [format!("mirror/{entry}"), entry].iter().for_each(|name| bucket.lose(name));
+        standby_site.node(1).start().unwrap();
+        standby_site.wait_until_ready().unwrap();
+        standby.fails("cluster promote", "cannot reach the newest recovery point");
+        assert!(bucket.take_requests().iter().all(|request| request.operation != Operation::Put));
+
+        bucket.refuse(|request| (request.operation == Operation::Put).then_some(Refusal::Denied));
+        standby.fails("cluster promote --force", "credentials that may write");
+        standby.fails("fs mkdir /refused", "not the primary");
+        bucket.accept_all();
+        standby.run("cluster promote --force").assert_code(0).assert_stderr("later changes are lost");
+        assert_eq!(listing(&standby), intact);
+    });
+}
