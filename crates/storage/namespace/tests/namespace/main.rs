@@ -25,6 +25,7 @@ mod quotas;
 mod rejections;
 mod sessions;
 mod snapshots;
+mod standby;
 mod storage;
 mod times;
 mod tree;

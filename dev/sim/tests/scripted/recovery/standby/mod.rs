@@ -225,3 +225,73 @@ fn refused_requests_change_nothing() {
         assert_eq!(listing(&standby), intact);
     });
 }
+
+#[test]
+fn lost_data_takes_the_standby_back_to_its_last_recovery_point() {
+    simulate(|| {
+        let (_primary_site, primary, bucket) = start_primary();
+        let mut standby_site = Cluster::formed(1).unwrap();
+        let standby = standby_site.cli(1).in_dir(primary.dir());
+        standby.ok(FOLLOW);
+        primary.ok("fs put DIR/note /data/intact");
+        wait_until_equal(&standby, &primary);
+        let intact = listing(&standby);
+
+        standby_site.node(1).pause();
+        write_random(&primary.dir().join("large"), 3 << 20);
+        primary.all_ok(&["fs put DIR/large /data/new", "fs mv /data/new /data/intact"]);
+        wait_until_protected(&primary);
+        let is_data = |request: &Request| request.operation == Operation::GetRange && request.length > 600 << 10;
+        bucket.refuse(move |request| is_data(request).then_some(Refusal::NotFound));
+        standby_site.node(1).resume();
+        let has_settled = || {
+            let is_reported =
+                standby.json("job show restore-1")["problem"].to_string().contains("cannot read the data");
+            (is_reported && standby.try_ok("snapshot create settled").is_ok()).then_some(()).ok_or("not yet")
+        };
+        wait_for("the head to be consistent again", DEADLINE, has_settled).unwrap();
+        assert_eq!(listing(&standby), intact);
+        assert!(standby.bytes("fs cat --at settled /data/intact") == fs::read(primary.dir().join("note")).unwrap());
+
+        bucket.accept_all();
+        standby.ok(FOLLOW);
+        wait_until_equal(&standby, &primary);
+        standby.all_ok(&["fsck", "job cancel restore-1", "fs mkdir /writable"]);
+        assert_eq!(
+            standby
+                .ok("snapshot list")
+                .lines()
+                .filter(|line| line.contains("backup-journal:") && !line.contains("deleting"))
+                .count(),
+            0
+        );
+    });
+}
+
+#[test]
+fn tree_that_leaves_the_set_returns_with_its_changes_even_if_it_is_open() {
+    simulate(|| {
+        let (_primary_site, primary, _bucket) = start_primary();
+        primary.all_ok(&[
+            "policy update p --exclude /outside",
+            "fs mkdir /data/tree",
+            "fs put DIR/block /data/tree/file",
+        ]);
+        let mut standby_site = Cluster::formed(1).unwrap();
+        let standby = standby_site.cli(1).in_dir(primary.dir());
+        standby.ok(FOLLOW);
+        wait_until_equal(&standby, &primary);
+        let mut reader = Holder::new(&mut standby_site);
+        for path in ["/data/tree", "/data/tree/file"] {
+            reader.log(Change::OpenHandle { lin: reader.lin(path) });
+        }
+        primary.ok("fs mv /data/tree /outside");
+        let has_left = || standby.try_ok("fs stat /data/tree").err().ok_or("it is still there");
+        wait_for("the tree to leave", DEADLINE, has_left).unwrap();
+        primary.with_input(b"more").ok("fs append /outside/file");
+        primary.ok("fs mv /outside /data/back");
+        wait_until_equal(&standby, &primary);
+        standby.ok("cluster promote");
+        assert_continues_backups(&standby);
+    });
+}
