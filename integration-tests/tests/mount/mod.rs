@@ -12,6 +12,7 @@ mod posix;
 mod recovery;
 mod rolling_restart;
 mod slow_link;
+mod standby;
 mod tiering;
 
 use std::fs::{self, OpenOptions, Permissions};
