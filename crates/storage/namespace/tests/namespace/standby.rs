@@ -1,11 +1,11 @@
 //! The steps of a standby.
 
 use types::{
-    Anchor, Condition, FileKind, Import, ImportLock, ImportStep, Lin, NewInode, Operation, Outcome, RecordUpdate,
-    SnapshotId, StandbyStep,
+    Anchor, Change, ClusterRole, Condition, FileKind, Import, ImportLock, ImportStep, Lin, NewInode, Operation,
+    OperationError, Outcome, RecordUpdate, SnapshotId, StandbyStep, UseKind,
 };
 
-use crate::fixture::{Fixture, name};
+use crate::fixture::{Fixture, create, name};
 
 const LOCK: &str = "standby-1-1";
 
@@ -65,5 +65,24 @@ fn lin_that_is_created_again_is_listed_once_in_every_diff() {
         }
         fixture.check();
         assert_listed_once(&fixture, &snapshots, lin);
+    }
+}
+
+#[test]
+fn standby_serves_its_snapshot_and_refuses_what_would_disturb_it() {
+    let mut fixture = Fixture::new();
+    let snapshot = fixture.snapshot("served").id;
+    fixture.file(Lin::ROOT, "later");
+    let role = ClusterRole::Standby { served: Some(snapshot), is_settled: false };
+    fixture.run(role.assume(Condition::Absent, Condition::Absent).into()).unwrap();
+    assert!(fixture.names(&fixture.view().served().unwrap(), Lin::ROOT).is_empty());
+    let refused = [
+        (create(Lin::ROOT, "new", FileKind::File), UseKind::NotPrimary),
+        (Change::CreateSnapshot { name: "between".to_owned() }, UseKind::Following),
+        (Change::DeleteSnapshot { snapshot }, UseKind::Served),
+    ];
+    for (change, reason) in refused {
+        let result = fixture.change(change);
+        assert!(matches!(result, Err(OperationError::InUse { by, .. }) if by == reason), "{result:?}");
     }
 }

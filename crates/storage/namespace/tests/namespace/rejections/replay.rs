@@ -36,14 +36,18 @@ const TOO_EXPENSIVE: [&str; 7] = [
     "TooManySessions",
 ];
 
-/// Reason codes that are too expensive to trigger, or occur only in reads or a corrupt state.
-const UNCOVERED_CODES: [(&str, &str); 7] = [
+/// Reason codes that are too expensive to trigger, or occur only in reads or a corrupt state. `standby.rs` covers those of
+/// a standby.
+const UNCOVERED_CODES: [(&str, &str); 10] = [
     ("Quantity", "too_many_extents_replaced"),
     ("Quantity", "too_many_snapshots"),
     ("Quantity", "base_too_new"),
     ("Quantity", "too_many_leases"),
     ("UseKind", "truncations"),
     ("UseKind", "tiered"),
+    ("UseKind", "not_primary"),
+    ("UseKind", "following"),
+    ("UseKind", "served"),
     ("CommitPart", "base"),
 ];
 
