@@ -95,8 +95,9 @@ impl Alerts {
 
 /// Backups are missing here, because their failures are those of their policies.
 fn of_jobs(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, ClusterError> {
-    let mut jobs = import::list_jobs(view, now)?;
-    jobs.extend(control::job::list(view, now)?);
+    let mut jobs = control::job::list(view, now)?;
+    jobs.retain(|job| !job.has_ended() || !job.problems.is_empty());
+    jobs.iter_mut().try_for_each(|job| import::describe(view, job, now))?;
     let alert = |job: &v1::Job| {
         // A partial restore has left files without their data.
         let is_partial = job.state() == v1::JobState::Partial && job.kind != JobName::RESTORE;

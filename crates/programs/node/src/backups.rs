@@ -20,6 +20,7 @@ use control::job::{self, JobKind};
 use control::secrets::SharedSecret;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use import::Restorer;
 use repo::ObjectOptions;
 use tiering::jobs::{Recall, Tier};
 use types::Registration;
@@ -73,9 +74,9 @@ struct JobKinds {
 }
 
 impl JobKinds {
-    fn new(backups: &Runner) -> Self {
+    fn new(backups: &Runner, restorer: Restorer) -> Self {
         Self {
-            runner: backups.job_runner(),
+            runner: restorer.register(backups.job_runner()),
             names: [JobName::BACKUP, JobName::RESTORE, Prune::NAME, Verify::NAME].into(),
         }
     }
@@ -109,6 +110,7 @@ impl BackupLauncher {
     pub async fn run(self) {
         let shutdown = self.tasks.shutdown();
         let state = &self.host.state;
+        let restorer = Restorer::new(self.member.imports(), self.scratch_dir.join("restore")).await;
         let register = || {
             state.propose(Operation::Register(Registration::StartNode {
                 node: state.node,
@@ -118,7 +120,7 @@ impl BackupLauncher {
         };
         while let Some(result) = shutdown.unless_cancelled(register()).await {
             match result {
-                Ok(Outcome::Incarnation(incarnation)) => return self.start(incarnation),
+                Ok(Outcome::Incarnation(incarnation)) => return self.start(incarnation, restorer),
                 Ok(other) => tracing::error!(?other, "unexpected outcome of registering the incarnation"),
                 Err(error) => tracing::info!(%error, "failed to register the incarnation; retrying"),
             }
@@ -126,7 +128,7 @@ impl BackupLauncher {
         }
     }
 
-    fn start(&self, incarnation: Incarnation) {
+    fn start(&self, incarnation: Incarnation, restorer: Restorer) {
         tracing::info!(%incarnation, "registered incarnation");
         let host = &self.host;
         let platform = self.platform.clone();
@@ -152,7 +154,7 @@ impl BackupLauncher {
         self.service.start(runner.work());
         let tasks = TaskRunner { tasks: self.tasks.clone(), clock: self.platform.clock.clone() };
         runner.maintainer().schedule_verifications(&tasks, &platform.metrics);
-        let jobs = JobKinds::new(&runner)
+        let jobs = JobKinds::new(&runner, restorer)
             .register::<Rebuild>(rebuilder.clone())
             .register::<Tier>(self.tiering.clone())
             .register::<Recall>(self.tiering.clone())

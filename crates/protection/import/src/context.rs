@@ -5,6 +5,7 @@ use std::sync::Arc;
 use auth::Keystore;
 use cluster::ClusterError;
 use cluster::data::{PreviousBlocks, Put};
+use control::job::Jobs;
 use control::secrets::SharedSecret;
 use control::{By, State, StateError};
 use futures::future::BoxFuture;
@@ -12,10 +13,9 @@ use namespace::View;
 use placement::Topology;
 use runtime::{Clock, Files, Seed};
 use types::{
-    ClusterId, ClusterRole, Condition, Constraint, ErrorKind, Import, ImportLock, ImportStep, Lin, NodeId, Operation,
-    OperationError, Outcome, RecordUpdate, ReplicaSet, Stored, Timestamp, WritePriority,
+    ClusterId, Constraint, ErrorKind, Import, ImportStep, Lin, NodeId, Operation, OperationError, Outcome, ReplicaSet,
+    WritePriority,
 };
-use wire::JobName;
 
 use crate::ImportError;
 use crate::job::Job;
@@ -84,9 +84,13 @@ impl ImportContext {
         Ok(self.state.latest().await?)
     }
 
+    pub(crate) fn jobs(&self) -> Jobs {
+        Jobs { node: self.node, state: Arc::clone(&self.state), clock: self.clock.clone() }
+    }
+
+    /// Reads a job that is open.
     pub(crate) async fn job(&self, id: u64) -> Result<Job, ImportError> {
-        let stored = self.state.read(move |view| view.record::<Job>(&id.to_string())).await?;
-        Ok(stored.ok_or_else(|| missing(id))?.value)
+        Ok(self.update(id, |_| ()).await?.0)
     }
 
     /// Changes a job on this node's own behalf.
@@ -98,31 +102,23 @@ impl ImportContext {
         self.update_by(By::NODE, id, change).await
     }
 
-    /// Changes a job atomically. `change` runs again after a concurrent change. A job that ends loses its lock.
+    /// Changes an open job atomically. `change` runs again after a concurrent change.
     pub(crate) async fn update_by<T: Send>(
         &self,
         by: By,
         id: u64,
         change: impl Fn(&mut Job) -> T + Send + Sync,
     ) -> Result<(Job, T), ImportError> {
-        let read = move |view: &View| Ok::<_, StateError>((view.record::<Job>(&id.to_string())?, view.state_time()));
-        let plan = |(stored, now): (Option<Stored<Job>>, Timestamp)| {
-            let stored = stored.ok_or_else(|| missing(id))?;
-            let mut job = stored.value.clone();
-            let result = change(&mut job);
-            if job == stored.value {
-                return Ok((RecordUpdate::default(), (job, result)));
-            }
+        let jobs = self.jobs();
+        let now = jobs.now();
+        let change = |job: &mut Job| {
+            let result = change(job);
             if job.is_serving {
                 job.recall_started.get_or_insert(now);
             }
-            if job.has_ended() && !stored.value.has_ended() {
-                job.finished = Some(now);
-            }
-            let update = derived_records(&stored.value, &job);
-            Ok((update.put(&stored.name, &job, Condition::Unchanged(stored.modified)), (job, result)))
+            result
         };
-        self.state.transact(by, read, plan).await
+        jobs.update(by, id, change).await?.ok_or(ImportError::Superseded)
     }
 
     /// Reserves LINs, and returns the number just before the first.
@@ -136,26 +132,6 @@ impl ImportContext {
             Err(error) => Err(error.into()),
         }
     }
-}
-
-/// Returns the changes to the locks and to the role of the cluster that follow from a change of a job.
-fn derived_records(before: &Job, after: &Job) -> RecordUpdate {
-    let mut update = RecordUpdate::default();
-    for lock in before.locks().difference(&after.locks()) {
-        update = update.delete::<ImportLock>(lock, Condition::Any);
-    }
-    for lock in after.locks().difference(&before.locks()) {
-        update = update.put(lock, &ImportLock, Condition::Any);
-    }
-    match after.role() {
-        role if role == before.role() => update,
-        Some(role) => update.put(ClusterRole::NAME, &role, Condition::Any),
-        None => update.delete::<ClusterRole>(ClusterRole::NAME, Condition::Any),
-    }
-}
-
-fn missing(id: u64) -> ImportError {
-    ImportError::rejected(ErrorKind::NotFound, JobName::restore(id).not_found().message)
 }
 
 /// Returns the operation that applies a step for as long as the job runs.

@@ -26,13 +26,16 @@ pub enum ImportError {
     /// The cluster is unavailable or rejected an operation.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    /// The job engine has refused to start the job.
+    #[error(transparent)]
+    Start(Failure),
     /// A prune has moved data since the plan was made.
     #[error("the repository was pruned: planning again")]
     Pruned,
     /// No reachable node has the job's grant.
     #[error("the key has not reached this node: repeat the command that started the job")]
     NoGrant,
-    /// The follower of a standby has to start again, or leave its work to another node.
+    /// The job has ended, or the follower of a standby has to start again or leave its work to another node.
     #[error("the job has changed")]
     Superseded,
 }
@@ -52,7 +55,9 @@ impl ImportError {
         match self {
             Self::Rejected { .. } => true,
             Self::Repository(error) => error.is_damage() || matches!(error, RepoError::Fenced { .. }),
-            Self::Open(_) | Self::Cluster(_) | Self::Pruned | Self::NoGrant | Self::Superseded => false,
+            Self::Open(_) | Self::Cluster(_) | Self::Start(_) | Self::Pruned | Self::NoGrant | Self::Superseded => {
+                false
+            }
         }
     }
 
@@ -60,6 +65,7 @@ impl ImportError {
     pub fn into_failure(self) -> Failure {
         let (kind, code) = match self {
             Self::Cluster(error) => return error.into(),
+            Self::Start(failure) => return failure,
             Self::Rejected { kind, .. } => (kind, ErrorCode::Restore),
             Self::Open(ref error) | Self::Repository(ref error) => (error.kind(), ErrorCode::Repository),
             Self::Pruned | Self::Superseded => (ErrorKind::Unavailable, ErrorCode::Repository),

@@ -1,8 +1,8 @@
 //! Restores from a repository into the cluster, as a job on all nodes: one path, or everything after a disaster
 //! (docs/protocols/protection-repository.md#repository-owner).
 //!
-//! A job is a replicated record ([`job`]) and has no coordinator. Each of its stages consists of work units, which
-//! nodes claim by updating that record. Every unit can be repeated, so any node takes over from one that is lost.
+//! A restore is a [shared job](control::job::shared), and has no coordinator. Each of its stages consists of work units, which
+//! nodes claim by updating its value ([`job`]). Every unit can be repeated, so any node takes over from one that is lost.
 //!
 //! 1. **Prepare** and **adopt** ([`prepare`]). Check the [`space`], take over the repository, choose the newest backup of each policy, and reserve their LINs.
 //! 2. **Copy**, for each backup, newest first. Every node computes the same [`plan`] and runs a share of it ([`copy`]).
@@ -15,6 +15,7 @@
 //! The restore of a path consists of stage 2 alone, with new LINs. To [`overwrite`] files, it first compares them.
 //! A [`standby`] follows the repository after stage 2, and runs the adoption and stage 4 when it is promoted.
 
+mod cleanup;
 mod configure;
 mod context;
 mod copy;
@@ -36,9 +37,11 @@ mod standby;
 #[cfg(test)]
 mod tests;
 
+pub use cleanup::Cleanup;
 pub use configure::FirstId;
 pub use context::{Host, ImportContext};
 pub use error::ImportError;
-pub use job::{alerts, get_job, is_recovered, is_recovering, list_jobs};
-pub use runner::ImportTask;
+pub use job::{alerts, describe, is_recovered, is_recovering};
+pub use runner::Restorer;
 pub use settings::{Provenance, RestoredTree, orphaned_exports};
+pub use standby::awaiting_policies;

@@ -1,32 +1,27 @@
-//! Starts, cancels and dismisses jobs on behalf of clients.
+//! Starts jobs on behalf of clients.
 
 use backup::sites::{ReadKey, site_credentials};
 use bytes::Bytes;
+use control::job::shared;
 use control::secrets::SharedSecret;
 use control::{By, optional};
-use futures::future::BoxFuture;
 use namespace::View;
 use repo::{Interval, Listed, PrivateKey, Repository, Secret};
 use site::Credentials;
-use types::{
-    Action, ClusterRole, Condition, Epoch, ErrorKind, Generation, ImportLock, Lin, Name, Principal, RecordUpdate, Site,
-    SiteId, UseKind,
-};
+use types::{Action, Epoch, ErrorKind, Generation, Lin, Name, Principal, RecordUpdate, Site, SiteId, UseKind};
 use wire::v1::start_restore_request::Scope as Requested;
 use wire::{InvalidMessage, JobName, RequestId, v1};
 
 use crate::grant::{Access, Grant};
-use crate::job::{Job, Mode, Scope, Source, Stage};
+use crate::job::{Job, Mode, Scope, Source, Stage, former};
 use crate::plan::components;
-use crate::standby::{self, Standby, snapshots};
+use crate::standby::{self, Standby};
 use crate::{ImportContext, ImportError, parents, prepare};
 
 /// Each running job takes memory on every node.
 const RUNNING_MAX: usize = 4;
 /// Each may have to be searched for every lost block.
 const FALLBACKS_MAX: usize = 16;
-/// Ended jobs that stay listed.
-const ENDED_MAX: usize = 20;
 
 impl ImportContext {
     /// Starts a job, or finds an equal one that is running. Returns its name.
@@ -58,11 +53,19 @@ impl ImportContext {
             }
             Requested::Path(path) => self.path_job(path, site, &repository.clone().with_deleted()).await?,
         };
-        let job = Job { request: RequestId::current().map(|request| request.to_string()), ..job };
-        let jobs = self.jobs().await?;
-        let is_equal = |other: &&Job| other.is_like(&job);
-        let is_open = |other: &&Job| !other.has_ended() || (job.request.is_some() && other.request == job.request);
-        let job = match jobs.iter().filter(is_equal).find(is_open) {
+        if let Some(node) = Box::pin(former::convert(self)).await? {
+            let message =
+                format!("node {node} still runs release 0.2.0: finish the upgrade, or run the command on that node");
+            return Err(ImportError::rejected(ErrorKind::Conflict, message));
+        }
+        let jobs = self.state.read(|view| shared::list::<Job>(&view)).await?;
+        let request = RequestId::current().map(|request| request.to_string());
+        if let Some(repeated) = jobs.iter().find(|old| !old.is_open && request.is_some() && old.request == request) {
+            return Ok(JobName::restore(repeated.value.id));
+        }
+        let running: Vec<_> =
+            jobs.iter().filter(|old| old.is_open && !old.value.has_ended()).map(|old| &old.value).collect();
+        let job = match running.iter().find(|other| other.is_like(&job)) {
             Some(equal) if equal.site.id != SiteId(0) && equal.site.url != job.site.url => {
                 let message =
                     format!("job {} has already added the site at {}", JobName::restore(equal.id), equal.site.url);
@@ -78,7 +81,7 @@ impl ImportContext {
                 self.update(equal.id, relocate).await?.0
             }
             None => {
-                check_exclusion(&job, &jobs)?;
+                check_exclusion(&job, &running)?;
                 let standby = match &job.standby {
                     Some(wanted) => Some(Box::pin(standby::admit(self, &repository, &wanted.policy)).await?),
                     None => None,
@@ -91,24 +94,6 @@ impl ImportContext {
             self.host.distribute(SharedSecret::Grant(job.id), grant.encode()).await?;
         }
         Ok(JobName::restore(job.id))
-    }
-
-    /// Stops a job, unless it has ended.
-    pub fn cancel(&self, principal: Principal, id: u64) -> BoxFuture<'_, Result<(), ImportError>> {
-        let by = By::user(principal, Action::CancelJob, JobName::restore(id).to_string());
-        Box::pin(async move {
-            let (job, was_running) = self.update_by(by, id, Job::cancel).await?;
-            let Some(standby) = job.standby.filter(|_| was_running) else { return Ok(()) };
-            let kept = standby.served.filter(|_| !standby.is_settled).map(|served| served.snapshot);
-            snapshots::delete_working(self, |snapshot| Some(snapshot) != kept).await
-        })
-    }
-
-    /// Accepts the result of a job that has ended, so that it no longer counts as incomplete.
-    pub fn dismiss(&self, principal: Principal, id: u64) -> BoxFuture<'_, Result<(), ImportError>> {
-        let by = By::user(principal, Action::DismissJob, JobName::restore(id).to_string());
-        let dismiss = |job: &mut Job| job.is_dismissed = job.has_ended();
-        Box::pin(async move { self.update_by(by, id, dismiss).await.map(drop) })
     }
 
     /// Builds the grant for one of the cluster's sites, with the key in the request.
@@ -132,45 +117,30 @@ impl ImportContext {
         .await
     }
 
-    /// Returns all jobs, newest first.
-    pub(crate) async fn jobs(&self) -> Result<Vec<Job>, ImportError> {
-        let records = self.state.read(|view| view.records::<Job>()).await?;
-        let mut jobs: Vec<_> = records.into_iter().map(|record| record.value).collect();
-        jobs.sort_by_key(|job| std::cmp::Reverse(job.id));
-        Ok(jobs)
-    }
-
-    /// Creates the record of a new job. `jobs` are the existing ones, newest first.
-    async fn create(&self, principal: Principal, mut job: Job, jobs: &[Job]) -> Result<Job, ImportError> {
+    /// Starts a new job. `jobs` are the existing ones, newest first.
+    async fn create(
+        &self,
+        principal: Principal,
+        mut job: Job,
+        jobs: &[shared::Listed<Job>],
+    ) -> Result<Job, ImportError> {
         let view = self.view().await?;
-        let is_recovery = |job: &Job| matches!(job.scope, Scope::Cluster { .. });
-        let recovered = jobs.iter().find(|old| is_recovery(old) && old.stage == Stage::Finished);
-        if let Some(old) = recovered.filter(|_| is_recovery(&job) && job.standby.is_none() && view.usage().inodes > 1) {
-            let name = JobName::restore(old.id);
+        let recovered = jobs.iter().find(|old| old.value.scope.is_recovery() && old.value.stage == Stage::Finished);
+        if let Some(old) =
+            recovered.filter(|_| job.scope.is_recovery() && job.standby.is_none() && view.usage().inodes > 1)
+        {
+            let name = JobName::restore(old.value.id);
             let message = format!(
                 "the cluster is not empty, because job {name} has already recovered it: see `holdfast job wait {name}`, and \
                  add any other sites with `holdfast site adopt`"
             );
             return Err(ImportError::rejected(ErrorKind::Conflict, message));
         }
-        (job.id, job.started) = (jobs.first().map_or(1, |newest| newest.id + 1), view.state_time());
+        job.id = jobs.first().map_or(1, |newest| newest.value.id + 1);
         let checked = job.clone();
-        let mut update = runtime::blocking(move || check_destination(&view, &checked)).await?;
-        update = update.put(&job.id.to_string(), &job, Condition::Absent);
-        // The outcome of this job replaces that of an earlier attempt.
-        let is_repeated = |old: &&Job| old.has_open_failure() && old.scope.subject() == job.scope.subject();
-        for old in jobs.iter().filter(is_repeated).filter(|old| !old.is_incomplete()) {
-            update = update.put(&old.id.to_string(), &Job { is_dismissed: true, ..old.clone() }, Condition::Any);
-        }
-        // An incomplete recovery stays listed, unless another one starts.
-        let expired = jobs
-            .iter()
-            .filter(|old| old.has_ended() && !old.is_incomplete() && !old.has_open_failure())
-            .skip(ENDED_MAX);
-        for old in expired.chain(jobs.iter().filter(|old| is_recovery(&job) && old.is_incomplete())) {
-            update = update.delete::<Job>(&old.id.to_string(), Condition::Any);
-        }
-        self.state.submit(Some(principal), update.into()).await?;
+        let (action, resource) = runtime::blocking(move || check_destination(&view, &checked)).await?;
+        let by = By::user(principal, action, resource);
+        self.jobs().start_shared(by, job.id, &job, RecordUpdate::default()).await.map_err(ImportError::Start)?;
         Ok(job)
     }
 
@@ -259,9 +229,9 @@ fn destination_names(destination: &[u8]) -> Result<Vec<Name>, ImportError> {
 }
 
 /// A recovery runs alone, and other jobs are limited in number.
-fn check_exclusion(job: &Job, jobs: &[Job]) -> Result<(), ImportError> {
-    let running: Vec<_> = jobs.iter().filter(|job| job.is_importing()).collect();
-    let has_recovery = running.iter().chain([&job]).any(|job| matches!(job.scope, Scope::Cluster { .. }));
+fn check_exclusion(job: &Job, running: &[&Job]) -> Result<(), ImportError> {
+    let running: Vec<_> = running.iter().copied().filter(|job| job.is_importing()).collect();
+    let has_recovery = running.iter().chain([&job]).any(|job| job.scope.is_recovery());
     match running.last() {
         Some(Job { id, .. }) if has_recovery || running.len() >= RUNNING_MAX => {
             let name = JobName::restore(*id);
@@ -272,31 +242,27 @@ fn check_exclusion(job: &Job, jobs: &[Job]) -> Result<(), ImportError> {
     }
 }
 
-/// Fails if the job would overwrite something without being asked to. Otherwise returns the audited update that takes its lock.
-fn check_destination(view: &View, job: &Job) -> Result<RecordUpdate, ImportError> {
-    let present = view.record::<ClusterRole>(ClusterRole::NAME)?;
-    if let Some(role) = job.role() {
-        let lock = if present.is_some() { Condition::Present } else { Condition::Absent };
-        let update = role.assume(lock, Condition::as_read(present.as_ref()));
-        return Ok(update.audited(Action::FollowRepository, job.site.url.clone()));
+/// Fails if the job would overwrite something without being asked to. Otherwise returns the action and resource for the audit log.
+fn check_destination(view: &View, job: &Job) -> Result<(Action, String), ImportError> {
+    if job.standby.is_some() {
+        return Ok((Action::FollowRepository, job.site.url.clone()));
     }
-    if present.is_some() {
+    if view.role()?.is_some() {
         return Err(ImportError::rejected(ErrorKind::Conflict, UseKind::NotPrimary.to_string()));
     }
-    let (action, resource) = match &job.scope {
+    match &job.scope {
         Scope::Cluster { .. } => {
             prepare::check_empty(view, prepare::RECOVERY_ADVICE)?;
-            (Action::RecoverCluster, job.site.url.clone())
+            Ok((Action::RecoverCluster, job.site.url.clone()))
         }
         Scope::Path { destination, names, mode: Mode::Create, .. } => match names.last() {
             Some(name) if optional(view.lookup(job.parent, name))?.is_none() => {
-                (Action::StartRestore, job.scope.subject())
+                Ok((Action::StartRestore, job.scope.subject()))
             }
-            _ => return Err(exists(destination)),
+            _ => Err(exists(destination)),
         },
-        Scope::Path { .. } => (Action::OverwriteFiles, job.scope.subject()),
-    };
-    Ok(RecordUpdate::default().put(&job.lock(), &ImportLock, Condition::Absent).audited(action, resource))
+        Scope::Path { .. } => Ok((Action::OverwriteFiles, job.scope.subject())),
+    }
 }
 
 fn exists(destination: &[u8]) -> ImportError {

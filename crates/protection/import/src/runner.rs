@@ -1,24 +1,19 @@
-//! Runs this node's share of every job, and deletes grants that are no longer needed.
+//! Runs this node's share of a job.
 
-use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use backup::sites::SiteHead;
-use cluster::ClusterError;
-use control::{Supervisor, Task, TaskRunner};
-use futures::FutureExt as _;
+use control::job::{self, JobError, JobKind, Progress};
 use futures::future::{join_all, try_join_all};
-use namespace::{StoreError, View};
 use repo::{Backup, Fallback, Listed, Repository};
-use runtime::{Clock, Shutdown, blocking};
-use types::{ErrorKind, ImportLock, path_components};
-use wire::JobName;
+use runtime::{Shutdown, blocking};
+use types::{Action, ErrorKind, path_components};
+use wire::{ErrorCode, Failure, JobName, v1};
 
 use crate::grant::Grant;
-use crate::job::{Job, Queue, Report, Scope, Source, Stage, Worker};
+use crate::job::{Job, Mode, Queue, Report, Scope, Source, Stage, Worker};
 use crate::plan::Plan;
 use crate::settings::{Provenance, RestoredTree};
 use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall, space, standby};
@@ -31,76 +26,62 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The pause between passes over a stage, for each archived object that they ask for.
 const THAW_DELAY: Duration = Duration::from_secs(1);
 
-/// The background task that starts and stops a runner for each job.
-pub struct ImportTask {
+/// What the restore jobs of one node use.
+pub struct Restorer {
     context: ImportContext,
+    /// Holds the plans.
     scratch: PathBuf,
-    runners: Supervisor<u64>,
-    is_scratch_empty: bool,
-    /// The log index of the state that was read last, if it left nothing to do.
-    idle_at: Option<u64>,
 }
 
-impl ImportTask {
-    /// Creates the task. Runners are spawned by `tasks`, and keep their plans in the directory `scratch`.
-    pub fn new(context: ImportContext, tasks: &TaskRunner, scratch: PathBuf) -> Self {
-        Self { context, scratch, runners: tasks.supervisor(RETRY_DELAY), is_scratch_empty: false, idle_at: None }
+impl Restorer {
+    /// Deletes what an earlier process has left in the directory `scratch`.
+    pub async fn new(context: ImportContext, scratch: PathBuf) -> Self {
+        let files = context.files.clone();
+        let dir = scratch.clone();
+        if let Err(error) = blocking(move || files.remove_dir_all(&dir)).await {
+            tracing::warn!(%error, "cannot delete the temporary files of earlier restores");
+        }
+        Self { context, scratch }
     }
 
-    async fn delete_grants(&self, running: &BTreeMap<u64, bool>) -> Result<(), ClusterError> {
-        let keystore = self.context.keystore.clone();
-        let mut unused = blocking(move || keystore.granted_jobs()).await?;
-        unused.retain(|id| running.get(id) != Some(&true));
-        if unused.is_empty() {
-            return Ok(());
-        }
-        // The linearizable read rules out that this node merely lags.
-        let running = self.context.state.read(running_jobs).await?;
-        let keystore = self.context.keystore.clone();
-        unused.retain(|id| running.get(id) != Some(&true));
-        Ok(blocking(move || unused.into_iter().try_for_each(|id| keystore.remove_grant(id))).await?)
+    /// Makes `runner` work on restore jobs.
+    pub fn register(self, runner: job::Runner) -> job::Runner {
+        runner.register_shared::<Job>(self)
     }
 }
 
-impl Task for ImportTask {
-    type Error = ClusterError;
+impl JobKind for Job {
+    const NAME: &'static str = JobName::RESTORE;
+    const ACTION: Action = Action::StartRestore;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        if !self.is_scratch_empty {
-            let files = self.context.files.clone();
-            let dir = self.scratch.clone();
-            blocking(move || files.remove_dir_all(&dir)).await?;
-            self.is_scratch_empty = true;
-        }
-        if let Some(index) = self.idle_at.take() {
-            self.context.state.idle_after(index).await;
-        }
-        let read = |view: View| Ok::<_, StoreError>((view.applied_index(), view.role()?, running_jobs(view)?));
-        let (index, role, running) = self.context.state.read_local(read).await?;
-        self.runners.reconcile(running.clone(), |&id, _| {
-            let runner = Runner {
-                context: self.context.clone(),
-                scratch: self.scratch.clone(),
-                id,
-                plan: None,
-                failed: Shutdown::new(),
-            };
-            (JobName::restore(id).to_string(), runner.run().map(Ok::<_, Infallible>))
-        });
-        self.delete_grants(&running).await?;
-        self.idle_at = running.is_empty().then_some(index);
-        let is_busy = role.is_none() && running.values().any(|is_importing| *is_importing);
-        Ok(if is_busy { POLL_BUSY } else { POLL_IDLE })
-    }
-}
+    type Context = Restorer;
+    type Report = v1::RestoreJob;
 
-/// Returns for each running job whether it is importing.
-fn running_jobs(view: View) -> Result<BTreeMap<u64, bool>, StoreError> {
-    if view.records::<ImportLock>()?.is_empty() {
-        return Ok(BTreeMap::new());
+    fn subject(&self) -> String {
+        self.scope.subject()
     }
-    let jobs = view.records::<Job>()?.into_iter().map(|job| job.value);
-    Ok(jobs.filter(|job| !job.has_ended()).map(|job| (job.id, job.is_importing())).collect())
+
+    fn is_dry_run(&self) -> bool {
+        matches!(self.scope, Scope::Path { mode: Mode::DryRun, .. })
+    }
+
+    fn is_partial(report: &v1::RestoreJob) -> bool {
+        report.failed > 0
+    }
+
+    async fn run(&self, Restorer { context, scratch }: &Restorer, _: &Progress) -> Result<v1::RestoreJob, JobError> {
+        let runner = Runner {
+            context: context.clone(),
+            scratch: scratch.clone(),
+            id: self.id,
+            plan: None,
+            failed: Shutdown::new(),
+        };
+        let job = Box::pin(runner.run()).await;
+        let Stage::Failed(reason) = job.stage else { return Ok(job.into()) };
+        let kind = if job.is_over_quota { ErrorKind::OverQuota } else { ErrorKind::Internal };
+        Err(JobError::Failed(Failure::new(kind, ErrorCode::Job, reason)))
+    }
 }
 
 /// This node's part in one job.
@@ -115,26 +96,31 @@ struct Runner {
 }
 
 impl Runner {
-    async fn run(mut self) {
+    /// Returns the job once no work is left.
+    async fn run(mut self) -> Job {
         loop {
             let job = match self.context.job(self.id).await {
-                Ok(job) if job.has_ended() => return,
+                Ok(job) if job.has_ended() => return job,
                 Ok(job) => job,
                 Err(error) => {
-                    tracing::info!(job = self.id, %error, "cannot read the restore job; retrying");
+                    tracing::debug!(job = self.id, %error, "cannot read the restore job; retrying");
                     self.context.clock.sleep(RETRY_DELAY).await;
                     continue;
                 }
             };
-            if let Err(error) = Box::pin(self.run_stage(&job)).await {
-                self.report(&job, &error).await;
-                self.context.clock.sleep(RETRY_DELAY).await;
+            match Box::pin(self.run_stage(&job)).await {
+                Ok(()) | Err(ImportError::Superseded) => {}
+                Err(error) => {
+                    if !self.report(&job, &error).await {
+                        self.context.clock.sleep(RETRY_DELAY).await;
+                    }
+                }
             }
         }
     }
 
-    /// Fails the job, or offers this node's units to the others.
-    async fn report(&self, seen: &Job, error: &ImportError) {
+    /// Fails the job, or offers this node's units to the others. Returns whether the job has ended.
+    async fn report(&self, seen: &Job, error: &ImportError) -> bool {
         tracing::warn!(job = self.id, %error, "restore failed on this node");
         let node = self.context.node;
         let is_permanent = error.is_permanent() && !seen.never_fails();
@@ -152,9 +138,9 @@ impl Runner {
             }
             false => {}
         };
-        if let Err(error) = self.context.update(self.id, record).await {
-            tracing::info!(job = self.id, %error, "cannot record the failure");
-        }
+        let recorded = self.context.update(self.id, record).await;
+        let recorded = recorded.inspect_err(|error| tracing::info!(job = self.id, %error, "cannot record the failure"));
+        recorded.is_ok_and(|(job, ())| job.has_ended())
     }
 
     /// Returns once the job has left its stage.

@@ -11,6 +11,7 @@ use backup::{BlockReadError, BlockSource};
 use bytes::Bytes;
 use cluster::ClusterError;
 use cluster::data::Put;
+use control::job::{self, RunnerOptions, shared};
 use control::secrets::SharedSecret;
 use control::{LocalCluster, TaskRunner};
 use futures::future::BoxFuture;
@@ -24,13 +25,15 @@ use runtime::{Clock, Files, Seed};
 use site::Site;
 use tiering::{CloudTier, Mover, TierContext, Tiering};
 use types::{
-    BlockId, ClusterId, Epoch, Extent, Fence, FileExtent, FileKind, Generation, Incarnation, Lin, Name, NewNode,
-    NodeId, ObjectReport, Operation, PgId, Principal, Registration, ReplicaSet, RepositoryId, SetId, Timestamp,
-    VolumeId,
+    BlockId, ClusterId, Condition, Epoch, Extent, Fence, FileExtent, FileKind, Generation, ImportLock, Incarnation,
+    Lin, Name, NewNode, NodeId, ObjectReport, Operation, PgId, Principal, RecordUpdate, RecordWrite, Registration,
+    ReplicaSet, RepositoryId, SetId, Timestamp, VolumeId,
 };
+use wire::JobName;
 use wire::v1::{self, RestorePhase};
 
-use crate::{Host, ImportContext, ImportTask};
+use crate::job::Job;
+use crate::{Cleanup, Host, ImportContext, Restorer};
 
 /// The files in the root directory of the backup. Each has one block, in an object of its own.
 const FILES: [&str; 3] = ["first", "second", "third"];
@@ -112,7 +115,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn start() -> Self {
+    fn idle() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let seed = Seed::from_os();
         let cluster = LocalCluster::default();
@@ -147,9 +150,22 @@ impl Fixture {
             seed,
             files: Files::real(),
         };
-        let runner = TaskRunner { tasks: testkit::tasks(), clock: Clock::real() };
-        runner.spawn("import", ImportTask::new(context.clone(), &runner, dir.path().join("scratch")));
         Self { cluster, node, context, dir }
+    }
+
+    async fn start() -> Self {
+        let fixture = Self::idle();
+        fixture.run_jobs().await;
+        fixture
+    }
+
+    async fn run_jobs(&self) {
+        let tasks = TaskRunner { tasks: testkit::tasks(), clock: Clock::real() };
+        tasks.spawn("cleanup", Cleanup::new(self.context.clone()));
+        let tick = Duration::from_millis(10);
+        let options = RunnerOptions { poll: tick, progress: tick, restart_pause: tick, offline_grace: tick };
+        let runner = job::Runner::new(self.context.jobs(), options, |_| true);
+        Restorer::new(self.context.clone(), self.path("scratch")).await.register(runner).spawn(&tasks.tasks);
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -179,9 +195,13 @@ impl Fixture {
         let clock = &self.context.clock;
         let poll = async {
             loop {
-                let job = self.context.job(1).await.unwrap().into();
-                if is_reached(&job) {
-                    return job;
+                let view = self.cluster.view();
+                let now = Timestamp::default();
+                if let Some(mut job) = job::get(&view, &JobName::restore(1), now).unwrap() {
+                    crate::describe(&view, &mut job, now).unwrap();
+                    if let Some(details) = job.unpack().filter(&is_reached) {
+                        return details;
+                    }
                 }
                 clock.sleep(Duration::from_millis(10)).await;
             }
@@ -303,7 +323,7 @@ async fn repository(dir: &Path, lost: &[&str]) -> v1::RepositoryGrant {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_files_that_every_site_has_lost_fail() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let source = Box::pin(repository(&fixture.path("a"), &["second", "third"])).await;
     let other = Box::pin(repository(&fixture.path("b"), &["first", "third"])).await;
     fixture.restore(&source, &[other]).await;
@@ -316,7 +336,7 @@ async fn only_files_that_every_site_has_lost_fail() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_site_that_is_not_needed_may_be_down() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let source = Box::pin(repository(&fixture.path("a"), &[])).await;
     let other = v1::RepositoryGrant { url: format!("file://{}", fixture.path("missing").display()), ..source.clone() };
     fixture.restore(&source, &[other]).await;
@@ -326,7 +346,7 @@ async fn a_site_that_is_not_needed_may_be_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_waits_for_a_site_that_may_have_a_lost_block() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start().await;
     let source = Box::pin(repository(&fixture.path("a"), &["second"])).await;
     let other = Box::pin(repository(&fixture.path("b"), &[])).await;
     Files::real().rename(&fixture.path("b"), &fixture.path("unmounted")).unwrap();
@@ -336,4 +356,36 @@ async fn a_job_waits_for_a_site_that_may_have_a_lost_block() {
     Files::real().rename(&fixture.path("unmounted"), &fixture.path("b")).unwrap();
     assert_eq!(fixture.finish().await.failed, 0);
     assert_eq!(fixture.restored(), FILES);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_job_of_release_0_2_0_is_continued() {
+    let donor = Fixture::idle();
+    let source = Box::pin(repository(&donor.path("a"), &[])).await;
+    donor.restore(&source, &[]).await;
+    let job = shared::value::<Job>(&donor.cluster.view(), 1).unwrap().unwrap();
+    let grant = donor.context.keystore.grant(1).unwrap().unwrap();
+
+    let fixture = Fixture::idle();
+    fixture.context.keystore.put_grant(1, grant.expose().as_bytes()).unwrap();
+    let mut update = RecordUpdate::default().put("1", &ImportLock, Condition::Absent);
+    for (name, stage) in [("1", serde_json::to_value(&job.stage).unwrap()), ("2", "Cancelled".into())] {
+        let mut document = serde_json::to_value(&job).unwrap();
+        document["stage"] = stage;
+        document["is_dismissed"] = false.into();
+        let value = Some(document.to_string().into());
+        update.writes.push(RecordWrite {
+            kind: "restore job".into(),
+            name: name.into(),
+            condition: Condition::Absent,
+            value,
+        });
+    }
+    fixture.cluster.apply(None, update.into()).unwrap();
+    fixture.run_jobs().await;
+    fixture.finish().await;
+    assert_eq!(fixture.restored(), FILES);
+    let view = fixture.cluster.view();
+    assert_eq!(view.raw_records("restore job", "").count(), 0);
+    assert!(view.records::<ImportLock>().unwrap().is_empty());
 }

@@ -44,6 +44,14 @@ pub fn current(view: &View) -> Result<u32, StoreError> {
     Ok(view.cached_record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default().level)
 }
 
+/// Returns the members that have not declared that they support `level`. There is none once the cluster is at that level.
+pub fn members_below(view: &View, level: u32) -> Result<Vec<Node>, StoreError> {
+    let levels = view.cached_record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default();
+    let mut nodes = view.nodes()?;
+    nodes.retain(|node| levels.declared.get(&node.id).map_or(levels.level, |own| levels.level.max(*own)) < level);
+    Ok(nodes)
+}
+
 /// Checks that a release whose newest level is `supported` may be a member of a cluster at `level`.
 ///
 /// # Errors

@@ -26,9 +26,10 @@ impl Client {
     /// Makes the primary read-only.
     ///
     /// # Errors
-    /// `Conflict` if the cluster is not the primary, has no policy or is restoring files.
-    pub async fn demote(&self) -> Result<(), ClientError> {
-        let request = v1::DemoteRequest {};
+    /// `Conflict` if the cluster is not the primary, has no policy or is restoring files. Without `force`, also if a mount does
+    /// not answer.
+    pub async fn demote(&self, force: bool) -> Result<(), ClientError> {
+        let request = v1::DemoteRequest { force };
         call!(self, "demote the cluster", restores.demote(request), Long).await.map(drop)
     }
 

@@ -49,8 +49,7 @@ pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
     spawn_control(&runner, member);
     spawn_alerts(&runner, member, dir);
     spawn_storage(&runner, member);
-    let restores = import::ImportTask::new(member.imports(), &runner, scratch_dir.join("restore"));
-    runner.spawn("restore jobs", restores);
+    runner.spawn("restore cleanup", import::Cleanup::new(member.imports()));
     let key_grace = tick_period(member.config.sessions.lease_seconds) * TIERING_KEY_GRACE_TICKS;
     let key_grace = key_grace.max(TIERING_KEY_GRACE_MIN);
     let reads = Arc::clone(&member.reads);

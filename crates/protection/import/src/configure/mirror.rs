@@ -1,4 +1,4 @@
-//! Keeps the settings that decide who may read a standby equal to those of the primary's last backup.
+//! Keeps the quotas of a standby, and the settings that decide who may read it, equal to those of the primary's last backup.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use namespace::{StoreError, View};
 use repo::{Listed, Repository};
 use serde_json::Value;
 use types::{
-    Blocklist, ClusterId, Condition, Export, FormerId, Issuance, LocalGroup, LocalUser, Record, RecordUpdate,
-    RecordWrite, Stored, User,
+    Blocklist, ClusterId, Condition, Export, FormerId, Issuance, LocalGroup, LocalUser, Operation, Quota,
+    QuotaOperation, Record, RecordUpdate, RecordWrite, Stored, User,
 };
 
 use super::records::saved_records;
@@ -20,6 +20,8 @@ use crate::{ImportContext, ImportError};
 const KINDS: [&str; 6] = [LocalGroup::KIND, LocalUser::KIND, FormerId::KIND, Blocklist::KIND, Export::KIND, SHARE_LINK];
 /// Records per proposal.
 const RECORDS_PER_BATCH: usize = 64;
+/// Quotas that are read or written at once.
+const QUOTA_PAGE: usize = 256;
 
 /// Applies a saved configuration. Running it again changes nothing.
 pub async fn mirror(
@@ -60,6 +62,32 @@ pub async fn mirror(
     }
     for batch in writes.chunks(RECORDS_PER_BATCH) {
         context.state.propose(cluster::accounts::changed(RecordUpdate { writes: batch.to_vec(), audit: None })).await?;
+    }
+    mirror_quotas(context, saved).await
+}
+
+/// The directories exist, because the head equals the backup. They are counted in the background, and so before a promotion.
+async fn mirror_quotas(context: &ImportContext, saved: &Configuration) -> Result<(), ImportError> {
+    let mut wanted: BTreeMap<_, _> = saved.quotas.iter().map(|quota| (quota.account, quota.limits)).collect();
+    let mut operations = Vec::new();
+    let mut after = None;
+    loop {
+        let page = context.state.read(move |view| view.quotas(after, QUOTA_PAGE)).await?;
+        let Some(last) = page.last() else { break };
+        after = Some(last.account);
+        for Quota { account, limits, .. } in page {
+            if wanted.get(&account) == Some(&limits) {
+                wanted.remove(&account);
+            } else if !wanted.contains_key(&account) && saved.quotas_left_out == 0 {
+                operations.push(Operation::Quota(QuotaOperation::Remove { account }));
+            }
+        }
+    }
+    operations
+        .extend(wanted.into_iter().map(|(account, limits)| Operation::Quota(QuotaOperation::Set { account, limits })));
+    for batch in operations.chunks(QUOTA_PAGE) {
+        // One whose directory the policy excludes is rejected. The promotion warns about it.
+        context.state.submit_all(batch.to_vec()).await?;
     }
     Ok(())
 }

@@ -1,10 +1,11 @@
 //! The wire forms of a job.
 
+use control::job::shared::{self, SharedJob as _};
 use namespace::{StoreError, View};
-use types::{ClusterRole, ErrorKind, Timestamp};
+use types::{ClusterRole, Timestamp};
 use wire::v1::job_progress::Unit;
 use wire::v1::{self, JobState, RestorePhase, restore_job};
-use wire::{AlertCode, ErrorCode, Failure, JobDetails as _, JobName};
+use wire::{AlertCode, JobDetails as _, JobName};
 
 use super::{Counts, Job, Mode, Report, Scope, Source, Stage};
 use crate::standby::Standby;
@@ -14,22 +15,12 @@ const FAILURES_SHOWN: usize = 5;
 /// How long a standby may be behind the repository without an alert.
 const LAG_SECONDS_MAX: u64 = 300;
 
-/// Returns a restore job as the API presents all jobs. `now` is the wall clock time.
-pub fn get_job(view: &View, id: u64, now: Timestamp) -> Result<Option<v1::Job>, StoreError> {
-    view.record::<Job>(&id.to_string())?.map(|stored| describe(view, stored.value, now)).transpose()
-}
-
-/// Like [`get_job`], for all restore jobs in no particular order.
-pub fn list_jobs(view: &View, now: Timestamp) -> Result<Vec<v1::Job>, StoreError> {
-    view.records::<Job>()?.into_iter().map(|stored| describe(view, stored.value, now)).collect()
-}
-
 /// Returns the alerts about the role of the cluster.
 pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, StoreError> {
     let alert = match view.role()? {
         None => None,
         Some(ClusterRole::Standby { .. }) => {
-            view.records::<Job>()?.iter().find_map(|job| lag_alert(&job.value, view.state_time()))
+            shared::open(view)?.iter().find_map(|job| lag_alert(job, view.state_time()))
         }
         Some(ClusterRole::Demoting) => Some(AlertCode::ClusterDemoted.alert("", "The cluster is being demoted.")),
         Some(ClusterRole::Demoted) => Some(AlertCode::ClusterDemoted.alert("", "The cluster has been demoted.")),
@@ -56,75 +47,70 @@ fn following(standby: &Standby, now: Timestamp) -> String {
     format!("{verb}: the files are as of {} s ago{}", now.seconds_after(served), checked.unwrap_or_default())
 }
 
-/// Returns the details of a job, including what an instant recovery has yet to download.
-fn details(view: &View, job: Job) -> Result<v1::RestoreJob, StoreError> {
-    let mut tiered_bytes = 0;
-    if job.scope.is_instant() {
-        tiered_bytes = view.tiered_usage()?.get(&job.site.id).map_or(0, |usage| usage.bytes);
-    }
-    Ok(v1::RestoreJob { tiered_bytes, ..job.into() })
-}
-
-fn describe(view: &View, job: Job, now: Timestamp) -> Result<v1::Job, StoreError> {
-    let name = JobName::restore(job.id);
-    let started = job.started;
-    let recall_started = job.recall_started.unwrap_or(started);
-    let has_open_failure = job.has_open_failure();
-    let error_kind = if job.is_over_quota { ErrorKind::OverQuota } else { ErrorKind::Internal };
-    let subject = job.scope.subject();
-    let following = job.standby.as_ref().map(|standby| following(standby, now)).unwrap_or_default();
-    let details = details(view, job)?;
-    let bytes = |counts: Option<v1::RestoreCounts>| counts.unwrap_or_default().bytes;
-    let (state, progress) = match details.phase() {
-        RestorePhase::Unspecified | RestorePhase::Preparing => {
-            (JobState::Running, Some(v1::JobProgress::in_phase("preparing")))
-        }
-        RestorePhase::Copying => {
-            let done = bytes(details.restored);
-            let progress = v1::JobProgress::counted("copying", done, bytes(details.total), Unit::Bytes, started, now);
-            (JobState::Running, Some(progress))
-        }
-        RestorePhase::Configuring => (JobState::Running, Some(v1::JobProgress::in_phase("configuring"))),
-        RestorePhase::Recalling => {
-            let total = bytes(details.restored).max(details.tiered_bytes);
-            let done = total - details.tiered_bytes;
-            let progress = v1::JobProgress::counted("recalling", done, total, Unit::Bytes, recall_started, now);
-            (JobState::Running, Some(progress))
-        }
-        RestorePhase::Following => (JobState::Running, Some(v1::JobProgress::in_phase(&following))),
-        RestorePhase::Finished if details.failed > 0 => (JobState::Partial, None),
-        RestorePhase::Finished => (JobState::Succeeded, None),
-        RestorePhase::Failed => (JobState::Failed, None),
-        RestorePhase::Cancelled => (JobState::Cancelled, None),
+/// Adds the progress and the details of a restore to a job from [`control::job`], and leaves other kinds as they are. `now` is
+/// the wall clock time.
+pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(), StoreError> {
+    let Some(name) = listed.name.parse().ok().filter(|name: &JobName| name.kind == JobName::RESTORE) else {
+        return Ok(());
     };
-    let mut problems = Vec::new();
-    if state == JobState::Running || details.incomplete || has_open_failure {
-        problems.extend((!details.problem.is_empty()).then(|| details.problem.clone()));
-        problems.extend(details.failures.iter().take(FAILURES_SHOWN).cloned());
+    let Some(job) = shared::value::<Job>(view, name.number)? else { return Ok(()) };
+    let mut details = v1::RestoreJob { started: listed.start_time, finished: listed.end_time, ..job.clone().into() };
+    if job.scope.is_instant() {
+        details.tiered_bytes = view.tiered_usage()?.get(&job.site.id).map_or(0, |usage| usage.bytes);
     }
-    if details.incomplete || has_open_failure {
-        let what = if details.incomplete { "the recovery is incomplete" } else { "the restore failed" };
-        problems.push(format!("{what}: see `holdfast job show {name}`, then run `holdfast job dismiss {name}`"));
+    listed.node = None;
+    let failures = details.failures.iter().take(FAILURES_SHOWN).cloned();
+    if listed.state() == JobState::Running {
+        let started = listed.start_time.and_then(|time| time.try_into().ok()).unwrap_or(now);
+        listed.progress = Some(progress(&job, &details, started, now));
+        listed.problems =
+            (!details.problem.is_empty()).then(|| details.problem.clone()).into_iter().chain(failures).collect();
+    } else if !listed.problems.is_empty() {
+        details.incomplete = job.scope.is_recovery() && (job.must_finish() || details.failed > 0);
+        listed.problems.splice(1..1, failures);
+        if let Some(advice) = listed.problems.last_mut().filter(|_| details.incomplete) {
+            *advice = format!(
+                "the recovery is incomplete: see `holdfast job show {name}`, then run `holdfast job dismiss {name}`"
+            );
+        }
     }
-    let error = || Failure::new(error_kind, ErrorCode::Job, details.problem.clone()).into();
-    Ok(v1::Job {
-        name: name.to_string(),
-        kind: name.kind,
-        subject,
-        state: state.into(),
-        progress,
-        node: None,
-        start_time: details.started,
-        end_time: details.finished,
-        error: (state == JobState::Failed).then(error),
-        problems,
-        details: Some(details.pack()),
-    })
+    if listed.state() == JobState::Cancelled {
+        details.set_phase(RestorePhase::Cancelled);
+        details.problem.clear();
+        details.archived_objects.clear();
+        details.warnings.extend(job.standby.as_ref().and_then(Standby::rollback_target).map(|snapshot| {
+            format!(
+                "the files are between two recovery points: roll / back to the snapshot with the ID {snapshot} in \
+                 `holdfast snapshot list`"
+            )
+        }));
+    }
+    listed.details = Some(details.pack());
+    Ok(())
 }
 
+fn progress(job: &Job, details: &v1::RestoreJob, started: Timestamp, now: Timestamp) -> v1::JobProgress {
+    let restored = details.restored.unwrap_or_default().bytes;
+    match (details.phase(), &job.standby) {
+        (RestorePhase::Preparing, _) => v1::JobProgress::in_phase("preparing"),
+        (RestorePhase::Copying, _) => {
+            let total = details.total.unwrap_or_default().bytes;
+            v1::JobProgress::counted("copying", restored, total, Unit::Bytes, started, now)
+        }
+        (RestorePhase::Configuring, _) => v1::JobProgress::in_phase("configuring"),
+        (RestorePhase::Recalling, _) => {
+            let total = restored.max(details.tiered_bytes);
+            let since = job.recall_started.unwrap_or(started);
+            v1::JobProgress::counted("recalling", total - details.tiered_bytes, total, Unit::Bytes, since, now)
+        }
+        (RestorePhase::Following, Some(standby)) => v1::JobProgress::in_phase(&following(standby, now)),
+        _ => v1::JobProgress::in_phase("finishing"),
+    }
+}
+
+/// The result lacks what only [`describe`] knows.
 impl From<Job> for v1::RestoreJob {
     fn from(job: Job) -> Self {
-        let incomplete = job.is_incomplete();
         let waiting = job.problem.clone().or_else(|| thaw_advice(&job)).or_else(|| job.standby.as_ref()?.problem());
         let standby = job.standby.as_ref().map(|standby| v1::StandbyStatus {
             served_time: standby.served_time().map(Into::into),
@@ -151,7 +137,6 @@ impl From<Job> for v1::RestoreJob {
             Stage::RecallFiles | Stage::RecallRest => (RestorePhase::Recalling, waiting),
             Stage::Finished => (RestorePhase::Finished, None),
             Stage::Failed(reason) => (RestorePhase::Failed, Some(reason)),
-            Stage::Cancelled => (RestorePhase::Cancelled, None),
         };
         let source = |Source { policy, epoch, time, .. }| v1::RestoreSource {
             policy,
@@ -174,13 +159,13 @@ impl From<Job> for v1::RestoreJob {
             warnings: job.warnings,
             bytes_by_node: job.bytes_by_node,
             generation: job.site.generation.0,
-            started: Some(job.started.into()),
-            finished: job.finished.map(Into::into),
+            started: None,
+            finished: None,
             unreadable: report.unreadable,
             archived_objects: job.archived.into_iter().collect(),
             tiered_bytes: 0,
             configuration_time: job.configuration_time.map(Into::into),
-            incomplete,
+            incomplete: false,
             changes,
             standby,
         }

@@ -1,20 +1,25 @@
-//! The replicated record of a restore job, and its transitions as pure functions.
+//! The replicated value of a restore job, and its transitions as pure functions.
 
 mod convert;
+pub mod former;
 mod queue;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use control::job::shared::{self, Listed, SharedJob};
+use namespace::{StoreError, View};
 use repo::ExtentRecord;
 pub use restore::{Counts, PathFailure, Report};
 use serde::{Deserialize, Serialize};
 use types::{
-    ClusterRole, CommitTicket, Epoch, ImportLock, Lin, Name, Record, SetId, SnapshotId, Timestamp, WritePriority,
+    ClusterRole, CommitTicket, Condition, Epoch, ImportLock, Lin, Name, RecordUpdate, SetId, SnapshotId, Timestamp,
+    WritePriority,
 };
+use wire::JobName;
 
-pub use self::convert::{alerts, get_job, list_jobs};
+pub use self::convert::{alerts, describe};
 pub use self::queue::{PlanSummary, Queue, Worker};
 use crate::in_place::{self, Differences};
 use crate::standby::Standby;
@@ -27,9 +32,10 @@ pub const SPARE_LINS: u64 = 1 << 20;
 const RECALL_INODES: u64 = 4096;
 const RECALL_BYTES: u64 = 64 << 20;
 
-/// A restore job. The record's name is its ID.
+/// A restore job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
+    /// The number in its name.
     pub id: u64,
     pub scope: Scope,
     /// Where the repository is. A recovery fills in the generation and state with which it will add the site.
@@ -60,14 +66,8 @@ pub struct Job {
     pub archived: BTreeSet<String>,
     /// Whether an instant recovery has made the cluster writable.
     pub is_serving: bool,
-    pub started: Timestamp,
-    pub finished: Option<Timestamp>,
     /// When an instant recovery began to recall.
     pub recall_started: Option<Timestamp>,
-    /// The ID of the request that started it.
-    pub request: Option<String>,
-    /// Whether an administrator has accepted that it has failed or is incomplete, or has started it again.
-    pub is_dismissed: bool,
     /// Whether it has failed because of a quota.
     pub is_over_quota: bool,
     /// Of a path: the directory of the destination.
@@ -87,8 +87,25 @@ pub struct Undo {
     pub name: String,
 }
 
-impl Record for Job {
-    const KIND: &'static str = "restore job";
+impl SharedJob for Job {
+    fn held_records(&self) -> RecordUpdate {
+        let mut held = RecordUpdate::default();
+        if self.has_ended() {
+            return held;
+        }
+        for lock in BTreeSet::from([self.lock(), self.step_lock()]) {
+            held = held.put(&lock, &ImportLock, Condition::Any);
+        }
+        match self.role() {
+            Some(role) => held.put(ClusterRole::NAME, &role, Condition::Any),
+            None => held,
+        }
+    }
+
+    /// A recovery that has begun leaves the cluster without some of its files or its configuration.
+    fn must_finish(&self) -> bool {
+        self.scope.is_recovery() && !self.sources.is_empty() && self.stage != Stage::Finished && !self.is_serving
+    }
 }
 
 /// What a job restores.
@@ -143,7 +160,6 @@ pub enum Stage {
     RecallRest,
     Finished,
     Failed(String),
-    Cancelled,
     Follow,
     Promote,
 }
@@ -155,6 +171,10 @@ impl Scope {
             Self::Path { destination, mode, .. } => in_place::subject(destination, *mode == Mode::DryRun),
             Self::Cluster { .. } => "the whole cluster".to_owned(),
         }
+    }
+
+    pub const fn is_recovery(&self) -> bool {
+        matches!(self, Self::Cluster { .. })
     }
 
     pub const fn adopts(&self) -> bool {
@@ -208,16 +228,25 @@ impl Source {
     }
 }
 
+/// Returns the jobs that have work left, including those that nodes of release 0.2.0 run. Blocks.
+pub fn running(view: &View) -> Result<Vec<Job>, StoreError> {
+    let mut jobs = shared::open::<Job>(view)?;
+    jobs.extend(former::read(view)?.into_iter().filter_map(|former| former.job));
+    jobs.retain(|job| !job.has_ended());
+    Ok(jobs)
+}
+
 /// Returns whether a recovery of the whole cluster is running. Blocks.
-pub fn is_recovering(view: &namespace::View) -> Result<bool, namespace::StoreError> {
-    let jobs = view.records::<Job>()?;
-    Ok(jobs.iter().any(|job| matches!(job.value.scope, Scope::Cluster { .. }) && !job.value.has_ended()))
+pub fn is_recovering(view: &View) -> Result<bool, StoreError> {
+    Ok(running(view)?.iter().any(|job| job.scope.is_recovery()))
 }
 
 /// Returns whether a recovery other than a rehearsal has finished, and any files that it lacks have been given up. Blocks.
-pub fn is_recovered(view: &namespace::View) -> Result<bool, namespace::StoreError> {
-    let has_succeeded = |job: &Job| job.scope.adopts() && job.stage == Stage::Finished && !job.is_incomplete();
-    Ok(view.records::<Job>()?.iter().any(|job| has_succeeded(&job.value)))
+pub fn is_recovered(view: &View) -> Result<bool, StoreError> {
+    let has_succeeded = |job: &Listed<Job>| {
+        job.value.scope.adopts() && job.value.stage == Stage::Finished && !job.is_open && !job.needs_attention
+    };
+    Ok(shared::list(view)?.iter().any(has_succeeded))
 }
 
 impl Job {
@@ -244,11 +273,7 @@ impl Job {
             problem: None,
             archived: BTreeSet::new(),
             is_serving: false,
-            started: Timestamp::default(),
-            finished: None,
             recall_started: None,
-            request: None,
-            is_dismissed: false,
             is_over_quota: false,
             parent: Lin::ROOT,
             differences: None,
@@ -257,25 +282,14 @@ impl Job {
         }
     }
 
+    /// Returns whether no work is left. A cancelled job keeps its last stage.
     pub const fn has_ended(&self) -> bool {
-        matches!(self.stage, Stage::Finished | Stage::Failed(_) | Stage::Cancelled)
+        matches!(self.stage, Stage::Finished | Stage::Failed(_))
     }
 
     /// Returns whether the job still imports files, and so needs its grant.
     pub const fn is_importing(&self) -> bool {
         !self.has_ended() && !self.is_serving
-    }
-
-    /// Returns whether a recovery has ended and left the cluster without some of its files or its configuration.
-    pub fn is_incomplete(&self) -> bool {
-        let has_begun = matches!(self.scope, Scope::Cluster { .. }) && !self.sources.is_empty();
-        let is_configured = self.stage == Stage::Finished || self.is_serving;
-        has_begun && self.has_ended() && !self.is_dismissed && (!is_configured || self.report.failed > 0)
-    }
-
-    pub const fn has_open_failure(&self) -> bool {
-        let is_dry_run = matches!(self.scope, Scope::Path { mode: Mode::DryRun, .. });
-        matches!(self.stage, Stage::Failed(_)) && !self.is_dismissed && !is_dry_run
     }
 
     /// Returns the spare LINs of the source with this index.
@@ -294,7 +308,7 @@ impl Job {
     pub fn lock(&self) -> String {
         match self.scope {
             Scope::Cluster { .. } if !self.is_serving => ImportLock::RECOVERY.to_owned(),
-            Scope::Cluster { .. } | Scope::Path { .. } => self.id.to_string(),
+            Scope::Cluster { .. } | Scope::Path { .. } => JobName::restore(self.id).to_string(),
         }
     }
 
@@ -308,14 +322,9 @@ impl Job {
         }
     }
 
-    /// Returns the names of all locks that the job holds.
-    pub fn locks(&self) -> BTreeSet<String> {
-        if self.has_ended() { BTreeSet::new() } else { [self.lock(), self.step_lock()].into() }
-    }
-
     /// Returns the role that the job gives the cluster.
-    pub fn role(&self) -> Option<ClusterRole> {
-        let standby = self.standby.as_ref().filter(|_| !self.has_ended())?;
+    fn role(&self) -> Option<ClusterRole> {
+        let standby = self.standby.as_ref()?;
         let served = standby.served.filter(|_| self.stage == Stage::Follow).map(|served| served.snapshot);
         Some(ClusterRole::Standby { served, is_settled: standby.is_settled && !matches!(self.stage, Stage::Copy(_)) })
     }
@@ -418,21 +427,6 @@ impl Job {
             self.archived.clear();
             self.stage = stage;
         }
-    }
-
-    /// Ends the job, and returns whether it was running.
-    pub fn cancel(&mut self) -> bool {
-        let was_running = !self.has_ended();
-        let is_unsettled = |standby: &&Standby| was_running && !standby.is_settled;
-        if let Some(served) = self.standby.as_ref().filter(is_unsettled).and_then(|standby| standby.served) {
-            self.warn(format!(
-                "the files are between two recovery points: roll / back to the snapshot with the ID {} in \
-                 `holdfast snapshot list`",
-                served.snapshot
-            ));
-        }
-        self.enter(Stage::Cancelled);
-        was_running
     }
 
     /// Returns whether a request for `other` asks for this job.

@@ -8,18 +8,23 @@ use backup::{Item, Piece, Pieces};
 use control::optional;
 use namespace::{DirectoryEntry, Failure, View};
 use repo::sort::{Sortable, Sorted, Sorter, SpillDir};
-use repo::{Backup, EntryRecord, ExtentRecord, ExtentRow, InodeRecord, RowStream, WriterKeys};
+use repo::{Backup, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, RowStream, WriterKeys};
 use runtime::FileError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use types::{Attributes, Epoch, FileKind, Lin, Name};
+use types::{Attributes, FileKind, Lin, Name};
 
+use super::Base;
 use crate::ImportError;
 
 /// Memory of each of the four sorters.
 const SORT_BYTES: usize = 16 << 20;
 /// Local rows that are read at once.
 const PAGE: usize = 1024;
+/// A lookup of an inode costs about as much as scanning this many.
+const ROWS_PER_LOOKUP: u64 = 4;
+/// The most changed inodes that are kept in memory, at about 16 bytes each.
+const CHANGED_MAX: usize = 4 << 20;
 
 /// The new value of a key. Changes are ordered by their keys alone.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -103,7 +108,32 @@ pub struct Difference {
 /// A snapshot that equals an earlier backup of the same set.
 pub struct Earlier {
     pub view: View,
-    pub epoch: Epoch,
+    pub base: Base,
+    /// Whether the repository still has that backup. Otherwise a compaction may have dropped the tombstones after it.
+    pub is_retained: bool,
+}
+
+impl Earlier {
+    /// Returns the inodes that have changed since this backup in `backup` or in `head`, or whose entries have. Returns `None`
+    /// if they are unknown, or so many that a scan is faster than lookups. Blocks between its reads of the repository.
+    async fn changed(&self, backup: &Backup, head: &View) -> Result<Option<Vec<Lin>>, ImportError> {
+        let limit =
+            usize::try_from(head.usage().inodes / ROWS_PER_LOOKUP).unwrap_or(usize::MAX).clamp(PAGE, CHANGED_MAX);
+        if !self.is_retained {
+            return Ok(None);
+        }
+        let Some(mut lins) = backup.changed_after(self.base.epoch, limit).await? else { return Ok(None) };
+        let mut after = None;
+        while lins.len() <= limit {
+            let page = head.changed_after(self.base.snapshot, after, PAGE)?;
+            lins.extend(page.changes.iter().map(|change| change.lin));
+            after = page.next;
+            if after.is_none() {
+                return Ok(Some(Vec::from_iter(lins)));
+            }
+        }
+        Ok(None)
+    }
 }
 
 impl Difference {
@@ -131,17 +161,25 @@ impl Difference {
         Ok(builder.finish(spill).await?)
     }
 
-    /// Compares all rows of a backup with `view`. Blocks between its reads of the repository.
+    /// Compares a backup with `view`, if possible only where either has changed since `earlier`. Blocks between its reads of the repository.
     pub async fn of_backup(
         backup: &Backup,
         view: &View,
         earlier: Option<&Earlier>,
         spill: &Arc<SpillDir>,
     ) -> Result<Self, ImportError> {
-        backup.prefetch().await?;
+        let changed = match earlier {
+            Some(earlier) => Box::pin(earlier.changed(backup, view)).await?,
+            None => None,
+        };
         let mut comparison = Comparison { backup, view, earlier, builder: Builder::new(spill) };
-        comparison.inodes().await?;
-        comparison.entries().await?;
+        if let Some(lins) = changed {
+            Box::pin(comparison.only(&lins)).await?;
+        } else {
+            backup.prefetch().await?;
+            Box::pin(comparison.all_inodes()).await?;
+            comparison.entries(backup.entries().await?, LocalEntries::all(view)).await?;
+        }
         Ok(comparison.builder.finish(spill).await?)
     }
 }
@@ -204,6 +242,10 @@ struct Extents {
 }
 
 impl Extents {
+    async fn new(mut rows: RowStream<ExtentRow>) -> Result<Self, ImportError> {
+        Ok(Self { next: rows.next().await?, rows })
+    }
+
     /// Returns the next extent of a file, and skips those of lower LINs.
     async fn next_of(&mut self, lin: Lin) -> Result<Option<ExtentRow>, ImportError> {
         while self.next.as_ref().is_some_and(|row| row.lin <= lin) {
@@ -217,10 +259,30 @@ impl Extents {
 }
 
 impl Comparison<'_> {
-    async fn inodes(&mut self) -> Result<(), ImportError> {
+    /// Compares some inodes, with their extents or entries.
+    async fn only(&mut self, lins: &[Lin]) -> Result<(), ImportError> {
+        for page in lins.chunks(PAGE) {
+            let view = self.view.with_read_ahead(page.iter().copied());
+            for &lin in page {
+                let record = self.backup.inode(lin).await?.and_then(|row| row.inode);
+                let is_local_directory =
+                    optional(view.attributes(lin))?.is_some_and(|local| local.kind == FileKind::Directory);
+                if is_local_directory || record.as_ref().is_some_and(|record| record.kind == FileKind::Directory) {
+                    let local = LocalEntries::of(&view, is_local_directory.then_some(lin));
+                    self.entries(self.backup.directory(lin).await?, local).await?;
+                }
+                if let Some(record) = record {
+                    let mut extents = Extents::new(self.backup.extents_of(lin).await?).await?;
+                    self.inode(&view, lin, record, &mut extents).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn all_inodes(&mut self) -> Result<(), ImportError> {
         let mut inodes = self.backup.inodes().await?;
-        let mut rows = self.backup.extents().await?;
-        let mut extents = Extents { next: rows.next().await?, rows };
+        let mut extents = Extents::new(self.backup.extents().await?).await?;
         loop {
             let mut page = Vec::new();
             let mut bytes = 0;
@@ -236,23 +298,34 @@ impl Comparison<'_> {
             }
             let view = self.view.with_read_ahead(page.iter().map(|(lin, _)| *lin));
             for (lin, record) in page {
-                let local = optional(view.file(lin))?.filter(|local| local.attributes.nlink > 0);
-                if record.kind == FileKind::File {
-                    let content = local.as_ref().map(|local| local.content.clone());
-                    let pieces = content.map(|content| Pieces::of_content(&view, Item::whole(lin), content));
-                    self.extents(lin, pieces.unwrap_or_else(|| Pieces::none(&view, lin)), &mut extents).await?;
-                }
-                let is_equal = match local {
-                    Some(local) => {
-                        has_attributes(&local.attributes, &record) && xattrs(&view, &local.attributes)? == record.xattrs
-                    }
-                    None => false,
-                };
-                if !is_equal {
-                    self.builder.inode(lin, record).await?;
-                }
+                self.inode(&view, lin, record, &mut extents).await?;
             }
         }
+    }
+
+    async fn inode(
+        &mut self,
+        view: &View,
+        lin: Lin,
+        record: InodeRecord,
+        extents: &mut Extents,
+    ) -> Result<(), ImportError> {
+        let local = optional(view.file(lin))?.filter(|local| local.attributes.nlink > 0);
+        if record.kind == FileKind::File {
+            let content = local.as_ref().map(|local| local.content.clone());
+            let pieces = content.map(|content| Pieces::of_content(view, Item::whole(lin), content));
+            self.extents(lin, pieces.unwrap_or_else(|| Pieces::none(view, lin)), extents).await?;
+        }
+        let is_equal = match local {
+            Some(local) => {
+                has_attributes(&local.attributes, &record) && xattrs(view, &local.attributes)? == record.xattrs
+            }
+            None => false,
+        };
+        if !is_equal {
+            self.builder.inode(lin, record).await?;
+        }
+        Ok(())
     }
 
     async fn extents(&mut self, lin: Lin, mut local: Pieces, saved: &mut Extents) -> Result<(), ImportError> {
@@ -277,15 +350,17 @@ impl Comparison<'_> {
         if row.extent.is_some_and(|extent| is_same(piece, &extent, self.backup.keys())) {
             return Ok(true);
         }
-        match self.earlier.filter(|earlier| row.from <= earlier.epoch) {
+        match self.earlier.filter(|earlier| row.from <= earlier.base.epoch) {
             Some(earlier) => Ok(piece_at(&earlier.view, row.lin, row.offset)?.as_ref() == Some(piece)),
             None => Ok(false),
         }
     }
 
-    async fn entries(&mut self) -> Result<(), ImportError> {
-        let mut saved = self.backup.entries().await?;
-        let mut local = LocalEntries::new(self.view);
+    async fn entries(
+        &mut self,
+        mut saved: RowStream<EntryRow>,
+        mut local: LocalEntries<'_>,
+    ) -> Result<(), ImportError> {
         loop {
             let row = saved.next().await?;
             let mut is_equal = false;
@@ -305,7 +380,7 @@ impl Comparison<'_> {
     }
 }
 
-/// All entries of a view, by directory and name.
+/// Entries of a view, by directory and name.
 struct LocalEntries<'a> {
     view: &'a View,
     /// The last LIN that was examined; `None` after all.
@@ -316,8 +391,12 @@ struct LocalEntries<'a> {
 }
 
 impl<'a> LocalEntries<'a> {
-    const fn new(view: &'a View) -> Self {
+    const fn all(view: &'a View) -> Self {
         Self { view, examined: Some(Lin(0)), directories: VecDeque::new(), page: VecDeque::new() }
+    }
+
+    fn of(view: &'a View, directory: Option<Lin>) -> Self {
+        Self { examined: None, directories: directory.map(|lin| (lin, None)).into_iter().collect(), ..Self::all(view) }
     }
 
     fn next_if(&mut self, is_due: impl Fn(Lin, &Name) -> bool) -> Result<Option<(Lin, DirectoryEntry)>, Failure> {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use control::job::shared;
 use control::{CancelOnDrop, optional};
 use repo::sort::SpillDir;
 use repo::{Backup, BackupInfo, Interval, JournalCursor, Journals, Listed, RepoError, Repository};
@@ -154,6 +155,7 @@ impl Follower<'_> {
             let Report { restored, bytes_fetched, .. } = job.report;
             job.report = Report { restored, bytes_fetched: bytes_fetched + fetched, ..Report::default() };
             job.sources = vec![source.clone()];
+            standby.policies = configuration.policies.iter().map(|policy| policy.spec.name.clone()).collect();
             warnings.iter().for_each(|warning| job.warn(warning.clone()));
         })
         .await
@@ -162,13 +164,15 @@ impl Follower<'_> {
     async fn compare(&self, backup: &Backup, spill: &Arc<SpillDir>) -> Result<Difference, ImportError> {
         let view = self.context.view().await?;
         let base = self.standby.base.filter(|base| base.set == backup.info().set && base.epoch <= backup.info().epoch);
+        let is_retained = |base: &Base| self.repository.at(base.set, base.epoch).is_ok();
+        let is_retained = base.as_ref().is_some_and(is_retained);
         let backup = backup.clone();
         let spill = Arc::clone(spill);
         let stop = CancelOnDrop::default();
         let stopped = stop.0.clone();
         // Mostly CPU-bound, with blocking reads of the state in between.
         blocking_future(move || async move {
-            let open = |base: Base| optional(view.at(base.snapshot).map(|view| Earlier { view, epoch: base.epoch }));
+            let open = |base: Base| optional(view.at(base.snapshot).map(|view| Earlier { view, base, is_retained }));
             let earlier = base.map(open).transpose()?.flatten();
             let comparison = Box::pin(Difference::of_backup(&backup, &view, earlier.as_ref(), &spill));
             stopped.unless_cancelled(comparison).await.unwrap_or(Err(ImportError::Superseded))
@@ -298,11 +302,11 @@ impl Follower<'_> {
 
     async fn pause(&self) -> Result<(), ImportError> {
         let end = self.context.clock.now() + POLL_INTERVAL;
-        let name = self.job.id.to_string();
+        let id = self.job.id;
         while self.context.clock.now() < end {
             self.context.clock.sleep(PROMOTION_POLL).await;
-            let job = self.context.state.peek(|view| view.cached_record::<Job>(&name))?;
-            if job.and_then(|job| job.value.standby?.promotion) != self.standby.promotion {
+            let job = self.context.state.peek(|view| shared::value::<Job>(&view, id))?;
+            if job.and_then(|job| job.standby?.promotion) != self.standby.promotion {
                 break;
             }
         }

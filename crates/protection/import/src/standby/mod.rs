@@ -14,18 +14,28 @@ pub mod follower;
 mod requests;
 pub mod snapshots;
 
+use namespace::{StoreError, View};
 use repo::{BackupInfo, Interval, JournalCursor, JournalId, Listed, Repository};
 use serde::{Deserialize, Serialize};
 use types::{Epoch, ErrorKind, SetId, SnapshotId, Timestamp};
 
 pub use self::requests::{admit, step_down};
 use crate::ImportError;
+use crate::job::running;
 
-/// The part of a job's record that only a standby has.
+/// Returns the names of the policies that a promotion of this cluster would bring back. Blocks.
+pub fn awaiting_policies(view: &View) -> Result<Vec<String>, StoreError> {
+    Ok(running(view)?.into_iter().filter_map(|job| job.standby).flat_map(|standby| standby.policies).collect())
+}
+
+/// The part of a job's value that only a standby has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standby {
     /// The policy whose backups it follows.
     pub policy: String,
+    /// The policies that a promotion brings back.
+    #[serde(default)]
+    pub policies: Vec<String>,
     /// What the head holds, apart from a pending step; `None` if that is unknown.
     pub head: Option<Point>,
     /// The target of a step along the journal that has begun to change the head.
@@ -93,6 +103,11 @@ impl Standby {
     /// Returns the time of the recovery point that clients read.
     pub fn served_time(&self) -> Option<Timestamp> {
         self.served?.time
+    }
+
+    /// Returns the snapshot that makes the files consistent again if the job is cancelled now. `None` if they are consistent.
+    pub fn rollback_target(&self) -> Option<SnapshotId> {
+        self.served.filter(|_| !self.is_settled).map(|served| served.snapshot)
     }
 
     /// Returns why the standby cannot reach the newest recovery point.

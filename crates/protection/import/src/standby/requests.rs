@@ -8,19 +8,16 @@ use namespace::{Failure, StoreError, View};
 use repo::{Listed, RepoError, Repository};
 use site::Config;
 use types::{
-    Action, Change, ClusterRole, Condition, ErrorKind, Generation, ImportLock, Operation, Principal, QuotaOperation,
-    RecordUpdate, Registration, Site, Stored, Timestamp, path_components,
+    Action, Change, ClusterRole, Condition, ErrorKind, Generation, ImportLock, Operation, Principal, RecordUpdate,
+    Registration, Site, Stored, Timestamp, path_components,
 };
 use wire::{JobName, v1};
 
 use super::{Served, Standby, Step};
 use crate::grant::{Grant, connect};
-use crate::job::{Job, Scope, Stage};
+use crate::job::{Job, Scope, Stage, running};
 use crate::prepare::{self, choose_sources, read_configuration};
 use crate::{ImportContext, ImportError};
-
-/// Quotas that are removed at once.
-const QUOTA_PAGE: usize = 256;
 
 fn conflict(message: impl Into<String>) -> ImportError {
     ImportError::rejected(ErrorKind::Conflict, message)
@@ -83,7 +80,7 @@ fn check_former_primary(view: &View, site: &Site, owner: Generation, covers_all:
     Ok(())
 }
 
-/// The first stage on a former primary. It keeps the files in a snapshot, and deletes the settings that would hinder a standby.
+/// The first stage on a former primary. It keeps the files in a snapshot, and deletes the site and its policies.
 /// A promotion brings those back from the repository.
 pub async fn step_down(context: &ImportContext, job: &mut Job, unsent: String) -> Result<(), ImportError> {
     let state = &context.state;
@@ -102,15 +99,7 @@ pub async fn step_down(context: &ImportContext, job: &mut Job, unsent: String) -
         }
         state.propose(Operation::Register(Registration::RemoveSite { site: site.id })).await?;
     }
-    // They would refuse links and moves between directories.
-    let mut after = None;
-    loop {
-        let quotas = state.read(move |view| view.quotas(after, QUOTA_PAGE)).await?;
-        let Some(last) = quotas.last() else { return Ok(()) };
-        after = Some(last.account);
-        let remove = |quota: types::Quota| Operation::Quota(QuotaOperation::Remove { account: quota.account });
-        state.submit_all(quotas.into_iter().map(remove).collect()).await?;
-    }
+    Ok(())
 }
 
 impl ImportContext {
@@ -120,7 +109,7 @@ impl ImportContext {
     }
 
     async fn standby_job(&self) -> Result<Option<Job>, ImportError> {
-        Ok(self.jobs().await?.into_iter().find(|job| job.standby.is_some() && !job.has_ended()))
+        Ok(self.state.read(|view| running(&view)).await?.into_iter().find(|job| job.standby.is_some()))
     }
 
     /// Starts the promotion of a standby, or makes a demoted cluster writable again. The response lacks the job.

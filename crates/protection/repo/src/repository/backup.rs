@@ -1,6 +1,6 @@
 //! Reading the rows and blocks of one backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -208,6 +208,36 @@ impl Backup {
     /// Scans all extents, ordered by LIN and offset. Callers must ignore extents whose inode is not in this backup.
     pub async fn extents(&self) -> Result<RowStream<ExtentRow>, RepoError> {
         self.rows(&[], Access::Scan).await
+    }
+
+    /// Returns the inodes whose attributes, entries or extents have a version after the backup `earlier` of the same set, or
+    /// `None` if there are more than `limit`. It reads only runs that have such versions. The result is complete if the
+    /// repository still has that backup.
+    pub async fn changed_after(&self, earlier: Epoch, limit: usize) -> Result<Option<BTreeSet<Lin>>, RepoError> {
+        let mut lins = BTreeSet::new();
+        self.add_changed::<InodeRow>(earlier, limit, &mut lins).await?;
+        self.add_changed::<EntryRow>(earlier, limit, &mut lins).await?;
+        self.add_changed::<ExtentRow>(earlier, limit, &mut lins).await?;
+        Ok((lins.len() <= limit).then_some(lins))
+    }
+
+    async fn add_changed<R: Version>(
+        &self,
+        earlier: Epoch,
+        limit: usize,
+        lins: &mut BTreeSet<Lin>,
+    ) -> Result<(), RepoError> {
+        let Visibility { set, epoch, .. } = self.visibility;
+        let is_later = |run: &RunReference| run.epochs.1 > earlier && earlier < epoch;
+        let mut rows = self.runs.merge_filtered::<R>(&self.shared, &[set.0], Access::Scan, is_later).await?;
+        while lins.len() <= limit
+            && let Some(row) = rows.next().await?
+        {
+            if Row::from(&row) > earlier && Row::from(&row) <= epoch {
+                lins.insert(Lin(row.key_numbers()[1]));
+            }
+        }
+        Ok(())
     }
 
     /// Looks up an inode.

@@ -112,10 +112,18 @@ impl ReplicatedState {
     /// # Errors
     /// Raft failed.
     pub async fn flush_holders(&self, holders: Holders) -> Result<(), ClusterError> {
+        warn_about(&self.silent_holders(holders).await?);
+        Ok(())
+    }
+
+    /// Like [`Self::flush_holders`], but returns descriptions of those that have not answered.
+    ///
+    /// # Errors
+    /// Raft failed.
+    pub async fn silent_holders(&self, holders: Holders) -> Result<Vec<String>, ClusterError> {
         let read = move |view: View| holders.sessions(&view).map(|sessions| (view.revision(), sessions));
         let (revision, sessions) = self.read(read).await?;
-        let silent = Box::pin(self.flush(revision, sessions)).await?;
-        self.warn_about(silent).await
+        self.describe_sessions(Box::pin(self.flush(revision, sessions)).await?).await
     }
 
     /// Makes the holders of leases read the settings of their export and user again, which they do before they answer
@@ -128,20 +136,21 @@ impl ReplicatedState {
             self.read(move |view: View| Audience::read(&view, &updated)).await?;
         let flushed = Box::pin(self.flush(revision, writers));
         let (silent, ()) = futures::future::try_join(flushed, Box::pin(self.recall_sessions(readers))).await?;
-        self.warn_about(silent).await
+        warn_about(&self.describe_sessions(silent).await?);
+        Ok(())
     }
 
-    /// Recalls all leases, while none can be granted. Returns once they have been released or revoked, or with a
-    /// [warning](wire::warning) that names the holders of exclusive ones which have not answered.
+    /// Recalls all leases, while none can be granted. Returns once they have been released or no longer count, with
+    /// descriptions of the holders of exclusive ones which have not answered.
     ///
     /// # Errors
     /// Raft failed.
-    pub async fn recall_all_leases(&self) -> Result<(), ClusterError> {
+    pub async fn recall_all_leases(&self) -> Result<Vec<String>, ClusterError> {
         let Audience { writers, readers, .. } =
             self.read(|view: View| Audience::read(&view, &Updated::Export(Lin::ROOT))).await?;
         Box::pin(self.recall_sessions(&writers | &readers)).await?;
         let silent = self.read(|view: View| view.writers_below(Lin::ROOT)).await?;
-        self.warn_about(silent.into_iter().collect()).await
+        self.describe_sessions(silent.into_iter().collect()).await
     }
 
     /// Recalls all leases of sessions. One that has not answered at the end of the wait has stopped using them.
@@ -158,14 +167,8 @@ impl ReplicatedState {
         self.watch_recalls(deadline, is_recalling, |is_recalling| !is_recalling).await.map(drop)
     }
 
-    async fn warn_about(&self, silent: Vec<SessionId>) -> Result<(), ClusterError> {
-        if !silent.is_empty() {
-            for warning in self.read_local(move |view| warnings(&view, &silent)).await? {
-                tracing::warn!("{warning}");
-                wire::warning::add(&warning);
-            }
-        }
-        Ok(())
+    async fn describe_sessions(&self, sessions: Vec<SessionId>) -> Result<Vec<String>, ClusterError> {
+        if sessions.is_empty() { Ok(Vec::new()) } else { self.read_local(move |view| describe(&view, &sessions)).await }
     }
 
     /// Returns the sessions that have not answered in time.
@@ -207,7 +210,7 @@ fn answered(view: &View, requests: &BTreeMap<SessionId, Revision>) -> Result<Vec
     Ok(sessions)
 }
 
-fn warnings(view: &View, silent: &[SessionId]) -> Result<Vec<String>, StoreError> {
+fn describe(view: &View, silent: &[SessionId]) -> Result<Vec<String>, StoreError> {
     let mut holders = Vec::new();
     for &id in silent.iter().take(NAMED_MAX) {
         let Some(session) = view.session(id)? else { continue };
@@ -219,7 +222,14 @@ fn warnings(view: &View, silent: &[SessionId]) -> Result<Vec<String>, StoreError
     if silent.len() > NAMED_MAX {
         holders.push(format!("{} more sessions", silent.len() - NAMED_MAX));
     }
-    let seconds = WAIT_MAX.as_secs();
-    let warning = |holder| format!("left out the unsent changes of {holder}, which did not answer within {seconds} s");
-    Ok(holders.into_iter().map(warning).collect())
+    Ok(holders)
+}
+
+fn warn_about(silent: &[String]) {
+    for holder in silent {
+        let warning =
+            format!("left out the unsent changes of {holder}, which did not answer within {} s", WAIT_MAX.as_secs());
+        tracing::warn!("{warning}");
+        wire::warning::add(&warning);
+    }
 }

@@ -9,15 +9,16 @@
 //! After a crash the job is still open, and runs again from the start: on its node if that returns in time, and
 //! otherwise on the leader. Jobs of the same kind and subject run one at a time, in order.
 //!
-//! Backups and restores from repositories spread over all nodes, and have state machines of their own.
-//! The API lists them with these jobs.
+//! A [shared] job runs on all nodes at once instead. Backups have a state machine of their own, and the API lists them with these jobs.
 
 mod progress;
 mod record;
 mod runner;
+pub mod shared;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,10 +28,10 @@ use runtime::Clock;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use types::{Action, Condition, ErrorKind, NodeId, Principal, RecordUpdate, Timestamp};
-use wire::{ErrorCode, Failure, JobDetails, JobName, RequestId, v1};
+use wire::{ErrorCode, Failure, JobDetails, JobName, v1};
 
 pub use self::progress::Progress;
-use self::record::{Job, Open, Report, Stage};
+use self::record::{Job, Open, RecordName, Report, Stage, current_request};
 pub use self::record::{get, is_open, list};
 pub use self::runner::{Runner, RunnerOptions};
 use crate::{By, State};
@@ -119,9 +120,9 @@ impl Jobs {
     /// # Errors
     /// `Conflict` if too many jobs of this kind are open.
     pub fn start<K: JobKind>(&self, principal: Principal, kind: &K) -> BoxFuture<'_, Result<v1::Job, Failure>> {
-        let job = Job { request: RequestId::current().map(|request| request.to_string()), ..self.new_job(kind) };
+        let job = Job { request: current_request(), ..self.new_job(kind) };
         let by = By::user(principal, K::ACTION, job.subject.clone());
-        Box::pin(self.create(by, job, |job, other| job.request.is_some() && other.request == job.request))
+        Box::pin(self.create(by, job, RecordUpdate::default(), |_, other| other.is_of_current_request()))
     }
 
     /// Starts a job on this node's own behalf, unless one of the same kind and subject is open, or has failed or been
@@ -129,7 +130,7 @@ impl Jobs {
     pub fn start_scheduled<K: JobKind>(&self, kind: &K, pause: Duration) -> BoxFuture<'_, Result<v1::Job, Failure>> {
         let job = self.new_job(kind);
         let by = By::user(Principal::Node(self.node), K::ACTION, job.subject.clone());
-        Box::pin(self.create(by, job, move |job, other| match other.ended {
+        Box::pin(self.create(by, job, RecordUpdate::default(), move |job, other| match other.ended {
             None => true,
             Some(ended) => !other.has_report() && (ended..ended.plus(pause)).contains(&job.started),
         }))
@@ -180,14 +181,18 @@ impl Jobs {
             started: self.now(),
             ended: None,
             is_dismissed: kind.is_dry_run(),
+            held: BTreeSet::new(),
+            must_finish: false,
         }
     }
 
-    /// Numbers and stores `job`, unless `is_covered_by` one of the same kind and subject. Drops the oldest ended jobs.
+    /// Stores `job` together with the writes of `also`, unless it `is_covered_by` one of the same kind and subject. A job
+    /// with the number 0 gets the next one. Drops the oldest ended jobs.
     async fn create(
         &self,
         by: By,
         job: Job,
+        also: RecordUpdate,
         is_covered_by: impl Fn(&Job, &Job) -> bool + Send + Sync,
     ) -> Result<v1::Job, Failure> {
         let kind = job.kind.clone();
@@ -201,9 +206,14 @@ impl Jobs {
                 return Err(Failure::new(ErrorKind::Conflict, ErrorCode::TooManyJobs, message));
             }
             // The newest job is never dropped, so numbers are not reused.
-            let job = Job { number: jobs.first().map_or(1, |newest| newest.number + 1), ..job.clone() };
+            let next = jobs.first().map_or(1, |newest| newest.number + 1);
+            if (1..next).contains(&job.number) {
+                let message = format!("another {} job has just been started: try again", job.kind);
+                return Err(Failure::new(ErrorKind::Conflict, ErrorCode::JobRunning, message));
+            }
+            let job = Job { number: job.number.max(next), ..job.clone() };
             let name = job.name().to_string();
-            let mut update = RecordUpdate::default().put(&name, &job, Condition::Absent);
+            let mut update = also.clone().put(&name, &job, Condition::Absent);
             update = update.put(&name, &Open, Condition::Any);
             for old in jobs.iter().filter(|old| old.ended.is_some() && !old.needs_attention(&jobs)).skip(ENDED_MAX) {
                 let name = old.name().to_string();
@@ -233,6 +243,7 @@ impl Jobs {
                     return Ok((RecordUpdate::default(), None));
                 }
                 let mut update = RecordUpdate::default().put(&stored.name, &job, Condition::Unchanged(stored.modified));
+                update.writes.extend(stored.value.held.difference(&job.held).map(RecordName::deletion));
                 if job.ended.is_some() {
                     update = update.delete::<Open>(&stored.name, Condition::Any);
                 }

@@ -1,16 +1,19 @@
 //! The replicated records of a job, and how the API presents them. All have the name of the job.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use namespace::{StoreError, View};
 use prost_types::Any;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use types::{ErrorKind, NodeId, Record, Timestamp};
+use types::encoding::is_default;
+use types::{Condition, ErrorKind, NodeId, Record, RecordWrite, Timestamp};
 use wire::v1::JobState;
 use wire::v1::job_progress::Unit;
-use wire::{ErrorCode, Failure, JobName, v1};
+use wire::{ErrorCode, Failure, JobName, RequestId, v1};
 
 use super::progress::Phase;
 
@@ -19,15 +22,15 @@ const MESSAGE_LENGTH_MAX: usize = 2048;
 
 /// A job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Job {
+pub(super) struct Job<P = serde_json::Value> {
     pub kind: String,
     pub number: u64,
     pub subject: String,
     /// The value of its [`JobKind`](super::JobKind).
-    pub parameters: serde_json::Value,
+    pub parameters: P,
     /// The ID of the request that started it.
     pub request: Option<String>,
-    /// The only node that may claim it.
+    /// The only node that may claim it, unless it is shared.
     pub node: NodeId,
     /// How often it has been claimed.
     pub attempts: u32,
@@ -36,10 +39,38 @@ pub(super) struct Job {
     pub ended: Option<Timestamp>,
     /// Whether an administrator has accepted its failure. That of a dry run is accepted in advance.
     pub is_dismissed: bool,
+    /// The records that are deleted when it ends.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub held: BTreeSet<RecordName>,
+    /// Whether its cancellation counts as a failure.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub must_finish: bool,
 }
 
-impl Record for Job {
+impl<P: Serialize + DeserializeOwned> Record for Job<P> {
     const KIND: &'static str = "job";
+}
+
+/// Identifies a record of any kind.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct RecordName {
+    kind: String,
+    name: String,
+}
+
+impl RecordName {
+    pub fn of(write: &RecordWrite) -> Self {
+        Self { kind: write.kind.clone(), name: write.name.clone() }
+    }
+
+    pub fn deletion(&self) -> RecordWrite {
+        RecordWrite { kind: self.kind.clone(), name: self.name.clone(), condition: Condition::Any, value: None }
+    }
+}
+
+/// Returns the ID of the request that is being served, if any.
+pub(super) fn current_request() -> Option<String> {
+    RequestId::current().map(|request| request.to_string())
 }
 
 /// Where a job stands.
@@ -95,7 +126,7 @@ impl Stage {
     }
 }
 
-impl Job {
+impl<P: Serialize + DeserializeOwned> Job<P> {
     /// Reads the jobs of one kind, newest first.
     pub fn of_kind(view: &View, kind: &str) -> Result<Vec<Self>, StoreError> {
         let records = view.records_with_prefix::<Self>(&format!("{kind}-"))?;
@@ -104,14 +135,19 @@ impl Job {
         Ok(jobs)
     }
 
-    /// Reads the open jobs, oldest first within each kind.
-    pub fn open(view: &View) -> Result<Vec<Self>, StoreError> {
+    /// Reads the open jobs whose names start with `prefix`, oldest first within each kind.
+    pub fn open(view: &View, prefix: &str) -> Result<Vec<Self>, StoreError> {
         let mut jobs = Vec::new();
-        for open in view.records::<Open>()? {
+        for open in view.records_with_prefix::<Open>(prefix)? {
             jobs.extend(view.record::<Self>(&open.name)?.map(|record| record.value));
         }
         jobs.sort_by_key(|job| job.number);
         Ok(jobs)
+    }
+
+    /// Returns whether the request that is being served has started the job in an earlier attempt.
+    pub fn is_of_current_request(&self) -> bool {
+        self.request.is_some() && self.request == current_request()
     }
 
     pub fn name(&self) -> JobName {
@@ -138,15 +174,19 @@ impl Job {
         if self.ended.is_none() {
             self.stage = stage;
             self.ended = Some(now);
+            self.held.clear();
         }
     }
 
     /// Returns whether the job has failed in whole or in part, and has been neither dismissed nor superseded by a later result in `jobs`.
     pub fn needs_attention(&self, jobs: &[Self]) -> bool {
-        let has_result = |job: &Self| job.has_report() || matches!(job.stage, Stage::Failed { .. });
+        let has_result = |job: &Self| job.has_report() || job.has_failed() || job.must_finish;
+        self.has_failed() && !self.is_dismissed && !jobs.iter().any(|later| later.follows(self) && has_result(later))
+    }
+
+    fn has_failed(&self) -> bool {
         matches!(self.stage, Stage::Failed { .. } | Stage::Partial)
-            && !self.is_dismissed
-            && !jobs.iter().any(|later| later.follows(self) && has_result(later))
+            || (self.stage == Stage::Cancelled && self.must_finish)
     }
 
     /// Returns the job as the API presents it, without details. `jobs` must include the others of its kind.
@@ -169,14 +209,14 @@ impl Job {
                 JobState::Running
             }
             Stage::Succeeded => JobState::Succeeded,
-            Stage::Partial => {
+            Stage::Partial | Stage::Cancelled => {
                 if self.needs_attention(jobs) {
                     job.problems = vec![
                         format!("{} of {} is incomplete", self.kind, self.subject),
                         format!("run it again, or accept that with `holdfast job dismiss {name}`"),
                     ];
                 }
-                JobState::Partial
+                if self.stage == Stage::Partial { JobState::Partial } else { JobState::Cancelled }
             }
             Stage::Failed { kind, code, message } => {
                 job.error = Some(Failure::new(*kind, ErrorCode::from_name(code), message.clone()).into());
@@ -188,7 +228,6 @@ impl Job {
                 }
                 JobState::Failed
             }
-            Stage::Cancelled => JobState::Cancelled,
         };
         job.set_state(state);
         job
@@ -198,8 +237,7 @@ impl Job {
 /// Returns a job with its report. `now` is the wall clock time.
 pub fn get(view: &View, name: &JobName, now: Timestamp) -> Result<Option<v1::Job>, StoreError> {
     let Some(stored) = view.record::<Job>(&name.to_string())? else { return Ok(None) };
-    let has_failed = matches!(stored.value.stage, Stage::Failed { .. } | Stage::Partial);
-    let others = if has_failed { Job::of_kind(view, &name.kind)? } else { Vec::new() };
+    let others = if stored.value.has_failed() { Job::of_kind(view, &name.kind)? } else { Vec::new() };
     let details = view.record::<Report>(&stored.name)?.and_then(|report| report.value.details());
     Ok(Some(v1::Job { details, ..stored.value.describe(&others, now) }))
 }

@@ -14,6 +14,7 @@ use wire::{ErrorCode, Failure, JobDetails as _, JobName};
 
 use super::progress::Phase;
 use super::record::{Job, Report, Stage};
+use super::shared::SharedJob;
 use super::{JobError, JobKind, Jobs, Progress};
 use crate::{By, StateError, Supervisor, Task, TaskRunner};
 
@@ -45,6 +46,8 @@ pub struct Runner {
     handlers: BTreeMap<&'static str, Handler>,
     /// The kinds with [`JobKind::IS_SERIAL`].
     serial: BTreeSet<&'static str>,
+    /// The kinds that are [`SharedJob`]s.
+    shared: BTreeSet<&'static str>,
 }
 
 /// Keeps an attempt running for each job that is next on this node. One that is cancelled or taken over is dropped.
@@ -68,12 +71,12 @@ impl Task for Dispatcher {
             runner.jobs.state.idle_after(self.seen).await;
         }
         let _elapsed = clock.timeout(runner.options.poll, runner.jobs.state.applied_after(self.seen)).await;
-        let read = |view: View| Job::open(&view).map(|open| (view.applied_index(), open));
+        let read = |view: View| Job::open(&view, "").map(|open| (view.applied_index(), open));
         let (index, open) = runner.jobs.state.read_local(read).await?;
         self.seen = index;
         self.is_idle = open.is_empty();
-        let is_next =
-            |job: &&Job| job.node == runner.jobs.node && !open.iter().any(|earlier| runner.waits_for(job, earlier));
+        let is_own = |job: &Job| job.node == runner.jobs.node || runner.is_shared(job);
+        let is_next = |job: &&Job| is_own(job) && !open.iter().any(|earlier| runner.waits_for(job, earlier));
         let next = open.iter().filter(is_next).map(|job| (job.name(), Arc::clone(runner))).collect();
         self.attempts.reconcile(next, |name, runner| (name.to_string(), runner.attempt(name.clone())));
         runner.take_over(&open, &mut self.offline).await;
@@ -90,7 +93,8 @@ impl Task for Dispatcher {
 impl Runner {
     /// Creates a runner that knows no kind of job yet.
     pub fn new(jobs: Jobs, options: RunnerOptions, is_online: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
-        Self { jobs, options, is_online: Box::new(is_online), handlers: BTreeMap::new(), serial: BTreeSet::new() }
+        let is_online = Box::new(is_online);
+        Self { jobs, options, is_online, handlers: BTreeMap::new(), serial: BTreeSet::new(), shared: BTreeSet::new() }
     }
 
     /// Adds a kind of job.
@@ -111,6 +115,17 @@ impl Runner {
         self
     }
 
+    /// Adds a kind of job that all nodes run at once.
+    #[must_use]
+    pub fn register_shared<K: SharedJob>(mut self, context: K::Context) -> Self {
+        self.shared.insert(K::NAME);
+        self.register::<K>(context)
+    }
+
+    fn is_shared(&self, job: &Job) -> bool {
+        self.shared.contains(job.kind.as_str())
+    }
+
     fn waits_for(&self, job: &Job, other: &Job) -> bool {
         let is_later = job.kind == other.kind && job.number > other.number;
         job.follows(other) || (is_later && self.serial.contains(job.kind.as_str()))
@@ -128,7 +143,8 @@ impl Runner {
     async fn take_over(&self, open: &[Job], offline: &mut BTreeMap<NodeId, Instant>) {
         let now = self.jobs.clock.now();
         let was_offline = std::mem::take(offline);
-        for job in open.iter().filter(|job| self.jobs.state.is_leader() && !(self.is_online)(job.node)) {
+        let is_abandoned = |job: &&Job| !self.is_shared(job) && !(self.is_online)(job.node);
+        for job in open.iter().filter(|_| self.jobs.state.is_leader()).filter(is_abandoned) {
             let since = was_offline.get(&job.node).copied().unwrap_or(now);
             offline.insert(job.node, since);
             if now - since < self.options.offline_grace {
@@ -149,17 +165,31 @@ impl Runner {
         }
     }
 
-    /// Claims a job and runs it. Returns why, if it has to run again.
-    async fn attempt(self: Arc<Self>, name: JobName) -> Result<(), String> {
+    /// Returns the job for a new attempt, unless it has ended or belongs to another node.
+    async fn claim(&self, name: &JobName) -> Result<Option<Job>, Failure> {
         let now = self.jobs.now();
+        let is_shared = self.shared.contains(name.kind.as_str());
         let claim = |job: &mut Job| {
-            if job.is_held_by(self.jobs.node, job.attempts) {
+            let is_due =
+                if is_shared { job.stage == Stage::Queued } else { job.is_held_by(self.jobs.node, job.attempts) };
+            if is_due {
                 job.attempts += 1;
                 job.stage = Stage::running(Phase::default(), now);
             }
         };
-        let claimed = self.jobs.modify(&name, By::NODE, None, claim).await.map_err(|error| error.to_string())?;
-        let Some(job) = claimed else { return Ok(()) };
+        let claimed = self.jobs.modify(name, By::NODE, None, claim).await?;
+        if claimed.is_some() || !is_shared {
+            return Ok(claimed);
+        }
+        // The attempts of all nodes count as the first one.
+        let key = name.to_string();
+        let stored = self.jobs.state.read(move |view| view.record::<Job>(&key)).await?;
+        Ok(stored.map(|stored| stored.value).filter(|job| job.ended.is_none()))
+    }
+
+    /// Claims a job and runs it. Returns why, if it has to run again.
+    async fn attempt(self: Arc<Self>, name: JobName) -> Result<(), String> {
+        let Some(job) = self.claim(&name).await.map_err(|error| error.to_string())? else { return Ok(()) };
         info!(job = %name, subject = %job.subject, attempt = job.attempts, "running job");
         let progress = Progress::of_attempt(job.attempts);
         let result = tokio::select! {

@@ -3,8 +3,9 @@
 use runtime::Tasks;
 use serde::Deserialize;
 use tokio::sync::{mpsc, oneshot};
-use wire::ErrorCode;
+use types::ImportLock;
 use wire::v1::JobState;
+use wire::{ErrorCode, RequestId};
 
 use super::runner::ATTEMPTS_MAX;
 use super::*;
@@ -14,7 +15,7 @@ const ADMIN: Principal = Principal::User(0);
 const TICK: Duration = Duration::from_millis(2);
 const DEADLINE: Duration = Duration::from_mins(1);
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Manual(String);
 
 /// A running attempt of a [`Manual`] job.
@@ -64,6 +65,36 @@ impl JobKind for Serial {
     }
 }
 
+/// Holds a lock with the name of its subject.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Shared(Manual);
+
+impl JobKind for Shared {
+    const NAME: &'static str = "shared";
+    const ACTION: Action = Manual::ACTION;
+
+    type Context = (u64, mpsc::Sender<Attempt>);
+    type Report = v1::PruneReport;
+
+    fn subject(&self) -> String {
+        self.0.subject()
+    }
+
+    async fn run(&self, context: &Self::Context, progress: &Progress) -> Result<Self::Report, JobError> {
+        self.0.run(context, progress).await
+    }
+}
+
+impl shared::SharedJob for Shared {
+    fn held_records(&self) -> RecordUpdate {
+        RecordUpdate::default().put(&self.subject(), &ImportLock, Condition::Any)
+    }
+
+    fn must_finish(&self) -> bool {
+        true
+    }
+}
+
 impl Attempt {
     fn succeed(self, bytes_live: u64) {
         self.outcome.send(Ok(v1::PruneReport { bytes_live, ..v1::PruneReport::default() })).unwrap();
@@ -99,6 +130,7 @@ impl Fixture {
         let runner = Runner::new(self.jobs(node), options, move |node| cluster.is_online(node));
         let tasks = self.tasks.child("node");
         runner
+            .register_shared::<Shared>((node, self.sender.clone()))
             .register::<Serial>((node, self.sender.clone()))
             .register::<Manual>((node, self.sender.clone()))
             .spawn(&tasks);
@@ -154,7 +186,7 @@ async fn job_shows_its_progress_and_then_its_report() {
     assert_eq!(ended.state(), JobState::Succeeded);
     assert_eq!(ended.unpack::<v1::PruneReport>().unwrap().bytes_live, 7);
     assert_eq!(fixture.cluster.audited(), ["repo.prune cloud"]);
-    assert!(Job::open(&fixture.cluster.view()).unwrap().is_empty());
+    assert!(<Job>::open(&fixture.cluster.view(), "").unwrap().is_empty());
 }
 
 #[tokio::test]
@@ -306,4 +338,34 @@ fn waiting_too_long_for_a_lease_only_interrupts_a_job() {
     for error in [types::OperationError::Leased(conflict), types::OperationError::Deferred] {
         assert!(matches!(JobError::from(Failure::from(error)), JobError::Interrupted(_)));
     }
+}
+
+#[tokio::test]
+async fn shared_job_runs_on_every_node_and_holds_its_records_until_it_ends() {
+    let mut fixture = Fixture::new();
+    let jobs = fixture.jobs(1);
+    let locks = |fixture: &Fixture| -> Vec<_> {
+        fixture.cluster.view().records::<ImportLock>().unwrap().into_iter().map(|lock| lock.name).collect()
+    };
+    let value = Shared(Manual("first".to_owned()));
+    let start = |number| jobs.start_shared(By::NODE, number, &value, RecordUpdate::default());
+    let name = |number| JobName { kind: Shared::NAME.to_owned(), number };
+    let rename = |job: &mut Shared| job.0 = Manual("second".to_owned());
+    start(1).await.unwrap();
+    assert_eq!(start(1).await.unwrap_err().kind, ErrorKind::Conflict);
+    assert_eq!(locks(&fixture), ["first"]);
+    jobs.update(By::NODE, 1, rename).await.unwrap().unwrap();
+    assert_eq!(locks(&fixture), ["second"]);
+    jobs.cancel(ADMIN, name(1)).await.unwrap();
+    assert!(jobs.update(By::NODE, 1, rename).await.unwrap().is_none());
+    assert!(locks(&fixture).is_empty() && !fixture.job(&name(1)).problems.is_empty());
+
+    start(2).await.unwrap();
+    fixture.boot(1);
+    fixture.boot(2);
+    let [first, second] = [fixture.next_attempt().await, fixture.next_attempt().await];
+    assert_ne!(first.node, second.node);
+    second.succeed(1);
+    assert_eq!(fixture.until(&name(2), v1::Job::has_ended).await.state(), JobState::Succeeded);
+    assert!(locks(&fixture).is_empty() && fixture.job(&name(1)).problems.is_empty());
 }

@@ -14,7 +14,7 @@
 //!
 //! **Moves.** A move between scopes is allowed only if its usage can be transferred in one step: a file with one link,
 //! a directory with its own quota, or a [subtree](super::subtree) of bounded size. Anything else fails with `EXDEV`, as between
-//! XFS projects.
+//! XFS projects. A standby moves such a directory by a recount.
 //!
 //! **Moves during a recount.** A moved directory takes its new scope immediately, but its descendants keep the old one
 //! until they are recounted. A removed directory therefore keeps its scope row while anything is still charged to it.
@@ -22,7 +22,7 @@
 
 use std::collections::BTreeSet;
 
-use types::{Account, FileKind, Lin, OperationError};
+use types::{Account, ClusterRole, FileKind, Lin, OperationError};
 
 use super::subtree::SUBTREE_MOVE_LEVEL;
 use crate::error::{Failure, StoreError};
@@ -131,7 +131,8 @@ impl Transaction<'_> {
         let moves_alone = old == new
             || self.is_transferable(&inode)?
             || self.encloses_unenforced(old, new)?
-            || (!is_directory && self.encloses_unenforced(new, old)?);
+            || (!is_directory && self.encloses_unenforced(new, old)?)
+            || self.is_standby()?;
         let may_move = moves_alone || (is_directory && self.format_level()? >= SUBTREE_MOVE_LEVEL);
         // A rename within one directory cannot create a scope cycle.
         if !may_move || (is_directory && from != to && self.has_stale_scope(to)?) {
@@ -195,10 +196,15 @@ impl Transaction<'_> {
             return Ok(self.rescope(inode, new, Arrival::Enforced)?);
         }
         // Keep the scope of the existing links.
-        if self.encloses_unenforced(new, old)? {
+        if self.encloses_unenforced(new, old)? || self.is_standby()? {
             return Ok(());
         }
         Err(OperationError::CrossesQuota { lin: inode.lin }.into())
+    }
+
+    /// A standby must accept every change of its primary. It moves a file by linking and unlinking it.
+    fn is_standby(&self) -> Result<bool, Failure> {
+        Ok(matches!(crate::fs::standby::role(self)?, Some(ClusterRole::Standby { .. })))
     }
 
     /// Returns whether `outer` encloses `inner` with no enforced quota between them. This hides stale scopes from users

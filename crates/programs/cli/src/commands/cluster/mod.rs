@@ -135,7 +135,11 @@ pub enum Command {
     Promote(standby::Promote),
     /// Make this primary read-only and back it up, so that a standby can take over without a loss
     #[command(after_help = examples(&["holdfast cluster demote"]))]
-    Demote,
+    Demote {
+        /// Go on without the unsent changes of mounts that do not answer
+        #[arg(long)]
+        force: bool,
+    },
     /// Accept a clock jump reported by `cluster status`, or set cluster time back
     ///
     /// Cluster time follows the leader's clock, but runs at most ten minutes ahead of the time that is known to have
@@ -191,7 +195,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         }
         Command::Follow(arguments) => Box::pin(standby::follow(*arguments, invocation)).await,
         Command::Promote(arguments) => Box::pin(standby::promote(arguments, invocation)).await,
-        Command::Demote => Box::pin(standby::demote(invocation)).await,
+        Command::Demote { force } => Box::pin(standby::demote(force, invocation)).await,
         Command::AcceptTime { rewind, time } => {
             let client = invocation.connect().await?;
             let now = text::exact_time(if rewind {

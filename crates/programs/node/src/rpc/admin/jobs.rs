@@ -1,4 +1,4 @@
-//! The `Jobs` service: one view of backups, restores and the jobs of the `control` crate.
+//! The `Jobs` service: one view of backups and the jobs of the `control` crate.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -6,7 +6,6 @@ use std::time::Duration;
 use backup::jobs::{Verify, describe_backups};
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobKind as _, Jobs as JobHandle};
-use import::ImportError;
 use namespace::View;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -83,9 +82,6 @@ impl Jobs for AdminService {
             JobName::BACKUP => {
                 member.state.propose_for(principal, JobOperation::Cancel { job: JobId(name.number) }.into()).await?;
             }
-            JobName::RESTORE => {
-                member.imports().cancel(principal, name.number).await.map_err(ImportError::into_failure)?;
-            }
             _ => member.jobs().cancel(principal, name.clone()).await?,
         }
         let job = read_job(member, name).await?;
@@ -105,9 +101,6 @@ impl Jobs for AdminService {
             JobName::BACKUP => {
                 return Err(invalid_setting("a backup cannot be dismissed: its policy needs one that succeeds").into());
             }
-            JobName::RESTORE => {
-                member.imports().dismiss(principal, name.number).await.map_err(ImportError::into_failure)?;
-            }
             _ => member.jobs().dismiss(principal, name.clone()).await?,
         }
         read_job(member, name).await.map(Response::new)
@@ -120,19 +113,20 @@ fn find(view: &View, name: &JobName, now: Timestamp) -> Result<v1::Job, ClusterE
             Err(failure) if failure.kind() == ErrorKind::NotFound => None,
             job => describe_backups(view, vec![job?], now)?.pop(),
         },
-        JobName::RESTORE => import::get_job(view, name.number, now)?,
         _ => control::job::get(view, name, now)?,
     };
-    Ok(found.ok_or_else(|| name.not_found())?)
+    let mut job = found.ok_or_else(|| name.not_found())?;
+    import::describe(view, &mut job, now)?;
+    Ok(job)
 }
 
 /// Returns the jobs of all kinds. Each kind bounds its history.
 fn all(view: &View, unresolved: bool, now: Timestamp) -> Result<Vec<v1::Job>, ClusterError> {
     let backups = if unresolved { view.open_jobs()? } else { view.jobs().collect::<Result<_, _>>()? };
     let mut jobs = describe_backups(view, backups, now)?;
-    jobs.extend(import::list_jobs(view, now)?);
     jobs.extend(control::job::list(view, now)?);
     jobs.retain(|job| !unresolved || !job.has_ended() || !job.problems.is_empty());
+    jobs.iter_mut().try_for_each(|job| import::describe(view, job, now))?;
     Ok(jobs)
 }
 

@@ -84,6 +84,8 @@ fn standby_takes_over_after_a_disaster_and_hands_back() {
         first.ok("fs mv /data/first /data/tree/moved");
         wait_until_equal(&second, &first);
         assert_eq!(second.json("export list"), first.json("export list"));
+        assert_eq!(second.json("quota show /data")["limits"], first.json("quota show /data")["limits"]);
+        second.run("policy list").assert_stderr("take effect with its promotion: p");
         assert!(second.ok("status").contains("following: the files are as of"));
         second.fails("fs mkdir /refused", "not the primary");
         assert_eq!(snapshots(&second, "standby-").len(), 1);
@@ -257,14 +259,12 @@ fn lost_data_takes_the_standby_back_to_its_last_recovery_point() {
         standby.ok(FOLLOW);
         wait_until_equal(&standby, &primary);
         standby.all_ok(&["fsck", "job cancel restore-1", "fs mkdir /writable"]);
-        assert_eq!(
-            standby
-                .ok("snapshot list")
-                .lines()
-                .filter(|line| line.contains("backup-journal:") && !line.contains("deleting"))
-                .count(),
-            0
-        );
+        let working = || {
+            let list = standby.ok("snapshot list");
+            let is_left = list.lines().any(|line| line.contains("backup-journal:") && !line.contains("deleting"));
+            if is_left { Err(list) } else { Ok(()) }
+        };
+        wait_for("the working snapshots to be deleted", DEADLINE, working).unwrap();
     });
 }
 
@@ -293,5 +293,45 @@ fn tree_that_leaves_the_set_returns_with_its_changes_even_if_it_is_open() {
         wait_until_equal(&standby, &primary);
         standby.ok("cluster promote");
         assert_continues_backups(&standby);
+    });
+}
+
+#[test]
+fn demotion_stops_for_a_mount_that_does_not_answer() {
+    simulate(|| {
+        let (mut cluster, cli, _bucket) = start_primary();
+        let mut holder = Holder::new(&mut cluster);
+        holder.lease(holder.lin("/data"));
+        cli.fails("cluster demote", "scripted holder");
+        cli.fails("cluster demote", "scripted holder");
+        cli.ok("fs mkdir /writable");
+        cli.run("cluster demote --force").assert_code(0).assert_stderr("may have unsent changes");
+    });
+}
+
+#[test]
+fn quotas_follow_the_primary_and_do_not_hinder_its_moves() {
+    simulate(|| {
+        let (_primary_site, primary, _bucket) = start_primary();
+        primary.all_ok(&[
+            "fs mkdir -p /data/a/tree /data/b",
+            "fs put DIR/block /data/a/file",
+            "fs put DIR/note /data/a/tree/note",
+        ]);
+        primary.all_ok(&["quota set /data/a --bytes 1GiB", "quota set /data/b --bytes 2GiB", "backup run p"]);
+        let standby_site = Cluster::formed(1).unwrap();
+        let standby = standby_site.cli(1).in_dir(primary.dir());
+        standby.ok(FOLLOW);
+        let same_quotas = || {
+            let found = standby.ok("quota list");
+            if found == primary.ok("quota list") { Ok(()) } else { Err(found) }
+        };
+        wait_for("the quotas", DEADLINE, same_quotas).unwrap();
+        primary.all_ok(&["fs mv /data/a/file /data/b/file", "fs mv /data/a/tree /data/b/tree"]);
+        wait_until_equal(&standby, &primary);
+        wait_for("the usage", DEADLINE, same_quotas).unwrap();
+        primary.all_ok(&["quota remove /data/a", "quota set /data/b --bytes 3GiB", "backup run p"]);
+        wait_for("the changed quotas", DEADLINE, same_quotas).unwrap();
+        standby.ok("fsck");
     });
 }

@@ -110,6 +110,13 @@ fn stable_listing(standby: &Cli) -> Option<String> {
 fn disturb(seed: &Seed, primary_site: &mut Cluster, standby_site: &mut Cluster, bucket: &Bucket) {
     let primary = primary_site.cli(1);
     bucket.accept_all();
+    let directory = format!("/data/{}", NAMES[seed.below(NAMES.len() as u64) as usize]);
+    let quota = if seed.below(2) == 0 {
+        format!("quota remove {directory}")
+    } else {
+        format!("quota set {directory} --bytes 1TiB")
+    };
+    let _maybe_missing = primary.run(&quota);
     match seed.below(8) {
         0 => drop(primary.run("backup run p --detach")),
         1 => drop(primary.run(if seed.below(3) == 0 { "backup run p --full" } else { "backup run p --accept-shrunk" })),
@@ -143,7 +150,9 @@ fn standby_always_equals_some_recovery_point() {
     simulate(|| {
         let seed = testkit::seed();
         let (mut primary_site, primary, bucket) = start_primary();
-        primary.all_ok(&["policy update p --keep-last 1", "site update cloud --soft-delete 0s"]);
+        // If the previous backup has expired, the standby compares all rows with the next one.
+        let retention = format!("policy update p --keep-last {}", 1 + seed.below(3));
+        primary.all_ok(&[&retention, "site update cloud --soft-delete 0s"]);
         let mut standby_site = Cluster::formed(3).unwrap();
         let standby = standby_site.cli(2).in_dir(primary.dir());
         standby.ok(FOLLOW);

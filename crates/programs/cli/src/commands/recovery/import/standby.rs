@@ -110,9 +110,9 @@ impl Promote {
     }
 }
 
-pub async fn demote(invocation: &mut Invocation) -> Result<(), CliError> {
+pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
-    client.demote().await?;
+    client.demote(force).await?;
     let advice = "the cluster is read-only; do not promote the standby before this command has succeeded";
     notify(invocation.output.format(), &advice);
     wait_for_journals(&client).await?;
@@ -123,7 +123,9 @@ pub async fn demote(invocation: &mut Invocation) -> Result<(), CliError> {
         }
         Box::pin(backup::run_now(&policy, Shrinkage::Reject, false, false, &client, invocation)).await?;
     }
-    notify(invocation.output.format(), &"all changes are backed up: run `holdfast cluster promote` on the standby");
+    let advice =
+        "all changes that have reached the cluster are backed up: run `holdfast cluster promote` on the standby";
+    notify(invocation.output.format(), &advice);
     Ok(())
 }
 

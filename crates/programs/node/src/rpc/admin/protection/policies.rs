@@ -32,7 +32,16 @@ impl Policies for AdminService {
 
     async fn list(&self, request: Request<v1::ListPoliciesRequest>) -> RpcResult<v1::ListPoliciesResponse> {
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
-        let mut policies = self.daemon.member()?.state.read(|view| view.policies()).await?;
+        let read = |view: namespace::View| {
+            Ok::<_, namespace::StoreError>((view.policies()?, import::awaiting_policies(&view)?))
+        };
+        let (mut policies, awaiting) = self.daemon.member()?.state.read(read).await?;
+        if !awaiting.is_empty() {
+            let names = awaiting.join(", ");
+            wire::warning::add(&format!(
+                "this cluster is a standby; these policies take effect with its promotion: {names}"
+            ));
+        }
         let next_page_token = page.select(&mut policies, |policy| policy.id);
         let policies = policies.into_iter().map(Into::into).collect();
         Ok(Response::new(v1::ListPoliciesResponse { policies, next_page_token }))

@@ -7,10 +7,10 @@ use import::ImportError;
 use import::in_place::undo_snapshot_name;
 use namespace::View;
 use tonic::{Request, Response, Status};
-use types::{ClusterRole, SnapshotId, User, UserRole};
+use types::{ClusterRole, ErrorKind, SnapshotId, User, UserRole};
 use wire::v1::restores_server::Restores;
 use wire::v1::start_restore_request::Scope;
-use wire::{RpcResult, v1};
+use wire::{ErrorCode, Failure, RpcResult, v1};
 
 use crate::rpc::admin::jobs::read_job;
 use crate::rpc::{AdminService, invalid_setting, principal};
@@ -68,8 +68,11 @@ impl Restores for AdminService {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let imports = member.imports();
+        let force = request.get_ref().force;
+        // A recall ends in a revocation, after which nothing shows that the holder has changes. A flush does not.
+        check_answered(&Box::pin(member.state.silent_holders(Holders::ALL)).await?, force)?;
         Box::pin(imports.demote(principal.clone(), ClusterRole::Demoting)).await.map_err(ImportError::into_failure)?;
-        Box::pin(member.state.recall_all_leases()).await?;
+        check_answered(&Box::pin(member.state.recall_all_leases()).await?, force)?;
         Box::pin(imports.demote(principal, ClusterRole::Demoted)).await.map_err(ImportError::into_failure)?;
         Ok(Response::new(v1::DemoteResponse {}))
     }
@@ -147,4 +150,18 @@ impl AdminService {
             session_label: format!("snapshot restore {:016x}", member.platform.seed.u64()),
         })
     }
+}
+
+/// Stops a demotion while mounts may have changes that the cluster lacks, unless it is forced.
+fn check_answered(silent: &[String], force: bool) -> Result<(), Failure> {
+    if silent.is_empty() {
+        return Ok(());
+    }
+    let problem = format!("these mounts do not answer, and may have unsent changes: {}", silent.join(", "));
+    if force {
+        wire::warning::add(&problem);
+        return Ok(());
+    }
+    let advice = "reconnect them and repeat the command, or pass --force, after which they move those changes to their rescue directories";
+    Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, format!("{problem}; {advice}")))
 }

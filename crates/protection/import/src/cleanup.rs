@@ -1,0 +1,73 @@
+//! The background task that deletes what ended jobs leave behind.
+
+use std::time::Duration;
+
+use control::Task;
+use control::job::shared;
+use namespace::{StoreError, View};
+use runtime::{Clock, blocking};
+
+use crate::job::{Job, former, running};
+use crate::standby::snapshots;
+use crate::{ImportContext, ImportError};
+
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// Deletes the grants that are no longer needed, and the snapshots of a cancelled standby. On the leader, it also takes over
+/// the jobs of release 0.2.0.
+pub struct Cleanup {
+    context: ImportContext,
+    /// The log index of the state that was read last, if it left nothing to do.
+    idle_at: Option<u64>,
+}
+
+impl Cleanup {
+    /// Creates the task.
+    pub const fn new(context: ImportContext) -> Self {
+        Self { context, idle_at: None }
+    }
+
+    async fn clean_up(&self, id: u64) -> Result<(), ImportError> {
+        // The linearizable read rules out that this node merely lags.
+        let read =
+            move |view: View| Ok::<_, StoreError>((importing(&view)?, view.role()?, shared::value::<Job>(&view, id)?));
+        let (importing, role, job) = self.context.state.read(read).await?;
+        if importing.contains(&id) {
+            return Ok(());
+        }
+        if let Some(standby) = job.filter(|job| !job.has_ended() && role.is_none()).and_then(|job| job.standby) {
+            snapshots::delete_working(&self.context, |snapshot| Some(snapshot) != standby.rollback_target()).await?;
+        }
+        let keystore = self.context.keystore.clone();
+        Ok(blocking(move || keystore.remove_grant(id)).await?)
+    }
+}
+
+impl Task for Cleanup {
+    type Error = ImportError;
+
+    async fn step(&mut self, _: &Clock) -> Result<Duration, ImportError> {
+        let state = &self.context.state;
+        if let Some(index) = self.idle_at.take() {
+            state.idle_after(index).await;
+        }
+        let read = |view: View| Ok::<_, StoreError>((view.applied_index(), importing(&view)?, former::read(&view)?));
+        let (index, importing, former) = state.read_local(read).await?;
+        if !former.is_empty() && state.is_leader() {
+            Box::pin(former::convert(&self.context)).await?;
+        }
+        let keystore = self.context.keystore.clone();
+        for id in blocking(move || keystore.granted_jobs()).await? {
+            if !importing.contains(&id) {
+                self.clean_up(id).await?;
+            }
+        }
+        self.idle_at = importing.is_empty().then_some(index);
+        Ok(INTERVAL)
+    }
+}
+
+/// Returns the jobs that need their grants.
+fn importing(view: &View) -> Result<Vec<u64>, StoreError> {
+    Ok(running(view)?.iter().filter(|job| job.is_importing()).map(|job| job.id).collect())
+}
