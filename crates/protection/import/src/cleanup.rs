@@ -13,7 +13,7 @@ use crate::{ImportContext, ImportError};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Deletes the grants that are no longer needed, and the snapshots of a cancelled standby. On the leader, it also takes over
+/// Deletes the grants that are no longer needed, and the snapshots of a former standby. On the leader, it also takes over
 /// the jobs of release 0.2.0.
 pub struct Cleanup {
     context: ImportContext,
@@ -35,8 +35,8 @@ impl Cleanup {
         if importing.contains(&id) {
             return Ok(());
         }
-        if let Some(standby) = job.filter(|job| !job.has_ended() && role.is_none()).and_then(|job| job.standby) {
-            snapshots::delete_working(&self.context, |snapshot| Some(snapshot) != standby.rollback_target()).await?;
+        if role.is_none() && job.is_some_and(|job| job.standby.is_some()) {
+            snapshots::delete_working(&self.context, |_| true).await?;
         }
         let keystore = self.context.keystore.clone();
         Ok(blocking(move || keystore.remove_grant(id)).await?)

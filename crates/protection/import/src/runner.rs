@@ -160,6 +160,7 @@ impl Runner {
                 try_join_all(workers).await.map(drop)
             }
             _ if self.claim(job, self.worker(0)).await?.is_none() => Ok(()),
+            Stage::Revert => Box::pin(standby::revert(&self.context, &self.scratch, self.id)).await,
             Stage::Follow => {
                 self.plan = None;
                 // The wait for the claim may have taken days.

@@ -112,4 +112,15 @@ pub enum StandbyStep {
         /// An unused name.
         name: String,
     },
+    /// Gives a file back one of the block extents that it has in a snapshot.
+    RestoreExtent {
+        /// The file, which already has its final length.
+        lin: Lin,
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// The extent's offset in bytes.
+        offset: u64,
+        /// Its length in bytes.
+        length: u32,
+    },
 }

@@ -27,6 +27,17 @@ pub enum Piece {
     Block(Extent),
 }
 
+/// Returns the row that a repository has for an inode with these extended attributes.
+pub fn inode_record(file: &namespace::File, xattrs: Vec<(Bytes, Bytes)>) -> repo::InodeRecord {
+    let types::Attributes { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, .. } = file.attributes;
+    let target = match &file.content {
+        StoredContent::Target(target) => target.clone(),
+        StoredContent::Device(device) => device.to_string().into(),
+        _ => Bytes::new(),
+    };
+    repo::InodeRecord { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, target, xattrs }
+}
+
 impl Piece {
     /// Returns the file offset in bytes.
     pub const fn offset(&self) -> u64 {

@@ -14,6 +14,7 @@ use types::{
 
 use super::records::saved_records;
 use crate::grant::Grant;
+use crate::job::Job;
 use crate::{ImportContext, ImportError};
 
 /// The kinds whose records are added, changed and deleted. The rest of the configuration waits for a promotion.
@@ -26,6 +27,7 @@ const QUOTA_PAGE: usize = 256;
 /// Applies a saved configuration. Running it again changes nothing.
 pub async fn mirror(
     context: &ImportContext,
+    job: &Job,
     saved: &Configuration,
     repository: &Repository<Listed>,
     grant: &Grant,
@@ -36,16 +38,19 @@ pub async fn mirror(
         Ok::<_, StoreError>((records.into_iter().collect::<Result<Vec<_>, _>>()?, Local::read(&view)?))
     };
     let (records, local) = runtime::blocking(read).await?;
-    let secrets = saved.secrets(repository.id(), &grant.private);
+    let is_trusted = !job.scope.has_new_authority();
+    let secrets = if is_trusted { saved.secrets(repository.id(), &grant.private) } else { BTreeMap::new() };
     for id in Vec::from_iter(saved_records::<LocalUser>(saved).filter_map(|(_, user)| user.secret)) {
         let is_known = local.accounts.iter().any(|account| account.value.secret == Some(id));
         if let Some(hash) = secrets.get(&SharedSecret::Smb(id)).filter(|_| !is_known) {
             context.host.distribute(SharedSecret::Smb(id), hash.clone().into_bytes()).await?;
         }
     }
-    let mut writes = local.revocations(saved, context.cluster).writes;
+    // The primary has no say over the users of a standby that was never its predecessor.
+    let was_primary = job.standby.as_ref().is_some_and(|standby| standby.unsent.is_some());
+    let mut writes = if was_primary { local.revocations(saved, context.cluster).writes } else { Vec::new() };
     for (kind, present) in KINDS.into_iter().zip(records) {
-        let mut wanted = local.wanted(saved, kind);
+        let mut wanted = if is_trusted { local.wanted(saved, kind) } else { local.wanted_without_secrets(saved, kind) };
         for Stored { name, value, .. } in present {
             if wanted.get(&name) == serde_json::from_slice::<Value>(&value).ok().as_ref() {
                 wanted.remove(&name);
@@ -118,7 +123,20 @@ impl Local {
         saved_records(saved).filter_map(localize).collect()
     }
 
-    /// On a former primary: revokes the users whose certificates the new primary has inherited and revoked.
+    /// Like [`Self::wanted`], without share links and passwords.
+    fn wanted_without_secrets(&self, saved: &Configuration, kind: &str) -> BTreeMap<String, Value> {
+        let reset = |(name, user): (&str, LocalUser)| {
+            Some((name.to_owned(), serde_json::to_value(LocalUser { secret: None, ..user }).ok()?))
+        };
+        match kind {
+            SHARE_LINK => BTreeMap::new(),
+            LocalUser::KIND => saved_records(saved).filter_map(reset).collect(),
+            _ => self.wanted(saved, kind),
+        }
+    }
+
+    /// On a former primary: revokes the users whose certificates the new primary has inherited and revoked. It may have
+    /// created them again since.
     fn revocations(&self, saved: &Configuration, cluster: ClusterId) -> RecordUpdate {
         let mut update = RecordUpdate::default();
         let saved: BTreeMap<_, User> = saved_records(saved).collect();
@@ -126,7 +144,9 @@ impl Local {
             let issuance = Issuance { cluster, generation: user.generation };
             let is_same =
                 |other: &User| other.inherited.iter().any(|its| *its == issuance || user.inherited.contains(its));
-            if saved.get(name.as_str()).is_some_and(|other| other.revoked && is_same(other)) {
+            let is_replacement = |other: &User| other.inherited.is_empty() && other.generation > user.generation;
+            if saved.get(name.as_str()).is_some_and(|other| (other.revoked && is_same(other)) || is_replacement(other))
+            {
                 update = update.put(name, &User { revoked: true, ..user.clone() }, Condition::Unchanged(*modified));
             }
         }

@@ -99,6 +99,10 @@ pub async fn run(
         // A node that lagged has rejected it the first time, and must have it before clients come.
         send_read_key(context, job, grant).await?;
     }
+    if job.standby.is_some() {
+        // The steps below replace nothing, and the standby may not have taken a step to this backup.
+        Box::pin(mirror(context, job, &saved, repository, grant)).await?;
+    }
     let mut configurer = Configurer { context, job, repository };
     let secrets = saved.secrets(repository.id(), &grant.private);
     Box::pin(configurer.add_placement(&saved)).await?;
@@ -188,6 +192,14 @@ impl Configurer<'_> {
         let state = &self.context.state;
         let name = spec.name.clone();
         spec.schedule.paused |= site.is_read_only();
+        if self.job.standby.as_ref().is_some_and(|standby| standby.policy != name) {
+            // Its backups would lack its files, and retention would expire the ones that have them.
+            spec.schedule.paused = true;
+            self.job.warn(format!(
+                "policy {name:?} is paused, because the standby did not follow it: restore its files with `holdfast restore \
+                 --to-cluster`, then run `holdfast policy resume {name}`"
+            ));
+        }
         self.add(format!("policy {name:?}"), Operation::Register(Registration::CreatePolicy(spec))).await?;
         let policies = state.read(|view| view.policies()).await?;
         let Some(created) = policies.into_iter().find(|created| created.spec.name == name) else { return Ok(()) };

@@ -90,6 +90,8 @@ impl Configurer<'_> {
             let condition = Condition::as_read(stored.as_ref());
             let user = match stored.map(|stored| stored.value) {
                 None => saved.clone(),
+                // A former primary has learned that the user was created again.
+                Some(existing) if existing.revoked && existing.generation < saved.generation => saved.clone(),
                 // An earlier attempt has written it.
                 Some(existing) if existing == saved || !existing.inherited.is_empty() => existing,
                 Some(existing) => merge(existing, &saved, cluster),

@@ -78,12 +78,6 @@ pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(),
         details.set_phase(RestorePhase::Cancelled);
         details.problem.clear();
         details.archived_objects.clear();
-        details.warnings.extend(job.standby.as_ref().and_then(Standby::rollback_target).map(|snapshot| {
-            format!(
-                "the files are between two recovery points: roll / back to the snapshot with the ID {snapshot} in \
-                 `holdfast snapshot list`"
-            )
-        }));
     }
     listed.details = Some(details.pack());
     Ok(())
@@ -132,7 +126,7 @@ impl From<Job> for v1::RestoreJob {
         let (phase, problem) = match job.stage {
             Stage::Prepare | Stage::Adopt | Stage::Compare => (RestorePhase::Preparing, waiting),
             Stage::Copy(_) | Stage::Snapshot(_) => (RestorePhase::Copying, waiting),
-            Stage::Configure | Stage::Promote => (RestorePhase::Configuring, waiting),
+            Stage::Configure | Stage::Revert | Stage::Promote => (RestorePhase::Configuring, waiting),
             Stage::Follow => (RestorePhase::Following, waiting),
             Stage::RecallFiles | Stage::RecallRest => (RestorePhase::Recalling, waiting),
             Stage::Finished => (RestorePhase::Finished, None),

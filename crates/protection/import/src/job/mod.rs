@@ -161,6 +161,7 @@ pub enum Stage {
     Finished,
     Failed(String),
     Follow,
+    Revert,
     Promote,
 }
 
@@ -325,13 +326,17 @@ impl Job {
     /// Returns the role that the job gives the cluster.
     fn role(&self) -> Option<ClusterRole> {
         let standby = self.standby.as_ref()?;
-        let served = standby.served.filter(|_| self.stage == Stage::Follow).map(|served| served.snapshot);
+        let served = standby
+            .served
+            .filter(|_| matches!(self.stage, Stage::Follow | Stage::Revert))
+            .map(|served| served.snapshot);
         Some(ClusterRole::Standby { served, is_settled: standby.is_settled && !matches!(self.stage, Stage::Copy(_)) })
     }
 
     /// Returns whether no error may end the job, because that would make a standby writable.
     pub const fn never_fails(&self) -> bool {
-        self.standby.is_some() && !matches!(self.stage, Stage::Prepare | Stage::Copy(_))
+        let is_first_copy = matches!(self.stage, Stage::Prepare | Stage::Copy(_));
+        matches!(&self.standby, Some(standby) if standby.unsent.is_some() || !is_first_copy)
     }
 
     /// Returns whether unit numbers still mean what they did in an earlier copy of the record.
@@ -392,7 +397,7 @@ impl Job {
             let next = match self.stage {
                 Stage::Prepare if standby.unsent.is_none() => Stage::Copy(0),
                 Stage::Prepare | Stage::Copy(_) => Stage::Follow,
-                Stage::Follow => Stage::Promote,
+                Stage::Follow | Stage::Revert if standby.promotion.is_some() => Stage::Promote,
                 Stage::Promote => Stage::Adopt,
                 Stage::Adopt => Stage::Configure,
                 _ => Stage::Finished,

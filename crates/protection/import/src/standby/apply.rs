@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use backup::{Item, Piece, Pieces};
 use bytes::Bytes;
 use control::optional;
 use namespace::{StoredContent, View};
@@ -13,12 +14,13 @@ use repo::sort::{Sortable, Sorted, SortedReader, SpillDir};
 use repo::{Backup, BlockReader, ExtentRecord, InodeRecord, WriterKeys};
 use runtime::FileError;
 use types::{
-    Anchor, Content, ErrorKind, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, Name, NewExtent, OperationError,
-    StandbyStep,
+    Anchor, Attributes, Content, ErrorKind, Extent, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, Name, NewExtent,
+    OperationError, SnapshotId, StandbyStep,
 };
 
 use super::difference::{
-    Change, Difference, EntryChange, ExtentChange, InodeChange, has_attributes, is_same, piece_at, sorter, xattrs,
+    Change, Difference, EntryChange, ExtentChange, FileChange, InodeChange, has_attributes, is_same, lookup, piece_at,
+    sorter, xattrs,
 };
 use crate::copy::fetch::{Payload, Wanted, fetch, read_options};
 use crate::copy::session::{NewBlock, Publisher};
@@ -38,16 +40,31 @@ pub async fn run(
     difference: &Difference,
     spill: &Arc<SpillDir>,
 ) -> Result<u64, ImportError> {
-    let salt = job.standby.as_ref().map_or(0, |standby| standby.salt);
-    let applier = Applier { context, source, spill, salt, session: Publisher::open(context, job).await? };
-    let result = Box::pin(applier.apply(difference)).await;
+    let applier = Applier::open(context, job, spill).await?;
+    let result = Box::pin(applier.apply(difference, source)).await;
+    applier.session.close().await;
+    result
+}
+
+/// Makes the head equal to one of its snapshots. It needs neither the repository nor space for data, apart from tails.
+pub async fn revert(
+    context: &ImportContext,
+    job: &Job,
+    snapshot: SnapshotId,
+    spill: &Arc<SpillDir>,
+) -> Result<(), ImportError> {
+    let head = context.view().await?;
+    let dir = Arc::clone(spill);
+    let compare = move || async move { Box::pin(Difference::of_snapshot(&head, snapshot, &dir)).await };
+    let (difference, files) = runtime::blocking_future(compare).await?;
+    let applier = Applier::open(context, job, spill).await?;
+    let result = Box::pin(applier.revert(&difference, &files, snapshot)).await;
     applier.session.close().await;
     result
 }
 
 struct Applier<'a> {
     context: &'a ImportContext,
-    source: &'a Backup,
     spill: &'a Arc<SpillDir>,
     salt: u64,
     session: Publisher<'a>,
@@ -76,11 +93,54 @@ struct Write {
     extents: Vec<NewExtent>,
 }
 
-impl Applier<'_> {
-    async fn apply(&self, difference: &Difference) -> Result<u64, ImportError> {
+impl<'a> Applier<'a> {
+    async fn open(context: &'a ImportContext, job: &'a Job, spill: &'a Arc<SpillDir>) -> Result<Self, ImportError> {
+        let salt = job.standby.as_ref().map_or(0, |standby| standby.salt);
+        Ok(Self { context, spill, salt, session: Publisher::open(context, job).await? })
+    }
+
+    /// Applies everything but the extents.
+    async fn arrange(&self, difference: &Difference) -> Result<(), ImportError> {
         self.repeat(&difference.entries, free_name).await?;
         self.repeat(&difference.inodes, place_inode).await?;
-        self.repeat(&difference.entries, remove_name).await?;
+        self.repeat(&difference.entries, remove_name).await
+    }
+
+    async fn revert(
+        &self,
+        difference: &Difference,
+        files: &Sorted<FileChange>,
+        snapshot: SnapshotId,
+    ) -> Result<(), ImportError> {
+        Box::pin(self.arrange(difference)).await?;
+        let saved = self.context.view().await?.at(snapshot)?;
+        let mut files = files.read().await?;
+        let mut steps = Vec::new();
+        while let Some(Change { key: lin, .. }) = files.next().await? {
+            let mut from = Some(0);
+            while let Some(offset) = from {
+                let saved = saved.clone();
+                let page = runtime::blocking(move || SavedData::read(&saved, snapshot, lin, offset)).await?;
+                from = page.next;
+                steps.extend(page.steps);
+                let extents = self.session.put(page.tails).await?;
+                steps.extend((!extents.is_empty()).then(|| Write { extents, ..Write::default() }.into_step(lin)));
+                if steps.len() >= UNIT_ROWS {
+                    self.apply_all(vec![std::mem::take(&mut steps)]).await?;
+                }
+            }
+        }
+        self.apply_all(vec![steps]).await
+    }
+
+    /// Fails if any step is rejected.
+    async fn apply_all(&self, steps: Vec<Vec<ImportStep>>) -> Result<(), ImportError> {
+        let rejection = self.session.apply(steps).await?.into_iter().flatten().next();
+        rejection.map_or(Ok(()), |rejection| Err(rejection.into()))
+    }
+
+    async fn apply(&self, difference: &Difference, source: &Backup) -> Result<u64, ImportError> {
+        Box::pin(self.arrange(difference)).await?;
         let mut extents = difference.extents.read().await?;
         let mut fetched = 0;
         loop {
@@ -88,7 +148,7 @@ impl Applier<'_> {
             if page.is_empty() {
                 return Ok(fetched);
             }
-            fetched += Box::pin(self.write(page)).await?;
+            fetched += Box::pin(self.write(page, source)).await?;
         }
     }
 
@@ -136,11 +196,11 @@ impl Applier<'_> {
     }
 
     /// Applies some extents, and returns the bytes that it has downloaded.
-    async fn write(&self, page: Vec<ExtentChange>) -> Result<u64, ImportError> {
+    async fn write(&self, page: Vec<ExtentChange>, source: &Backup) -> Result<u64, ImportError> {
         let view = self.context.view().await?;
-        let keys = self.source.keys().clone();
+        let keys = source.keys().clone();
         let (mut writes, missing) = runtime::blocking(move || compare_extents(&view, &page, &keys)).await?;
-        let reader = BlockReader::new(self.source.clone(), Vec::new(), read_options());
+        let reader = BlockReader::new(source.clone(), Vec::new(), read_options());
         let (payloads, costs) = fetch(&reader, missing.iter().map(|missing| missing.wanted).collect()).await?;
         let mut blocks = Vec::new();
         let mut owners = Vec::new();
@@ -157,10 +217,51 @@ impl Applier<'_> {
             writes.entry(lin).or_default().extents.push(extent);
         }
         let steps = writes.into_iter().map(|(lin, write)| vec![write.into_step(lin)]).collect();
-        match self.session.apply(steps).await?.into_iter().flatten().next() {
-            Some(rejection) => Err(rejection.into()),
-            None => Ok(costs.bytes_fetched),
+        self.apply_all(steps).await.map(|()| costs.bytes_fetched)
+    }
+}
+
+/// Some of the data that a file has in a snapshot.
+#[derive(Default)]
+struct SavedData {
+    /// The steps that give it back. Those of the first page empty the file first.
+    steps: Vec<ImportStep>,
+    /// The parts that have no block. Only a former primary has any.
+    tails: Vec<NewBlock>,
+    /// The offset of the next page.
+    next: Option<u64>,
+}
+
+impl SavedData {
+    /// Blocks.
+    fn read(saved: &View, snapshot: SnapshotId, lin: Lin, from: u64) -> Result<Self, ImportError> {
+        let Attributes { mode, uid, gid, size, atime, mtime, ctime, .. } = saved.attributes(lin)?;
+        let mut page = Self::default();
+        if from == 0 {
+            let resize =
+                |size| ImportStep::Standby(StandbyStep::Update { lin, mode, uid, gid, size, atime, mtime, ctime });
+            page.steps.extend([0, size].map(resize));
         }
+        let mut pieces = Pieces::new(saved, Item { lin, from, until: None })?;
+        for _ in 0..UNIT_ROWS {
+            match pieces.take()? {
+                None => return Ok(page),
+                Some(Piece::Block(Extent { offset, length, .. })) => {
+                    page.steps.push(ImportStep::Standby(StandbyStep::RestoreExtent { lin, snapshot, offset, length }));
+                }
+                Some(Piece::Inline { offset: 0, bytes })
+                    if bytes.len() as u64 == size && bytes.len() <= INLINE_LENGTH_MAX =>
+                {
+                    page.steps.push(Write { inline: Some(bytes), ..Write::default() }.into_step(lin));
+                }
+                Some(Piece::Inline { offset, bytes }) => {
+                    let encoded = block::encode(&bytes)
+                        .map_err(|error| ImportError::rejected(ErrorKind::Internal, error.to_string()))?;
+                    page.tails.push(NewBlock { offset, key: placement(lin, None, size, offset), encoded });
+                }
+            }
+        }
+        Ok(Self { next: pieces.peek()?.map(Piece::offset), ..page })
     }
 }
 
@@ -192,10 +293,6 @@ async fn next_page<T: Sortable>(reader: &mut SortedReader<T>, size: impl Fn(&T) 
 fn temporary_name(name: &Name, salt: u64) -> Name {
     let hash = blake3::Hasher::new().update(&salt.to_be_bytes()).update(name.as_bytes()).finalize();
     Name::new(format!(".holdfast-standby-{}", hash.to_hex())).expect("hexadecimal digits make a valid name")
-}
-
-fn lookup(view: &View, parent: Lin, name: &Name) -> Result<Option<Lin>, ImportError> {
-    Ok(optional(view.lookup(parent, name))?.map(|entry| entry.lin))
 }
 
 /// Renames an entry whose name another inode gets. It is not removed yet, because its inode may get another name.

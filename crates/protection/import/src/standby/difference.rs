@@ -4,15 +4,15 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use backup::{Item, Piece, Pieces};
+use backup::{Item, Piece, Pieces, inode_record};
 use control::optional;
-use namespace::{DirectoryEntry, Failure, View};
+use namespace::{ChangeFlags, DirectoryEntry, Failure, View};
 use repo::sort::{Sortable, Sorted, Sorter, SpillDir};
 use repo::{Backup, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, RowStream, WriterKeys};
 use runtime::FileError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use types::{Attributes, FileKind, Lin, Name};
+use types::{Attributes, FileKind, Lin, Name, SnapshotId};
 
 use super::Base;
 use crate::ImportError;
@@ -37,6 +37,8 @@ pub struct Change<K, V> {
 pub type EntryChange = Change<(Reverse<Lin>, Name), Option<EntryRecord>>;
 /// An extent, by file and offset.
 pub type ExtentChange = Change<(Lin, u64), Option<ExtentRecord>>;
+/// A file whose data changes.
+pub type FileChange = Change<Lin, ()>;
 /// An inode, by whether it is not a directory, and by LIN.
 pub type InodeChange = Change<(bool, Lin), Inode>;
 
@@ -57,6 +59,7 @@ pub trait Value: Clone + Serialize + DeserializeOwned + Send + Sync + 'static {
     }
 }
 
+impl Value for () {}
 impl Value for Option<EntryRecord> {}
 impl Value for Option<ExtentRecord> {}
 
@@ -161,6 +164,36 @@ impl Difference {
         Ok(builder.finish(spill).await?)
     }
 
+    /// Compares `head` with one of its snapshots. The result has no extents, and comes with the files whose data differs. Blocks.
+    pub async fn of_snapshot(
+        head: &View,
+        snapshot: SnapshotId,
+        spill: &Arc<SpillDir>,
+    ) -> Result<(Self, Sorted<FileChange>), ImportError> {
+        let saved = head.at(snapshot)?;
+        let mut builder = Builder::new(spill);
+        let mut files = sorter(spill);
+        let mut after = None;
+        loop {
+            let page = head.changed_after(snapshot, after, PAGE)?;
+            for namespace::Change { lin, flags } in page.changes {
+                builder.entries_between(head, &saved, lin).await?;
+                let Some(file) = optional(saved.file(lin))?.filter(|file| file.attributes.nlink > 0) else { continue };
+                let is_linked = optional(head.attributes(lin))?.is_some_and(|local| local.nlink > 0);
+                let has_same_data =
+                    is_linked && !flags.contains(ChangeFlags::CONTENT) && !flags.contains(ChangeFlags::CREATED);
+                if file.attributes.kind == FileKind::File && !has_same_data {
+                    files.push(Change { key: lin, value: () }).await?;
+                }
+                builder.inode(lin, inode_record(&file, xattrs(&saved, &file.attributes)?)).await?;
+            }
+            after = page.next;
+            if after.is_none() {
+                return Ok((builder.finish(spill).await?, files.finish()));
+            }
+        }
+    }
+
     /// Compares a backup with `view`, if possible only where either has changed since `earlier`. Blocks between its reads of the repository.
     pub async fn of_backup(
         backup: &Backup,
@@ -207,6 +240,23 @@ impl Builder {
             self.inodes.push(Change { key: (kind != FileKind::Directory, lin), value }).await?;
         }
         self.entries.push(Change { key: (Reverse(parent), name), value: entry }).await
+    }
+
+    /// Adds the entries in which a directory differs between two views. It may be missing in either, or be a file. Blocks.
+    async fn entries_between(&mut self, from: &View, to: &View, lin: Lin) -> Result<(), ImportError> {
+        let mut wanted = LocalEntries::of(to, lin)?;
+        while let Some((_, entry)) = wanted.next_if(|_, _| true)? {
+            if lookup(from, lin, &entry.name)? != Some(entry.lin) {
+                self.entry(lin, entry.name, Some(EntryRecord { lin: entry.lin, kind: entry.kind })).await?;
+            }
+        }
+        let mut present = LocalEntries::of(from, lin)?;
+        while let Some((_, entry)) = present.next_if(|_, _| true)? {
+            if lookup(to, lin, &entry.name)?.is_none() {
+                self.entry(lin, entry.name, None).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn extent(&mut self, lin: Lin, offset: u64, extent: Option<ExtentRecord>) -> Result<(), FileError> {
@@ -265,10 +315,10 @@ impl Comparison<'_> {
             let view = self.view.with_read_ahead(page.iter().copied());
             for &lin in page {
                 let record = self.backup.inode(lin).await?.and_then(|row| row.inode);
-                let is_local_directory =
-                    optional(view.attributes(lin))?.is_some_and(|local| local.kind == FileKind::Directory);
-                if is_local_directory || record.as_ref().is_some_and(|record| record.kind == FileKind::Directory) {
-                    let local = LocalEntries::of(&view, is_local_directory.then_some(lin));
+                let local = LocalEntries::of(&view, lin)?;
+                if !local.directories.is_empty()
+                    || record.as_ref().is_some_and(|record| record.kind == FileKind::Directory)
+                {
                     self.entries(self.backup.directory(lin).await?, local).await?;
                 }
                 if let Some(record) = record {
@@ -395,8 +445,14 @@ impl<'a> LocalEntries<'a> {
         Self { view, examined: Some(Lin(0)), directories: VecDeque::new(), page: VecDeque::new() }
     }
 
-    fn of(view: &'a View, directory: Option<Lin>) -> Self {
-        Self { examined: None, directories: directory.map(|lin| (lin, None)).into_iter().collect(), ..Self::all(view) }
+    /// There are none unless the inode is a directory.
+    fn of(view: &'a View, lin: Lin) -> Result<Self, Failure> {
+        let directory = optional(view.attributes(lin))?.filter(|inode| inode.kind == FileKind::Directory);
+        Ok(Self {
+            examined: None,
+            directories: directory.map(|_| (lin, None)).into_iter().collect(),
+            ..Self::all(view)
+        })
     }
 
     fn next_if(&mut self, is_due: impl Fn(Lin, &Name) -> bool) -> Result<Option<(Lin, DirectoryEntry)>, Failure> {
@@ -438,6 +494,11 @@ pub fn has_attributes(local: &Attributes, saved: &InodeRecord) -> bool {
     (local.kind, local.mode, local.uid, local.gid) == (saved.kind, saved.mode, saved.uid, saved.gid)
         && (local.atime, local.mtime, local.ctime) == (saved.atime, saved.mtime, saved.ctime)
         && (local.kind == FileKind::Directory || local.size == saved.size)
+}
+
+/// Returns the inode of an entry, if it and its directory exist. Blocks.
+pub fn lookup(view: &View, parent: Lin, name: &Name) -> Result<Option<Lin>, Failure> {
+    Ok(optional(view.lookup(parent, name))?.map(|entry| entry.lin))
 }
 
 /// Returns the extended attributes of an inode, sorted by name. Blocks.

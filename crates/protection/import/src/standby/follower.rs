@@ -38,6 +38,8 @@ pub struct Follower<'a> {
     standby: Standby,
     repository: Repository<Listed>,
     commits_listed: tokio::time::Instant,
+    /// Whether the newest backup, which is of another policy, shows that the followed one has been deleted.
+    is_policy_deleted: bool,
 }
 
 /// Follows until the job is promoted or ends, or another node has taken over.
@@ -51,14 +53,26 @@ pub async fn run(
     let repository = grant.open(job, &context.clock).await?;
     let standby = job.standby.clone().unwrap_or_default();
     let commits_listed = context.clock.now();
+    let is_policy_deleted = is_policy_deleted(&repository, &standby.policy).await?;
+    let job = job.clone();
     let mut follower =
-        Follower { context, scratch, worker, grant, job: job.clone(), standby, repository, commits_listed };
+        Follower { context, scratch, worker, grant, job, standby, repository, commits_listed, is_policy_deleted };
     loop {
         match Box::pin(follower.poll()).await {
             Err(ImportError::Superseded) => return Ok(()),
+            // The problem is that of the previous attempt, so one passing failure loses nothing.
+            Err(error) if follower.standby.is_forced && follower.job.problem.is_some() => {
+                return follower.give_up(error.to_string()).await;
+            }
             result => result?,
         }
     }
+}
+
+async fn is_policy_deleted(repository: &Repository<Listed>, policy: &str) -> Result<bool, RepoError> {
+    let Some(newest) = repository.backups().first().filter(|newest| newest.policy != policy) else { return Ok(false) };
+    let configuration = read_configuration(repository, &[Source::of(newest)]).await?;
+    Ok(configuration.policies.iter().all(|saved| saved.spec.name != policy))
 }
 
 impl Follower<'_> {
@@ -87,6 +101,7 @@ impl Follower<'_> {
             self.commits_listed = now;
             if self.repository.may_be_outdated().await? {
                 self.repository = self.grant.open(&self.job, &self.context.clock).await?;
+                self.is_policy_deleted = is_policy_deleted(&self.repository, &self.standby.policy).await?;
             }
         }
         let Some(Point { cursor, .. }) = self.standby.head else { return Ok(None) };
@@ -110,6 +125,15 @@ impl Follower<'_> {
         self.standby = standby.filter(|standby| standby.promotion == known.promotion).ok_or(ImportError::Superseded)?;
         self.job = job;
         Ok(())
+    }
+
+    /// Lets the promotion go on with the files that clients read.
+    async fn give_up(&mut self, reason: String) -> Result<(), ImportError> {
+        self.record(|job, standby| {
+            standby.obstacle = Some(reason.clone());
+            job.enter(Stage::Revert);
+        })
+        .await
     }
 
     /// Fences all earlier attempts. Without `pending`, nothing is known about the head from now on.
@@ -141,7 +165,7 @@ impl Follower<'_> {
             let difference = self.compare(&backup, &spill).await?;
             fetched = self.apply(&backup, &difference, configuration.revision, &spill).await?;
         }
-        Box::pin(configure::mirror(self.context, &configuration, &self.repository, &self.grant)).await?;
+        Box::pin(configure::mirror(self.context, &self.job, &configuration, &self.repository, &self.grant)).await?;
         let snapshot = snapshots::take(self.context, &self.job).await?;
         let others = self.repository.backups().iter().filter(|other| other.policy != info.policy);
         let warnings: Vec<_> =
@@ -195,9 +219,10 @@ impl Follower<'_> {
             _ => return Err(error),
         };
         tracing::warn!(job = self.job.id, %error, "the standby cannot apply the journal");
-        let damage = Damage { journal: last.journal, number, reason: error.to_string() };
+        let damage = Damage { journal: last.journal, number, through: last.journal, reason: error.to_string() };
         self.record(|_, standby| {
-            standby.damage = Some(damage.clone());
+            standby.damage =
+                Some(standby.damage.take().map_or_else(|| damage.clone(), |known| known.and(damage.clone())));
             // A step that has begun cannot be undone, except by starting over at the backup.
             if standby.pending.take().is_some() {
                 standby.head = None;
@@ -228,8 +253,12 @@ impl Follower<'_> {
         let difference = Box::pin(Difference::of_journal(&rows, &spill)).await?;
         self.begin(Some(cursor.interval)).await?;
         let fetched = self.apply(&rows, &difference, chain.last.revision, &spill).await?;
-        Box::pin(self.publish(Point { set, cursor }, |job, standby| {
-            standby.damage.take_if(|damage| damage.journal != last.journal);
+        let point = Point { set, cursor };
+        if self.standby.damage.as_ref().is_some_and(|damage| damage.through >= last.journal) && self.is_behind(point) {
+            return self.record(|_, standby| (standby.head, standby.pending) = (Some(point), None)).await;
+        }
+        Box::pin(self.publish(point, |job, standby| {
+            standby.damage.take_if(|damage| damage.through < last.journal);
             if standby.damage.is_none() && cursor.interval == last {
                 (standby.caught_up, standby.obstacle) = (Some(listed), None);
             }
@@ -250,6 +279,11 @@ impl Follower<'_> {
             self.context.reserve_lins(&self.job, missing).await?;
         }
         Box::pin(apply::run(self.context, &self.job, source, difference, spill)).await
+    }
+
+    /// Returns whether clients read something newer. The head may go back to a backup, and then find the way forward damaged.
+    fn is_behind(&self, point: Point) -> bool {
+        self.standby.served_time().is_some_and(|served| point.cursor.time() < served)
     }
 
     /// Lets clients read the head, which equals `point`.
@@ -275,13 +309,18 @@ impl Follower<'_> {
     /// Handles a listing without a step to take. `partial` names a newer recovery point that lacks data.
     async fn rest(&mut self, partial: Option<String>, listed: Timestamp) -> Result<(), ImportError> {
         let is_promoted = self.standby.promotion.is_some();
-        // If the backup's journal is damaged, clients already have something newer than the backup.
-        let is_newest = self.standby.damage.is_none() || is_promoted;
-        if let Some(head) = self.standby.head.filter(|_| !self.standby.is_settled && is_newest) {
+        // Without a known obstacle, an earlier time means that the primary's clock was set back.
+        let is_blocked = self.standby.damage.is_some() || partial.is_some();
+        if let Some(head) =
+            self.standby.head.filter(|head| !(self.standby.is_settled || is_blocked && self.is_behind(*head)))
+        {
             Box::pin(self.publish(head, |_, _| {})).await?;
         }
         let obstacle = partial
             .map(|what| format!("{what} lacks data that the primary cannot read: see `holdfast fs damaged` there"));
+        let policy = &self.standby.policy;
+        let deleted = || format!("the primary has deleted policy {policy:?}: follow another one with a new cluster");
+        let obstacle = obstacle.or_else(|| self.is_policy_deleted.then(deleted));
         self.record(|job, standby| {
             standby.obstacle.clone_from(&obstacle);
             let is_due = standby.caught_up.is_none_or(|last| listed.seconds_after(last) >= IDLE_REPORT_SECONDS);
@@ -289,8 +328,10 @@ impl Follower<'_> {
                 standby.caught_up = Some(listed);
             }
             job.problem = None;
-            if is_promoted && standby.is_settled {
-                job.advance();
+            match (is_promoted, standby.is_settled) {
+                (true, true) => job.advance(),
+                (true, false) => job.enter(Stage::Revert),
+                (false, _) => {}
             }
         })
         .await?;
@@ -306,7 +347,8 @@ impl Follower<'_> {
         while self.context.clock.now() < end {
             self.context.clock.sleep(PROMOTION_POLL).await;
             let job = self.context.state.peek(|view| shared::value::<Job>(&view, id))?;
-            if job.and_then(|job| job.standby?.promotion) != self.standby.promotion {
+            let promotion = job.filter(|job| job.stage == Stage::Follow).and_then(|job| Some(job.standby?.promotion));
+            if promotion != Some(self.standby.promotion) {
                 break;
             }
         }

@@ -7,6 +7,7 @@
 //! 3. It takes a [snapshot](snapshots), and records that clients now read it.
 //!
 //! After a crash the head is between two recovery points, and clients still read the older one. The next attempt repeats the step.
+//! If a promotion cannot wait for that, the job [reverts](revert) the head to what clients read.
 
 mod apply;
 mod difference;
@@ -14,18 +15,46 @@ pub mod follower;
 mod requests;
 pub mod snapshots;
 
+use std::path::Path;
+
 use namespace::{StoreError, View};
+use repo::sort::SpillDir;
 use repo::{BackupInfo, Interval, JournalCursor, JournalId, Listed, Repository};
 use serde::{Deserialize, Serialize};
 use types::{Epoch, ErrorKind, SetId, SnapshotId, Timestamp};
 
 pub use self::requests::{admit, step_down};
-use crate::ImportError;
-use crate::job::running;
+use crate::job::{Job, Stage, running};
+use crate::{ImportContext, ImportError};
 
 /// Returns the names of the policies that a promotion of this cluster would bring back. Blocks.
 pub fn awaiting_policies(view: &View) -> Result<Vec<String>, StoreError> {
     Ok(running(view)?.into_iter().filter_map(|job| job.standby).flat_map(|standby| standby.policies).collect())
+}
+
+/// Runs [`Stage::Revert`], which makes the head equal to what clients read.
+pub async fn revert(context: &ImportContext, scratch: &Path, id: u64) -> Result<(), ImportError> {
+    let salt = context.seed.u64();
+    let begin = |job: &mut Job| {
+        let standby = job.standby.as_mut().filter(|_| job.stage == Stage::Revert)?;
+        standby.attempt += 1;
+        standby.salt = salt;
+        Some(standby.clone())
+    };
+    let (job, Some(standby)) = context.update(id, begin).await? else { return Ok(()) };
+    if let Some(served) = standby.served.filter(|_| !standby.is_settled) {
+        let spill = SpillDir::new(&context.files, &scratch.join(context.seed.uuid().to_string()));
+        Box::pin(apply::revert(context, &job, served.snapshot, &spill)).await?;
+    }
+    let finish = |job: &mut Job| {
+        if let Some(current) = job.standby.as_mut().filter(|current| current.attempt == standby.attempt) {
+            // That rejects the delayed steps of this attempt.
+            current.attempt += 1;
+            current.is_settled = true;
+            job.advance();
+        }
+    };
+    context.update(id, finish).await.map(drop)
 }
 
 /// The part of a job's value that only a standby has.
@@ -57,6 +86,9 @@ pub struct Standby {
     pub unsent: Option<String>,
     /// Once a promotion is requested: the fingerprint of the grant whose credentials may write.
     pub promotion: Option<[u8; 32]>,
+    /// Whether the promotion gives up a step that keeps failing.
+    #[serde(default)]
+    pub is_forced: bool,
 }
 
 /// A recovery point.
@@ -82,12 +114,30 @@ pub struct Base {
     pub snapshot: SnapshotId,
 }
 
-/// The first entry of a journal that cannot be applied.
+/// The entries that cannot be applied: the rest of one journal, and all later journals up to `through`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Damage {
     pub journal: JournalId,
     pub number: u64,
+    pub through: JournalId,
     pub reason: String,
+}
+
+impl Damage {
+    fn includes(&self, interval: Interval) -> bool {
+        (interval.journal, interval.number) >= (self.journal, self.number) && interval.journal <= self.through
+    }
+
+    /// Combines this with later damage, so that the follower never returns to a journal that it has given up.
+    fn and(self, later: Self) -> Self {
+        if later.journal <= self.through {
+            Self { through: self.through, ..later }
+        } else if later.number == 1 {
+            Self { through: later.through, ..self }
+        } else {
+            later
+        }
+    }
 }
 
 /// What brings the head closer to the newest recovery point.
@@ -105,9 +155,9 @@ impl Standby {
         self.served?.time
     }
 
-    /// Returns the snapshot that makes the files consistent again if the job is cancelled now. `None` if they are consistent.
-    pub fn rollback_target(&self) -> Option<SnapshotId> {
-        self.served.filter(|_| !self.is_settled).map(|served| served.snapshot)
+    /// Returns whether the cluster has, or had as a primary, a consistent set of files.
+    pub const fn has_files(&self) -> bool {
+        self.served.is_some() || self.unsent.is_some()
     }
 
     /// Returns why the standby cannot reach the newest recovery point.
@@ -134,11 +184,7 @@ impl Standby {
     /// Chooses the next step. `listed` are the intervals after the head's position, in order.
     fn choose(&self, backup: &BackupInfo, listed: &[Interval]) -> Option<Step> {
         let Some(Point { cursor, .. }) = self.head else { return Some(Step::Backup) };
-        let is_usable = |interval: &&Interval| {
-            self.damage
-                .as_ref()
-                .is_none_or(|damage| damage.journal != interval.journal || interval.number < damage.number)
-        };
+        let is_usable = |interval: &&Interval| self.damage.as_ref().is_none_or(|damage| !damage.includes(**interval));
         let usable = || listed.iter().filter(is_usable).copied();
         let is_complete = backup.unreadable.is_empty();
         match usable().rfind(|interval| interval.journal.anchor == backup.epoch) {
@@ -201,9 +247,21 @@ mod tests {
     }
 
     #[test]
+    fn damaged_journals_stay_given_up() {
+        let listed = [interval(1, 7, 4, 40), interval(1, 8, 1, 50), interval(1, 9, 1, 60)];
+        let damage =
+            |Interval { journal, number, .. }| Damage { journal, number, through: journal, reason: String::new() };
+        for [first, second] in [[1, 2], [2, 1]] {
+            let damage = Some(damage(listed[first]).and(damage(listed[second])));
+            let standby = Standby { damage, ..at(interval(1, 7, 3, 30)) };
+            assert_eq!(standby.choose(&backup(1, 0), &listed), Some(Step::Journal(listed[0])));
+        }
+    }
+
+    #[test]
     fn damaged_entries_and_partial_backups_are_left_out() {
         let [fourth, fifth] = [interval(1, 7, 4, 40), interval(1, 7, 5, 50)];
-        let damage = Some(Damage { journal: fifth.journal, number: 5, reason: String::new() });
+        let damage = Some(Damage { journal: fifth.journal, number: 5, through: fifth.journal, reason: String::new() });
         let standby = Standby { damage, ..at(interval(1, 7, 3, 30)) };
         assert_eq!(standby.choose(&backup(1, 0), &[fourth, fifth]), Some(Step::Journal(fourth)));
         let partial = BackupInfo { unreadable: [Lin(5)].into(), ..backup(2, 60) };

@@ -45,6 +45,7 @@ pub async fn admit(
     let covers_all =
         standby.newest_backup(repository)?.roots.iter().any(|root| path_components(&root.path).next().is_none());
     let owner = repository.head().map_or(Generation::default(), |head| head.writer.generation);
+    let promotion = repository.manifest().promotion;
     let id = repository.id();
     let view = context.view().await?;
     let unsent = format!("before-follow-{}", policy::schedule::utc(Timestamp { nanoseconds: 0, ..view.state_time() }));
@@ -54,17 +55,31 @@ pub async fn admit(
             return prepare::check_empty(&view, "only a new cluster or the former primary can follow")
                 .map(|()| standby);
         };
-        check_former_primary(&view, &site, owner, covers_all).map(|()| Standby { unsent: Some(unsent), ..standby })
+        check_former_primary(&view, &site, owner, promotion, covers_all)
+            .map(|()| Standby { unsent: Some(unsent), ..standby })
     })
     .await
 }
 
-/// `owner` is the generation of the repository's head.
-fn check_former_primary(view: &View, site: &Site, owner: Generation, covers_all: bool) -> Result<(), ImportError> {
+/// `owner` is the generation of the repository's head, and `promotion` that of its last promotion.
+fn check_former_primary(
+    view: &View,
+    site: &Site,
+    owner: Generation,
+    promotion: Option<Generation>,
+    covers_all: bool,
+) -> Result<(), ImportError> {
     let name = &site.name;
     if owner <= site.generation {
         return Err(conflict(format!(
             "this cluster is the primary of site {name:?}: run `holdfast cluster promote` on the standby first"
+        )));
+    }
+    // Only a promotion skips LINs.
+    if promotion <= Some(site.generation) {
+        return Err(conflict(format!(
+            "site {name:?} was recovered by a cluster that was not a standby, so its inode numbers may collide with this \
+             cluster's: use a new cluster"
         )));
     }
     if !covers_all {
@@ -126,21 +141,24 @@ impl ImportContext {
         };
         let standby = job.standby.clone().unwrap_or_default();
         let name = JobName::restore(job.id);
+        if request.no_adopt {
+            return Box::pin(self.detach(principal, job, request.dry_run)).await;
+        }
         let served = standby.served_time().ok_or_else(|| {
             conflict(format!("the standby has no complete recovery point yet: see `holdfast job show {name}`"))
         })?;
         let mut grant = Grant::load(self, job.id).await?;
-        if let Some(credentials) = request.credentials.map(site::Credentials::from) {
+        if let Some(credentials) = request.credentials.clone().map(site::Credentials::from) {
             let proxy_login = credentials.proxy_login.or(grant.credentials.proxy_login);
             grant.credentials = site::Credentials { proxy_login, ..credentials };
         }
         let repository = grant.open(&job, &self.clock).await?;
-        let newest = match Box::pin(newest_point(&standby, &repository)).await {
+        let newest = match Box::pin(newest_point(&standby, job.problem.clone(), &repository)).await {
             Err(ImportError::Rejected { .. }) if request.force => served,
             newest => newest?,
         };
         if !request.dry_run {
-            Box::pin(self.take_over(principal, &mut job, &grant, &repository)).await?;
+            Box::pin(self.take_over(principal, &request, &mut job, &grant, &repository)).await?;
         }
         Ok(v1::PromoteResponse {
             job: name.to_string(),
@@ -150,10 +168,53 @@ impl ImportContext {
         })
     }
 
+    /// Makes a standby writable with the files that its clients read, and does not contact the site.
+    async fn detach(&self, principal: Principal, job: Job, dry_run: bool) -> Result<v1::PromoteResponse, ImportError> {
+        let name = JobName::restore(job.id);
+        let by = By::user(principal, Action::PromoteCluster, format!("without adopting {}", job.site.url));
+        let detach = |job: &mut Job| {
+            let is_following = job.stage == Stage::Follow || (job.stage == Stage::Revert && !job.scope.adopts());
+            let standby = job.standby.as_mut().filter(|_| is_following)?;
+            let served = standby.served?;
+            if !dry_run && job.stage == Stage::Follow {
+                standby.promotion = None;
+                if let Scope::Cluster { adopt, .. } = &mut job.scope {
+                    *adopt = false;
+                }
+                job.site.generation = Generation::READ_ONLY;
+                job.enter(Stage::Revert);
+            }
+            Some(served)
+        };
+        let (job, served) = self.update_by(by, job.id, detach).await?;
+        let busy = || {
+            conflict(format!(
+                "the standby has no complete recovery point, or is being promoted: see `holdfast job show {name}`"
+            ))
+        };
+        let time = Some(served.ok_or_else(busy)?.time.unwrap_or(self.view().await?.state_time()).into());
+        Ok(v1::PromoteResponse { job: name.to_string(), url: job.site.url, served_time: time, newest_time: time })
+    }
+
+    /// Fails if the job makes this cluster a standby that has files to serve. Cancelling it would make the cluster writable,
+    /// possibly in the middle of a step.
+    pub async fn check_cancellable(&self, name: &JobName) -> Result<(), ImportError> {
+        match self.standby_job().await? {
+            Some(job) if *name == JobName::restore(job.id) && job.standby.as_ref().is_some_and(Standby::has_files) => {
+                Err(conflict(
+                    "the job of a standby cannot be cancelled: `holdfast cluster promote --no-adopt` ends it, and makes the cluster \
+                 writable without affecting the primary",
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Fences the primary, and only then tells the follower, whose next listing is therefore final.
     async fn take_over(
         &self,
         principal: Principal,
+        request: &v1::PromoteRequest,
         job: &mut Job,
         grant: &Grant,
         repository: &Repository<Listed>,
@@ -171,12 +232,18 @@ impl ImportContext {
                 ImportError::rejected(error.kind(), format!("cannot take over the repository: {error}{advice}"))
             })?;
         }
+        if let Scope::Cluster { new_authority, .. } = &mut job.scope {
+            *new_authority |= request.new_authority;
+        }
         self.host.distribute(SharedSecret::Grant(job.id), grant.encode()).await?;
         let promote = |current: &mut Job| {
             if current.stage == Stage::Follow {
                 (current.scope, current.site) = (job.scope.clone(), job.site.clone());
             }
-            current.standby.iter_mut().for_each(|standby| standby.promotion = Some(grant.fingerprint()));
+            if let Some(standby) = current.standby.as_mut().filter(|_| current.scope.adopts()) {
+                standby.promotion = Some(grant.fingerprint());
+                standby.is_forced |= request.force;
+            }
         };
         self.update_by(By::user(principal, Action::PromoteCluster, job.site.url.clone()), job.id, promote)
             .await
@@ -253,13 +320,19 @@ impl ImportContext {
 }
 
 /// Returns the time of the repository's newest recovery point, and fails if the standby is known to be unable to reach it.
-async fn newest_point(standby: &Standby, repository: &Repository<Listed>) -> Result<Timestamp, ImportError> {
+/// `failure` is the error of its last attempt, if that failed.
+async fn newest_point(
+    standby: &Standby,
+    failure: Option<String>,
+    repository: &Repository<Listed>,
+) -> Result<Timestamp, ImportError> {
     let refuse = |problem: String| {
         conflict(format!(
-            "the standby cannot reach the newest recovery point: {problem}; pass --force to promote it all the same"
+            "the standby cannot reach the newest recovery point: {problem}; fix that, or pass --force to give up the later changes"
         ))
     };
-    if let Some(problem) = standby.damage.as_ref().map(|damage| damage.reason.clone()).or(standby.obstacle.clone()) {
+    let damage = standby.damage.as_ref().map(|damage| damage.reason.clone());
+    if let Some(problem) = damage.or(standby.obstacle.clone()).or(failure.filter(|_| !standby.is_settled)) {
         return Err(refuse(problem));
     }
     let backup = standby.newest_backup(repository)?;

@@ -13,7 +13,7 @@ use control::{Task, optional};
 use namespace::{ExtentSearch, UncodedBlock, View};
 use runtime::Clock;
 use types::{
-    BlockId, Condition, Digest, ErasureCheck, ErrorKind, ImportLock, Lin, Operation, OperationError, PgId, Pool,
+    BlockId, ClusterRole, Condition, Digest, ErasureCheck, ErrorKind, Lin, Operation, OperationError, PgId, Pool,
     PoolId, PoolOperation, RecordUpdate, Revision, Timestamp, WritePriority,
 };
 
@@ -391,7 +391,7 @@ impl FilePage {
         let next_due = due.iter().map(due_time).filter(|time| *time > now).min();
         due.retain(|block| changed > now || due_time(block) <= now);
         // While a recovery keeps the cluster read-only, every file is in the backup that it comes from.
-        let is_recovering = view.record::<ImportLock>(ImportLock::RECOVERY)?.is_some();
+        let is_recovering = view.is_recovering()? && matches!(view.role()?, None | Some(ClusterRole::Standby { .. }));
         if !is_recovering && due.iter().any(|block| block.policy.needs_backup()) && !backed_up.contains(view, lin)? {
             due.retain(|block| !block.policy.needs_backup());
         }

@@ -116,6 +116,7 @@ impl Transaction<'_> {
                 StandbyStep::MoveDirectory { lin, parent, .. } => vec![(lin, None), (parent, None)],
                 StandbyStep::Update { lin, .. }
                 | StandbyStep::SetXattrs { lin, .. }
+                | StandbyStep::RestoreExtent { lin, .. }
                 | StandbyStep::Write { lin, .. } => {
                     vec![(lin, None)]
                 }

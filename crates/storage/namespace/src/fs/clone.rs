@@ -1,12 +1,13 @@
 //! Range clones (reflinks) that share blocks, as in Linux `FICLONERANGE`.
 
 use bytes::{Bytes, BytesMut};
-use types::{CLONE_ALIGNMENT, CloneFault, CloneRange, OperationError, Outcome, SnapshotId};
+use types::{CLONE_ALIGNMENT, CloneFault, CloneRange, Lin, OperationError, Outcome, SnapshotId};
 
 use super::write::inline_body;
 use crate::blocks::publish::check_length;
 use crate::error::{Failure, StoreError};
 use crate::fs::extents::{FileRange, slice_extent};
+use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ContentKey, ExtentKey, MappingKey};
 use crate::schema::rows::{Body, ExtentRow, InodeRow};
 use crate::schema::tables::Extents;
@@ -52,6 +53,30 @@ pub fn clone(tx: &mut Transaction<'_>, clone: &CloneRange) -> Result<Outcome, Fa
     tx.check_placement_later(clone.to)?;
     tx.convert_clone(clone.to)?;
     Ok(Outcome::Remaining(clone.length - done))
+}
+
+/// Makes one block extent of a file what it is in a snapshot. The range need not be aligned, and no timestamp changes.
+pub fn restore(tx: &mut Transaction<'_>, lin: Lin, snapshot: SnapshotId, range: FileRange) -> Result<(), Failure> {
+    let point = point(tx, Some(snapshot))?;
+    let not_in_blocks = OperationError::NotInBlocks { lin, offset: range.start };
+    let Body::Extents(since) = tree::file(tx, point, lin)?.body else { return Err(not_in_blocks.into()) };
+    let length = range.end - range.start;
+    let offset = range.start;
+    let clone = CloneRange {
+        from: lin,
+        snapshot: Some(snapshot),
+        from_offset: offset,
+        to: lin,
+        to_offset: offset,
+        length,
+        mtime: None,
+    };
+    let mut target = tx.file(lin)?;
+    let source = Source { point, content: Some(ContentKey { lin, since }), range };
+    if range.end > target.row.size || share(tx, &clone, &mut target, &source)? < length {
+        return Err(not_in_blocks.into());
+    }
+    Ok(tx.save_without_ctime(target, ChangeFlags::CONTENT).map(drop)?)
 }
 
 fn point(tx: &Transaction<'_>, snapshot: Option<SnapshotId>) -> Result<ReadPoint, Failure> {

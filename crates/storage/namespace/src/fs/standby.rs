@@ -9,7 +9,7 @@ use types::{
 use super::extents::FileRange;
 use super::inode::entry_key;
 use super::truncate::{Truncations, XATTRS};
-use super::{rename, set_attributes, write, xattr};
+use super::{clone, rename, set_attributes, write, xattr};
 use crate::error::Failure;
 use crate::record;
 use crate::schema::change_flags::ChangeFlags;
@@ -49,6 +49,9 @@ pub fn perform(tx: &mut Transaction<'_>, step: &StandbyStep) -> Result<Outcome, 
         }
         StandbyStep::SetXattrs { lin, xattrs } => keeping_times(tx, &[*lin], |tx| set_xattrs(tx, *lin, xattrs)),
         StandbyStep::Write { lin, dropped, content } => replace_extents(tx, *lin, dropped, content),
+        &StandbyStep::RestoreExtent { lin, snapshot, offset, length } => {
+            clone::restore(tx, lin, snapshot, FileRange { start: offset, end: offset.saturating_add(length.into()) })
+        }
     }?;
     Ok(Outcome::Done)
 }

@@ -82,7 +82,10 @@ impl Jobs for AdminService {
             JobName::BACKUP => {
                 member.state.propose_for(principal, JobOperation::Cancel { job: JobId(name.number) }.into()).await?;
             }
-            _ => member.jobs().cancel(principal, name.clone()).await?,
+            _ => {
+                member.imports().check_cancellable(&name).await.map_err(import::ImportError::into_failure)?;
+                member.jobs().cancel(principal, name.clone()).await?;
+            }
         }
         let job = read_job(member, name).await?;
         job.check_cancelled()?;

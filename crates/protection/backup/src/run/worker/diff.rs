@@ -10,6 +10,7 @@ use namespace::{Failure, StoredContent, View};
 use repo::{EntryRecord, InodeRecord};
 use types::{FileKind, Job, Lin, Name};
 
+use crate::plan::inode_record;
 use crate::plan::{Item, Membership, Piece, Pieces};
 
 /// A change, which becomes one repository row.
@@ -171,8 +172,8 @@ fn links(member: Option<&Member>) -> &[(Lin, Name)] {
 fn member(set: &mut Membership, item: Item) -> Result<Option<Member>, Failure> {
     let lin = item.lin;
     let Some(file) = optional(set.view().file(lin))? else { return Ok(None) };
-    let attributes = file.attributes;
-    let links = if item.has_metadata() { set.links_of(&attributes)? } else { Vec::from_iter(set.first_link(lin)?) };
+    let attributes = &file.attributes;
+    let links = if item.has_metadata() { set.links_of(attributes)? } else { Vec::from_iter(set.first_link(lin)?) };
     if links.is_empty() && lin != Lin::ROOT {
         return Ok(None);
     }
@@ -182,24 +183,8 @@ fn member(set: &mut Membership, item: Item) -> Result<Option<Member>, Failure> {
         FileKind::Directory => InodeRecord::UNCOUNTED,
         _ => u32::try_from(links.len()).unwrap_or(u32::MAX),
     };
-    let target = match &file.content {
-        StoredContent::Target(target) => target.clone(),
-        StoredContent::Device(device) => device.to_string().into(),
-        _ => bytes::Bytes::new(),
-    };
-    let record = InodeRecord {
-        kind: attributes.kind,
-        mode: attributes.mode,
-        uid: attributes.uid,
-        gid: attributes.gid,
-        nlink,
-        size: attributes.size,
-        atime: attributes.atime,
-        mtime: attributes.mtime,
-        ctime: attributes.ctime,
-        target,
-        xattrs: if item.has_metadata() && attributes.xattrs > 0 { set.view().xattrs(lin)? } else { Vec::new() },
-    };
+    let xattrs = if item.has_metadata() && attributes.xattrs > 0 { set.view().xattrs(lin)? } else { Vec::new() };
+    let record = InodeRecord { nlink, ..inode_record(&file, xattrs) };
     Ok(Some(Member { record, links, content: file.content }))
 }
 

@@ -1,5 +1,6 @@
 //! A standby follows the primary through the bucket, takes over, and hands back.
 
+mod obstacles;
 mod random;
 
 use std::fs;
@@ -258,7 +259,7 @@ fn lost_data_takes_the_standby_back_to_its_last_recovery_point() {
         bucket.accept_all();
         standby.ok(FOLLOW);
         wait_until_equal(&standby, &primary);
-        standby.all_ok(&["fsck", "job cancel restore-1", "fs mkdir /writable"]);
+        standby.all_ok(&["fsck", "cluster promote --no-adopt", "fs mkdir /writable"]);
         let working = || {
             let list = standby.ok("snapshot list");
             let is_left = list.lines().any(|line| line.contains("backup-journal:") && !line.contains("deleting"));
@@ -330,7 +331,7 @@ fn quotas_follow_the_primary_and_do_not_hinder_its_moves() {
         primary.all_ok(&["fs mv /data/a/file /data/b/file", "fs mv /data/a/tree /data/b/tree"]);
         wait_until_equal(&standby, &primary);
         wait_for("the usage", DEADLINE, same_quotas).unwrap();
-        primary.all_ok(&["quota remove /data/a", "quota set /data/b --bytes 3GiB", "backup run p"]);
+        primary.all_ok(&["quota delete /data/a", "quota set /data/b --bytes 3GiB", "backup run p"]);
         wait_for("the changed quotas", DEADLINE, same_quotas).unwrap();
         standby.ok("fsck");
     });

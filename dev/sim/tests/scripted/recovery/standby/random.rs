@@ -22,7 +22,7 @@ const CHANGES_PER_ROUND: usize = 25;
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
 /// Makes random changes below `/data`, each of which is atomic.
-struct Writer {
+pub struct Writer {
     runtime: Runtime,
     session: Rc<Session>,
     seed: Seed,
@@ -32,7 +32,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn new(cluster: &Cluster, seed: Seed) -> Self {
+    pub fn new(cluster: &Cluster, seed: Seed) -> Self {
         let node = &cluster.nodes()[0];
         let runtime = Runtime::on(node.machine());
         let endpoints = vec![wire::Endpoint::Unix(node.socket())];
@@ -54,6 +54,13 @@ impl Writer {
         let mut bytes = vec![0; 1 + self.seed.below(length_max) as usize];
         self.seed.fill(&mut bytes);
         bytes.into()
+    }
+
+    /// Goes on until the cluster has accepted `count` changes.
+    pub fn make_changes(&mut self, count: usize) {
+        for _ in 0..count {
+            while !self.change() {}
+        }
     }
 
     /// Returns whether the cluster has accepted the change.
@@ -112,7 +119,7 @@ fn disturb(seed: &Seed, primary_site: &mut Cluster, standby_site: &mut Cluster, 
     bucket.accept_all();
     let directory = format!("/data/{}", NAMES[seed.below(NAMES.len() as u64) as usize]);
     let quota = if seed.below(2) == 0 {
-        format!("quota remove {directory}")
+        format!("quota delete {directory}")
     } else {
         format!("quota set {directory} --bytes 1TiB")
     };
@@ -180,8 +187,7 @@ fn standby_always_equals_some_recovery_point() {
         // The last changes are still in the journal, which the next backup must include.
         let _maybe_running = primary.run("job wait");
         primary.ok("backup run p --accept-shrunk");
-        let accepted = std::iter::repeat_with(|| writer.change()).filter(|is_accepted| *is_accepted);
-        assert_eq!(accepted.take(10).count(), 10);
+        writer.make_changes(10);
         wait_until_equal(&standby, &primary);
         standby.ok("cluster promote");
         assert_continues_backups(&standby);

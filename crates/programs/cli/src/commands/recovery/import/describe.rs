@@ -65,7 +65,12 @@ pub fn summary(job: &RestoreJob) -> Option<String> {
         return Some(rollback::describe(changes, &format!("restore {target}"), &format!("restored {target}")));
     }
     if let Some(standby) = &job.standby {
-        let time = text::time_of(standby.served_time).map(text::exact_time)?;
+        let time = text::time_of(standby.served_time).map(text::exact_time);
+        if job.phase() == RestorePhase::Finished && job.generation == 0 {
+            let age = time.map(|time| format!("; the files are as of {time}")).unwrap_or_default();
+            return Some(format!("the cluster is writable, and has no site: nothing backs it up{age}"));
+        }
+        let time = time?;
         let mut lines = match job.phase() {
             RestorePhase::Following => vec![format!("following {}; the files are as of {time}", job.url)],
             RestorePhase::Finished => {

@@ -7,7 +7,7 @@ use clap::Args;
 use client::{Client, ClientError};
 use runtime::Clock;
 use serde_json::json;
-use types::{Shrinkage, Timestamp};
+use types::{Policy, Shrinkage, Site, Timestamp};
 use wire::JobName;
 use wire::v1::{self, start_restore_request};
 
@@ -18,7 +18,7 @@ use crate::commands::protection::site::SiteOptions;
 use crate::commands::recovery::repo::open::RepositoryOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::notify;
+use crate::ui::output::{notify, warn};
 use crate::ui::text;
 
 /// How often, and how many times, a demotion looks whether the journals have all changes.
@@ -49,6 +49,12 @@ pub struct Promote {
     /// Give up the changes that the standby cannot apply; on a demoted cluster, do not check that it still owns its sites
     #[arg(long)]
     force: bool,
+    /// Only stop following and become writable, without a site: for a rehearsal, or if the bucket is lost
+    #[arg(long, conflicts_with_all = ["new_authority", "credentials_file", "profile"])]
+    no_adopt: bool,
+    /// After a compromise: reject all certificates of the primary, and leave out its passwords, share links and notifications
+    #[arg(long)]
+    new_authority: bool,
     /// Read credentials that may write from this file [default: the environment, or else those of `cluster follow`]
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
@@ -78,8 +84,8 @@ pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<
     let mut restores = jobs.iter().filter(|job| !job.has_ended()).filter_map(v1::Job::unpack::<v1::RestoreJob>);
     let followed = restores.find(|job| job.standby.is_some());
     let credentials = followed.map(|job| arguments.credentials(&job.url)).transpose()?.flatten();
-    let Promote { dry_run, force, .. } = arguments;
-    let response = client.promote(v1::PromoteRequest { dry_run, force, credentials }).await?;
+    let Promote { dry_run, force, no_adopt, new_authority, .. } = arguments;
+    let response = client.promote(v1::PromoteRequest { dry_run, force, credentials, no_adopt, new_authority }).await?;
     let output = &mut invocation.output;
     let (Some(served), Some(newest)) = (text::time_of(response.served_time), text::time_of(response.newest_time))
     else {
@@ -116,12 +122,26 @@ pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<(), CliE
     let advice = "the cluster is read-only; do not promote the standby before this command has succeeded";
     notify(invocation.output.format(), &advice);
     wait_for_journals(&client).await?;
+    let sites = client.sites().await?;
     for policy in client.policies().await? {
         // A backup that is running may lack the last changes.
         for open in policy.targets.iter().filter_map(|target| target.open_job) {
             job::watch(&JobName::backup(open), &client, &invocation.output).await?;
         }
-        Box::pin(backup::run_now(&policy, Shrinkage::Reject, false, false, &client, invocation)).await?;
+        let name = &policy.spec.name;
+        let before = client.policy(name).await?;
+        Box::pin(backup::run_now(&before, Shrinkage::Reject, false, false, &client, invocation)).await?;
+        let after = client.policy(name).await?;
+        let base = |policy: &Policy, site: &Site| policy.target(site.id).map(|target| target.base);
+        for site in
+            sites.iter().filter(|site| base(&after, site).is_some() && base(&after, site) == base(&before, site))
+        {
+            let warning = format!(
+                "site {} did not get this backup of policy {name}: do not promote a standby that follows it",
+                site.name
+            );
+            warn(invocation.output.format(), &warning);
+        }
     }
     let advice =
         "all changes that have reached the cluster are backed up: run `holdfast cluster promote` on the standby";
