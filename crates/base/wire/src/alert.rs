@@ -247,6 +247,9 @@ alert_codes! {
     MixedReleases = "mixed_releases", Info,
         "Features of the newer release are unavailable.",
         "Finish the upgrade.";
+    ClusterStandby = "cluster_standby", Info,
+        "Files cannot be changed here.",
+        "To take over from the primary, run `holdfast cluster promote`: see docs/standby.md.";
     UpgradeUnfinished = "upgrade_unfinished", Info,
         "Features that need the higher format level are unavailable.",
         "Once you will not go back to the previous release, raise the level: see `holdfast cluster upgrade`.";

@@ -73,7 +73,7 @@ impl Alerts {
             alerts.extend(crate::lifecycle::repair::alert(&repair_report));
             alerts.extend(backup::alerts(&view, now, &cache).map_err(Failure::from)?);
             alerts.extend(of_jobs(&view, now)?);
-            alerts.extend(import::alerts(&view)?);
+            alerts.extend(import::alerts(&view, now)?);
             alerts.extend(of_tiering(&view)?);
             alerts.extend(crate::quota_alerts::alerts(&state, &view)?);
             alerts.extend(cluster::erasure::alerts(&view)?);

@@ -233,6 +233,13 @@ fn check_exclusion(job: &Job, running: &[&Job]) -> Result<(), ImportError> {
     let running: Vec<_> = running.iter().copied().filter(|job| job.is_importing()).collect();
     let has_recovery = running.iter().chain([&job]).any(|job| job.scope.is_recovery());
     match running.last() {
+        Some(Job { standby: Some(standby), site, .. }) if standby.has_files() => {
+            let message = format!(
+                "this cluster is a standby, and follows policy {:?} at {}: promote it first",
+                standby.policy, site.url
+            );
+            Err(ImportError::rejected(ErrorKind::Conflict, message))
+        }
         Some(Job { id, .. }) if has_recovery || running.len() >= RUNNING_MAX => {
             let name = JobName::restore(*id);
             let message = format!("job {name} is running: wait for it, or run `holdfast job cancel {name}`");

@@ -78,8 +78,9 @@ pub enum RepoError {
     /// Another cluster has adopted the repository (docs/protocols/protection-repository.md#repository-owner).
     #[error(
         "this cluster is fenced: cluster {cluster} has adopted the repository at {site} (generation {generation}); \
-         retire this cluster, take the repository back with `holdfast site adopt SITE --kit FILE`, or move the policies \
-         to a new site with `holdfast policy update --site`"
+         if that is a promoted standby, run `holdfast cluster follow` here; otherwise retire this cluster, take the \
+         repository back with `holdfast site adopt SITE --kit FILE`, or move the policies to a new site with \
+         `holdfast policy update --site`"
     )]
     Fenced {
         /// The site URL.

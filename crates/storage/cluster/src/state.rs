@@ -10,7 +10,7 @@ use namespace::{LeaseCounts, View};
 use parking_lot::Mutex;
 use runtime::Clock;
 use tokio::sync::watch;
-use types::{Author, NodeId, Operation, OperationError, Outcome, Principal, Request};
+use types::{Author, ClusterRole, NodeId, Operation, OperationError, Outcome, Principal, QuotaOperation, Request};
 use wire::RequestId;
 
 use crate::accounts::DirectoryCache;
@@ -60,6 +60,9 @@ impl ReplicatedState {
         if let Some(rate) = self.action_rate.as_ref().filter(|_| !matches!(operation, Operation::OpenSession { .. })) {
             rate.admit(&principal, self.clock.now())?;
         }
+        if !matches!(principal, Principal::Node(_)) && is_mirrored(&operation) {
+            self.warn_if_standby()?;
+        }
         let request_id = RequestId::current().map(|request| request.to_string());
         let author = Some(Author { principal, node: self.node, request_id, origin: None });
         let results = self.propose_recalling(vec![Request { key: None, author, operation }]).await?;
@@ -68,6 +71,27 @@ impl ReplicatedState {
             reason: "no result for the request".to_owned(),
         })?;
         Ok(result?)
+    }
+
+    fn warn_if_standby(&self) -> Result<(), ClusterError> {
+        if matches!(self.consensus.local_view()?.role()?, Some(ClusterRole::Standby { .. })) {
+            wire::warning::add(
+                "this cluster is a standby, and keeps only its SMB addresses: the primary's next backup overwrites other changes \
+                 to exports, accounts, blocks, share links and quotas, so make them there too",
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether an operation changes settings that a standby takes from its primary.
+fn is_mirrored(operation: &Operation) -> bool {
+    match operation {
+        Operation::Quota(QuotaOperation::Set { .. } | QuotaOperation::Remove { .. }) => true,
+        Operation::Records(update) => {
+            update.writes.iter().any(|write| ClusterRole::MIRRORED_KINDS.contains(&write.kind.as_str()))
+        }
+        _ => false,
     }
 }
 

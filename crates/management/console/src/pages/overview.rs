@@ -31,6 +31,12 @@ struct SystemStatus {
     retained: Option<v1::RetainedSpace>,
 }
 
+impl SystemStatus {
+    fn is_standby(&self) -> bool {
+        self.alerts.iter().any(|alert| alert.is(AlertCode::ClusterStandby))
+    }
+}
+
 pub fn routes() -> Router<App> {
     Router::new().route("/", get(overview))
 }
@@ -38,8 +44,8 @@ pub fn routes() -> Router<App> {
 async fn overview(page: Page) -> PageResult {
     let status = fetch(&page).await?;
     let pools = PoolsClient::new(page.api()).list(v1::ListPoolsRequest {}).await?.into_inner().pools;
-    let first_steps =
-        if status.cluster.ready { checklist::render(&page, &status.schedules).await? } else { Markup::default() };
+    let is_primary = status.cluster.ready && !status.is_standby();
+    let first_steps = if is_primary { checklist::render(&page, &status.schedules).await? } else { Markup::default() };
     let body = html! {
         (verdict(&status))
         @for found in &status.alerts { (alert(&page, found)) }
@@ -47,7 +53,7 @@ async fn overview(page: Page) -> PageResult {
         (figures(&status, &pools, page.now()))
         (nodes::recovery(&status.cluster, &pools))
         (nodes::survival(&status.cluster, page.now()))
-        @if status.cluster.ready {
+        @if is_primary {
             (ui::card("Protection", protection(&page, &status.schedules)))
             div.columns {
                 (ui::card("Sites", sites(&status.sites, page.now())))
@@ -86,6 +92,8 @@ fn verdict(status: &SystemStatus) -> Markup {
         (Tone::Bad, "Some files cannot be read")
     } else if status.alerts.iter().any(v1::Alert::is_failure) {
         (Tone::Bad, "Attention is needed")
+    } else if status.is_standby() {
+        (Tone::Info, "This cluster is a standby")
     } else if status.schedules.policies.is_empty() {
         (Tone::Warn, "Nothing is backed up")
     } else if has(AlertCode::BackupWaiting) {
@@ -99,7 +107,7 @@ fn verdict(status: &SystemStatus) -> Markup {
     };
     html! {
         section #verdict class={ "alert verdict " (tone.class()) } {
-            (ui::icon(if tone == Tone::Good { CHECK_ICON } else { WARNING_ICON }))
+            (ui::icon(if matches!(tone, Tone::Good | Tone::Info) { CHECK_ICON } else { WARNING_ICON }))
             div {
                 h2 { (title) }
                 @if tone == Tone::Good || title == BACKED_UP_WITH_WARNINGS { "Every policy has a backup, and none is overdue." }
@@ -151,7 +159,9 @@ fn figures(status: &SystemStatus, pools: &[v1::PoolStatus], now: i64) -> Markup 
                 }))
             }
             (usable_space(pools))
-            (ui::stat("Oldest recovery point", oldest.unwrap_or_else(|| html! { (unknown) }), "of all policies and sites"))
+            @if !status.is_standby() {
+                (ui::stat("Oldest recovery point", oldest.unwrap_or_else(|| html! { (unknown) }), "of all policies and sites"))
+            }
         }
     }
 }
@@ -252,6 +262,7 @@ mod tests {
             let status = SystemStatus { alerts: vec![code.alert("", "")], ..SystemStatus::default() };
             let shown = verdict(&status).into_string();
             assert_eq!(shown.contains("unavailable"), *code == AlertCode::NoQuorum, "{shown}");
+            assert_eq!(shown.contains("standby"), *code == AlertCode::ClusterStandby, "{shown}");
             assert_eq!(shown.contains("Ransomware"), *code == AlertCode::RansomwareSuspected, "{shown}");
         }
     }

@@ -8,8 +8,8 @@ use namespace::{StoreError, View};
 use repo::{Listed, Repository};
 use serde_json::Value;
 use types::{
-    Blocklist, ClusterId, Condition, Export, FormerId, Issuance, LocalGroup, LocalUser, Operation, Quota,
-    QuotaOperation, Record, RecordUpdate, RecordWrite, Stored, User,
+    ClusterId, ClusterRole, Condition, Export, Issuance, LocalUser, Operation, Quota, QuotaOperation, Record,
+    RecordUpdate, RecordWrite, Stored, User,
 };
 
 use super::records::saved_records;
@@ -17,8 +17,6 @@ use crate::grant::Grant;
 use crate::job::Job;
 use crate::{ImportContext, ImportError};
 
-/// The kinds whose records are added, changed and deleted. The rest of the configuration waits for a promotion.
-const KINDS: [&str; 6] = [LocalGroup::KIND, LocalUser::KIND, FormerId::KIND, Blocklist::KIND, Export::KIND, SHARE_LINK];
 /// Records per proposal.
 const RECORDS_PER_BATCH: usize = 64;
 /// Quotas that are read or written at once.
@@ -34,7 +32,7 @@ pub async fn mirror(
 ) -> Result<(), ImportError> {
     let view = context.view().await?;
     let read = move || {
-        let records = KINDS.map(|kind| view.raw_records(kind, "").collect::<Result<Vec<_>, _>>());
+        let records = ClusterRole::MIRRORED_KINDS.map(|kind| view.raw_records(kind, "").collect::<Result<Vec<_>, _>>());
         Ok::<_, StoreError>((records.into_iter().collect::<Result<Vec<_>, _>>()?, Local::read(&view)?))
     };
     let (records, local) = runtime::blocking(read).await?;
@@ -49,7 +47,7 @@ pub async fn mirror(
     // The primary has no say over the users of a standby that was never its predecessor.
     let was_primary = job.standby.as_ref().is_some_and(|standby| standby.unsent.is_some());
     let mut writes = if was_primary { local.revocations(saved, context.cluster).writes } else { Vec::new() };
-    for (kind, present) in KINDS.into_iter().zip(records) {
+    for (kind, present) in ClusterRole::MIRRORED_KINDS.into_iter().zip(records) {
         let mut wanted = if is_trusted { local.wanted(saved, kind) } else { local.wanted_without_secrets(saved, kind) };
         for Stored { name, value, .. } in present {
             if wanted.get(&name) == serde_json::from_slice::<Value>(&value).ok().as_ref() {

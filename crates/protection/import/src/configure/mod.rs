@@ -215,7 +215,8 @@ impl Configurer<'_> {
         else {
             if saved.base.is_some() {
                 self.job.warn(format!(
-                    "the next backup of policy {name:?} is a full one, because its files differ from its last backup"
+                    "the next backup of policy {name:?} is a full one, because its files differ from its last backup; \
+                     until then, its changes are not protected"
                 ));
             }
             return Ok(());

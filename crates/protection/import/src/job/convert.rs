@@ -15,12 +15,16 @@ const FAILURES_SHOWN: usize = 5;
 /// How long a standby may be behind the repository without an alert.
 const LAG_SECONDS_MAX: u64 = 300;
 
-/// Returns the alerts about the role of the cluster.
-pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, StoreError> {
+/// Returns the alerts about the role of the cluster. `now` is the wall clock time.
+pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError> {
     let alert = match view.role()? {
         None => None,
         Some(ClusterRole::Standby { .. }) => {
-            shared::open(view)?.iter().find_map(|job| lag_alert(job, view.state_time()))
+            let jobs = shared::open::<Job>(view)?;
+            let summary =
+                |job: &Job| Some(format!("This cluster is a standby, {}.", following(job.standby.as_ref()?, now)));
+            let standby = jobs.iter().find_map(summary).map(|summary| AlertCode::ClusterStandby.alert("", summary));
+            return Ok(jobs.iter().filter_map(|job| lag_alert(job, view.state_time())).chain(standby).collect());
         }
         Some(ClusterRole::Demoting) => Some(AlertCode::ClusterDemoted.alert("", "The cluster is being demoted.")),
         Some(ClusterRole::Demoted) => Some(AlertCode::ClusterDemoted.alert("", "The cluster has been demoted.")),

@@ -83,7 +83,17 @@ impl Follower<'_> {
         let journals = Box::pin(self.list()).await?;
         let backup = self.standby.newest_backup(&self.repository)?.clone();
         let listed = journals.as_ref().map_or(&[][..], Journals::intervals);
-        let step = self.standby.pending.map(Step::Journal).or_else(|| self.standby.choose(&backup, listed));
+        // The obstacle of a step may be gone in a later backup, such as a file that did not fit.
+        let is_overtaken = |pending: Interval| {
+            backup.epoch > pending.journal.anchor
+                && backup.snapshot_time >= pending.time
+                && backup.unreadable.is_empty()
+        };
+        let step = match self.standby.pending {
+            Some(pending) if self.job.problem.is_some() && is_overtaken(pending) => Some(Step::Backup),
+            Some(pending) => Some(Step::Journal(pending)),
+            None => self.standby.choose(&backup, listed),
+        };
         match (step, journals) {
             (Some(Step::Journal(last)), Some(journals)) => Box::pin(self.follow_journal(&journals, last, now)).await,
             (Some(_), _) if backup.unreadable.is_empty() => Box::pin(self.follow_backup(&backup)).await,

@@ -89,7 +89,8 @@ fn check_former_primary(
     }
     if view.tiered_usage()?.contains_key(&site.id) {
         return Err(conflict(format!(
-            "this cluster has files that are tiered to site {name:?}, which it no longer owns: use a new cluster"
+            "this cluster has files that are tiered to site {name:?}, which it no longer owns: bring them back with \
+             `holdfast fs recall /`, or use a new cluster"
         )));
     }
     Ok(())
@@ -157,6 +158,11 @@ impl ImportContext {
             Err(ImportError::Rejected { .. }) if request.force => served,
             newest => newest?,
         };
+        for policy in standby.policies.iter().filter(|policy| **policy != standby.policy) {
+            wire::warning::add(&format!(
+                "the standby lacks the files of policy {policy:?}: restore them after the promotion"
+            ));
+        }
         if !request.dry_run {
             Box::pin(self.take_over(principal, &request, &mut job, &grant, &repository)).await?;
         }

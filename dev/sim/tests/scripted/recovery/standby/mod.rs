@@ -87,7 +87,16 @@ fn standby_takes_over_after_a_disaster_and_hands_back() {
         assert_eq!(second.json("export list"), first.json("export list"));
         assert_eq!(second.json("quota show /data")["limits"], first.json("quota show /data")["limits"]);
         second.run("policy list").assert_stderr("take effect with its promotion: p");
-        assert!(second.ok("status").contains("following: the files are as of"));
+        let status = second.ok("status");
+        assert!(
+            status.contains("standby, following: the files are as of") && !status.contains("no policy"),
+            "{status}"
+        );
+        second.run("quota set /data --bytes 2TiB").assert_code(0).assert_stderr("next backup overwrites");
+        second.fails(
+            "restore --kit DIR/kit --credentials-file DIR/credentials --path /data --to-cluster /new",
+            "promote it first",
+        );
         second.fails("fs mkdir /refused", "not the primary");
         assert_eq!(snapshots(&second, "standby-").len(), 1);
 
@@ -101,6 +110,13 @@ fn standby_takes_over_after_a_disaster_and_hands_back() {
         let promoted = second.json("cluster promote");
         assert_eq!((&promoted["generation"], &promoted["warnings"]), (&2.into(), &Value::Array(Vec::new())));
         assert_eq!(listing(&second), followed);
+        let mut secrets =
+            fs::read_dir(second_site.path("n2/data/keystore")).unwrap().map(|entry| entry.unwrap().path());
+        let saved = secrets.find(|path| path.to_string_lossy().contains("credentials-")).unwrap();
+        assert!(
+            String::from_utf8_lossy(&fs::read(saved).unwrap()).contains("simulated"),
+            "the site has the credentials of `follow`"
+        );
         second.fails("cluster promote", "the primary already");
         second.all_ok(&["fs put DIR/note /data/later", "quota show /data", "user revoke guest"]);
         assert_continues_backups(&second);
@@ -110,6 +126,7 @@ fn standby_takes_over_after_a_disaster_and_hands_back() {
         webhook.wait_for("firing", "cluster_superseded");
         first.fails("fs mkdir /refused", "not the primary");
         first.fails("cluster promote", "has taken over");
+        first.fails("site adopt cloud --kit DIR/kit --credentials-file DIR/credentials", "would fence");
         let following = first.json(FOLLOW);
         wait_until_equal(&first, &second);
         assert!(following["bytes_fetched"].as_u64().unwrap() < 20_000, "only two notes differ: {following}");
@@ -185,6 +202,7 @@ fn clients_read_the_last_recovery_point_while_a_step_is_incomplete() {
         fixture.cluster.node(1).start().unwrap();
         wait_until_equal(&standby, &primary);
         standby.all_ok(&["snapshot create settled", "fsck"]);
+        standby.fails("snapshot rollback settled /", "not the primary");
     });
 }
 

@@ -116,7 +116,7 @@ fn journal_that_is_lost_after_it_was_served_does_not_take_clients_back() {
         wait_for_problem(&standby, "next backup");
         standby.ok("cluster promote --force");
         assert_eq!(listing(&standby), served);
-        assert_continues_backups(&standby);
+        assert!(standby.bytes("fs cat /data/served") == std::fs::read(primary.dir().join("block")).unwrap());
     });
 }
 
@@ -147,6 +147,7 @@ fn promotion_after_a_compromise_drops_passwords_and_pauses_other_policies() {
         let standby = standby_site.cli(1).in_dir(primary.dir());
         standby.ok(&format!("{FOLLOW} --policy p"));
         assert_eq!(standby.json("user show ann")["has_password"], true);
+        standby.run("cluster promote --dry-run").assert_stderr("lacks the files of policy \"other\"");
         standby.run("cluster promote --new-authority").assert_code(0).assert_stderr("policy \"other\" is paused");
         assert_eq!(standby.json("user show ann")["has_password"], false);
     });
@@ -178,11 +179,28 @@ fn former_primary_cannot_follow_an_ordinary_recovery() {
 fn demotion_names_a_site_that_it_has_left_out() {
     simulate(|| {
         let (_primary_site, primary, _bucket) = start_primary();
+        std::fs::create_dir(primary.dir().join("spare")).unwrap();
         primary.all_ok(&[
             "site add spare file://DIR/spare --passphrase-file DIR/passphrase",
             "repo kit spare --passphrase-file DIR/passphrase --output DIR/spare-kit",
             "policy update p --site cloud --site spare --copies 1",
         ]);
         primary.run("cluster demote").assert_code(0).assert_stderr("did not get this backup");
+    });
+}
+
+#[test]
+fn later_backup_replaces_a_step_that_keeps_failing() {
+    simulate(|| {
+        let (_primary_site, primary, bucket) = start_primary();
+        let standby_site = Cluster::formed(1).unwrap();
+        let standby = standby_site.cli(1).in_dir(primary.dir());
+        standby.ok(FOLLOW);
+        bucket.refuse(|request| is_large_download(request).then_some(Refusal::Denied));
+        write_random(&primary.dir().join("large"), 6 << 20);
+        primary.ok("fs put DIR/large /data/large");
+        wait_for_problem(&standby, "node 1");
+        primary.all_ok(&["fs rm /data/large", "fs mkdir /data/later", "backup run p"]);
+        wait_until_equal(&standby, &primary);
     });
 }

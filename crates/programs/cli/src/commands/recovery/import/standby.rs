@@ -106,13 +106,10 @@ pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<
 impl Promote {
     /// Returns `None` if neither an option nor the environment names credentials.
     fn credentials(&self, url: &str) -> Result<Option<v1::SiteCredentials>, CliError> {
-        let is_given = self.credentials_file.is_some() || self.profile.is_some();
         let options = SiteOptions::with_credentials(self.credentials_file.clone(), self.profile.clone());
-        match options.credentials(&url.parse()?) {
-            Ok(credentials) => Ok(Some(credentials.into())),
-            Err(error) if is_given => Err(error.into()),
-            Err(_) => Ok(None),
-        }
+        let credentials = options.credentials(&url.parse()?)?;
+        let is_found = !matches!(credentials.identity, None | Some(site::Identity::Ambient));
+        Ok(is_found.then(|| credentials.into()))
     }
 }
 
@@ -123,7 +120,13 @@ pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<(), CliE
     notify(invocation.output.format(), &advice);
     wait_for_journals(&client).await?;
     let sites = client.sites().await?;
-    for policy in client.policies().await? {
+    let policies = client.policies().await?;
+    if policies.len() > 1 {
+        let warning =
+            "a standby has the files of only one policy: `holdfast cluster promote --dry-run` there names the others";
+        warn(invocation.output.format(), &warning);
+    }
+    for policy in policies {
         // A backup that is running may lack the last changes.
         for open in policy.targets.iter().filter_map(|target| target.open_job) {
             job::watch(&JobName::backup(open), &client, &invocation.output).await?;

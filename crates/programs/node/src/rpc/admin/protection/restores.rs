@@ -7,7 +7,7 @@ use import::ImportError;
 use import::in_place::undo_snapshot_name;
 use namespace::View;
 use tonic::{Request, Response, Status};
-use types::{ClusterRole, ErrorKind, SnapshotId, User, UserRole};
+use types::{ClusterRole, ErrorKind, SnapshotId, UseKind, User, UserRole};
 use wire::v1::restores_server::Restores;
 use wire::v1::start_restore_request::Scope;
 use wire::{ErrorCode, Failure, RpcResult, v1};
@@ -80,6 +80,7 @@ impl Restores for AdminService {
     async fn start_from_snapshot(&self, request: Request<v1::StartFromSnapshotRequest>) -> RpcResult<v1::Job> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
+        self.check_primary().await?;
         let restore = self.snapshot_restore(request.into_inner()).await?;
         Ok(Response::new(member.jobs().start(principal, &restore).await?))
     }
@@ -88,6 +89,7 @@ impl Restores for AdminService {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let v1::StartRollbackRequest { snapshot, path, dry_run, changed_by, changed_from } = request.into_inner();
+        self.check_primary().await?;
         let select = move |view: View| select_changes(&view, SnapshotId(snapshot), &changed_by, &changed_from);
         let changed_by = member.state.read(select).await?;
         let in_place = v1::StartFromSnapshotRequest { snapshot, destination: path.clone(), path };
@@ -135,6 +137,15 @@ fn select_changes(
 }
 
 impl AdminService {
+    async fn check_primary(&self) -> Result<(), Status> {
+        match self.daemon.member()?.state.read(|view| view.role()).await? {
+            None => Ok(()),
+            Some(_) => {
+                Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, UseKind::NotPrimary.to_string()).into())
+            }
+        }
+    }
+
     async fn snapshot_restore(&self, request: v1::StartFromSnapshotRequest) -> Result<SnapshotRestore, Status> {
         let member = self.daemon.member()?;
         let v1::StartFromSnapshotRequest { snapshot, path, destination } = request;

@@ -7,9 +7,9 @@ use backup::sites::{SiteAdmin, SiteUpdate};
 use cluster::net::{Traffic, timed_out};
 use futures::future::join_all;
 use tonic::{Request, Response, Status};
-use types::{Action, AuditEvent, Node, Operation, Registration, SiteId};
+use types::{Action, AuditEvent, ClusterRole, ErrorKind, Node, Operation, Registration, SiteId};
 use wire::v1::sites_server::Sites;
-use wire::{Failure, InvalidMessage, Page, RpcResult, v1};
+use wire::{ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
 
 use crate::daemon::Member;
 use crate::rpc::{AdminService, idempotency_key, is_from_node, principal, too_many};
@@ -45,6 +45,15 @@ impl Sites for AdminService {
         let credentials = credentials.unwrap_or_default().into();
         if let Some(confinement) = confinement {
             confinement.check_site(&record.url, &record.settings, &credentials).await?;
+        }
+        if let Some(ClusterRole::Superseded { owner, .. }) =
+            self.daemon.member()?.state.read(|view| view.role()).await?
+        {
+            let message = format!(
+                "that would fence cluster {owner}, which has been promoted and has newer files: run `holdfast cluster follow` \
+                 here, or first give up its changes with `holdfast cluster promote --force`"
+            );
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, message).into());
         }
         let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
         let objects = objects.into_iter().map(|object| (object.name, object.bytes)).collect();
