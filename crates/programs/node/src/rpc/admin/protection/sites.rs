@@ -46,15 +46,6 @@ impl Sites for AdminService {
         if let Some(confinement) = confinement {
             confinement.check_site(&record.url, &record.settings, &credentials).await?;
         }
-        if let Some(ClusterRole::Superseded { owner, .. }) =
-            self.daemon.member()?.state.read(|view| view.role()).await?
-        {
-            let message = format!(
-                "that would fence cluster {owner}, which has been promoted and has newer files: run `holdfast cluster follow` \
-                 here, or first give up its changes with `holdfast cluster promote --force`"
-            );
-            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, message).into());
-        }
         let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
         let objects = objects.into_iter().map(|object| (object.name, object.bytes)).collect();
         let add = Box::pin(async move { admin.add(record, &keys, credentials, objects).await });
@@ -93,6 +84,15 @@ impl Sites for AdminService {
         let confinement = self.daemon.config.confinement.of_caller(&request);
         let v1::AdoptSiteRequest { site, metadata_key, digest_key, credentials } = request.into_inner();
         let record = self.daemon.member()?.state.read(move |view| view.site(SiteId(site))).await?;
+        if let Some(ClusterRole::Superseded { owner, .. }) =
+            self.daemon.member()?.state.read(|view| view.role()).await?
+        {
+            let message = format!(
+                "that would fence cluster {owner}, which has been promoted and has newer files: run `holdfast cluster follow` \
+                 here, or first give up its changes with `holdfast cluster promote --force`"
+            );
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, message).into());
+        }
         let keys = SiteAdmin::writer_keys(&record, &metadata_key, &digest_key)?;
         let credentials = credentials.unwrap_or_default().into();
         // The record may come from a backup that the caller has made.
