@@ -22,7 +22,8 @@ use crate::{ImportContext, ImportError, configure, journal};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How soon a promotion ends that pause.
 const PROMOTION_POLL: Duration = Duration::from_millis(100);
-/// How often it looks for a new backup.
+/// How often an idle standby looks for a new backup. For as long after a step it does so with every listing, because a backup ends
+/// the journal that it follows.
 const COMMIT_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often an idle standby records that it is still up to date.
 const IDLE_REPORT_SECONDS: u64 = 10;
@@ -38,6 +39,8 @@ pub struct Follower<'a> {
     standby: Standby,
     repository: Repository<Listed>,
     commits_listed: tokio::time::Instant,
+    /// When it last applied entries of a journal.
+    last_step: tokio::time::Instant,
     /// Whether the newest backup, which is of another policy, shows that the followed one has been deleted.
     is_policy_deleted: bool,
 }
@@ -55,8 +58,18 @@ pub async fn run(
     let commits_listed = context.clock.now();
     let is_policy_deleted = is_policy_deleted(&repository, &standby.policy).await?;
     let job = job.clone();
-    let mut follower =
-        Follower { context, scratch, worker, grant, job, standby, repository, commits_listed, is_policy_deleted };
+    let mut follower = Follower {
+        context,
+        scratch,
+        worker,
+        grant,
+        job,
+        standby,
+        repository,
+        commits_listed,
+        last_step: commits_listed,
+        is_policy_deleted,
+    };
     loop {
         match Box::pin(follower.poll()).await {
             Err(ImportError::Superseded) => return Ok(()),
@@ -107,7 +120,7 @@ impl Follower<'_> {
     /// Brings the repository up to date, and lists the intervals after the head's.
     async fn list(&mut self) -> Result<Option<Journals>, ImportError> {
         let now = self.context.clock.now();
-        if now - self.commits_listed >= COMMIT_POLL_INTERVAL {
+        if now - self.commits_listed >= COMMIT_POLL_INTERVAL || now - self.last_step < COMMIT_POLL_INTERVAL {
             self.commits_listed = now;
             if self.repository.may_be_outdated().await? {
                 self.repository = self.grant.open(&self.job, &self.context.clock).await?;
@@ -263,6 +276,7 @@ impl Follower<'_> {
         let difference = Box::pin(Difference::of_journal(&rows, &spill)).await?;
         self.begin(Some(cursor.interval)).await?;
         let fetched = self.apply(&rows, &difference, chain.last.revision, &spill).await?;
+        self.last_step = self.context.clock.now();
         let point = Point { set, cursor };
         if self.standby.damage.as_ref().is_some_and(|damage| damage.through >= last.journal) && self.is_behind(point) {
             return self.record(|_, standby| (standby.head, standby.pending) = (Some(point), None)).await;
