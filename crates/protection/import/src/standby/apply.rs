@@ -18,10 +18,8 @@ use types::{
     OperationError, SnapshotId, StandbyStep,
 };
 
-use super::difference::{
-    Change, Difference, EntryChange, ExtentChange, FileChange, InodeChange, has_attributes, is_same, lookup, piece_at,
-    sorter, xattrs,
-};
+use super::difference::{Change, Difference, EntryChange, ExtentChange, FileChange, InodeChange, sorter};
+use super::local::{has_attributes, is_same, lookup, piece_at, xattrs};
 use crate::copy::fetch::{Payload, Wanted, fetch, read_options};
 use crate::copy::session::{NewBlock, Publisher};
 use crate::copy::{XATTRS_PER_STEP, new_inode, placement};

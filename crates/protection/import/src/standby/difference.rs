@@ -1,26 +1,24 @@
 //! The rows in which a recovery point differs from the head, sorted for [`apply`](super::apply), in bounded memory.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use backup::{Item, Piece, Pieces, inode_record};
 use control::optional;
-use namespace::{ChangeFlags, DirectoryEntry, Failure, View};
+use namespace::{ChangeFlags, Failure, View};
 use repo::sort::{Sortable, Sorted, Sorter, SpillDir};
-use repo::{Backup, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, RowStream, WriterKeys};
+use repo::{Backup, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, RowStream};
 use runtime::FileError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use types::{Attributes, FileKind, Lin, Name, SnapshotId};
+use types::{FileKind, Lin, Name, SnapshotId};
 
 use super::Base;
+use super::local::{LocalEntries, PAGE, has_attributes, is_same, lookup, piece_at, xattrs};
 use crate::ImportError;
 
 /// Memory of each of the four sorters.
 const SORT_BYTES: usize = 16 << 20;
-/// Local rows that are read at once.
-const PAGE: usize = 1024;
 /// A lookup of an inode costs about as much as scanning this many.
 const ROWS_PER_LOOKUP: u64 = 4;
 /// The most changed inodes that are kept in memory, at about 16 bytes each.
@@ -316,9 +314,7 @@ impl Comparison<'_> {
             for &lin in page {
                 let record = self.backup.inode(lin).await?.and_then(|row| row.inode);
                 let local = LocalEntries::of(&view, lin)?;
-                if !local.directories.is_empty()
-                    || record.as_ref().is_some_and(|record| record.kind == FileKind::Directory)
-                {
+                if local.has_directory() || record.as_ref().is_some_and(|record| record.kind == FileKind::Directory) {
                     self.entries(self.backup.directory(lin).await?, local).await?;
                 }
                 if let Some(record) = record {
@@ -428,95 +424,4 @@ impl Comparison<'_> {
             }
         }
     }
-}
-
-/// Entries of a view, by directory and name.
-struct LocalEntries<'a> {
-    view: &'a View,
-    /// The last LIN that was examined; `None` after all.
-    examined: Option<Lin>,
-    /// The directories among those that are not listed completely, each with its last listed name.
-    directories: VecDeque<(Lin, Option<Name>)>,
-    page: VecDeque<(Lin, DirectoryEntry)>,
-}
-
-impl<'a> LocalEntries<'a> {
-    const fn all(view: &'a View) -> Self {
-        Self { view, examined: Some(Lin(0)), directories: VecDeque::new(), page: VecDeque::new() }
-    }
-
-    /// There are none unless the inode is a directory.
-    fn of(view: &'a View, lin: Lin) -> Result<Self, Failure> {
-        let directory = optional(view.attributes(lin))?.filter(|inode| inode.kind == FileKind::Directory);
-        Ok(Self {
-            examined: None,
-            directories: directory.map(|_| (lin, None)).into_iter().collect(),
-            ..Self::all(view)
-        })
-    }
-
-    fn next_if(&mut self, is_due: impl Fn(Lin, &Name) -> bool) -> Result<Option<(Lin, DirectoryEntry)>, Failure> {
-        while self.page.is_empty() {
-            match (self.directories.pop_front(), self.examined) {
-                (Some((directory, after)), _) => self.list(directory, after.as_ref())?,
-                (None, Some(after)) => self.find_directories(after)?,
-                (None, None) => break,
-            }
-        }
-        Ok(self.page.pop_front_if(|(parent, entry)| is_due(*parent, &entry.name)))
-    }
-
-    fn list(&mut self, directory: Lin, after: Option<&Name>) -> Result<(), Failure> {
-        let entries = self.view.read_directory(directory, after, PAGE)?;
-        if let Some(last) = entries.get(PAGE - 1) {
-            self.directories.push_front((directory, Some(last.name.clone())));
-        }
-        self.page.extend(entries.into_iter().map(|entry| (directory, entry)));
-        Ok(())
-    }
-
-    fn find_directories(&mut self, after: Lin) -> Result<(), Failure> {
-        let lins = self.view.lins(Some(after), PAGE)?;
-        self.examined = lins.last().copied();
-        let view = self.view.with_read_ahead(lins.iter().copied());
-        for lin in lins {
-            let Attributes { kind, size, .. } = view.attributes(lin)?;
-            if kind == FileKind::Directory && size > 0 {
-                self.directories.push_back((lin, None));
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Returns whether an inode has the attributes of a row, apart from those that follow from entries and extended attributes.
-pub fn has_attributes(local: &Attributes, saved: &InodeRecord) -> bool {
-    (local.kind, local.mode, local.uid, local.gid) == (saved.kind, saved.mode, saved.uid, saved.gid)
-        && (local.atime, local.mtime, local.ctime) == (saved.atime, saved.mtime, saved.ctime)
-        && (local.kind == FileKind::Directory || local.size == saved.size)
-}
-
-/// Returns the inode of an entry, if it and its directory exist. Blocks.
-pub fn lookup(view: &View, parent: Lin, name: &Name) -> Result<Option<Lin>, Failure> {
-    Ok(optional(view.lookup(parent, name))?.map(|entry| entry.lin))
-}
-
-/// Returns the extended attributes of an inode, sorted by name. Blocks.
-pub fn xattrs(view: &View, inode: &Attributes) -> Result<Vec<(bytes::Bytes, bytes::Bytes)>, Failure> {
-    if inode.xattrs == 0 { Ok(Vec::new()) } else { view.xattrs(inode.lin) }
-}
-
-/// Returns the piece of a file that starts at `offset`. Blocks.
-pub fn piece_at(view: &View, lin: Lin, offset: u64) -> Result<Option<Piece>, Failure> {
-    let item = Item { lin, from: offset, until: offset.checked_add(1) };
-    optional(Pieces::new(view, item))?.map_or(Ok(None), |mut pieces| pieces.take())
-}
-
-/// Returns whether the digests prove that a piece has the data of an extent at the same offset.
-pub fn is_same(piece: &Piece, saved: &ExtentRecord, keys: &WriterKeys) -> bool {
-    let (length, block_offset, digest) = match piece {
-        Piece::Inline { bytes, .. } => (bytes.len(), 0, block::digest(bytes)),
-        Piece::Block(extent) => (extent.length as usize, extent.block_offset, extent.digest),
-    };
-    (length, block_offset, keys.keyed(&digest)) == (saved.length as usize, saved.block_offset, saved.digest)
 }

@@ -12,6 +12,7 @@
 mod apply;
 mod difference;
 pub mod follower;
+mod local;
 mod requests;
 pub mod snapshots;
 
