@@ -92,6 +92,8 @@ fn standby_takes_over_after_a_disaster_and_hands_back() {
             status.contains("standby, following: the files are as of") && !status.contains("no policy"),
             "{status}"
         );
+        let alerts = second.json("status")["alerts"].clone();
+        assert!(alerts.as_array().unwrap().iter().any(|alert| alert["code"] == "cluster_standby"), "{alerts}");
         second.run("quota set /data --bytes 2TiB").assert_code(0).assert_stderr("next backup overwrites");
         second.fails(
             "restore --kit DIR/kit --credentials-file DIR/credentials --path /data --to-cluster /new",
