@@ -4,8 +4,8 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
@@ -58,16 +58,6 @@ struct Shared {
     writer: mpsc::Sender<Command>,
     progress: BusyTimer,
     scrubber: LogScrubber,
-}
-
-/// Tells where a log ends, and does not keep its writer running.
-pub(crate) struct LogEnd(Weak<Shared>);
-
-impl LogEnd {
-    /// Returns [`LogStore::last`], or `None` once the log has been closed.
-    pub fn last(&self) -> Option<Position> {
-        LogStore { shared: self.0.upgrade()? }.last()
-    }
 }
 
 /// The parameters of [`LogStore::open`].
@@ -178,10 +168,6 @@ impl LogStore {
     /// Returns a handle that verifies the log, and does not keep its writer running.
     pub fn scrubber(&self) -> LogScrubber {
         self.shared.scrubber.clone()
-    }
-
-    pub fn end(&self) -> LogEnd {
-        LogEnd(Arc::downgrade(&self.shared))
     }
 
     /// Returns the last purged position.

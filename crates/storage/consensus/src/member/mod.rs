@@ -28,7 +28,7 @@ pub use self::handle::Handle;
 use crate::apply::Raft;
 use crate::error::stopped;
 use crate::leader::{LeaderTransfer, MembershipChanger, membership};
-use crate::log::{LogEnd, LogScrubber};
+use crate::log::LogScrubber;
 use crate::member::route::{LeaderRequest, LeaderResponse, ReadMode, Retry};
 use crate::metrics::Metrics;
 use crate::propose::{Batcher, Forwarder};
@@ -70,7 +70,6 @@ pub(crate) struct LocalMember {
     /// The only other voter at that time.
     pub partner: Option<Partner>,
     pub log_scrubber: LogScrubber,
-    pub log_end: LogEnd,
     pub rollback: parking_lot::Mutex<Option<rollback::Rollback>>,
     /// The index after the last applied entry.
     pub applied_end: watch::Receiver<u64>,
@@ -108,11 +107,9 @@ impl LocalMember {
     }
 
     /// Starts a lease read if it needs no round, and returns whether it did. The local state is then current.
-    ///
-    /// Followers may learn of a commit before the log store does, so the end of the log stands in for the read index.
     pub fn try_read_leased(&self) -> bool {
-        let has_lease = !self.leader_transfer.is_running() && self.lease.is_proved();
-        let is_current = has_lease && self.log_end.last().is_some_and(|last| last.index < *self.applied_end.borrow());
+        let is_current = !self.leader_transfer.is_running()
+            && self.lease.proved_index().is_some_and(|index| index < *self.applied_end.borrow());
         if is_current {
             self.metrics.reads.inc();
             self.metrics.leased_reads.inc();

@@ -131,6 +131,7 @@ pub(crate) async fn start_with_flush(
     let (read_requested, read_requests) = watch::channel(());
     let network = Network::new(&transport, timing, &clock, &metrics, read_requests, log.watch_committed(), &lagging);
     let election_gate = network.election_gate.clone();
+    let read_floor = network.read_floor.clone();
     let log_end = log.last().map_or(0, |last| last.index).max(applied_end.borrow().saturating_sub(1));
     let marks_path = options.dir.join("marks");
     let marks_files = files.clone();
@@ -181,14 +182,13 @@ pub(crate) async fn start_with_flush(
     let forwarder = ForwardSender::new(&options, &raft, &leader, &transport, &metrics).start(&tasks, &clock);
     let leader_rounds = leader_rounds(&tasks, &raft, &clock, timing);
     let changes = MembershipChanger::start(raft.clone(), &tasks, &clock, timing);
-    let lease = Lease::new(node, raft.clone(), clock.clone(), timing.election_min);
+    let lease = Lease::new(node, raft.clone(), clock.clone(), timing.election_min, read_floor);
     let member = Arc::new(LocalMember {
         election_gate,
         marks,
         incomplete,
         partner,
         log_scrubber: log.scrubber(),
-        log_end: log.end(),
         rollback: parking_lot::Mutex::new(incomplete.map(|_| Rollback::CatchingUp)),
         votes_from: clock.now() + timing.election_min,
         options,

@@ -155,6 +155,85 @@ async fn leader_reads_without_a_round_only_while_its_lease_is_proved() {
     assert!(!is_immediate());
 }
 
+#[tokio::test]
+async fn leader_reads_without_waiting_for_entries_that_nobody_has_seen() {
+    let single =
+        SingleMember::bootstrap(Clock::real(), Retention::default(), |store| Arc::new(move || store.flush())).await;
+    single.write(1).await;
+    tokio::time::pause();
+    let before = single.handle.read_leased().await.unwrap().revision();
+    let read_now = || single.handle.read_leased().now_or_never().expect("the read has waited").unwrap().revision();
+    let mut writing = pin!(single.write(1));
+    while poll!(&mut writing).is_pending() {
+        read_now();
+        tokio::task::yield_now().await;
+    }
+    assert!(read_now() > before);
+}
+
+/// Simulates a follower that accepts everything, and reads on the leader whenever it learns of a commit.
+#[derive(Default)]
+struct ReadingFollower {
+    leader: Mutex<Option<Handle>>,
+    /// The commit index of each message, and what the leader had applied if it served the read at once.
+    reads: Mutex<Vec<(u64, Option<u64>)>>,
+}
+
+impl Transport for ReadingFollower {
+    fn send<'a>(
+        &'a self,
+        node: NodeId,
+        _: &'a str,
+        _: MessageKind,
+        message: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
+        if let Message::Append(request) = decode_message(node, &message).unwrap()
+            && let Some(commit) = request.leader_commit
+            && let Some(leader) = &*self.leader.lock()
+        {
+            let applied = leader.read_leased().now_or_never().map(|view| view.unwrap().applied_index());
+            self.reads.lock().push((commit.index, applied));
+        }
+        Box::pin(async { Ok(encode_response(&Response::Append(AppendResponse::Success))) })
+    }
+}
+
+#[test]
+fn leader_reads_include_what_a_follower_may_have_applied() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().max_blocking_threads(1).build().unwrap().block_on(async {
+        let follower = Arc::new(ReadingFollower::default());
+        let transport = Arc::clone(&follower);
+        let flush = |store: StateStore| -> Flush { Arc::new(move || store.flush()) };
+        let single = SingleMember::bootstrap_with(transport, Clock::real(), Retention::default(), flush).await;
+        single.handle.add_learner(NodeId(2), "nowhere:2").await.unwrap();
+        single.write(1).await;
+        let applied = single.handle.local_view().unwrap().applied_index();
+        // Opening a session is applied on the only blocking thread, which now waits.
+        let (release, released) = tokio::sync::oneshot::channel::<()>();
+        let occupied = runtime::blocking_future(|| released.map(Result::unwrap));
+        let observe = async {
+            tokio::time::pause();
+            single.handle.read_leased().await.unwrap();
+            *follower.leader.lock() = Some(single.handle.clone());
+            let announce = async {
+                while !follower.reads.lock().iter().any(|(commit, _)| *commit > applied) {
+                    // A follower's request for a read index makes the leader announce its commits at once.
+                    single.handle.serve(encode_message(NODE, &Message::ReadIndex)).await.unwrap();
+                    tokio::task::yield_now().await;
+                }
+                release.send(()).unwrap();
+            };
+            tokio::join!(single.write(1), announce);
+        };
+        tokio::join!(biased; occupied, observe);
+        follower.leader.lock().take();
+        let reads = follower.reads.lock();
+        assert!(reads.iter().all(|(commit, applied)| applied.is_none_or(|applied| applied >= *commit)), "{reads:?}");
+    });
+}
+
 /// Returns a flush that signals when it starts and then waits for the test to supply its result.
 #[expect(clippy::disallowed_methods, reason = "this test runs on real threads")]
 fn controlled(store: StateStore, begins: mpsc::Sender<()>, ends: mpsc::Receiver<Result<(), StateError>>) -> Flush {

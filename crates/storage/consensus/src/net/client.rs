@@ -27,6 +27,7 @@ use crate::raft::{
     AppendRequest, AppendResponse, RpcError, StreamAppendResult, StreamingError, TransferRequest, TransferResponse,
     TypeConfig, Unreachable, Vote, VoteRequest, VoteResponse, heartbeat,
 };
+use crate::read::ReadFloor;
 use crate::snapshot::{CHUNK_BYTES, LaggingMembers};
 use crate::state::{Checkpoint, FileEntry};
 use crate::{MessageKind, Transport};
@@ -50,6 +51,8 @@ pub(crate) struct Network {
     lagging: LaggingMembers,
     /// Closed at first.
     pub election_gate: ElectionGate,
+    /// Covers every commit index that has been sent.
+    pub read_floor: ReadFloor,
 }
 
 /// A client for one member.
@@ -94,6 +97,7 @@ impl Network {
             committed,
             lagging,
             election_gate: ElectionGate::default(),
+            read_floor: ReadFloor::default(),
         }
     }
 
@@ -111,6 +115,9 @@ impl Peer {
         deadline: Duration,
         expected: impl FnOnce(Response) -> Option<T>,
     ) -> Result<T, Unreachable> {
+        if let Message::Append(AppendRequest { leader_commit: Some(commit), .. }) = &message {
+            self.network.read_floor.raise(commit.index);
+        }
         let bytes = encode_message(self.node, &message);
         let deadline = deadline + Duration::from_secs(bytes.len() as u64) / BYTES_PER_SECOND_MIN;
         let sent = self.network.transport.send(self.node, &self.address, kind, bytes, deadline).await;

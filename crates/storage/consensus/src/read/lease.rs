@@ -14,7 +14,7 @@
 //! A leader stops serving lease reads when it starts a leadership transfer or learns of another leader.
 //!
 //! Each check asks the Raft core, and proves the lease for a few milliseconds ahead. Within that time, a leader that has
-//! applied its whole log reads without asking again.
+//! applied its [`ReadFloor`] reads without asking again, also while later entries are being committed or applied.
 //!
 //! # Limits
 //!
@@ -22,6 +22,7 @@
 //! reads can miss its writes for the remainder of the lease. Use them only for data that clients cache anyway.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -33,12 +34,38 @@ use tokio::time::Instant;
 use types::NodeId;
 
 use crate::apply::Raft;
+use crate::raft::position::Position;
 use crate::raft::{Rejection, not_leader};
 
 /// Smaller differences are noise from reading two clocks in sequence.
 const TOLERANCE: Duration = Duration::from_millis(50);
 /// A check proves the lease for this fraction of its length ahead.
 const AHEAD_DIVISOR: u32 = 64;
+
+/// The last log index that a read on the leader must include; cheap to clone.
+///
+/// The leader acknowledges an entry only after applying it. A client can have seen an entry earlier only if a former leader
+/// committed it, or if a follower has been told that it is committed.
+#[derive(Clone, Default)]
+pub(crate) struct ReadFloor(Arc<AtomicU64>);
+
+impl ReadFloor {
+    pub fn raise(&self, index: u64) {
+        self.0.fetch_max(index, Ordering::SeqCst);
+    }
+
+    pub fn index(&self) -> u64 {
+        self.0.load(Ordering::SeqCst)
+    }
+}
+
+/// The result of a check of the lease.
+#[derive(Clone, Copy)]
+struct Proof {
+    term: u64,
+    /// Comparable with [`Lease::moment`].
+    until: Instant,
+}
 
 /// This node's leader lease; cheap to clone.
 #[derive(Clone)]
@@ -48,14 +75,14 @@ pub(crate) struct Lease {
     clock: Clock,
     length: Duration,
     detector: Arc<SuspendDetector>,
-    /// Until when a check has proved the lease, comparable with [`Self::moment`].
-    proved_until: Arc<Mutex<Option<Instant>>>,
+    proof: Arc<Mutex<Option<Proof>>>,
+    floor: ReadFloor,
 }
 
 impl Lease {
-    pub fn new(node: NodeId, raft: Raft, clock: Clock, election_min: Duration) -> Self {
+    pub fn new(node: NodeId, raft: Raft, clock: Clock, election_min: Duration, floor: ReadFloor) -> Self {
         let detector = Arc::new(SuspendDetector::new(&clock));
-        Self { node, raft, clock, length: election_min * 4 / 5, detector, proved_until: Arc::default() }
+        Self { node, raft, clock, length: election_min * 4 / 5, detector, proof: Arc::default(), floor }
     }
 
     /// Returns the read index, or `None` if the lease is not valid and a quorum round is needed.
@@ -68,8 +95,8 @@ impl Lease {
             return Ok(None);
         }
         let option = LinearizerOption::new(Some(age_max), false).with_wait_timeout(Duration::ZERO);
-        let index = match self.raft.get_read_linearizer(option).await {
-            Ok(linearizer) => linearizer.read_log_id().index(),
+        let read = match self.raft.get_read_linearizer(option).await {
+            Ok(linearizer) => Position::from(*linearizer.read_log_id().log_id()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 return Err(not_leader(forward.leader_id));
             }
@@ -78,17 +105,25 @@ impl Lease {
         };
         let still_valid = self.detector.awake_for(&self.clock) >= awake && self.is_voter();
         if still_valid {
-            *self.proved_until.lock() = Some(until);
+            // The read index is an entry of this leader, so it covers those of former ones.
+            self.floor.raise(read.index);
+            *self.proof.lock() = Some(Proof { term: read.term, until });
         }
-        Ok(still_valid.then_some(index))
+        Ok(still_valid.then_some(read.index))
     }
 
-    /// Returns whether the latest call of [`Self::index`] still proves the lease. The caller must rule out a leadership
-    /// transfer first.
-    pub fn is_proved(&self) -> bool {
-        let is_leader = self.raft.metrics().borrow_watched().state == ServerState::Leader;
-        let until = *self.proved_until.lock();
-        is_leader && self.is_voter() && until.is_some_and(|until| self.moment() < until)
+    /// Returns an index for a read on this node, if the latest call of [`Self::index`] still proves the lease. The caller must
+    /// rule out a leadership transfer first.
+    pub fn proved_index(&self) -> Option<u64> {
+        let proof = (*self.proof.lock())?;
+        let is_proved = self.leads_in(proof.term) && self.is_voter() && self.moment() < proof.until;
+        is_proved.then(|| self.floor.index())
+    }
+
+    fn leads_in(&self, term: u64) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.state == ServerState::Leader && metrics.current_term == term
     }
 
     /// Returns the time on a clock that keeps running while the machine is suspended.

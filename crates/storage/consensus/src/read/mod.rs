@@ -14,7 +14,7 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use runtime::{Clock, OnError, Tasks};
 use tokio::sync::{mpsc, oneshot};
 
-pub(crate) use self::lease::Lease;
+pub(crate) use self::lease::{Lease, ReadFloor};
 use crate::apply::Raft;
 use crate::raft::{Rejection, not_leader};
 
