@@ -65,6 +65,11 @@ impl OpenFiles {
         self.caught_up.lock().is_some_and(|stamp| self.vfs.is_unchanged_since(node, stamp))
     }
 
+    /// Returns whether a file has been created, read or written in the last seconds.
+    pub fn is_open(&self, node: Node) -> bool {
+        self.table.lock().files.contains_key(&node)
+    }
+
     /// Reads data that is at least as new as `stat`. A client would cache older data under those attributes indefinitely.
     pub async fn read(&self, stat: &Stat, offset: u64, length: u32) -> Result<Vec<Bytes>> {
         let (file, _) = self.open(stat.node, None).await;

@@ -105,7 +105,12 @@ impl Access {
             view.check_leases(Accessor::default(), [node.lin])?;
             read(view)
         };
-        Box::pin(self.state.recalling(|| self.state.read_leased(read))).await.map_err(errno)
+        let read_latest = || async {
+            let view = self.state.latest_leased().await?;
+            // Every open checks the locks, and a file seldom has any.
+            if self.is_in_use(node) { read(view) } else { runtime::blocking(move || read(view)).await }
+        };
+        Box::pin(self.state.recalling(read_latest)).await.map_err(errno)
     }
 
     /// Finds the next data or hole, and returns its offset with the size of the file.

@@ -121,7 +121,7 @@ impl Access {
         if !self.files.has_caught_up(node) {
             self.files.catch_up(&self.state).await?;
         }
-        let local = match rows == Rows::OfInode && self.vfs().is_recently_used(node) {
+        let local = match rows == Rows::OfInode && self.is_in_use(node) {
             true => self.state.peek(read.clone()),
             false => self.state.read_local(read.clone()).await,
         };
@@ -133,6 +133,11 @@ impl Access {
             result => result,
         };
         Ok(result?.ok_or(Errno::STALE)?)
+    }
+
+    /// Returns whether an inode has been used so recently that its rows are probably in memory. Every path starts at the root.
+    pub(super) fn is_in_use(&self, node: Node) -> bool {
+        node == self.root() || self.vfs().is_recently_used(node) || self.files.is_open(node)
     }
 }
 
