@@ -21,11 +21,13 @@
 //! | `names` | both | the characters that Windows forbids |
 //! | `features`, `messages` | the child | what the installed Samba supports; messages to its processes |
 //! | `peers` | the child | the account and the address of each `smbd` process |
+//! | `affinity` | the child | one CPU for a mount and an `smbd` that makes a burst of requests |
 //! | `groups` | the child | the local groups, and their SIDs |
 //! | `windows_acl` | the child | the translation between Windows and POSIX ACLs |
 //! | `server`, `sandbox` | the child | the mounts and Samba's processes; its private `/etc` and `/run/samba` |
 
 mod admin;
+mod affinity;
 mod audience;
 mod audit;
 mod changes;

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use types::Protocol;
 use wire::Relay;
 
+use crate::affinity::Affinity;
 use crate::sandbox::{run, samba};
 use crate::settings::CONFIGURATION;
 use crate::{Problem, connections};
@@ -138,11 +139,12 @@ pub struct Peers {
     known: Mutex<HashMap<ProcessId, Peer>>,
     /// The processes of the latest threads, each with the time at which it was looked up.
     threads: Mutex<HashMap<u32, (Instant, ProcessId)>>,
+    affinity: Option<Affinity>,
 }
 
 impl Peers {
-    pub fn new(server: IpAddr, mount_point: String) -> Self {
-        Self { server, mount_point, known: Mutex::default(), threads: Mutex::default() }
+    pub fn new(server: IpAddr, mount_point: String, affinity: Option<Affinity>) -> Self {
+        Self { server, mount_point, known: Mutex::default(), threads: Mutex::default(), affinity }
     }
 
     /// Returns the file that the share's `root preexec` extends.
@@ -194,6 +196,7 @@ impl Peers {
 
 impl fuse::ServerClients for Peers {
     fn relay(&self, thread: u32, uid: Option<u32>) -> Relay {
+        self.affinity.iter().for_each(|affinity| affinity.note_request(thread));
         let relay = Relay { protocol: Protocol::Smb, uid, address: None, is_confined: true };
         let complete = |process, peer: &mut Peer| {
             peer.address = peer.address.or_else(|| self.address_of(process));
@@ -205,6 +208,10 @@ impl fuse::ServerClients for Peers {
     fn account(&self, thread: u32) -> Option<u32> {
         let find = |process, peer: &mut Peer| peer.account(process, self.tree_connects(process), list_sessions);
         self.with_peer(thread, find).flatten()
+    }
+
+    fn note_transfer(&self, bytes: usize) {
+        self.affinity.iter().for_each(|affinity| affinity.note_transfer(bytes));
     }
 }
 
@@ -259,7 +266,7 @@ PID     Username     Group        Machine                                   Prot
 
     #[test]
     fn thread_belongs_to_the_peer_of_its_process() {
-        let peers = Peers::new(IpAddr::from([192, 0, 2, 51]), "/nonexistent".to_owned());
+        let peers = Peers::new(IpAddr::from([192, 0, 2, 51]), "/nonexistent".to_owned(), None);
         let thread = fs::read_link("/proc/thread-self").unwrap();
         let thread = thread.file_name().unwrap().to_str().unwrap().parse().unwrap();
         assert_eq!(peers.with_peer(thread, |process, _| process), Some(std::process::id()));

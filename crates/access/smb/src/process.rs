@@ -111,16 +111,23 @@ pub fn check_prerequisites(is_member: bool) -> Result<(), Problem> {
     if is_member && !(has_program("winbindd") && has_library("libnss_winbind.so.2")) {
         return Err("winbind is missing: install the packages winbind and libnss-winbind".to_owned());
     }
-    let status = Files::real().read(Path::new("/proc/self/status")).map_err(cannot("read the capabilities"))?;
-    let status = String::from_utf8_lossy(&status);
-    let effective = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
-    if let Some((name, _)) = CAPABILITIES.iter().find(|(_, number)| effective.unwrap_or(0) & (1 << number) == 0) {
-        return Err(format!("holdfastd lacks {name}: install the package holdfast-smb, and restart holdfastd"));
+    for (name, number) in CAPABILITIES {
+        if !has_capability(number)? {
+            return Err(format!("holdfastd lacks {name}: install the package holdfast-smb, and restart holdfastd"));
+        }
     }
     let device = rustix::fs::open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
     device.map(drop).map_err(|errno| {
         format!("cannot open /dev/fuse: {errno}: install the package holdfast-smb and restart holdfastd, or give its container the device")
     })
+}
+
+/// Returns whether this process has the capability with a number from capabilities(7).
+pub fn has_capability(number: u32) -> Result<bool, Problem> {
+    let status = Files::real().read(Path::new("/proc/self/status")).map_err(cannot("read the capabilities"))?;
+    let status = String::from_utf8_lossy(&status);
+    let effective = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
+    Ok(effective.unwrap_or(0) & (1 << number) != 0)
 }
 
 /// Returns the version of the installed Samba, such as `4.17.12-Debian`.

@@ -19,6 +19,7 @@ use types::{LeaseMode, Lin, SmbDomain};
 use vfs::Vfs;
 use wire::Endpoint;
 
+use crate::affinity::Affinity;
 use crate::audit::{self, AuditLog};
 use crate::changes::Changes;
 use crate::groups::{self, Mapping};
@@ -168,7 +169,7 @@ impl Server {
                 Files::real().create_dirs(Path::new(&path)).map_err(cannot("create a mount point"))?;
                 let source = "holdfast".to_owned();
                 let options = MountOptions { source, read_only: false, allow_other: true, suid: false, dev: false };
-                let peers = Box::new(Peers::new(settings.address.ip, path.clone()));
+                let peers = Box::new(Peers::new(settings.address.ip, path.clone(), Affinity::new(self.tasks.clone())));
                 let mount =
                     Mount::for_server(Arc::clone(&self.vfs), share, peers, Path::new(&path), &options, &self.tasks);
                 self.mounts.insert(path, mount.map_err(|error| error.to_string())?);

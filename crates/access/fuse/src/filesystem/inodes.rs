@@ -21,6 +21,7 @@ struct KernelInode {
     pages: Option<Version>,
     handles: u32,
     writers: u32,
+    has_had_reader: bool,
     /// Stands in for an inode that is deleted while in use. The cluster keeps open regular files, but the kernel does not tell
     /// us when it opens a pipe, a device or a working directory.
     last_seen: Option<Box<Stat>>,
@@ -62,6 +63,7 @@ impl KernelInodes {
             pages: None,
             handles: 0,
             writers: 0,
+            has_had_reader: false,
             last_seen: None,
             location: None,
         };
@@ -120,6 +122,11 @@ impl KernelInodes {
             inode.pages.get_or_insert(stat.version);
             inode.last_seen = Some(Box::new(stat.clone()));
         });
+    }
+
+    /// Records an open for reading only, and returns whether it is the first.
+    pub fn note_reader(&self, ino: INodeNo) -> bool {
+        self.with(ino, |inode| !std::mem::replace(&mut inode.has_had_reader, true)).unwrap_or(false)
     }
 
     pub fn release(&self, ino: INodeNo, is_writer: bool) {

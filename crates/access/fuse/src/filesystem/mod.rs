@@ -101,8 +101,8 @@ impl<T> Handles<T> {
 struct OpenFile {
     handle: FileHandle,
     flags: OFlags,
-    /// Whether it is meant for writing only, and the kernel keeps the page cache coherent with writes that bypass it, as Linux 6.6
-    /// and later do.
+    /// Whether it is meant for writing only or for reading once, and the kernel keeps the page cache coherent with I/O that bypasses
+    /// it, as Linux 6.6 and later do.
     prefers_direct_io: bool,
 }
 

@@ -24,6 +24,9 @@ use super::{Found, OpenFile, State, in_removed_directory};
 const RETRY_WINDOW: Duration = Duration::from_secs(2);
 /// How often a name may change under one request.
 const RACES_MAX: usize = 100;
+/// A file server's first reader of a file of this size bypasses the page cache. Most such files are read once, and filling new
+/// pages doubles Samba's CPU time.
+const STREAMED_BYTES_MIN: u64 = 64 << 20;
 const STICKY: u32 = 0o1000;
 
 /// The threads whose open has just failed with `ESTALE`, and when.
@@ -74,8 +77,16 @@ impl State {
     fn opened(self: &Arc<Self>, stat: Stat, handle: vfs::FileHandle, flags: OFlags) -> Opened {
         // Samba opens every file for reading too.
         let only_writes = flags.contains(OFlags::WRONLY) || (self.is_for_server && flags.contains(OFlags::CREATE));
-        let prefers_direct_io = only_writes && self.has_coherent_direct_io.load(Ordering::Relaxed);
+        let prefers_direct_io =
+            (only_writes || self.is_streamed(&stat, flags)) && self.has_coherent_direct_io.load(Ordering::Relaxed);
         Opened { state: Arc::clone(self), stat, file: Some(OpenFile { handle, flags, prefers_direct_io }) }
+    }
+
+    fn is_streamed(&self, file: &Stat, flags: OFlags) -> bool {
+        self.is_for_server
+            && file.attributes.size >= STREAMED_BYTES_MIN
+            && !flags.intersects(OFlags::WRONLY | OFlags::RDWR)
+            && self.numbers.number(file.node).is_ok_and(|ino| self.inodes.note_reader(ino))
     }
 
     /// Looks up a name. For a second attempt to open it, keeps the file from being deleted until the open arrives.

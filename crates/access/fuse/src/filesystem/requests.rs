@@ -240,6 +240,7 @@ impl fuser::Filesystem for Filesystem {
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        self.0.note_transfer(size as usize);
         let call = self.opener(request, fh);
         // Only direct reads have an owner.
         let fills_cache = owner.is_none();
@@ -261,6 +262,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyWrite,
     ) {
         let Ok(file) = self.0.files.get(fh) else { return reply.error(fuser::Errno::EBADF) };
+        self.0.note_transfer(data.len());
         let length = data.len() as u32;
         let call = self.opener(request, fh).changing();
         if source.contains(WriteFlags::FUSE_WRITE_CACHE) {

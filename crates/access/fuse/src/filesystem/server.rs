@@ -36,6 +36,10 @@ impl State {
         if self.is_for_server { self.vfs.durably(target, change).await } else { change.await }
     }
 
+    pub(super) fn note_transfer(&self, bytes: usize) {
+        self.clients.iter().for_each(|clients| clients.note_transfer(bytes));
+    }
+
     pub(super) fn is_temporary_directory(&self, name: &Name) -> bool {
         self.is_for_server && name.as_bytes().starts_with(TEMPORARY_DIRECTORY_PREFIX)
     }
