@@ -210,6 +210,8 @@ pub struct MetadataConfig {
     pub log_entries: u32,
     /// The size of the metadata cache, in MiB. By default it follows the memory of the machine or control group.
     pub cache_mib: Option<u32>,
+    /// Whether up to two threads stay awake between requests that follow each other closely.
+    pub busy_poll: bool,
 }
 
 /// Client session settings.
@@ -293,7 +295,7 @@ impl Default for MetadataConfig {
     /// The reserve holds four Raft log segments and leaves space for compactions. 50,000 entries are minutes of full
     /// load, so a restart does not need a Raft snapshot.
     fn default() -> Self {
-        Self { reserve_mib: 256, log_entries: 50_000, cache_mib: None }
+        Self { reserve_mib: 256, log_entries: 50_000, cache_mib: None, busy_poll: true }
     }
 }
 

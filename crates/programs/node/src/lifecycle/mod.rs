@@ -10,6 +10,7 @@ mod first_start;
 mod force;
 mod join;
 mod member;
+mod polling;
 mod previous;
 mod readiness;
 mod removal;

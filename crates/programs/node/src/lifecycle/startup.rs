@@ -9,7 +9,7 @@ use runtime::{OnError, Shutdown, blocking};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{FirstStart, commands, file_access, first_start, member, removal, repair, shutdown, welcome};
+use super::{FirstStart, commands, file_access, first_start, member, polling, removal, repair, shutdown, welcome};
 use crate::NodeError;
 use crate::cli::Arguments;
 use crate::config::{Config, Instance};
@@ -42,10 +42,7 @@ pub fn run(arguments: &Arguments) -> Result<(), NodeError> {
     }
     let confinement = config.confinement.clone();
     runtime::net::restrict_resolution(move |address| confinement.allows(address));
-    let threads = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .map_err(|source| NodeError::Runtime { source })?;
+    let threads = polling::build_runtime(config.metadata.busy_poll).map_err(|source| NodeError::Runtime { source })?;
     let number = instance.as_ref().map(|instance| instance.number);
     let result = threads.block_on(serve(platform, config, arguments, number, None));
     // Any remaining threads are stuck in disk I/O whose result is no longer needed.
