@@ -3,14 +3,14 @@
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
-/// Set in the process that has the allocators' settings. glibc removes its own variables from a privileged one.
+/// Set in the process that has the allocator's settings. glibc removes its own variables from a privileged one.
 const TUNED: &str = "HOLDFAST_MALLOC_TUNED";
-/// By default glibc keeps eight arenas for each core, and work that moves between threads leaves its peak in each.
+/// Memory grows with the number of arenas. Small allocations come from a cache in each thread, without a lock.
 const ARENAS_MAX: usize = 4;
-
-/// glibc's allocator would take a sixth of the CPU time of a backup of small files. It still serves RocksDB.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+/// Above the size of a block and of a file's write buffer, so that the data path reuses its buffers.
+const MMAP_THRESHOLD: usize = 10 << 20;
+/// Above what a sequential writer has in flight. Those pages would otherwise be faulted in again for each batch.
+const TRIM_THRESHOLD: usize = 64 << 20;
 
 fn main() -> ExitCode {
     if std::env::var_os(TUNED).is_none() {
@@ -19,14 +19,19 @@ fn main() -> ExitCode {
     node::main(std::env::args_os())
 }
 
-/// Executes this program again with the settings that are not in the environment yet. Returns only if that fails, which costs
-/// nothing but memory.
+/// Executes this program again with the settings of mallopt(3) that are not in the environment yet. Returns only if that
+/// fails, which costs nothing but memory.
 ///
-/// The defaults of either allocator double the memory of a large backup. Only unsafe code can change them in place.
+/// By default glibc keeps eight arenas for each core, and serves buffers of up to 32 MiB from them. Work that moves between
+/// threads leaves its peak in each, which doubles the memory of a large backup. Only unsafe code can change that in place.
 fn restart_with_allocator_settings() {
     let Ok(program) = std::env::current_exe() else { return };
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let settings = [("MALLOC_ARENA_MAX", cores.min(ARENAS_MAX)), ("MIMALLOC_ALLOW_THP", 0)];
+    let settings = [
+        ("MALLOC_ARENA_MAX", cores.min(ARENAS_MAX)),
+        ("MALLOC_MMAP_THRESHOLD_", MMAP_THRESHOLD),
+        ("MALLOC_TRIM_THRESHOLD_", TRIM_THRESHOLD),
+    ];
     let mut command = Command::new(program);
     let mut arguments = std::env::args_os();
     command.arg0(arguments.next().unwrap_or_default()).args(arguments).env(TUNED, "1");
