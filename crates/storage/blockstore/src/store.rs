@@ -22,6 +22,9 @@ use crate::segments::{SegmentFiles, SuspectRecords};
 use crate::writer::{Command, Log, NewRecord, Put, Reply, Writer};
 use crate::{BlockRanges, BlockStoreError, Context, Options, Recovery};
 
+/// The checksums of a put of up to this many bytes are computed without a change of thread.
+const BRIEF_BYTES_MAX: u64 = 128 << 10;
+
 /// Capacity of the writer's queue. Queued bytes are bounded separately.
 const QUEUE_COMMANDS: usize = 256;
 
@@ -174,7 +177,8 @@ impl BlockStore {
         self.check_not_deleted()?;
         let bytes = blocks.iter().map(|block| block.stored.len() as u64).sum();
         let permit = self.inner.in_flight.acquire(bytes).await;
-        let records = blocking(move || blocks.into_iter().map(validate).collect::<Result<Vec<_>, _>>()).await?;
+        let validate_all = move || blocks.into_iter().map(validate).collect::<Result<Vec<_>, _>>();
+        let records = runtime::blocking_unless(bytes <= BRIEF_BYTES_MAX, validate_all).await?;
         self.submit(|reply| Command::Put(Put { records, priority, permit, reply })).await
     }
 

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use block::BlockError;
 use bytes::Bytes;
-use runtime::blocking;
+use runtime::blocking_unless;
 use types::{BlockId, BlockPart, BlockRange, Extent, FileExtent, FileKind, Lin, Revision, SnapshotId, Tail};
 use wire::{ErrorCode, InvalidMessage};
 
@@ -283,7 +283,7 @@ impl Client {
             _ => false,
         };
         // Decoding a frame or two takes less time than a round trip to the blocking pool.
-        if is_small { decode(lin, extents, &blocks) } else { blocking(move || decode(lin, extents, &blocks)).await }
+        blocking_unless(is_small, move || decode(lin, extents, &blocks)).await
     }
 }
 

@@ -7,7 +7,7 @@ use std::iter::once;
 
 use block::{Chunker, ChunkerOptions};
 use bytes::Bytes;
-use runtime::blocking;
+use runtime::blocking_unless;
 use types::{
     AttributeChanges, Attributes, Change, Content, FileExtent, INLINE_LENGTH_MAX, Lin, NewExtent, Outcome, Tail,
     Timestamp,
@@ -24,6 +24,8 @@ use crate::{ClientError, Piece, PlacementKey, SMALL_FILE_LENGTH_MAX, Session};
 pub const UPDATE_RANGES_MAX: usize = 2048;
 /// Up to this many bytes are cheaper to write twice, first as a patch, than to wait for a block.
 const PATCH_LENGTH_MAX: usize = 32 << 10;
+/// Up to this many bytes are encoded without a change of thread.
+const BRIEF_LENGTH_MAX: usize = 32 << 10;
 
 const WRITE: &str = "write the file";
 
@@ -81,13 +83,17 @@ impl FileUpdate {
     /// Returns how many of its bytes are stored in the namespace, until [`Session::defragment`] moves them.
     pub fn patch_length(&self) -> usize {
         match self.form_without_blocks() {
-            Some(Form::Patch) => self.ranges.iter().map(|range| range.bytes.len()).sum(),
+            Some(Form::Patch) => self.length(),
             _ => 0,
         }
     }
 
+    fn length(&self) -> usize {
+        self.ranges.iter().map(|range| range.bytes.len()).sum()
+    }
+
     fn form_without_blocks(&self) -> Option<Form> {
-        let length: usize = self.ranges.iter().map(|range| range.bytes.len()).sum();
+        let length = self.length();
         match (&self.ranges[..], self.created_in) {
             ([Piece { offset: 0, bytes }], Some(_)) if length <= INLINE_LENGTH_MAX => Some(Form::Inline(bytes.clone())),
             ([], _) => Some(Form::Patch),
@@ -193,8 +199,9 @@ impl Session {
             let (blocks, layout) = pack(chunks, |offset| update.placement_key(offset));
             (encode(blocks), layout)
         };
+        let length: usize = updates.iter().map(FileUpdate::length).sum();
         let (blocks, layouts): (Vec<_>, Vec<_>) =
-            blocking(move || updates.into_iter().map(encode_update).unzip()).await;
+            blocking_unless(length <= BRIEF_LENGTH_MAX, move || updates.into_iter().map(encode_update).unzip()).await;
         let mut stored = self.put_encoded(blocks.into_iter().flatten().collect(), first).await?.into_iter();
         let form = |layout: Layout| Form::Blocks(stored.by_ref().take(layout.blocks()).collect(), layout);
         Ok(layouts.into_iter().map(form).collect())

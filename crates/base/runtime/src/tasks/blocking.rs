@@ -29,6 +29,16 @@ where
     }
 }
 
+/// Like [`blocking`], but runs the work on the calling thread if it `is_brief`: a round trip to the blocking pool takes longer than
+/// some tens of microseconds of computation.
+pub async fn blocking_unless<T, F>(is_brief: bool, work: F) -> T
+where
+    T: Send + 'static,
+    F: FnOnce() -> T + Send + 'static,
+{
+    if is_brief { work() } else { blocking(work).await }
+}
+
 /// Like [`blocking`], for a future that blocks or computes between its waits. The future is created where it runs, so it need not
 /// be `Send`.
 #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]

@@ -29,7 +29,7 @@ use thiserror::Error;
 use tokio::sync::{Notify, mpsc};
 use tracing::{Instrument, Span, error, error_span, warn};
 
-pub use self::blocking::{blocking, blocking_future};
+pub use self::blocking::{blocking, blocking_future, blocking_unless};
 use self::dormant::Dormant;
 pub use self::output::TaskOutput;
 pub use self::producer::{producer_channel, send_blocking};

@@ -59,11 +59,7 @@ pub async fn verify_blocks(
             block::decode_shared(stored, digest).map(drop).map_err(|error| bad_block(*id, &error))
         })
     };
-    if total <= INLINE_BYTES_MAX {
-        verify()?
-    } else {
-        runtime::blocking(verify).await?
-    }
+    runtime::blocking_unless(total <= INLINE_BYTES_MAX, verify).await?;
     Ok(claims)
 }
 

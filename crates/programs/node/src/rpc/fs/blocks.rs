@@ -48,7 +48,11 @@ impl Blocks for BlocksService {
                 check_writable(view, &admission, &writer, &ids)?;
                 admission.client.as_ref().map_or(Ok(()), |user| uploads.reserve(view, &user.name, &lengths))
             };
-            check(member, admit).await?;
+            if blocks.len() == 1 {
+                check_cached(member, admit).await?
+            } else {
+                check(member, admit).await?
+            }
             let charge = move |bytes: usize| allowance.map(|allowance| budget::charge(&allowance, bytes)).transpose();
             verified = verify_blocks(&blocks, charge).await?;
         }
