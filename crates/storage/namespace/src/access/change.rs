@@ -62,7 +62,7 @@ impl<R: Rows> Guard<'_, R> {
             Change::OpenHandle { lin } | Change::Lock { lin, .. } => self.authorize(*lin, Need::Open).map(drop),
             // Reported in batches that combine the reads of many users.
             Change::MarkRead { lin } => {
-                match super::has_path(self.rows, self.point, (*lin, self.subject.root), self.cost, &|_| Ok(true))? {
+                match super::is_beneath(self.rows, self.point, *lin, self.subject.root, self.cost)? {
                     true => Ok(()),
                     false => Err(OperationError::NoInode { lin: *lin }.into()),
                 }

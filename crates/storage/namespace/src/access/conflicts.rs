@@ -9,7 +9,7 @@ use types::{
     OperationError, Rename, SessionId, StandbyStep, Subject,
 };
 
-use super::has_path;
+use super::is_beneath;
 use crate::error::Failure;
 use crate::schema::keys::EntryKey;
 use crate::schema::tables::{Inodes, Leases, Sessions};
@@ -56,7 +56,7 @@ pub fn check_targets<'a>(
             }
         }
         // Authorization rejects a request that names an inode outside its export.
-        let is_inside = |root| has_path(rows, ReadPoint::Head, (lin, root), cost, &|_| Ok(true));
+        let is_inside = |root| is_beneath(rows, ReadPoint::Head, lin, root, cost);
         if !leased.is_empty() && accessor.root.map_or(Ok(true), is_inside)? {
             directories.extend(leased);
         }

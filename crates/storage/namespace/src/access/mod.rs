@@ -140,7 +140,8 @@ impl<'a, R: Rows> Guard<'a, R> {
             true => Ok(true),
             false => Ok(self.check(&self.inode(directory)?, Need::Search).is_ok()),
         };
-        let has_path = |admits: Admits<'_>| has_path(self.rows, self.point, (lin, *root), self.cost, admits);
+        let search = PathSearch { lin, has_one_link: file.nlink == 1, root: *root };
+        let has_path = |admits: Admits<'_>| search.run(self.rows, self.point, self.cost, admits);
         if has_path(&is_searchable)? || (file.nlink == 0 && self.has_handle(lin)?) {
             return Ok(());
         }
@@ -186,34 +187,51 @@ impl<'a, R: Rows> Guard<'a, R> {
 /// Decides whether a path may lead through a directory.
 type Admits<'a> = &'a dyn Fn(Lin) -> Result<bool, Failure>;
 
-/// Returns whether `lin` is `root`, or has a link beneath it whose directories up to and including `root` are all admitted.
-pub fn has_path(
+/// Returns whether `lin` is `root`, or has a link beneath it.
+pub fn is_beneath(
     rows: &impl Rows,
     point: ReadPoint,
-    (lin, root): (Lin, Lin),
+    lin: Lin,
+    root: Lin,
     cost: &Cell<usize>,
-    admits: Admits<'_>,
 ) -> Result<bool, Failure> {
-    if lin == root {
-        return Ok(true);
-    }
-    // A directory that an earlier link led through is a dead end.
-    let mut visited = BTreeSet::new();
-    for parent in tree::parents(rows, point, lin)? {
-        let mut next = Some(parent?);
-        while let Some(directory) = next {
-            cost.set(cost.get() + 1);
-            if !visited.insert(directory) || !admits(directory)? {
-                break;
-            }
-            if directory == root {
-                return Ok(true);
-            }
-            if visited.len() >= DIRECTORIES_MAX {
-                return Err(OperationError::TooDeep { lin, limit: DIRECTORIES_MAX as u64 }.into());
-            }
-            next = tree::parent_of_directory(rows, point, directory)?;
+    PathSearch { lin, has_one_link: false, root }.run(rows, point, cost, &|_| Ok(true))
+}
+
+/// The search for a path from `root` to `lin`.
+#[derive(Clone, Copy)]
+struct PathSearch {
+    lin: Lin,
+    /// `false` if that is unknown. It changes neither the result nor the cost.
+    has_one_link: bool,
+    root: Lin,
+}
+
+impl PathSearch {
+    /// Returns whether `lin` is `root`, or has a link beneath it whose directories up to and including `root` are all admitted.
+    fn run(self, rows: &impl Rows, point: ReadPoint, cost: &Cell<usize>, admits: Admits<'_>) -> Result<bool, Failure> {
+        let Self { lin, has_one_link, root } = self;
+        if lin == root {
+            return Ok(true);
         }
+        // A directory that an earlier link led through is a dead end.
+        let mut visited = BTreeSet::new();
+        for parent in tree::parents(rows, point, lin, has_one_link)? {
+            let mut next = Some(parent?);
+            while let Some(directory) = next {
+                cost.set(cost.get() + 1);
+                if !visited.insert(directory) || !admits(directory)? {
+                    break;
+                }
+                if directory == root {
+                    return Ok(true);
+                }
+                if visited.len() >= DIRECTORIES_MAX {
+                    return Err(OperationError::TooDeep { lin, limit: DIRECTORIES_MAX as u64 }.into());
+                }
+                next = tree::parent_of_directory(rows, point, directory)?;
+            }
+        }
+        Ok(false)
     }
-    Ok(false)
 }

@@ -10,6 +10,7 @@ use crate::schema::rows::{Body, EntryRow, InodeRow, Present, xattr_length};
 use crate::schema::tables::{Accesses, Entries, Inodes, Links, Xattrs};
 use crate::session::change_log::DURABLE_LOG_LEVEL;
 use crate::session::handles::is_open;
+use crate::storage::database::Rows as _;
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::inode::Inode;
 use crate::storage::read::Read as _;
@@ -158,7 +159,12 @@ impl Transaction<'_> {
         parent.row.mtime = self.file_time();
         self.save(parent, ChangeFlags::ATTRIBUTES)?;
         self.insert_version::<Entries>(key, entry);
-        self.insert_version::<Links>(&link_key(key, entry.lin), Present);
+        let link = link_key(key, entry.lin);
+        self.insert_version::<Links>(&link, Present);
+        // A confined caller's next changes to the inode will check its path.
+        if let Some(hints) = self.link_hints().filter(|_| self.caller_uid.is_some()) {
+            hints.insert(link, entry.kind);
+        }
         Ok(())
     }
 

@@ -29,7 +29,10 @@ pub fn write(
             inode.row.size = inode.row.size.max(end);
         }
         Content::Inline(bytes) => {
-            tx.drop_body(lin, &inode.row.body)?;
+            // An empty file has no extents other than orphans, so the first write of a new one needs no scan.
+            if inode.row.size > 0 || tx.progress.orphans > 0 {
+                tx.drop_body(lin, &inode.row.body)?;
+            }
             inode.row.body = inline_body(tx, bytes)?;
             inode.row.size = bytes.len() as u64;
         }

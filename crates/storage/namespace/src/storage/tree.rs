@@ -57,31 +57,33 @@ pub fn parent(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin
     Ok(links(rows, point, lin).next().transpose()?.map(|(parent, _)| parent))
 }
 
-/// Iterates over the parents of an inode's links. For a directory that has been visited before, this takes one lookup.
+/// Iterates over the parents of an inode's links. For a directory that has been visited before, this takes one lookup. So it does
+/// for a new file, if the caller knows that it `has_one_link`.
 pub fn parents<'a>(
     rows: &'a impl Rows,
     point: ReadPoint,
     lin: Lin,
+    has_one_link: bool,
 ) -> Result<impl Iterator<Item = Result<Lin, StoreError>> + 'a, StoreError> {
-    let hinted = hinted_parent(rows, point, lin)?;
+    let hinted = hinted_parent(rows, point, lin, has_one_link)?;
     let scanned = hinted.is_none().then(|| links(rows, point, lin)).into_iter().flatten();
     Ok(hinted.map(Ok).into_iter().chain(scanned.map(|link| link.map(|(parent, _)| parent))))
 }
 
 /// Like [`parent`], for an inode that is known to be a directory. Leaves a hint for the next call.
 pub fn parent_of_directory(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin>, StoreError> {
-    if let Some(parent) = hinted_parent(rows, point, lin)? {
+    if let Some(parent) = hinted_parent(rows, point, lin, true)? {
         return Ok(Some(parent));
     }
     let Some((parent, name)) = links(rows, point, lin).next().transpose()? else { return Ok(None) };
     if let Some(hints) = rows.link_hints() {
-        hints.insert(LinkKey { lin, parent, name });
+        hints.insert(LinkKey { lin, parent, name }, FileKind::Directory);
     }
     Ok(Some(parent))
 }
 
-fn hinted_parent(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin>, StoreError> {
-    let Some(link) = rows.link_hints().and_then(|hints| hints.get(lin)) else { return Ok(None) };
+fn hinted_parent(rows: &impl Rows, point: ReadPoint, lin: Lin, has_one_link: bool) -> Result<Option<Lin>, StoreError> {
+    let Some(link) = rows.link_hints().and_then(|hints| hints.get(lin, has_one_link)) else { return Ok(None) };
     Ok(version::<Links>(rows, point, &link)?.map(|_| link.parent))
 }
 

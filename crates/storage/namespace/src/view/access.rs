@@ -6,14 +6,14 @@ use bytes::Bytes;
 use types::{Lin, Subject};
 
 use super::View;
-use crate::access::{Guard, Need, Protected, has_path};
+use crate::access::{Guard, Need, Protected, is_beneath};
 use crate::error::Failure;
 
 /// Authorization, at the head or at the view's snapshot.
 impl View {
     /// Returns whether an inode is the directory `root`, or has a link anywhere beneath it.
     pub fn is_beneath(&self, lin: Lin, root: Lin) -> Result<bool, Failure> {
-        has_path(&*self.rows, self.point, (lin, root), &Cell::default(), &|_| Ok(true))
+        is_beneath(&*self.rows, self.point, lin, root, &Cell::default())
     }
 
     /// Checks that an inode is in the subject's export, that the subject may search the path to it, and that the mode bits

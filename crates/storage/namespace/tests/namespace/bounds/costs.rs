@@ -1,12 +1,14 @@
 //! Operation cost, measured in rows scanned, must be proportional to the change and not to earlier activity.
 
-use namespace::{SeekResult, View};
+use namespace::{Need, SeekResult, View};
 use types::{
-    AttributeChanges, BLOCK_LENGTH_MAX, Blocklist, Change, Clearing, Condition, Content, Lin, Outcome, RecordUpdate,
-    RenameMode, Seek, SessionId,
+    AttributeChanges, BLOCK_LENGTH_MAX, Blocklist, Change, Clearing, Condition, Content, Credentials, FileKind, Lin,
+    Operation, Outcome, RecordUpdate, RenameMode, Seek, SessionId, Subject,
 };
 
-use crate::fixture::{Fixture, attributes, extent, iterator_seeks, part, point_lookups, resize, rows_scanned};
+use crate::fixture::{
+    Fixture, attributes, create, extent, iterator_seeks, name, part, point_lookups, resize, rows_scanned,
+};
 
 /// Creates a file of `count` one-byte extents from one block.
 fn fragmented_file(fixture: &mut Fixture, session: SessionId, block: u64, count: u32) -> Lin {
@@ -176,4 +178,30 @@ fn known_path_needs_no_scan_and_follows_a_move() {
     let is_beneath_each = |view: &View| [old, new].map(|root| view.is_beneath(file, root).unwrap());
     assert_eq!(is_beneath_each(&fixture.view()), [false, true]);
     assert_eq!(is_beneath_each(&before), [true, false]);
+}
+
+#[test]
+fn path_of_a_new_file_needs_no_scan_until_it_has_another_name() {
+    let (mut fixture, _) = Fixture::with_pool();
+    let first = fixture.directory(Lin::ROOT, "first");
+    let second = fixture.directory(Lin::ROOT, "second");
+    let confined_to = |root| Subject {
+        root,
+        read_only: false,
+        credentials: Credentials::ROOT,
+        principal: None,
+        skips_ancestors: false,
+    };
+    let change = create(first, "file", FileKind::File);
+    let file = attributes(fixture.run(Operation::ChangeAs { subject: Box::new(confined_to(first)), change })).lin;
+    let is_in = |view: &View, root| view.authorize(&confined_to(root), file, Need::Read).is_ok();
+    let before = fixture.view();
+    assert_eq!(iterator_seeks(|| assert!(is_in(&before, first))), 0);
+    let inline = Content::Inline(vec![1].into());
+    assert_eq!(iterator_seeks(|| _ = attributes(fixture.write(file, inline))), 0, "nor does its first write");
+
+    fixture.change(Change::Link { lin: file, parent: second, name: name("link") }).unwrap();
+    assert!(is_in(&fixture.view(), second) && !is_in(&before, second));
+    fixture.remove(first, "file").unwrap();
+    assert_eq!([first, second].map(|root| is_in(&fixture.view(), root)), [false, true]);
 }
