@@ -28,6 +28,7 @@ pub(crate) struct Metrics {
     pub leased_reads: Counter,
     pub applied_entries: Counter,
     pub applied_operations: Counter,
+    pub speculated_entries: Counter,
     pub apply_seconds: Histogram,
     pub applied_index: Gauge,
     pub state_digest: Gauge,
@@ -75,6 +76,8 @@ impl Metrics {
             leased_reads: metrics.counter("raft_leased_reads", "Read index requests served from the leader lease."),
             applied_entries: metrics.counter("raft_applied_entries", "Entries applied to the state store."),
             applied_operations: metrics.counter("raft_applied_operations", "Operations applied to the state store."),
+            speculated_entries: metrics
+                .counter("raft_speculated_entries", "Applied entries that were executed before their commit."),
             apply_seconds: metrics.durations("raft_apply_seconds", "Duration of one state store write batch."),
             applied_index: metrics.gauge("raft_applied_index", "Index of the last applied entry."),
             state_digest: metrics.gauge(

@@ -59,7 +59,7 @@ mod topology;
 mod view;
 
 pub use access::{Accessor, Need};
-pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Results, Store};
+pub use apply::{Applied, Entry, MembershipChange, PendingCheck, Prepared, Results, Store};
 pub use backup::destinations::{Destination, Destinations};
 pub use check::{CheckReport, Inconsistency};
 pub use error::{DatabaseFault, Failure, StoreError};

@@ -6,20 +6,24 @@
 #[cfg(test)]
 pub(crate) mod conformance;
 mod replay;
+mod speculation;
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use namespace::{Entry as StoreEntry, MembershipChange};
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
-use runtime::{Clock, blocking};
+use runtime::{Clock, blocking, blocking_unless};
 use tokio::sync::watch;
 use types::{Author, NodeId, Principal};
 
 pub(crate) use self::replay::apply_committed;
+pub(crate) use self::speculation::Speculator;
+use self::speculation::{Slot, Speculated};
 use crate::metrics::Metrics;
 use crate::raft::payload;
 use crate::raft::position::{self, MembershipRecord, Position};
@@ -35,6 +39,10 @@ const BYTES_MAX: usize = 8 << 20;
 /// Quick entries up to this size (about twenty writers) are applied inline. That takes a fraction of a millisecond,
 /// less than a round trip to the blocking pool on a busy machine.
 const INLINE_BYTES_MAX: usize = 8 << 10;
+/// A prepared write batch of up to this size is written inline.
+const PREPARED_BYTES_MAX: usize = 4 * INLINE_BYTES_MAX;
+/// For how long a write batch that nobody awaits yields its CPU. Beside a program that never sleeps, each yield costs a time slice.
+const YIELDING_MAX: Duration = Duration::from_millis(10);
 
 /// openraft's snapshot data, shared between transfers and the cache.
 pub(crate) type SharedCheckpoint = Arc<Checkpoint>;
@@ -51,6 +59,7 @@ pub(crate) struct StateMachine {
     progress: BusyTimer,
     /// The index after the last applied entry.
     pub applied_end: watch::Sender<u64>,
+    speculated: Slot,
 }
 
 /// Holds a snapshot taken between two batches, when the builder was created.
@@ -70,23 +79,26 @@ impl StateMachine {
         progress: BusyTimer,
     ) -> Result<Self, StateError> {
         let end = store.applied()?.end();
-        let machine = Self { store, cache, clock, metrics, progress, applied_end: watch::channel(end).0 };
+        let applied_end = watch::channel(end).0;
+        let machine = Self { store, cache, clock, metrics, progress, applied_end, speculated: Slot::default() };
         machine.publish_applied(end);
         Ok(machine)
     }
 
-    /// Applies entries in one write batch and sends their results.
+    /// Applies entries in one write batch, besides that of an entry that has been executed already, and sends their results.
     async fn apply_chunk(&self, chunk: Vec<EntryResponder<TypeConfig>>) -> Result<(), StateError> {
         let Some(end) = chunk.last().map(|(entry, _)| entry.index() + 1) else { return Ok(()) };
         let started = self.clock.now();
         let (entries, responders): (Vec<Entry>, Vec<Responder>) = chunk.into_iter().unzip();
         self.progress.begin(started);
-        let results = self.write(entries, responders.iter().any(Option::is_some)).await;
+        let mut speculated = self.speculated.lock().await;
+        let results = self.write(speculated.take(), entries, responders.iter().any(Option::is_some)).await;
         self.progress.end();
         let results = results?;
         self.count(&results, started);
         self.publish_applied(end);
         self.applied_end.send_replace(end);
+        drop(speculated);
         for (results, responder) in results.into_iter().zip(responders) {
             if let Some(responder) = responder {
                 responder.send(Results(results));
@@ -98,24 +110,45 @@ impl StateMachine {
     /// Applies entries inline if they are small and quick and no deferred work is pending; otherwise on the blocking
     /// pool. If the disk hangs inline, either the stall detector runs on another thread or heartbeats stop, so this
     /// node loses leadership in both cases.
-    async fn write(&self, entries: Vec<Entry>, is_awaited: bool) -> Result<Vec<namespace::Results>, StateError> {
+    async fn write(
+        &self,
+        speculated: Option<Speculated>,
+        mut entries: Vec<Entry>,
+        is_awaited: bool,
+    ) -> Result<Vec<namespace::Results>, StateError> {
+        let mut results = Vec::new();
+        if let Some(Speculated { prepared, .. }) = speculated.filter(|speculated| speculated.is_first_of(&entries)) {
+            let store = self.store.current();
+            let is_brief = prepared.bytes() <= PREPARED_BYTES_MAX;
+            results.extend(blocking_unless(is_brief, move || store.apply_prepared(*prepared)).await?);
+            self.metrics.speculated_entries.inc_by(results.len() as u64);
+            entries.drain(..results.len());
+        }
+        if entries.is_empty() {
+            return Ok(results);
+        }
+        // A follower's batch would otherwise hold up the threads that a client is waiting for, such as those that append the next entry.
+        let clock = self.clock.clone();
+        let yields_until = (!is_awaited).then(|| clock.now() + YIELDING_MAX);
+        let give_way = move || {
+            if yields_until.is_some_and(|until| clock.now() < until) {
+                std::thread::yield_now();
+            }
+        };
         let store = self.store.clone();
-        if entries.iter().map(bytes_of).sum::<usize>() > INLINE_BYTES_MAX {
+        let rest = if entries.iter().map(bytes_of).sum::<usize>() > INLINE_BYTES_MAX {
             let apply = move || {
-                // A thread that has just been woken preempts others. On a follower, those are appending the next entry, for
-                // which a client is waiting.
-                if !is_awaited {
-                    std::thread::yield_now();
-                }
-                store.apply(&store_entries(&entries, &store)?)
+                give_way();
+                store.apply_with(&store_entries(&entries, &store)?, &give_way)
             };
-            return blocking(apply).await;
-        }
-        let entries = store_entries(&entries, &store)?;
-        match entries.iter().all(is_quick) && !store.has_deferred_work() {
-            true => store.apply(&entries),
-            false => blocking(move || store.apply(&entries)).await,
-        }
+            blocking(apply).await?
+        } else {
+            let entries = store_entries(&entries, &store)?;
+            let is_brief = entries.iter().all(is_quick) && !store.has_deferred_work();
+            blocking_unless(is_brief, move || store.apply_with(&entries, &give_way)).await?
+        };
+        results.extend(rest);
+        Ok(results)
     }
 
     /// Publishes the applied index and state digest as metrics.
@@ -135,6 +168,7 @@ impl StateMachine {
 
     /// Creates and caches a snapshot.
     async fn take_snapshot(&self) -> Result<Snapshot, StateError> {
+        let _exclusive = self.speculated.lock().await;
         let store = self.store.clone();
         let cache = self.cache.clone();
         let snapshot = blocking(move || {
@@ -191,6 +225,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: SharedCheckpoint) -> Result<(), io::Error> {
         let end = snapshot.position().map_or(0, |position| position.index + 1);
+        let mut speculated = self.speculated.lock().await;
+        *speculated = None;
         let store = self.store.clone();
         let cache = self.cache.clone();
         blocking(move || {

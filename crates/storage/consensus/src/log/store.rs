@@ -50,6 +50,8 @@ pub(crate) struct LogStore {
 }
 
 struct Shared {
+    node: NodeId,
+    proposed: watch::Sender<Option<Entry>>,
     tail: RwLock<TailCache>,
     table: SharedTable,
     vote: RwLock<Option<Vote>>,
@@ -153,6 +155,8 @@ impl LogStore {
         };
         tasks.spawn_worker("log-writer", OnError::Exit, thread, queue).map_err(|_| LogError::Closed)?;
         let shared = Shared {
+            node,
+            proposed: watch::Sender::default(),
             tail: RwLock::new(TailCache::new(first, last, purged)),
             table,
             vote: RwLock::new(vote),
@@ -189,6 +193,11 @@ impl LogStore {
     /// Returns a receiver of [`Self::committed`].
     pub fn watch_committed(&self) -> watch::Receiver<Option<Position>> {
         self.shared.committed.subscribe()
+    }
+
+    /// Returns a receiver of the first entry of the latest append that this node has made as the leader.
+    pub fn watch_proposed(&self) -> watch::Receiver<Option<Entry>> {
+        self.shared.proposed.subscribe()
     }
 
     /// Returns a committed index that is synced, or 0 if none has become so since the log was opened.
@@ -347,6 +356,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let records = entries.iter().map(to_record).collect();
         let written = self.shared.table.read().end();
         self.shared.tail.write().append(&entries, written);
+        if let Some(first) = entries.first().filter(|first| first.log_id.leader_id.node_id == self.shared.node.get()) {
+            self.shared.proposed.send_replace(Some(first.clone()));
+        }
         let done = Box::new(move |result: Result<(), LogError>| callback.io_completed(result.map_err(io::Error::from)));
         Ok(self.shared.writer.send(Command::Append { records, done }).await.map_err(|_| LogError::Closed)?)
     }

@@ -8,7 +8,7 @@ use runtime::{Clock, Files, Tasks, blocking};
 use tokio::sync::watch;
 use types::NodeId;
 
-use crate::apply::{Raft, StateMachine, apply_committed};
+use crate::apply::{Raft, Speculator, StateMachine, apply_committed};
 use crate::error::stopped;
 use crate::leader::{LeaderTransfer, MembershipChanger, StallDetector, Timers};
 use crate::log::{LogDir, LogOptions, LogStore};
@@ -138,6 +138,7 @@ pub(crate) async fn start_with_flush(
     let marks = Arc::new(blocking(move || Marks::open(marks_files, marks_path)).await);
     let (partner_files, dir) = (files.clone(), options.dir.clone());
     let partner = blocking(move || incomplete.and_then(|_| Partner::read(&partner_files, &dir, node))).await;
+    let speculator = Speculator::new(&machine);
     let raft = Raft::new(node.get(), config, network, log.clone(), machine).await;
     // openraft takes a snapshot here, and keeps only the text of an error. A compaction may just have met damage.
     let raft = raft.map_err(|fatal| match store.damage() {
@@ -146,6 +147,7 @@ pub(crate) async fn start_with_flush(
     })?;
 
     let leader = monitor_core(&tasks, &raft);
+    speculator.start(&tasks, &log);
     record_membership(&tasks, &raft, files.clone(), options.dir.clone());
     let receiver = Arc::new(SnapshotReceiver::new(files.clone(), store.clone(), clock.clone(), options.reserve_bytes));
     let purger = LogPurger {

@@ -157,7 +157,16 @@ impl StateStore {
 
     /// Applies entries in one write batch, then removes any previous store. Blocks.
     pub fn apply(&self, entries: &[namespace::Entry]) -> Result<Vec<namespace::Results>, StateError> {
-        let results = self.current().apply(entries)?;
+        self.apply_with(entries, &|| {})
+    }
+
+    /// Like [`Self::apply`], but calls `between` between the entries.
+    pub fn apply_with(
+        &self,
+        entries: &[namespace::Entry],
+        between: &dyn Fn(),
+    ) -> Result<Vec<namespace::Results>, StateError> {
+        let results = self.current().apply_with(entries, between)?;
         self.remove_previous();
         Ok(results)
     }

@@ -125,6 +125,29 @@ async fn group_survives_leader_partition() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_executes_entries_before_their_commit_and_discards_one_that_is_replaced() {
+    let net = Net::default();
+    let nodes = start_three(&net, &Setup::default()).await;
+    for number in 0..20 {
+        create_file(&nodes[0], &number.to_string()).await;
+    }
+    assert!(nodes[0].metric("raft_speculated_entries_total") > 0);
+
+    net.isolate(NodeId(1));
+    let majority = [&nodes[1], &nodes[2]];
+    tokio::select! {
+        biased;
+        result = nodes[0].handle.propose(vec![create("replaced")]) => assert!(result.is_err()),
+        _ = leader(&majority) => {}
+    }
+    leader(&majority).await;
+    create_file(&nodes[1], "committed").await;
+    assert!(!has_file(&nodes[0].handle.local_view().unwrap(), "replaced"));
+    net.heal();
+    assert_converged(&nodes.iter().collect::<Vec<_>>()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn minority_can_neither_write_nor_read() {
     let net = Net::default();
     let setup = Setup { request_deadline: Duration::from_secs(4), ..Setup::default() };

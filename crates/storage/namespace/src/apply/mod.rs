@@ -18,7 +18,7 @@ mod dispatch;
 mod store;
 
 pub use consistency::PendingCheck;
-pub use store::{Applied, Entry, MembershipChange, Results, Store};
+pub use store::{Applied, Entry, MembershipChange, Prepared, Results, Store};
 
 use types::{AuditEvent, Batch, JobOperation, Operation, OperationError, Outcome, Principal, Request, SessionId};
 
@@ -29,30 +29,39 @@ use crate::session::OperationResult;
 use crate::storage::budget::is_quick;
 use crate::storage::database::Database;
 use crate::storage::genesis::GENESIS;
-use crate::storage::transaction::{ApplyState, Transaction};
+use crate::storage::transaction::{ApplyState, Transaction, Writes};
 
 /// A request's result, or a store failure.
 type RequestResult = Result<OperationResult, StoreError>;
 
-/// Applies entries in one write batch until it is full, and always at least one. Returns the state for the next batch
-/// and the results of the applied entries.
-pub fn entries(
+/// Entries that have been executed, but not written.
+struct Executed {
+    /// The state for the batch after `writes`.
+    state: ApplyState,
+    writes: Writes,
+    results: Vec<Results>,
+}
+
+/// Executes entries until their write batch is full, and always at least one. Calls `between` before each but the first.
+fn execute_entries(
     database: &Database,
     state: ApplyState,
     entries: &[Entry],
-) -> Result<(ApplyState, Vec<Results>), StoreError> {
+    between: &dyn Fn(),
+) -> Result<Executed, StoreError> {
     let mut tx = Transaction::new(database, state);
     let mut results = Vec::with_capacity(entries.len());
     for entry in entries {
+        if !results.is_empty() {
+            between();
+        }
         results.push(apply_entry(&mut tx, entry)?);
         if tx.is_full() {
             break;
         }
     }
-    let write = if tx.may_change_records() { Database::write } else { Database::write_without_records };
-    let (state, batch) = tx.finish();
-    write(database, batch)?;
-    Ok((state, results))
+    let (state, writes) = tx.finish();
+    Ok(Executed { state, writes, results })
 }
 
 fn apply_entry(tx: &mut Transaction<'_>, entry: &Entry) -> Result<Results, StoreError> {
@@ -236,6 +245,13 @@ mod tests {
         Entry { index, position: Bytes::from_static(b"position"), membership: None, batch }
     }
 
+    /// Returns how many of the entries fit into one write batch.
+    fn write_batch(store: &Store, state: ApplyState, entries: &[Entry]) -> usize {
+        let executed = execute_entries(store.database(), state, entries, &|| {}).unwrap();
+        executed.writes.write(store.database()).unwrap();
+        executed.results.len()
+    }
+
     #[test]
     fn write_batch_closes_after_expensive_entry() {
         let (_dir, store, session) = store_with_session();
@@ -262,7 +278,7 @@ mod tests {
 
         let in_one_batch = |given: &[Entry]| {
             let state = ApplyState::new(meta::progress(store.database()).unwrap());
-            entries(store.database(), state, given).unwrap().1.len()
+            write_batch(&store, state, given)
         };
         assert_eq!(in_one_batch(&[heavy(7), heavy(8), heavy(9)]), 1);
         let light = |index| entry(index, vec![cheap.clone()]);
@@ -288,6 +304,6 @@ mod tests {
         // Each entry writes 8 MiB.
         let given: Vec<_> = (3..9).map(|index| entry(index, (0..2048).map(chmod).collect())).collect();
         let state = ApplyState::new(meta::progress(store.database()).unwrap());
-        assert_eq!(entries(store.database(), state, &given).unwrap().1.len(), 4);
+        assert_eq!(write_batch(&store, state, &given), 4);
     }
 }

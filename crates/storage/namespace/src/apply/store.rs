@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use types::{AuditEvent, Author, Batch, OperationError, Outcome};
 
 use super::consistency::{self, PendingCheck};
-use crate::apply;
+use super::{Executed, execute_entries};
 use crate::error::StoreError;
 use crate::schema::rows::ProgressRow;
 use crate::storage::database::Database;
@@ -57,6 +57,20 @@ pub struct Applied {
 /// budget before an operation that is not [quick](crate::is_quick). The remaining operations had no effect and must be
 /// proposed again.
 pub type Results = Vec<Result<Outcome, OperationError>>;
+
+/// An entry that [`Store::prepare`] has executed. Dropping it costs only the store's caches of hot rows.
+pub struct Prepared {
+    /// The [digest](Store::digest) of the state that it was executed on.
+    base: [u8; 32],
+    executed: Executed,
+}
+
+impl Prepared {
+    /// Returns the size of its write batch.
+    pub fn bytes(&self) -> usize {
+        self.executed.writes.bytes()
+    }
+}
 
 /// One node's copy of the replicated state machine. Cheap to clone. All methods block; call them from async code
 /// through `runtime::blocking`.
@@ -124,25 +138,73 @@ impl Store {
     /// # Errors
     /// Fails on a store error. Earlier batches remain applied, and all later calls fail until the store is reopened.
     pub fn apply(&self, entries: &[Entry]) -> Result<Vec<Results>, StoreError> {
+        self.apply_with(entries, &|| {})
+    }
+
+    /// Like [`Store::apply`], but calls `between` between the entries of a write batch.
+    ///
+    /// # Errors
+    /// See [`Store::apply`].
+    pub fn apply_with(&self, entries: &[Entry], between: &dyn Fn()) -> Result<Vec<Results>, StoreError> {
+        self.write(|writer| self.apply_batches(writer, entries, between))
+    }
+
+    /// Executes the next entry without any effect on the state, so that little is left to do once it is committed
+    /// (docs/protocols/storage-cluster.md#speculative-execution). Returns `None` if it needs [`Store::apply`], which also reports
+    /// any error.
+    pub fn prepare(&self, entry: &Entry) -> Option<Prepared> {
+        let mut writer = self.writer.lock();
+        let ProgressRow { index, digest, .. } = writer.state.progress;
+        if writer.stopped || entry.index != index + 1 || consistency::requested(entry, usize::MAX).is_some() {
+            return None;
+        }
+        let executed = execute_entries(&self.database, writer.state.take(), std::slice::from_ref(entry), &|| {});
+        Some(Prepared { base: digest, executed: executed.ok()? })
+    }
+
+    /// Has the effect and the results of [`Store::apply`] for the prepared entry. Does nothing and returns `None` if the state has
+    /// changed since.
+    ///
+    /// # Errors
+    /// See [`Store::apply`].
+    pub fn apply_prepared(&self, Prepared { base, executed }: Prepared) -> Result<Option<Results>, StoreError> {
+        self.write(|writer| match writer.state.progress.digest == base {
+            true => Ok(self.write_batch(writer, executed)?.pop()),
+            false => Ok(None),
+        })
+    }
+
+    fn write<T>(&self, write: impl FnOnce(&mut Writer) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let mut writer = self.writer.lock();
         if writer.stopped {
             return Err(StoreError::Stopped);
         }
-        let applied = self.apply_batches(&mut writer, entries);
-        writer.stopped = applied.is_err();
+        let written = write(&mut writer);
+        writer.stopped = written.is_err();
         // An outdated view would keep compaction from reclaiming space.
         *self.latest.lock() = None;
-        applied
+        written
     }
 
-    fn apply_batches(&self, writer: &mut Writer, entries: &[Entry]) -> Result<Vec<Results>, StoreError> {
+    fn write_batch(&self, writer: &mut Writer, executed: Executed) -> Result<Vec<Results>, StoreError> {
+        executed.writes.write(&self.database)?;
+        writer.state = executed.state;
+        Ok(executed.results)
+    }
+
+    fn apply_batches(
+        &self,
+        writer: &mut Writer,
+        entries: &[Entry],
+        between: &dyn Fn(),
+    ) -> Result<Vec<Results>, StoreError> {
         let mut results = Vec::with_capacity(entries.len());
         for mut left in entries.split_inclusive(|entry| consistency::requested(entry, usize::MAX).is_some()) {
             let last = left.last();
             let mut done = 0;
             while !left.is_empty() {
-                let (state, of_batch) = apply::entries(&self.database, writer.state.take(), left)?;
-                writer.state = state;
+                let executed = execute_entries(&self.database, writer.state.take(), left, between)?;
+                let of_batch = self.write_batch(writer, executed)?;
                 left = left.get(of_batch.len()..).unwrap_or_default();
                 done = of_batch.last().map_or(0, Vec::len);
                 results.extend(of_batch);

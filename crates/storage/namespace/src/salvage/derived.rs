@@ -304,7 +304,7 @@ pub fn recount_usage(store: &Database) -> Result<(), StoreError> {
     tx.progress.usage = usage;
     tx.progress.quotas.unlinked = unlinked;
     tx.commit();
-    store.write(tx.finish().1)
+    tx.finish().1.write(store)
 }
 
 /// Counts the audit records that were in `gap` as pruned, and describes them.

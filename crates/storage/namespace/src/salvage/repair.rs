@@ -90,7 +90,7 @@ pub fn transact(
         }
     })?;
     tx.commit();
-    store.write(tx.finish().1)
+    tx.finish().1.write(store)
 }
 
 fn restart_backups(tx: &mut Transaction<'_>) -> Result<(), Failure> {

@@ -19,7 +19,6 @@ use crate::schema::tables::{Deadlist, Snapshots, Table, Versioned};
 use crate::storage::budget::{Budget, ROWS_MAX};
 use crate::storage::cache::RowCache;
 use crate::storage::database::{Database, Direction, Pairs, Rows};
-use crate::storage::digests::DigestCache;
 use crate::storage::event_cache::EventCache;
 use crate::storage::history::history_key;
 use crate::storage::link_hints::LinkHints;
@@ -69,7 +68,8 @@ impl ApplyState {
 /// A write batch in progress. Each operation ends with [`Transaction::commit`] or [`Transaction::rollback`].
 pub struct Transaction<'a> {
     overlay: Overlay<'a>,
-    digests: &'a DigestCache,
+    /// The committed part of `under_replicated`.
+    digests: Vec<(types::BlockId, types::Digest)>,
     /// The progress row to be written with this batch.
     pub progress: ProgressRow,
     /// The leader's wall clock when it proposed the entry. Unlike state time it may jump either way.
@@ -131,7 +131,7 @@ impl<'a> Transaction<'a> {
         let before = Counts::of(&progress);
         Self {
             overlay: Overlay::new(database, cache),
-            digests: &database.digests,
+            digests: Vec::new(),
             progress,
             leader_clock: Timestamp::default(),
             before,
@@ -213,18 +213,12 @@ impl<'a> Transaction<'a> {
         self.rows >= ROWS_MAX || self.bytes >= BYTES_MAX
     }
 
-    pub fn may_change_records(&self) -> bool {
-        self.overlay.may_write(Family::Record)
-    }
-
     /// Commits the current operation's writes to the batch.
     pub fn commit(&mut self) {
         debug_assert!(self.accounts.is_empty(), "quota charges must be settled before commit");
         debug_assert!(self.added_extents.values().all(|added| *added <= 0), "an inode must be saved after its extents");
         self.overlay.commit(&mut self.hasher);
-        for (block, digest) in self.under_replicated.drain(..) {
-            self.digests.insert(block, digest);
-        }
+        self.digests.append(&mut self.under_replicated);
         self.changes_snapshots = false;
         let opened = std::mem::take(&mut self.opened_sessions);
         self.sessions = self.sessions.map(|sessions| sessions.saturating_add_signed(opened));
@@ -257,14 +251,16 @@ impl<'a> Transaction<'a> {
 
     /// Returns the state for the next batch and the writes of this one. The `meta` rows are added here and excluded
     /// from the digest, which one of them contains.
-    pub fn finish(mut self) -> (ApplyState, WriteBatch) {
+    pub fn finish(mut self) -> (ApplyState, Writes) {
         if let Some(consistency_check) = &self.consistency_check {
             self.overlay.write(Family::Meta, CONSISTENCY_CHECK_KEY.to_vec(), Some(encode(consistency_check)));
         }
         self.overlay.write(Family::Meta, PROGRESS_KEY.to_vec(), Some(encode(&self.progress)));
-        let Self { progress, snapshots, sessions, event_cache, last_results, overlay, .. } = self;
+        let Self { progress, snapshots, sessions, event_cache, last_results, overlay, digests, .. } = self;
+        let may_change_records = overlay.may_write(Family::Record);
         let (cache, batch) = overlay.into_batch();
-        (ApplyState { progress, snapshots, sessions, cache, event_cache, last_results }, batch)
+        let writes = Writes { batch, may_change_records, digests };
+        (ApplyState { progress, snapshots, sessions, cache, event_cache, last_results }, writes)
     }
 
     /// Writes a row of an unversioned table.
@@ -369,6 +365,26 @@ impl<'a> Transaction<'a> {
         }
         self.bytes = self.bytes.saturating_add(key.len() + value.as_ref().map_or(0, Vec::len));
         self.overlay.write(family, key, value);
+    }
+}
+
+/// All effects of a transaction. Dropping them leaves the database as it was.
+pub struct Writes {
+    batch: WriteBatch,
+    may_change_records: bool,
+    digests: Vec<(types::BlockId, types::Digest)>,
+}
+
+impl Writes {
+    pub fn bytes(&self) -> usize {
+        self.batch.size_in_bytes()
+    }
+
+    pub fn write(self, database: &Database) -> Result<(), StoreError> {
+        for (block, digest) in self.digests {
+            database.digests.insert(block, digest);
+        }
+        if self.may_change_records { database.write(self.batch) } else { database.write_without_records(self.batch) }
     }
 }
 

@@ -8,7 +8,7 @@ use std::process::Command;
 use bytes::Bytes;
 use namespace::{DatabaseFault, Entry, MembershipChange, Store, StoreError};
 use runtime::Files;
-use types::{Content, FileKind, Lin, Operation, Request};
+use types::{Batch, Content, FileKind, Lin, Operation, Request};
 
 use crate::fixture::{Fixture, create, name};
 
@@ -35,6 +35,27 @@ fn state_is_independent_of_batching() {
     other.apply(&[more]).unwrap();
     assert_ne!(one.digest(), other.view().unwrap().digest());
     assert_ne!(one.dump_digest().unwrap(), other.view().unwrap().dump_digest().unwrap());
+}
+
+#[test]
+fn prepared_entry_has_no_effect_until_it_is_applied() {
+    let mut fixture = Fixture::new();
+    let reference = Store::open(fixture.dir.path().join("reference")).unwrap();
+    let state = |store: &Store| (store.digest(), store.applied(), store.view().unwrap().dump_digest().unwrap());
+    for number in 0..20 {
+        let entry = fixture.entry(make(&format!("f{}", number % 13)));
+        let batch = entry.batch.clone().map(|batch| Batch { requests: make("rival"), ..batch });
+        let rival = Entry { batch, ..entry.clone() };
+        let store = &fixture.store;
+        assert!(store.prepare(&Entry { index: entry.index + 1, ..rival.clone() }).is_none());
+        let rival = store.prepare(&rival).unwrap();
+        let prepared = store.prepare(&entry).unwrap();
+        assert_eq!(state(store), state(&reference));
+
+        assert_eq!(store.apply_prepared(prepared).unwrap(), reference.apply(&[entry]).unwrap().pop());
+        assert_eq!(store.apply_prepared(rival).unwrap(), None);
+        assert_eq!(state(store), state(&reference));
+    }
 }
 
 #[test]

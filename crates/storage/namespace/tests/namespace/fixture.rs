@@ -52,10 +52,13 @@ impl Fixture {
         self.run(update.into()).unwrap();
     }
 
-    /// Applies one entry of several requests.
+    /// Applies one entry of several requests. Every second one is prepared first, so that all tests cover both ways.
     pub fn apply(&mut self, requests: Vec<Request>) -> Results {
         let entry = self.entry(requests);
-        self.store.apply(&[entry]).unwrap().remove(0)
+        match entry.index.is_multiple_of(2).then(|| self.store.prepare(&entry)).flatten() {
+            Some(prepared) => self.store.apply_prepared(prepared).unwrap().unwrap(),
+            None => self.store.apply(&[entry]).unwrap().remove(0),
+        }
     }
 
     /// Applies requests in as many entries as needed, re-proposing the remainder as a leader does.
