@@ -162,10 +162,10 @@ impl Gateway {
     async fn files(&self) -> Result<Arc<OpenFiles>> {
         let mut current = self.files.lock().await;
         if let Some(files) = current.as_ref() {
-            let session = files.vfs.session_id();
-            if !self.state.peek(|view| is_unusable(&view, session)).map_err(errno)? {
+            if self.state.peek(|view| files.is_usable(&view)).map_err(errno)? {
                 return Ok(Arc::clone(files));
             }
+            let session = files.vfs.session_id();
             tracing::info!(%session, "the gateway's session has ended or been fenced; opening another");
             *current = None;
         }

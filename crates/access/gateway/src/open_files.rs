@@ -11,13 +11,14 @@ use bytes::Bytes;
 use client::Client;
 use cluster::ReplicatedState;
 use control::CancelOnDrop;
+use namespace::{StoreError, View};
 use parking_lot::Mutex;
 use runtime::{Clock, Shutdown};
 use rustix::io::Errno;
 use tokio::time::Instant;
 use vfs::{FileHandle, Node, Result, Stamp, Stat, Vfs, WriteMode};
 
-use crate::retry;
+use crate::{is_unusable, retry};
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Above this many open files, opening another first closes all that are not in use.
@@ -29,6 +30,8 @@ pub struct OpenFiles {
     pub clock: Clock,
     /// The node's local state includes all that `vfs` had committed by then.
     caught_up: Mutex<Option<Stamp>>,
+    /// The log index of the latest view in which the session was usable.
+    usable_at: Mutex<Option<u64>>,
     table: Mutex<Table>,
     /// Stops the tasks of `vfs` once it has been replaced and its last request has finished.
     _tasks: CancelOnDrop,
@@ -49,7 +52,19 @@ struct OpenFile {
 impl OpenFiles {
     pub fn new(vfs: Arc<Vfs>, client: Client, clock: Clock, verifier: u64, tasks: CancelOnDrop) -> Self {
         let table = Mutex::new(Table { verifier, files: HashMap::new() });
-        Self { vfs, client, clock, caught_up: Mutex::default(), table, _tasks: tasks }
+        Self { vfs, client, clock, caught_up: Mutex::default(), usable_at: Mutex::default(), table, _tasks: tasks }
+    }
+
+    /// Returns `false` if the session has ended or been fenced. Reads its row once for each view.
+    pub fn is_usable(&self, view: &View) -> Result<bool, StoreError> {
+        let index = Some(view.applied_index());
+        if *self.usable_at.lock() != index {
+            if is_unusable(view, self.vfs.session_id())? {
+                return Ok(false);
+            }
+            *self.usable_at.lock() = index;
+        }
+        Ok(true)
     }
 
     /// Makes the node's local state current.

@@ -140,7 +140,7 @@ impl Connection {
                 false => None,
             };
             let connection = Arc::clone(self);
-            tasks.spawn("call", OnError::Log, async move {
+            let call = async move {
                 let header = rpc::accepted(request.xid, accept_stat_data::SUCCESS);
                 let blocked_calls = connection.server.refusals.blocked_calls();
                 let executing = connection.server.execute(&connection, request);
@@ -149,7 +149,14 @@ impl Connection {
                 if is_admitted && connection.server.refusals.blocked_calls() != blocked_calls {
                     Box::pin(connection.close_if_refused()).await;
                 }
-            });
+            };
+            // A client that waits for each reply gains nothing from a task, and most calls finish without waiting.
+            let is_alone = slots.available_permits() + 1 == CALLS_PER_CONNECTION && reader.stream.buffer().is_empty();
+            if is_alone && !is_large {
+                tasks.start("call", Box::pin(call))
+            } else {
+                tasks.spawn("call", OnError::Log, call)
+            }
         }
     }
 
