@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
@@ -140,7 +141,7 @@ impl Connection {
                 false => None,
             };
             let connection = Arc::clone(self);
-            let call = async move {
+            let mut call = Box::pin(async move {
                 let header = rpc::accepted(request.xid, accept_stat_data::SUCCESS);
                 let blocked_calls = connection.server.refusals.blocked_calls();
                 let executing = connection.server.execute(&connection, request);
@@ -149,13 +150,13 @@ impl Connection {
                 if is_admitted && connection.server.refusals.blocked_calls() != blocked_calls {
                     Box::pin(connection.close_if_refused()).await;
                 }
-            };
+            });
             // A client that waits for each reply gains nothing from a task, and most calls finish without waiting.
             let is_alone = slots.available_permits() + 1 == CALLS_PER_CONNECTION && reader.stream.buffer().is_empty();
-            if is_alone && !is_large {
-                tasks.start("call", Box::pin(call))
-            } else {
-                tasks.spawn("call", OnError::Log, call)
+            let is_answered =
+                is_alone && !is_large && call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+            if !is_answered {
+                tasks.spawn("call", OnError::Log, call);
             }
         }
     }
