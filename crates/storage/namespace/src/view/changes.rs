@@ -194,6 +194,10 @@ impl View {
             |at| Ok::<_, StoreError>(version::<Inodes>(&*self.rows, ReadPoint::At(at), &lin)?.map(|v| v.revision));
         let flags = ChangeFlags::from_bits(row.flags);
         let is_tombstone = flags.contains(ChangeFlags::REMOVED);
+        // A LIN is at most its creation revision, so this inode is younger than `base`. It is older than `to`, and still exists.
+        if lin.0 > base.0 && revision <= to && !is_tombstone {
+            return Ok(Some(Change { lin, flags: flags | ChangeFlags::CREATED }));
+        }
         // A LIN that a standby has created again has a row for each of its inodes.
         let is_own = |birth: Revision| row.recreated <= Some(birth) && (!is_tombstone || birth <= revision);
         let lifecycle = ChangeFlags::CREATED | ChangeFlags::REMOVED;
