@@ -20,9 +20,9 @@ impl<R> Cancellable<'_, R> {
 }
 
 impl<R: Rows> Rows for Cancellable<'_, R> {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
         self.poll()?;
-        self.rows.get(family, key)
+        self.rows.visit(family, key, visitor)
     }
 
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {

@@ -172,7 +172,7 @@ impl Transaction<'_> {
 
     /// Caches a result, unless the operation closed its own session.
     pub fn cache_result(&mut self, key: RequestKey, result: &OperationResult) -> Result<(), Failure> {
-        if self.row::<Sessions>(&key.session)?.is_some() {
+        if self.has_row::<Sessions>(&key.session)? {
             let result_key = CachedResultKey { session: key.session, sequence: key.sequence };
             self.put::<CachedResult>(&result_key, &CachedResultRow { result: result.clone() });
             if let Some(last) = self.last_results.get_mut(&key.session) {
@@ -210,11 +210,10 @@ impl Transaction<'_> {
 
     /// Deletes a range of cached results; at most [`WINDOW`] exist.
     fn delete_results(&mut self, session: SessionId, range: KeyRange) -> Result<(), Failure> {
-        let keys: Vec<_> =
-            self.rows::<CachedResult>(range).map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?;
-        for key in keys {
-            debug_assert_eq!(key.session, session, "the range is within the session");
-            self.delete::<CachedResult>(&key);
+        let keys = self.scan(Family::CachedResult, range).map(|row| row.map(|(key, _)| key));
+        for key in keys.collect::<Result<Vec<_>, _>>()? {
+            debug_assert!(key.starts_with(&session.encode()), "the range is within the session");
+            self.delete_raw(Family::CachedResult, key);
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::storage::digests::DigestCache;
 use crate::storage::link_hints::LinkHints;
-use crate::storage::read_ahead::ReadAhead;
+use crate::storage::read_ahead::{Loaded, ReadAhead};
 use crate::storage::record_cache::RecordCache;
 
 /// Memtable size per family. With `atomic_flush`, one full memtable flushes all families.
@@ -30,20 +30,35 @@ const MEMTABLES_BYTES: usize = 128 << 20;
 pub const CACHE_BYTES: usize = 128 << 20;
 /// Fraction of the `dentry` memtable used for its Bloom filter: about two bytes per name.
 const NAMES_BLOOM_RATIO: f64 = 0.02;
+/// The size of a table's blocks before compression. RocksDB's default of 4 KiB holds only a few inodes with inline content.
+const BLOCK_BYTES: usize = 16 << 10;
 /// Bounds memory and file descriptors.
 const OPEN_FILES_MAX: i32 = 1024;
 /// A read-only database is only scanned, one family at a time.
 const READ_ONLY_FILES_MAX: i32 = 64;
 
 pub type Pair = (Vec<u8>, Vec<u8>);
+type BorrowedPair<'a> = (&'a [u8], &'a [u8]);
 /// An iterator over the rows of one family.
 pub type Pairs<'a> = Box<dyn Iterator<Item = Result<Pair, StoreError>> + 'a>;
 
 /// Raw read access to a database, a snapshot of it, or a transaction.
 pub trait Rows {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
+    /// Passes a row's value to `visitor` without copying it, if the row exists. The visitor must not read other rows.
+    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError>;
     /// Iterates over a range in either direction.
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_>;
+
+    /// Looks up a row, and returns what `parse` makes of its value.
+    fn get_with<T>(&self, family: Family, key: &[u8], parse: impl Fn(&[u8]) -> T) -> Result<Option<T>, StoreError> {
+        let mut parsed = None;
+        self.visit(family, key, &mut |value| parsed = Some(parse(value)))?;
+        Ok(parsed)
+    }
+
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        self.get_with(family, key, <[u8]>::to_vec)
+    }
 
     /// Iterates over a range in ascending key order.
     fn scan(&self, family: Family, range: KeyRange) -> Pairs<'_> {
@@ -253,8 +268,10 @@ impl ForeignStore {
 }
 
 impl Rows for Database {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.db.get_cf(self.family(family), key).map_err(|cause| self.error("reading a row", cause))
+    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
+        let value = self.db.get_pinned_cf(self.family(family), key);
+        value.map_err(|cause| self.error("reading a row", cause))?.as_deref().into_iter().for_each(visitor);
+        Ok(())
     }
 
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
@@ -300,9 +317,19 @@ impl DbSnapshot {
         Self { snapshot: Arc::clone(&self.snapshot), ahead: ReadAhead::new(lins), records: Arc::clone(&self.records) }
     }
 
-    /// See [`ReadAhead::rows_from`].
-    fn rows_ahead(&self, family: Family, start: &[u8]) -> Option<(&[Pair], &[u8])> {
-        self.ahead.rows_from(family, start, |range| self.walk_stored(family, range, Direction::Forward))
+    /// See [`ReadAhead::run_of`].
+    fn rows_ahead(&self, family: Family, key: &[u8]) -> Option<&Loaded> {
+        self.ahead.run_of(family, key, |range, visitor| {
+            self.snapshot.borrow_owner().lookups.fetch_add(1, Relaxed);
+            let mut cursor = self.walk_uncounted(family, range, Direction::Forward);
+            while let Some((key, value)) = cursor.step()? {
+                self.rows_read(family).fetch_add(1, Relaxed);
+                if visitor(key, value).is_break() {
+                    break;
+                }
+            }
+            Ok(())
+        })
     }
 
     fn walk_stored(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
@@ -321,12 +348,7 @@ impl DbSnapshot {
     }
 
     /// Like [`Rows::walk`], but does not count the rows as read.
-    pub fn walk_uncounted(
-        &self,
-        family: Family,
-        range: KeyRange,
-        direction: Direction,
-    ) -> impl Iterator<Item = Result<Pair, StoreError>> {
+    pub fn walk_uncounted(&self, family: Family, range: KeyRange, direction: Direction) -> Cursor<'_> {
         let database = self.snapshot.borrow_owner();
         let iterator = self.snapshot.borrow_dependent().raw_iterator_cf_opt(database.family(family), bounded(range));
         Cursor::start(iterator, direction, database)
@@ -346,25 +368,24 @@ impl DbSnapshot {
 }
 
 impl Rows for DbSnapshot {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        if let Some((rows, loaded_end)) = self.rows_ahead(family, key)
-            && key < loaded_end
-        {
-            return Ok(rows.first().filter(|(found, _)| found == key).map(|(_, value)| value.clone()));
+    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
+        if let Some(loaded) = self.rows_ahead(family, key).filter(|loaded| key < loaded.end()) {
+            loaded.get(key).into_iter().for_each(visitor);
+            return Ok(());
         }
         self.rows_read(family).fetch_add(1, Relaxed);
         let database = self.snapshot.borrow_owner();
         database.lookups.fetch_add(1, Relaxed);
-        let value = self.snapshot.borrow_dependent().get_cf(database.family(family), key);
-        value.map_err(|cause| database.error("reading a row", cause))
+        let value = self.snapshot.borrow_dependent().get_pinned_cf(database.family(family), key);
+        value.map_err(|cause| database.error("reading a row", cause))?.as_deref().into_iter().for_each(visitor);
+        Ok(())
     }
 
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
         if let Some(end) = &range.end
-            && let Some((rows, loaded_end)) = self.rows_ahead(family, &range.start)
-            && end.as_slice() <= loaded_end
+            && let Some(loaded) = self.rows_ahead(family, &range.start).filter(|loaded| end.as_slice() <= loaded.end())
         {
-            let rows = rows.iter().take(rows.partition_point(|(key, _)| key < end)).cloned().map(Ok);
+            let rows = loaded.between(&range.start, end).map(Ok);
             return match direction {
                 Direction::Forward => Box::new(rows),
                 Direction::Reverse => Box::new(rows.rev()),
@@ -379,7 +400,7 @@ impl Rows for DbSnapshot {
 }
 
 /// An iterator over one key range.
-struct Cursor<'a> {
+pub struct Cursor<'a> {
     iterator: DBRawIterator<'a>,
     direction: Direction,
     database: &'a Database,
@@ -396,12 +417,9 @@ impl<'a> Cursor<'a> {
         }
         Self { iterator, direction, database, yielded: false }
     }
-}
 
-impl Iterator for Cursor<'_> {
-    type Item = Result<Pair, StoreError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
+    /// Returns the next key and value without copying them.
+    fn step(&mut self) -> Result<Option<BorrowedPair<'_>>, StoreError> {
         // Advance lazily: a step skips all tombstones up to the next live row, which can be expensive.
         if self.yielded {
             match self.direction {
@@ -411,10 +429,18 @@ impl Iterator for Cursor<'_> {
         }
         self.yielded = true;
         match self.iterator.item() {
-            Some((key, value)) => Some(Ok((key.to_vec(), value.to_vec()))),
+            Some(row) => Ok(Some(row)),
             // An invalid iterator is either exhausted or has failed.
-            None => self.iterator.status().err().map(|cause| Err(self.database.error("scanning rows", cause))),
+            None => self.iterator.status().map(|()| None).map_err(|cause| self.database.error("scanning rows", cause)),
         }
+    }
+}
+
+impl Iterator for Cursor<'_> {
+    type Item = Result<Pair, StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.step().map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec()))).transpose()
     }
 }
 
@@ -430,6 +456,7 @@ fn bounded(range: KeyRange) -> ReadOptions {
 fn family_options(cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
+    table.set_block_size(BLOCK_BYTES);
     table.set_bloom_filter(10.0, false);
     table.set_format_version(5);
     // Whole indexes and filters would stay in memory, and grow with the data. Their partitions are cached like other

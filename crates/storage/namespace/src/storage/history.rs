@@ -44,8 +44,7 @@ pub fn version<T: Versioned>(
     key: &T::Key,
 ) -> Result<Option<Version<T>>, StoreError> {
     let key = key.encode();
-    let head = rows.get(T::FAMILY, &key)?;
-    let head: Option<Version<T>> = head.map(|value| decode_row(T::FAMILY, &key, &value)).transpose()?;
+    let head = rows.get_with(T::FAMILY, &key, |value| decode_row::<Version<T>>(T::FAMILY, &key, value))?.transpose()?;
     let ReadPoint::At(at) = point else { return Ok(head) };
     if let Some(head) = head.filter(|head| head.revision <= at) {
         return Ok(Some(head));

@@ -14,6 +14,7 @@ pub mod digests;
 pub mod event_cache;
 mod gaps;
 pub mod genesis;
+pub mod hasher;
 pub mod history;
 pub mod inode;
 mod link_hints;

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
 use std::ops::Bound;
 
-use blake3::Hasher;
 use rocksdb::WriteBatch;
 
 use crate::error::StoreError;
@@ -17,10 +16,13 @@ use crate::schema::family::Family;
 use crate::schema::keys::{KeyRange, next_key};
 use crate::storage::cache::RowCache;
 use crate::storage::database::{Database, Direction, Pair, Pairs, Rows, hit_tombstone_limit};
+use crate::storage::hasher::RowHasher;
 use crate::storage::link_hints::LinkHints;
 
 /// Consecutive deleted rows that an iterator skips before it consults the tombstone cache.
 const SKIPPED_MAX: u64 = 256;
+/// What a write batch needs for a record besides its key and value, including a share of the batch's header.
+const BATCH_RECORD_BYTES: usize = 16;
 
 /// A written value, or `None` for a deletion.
 type Value = Option<Vec<u8>>;
@@ -64,6 +66,12 @@ impl Written {
         put_before.map(Some).or(was_deleted.then_some(None))
     }
 
+    /// Returns about how many bytes these writes take in a write batch.
+    fn batch_bytes(&self) -> usize {
+        let lengths = self.put.iter().map(|(key, value)| key.len() + value.len());
+        lengths.chain(self.deleted.iter().map(Vec::len)).map(|length| length + BATCH_RECORD_BYTES).sum()
+    }
+
     fn forget(&mut self, key: &[u8]) {
         self.put.remove(key);
         self.deleted.remove(key);
@@ -96,10 +104,10 @@ impl<'a> Overlay<'a> {
     }
 
     /// Commits the staged writes and hashes them in order.
-    pub fn commit(&mut self, hasher: &mut Hasher) {
+    pub fn commit(&mut self, hasher: &mut RowHasher) {
         for Staged { family, key, .. } in self.staged.drain(..) {
             let value = self.written.get(&family).and_then(|written| written.put.get(&key));
-            hash_row(hasher, family, &key, value.map(Vec::as_slice));
+            hasher.add(family, &key, value.map(Vec::as_slice));
         }
     }
 
@@ -111,7 +119,7 @@ impl<'a> Overlay<'a> {
     /// Returns the committed writes as a batch, and the cache as it will be once that is written.
     pub fn into_batch(self) -> (RowCache, WriteBatch) {
         let mut cache = self.cache.into_inner();
-        let mut batch = WriteBatch::default();
+        let mut batch = WriteBatch::with_capacity_bytes(self.written.values().map(Written::batch_bytes).sum());
         for (family, Written { put, deleted }) in self.written {
             let handle = self.base.family(family);
             for (key, value) in put {
@@ -127,32 +135,26 @@ impl<'a> Overlay<'a> {
     }
 }
 
-/// Hashes a row or a deletion with an unambiguous encoding.
-pub fn hash_row(hasher: &mut Hasher, family: Family, key: &[u8], value: Option<&[u8]>) {
-    hasher.update(&[family.tag(), u8::from(value.is_some())]);
-    for bytes in [key, value.unwrap_or_default()] {
-        hasher.update(&u64::try_from(bytes.len()).unwrap_or(u64::MAX).to_be_bytes());
-        hasher.update(bytes);
-    }
-}
-
 impl Rows for Overlay<'_> {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
         if let Some(written) = self.written.get(&family) {
             if let Some(value) = written.put.get(key) {
-                return Ok(Some(value.clone()));
+                visitor(value);
+                return Ok(());
             }
             if written.deleted.contains(key) {
-                return Ok(None);
+                return Ok(());
             }
         }
         let mut cache = self.cache.borrow_mut();
-        if let Some(value) = cache.get(family, key) {
-            return Ok(value.clone());
+        if let Some(cached) = cache.get(family, key) {
+            cached.into_iter().for_each(visitor);
+            return Ok(());
         }
-        let value = self.base.get(family, key)?;
-        cache.fill(family, key, value.as_deref());
-        Ok(value)
+        let found = self.base.get(family, key)?;
+        found.as_deref().into_iter().for_each(visitor);
+        cache.fill(family, key, found);
+        Ok(())
     }
 
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {
@@ -342,7 +344,7 @@ mod tests {
             below.write(FAMILY, vec![key], Some(vec![key, 0]));
             expected.insert(vec![key], vec![key, 0]);
         }
-        below.commit(&mut Hasher::new());
+        below.commit(&mut RowHasher::default());
         database.write(below.into_batch().1).unwrap();
 
         let mut overlay = Overlay::new(&database, RowCache::default());
@@ -356,7 +358,7 @@ mod tests {
             };
         }
         assert_matches(&overlay, &expected);
-        overlay.commit(&mut Hasher::new());
+        overlay.commit(&mut RowHasher::default());
         for key in 0..10 {
             overlay.write(FAMILY, vec![key], (key % 2 == 0).then(|| vec![9]));
             overlay.write(FAMILY, vec![key], (key % 3 == 0).then(|| vec![9]));
@@ -412,7 +414,7 @@ mod tests {
                 if seed.below(3) == 0 {
                     overlay.rollback();
                 } else {
-                    overlay.commit(&mut Hasher::new());
+                    overlay.commit(&mut RowHasher::default());
                     expected = changed;
                 }
                 assert_range_matches(&overlay, &expected, [seed.below(KEYS), seed.below(KEYS)]);
@@ -451,7 +453,7 @@ mod tests {
             for number in 0..10_000 {
                 overlay.write(FAMILY, key(number), value.clone());
             }
-            overlay.commit(&mut Hasher::new());
+            overlay.commit(&mut RowHasher::default());
             overlay
         };
         database.write(write_all(Some(vec![1])).into_batch().1).unwrap();

@@ -12,8 +12,12 @@ pub trait Read: Rows {
     /// Looks up one row.
     fn row<T: Table>(&self, key: &T::Key) -> Result<Option<T::Row>, StoreError> {
         let key = key.encode();
-        let value = self.get(T::FAMILY, &key)?;
-        value.map(|value| decode_row(T::FAMILY, &key, &value)).transpose()
+        self.get_with(T::FAMILY, &key, |value| decode_row(T::FAMILY, &key, value))?.transpose()
+    }
+
+    /// Returns whether a row exists, without decoding it.
+    fn has_row<T: Table>(&self, key: &T::Key) -> Result<bool, StoreError> {
+        Ok(self.get_with(T::FAMILY, &key.encode(), |_| ())?.is_some())
     }
 
     /// Iterates over a key range.

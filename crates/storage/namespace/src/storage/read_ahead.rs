@@ -4,15 +4,16 @@
 //! read within such a *run* of LINs loads the family's rows for the whole run with one iterator. Later reads are answered from
 //! memory. The rows come from an immutable snapshot, so read-ahead never changes a result.
 
-use std::ops::RangeInclusive;
+use std::ops::{ControlFlow, Range, RangeInclusive};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use types::Lin;
 
+use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange};
-use crate::storage::database::{Pair, Pairs};
+use crate::storage::database::Pair;
 
 /// The families that describe an inode, in keys that begin with its LIN.
 const FAMILIES: [Family; 9] = [
@@ -51,10 +52,24 @@ struct Run {
 }
 
 /// All rows of a family from the start of a run up to, but excluding, `end`.
-struct Loaded {
-    rows: Vec<Pair>,
+#[derive(Default)]
+pub struct Loaded {
+    /// In ascending order of keys.
+    rows: Vec<Row>,
+    /// Kept apart from the values, so that a search touches few cache lines.
+    keys: Vec<u8>,
+    values: Vec<u8>,
     end: Vec<u8>,
 }
+
+/// Where a row is in the buffers of [`Loaded`].
+struct Row {
+    key: Range<usize>,
+    value: Range<usize>,
+}
+
+/// Receives the keys and values of a scan, and can end it.
+type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
 impl ReadAhead {
     pub fn new(mut lins: Vec<Lin>) -> Self {
@@ -69,35 +84,72 @@ impl ReadAhead {
         Self { runs: runs.collect(), bytes: AtomicUsize::new(0) }
     }
 
-    /// Returns the loaded rows from the key `start` on, and the key below which they are complete. Loads them with `scan` if
-    /// necessary. Returns `None` if `start` is in no run.
-    pub fn rows_from<'a>(
+    /// Returns a family's rows for the run that contains `key`, if there is one. Loads them with `scan` if necessary.
+    pub fn run_of(
         &self,
         family: Family,
-        start: &[u8],
-        scan: impl FnOnce(KeyRange) -> Pairs<'a>,
-    ) -> Option<(&[Pair], &[u8])> {
-        let lin = Lin(u64::from_be_bytes(*start.first_chunk()?));
+        key: &[u8],
+        scan: impl FnOnce(KeyRange, Visitor<'_>) -> Result<(), StoreError>,
+    ) -> Option<&Loaded> {
+        let lin = Lin(u64::from_be_bytes(*key.first_chunk()?));
         let position = self.runs.partition_point(|run| *run.lins.end() < lin);
         let run = self.runs.get(position).filter(|run| run.lins.contains(&lin))?;
         let slot = run.loaded.get(FAMILIES.iter().position(|known| *known == family)?)?;
-        let Loaded { rows, end } = slot.get_or_init(|| self.load(run, scan));
-        let first = rows.partition_point(|(key, _)| key.as_slice() < start);
-        Some((rows.get(first..)?, end.as_slice()))
+        Some(slot.get_or_init(|| self.load(run, scan)))
     }
 
-    fn load<'a>(&self, run: &Run, scan: impl FnOnce(KeyRange) -> Pairs<'a>) -> Loaded {
+    fn load(&self, run: &Run, scan: impl FnOnce(KeyRange, Visitor<'_>) -> Result<(), StoreError>) -> Loaded {
         let end = Lin(run.lins.end().0.saturating_add(1)).encode();
-        let mut rows = Vec::new();
-        for row in scan(KeyRange { start: run.lins.start().encode(), end: Some(end.clone()) }) {
-            // The error may concern another inode. If not, the direct read reports it.
-            let Ok((key, value)) = row else { return Loaded { rows: Vec::new(), end: Vec::new() } };
-            let bytes = self.bytes.fetch_add(size_of::<Pair>() + key.len() + value.len(), Relaxed);
-            if bytes >= BYTES_MAX || rows.len() >= run.inodes * ROWS_PER_INODE_MAX {
-                return Loaded { rows, end: key };
+        let mut loaded = Loaded { end: end.clone(), ..Loaded::default() };
+        let scanned = scan(KeyRange { start: run.lins.start().encode(), end: Some(end) }, &mut |key, value| {
+            let bytes = self.bytes.fetch_add(size_of::<Row>() + key.len() + value.len(), Relaxed);
+            if bytes >= BYTES_MAX || loaded.rows.len() >= run.inodes * ROWS_PER_INODE_MAX {
+                loaded.end = key.to_vec();
+                return ControlFlow::Break(());
             }
-            rows.push((key, value));
-        }
-        Loaded { rows, end }
+            loaded.rows.push(Row { key: append(&mut loaded.keys, key), value: append(&mut loaded.values, value) });
+            ControlFlow::Continue(())
+        });
+        // An error may concern another inode. If not, the direct read reports it.
+        if scanned.is_ok() { loaded } else { Loaded::default() }
     }
+}
+
+impl Loaded {
+    /// Returns the key below which the rows are complete.
+    pub fn end(&self) -> &[u8] {
+        &self.end
+    }
+
+    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        self.rows.get(self.position(key)).filter(|row| self.key(row) == key).map(|row| self.value(row))
+    }
+
+    /// Returns the rows from `start` up to, but excluding, `end`.
+    pub fn between(&self, start: &[u8], end: &[u8]) -> impl DoubleEndedIterator<Item = Pair> + use<'_> {
+        let rows = self.rows.get(self.position(start)..).unwrap_or_default();
+        // Most ranges cover one inode, so a binary search would take longer.
+        let count = rows.iter().take_while(|row| self.key(row) < end).count();
+        rows.iter().take(count).map(|row| (self.key(row).to_vec(), self.value(row).to_vec()))
+    }
+
+    /// Returns the index of the first row that is not below `key`.
+    fn position(&self, key: &[u8]) -> usize {
+        self.rows.partition_point(|row| self.key(row) < key)
+    }
+
+    fn key(&self, row: &Row) -> &[u8] {
+        self.keys.get(row.key.clone()).expect("the key was appended")
+    }
+
+    fn value(&self, row: &Row) -> &[u8] {
+        self.values.get(row.value.clone()).expect("the value was appended")
+    }
+}
+
+/// Returns where the bytes are in the buffer.
+fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Range<usize> {
+    let start = buffer.len();
+    buffer.extend_from_slice(bytes);
+    start..buffer.len()
 }

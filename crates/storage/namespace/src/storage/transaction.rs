@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use blake3::Hasher;
 use rocksdb::WriteBatch;
 use types::{Account, Lin, OperationError, Quantity, Revision, SessionId, SnapshotId, SnapshotState, Timestamp};
 
@@ -20,6 +19,7 @@ use crate::storage::budget::{Budget, ROWS_MAX};
 use crate::storage::cache::RowCache;
 use crate::storage::database::{Database, Direction, Pairs, Rows};
 use crate::storage::event_cache::EventCache;
+use crate::storage::hasher::RowHasher;
 use crate::storage::history::history_key;
 use crate::storage::link_hints::LinkHints;
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
@@ -121,7 +121,7 @@ pub struct Transaction<'a> {
     /// Whether there is a pool besides the default one and its shards, if known. Every new block asks.
     pub several_pools: Option<bool>,
     pub event_cache: EventCache,
-    hasher: Hasher,
+    hasher: RowHasher,
 }
 
 impl<'a> Transaction<'a> {
@@ -158,7 +158,7 @@ impl<'a> Transaction<'a> {
             parents: BTreeMap::new(),
             several_pools: None,
             event_cache,
-            hasher: Hasher::new(),
+            hasher: RowHasher::default(),
         }
     }
 
@@ -242,8 +242,8 @@ impl<'a> Transaction<'a> {
 
     /// Ends a log entry and chains the hash of its writes into the state digest.
     pub fn end_entry(&mut self) {
-        let writes = std::mem::take(&mut self.hasher).finalize();
-        let chained = [&self.progress.digest[..], writes.as_bytes()].concat();
+        let writes = self.hasher.finish();
+        let chained = [&self.progress.digest[..], &writes].concat();
         self.progress.digest = *blake3::hash(&chained).as_bytes();
         self.set_budget(Budget::default());
         self.parents.clear();
@@ -311,13 +311,12 @@ impl<'a> Transaction<'a> {
     fn retire<T: Versioned>(&mut self, key: &[u8], death: Revision) -> Result<Retired, StoreError> {
         let newest = self.live_snapshots()?.iter().rev().find(|snapshot| snapshot.0 < death.0).copied();
         let Some(newest) = newest else { return Ok(Retired::Gone) };
-        let Some(value) = self.overlay.get(T::FAMILY, key)? else { return Ok(Retired::Gone) };
-        let corrupt = |reason| StoreError::corrupt(T::FAMILY.name(), key, reason);
-        let (birth, row) = revision_and_rest(&value).map_err(corrupt)?;
-        if birth.0 > newest.0 {
-            return Ok(Retired::Gone);
-        }
-        let old = with_revision(death, row);
+        let seen = self.overlay.get_with(T::FAMILY, key, |value| {
+            let (birth, row) = revision_and_rest(value)?;
+            Ok((birth.0 <= newest.0).then(|| (birth, with_revision(death, row))))
+        })?;
+        let corrupt = |reason: String| StoreError::corrupt(T::FAMILY.name(), key, reason);
+        let Some((birth, old)) = seen.transpose().map_err(corrupt)?.flatten() else { return Ok(Retired::Gone) };
         self.write(T::HISTORY, history_key(key, birth), Some(old));
         self.put_dead(DeadKey { snapshot: newest, family: T::HISTORY, key: key.to_vec(), birth });
         Ok(Retired::Kept)
@@ -425,8 +424,8 @@ pub enum Retired {
 }
 
 impl Rows for Transaction<'_> {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.overlay.get(family, key)
+    fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
+        self.overlay.visit(family, key, visitor)
     }
 
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_> {

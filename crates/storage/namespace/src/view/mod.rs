@@ -56,9 +56,9 @@ use crate::schema::rows::{ProgressRow, Usage};
 use crate::schema::tables::Snapshots;
 use crate::schema::time::TimeJump;
 use crate::storage::database::{Database, DbSnapshot, Rows as _};
+use crate::storage::hasher::RowHasher;
 use crate::storage::history::ReadPoint;
 use crate::storage::meta;
-use crate::storage::overlay::hash_row;
 use crate::storage::read::Read as _;
 
 /// An immutable view of the store, at the head or at a snapshot.
@@ -231,13 +231,13 @@ impl View {
 
     /// Returns a hash of all rows, which is equal on all nodes at the same log index. Reads every row.
     pub fn dump_digest(&self) -> Result<[u8; 32], StoreError> {
-        let mut hasher = blake3::Hasher::new();
+        let mut hasher = RowHasher::default();
         for family in Family::ALL {
             for row in self.rows.scan(family, KeyRange::all()) {
                 let (key, value) = row?;
-                hash_row(&mut hasher, family, &key, Some(&value));
+                hasher.add(family, &key, Some(&value));
             }
         }
-        Ok(*hasher.finalize().as_bytes())
+        Ok(hasher.finish())
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! All rows are identical on nodes at the same log index. Only the row that records the last check is excluded.
 
-use blake3::Hasher;
 use bytes::Bytes;
 
 use super::View;
@@ -11,8 +10,8 @@ use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::schema::rows::LastConsistencyCheck;
 use crate::storage::database::{Direction, Pair};
+use crate::storage::hasher::RowHasher;
 use crate::storage::meta::{self, CONSISTENCY_CHECK_KEY};
-use crate::storage::overlay::hash_row;
 
 /// Rows per scan: a few milliseconds of work. At six scans a minute, ten million rows take three hours.
 const ROWS_MAX: u64 = 10_000;
@@ -33,7 +32,7 @@ pub struct Scan {
 impl View {
     /// Hashes a bounded number of rows. `from` is a family tag followed by a key, or empty for the first row.
     pub fn scan(&self, from: &[u8]) -> Result<Scan, StoreError> {
-        let mut hasher = Hasher::new();
+        let mut hasher = RowHasher::default();
         let mut rows = 0;
         let mut bytes = 0;
         let mut next = Bytes::new();
@@ -42,7 +41,7 @@ impl View {
             if family == Family::Meta && key == CONSISTENCY_CHECK_KEY {
                 continue;
             }
-            hash_row(&mut hasher, family, &key, Some(&value));
+            hasher.add(family, &key, Some(&value));
             rows += 1;
             bytes += key.len() + value.len();
             if rows == ROWS_MAX || bytes >= BYTES_MAX {
@@ -51,7 +50,7 @@ impl View {
                 break;
             }
         }
-        Ok(Scan { digest: *hasher.finalize().as_bytes(), rows, next })
+        Ok(Scan { digest: hasher.finish(), rows, next })
     }
 
     /// Returns the most recently requested consistency check.
