@@ -399,7 +399,9 @@ impl ObjectWriter {
             None => self.reserve(),
         };
         let bundle = self.bundle_of(codec);
-        bundle.slot = Some(number);
+        if bundle.slot.replace(number).is_none() {
+            bundle.bytes.reserve(length_max);
+        }
         let offset = u32::try_from(bundle.bytes.len()).expect("a bundle is at most 8 MiB");
         bundle.bytes.extend_from_slice(member);
         (number, offset)

@@ -7,7 +7,7 @@
 //! (docs/protocols/protection-repository.md#resumed-backups).
 //!
 //! Memory use does not grow with the number of objects. If all objects can be open together they are merged directly,
-//! one table at a time, holding one page and a read-ahead buffer per footer, one row group and one encoded run.
+//! one table at a time, holding one page and a read-ahead buffer per footer, two row groups and one encoded run.
 //! Otherwise they are merged in batches into temporary files ([`spool`]), in as many passes as needed. A crash leaves
 //! only unreferenced runs, and temporary files that the next merge in that directory removes.
 
@@ -16,6 +16,7 @@ mod spool;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use futures::future::try_join;
 use runtime::{Files, Seed};
 use site::Site;
 use types::{Epoch, ObjectReport, RepositoryId};
@@ -34,6 +35,8 @@ use crate::{CommitTotals, RepoError, WriterKeys, mirror};
 const FOOTER_READ_AHEAD: u64 = 512 << 10;
 /// Finished runs are buffered up to this many bytes, so that small ones are uploaded concurrently.
 const PENDING_LENGTH_MAX: usize = 16 << 20;
+/// Bytes of rows that are merged ahead of the encoder.
+const MERGED_AHEAD_LENGTH_MAX: usize = 4 << 20;
 /// Minimum merge fan-in, regardless of page size. With fewer inputs a pass would make no progress.
 const FAN_IN_MIN: usize = 2;
 
@@ -242,6 +245,20 @@ async fn open(
     try_all(opened.collect()).await
 }
 
+/// Returns the next `rows_max` rows, or fewer if they are large or the last.
+async fn next_rows<R: Row>(merge: &mut RowMerge<R>, rows_max: usize) -> Result<Vec<R>, RepoError> {
+    let mut rows = Vec::new();
+    let mut length = 0;
+    while let Some(row) = merge.next_deduplicated().await? {
+        length += row.memory_size();
+        rows.push(row);
+        if rows.len() >= rows_max || length >= MERGED_AHEAD_LENGTH_MAX {
+            break;
+        }
+    }
+    Ok(rows)
+}
+
 impl OpenObject {
     fn largest_page(&self) -> u64 {
         self.directory.pages.iter().map(|page| u64::from(page.plain_length)).max().unwrap_or(0)
@@ -293,13 +310,23 @@ impl EpochMerge<'_> {
         let keys = self.context.keys;
         let seed = self.context.seed;
         let mut runs = RunWriter::new(self.writer, self.level, keys, seed, self.options.runs);
-        while let Some(row) = merge.next_deduplicated().await? {
-            if let Some(run) = runs.push(row).await? {
-                self.put(run).await?;
-            }
+        let rows_max = self.options.runs.rows_per_group;
+        let mut rows = next_rows(&mut merge, rows_max).await?;
+        while !rows.is_empty() {
+            // The next rows are merged while another thread encodes these.
+            rows = try_join(self.write_rows(&mut runs, rows), next_rows(&mut merge, rows_max)).await?.1;
         }
         if let Some(run) = runs.finish().await? {
             self.put(run).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_rows<R: Row>(&mut self, runs: &mut RunWriter<'_, R>, rows: Vec<R>) -> Result<(), RepoError> {
+        for row in rows {
+            if let Some(run) = runs.push(row).await? {
+                self.put(run).await?;
+            }
         }
         Ok(())
     }
