@@ -1,6 +1,6 @@
 //! Operation cost, measured in rows scanned, must be proportional to the change and not to earlier activity.
 
-use namespace::{Need, SeekResult, View};
+use namespace::{ChangeFlags, Family, Need, SeekResult, View};
 use types::{
     AttributeChanges, BLOCK_LENGTH_MAX, Blocklist, Change, Clearing, Condition, Content, Credentials, FileKind, Lin,
     Operation, Outcome, RecordUpdate, RenameMode, Seek, SessionId, Subject,
@@ -204,4 +204,17 @@ fn path_of_a_new_file_needs_no_scan_until_it_has_another_name() {
     assert!(is_in(&fixture.view(), second) && !is_in(&before, second));
     fixture.remove(first, "file").unwrap();
     assert_eq!([first, second].map(|root| is_in(&fixture.view(), root)), [false, true]);
+}
+
+#[test]
+fn diff_lists_new_files_without_reading_their_inodes() {
+    let (mut fixture, _) = Fixture::with_pool();
+    let base = fixture.snapshot("base");
+    let files = ["a", "b", "c"].map(|name| fixture.file(Lin::ROOT, name));
+    let view = fixture.view();
+    view.take_rows_read(Family::Inode);
+    let changes = view.changed_after(base.id, None, 10).unwrap().changes;
+    let created = changes.iter().filter(|change| change.flags.contains(ChangeFlags::CREATED));
+    assert_eq!(Vec::from_iter(created.map(|change| change.lin)), files);
+    assert_eq!(view.take_rows_read(Family::Inode), 2, "only their directory is read, before and after");
 }
