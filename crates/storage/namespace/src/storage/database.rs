@@ -30,8 +30,6 @@ const MEMTABLES_BYTES: usize = 128 << 20;
 pub const CACHE_BYTES: usize = 128 << 20;
 /// Fraction of the `dentry` memtable used for its Bloom filter: about two bytes per name.
 const NAMES_BLOOM_RATIO: f64 = 0.02;
-/// The size of a table's blocks before compression. RocksDB's default of 4 KiB holds only a few inodes with inline content.
-const BLOCK_BYTES: usize = 16 << 10;
 /// Bounds memory and file descriptors.
 const OPEN_FILES_MAX: i32 = 1024;
 /// A read-only database is only scanned, one family at a time.
@@ -456,7 +454,6 @@ fn bounded(range: KeyRange) -> ReadOptions {
 fn family_options(cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
-    table.set_block_size(BLOCK_BYTES);
     table.set_bloom_filter(10.0, false);
     table.set_format_version(5);
     // Whole indexes and filters would stay in memory, and grow with the data. Their partitions are cached like other
