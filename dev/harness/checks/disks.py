@@ -55,7 +55,9 @@ class Filler:
         volumes = [self.cluster.node(host) / "volume" for host in self.cluster.daemons]
         for volume in volumes:
             resize(volume, shutil.disk_usage(volume).used + (RESERVE_MIB + ROOM_MIB) * MIB)
-        paths = self.write_until_full(len(volumes) * ROOM_MIB // FILLER_MIB)
+        # A nearly full volume frees its garbage, so it can accept much more than ROOM_MIB.
+        capacity_mib = sum(shutil.disk_usage(volume).total for volume in volumes) // MIB
+        paths = self.write_until_full(capacity_mib // FILLER_MIB)
         self.check_full(volumes, len(paths) * FILLER_MIB)
         self.problems += self.check(paths)
         # The last files were written into the least room.
