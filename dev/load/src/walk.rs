@@ -4,9 +4,8 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
-use blake3::Hasher;
-use client::{Client, Parts};
+use anyhow::{Result, bail};
+use client::{Client, Inode, Parts};
 use runtime::Tasks;
 use serde::Serialize;
 use types::{FileKind, Lin, SnapshotId};
@@ -22,7 +21,7 @@ pub struct Summary {
     pub digest: String,
 }
 
-/// Pins a snapshot and walks it on each node. Fails if the nodes differ.
+/// Pins a snapshot and walks it on each node. Fails with the first entry in which the nodes differ.
 pub async fn walk(sockets: &[PathBuf], snapshot: SnapshotId, tasks: &Tasks) -> Result<Summary> {
     let session = connect(sockets.iter(), tasks).await?.open_session("walk of a snapshot").await?;
     session.pin_snapshot(snapshot, "walk of a snapshot").await?;
@@ -32,24 +31,26 @@ pub async fn walk(sockets: &[PathBuf], snapshot: SnapshotId, tasks: &Tasks) -> R
 }
 
 async fn walk_all(sockets: &[PathBuf], snapshot: SnapshotId, tasks: &Tasks) -> Result<Summary> {
-    let mut walks = Vec::with_capacity(sockets.len());
-    for socket in sockets {
-        let client = connect([socket].into_iter(), tasks).await?;
-        walks.push((socket, walk_through(&client, snapshot).await?));
+    let Some((first, others)) = sockets.split_first() else { bail!("no nodes given") };
+    let walk_node = async |socket| walk_through(&connect([socket].into_iter(), tasks).await?, snapshot).await;
+    let expected = walk_node(first).await?;
+    for other in others {
+        let found = walk_node(other).await?;
+        let count = expected.len().max(found.len());
+        if let Some(index) = (0..count).find(|&index| expected.get(index) != found.get(index)) {
+            let show = |socket: &PathBuf, lines: &[String]| {
+                format!("{}: {}", socket.display(), lines.get(index).map_or("no further entry", String::as_str))
+            };
+            bail!("the states differ at snapshot {snapshot}:\n{}\n{}", show(first, &expected), show(other, &found));
+        }
     }
-    let first = walks.pop();
-    let Some((first_socket, first)) = first else { anyhow::bail!("no nodes given") };
-    for (socket, walked) in walks {
-        let one = socket.display();
-        let other = first_socket.display();
-        ensure!(walked == first, "the states differ at snapshot {snapshot}: {one} {walked:?}, {other} {first:?}");
-    }
-    Ok(first)
+    let digest = blake3::hash(expected.join("\n").as_bytes()).to_hex().to_string();
+    Ok(Summary { inodes: expected.len() as u64 + 1, digest })
 }
 
-async fn walk_through(client: &Client, snapshot: SnapshotId) -> Result<Summary> {
-    let mut hasher = Hasher::new();
-    let mut inodes = 1;
+/// Returns one line for each directory entry, with its inode.
+async fn walk_through(client: &Client, snapshot: SnapshotId) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
     let mut directories = vec![Lin::ROOT];
     while let Some(directory) = directories.pop() {
         let mut after = None;
@@ -59,9 +60,10 @@ async fn walk_through(client: &Client, snapshot: SnapshotId) -> Result<Summary> 
             let parts = Parts { xattrs: true, content: true };
             let described = client.describe_all(&lins, parts, Some(snapshot)).await?;
             for (entry, inode) in entries.iter().zip(described) {
-                // The `Debug` format suffices, because hashes are only compared within one run.
-                hasher.update(format!("{directory} {entry:?} {:?}\n", inode?).as_bytes());
-                inodes += 1;
+                // The last access is not part of a snapshot. A node may record an earlier read between two walks.
+                let inode = Inode { last_access: None, ..inode? };
+                // The `Debug` format suffices, because lines are only compared within one run.
+                lines.push(format!("{directory} {entry:?} {inode:?}"));
                 if entry.kind == FileKind::Directory {
                     directories.push(entry.lin);
                 }
@@ -72,5 +74,5 @@ async fn walk_through(client: &Client, snapshot: SnapshotId) -> Result<Summary> 
             }
         }
     }
-    Ok(Summary { inodes, digest: hasher.finalize().to_hex().to_string() })
+    Ok(lines)
 }
