@@ -271,10 +271,8 @@ impl Configuration {
     }
 
     fn of(view: &View, job: &Job) -> Result<Self, Failure> {
-        let (quotas, quotas_left_out) = quotas(view)?;
-        let (records, records_left_out) = records(view)?;
-        let mut policies = view.policies()?;
-        let policy = policies.iter_mut().find(|policy| policy.id == job.policy);
+        let mut configuration = Self::current(view)?;
+        let policy = configuration.policies.iter_mut().find(|policy| policy.id == job.policy);
         if let Some(target) = policy.and_then(|policy| policy.target_mut(job.site)) {
             *target = Target {
                 base: Some(job.epoch),
@@ -283,11 +281,18 @@ impl Configuration {
                 ..Target::new(job.site, job.set)
             };
         }
+        Ok(configuration)
+    }
+
+    /// Returns the configuration that the cluster has now, without its secrets. Blocks.
+    pub fn current(view: &View) -> Result<Self, Failure> {
+        let (quotas, quotas_left_out) = quotas(view)?;
+        let (records, records_left_out) = records(view)?;
         Ok(Self {
             version: VERSION,
             revision: view.revision(),
             sites: view.sites()?,
-            policies,
+            policies: view.policies()?,
             snapshot_schedules: view.snapshot_schedules()?,
             records,
             quotas,

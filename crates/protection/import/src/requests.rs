@@ -39,7 +39,7 @@ impl ImportContext {
             site.clone(),
         );
         let repository = grant.open(&rehearsal, &self.clock).await?;
-        let job = match request.scope.ok_or(InvalidMessage::Missing { field: "scope" })? {
+        let mut job = match request.scope.ok_or(InvalidMessage::Missing { field: "scope" })? {
             Requested::Cluster(v1::RecoverCluster { adopt, instant, at, has_kit, new_authority, deleted }) => {
                 let repository = if deleted { repository.clone().with_deleted() } else { repository.clone() };
                 let at = at.map(types::Timestamp::try_from).transpose()?;
@@ -82,11 +82,12 @@ impl ImportContext {
             }
             None => {
                 check_exclusion(&job, &running)?;
-                let standby = match &job.standby {
-                    Some(wanted) => Some(Box::pin(standby::admit(self, &repository, &wanted.policy)).await?),
-                    None => None,
-                };
-                self.create(principal, Job { standby, ..job }, &jobs).await?
+                if let Some(wanted) = &job.standby {
+                    job.standby = Some(Box::pin(standby::admit(self, &repository, &wanted.policy)).await?);
+                    // The job replaces these settings, so its first record must have them.
+                    job.warnings = Box::pin(standby::unsent_settings(self, &repository)).await?;
+                }
+                self.create(principal, job, &jobs).await?
             }
         };
         // Only now, so that a node may delete any grant whose job is not running.

@@ -15,6 +15,7 @@ pub mod follower;
 mod local;
 mod requests;
 pub mod snapshots;
+mod unsent;
 
 use std::path::Path;
 
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use types::{Epoch, ErrorKind, SetId, SnapshotId, Timestamp};
 
 pub use self::requests::{admit, step_down};
+pub use self::unsent::unsent_settings;
 use crate::job::{Job, Stage, running};
 use crate::{ImportContext, ImportError};
 

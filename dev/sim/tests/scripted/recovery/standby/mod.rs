@@ -105,6 +105,7 @@ fn standby_takes_over_after_a_disaster_and_hands_back() {
         let followed = listing(&first);
         bucket.refuse(|request| (request.operation == Operation::Put).then_some(Refusal::Unavailable));
         first.all_ok(&["fs put DIR/block /data/unsent", "fs rm /data/kept"]);
+        first.all_ok(&["policy update p --keep-last 77", "quota set /data/tree --inodes 500", "export delete data"]);
         first_site.node(1).kill().unwrap();
         bucket.accept_all();
         assert!(second.json("cluster promote --dry-run")["recovery_point"].is_string());
@@ -120,7 +121,7 @@ fn standby_takes_over_after_a_disaster_and_hands_back() {
             "the site has the credentials of `follow`"
         );
         second.fails("cluster promote", "the primary already");
-        second.all_ok(&["fs put DIR/note /data/later", "quota show /data", "user revoke guest"]);
+        second.all_ok(&["fs put DIR/note /data/later", "quota set /data --bytes 3TiB", "user revoke guest"]);
         assert_continues_backups(&second);
 
         first_site.node(1).start().unwrap();
@@ -136,13 +137,25 @@ fn standby_takes_over_after_a_disaster_and_hands_back() {
         assert!(
             first.bytes(&format!("fs cat --at {unsent} /data/unsent")) == fs::read(first.dir().join("block")).unwrap()
         );
+        first.ok("snapshot create followed");
+        let differences = first.ok(&format!("snapshot diff {unsent} followed"));
+        assert!(
+            differences.lines().any(|line| line.starts_with('-') && line.ends_with("/data/unsent")),
+            "{differences}"
+        );
+        let warnings = following["warnings"].as_array().unwrap();
+        let changes = ["export \"data\" was deleted", "\"last\":77", "quota of /data/tree was created (inodes = 500)"];
+        assert_eq!(warnings.len(), changes.len(), "the new primary's own changes are not among them: {warnings:?}");
+        for (warning, change) in warnings.iter().zip(changes) {
+            assert!(warning.as_str().unwrap().contains(change), "{warning}");
+        }
         assert_eq!(first.json("user show guest")["revoked"], true);
 
         second.all_ok(&["fs put DIR/block /data/last", "cluster demote"]);
         second.fails("fs mkdir /refused", "not the primary");
         first.ok("cluster promote");
         assert_eq!(listing(&first), listing(&second));
-        second.ok(FOLLOW);
+        assert_eq!(second.json(FOLLOW)["warnings"], Value::Array(Vec::new()));
         first.ok("fs rm -r /data/tree");
         assert_continues_backups(&first);
         wait_until_equal(&second, &first);
