@@ -16,7 +16,8 @@ use types::{
 use super::{FOLLOW, assert_continues_backups, listing, start_primary, wait_until_equal};
 use crate::backup::bucket::{Bucket, Refusal};
 
-const ROUNDS: usize = 14;
+/// `scripts/nightly standby` runs more.
+const ROUNDS: u64 = 6;
 const CHANGES_PER_ROUND: usize = 25;
 /// Few, so that names are often replaced and reused.
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
@@ -166,7 +167,7 @@ fn standby_always_equals_some_recovery_point() {
         let mut writer = Writer::new(&primary_site, seed.child("changes"));
         let mut history = HashSet::from([listing(&primary)]);
         let mut seen = HashSet::new();
-        for _ in 0..ROUNDS {
+        for _ in 0..testkit::rounds(ROUNDS) {
             for _ in 0..CHANGES_PER_ROUND {
                 if writer.change() {
                     history.insert(listing(&primary));
