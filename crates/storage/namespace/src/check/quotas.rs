@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{Account, FileKind, Lin};
+use types::{Account, ClusterRole, FileKind, Lin};
 
 use super::Checker;
 use crate::error::StoreError;
+use crate::fs::standby;
 use crate::quota::ancestor_index::{QUOTA_LEVEL_MAX, quota_depth};
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, QuotaAncestorKey};
@@ -55,7 +56,8 @@ impl<R: Rows> Checker<'_, R> {
     }
 
     /// Returns the error, if any, in an inode's scope. The scope must match one of its parent directories, unless a
-    /// recount has yet to reach the inode and every enforced quota already counts it.
+    /// recount has yet to reach the inode and every enforced quota already counts it. The latter does not hold on a standby,
+    /// which moves directories into quotas by a recount.
     fn scope_error(&self, lin: Lin) -> Result<Option<&'static str>, StoreError> {
         let scope = self.rows.row::<Scopes>(&lin)?;
         let mut reason = scope.map(|_| WRONG_SCOPE);
@@ -65,7 +67,9 @@ impl<R: Rows> Checker<'_, R> {
             let expected = if has_quota { Some(parent) } else { self.rows.row::<Scopes>(&parent)? };
             let ahead =
                 self.rows.row::<Recounts>(&parent)?.is_some_and(|row| row.after.is_none_or(|after| after < name));
-            if scope == expected || (ahead && self.enforced(expected)?.is_subset(&self.enforced(scope)?)) {
+            let is_standby = || matches!(standby::role(self.rows), Ok(Some(ClusterRole::Standby { .. })));
+            let is_pending = ahead && (self.enforced(expected)?.is_subset(&self.enforced(scope)?) || is_standby());
+            if scope == expected || is_pending {
                 return Ok(None);
             }
             reason = Some(if ahead { NOT_COUNTED } else { WRONG_SCOPE });

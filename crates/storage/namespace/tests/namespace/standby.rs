@@ -1,8 +1,8 @@
 //! The steps of a standby.
 
 use types::{
-    Anchor, Change, ClusterRole, Condition, FileKind, Import, ImportLock, ImportStep, Lin, NewInode, Operation,
-    OperationError, Outcome, RecordUpdate, SnapshotId, StandbyStep, UseKind,
+    Account, Anchor, Change, ClusterRole, Condition, FileKind, Import, ImportLock, ImportStep, Limits, Lin, NewInode,
+    Operation, OperationError, Outcome, QuotaOperation, RecordUpdate, SnapshotId, StandbyStep, UseKind,
 };
 
 use crate::fixture::{Fixture, create, name};
@@ -85,4 +85,25 @@ fn standby_serves_its_snapshot_and_refuses_what_would_disturb_it() {
         let result = fixture.change(change);
         assert!(matches!(result, Err(OperationError::InUse { by, .. }) if by == reason), "{result:?}");
     }
+}
+
+#[test]
+fn directory_that_a_standby_moves_into_a_quota_is_consistent_before_its_recount() {
+    let mut fixture = Fixture::new();
+    let limited = fixture.directory(Lin::ROOT, "limited");
+    let set = QuotaOperation::Set { account: Account::Directory(limited), limits: Limits::default() };
+    fixture.run(Operation::Quota(set)).unwrap();
+    let moved = fixture.directory(Lin::ROOT, "moved");
+    fixture.file(moved, "file");
+    fixture.run(RecordUpdate::default().put(LOCK, &ImportLock, Condition::Absent).into()).unwrap();
+    let role = ClusterRole::Standby { served: None, is_settled: false };
+    fixture.run(role.assume(Condition::Absent, Condition::Absent).into()).unwrap();
+
+    let step = StandbyStep::MoveDirectory { lin: moved, parent: limited, name: name("moved") };
+    import(&mut fixture, ImportStep::Standby(step));
+    assert!(fixture.view().has_pending_recount());
+    fixture.check();
+    fixture.run(Operation::Quota(QuotaOperation::Count { entries_max: 10 })).unwrap();
+    assert!(!fixture.view().has_pending_recount());
+    fixture.check();
 }
