@@ -50,7 +50,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "wire-record", run: wire_record, examples: wire_records },
     Target { name: "nfs-call", run: nfs::fuzzing::call, examples: nfs::fuzzing::call_examples },
     Target { name: "nfs-compound", run: nfs::fuzzing::compound, examples: nfs::fuzzing::compound_examples },
-    Target { name: "share-request", run: share::fuzzing::request, examples: share::fuzzing::request_examples },
+    Target { name: "share-request", run: link::fuzzing::request, examples: link::fuzzing::request_examples },
     Target { name: "windows-acl", run: smb::fuzzing::windows_acl, examples: smb::fuzzing::windows_acl_examples },
     Target { name: "block", run: stored_block, examples: blocks },
     Target { name: "volume-record", run: blockstore::fuzzing::record, examples: blockstore::fuzzing::record_examples },

@@ -30,7 +30,7 @@ pub enum NodeError {
     #[error(transparent)]
     Net(#[from] NetError),
     #[error(transparent)]
-    Share(#[from] share::ListenError),
+    Share(#[from] link::ListenError),
     #[error("{0}")]
     Console(console::StartError),
     #[error("the {server} server failed: {source}")]

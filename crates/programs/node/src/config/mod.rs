@@ -49,7 +49,7 @@ pub struct Config {
     /// The NFS server; off if absent.
     pub nfs: Option<NfsConfig>,
     /// The listener for share links; off if absent.
-    pub share: Option<share::Config>,
+    pub share: Option<link::Config>,
     /// The web console.
     #[serde(default)]
     pub console: console::Config,

@@ -50,7 +50,7 @@ pub fn check(config: &Config) -> Result<(), InvalidValue> {
     check_blocks(&config.blocks)?;
     check_network(config)?;
     check_nfs(config)?;
-    config.share.as_ref().map_or(Ok(()), share::Config::check).map_err(|(key, reason)| InvalidValue { key, reason })?;
+    config.share.as_ref().map_or(Ok(()), link::Config::check).map_err(|(key, reason)| InvalidValue { key, reason })?;
     config.console.check().map_err(|(key, reason)| InvalidValue { key, reason: reason.to_owned() })?;
     check_log(config)?;
     check_limits(&config.limits)?;

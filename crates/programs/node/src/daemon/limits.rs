@@ -49,7 +49,7 @@ impl Limits {
             sessions: SessionCharges::default(),
             nfs: connections("nfs_connections", NFS_CONNECTIONS_MAX, config.nfs_connections_per_address),
             console: connections("console_connections", CONSOLE_CONNECTIONS_MAX, config.http_connections_per_address),
-            share: connections("share_connections", share::CONNECTIONS_MAX, config.http_connections_per_address),
+            share: connections("share_connections", link::CONNECTIONS_MAX, config.http_connections_per_address),
             scrapers: Connections::new("metrics_connections", METRICS, &metrics),
             metrics,
         }

@@ -193,9 +193,9 @@ impl Member {
     }
 
     /// Returns a handle for managing share links.
-    pub fn shares(&self) -> share::Shares {
+    pub fn shares(&self) -> link::Shares {
         let Platform { clock, seed, .. } = self.platform.clone();
-        share::Shares {
+        link::Shares {
             state: self.state.clone(),
             survey: self.survey.clone(),
             url: self.config.share_url(),

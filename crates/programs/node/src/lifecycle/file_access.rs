@@ -44,7 +44,7 @@ pub async fn start(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
         None => None,
     };
     let links = match daemon.config.share.clone() {
-        Some(config) => Some(share::Listener::bind(config, daemon.platform.files.clone()).await?),
+        Some(config) => Some(link::Listener::bind(config, daemon.platform.files.clone()).await?),
         None => None,
     };
     let tasks = &daemon.platform.tasks;
@@ -60,7 +60,7 @@ pub async fn start(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
 async fn supervise(
     daemon: &Daemon,
     listener: Option<TcpListener>,
-    links: Option<share::Listener>,
+    links: Option<link::Listener>,
 ) -> Result<(), NodeError> {
     // The daemon owns the sender, so this cannot fail.
     let _ = daemon.serving.subscribe().wait_for(|is_serving| *is_serving).await.map(drop);
@@ -85,7 +85,7 @@ async fn supervise(
         let Platform { clock, seed, .. } = member.platform.clone();
         let connections = daemon.limits.share.clone();
         let auditor = Arc::clone(&daemon.observations);
-        links.spawn(share::Context { state, gateway, connections, auditor, clock, seed }, &member.file_servers);
+        links.spawn(link::Context { state, gateway, connections, auditor, clock, seed }, &member.file_servers);
     }
     let tasks = member.gateway.tasks();
     tasks.shutdown().cancelled().await;

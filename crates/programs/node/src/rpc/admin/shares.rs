@@ -1,7 +1,7 @@
 //! The `Shares` service, which the `share` crate implements.
 
 use auth::Caller;
-use share::{Actor, Shares};
+use link::{Actor, Shares};
 use tonic::{Request, Response, Status};
 use wire::{Page, RpcResult, v1};
 
