@@ -6,7 +6,7 @@ use crate::Finding;
 use crate::tree::Tree;
 
 /// The crates that are checked.
-const CRATES: [&str; 1] = ["protection/backup"];
+const CRATES: [&str; 2] = ["protection/backup", "programs/cli"];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     CRATES.iter().filter_map(|name| check_crate(tree, &format!("crates/{name}/src/"))).collect()

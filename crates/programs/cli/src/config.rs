@@ -15,6 +15,7 @@ use wire::{Authority, ClientTls, Endpoint, Identity, v1};
 use zeroize::Zeroizing;
 
 use crate::error::CliError;
+use crate::ui::text;
 
 const AUTHORITY_FILE: &str = "authority.pem";
 const CERTIFICATE_FILE: &str = "admin.pem";
@@ -396,7 +397,7 @@ impl Configuration {
         if let Ok(expired) = auth::expiry(&chain)
             && expired.seconds < runtime::Clock::real().wall().seconds
         {
-            return Err(CliError::CertificateExpired { context: name.to_owned(), expired });
+            return Err(CliError::CertificateExpired { context: name.to_owned(), expired: text::exact_time(expired) });
         }
         let identity = Identity::new(chain, read_text(&key)?);
         let tls = ClientTls {

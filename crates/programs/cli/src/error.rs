@@ -25,11 +25,10 @@ pub enum CliError {
     Unreachable { source: Box<ClientError>, advice: &'static str },
     /// The certificate of the selected context has expired, by this machine's clock.
     #[error(
-        "the certificate of context {context} expired at {}: ask an administrator to run `holdfast user renew`, after \
-         extending the account if it has ended",
-        crate::ui::text::exact_time(*expired)
+        "the certificate of context {context} expired at {expired}: ask an administrator to run `holdfast user renew`, \
+         after extending the account if it has ended"
     )]
-    CertificateExpired { context: String, expired: types::Timestamp },
+    CertificateExpired { context: String, expired: String },
     /// An error prefixed with the path or resource that it concerns.
     #[error("{path}: {}", without_action(source))]
     At { path: String, source: Box<CliError> },
