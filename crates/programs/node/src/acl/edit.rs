@@ -15,7 +15,7 @@ use crate::rpc::invalid_setting;
 const WINDOWS_ACL: &[u8] = b"security.NTACL";
 const STICKY: u32 = 0o1000;
 const SET_ID: u32 = 0o6000;
-const READ_EXECUTE: Permissions = Permissions::of_bits(5);
+pub(super) const READ_EXECUTE: Permissions = Permissions::of_bits(5);
 const READ_WRITE: Permissions = Permissions::of_bits(6);
 const LEVELS: [(&str, Permissions); 3] =
     [("none", Permissions::NONE), ("read", READ_EXECUTE), ("write", Permissions::ALL)];
@@ -79,6 +79,21 @@ impl Edit {
         self.set.iter().map(|setting| setting.grant).collect()
     }
 
+    /// Returns the trustees whose entries the edit removes.
+    pub(super) fn removed(&self) -> &[Trustee] {
+        &self.remove
+    }
+
+    /// Makes the edit set one more entry.
+    pub(super) fn grant(&mut self, grant: Grant) {
+        self.set.push(Setting { grant, is_exact: false });
+    }
+
+    /// Makes the edit remove one more entry.
+    pub(super) fn revoke(&mut self, trustee: Trustee) {
+        self.remove.push(trustee);
+    }
+
     /// Describes the edit for the audit log.
     pub fn summary(&self, directory: &Directory) -> String {
         let set = self.set.iter().map(|Setting { grant, .. }| {
@@ -89,8 +104,8 @@ impl Edit {
         set.chain(removed).collect::<Vec<_>>().join(" ")
     }
 
-    /// Removing an entry that every ACL has leaves it without permissions.
-    fn apply(&self, mut grants: Vec<Grant>, is_executable: bool) -> Acl {
+    /// Returns the ACL that results from editing `grants`. Removing an entry that every ACL has leaves it without permissions.
+    pub(super) fn apply(&self, mut grants: Vec<Grant>, is_executable: bool) -> Acl {
         grants.retain(|grant| !self.remove.contains(&grant.trustee));
         grants.extend(self.set.iter().map(|&Setting { grant, is_exact }| Grant {
             permissions: limited(grant.permissions, is_executable || is_exact),
@@ -100,7 +115,8 @@ impl Edit {
     }
 }
 
-fn limited(permissions: Permissions, is_executable: bool) -> Permissions {
+/// Drops the execute permission unless the file is executable.
+pub(super) fn limited(permissions: Permissions, is_executable: bool) -> Permissions {
     if is_executable { permissions } else { permissions & READ_WRITE }
 }
 
@@ -158,20 +174,25 @@ impl Acls {
 
     /// Returns the changes that apply an edit, to a directory's default ACL too.
     pub fn edited(&self, edit: &Edit) -> Vec<Change> {
-        self.edited_keeping(edit, SET_ID | STICKY)
+        self.edited_separately(edit, edit)
+    }
+
+    /// Like [`Self::edited`], with one edit for the access ACL and another for the default ACL.
+    pub(super) fn edited_separately(&self, access: &Edit, default: &Edit) -> Vec<Change> {
+        self.edited_keeping(access, default, SET_ID | STICKY)
     }
 
     /// Like [`Self::edited`], for the root of an export. Its sticky bit stays only as long as everyone may write.
     pub fn edited_as_root(&self, edit: &Edit) -> Vec<Change> {
         let is_public = edit.apply(self.grants(), true).mode() & 0o002 != 0;
-        self.edited_keeping(edit, if is_public { SET_ID | STICKY } else { SET_ID })
+        self.edited_keeping(edit, edit, if is_public { SET_ID | STICKY } else { SET_ID })
     }
 
-    fn edited_keeping(&self, edit: &Edit, special_bits: u32) -> Vec<Change> {
-        let access = edit.apply(self.grants(), self.is_executable());
-        let is_first = self.is_directory() && !edit.set.is_empty();
+    fn edited_keeping(&self, access_edit: &Edit, default_edit: &Edit, special_bits: u32) -> Vec<Change> {
+        let access = access_edit.apply(self.grants(), self.is_executable());
+        let is_first = self.is_directory() && !default_edit.set.is_empty();
         let inheritable = self.inheritable().or_else(|| is_first.then(|| self.first_inheritable()));
-        let default = inheritable.map(|grants| edit.apply(grants, true));
+        let default = inheritable.map(|grants| default_edit.apply(grants, true));
         if access.grants(access.mode()) == self.grants() && default == self.default {
             return Vec::new();
         }
@@ -221,12 +242,12 @@ fn store(lin: Lin, name: &'static [u8], acl: Option<&Acl>) -> Change {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use types::{Revision, Timestamp};
 
     use super::*;
 
-    fn new(kind: FileKind, mode: u32) -> Acls {
+    pub fn new(kind: FileKind, mode: u32) -> Acls {
         let time = Timestamp { seconds: 0, nanoseconds: 0 };
         let file = Attributes {
             lin: Lin(2),
@@ -247,14 +268,14 @@ mod tests {
     }
 
     /// Parses words such as `group:7=read`, and `group:7` for a removal.
-    fn edit(text: &str) -> Edit {
+    pub fn edit(text: &str) -> Edit {
         let entry = |(who, level): (&str, &str)| v1::AclEntry { who: who.to_owned(), level: level.to_owned() };
         let set: Vec<_> = text.split(' ').filter_map(|word| word.split_once('=')).map(entry).collect();
         let remove: Vec<_> = text.split(' ').filter(|word| !word.contains('=')).map(str::to_owned).collect();
         Edit::parse(&Directory::default(), &set, &remove).unwrap()
     }
 
-    fn after(mut acls: Acls, changes: &[Change]) -> Acls {
+    pub fn after(mut acls: Acls, changes: &[Change]) -> Acls {
         for change in changes {
             let (name, acl) = match change {
                 Change::SetAttributes { changes, .. } => {
@@ -274,7 +295,7 @@ mod tests {
         acls
     }
 
-    fn edited(acls: Acls, text: &str) -> Acls {
+    pub fn edited(acls: Acls, text: &str) -> Acls {
         let changes = acls.edited(&edit(text));
         after(acls, &changes)
     }

@@ -9,6 +9,7 @@ use types::{
 };
 use wire::v1;
 
+use super::baseline::Baseline;
 use super::edit::entry;
 use super::{Acls, Edit, EditTree, Walk, change_file, propose, read};
 use crate::daemon::Member;
@@ -89,7 +90,8 @@ pub enum Inherited {
     Edited,
 }
 
-/// Replaces the entries of an export's root. Returns the number of the job that applies the difference to its files.
+/// Replaces the entries of an export's root. Returns the number of the job that applies the difference to its files,
+/// without opening those that are private or closed.
 pub async fn replace(
     member: &Member,
     principal: Principal,
@@ -98,9 +100,9 @@ pub async fn replace(
     inherited: Inherited,
 ) -> Result<Option<u64>, ClusterError> {
     let state = member.state.clone();
-    let (current, path, directory) = read(member, move |view| {
+    let (current, path, directory, revision) = read(member, move |view| {
         view.check_leases(Accessor::default(), [root])?;
-        Ok((Acls::read(view, root)?, view.directory_path(root)?, state.directory(view)?))
+        Ok((Acls::read(view, root)?, view.directory_path(root)?, state.directory(view)?, view.revision()))
     })
     .await?;
     let acl = root_acl(allow, current.file.gid);
@@ -115,7 +117,8 @@ pub async fn replace(
     let path = client::printable(&path.unwrap_or_default());
     let summary = format!("{path}: {}", edit.summary(&directory));
     // The job comes first: once the root has changed, a repeated request would find no difference.
-    let job = EditTree { root, path, edit, skips_exports: true, repeats_root: false }
+    let baseline = Some(Baseline::new(&current, revision));
+    let job = EditTree { root, path, edit, baseline, skips_exports: true, repeats_root: false }
         .start(member, principal.clone())
         .await?;
     change_file(member, principal, summary, changes).await?;

@@ -8,9 +8,10 @@ use cluster::ClusterError;
 use control::job::{self, JobError, JobKind, Progress};
 use namespace::{Accessor, View};
 use serde::{Deserialize, Serialize};
-use types::{Action, Change, ErrorKind, Export, FileKind, Lin, Name, Principal};
+use types::{Action, Change, Directory, ErrorKind, Export, FileKind, Lin, Name, Principal};
 use wire::{ErrorCode, Failure, JobName};
 
+use super::baseline::{Baseline, Plan};
 use super::{Acls, Edit, commit, has_entries, read};
 use crate::daemon::Member;
 
@@ -23,6 +24,9 @@ pub struct EditTree {
     pub root: Lin,
     pub path: String,
     pub edit: Edit,
+    /// For a change of an export's list, the entries by which closed files are recognized. Without it, every file gets the whole edit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<Baseline>,
     /// Whether the directories of other exports keep their permissions.
     pub skips_exports: bool,
     /// Whether to edit the root again, because an earlier job may still change it. [`Self::start`] decides that.
@@ -34,6 +38,8 @@ pub struct EditTree {
 struct Cursor {
     directory: Lin,
     after: Option<Name>,
+    /// Whether the directory or one above it is closed, so that its entries must not gain permissions.
+    is_closed: bool,
 }
 
 #[derive(Default)]
@@ -62,7 +68,8 @@ impl EditTree {
         Ok(job.name.parse::<JobName>().ok().map(|name| name.number))
     }
 
-    fn page(&self, view: &View, Cursor { directory, after }: &Cursor) -> Result<Page, ClusterError> {
+    fn page(&self, view: &View, accounts: &Directory, cursor: &Cursor) -> Result<Page, ClusterError> {
+        let Cursor { directory, after, .. } = cursor;
         let mut page = Page::default();
         // It may have been removed, or moved out of the tree.
         if !view.is_beneath(*directory, self.root)? {
@@ -71,7 +78,7 @@ impl EditTree {
         let mut entries = view.read_directory(*directory, after.as_ref(), PAGE_ENTRIES)?;
         view.check_leases(Accessor::default(), entries.iter().map(|entry| entry.lin).chain([*directory]))?;
         if let Some(last) = entries.get(PAGE_ENTRIES - 1) {
-            page.next.push(Cursor { directory: *directory, after: Some(last.name.clone()) });
+            page.next.push(Cursor { after: Some(last.name.clone()), ..*cursor });
         }
         entries.retain(|entry| matches!(entry.kind, FileKind::File | FileKind::Directory));
         if self.skips_exports && entries.iter().any(|entry| entry.kind == FileKind::Directory) {
@@ -79,10 +86,15 @@ impl EditTree {
             entries.retain(|entry| exports.iter().all(|export| export.value.root != entry.lin));
         }
         for entry in entries {
+            let file = Acls::read(view, entry.lin)?;
+            let Plan { changes, is_closed } = match &self.baseline {
+                Some(baseline) => baseline.plan(&self.edit, &file, cursor.is_closed, accounts),
+                None => Plan { changes: file.edited(&self.edit), is_closed: false },
+            };
             if entry.kind == FileKind::Directory {
-                page.next.push(Cursor { directory: entry.lin, after: None });
+                page.next.push(Cursor { directory: entry.lin, after: None, is_closed });
             }
-            page.changes.push(Acls::read(view, entry.lin)?.edited(&self.edit));
+            page.changes.push(changes);
             page.names.push(entry.name);
         }
         if self.repeats_root && *directory == self.root && after.is_none() {
@@ -94,13 +106,14 @@ impl EditTree {
     /// A rejected file does not stop the walk, which may be withdrawing someone's access.
     async fn walk(&self, member: &Member) -> Result<(), ClusterError> {
         let job = Arc::new(self.clone());
-        let mut pending = vec![Cursor { directory: self.root, after: None }];
+        let mut pending = vec![Cursor { directory: self.root, after: None, is_closed: false }];
         let mut failed = 0;
         let mut first_failure = None;
         while let Some(cursor) = pending.pop() {
             let directory = cursor.directory;
-            let job = Arc::clone(&job);
-            let Page { names, changes, next } = match read(member, move |view| job.page(view, &cursor)).await {
+            let (job, state) = (Arc::clone(&job), member.state.clone());
+            let page = move |view: &View| job.page(view, &*state.directory(view)?, &cursor);
+            let Page { names, changes, next } = match read(member, page).await {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 page => page?,
             };
@@ -117,7 +130,7 @@ impl EditTree {
         let Some((kind, first)) = first_failure else { return Ok(()) };
         let message = format!(
             "cannot change {failed} of the files, such as {first}. Remove the cause, and repeat the change with \
-             `holdfast fs acl --recursive`"
+             `holdfast fs acl --recursive`, which also applies it to private files and closed directories"
         );
         Err(Failure::new(kind, ErrorCode::FileError, message).into())
     }

@@ -3,6 +3,7 @@
 //! A file's ACLs and mode change in separate commits, in an order in which no entry gains a permission that it has neither
 //! before nor afterwards. Repeating an edit completes one that was interrupted.
 
+mod baseline;
 mod edit;
 pub mod export;
 mod job;

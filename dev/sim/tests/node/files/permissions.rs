@@ -18,6 +18,69 @@ fn allow_is_the_acl_of_the_root_and_reaches_existing_files() {
     });
 }
 
+#[test]
+fn allow_opens_nothing_that_is_closed_or_private() {
+    simulate(async || {
+        let daemons = Daemons::start(1);
+        daemons.form().await;
+        let admin = &daemons.client(0).await;
+        Box::pin(create_department(admin)).await;
+        let (plain, payroll, private) = ("/top/open/plain", "/top/payroll/plain", "/top/open/private");
+
+        Box::pin(allow(admin, "user:5=read user:6=write user:8=write")).await;
+        assert_eq!(allowed(admin, plain, "5").await, "read");
+        assert_eq!(allowed(admin, plain, "8").await, "read edit create rename delete");
+        for (path, user) in [(payroll, "5"), (payroll, "8"), ("/top/closed", "5"), ("/top/closed", "8")] {
+            assert!(!allowed(admin, path, user).await.contains("read"), "{path} for {user}");
+        }
+        for user in ["5", "6", "8"] {
+            assert!(!allowed(admin, private, user).await.contains("read"), "{user}");
+        }
+        let below = admin.get_acl(v1::GetAclRequest { path: "/top/closed/plain".into() }).await.unwrap();
+        assert!(below.entries.iter().all(|entry| entry.who != "user:8"), "an NFS handle skips the closed directory");
+
+        // After this, `closed` admits the same users as the export.
+        Box::pin(allow(admin, "user:6=read")).await;
+        assert_eq!(allowed(admin, payroll, "6").await, "read", "a lower level reaches closed directories");
+        Box::pin(allow(admin, "user:5=write")).await;
+        assert_eq!(allowed(admin, plain, "5").await, "read edit create rename delete");
+        for path in [payroll, "/top/closed"] {
+            assert!(!allowed(admin, path, "5").await.contains("read"), "{path}");
+        }
+        let acl = admin.get_acl(v1::GetAclRequest { path: payroll.into() }).await.unwrap();
+        assert!(acl.entries.iter().all(|entry| entry.who != "user:6" || entry.level == "none"), "{acl:?}");
+        assert!(acl.entries.contains(&entries("user:7=write")[0]), "{acl:?}");
+    });
+}
+
+/// Exports `/top` to users 5 and 6. Then closes `payroll` and all its files to user 5, and `closed` without its files.
+async fn create_department(admin: &Client) {
+    let session = admin.open_session("test").await.unwrap();
+    let top = make(&session, Lin::ROOT, "top", FileKind::Directory, 0o755).await;
+    for directory in ["open", "payroll", "closed"] {
+        let directory = make(&session, top, directory, FileKind::Directory, 0o755).await;
+        make(&session, directory, "plain", FileKind::File, 0o644).await;
+        make(&session, directory, "private", FileKind::File, 0o600).await;
+    }
+    let export = admin.create_export(creation("top", "/top", "user:5=write user:6=write")).await.unwrap();
+    wait(admin, export.acl_job).await;
+    let closing = |path: &'static str, set, recursive| v1::SetAclRequest {
+        path: path.into(),
+        set: entries(set),
+        remove: vec!["user:5".to_owned()],
+        recursive,
+    };
+    wait(admin, admin.set_acl(closing("/top/payroll", "user:7=write", true)).await.unwrap().job).await;
+    admin.set_acl(closing("/top/closed", "", false)).await.unwrap();
+}
+
+/// Replaces the list of the export `top`, and waits until its files have followed.
+async fn allow(admin: &Client, list: &str) {
+    let export = Some(v1::Export { name: "top".to_owned(), allow: entries(list), ..Default::default() });
+    let update = v1::UpdateExportRequest { export, update_mask: Some(wire::mask(&["allow"])), validate_only: false };
+    wait(admin, admin.update_export(update).await.unwrap().acl_job).await;
+}
+
 async fn invalid_requests_change_nothing(admin: &Client) {
     for allow in ["group:nobody-has-this-name=write", "user:5=all", "finance=write"] {
         assert!(admin.create_export(creation("finance", "/finance", allow)).await.is_err(), "{allow}");

@@ -74,7 +74,11 @@ async fn submit(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
 }
 
 fn notice(verb: &str, export: &v1::Export) -> String {
-    let job = export.acl_job.map(|job| format!(" Job acl-{job} applies the permissions to the existing files."));
+    let job = export.acl_job.map(|job| {
+        format!(
+            " Job acl-{job} applies the permissions to the existing files, but opens none that is private or closed."
+        )
+    });
     format!("{verb} export {}.{}", export.name, job.unwrap_or_default())
 }
 

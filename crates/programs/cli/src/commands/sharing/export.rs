@@ -57,8 +57,8 @@ pub struct Create {
     name: String,
     /// Directory to share, which is created if it is missing; the export follows it if it is renamed
     path: String,
-    /// Give access only to these, such as group:finance=write or user:carl=read, to existing files too [default: an existing
-    /// directory keeps its permissions, and every account may write to a new one]
+    /// Give access only to these, such as group:finance=write or user:carl=read, also to existing files that are not private
+    /// or closed [default: an existing directory keeps its permissions, and every account may write to a new one]
     #[arg(long, value_name = "WHO=LEVEL", value_parser = acl::parse_entry)]
     allow: Vec<v1::AclEntry>,
     /// Admit clients only from these networks [default: client certificates and SMB users from anywhere]
@@ -166,7 +166,8 @@ pub struct Update {
     /// Let no SMB client cache files, so that a file is safe from a node's crash once the program has closed it
     #[arg(long, conflicts_with = "caching")]
     no_caching: bool,
-    /// Give access, or change its level, such as group:finance=write or user:carl=read, to existing files too
+    /// Give access, or change its level, such as group:finance=write or user:carl=read, also to existing files that are not
+    /// private or closed
     #[arg(long, value_name = "WHO=LEVEL", value_parser = acl::parse_entry)]
     allow: Vec<v1::AclEntry>,
     /// Remove an entry, such as user:carl or everyone, from existing files too

@@ -34,7 +34,14 @@ impl Permissions for AdminService {
             .await?;
         let mut job = None;
         if is_recursive && current.is_directory() {
-            let tree = EditTree { root: current.file.lin, path: text, edit, skips_exports: false, repeats_root: false };
+            let tree = EditTree {
+                root: current.file.lin,
+                path: text,
+                edit,
+                baseline: None,
+                skips_exports: false,
+                repeats_root: false,
+            };
             job = Box::pin(tree.start(member, principal)).await?;
         }
         if is_share {
