@@ -1,9 +1,10 @@
 //! The record of a link, and whether the link is active.
 
+use cluster::accounts::blocklist;
 use namespace::{Failure, StoreError, View};
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
-use types::{Credentials, Export, Lin, Record, Subject, Timestamp, User};
+use types::{Credentials, Directory, Export, FormerId, Lin, Record, Subject, Timestamp, User, UserRole};
 use wire::v1::ShareState;
 
 use crate::reader::Reader;
@@ -43,18 +44,24 @@ pub struct Account {
     pub generation: u64,
 }
 
-/// The export and the credentials with which a link's files are read.
+/// The export to which a link's creator was confined.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Confinement {
     pub export: String,
     /// Tells the export from a later one of the same name.
     pub export_id: u64,
+    /// The creator's IDs when the link was created. [`authority`] derives the present ones from them.
     pub credentials: Credentials,
 }
 
 impl Link {
     /// Returns access to the link's files if it is active, and otherwise its state, which visitors are not told.
-    pub fn open<'a>(&self, view: &'a View, now: Timestamp) -> Result<Result<Reader<'a>, ShareState>, StoreError> {
+    pub fn open<'a>(
+        &self,
+        view: &'a View,
+        accounts: &Directory,
+        now: Timestamp,
+    ) -> Result<Result<Reader<'a>, ShareState>, StoreError> {
         if self.revoked.is_some() {
             return Ok(Err(ShareState::Revoked));
         }
@@ -64,25 +71,11 @@ impl Link {
         let Some(root) = unless_rejected(view.attributes(self.root))?.filter(|root| root.nlink > 0) else {
             return Ok(Err(ShareState::Removed));
         };
-        let Some(subject) = self.subject(view, now)? else { return Ok(Err(ShareState::Denied)) };
+        let Some(subject) = authority(view, accounts, self.account.as_ref(), self.confinement.as_ref(), now)? else {
+            return Ok(Err(ShareState::Denied));
+        };
         let reader = Reader::new(view, subject);
         Ok(unless_rejected(reader.check_root(&root))?.map(|()| reader).ok_or(ShareState::Denied))
-    }
-
-    /// Returns the creator's present authority, or `None` if the user or the export is gone.
-    fn subject(&self, view: &View, now: Timestamp) -> Result<Option<Subject>, StoreError> {
-        if let Some(Account { name, generation }) = &self.account
-            && view
-                .record::<User>(name)?
-                .is_some_and(|user| user.value.first_valid_generation() > *generation || user.value.has_ended(now))
-        {
-            return Ok(None);
-        }
-        let Some(Confinement { export, export_id, credentials }) = &self.confinement else {
-            return Ok(Some(unconfined()));
-        };
-        let export = view.record::<Export>(export)?.filter(|export| export.value.id == *export_id);
-        Ok(export.map(|export| export.value.subject(credentials.clone())))
     }
 
     /// Returns when the link was revoked or expired, if it has been.
@@ -96,8 +89,56 @@ impl Link {
     }
 }
 
+/// Returns what a link's creator may read now, so that a link never outlasts a withdrawal of access.
+///
+/// Returns `None` if the creator is revoked, deleted or blocked, or if the export is gone or no longer granted to the creator.
+pub fn authority(
+    view: &View,
+    accounts: &Directory,
+    creator: Option<&Account>,
+    confinement: Option<&Confinement>,
+    now: Timestamp,
+) -> Result<Option<Subject>, StoreError> {
+    let blocked = blocklist(view)?;
+    let mut client = None;
+    if let Some(Account { name, generation }) = creator {
+        let user = view.record::<User>(name)?.map(|stored| stored.value);
+        let is_revoked = |user: &User| user.first_valid_generation() > *generation || user.has_ended(now);
+        if user.as_ref().is_some_and(is_revoked) || blocked.find(None, Some(name.as_str())).is_some() {
+            return Ok(None);
+        }
+        client = user.filter(|user| user.role == UserRole::Client);
+    }
+    let Some(Confinement { export, export_id, credentials }) = confinement else { return Ok(Some(unconfined())) };
+    let is_granted = client.as_ref().is_none_or(|client| client.exports.contains(export));
+    let Some(export) = view.record::<Export>(export)?.filter(|export| is_granted && export.value.id == *export_id)
+    else {
+        return Ok(None);
+    };
+    let pinned = client.and_then(|client| client.run_as);
+    let subject = export.value.subject(pinned.unwrap_or_else(|| without_former_groups(credentials, accounts)));
+    let uid = subject.credentials.uid;
+    let is_deleted =
+        accounts.credentials(uid).is_none() && view.record::<FormerId>(&FormerId::user_key(uid))?.is_some();
+    if is_deleted || blocked.find(Some(uid), None).is_some() {
+        return Ok(None);
+    }
+    Ok(Some(Subject { credentials: accounts.complete(subject.credentials), ..subject }))
+}
+
+/// Removes the cluster's groups that the account with this UID is not in. Groups that only the creator's host knows stay.
+fn without_former_groups(stored: &Credentials, accounts: &Directory) -> Credentials {
+    let Some(account) = accounts.credentials(stored.uid) else { return stored.clone() };
+    let is_current = |gid: &u32| account.is_in_group(*gid) || accounts.group_name(*gid).is_none();
+    Credentials {
+        uid: stored.uid,
+        gid: if is_current(&stored.gid) { stored.gid } else { account.gid },
+        groups: stored.groups.iter().copied().filter(is_current).collect(),
+    }
+}
+
 /// Returns an administrator's authority.
-pub const fn unconfined() -> Subject {
+const fn unconfined() -> Subject {
     Subject {
         root: Lin::ROOT,
         read_only: true,
@@ -118,5 +159,29 @@ pub fn unless_rejected<T>(result: Result<T, Failure>) -> Result<Option<T>, Store
         Ok(value) => Ok(Some(value)),
         Err(Failure::Rejected(_)) => Ok(None),
         Err(Failure::Store(error)) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{DirectoryRecords, LocalGroup, LocalUser, Revision, Stored};
+
+    use super::*;
+
+    fn stored<R>(name: &str, value: R) -> Stored<R> {
+        Stored { name: name.to_owned(), created: Revision(1), modified: Revision(1), value }
+    }
+
+    #[test]
+    fn asserted_groups_end_with_the_membership_of_the_account() {
+        let ids = |text: &str| text.parse::<Credentials>().unwrap();
+        let accounts = Directory::new(DirectoryRecords {
+            users: vec![stored("bob", LocalUser { run_as: ids("5:100:8"), is_admin: false, secret: None })],
+            groups: vec![stored("finance", LocalGroup { gid: 7 }), stored("sales", LocalGroup { gid: 8 })],
+            ..DirectoryRecords::default()
+        });
+        for (then, now) in [("5:100:7,8,9", "5:100:8,9"), ("5:7", "5:100"), ("6:7:8", "6:7:8")] {
+            assert_eq!(without_former_groups(&ids(then), &accounts), ids(now), "{then}");
+        }
     }
 }

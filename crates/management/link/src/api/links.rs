@@ -6,8 +6,8 @@ use std::time::Duration;
 use cluster::ClusterError;
 use namespace::View;
 use types::{
-    Action, Attributes, Condition, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, RelativePath, Revision,
-    Stored, Subject, Timestamp,
+    Action, Attributes, Condition, Directory, ErrorKind, Export, Lin, Name, OperationError, RecordUpdate, RelativePath,
+    Revision, Stored, Subject, Timestamp,
 };
 use web::name::display;
 use wire::v1;
@@ -15,7 +15,7 @@ use wire::{ErrorCode, Page};
 
 use super::{Actor, Shares, failure, figures, invalid, slots};
 use crate::figures::Figures;
-use crate::link::{Confinement, Link, unconfined};
+use crate::link::{Confinement, Link, authority};
 use crate::reader::Reader;
 use crate::slot::SECONDS_PER_DAY;
 use crate::token::Token;
@@ -42,14 +42,21 @@ impl Shares {
         let base = self.public_url().await?;
         let token = Token::generate(&self.seed);
         let principal = actor.principal.clone();
-        let prepare = move |view: &View, now: Timestamp| -> Result<(RecordUpdate, v1::Share), ClusterError> {
-            let (export, subject) = admission.unzip();
-            let root = resolve(view, subject.clone().unwrap_or_else(unconfined), &names)?;
-            let confinement = export.zip(subject).map(|(export, subject)| Confinement {
+        let prepare = move |view: &View,
+                            accounts: &Directory,
+                            now: Timestamp|
+              -> Result<(RecordUpdate, v1::Share), ClusterError> {
+            let confinement = admission.map(|(export, subject)| Confinement {
                 export: export.name,
                 export_id: export.id,
                 credentials: subject.credentials,
             });
+            let subject = authority(view, accounts, actor.account.as_ref(), confinement.as_ref(), now)?;
+            let subject = subject.ok_or_else(|| {
+                let message = "a blocked or deleted user cannot create links: see `holdfast user list`";
+                failure(ErrorKind::Denied, ErrorCode::Denied, message)
+            })?;
+            let root = resolve(view, subject, &names)?;
             let link = Link {
                 hash: token.hash(),
                 root: root.lin,
@@ -68,7 +75,7 @@ impl Shares {
                 .put(&id, &link, Condition::Absent)
                 .put(&id, &Figures::default(), Condition::Absent)
                 .audited(Action::CreateShare, resource(&id, &link));
-            Ok((update, message(view, now, &actor, &id, &link)?))
+            Ok((update, message(view, accounts, now, &actor, &id, &link)?))
         };
         let (update, share) = self.state.recalling(|| self.read(prepare.clone())).await?;
         self.state.propose_for(principal, update.into()).await?;
@@ -77,14 +84,14 @@ impl Shares {
 
     /// Lists the links that the caller may manage, newest first.
     pub async fn list(&self, actor: Actor, page: Page<Revision>) -> Result<v1::ListSharesResponse, ClusterError> {
-        self.read(move |view, now| {
+        self.read(move |view, accounts, now| {
             let mut links = view.records::<Link>()?;
             links.retain(|link| actor.may_manage(&link.value) && page.after.is_none_or(|after| link.created < after));
             links.sort_by_key(|link| Reverse(link.created));
             let next_page_token = page.truncate(&mut links, |link| link.created);
             let mut shares = Vec::new();
             for link in &links {
-                let share = message(view, now, &actor, &link.name, &link.value)?;
+                let share = message(view, accounts, now, &actor, &link.name, &link.value)?;
                 shares.push(v1::Share { contents: Default::default(), regions: Default::default(), ..share });
             }
             Ok(v1::ListSharesResponse { shares, next_page_token })
@@ -94,16 +101,16 @@ impl Shares {
 
     /// Returns a link with all its figures.
     pub async fn get(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Share, ClusterError> {
-        self.read(move |view, now| {
+        self.read(move |view, accounts, now| {
             let link = actor.find(view, &request.link)?;
-            message(view, now, &actor, &link.name, &link.value)
+            message(view, accounts, now, &actor, &link.name, &link.value)
         })
         .await
     }
 
     /// Revokes a link and cancels its bookings. Idempotent.
     pub async fn revoke(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Share, ClusterError> {
-        self.change(actor.clone(), request.link, move |view, now, Stored { name: id, value: link, .. }| {
+        self.change(actor.clone(), request.link, move |view, accounts, now, Stored { name: id, value: link, .. }| {
             link.revoked.get_or_insert(now);
             let mut update = RecordUpdate::default().audited(Action::RevokeShare, resource(id, link));
             if let Some(slot) = &mut link.slot {
@@ -112,7 +119,7 @@ impl Shares {
                     update = booking.cancel(update, id, link.owner, now);
                 }
             }
-            Ok((update, message(view, now, &actor, id, link)?))
+            Ok((update, message(view, accounts, now, &actor, id, link)?))
         })
         .await
     }
@@ -191,8 +198,15 @@ fn resource(id: &str, link: &Link) -> String {
     format!("{id}: {}{}", display(&link.path), export.unwrap_or_default())
 }
 
-fn message(view: &View, now: Timestamp, actor: &Actor, id: &str, link: &Link) -> Result<v1::Share, ClusterError> {
-    let (state, path) = match link.open(view, now)? {
+fn message(
+    view: &View,
+    accounts: &Directory,
+    now: Timestamp,
+    actor: &Actor,
+    id: &str,
+    link: &Link,
+) -> Result<v1::Share, ClusterError> {
+    let (state, path) = match link.open(view, accounts, now)? {
         Ok(reader) => {
             let base = if actor.is_client() { reader.export_root() } else { Lin::ROOT };
             (v1::ShareState::Active, current_path(view, base, link.root)?)

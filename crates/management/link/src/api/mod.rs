@@ -9,7 +9,7 @@ use cluster::{ClusterError, ReplicatedState};
 use control::{By, State};
 use namespace::View;
 use runtime::{Clock, Seed};
-use types::{Condition, ErrorKind, Principal, RecordUpdate, Stored, Timestamp};
+use types::{Condition, Directory, ErrorKind, Principal, RecordUpdate, Stored, Timestamp};
 use wire::{ErrorCode, Failure};
 
 use crate::figures::Figures;
@@ -70,13 +70,13 @@ impl Actor {
 }
 
 impl Shares {
-    /// Performs a linearizable read, which also receives the time.
+    /// Performs a linearizable read, which also receives the accounts and the time.
     async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&View, Timestamp) -> Result<T, ClusterError> + Send + 'static,
+        read: impl FnOnce(&View, &Directory, Timestamp) -> Result<T, ClusterError> + Send + 'static,
     ) -> Result<T, ClusterError> {
-        let clock = self.clock.clone();
-        self.state.read(move |view| read(&view, current_time(&view, &clock))).await
+        let (state, clock) = (self.state.clone(), self.clock.clone());
+        self.state.read(move |view| read(&view, &*state.directory(&view)?, current_time(&view, &clock))).await
     }
 
     /// Reads a link, lets `change` modify it, and stores it together with the update that `change` returns.
@@ -84,17 +84,17 @@ impl Shares {
         &self,
         actor: Actor,
         link: String,
-        change: impl FnOnce(&View, Timestamp, &mut Stored<Link>) -> Result<(RecordUpdate, T), ClusterError>
+        change: impl FnOnce(&View, &Directory, Timestamp, &mut Stored<Link>) -> Result<(RecordUpdate, T), ClusterError>
         + Clone
         + Send
         + Sync
         + 'static,
     ) -> Result<T, ClusterError> {
         let by = By::principal(actor.principal.clone());
-        let clock = self.clock.clone();
+        let (state, clock) = (self.state.clone(), self.clock.clone());
         let prepare = move |view: &View| -> Result<(RecordUpdate, T), ClusterError> {
             let mut link = actor.find(view, &link)?;
-            let (update, response) = change(view, current_time(view, &clock), &mut link)?;
+            let (update, response) = change(view, &*state.directory(view)?, current_time(view, &clock), &mut link)?;
             Ok((update.put(&link.name, &link.value, Condition::Unchanged(link.modified)), response))
         };
         <dyn State>::transact(&self.state, by, prepare, Ok).await

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster::ClusterError;
 use namespace::View;
-use types::{Action, ErrorKind, RecordUpdate, Stored, Timestamp};
+use types::{Action, Directory, ErrorKind, RecordUpdate, Stored, Timestamp};
 use url::Url;
 use web::format::time;
 use web::name::display;
@@ -31,8 +31,8 @@ impl Shares {
         let price = billing::parse_amount(&request.price)?;
         let title = Some(request.title.as_str()).filter(|title| !title.is_empty());
         let title = title.map(|title| plain_text("title", title)).transpose()?;
-        self.change(actor, request.link, move |view, now, Stored { name: id, value: link, .. }| {
-            require_active(view, now, id, link)?;
+        self.change(actor, request.link, move |view, accounts, now, Stored { name: id, value: link, .. }| {
+            require_active(view, accounts, now, id, link)?;
             let old = link.slot.take().unwrap_or_else(|| Slot { title: display(link.name()), ..Slot::default() });
             let slot = Slot { title: title.unwrap_or(old.title), price, offered: true, bookings: old.bookings };
             let response = message(id, link, &slot, &figures(view, id)?, now);
@@ -44,7 +44,7 @@ impl Shares {
 
     /// Stops accepting bookings. Idempotent.
     pub async fn withdraw_slot(&self, actor: Actor, request: v1::ShareRequest) -> Result<v1::Slot, ClusterError> {
-        self.change(actor, request.link, |view, now, Stored { name: id, value: link, .. }| {
+        self.change(actor, request.link, |view, _, now, Stored { name: id, value: link, .. }| {
             let slot = Slot { offered: false, ..link.slot.take().ok_or_else(|| not_offered(id))? };
             let response = message(id, link, &slot, &figures(view, id)?, now);
             link.slot = Some(slot);
@@ -55,12 +55,12 @@ impl Shares {
 
     /// Lists the slots that are on offer or booked, without their tokens or paths.
     pub async fn list_slots(&self, page: wire::Page<String>) -> Result<v1::ListSlotsResponse, ClusterError> {
-        self.read(move |view, now| {
+        self.read(move |view, accounts, now| {
             let mut slots = Vec::new();
             for Stored { name: id, value: link, .. } in view.records::<Link>()? {
                 if let Some(slot) = &link.slot
                     && (slot.offered || slot.upcoming(now).next().is_some())
-                    && link.open(view, now)?.is_ok()
+                    && link.open(view, accounts, now)?.is_ok()
                 {
                     slots.push(message(&id, &link, slot, &figures(view, &id)?, now));
                 }
@@ -79,12 +79,12 @@ impl Shares {
         let start = start.map(Timestamp::try_from).transpose()?;
         let request = RequestId::current().unwrap_or_else(|| RequestId::new(self.seed.u64(), 1));
         let booking_id: String = blake3::hash(request.as_str().as_bytes()).to_hex().chars().take(10).collect();
-        self.change(actor, link, move |view, now, Stored { name: id, value: link, .. }| {
+        self.change(actor, link, move |view, accounts, now, Stored { name: id, value: link, .. }| {
             let mut bookings = link.slot.iter().flat_map(|slot| &slot.bookings);
             if let Some(booked) = bookings.find(|booking| booking.id == booking_id) {
                 return Ok((RecordUpdate::default(), v1::Booking::from(booked)));
             }
-            require_active(view, now, id, link)?;
+            require_active(view, accounts, now, id, link)?;
             let slot = link.slot.as_mut().filter(|slot| slot.offered).ok_or_else(|| not_offered(id))?;
             // Whole seconds, so that the next booking can start at the time that is shown as this one's end.
             let start = Timestamp { nanoseconds: 0, ..start.unwrap_or(now) };
@@ -110,7 +110,7 @@ impl Shares {
         request: v1::CancelBookingRequest,
     ) -> Result<v1::Booking, ClusterError> {
         let v1::CancelBookingRequest { link, booking: wanted } = request;
-        self.change(actor, link, move |_, now, Stored { name: id, value: link, .. }| {
+        self.change(actor, link, move |_, _, now, Stored { name: id, value: link, .. }| {
             let mut bookings = link.slot.iter_mut().flat_map(|slot| &mut slot.bookings);
             let Some(booking) = bookings.find(|booking| booking.id == wanted) else {
                 let message = format!("slot {id} has no such booking: see `holdfast share slot list`");
@@ -137,8 +137,14 @@ pub fn message(id: &str, link: &Link, slot: &Slot, figures: &Figures, now: Times
     }
 }
 
-fn require_active(view: &View, now: Timestamp, id: &str, link: &Link) -> Result<(), ClusterError> {
-    link.open(view, now)?.map(drop).map_err(|inactive| {
+fn require_active(
+    view: &View,
+    accounts: &Directory,
+    now: Timestamp,
+    id: &str,
+    link: &Link,
+) -> Result<(), ClusterError> {
+    link.open(view, accounts, now)?.map(drop).map_err(|inactive| {
         failure(
             ErrorKind::Conflict,
             ErrorCode::ShareInactive,

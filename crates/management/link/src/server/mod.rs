@@ -122,8 +122,8 @@ impl Server {
     /// Finds what a visit asks for, in the current state.
     async fn find(&self, visit: &Arc<Visit>) -> Result<Option<Found>, ClusterError> {
         let visit = Arc::clone(visit);
-        let clock = self.clock.clone();
-        let find = move |view| visit.find(&view, current_time(&view, &clock));
+        let (state, clock) = (self.state.clone(), self.clock.clone());
+        let find = move |view| visit.find(&view, &*state.directory(&view)?, current_time(&view, &clock));
         self.state.recalling(|| self.state.read(find.clone())).await
     }
 

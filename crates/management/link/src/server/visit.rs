@@ -2,7 +2,7 @@
 
 use axum::http::Uri;
 use namespace::{Accessor, Failure, File, View};
-use types::{Attributes, FileKind, Name, OperationError, RelativePath, Timestamp};
+use types::{Attributes, Directory, FileKind, Name, OperationError, RelativePath, Timestamp};
 
 use crate::link::{Link, unless_rejected};
 use crate::reader::{Listing, Reader};
@@ -44,14 +44,14 @@ impl Visit {
     }
 
     /// Returns `None` if there is nothing that the visitor may see.
-    pub fn find(&self, view: &View, now: Timestamp) -> Result<Option<Found>, Failure> {
+    pub fn find(&self, view: &View, accounts: &Directory, now: Timestamp) -> Result<Option<Found>, Failure> {
         // The time that this comparison takes can reveal only a hash, which does not help to find its token.
         let link = view.record::<Link>(&self.token.id())?.filter(|link| link.value.hash == self.token.hash());
         let Some(link) = link.map(|link| link.value) else { return Ok(None) };
         // Buffered changes may decide whether the link is active.
         view.check_leases(Accessor::default(), link.ended(now).is_none().then_some(link.root))?;
         let view = &view.clone().served()?;
-        let Ok(reader) = link.open(view, now)? else { return Ok(None) };
+        let Ok(reader) = link.open(view, accounts, now)? else { return Ok(None) };
         match self.content(&link, &reader) {
             Err(leased @ Failure::Rejected(OperationError::Leased(_))) => Err(leased),
             content => Ok(unless_rejected(content)?.map(|content| Found { link, content, now })),

@@ -323,3 +323,46 @@ fn links_see_the_buffered_changes_of_a_lease_holder() {
         );
     });
 }
+
+#[test]
+fn link_acts_as_its_creator_is_now() {
+    simulate(|| {
+        let listen = format!("[share]\nlisten = \"127.0.0.1:{}\"\n", free_ports(1).unwrap()[0]);
+        let cluster = Cluster::formed_with(1, &listen).unwrap();
+        let cli = cluster.cli_without_cluster();
+        cli.all_ok(&[
+            "group create finance",
+            "export create finance /finance --allow group:finance=write",
+            "export create other /other",
+            "fs mkdir /finance/reports",
+            "user create bob --uid 2002 --group finance --role client --export finance",
+            "user create laptop --role client --export finance --run-as 2002:100",
+        ]);
+        let links = ["bob", "laptop"].map(|user| Link::create(cli, &format!("--context {user} share create /reports")));
+        for (file, export, uid) in
+            [("moved", "other", 2002), ("repinned", "finance", 2003), ("original", "finance", 2002)]
+        {
+            let user = format!("[user.laptop]\nrole = 'client'\nexports = ['{export}']\nrun_as = '{uid}:100'\n");
+            fs::write(cluster.path(&format!("{file}.toml")), user).unwrap();
+        }
+        for (command, expected) in [
+            ("group remove finance bob", [404, 404]),
+            ("group add finance bob", [200, 200]),
+            ("user block bob", [404, 404]),
+            ("user unblock bob", [200, 200]),
+            ("user block laptop", [200, 404]),
+            ("user unblock laptop", [200, 200]),
+            ("apply -f DIR/moved.toml", [200, 404]),
+            ("apply -f DIR/original.toml", [200, 200]),
+            ("apply -f DIR/repinned.toml", [200, 404]),
+            ("apply -f DIR/original.toml", [200, 200]),
+            ("export update finance --disallow group:finance --allow user:2003=read", [404, 404]),
+            ("export update finance --allow user:bob=read", [200, 200]),
+            ("user delete bob", [404, 404]),
+        ] {
+            cli.ok(command);
+            assert_eq!(links.each_ref().map(|link| link.get("").status), expected, "after {command}");
+        }
+        assert_eq!(cli.json(&format!("share show {}", links[1].id))["state"], "denied");
+    });
+}
