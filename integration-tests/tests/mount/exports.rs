@@ -68,7 +68,18 @@ fn pinned_client_has_the_permissions_of_its_account() {
         holdfast export create home /home --clients 127.0.0.0/8
         holdfast user create ann --uid 3000 --group finance --role client --export home",
     );
-    fixture.mount("nas", &["--context", "ann", "--export", "home"]);
+    fixture.mount("own", &["--context", "ann", "--export", "home"]);
+    fixture.shell(&format!(
+        r#"{AS}
+        # Every local user would act as ann, so only the one who mounted gets in.
+        echo mine > own/team/mine; chmod 600 own/team/mine
+        fails as 65534:65534 'cat own/team/mine'; fails as 65534:65534 'rm -f own/team/mine'
+        test $(cat own/team/mine) = mine
+        mkdir shared; {helper} ann shared -o export=home,allow_other; trap 'umount shared' EXIT
+        as 65534:65534 'test $(cat shared/team/mine) = mine'"#,
+        helper = std::path::absolute("../packaging/mount.holdfast").unwrap().display()
+    ));
+    fixture.mount("nas", &["--context", "ann", "--export", "home", "--allow-other"]);
     fixture.shell(&format!(
         r#"{AS}
         # The host knows neither the account nor its group.

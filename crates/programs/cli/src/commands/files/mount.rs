@@ -18,7 +18,7 @@ use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::signals::dies_on_hangup;
-use crate::ui::output::Output;
+use crate::ui::output::{Output, notify};
 
 /// How often a mount asks for the addresses of the nodes and the roots of the CA.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
@@ -41,7 +41,8 @@ pub struct Arguments {
     /// Mount read-only
     #[arg(long)]
     read_only: bool,
-    /// Let other users access the mount, subject to file permissions [default for root]
+    /// Let other local users access the mount. If the certificate runs as an account, they all act as that account [default for
+    /// root with any other certificate]
     #[arg(long)]
     allow_other: bool,
     /// Honour set-user-ID and set-group-ID bits
@@ -80,7 +81,14 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let mount_point = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
     vfs.stop_after_loss(format!("{} on {}", mount_point.display(), this_process()), rescue_dir.clone());
     let read_only = read_only || is_export_read_only;
-    let allow_other = allow_other || rustix::process::geteuid().is_root();
+    let is_root = rustix::process::geteuid().is_root();
+    // The cluster takes every request of a pinned client for its account's, so file permissions cannot keep local users apart.
+    let allow_other = allow_other || (is_root && !vfs.is_pinned());
+    if is_root && !allow_other {
+        let advice = "only root can use this mount, because its certificate runs as one account: mount as that account's local \
+                      user, or let every local user act as the account with --allow-other";
+        notify(invocation.output.format(), &advice);
+    }
     // `mount -a` recognizes a mounted line of fstab by its source, which names the context.
     let source = invocation.cluster.context.clone().unwrap_or_else(|| "holdfast".to_owned());
     let options = MountOptions { source, read_only, allow_other, suid, dev };
