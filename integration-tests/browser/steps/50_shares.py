@@ -23,7 +23,7 @@ def run(b):
         (album / name).write_bytes(b"x" * size)
     b.cli("fs", "put", "-r", str(album), "/")
     b.goto("/files?path=/festival")
-    b.press("Share")
+    b.press("Publish by link")
     b.press("Create link")
     b.shot("shares-created")
     link = b.text("#link")
@@ -53,7 +53,7 @@ def run(b):
     assert b.fetch(b.eval("document.querySelector('td a').href"))[2] == b"x" * 7
     b.press("day 1/")
     b.expect("stage.jpg")
-    b.goto(b.json("share", "create", "/festival/programme.pdf")["url"])
+    b.goto(b.json("link", "create", "/festival/programme.pdf")["url"])
     b.shot("share-file")
     assert len(b.fetch(b.eval("document.querySelector('a.primary').href"))[2]) == 48_000
 

@@ -87,7 +87,7 @@ fn certificates_are_issued_renewed_and_revoked() {
         ("user create laptop --role viewer --export missing", 2),
         ("user create lap:top --role viewer", 2),
         ("user create laptop --role viewer --valid-for 4000d", 2),
-        ("share create /", 4),
+        ("link create /", 4),
         ("user revoke nobody", 3),
     ] {
         assert_eq!(exit(line), Some(code), "{line}");

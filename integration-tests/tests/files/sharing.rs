@@ -13,7 +13,7 @@ fn link_publishes_a_directory_and_counts_its_visitors() {
     let cli = cluster.cli(1);
     fs::write(cluster.path("note"), "content").unwrap();
     cli.all_ok(&["fs mkdir /public", "fs put DIR/note /public/note"]);
-    let link = cli.json("share create /public");
+    let link = cli.json("link create /public");
     let path = link["url"].as_str().unwrap().strip_prefix(&format!("http://{address}")).unwrap();
     let get = |suffix: &str| {
         let mut stream = TcpStream::connect(&address).unwrap();
@@ -23,6 +23,6 @@ fn link_publishes_a_directory_and_counts_its_visitors() {
 
     assert!(get("").contains(&format!("{path}/note")));
     assert!(get("/note").ends_with("\r\n\r\ncontent"));
-    let show = format!("share show {}", link["id"].as_str().unwrap());
+    let show = format!("link show {}", link["id"].as_str().unwrap());
     eventually("the visit to be counted", || cli.json(&show)["views"] == 1);
 }

@@ -1,7 +1,7 @@
 //! Share links: read-only web pages for files and directories, with access figures and sponsor slots
 //! (docs/protocols/management.md#share-link-checks).
 //!
-//! A link is a replicated record that names an inode and holds the hash of a random token. [`Shares`] manages these records
+//! A link is a replicated record that names an inode and holds the hash of a random token. [`Links`] manages these records
 //! for the API. A [`Listener`] serves them to visitors: it checks the token, the link and the path on one linearizable view,
 //! for every request and again for every chunk of a download. It counts accesses in memory, and adds them to a second
 //! record at a limited rate.
@@ -18,6 +18,6 @@ mod server;
 mod slot;
 mod token;
 
-pub use api::{Actor, Shares};
+pub use api::{Actor, Links};
 pub use config::Config;
 pub use server::{CONNECTIONS_MAX, Context, ListenError, Listener};

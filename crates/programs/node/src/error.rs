@@ -30,7 +30,7 @@ pub enum NodeError {
     #[error(transparent)]
     Net(#[from] NetError),
     #[error(transparent)]
-    Share(#[from] link::ListenError),
+    Link(#[from] link::ListenError),
     #[error("{0}")]
     Console(console::StartError),
     #[error("the {server} server failed: {source}")]
@@ -128,7 +128,7 @@ impl From<NodeError> for Failure {
             NodeError::Telemetry(_)
             | NodeError::Lock(_)
             | NodeError::Runtime { .. }
-            | NodeError::Share(_)
+            | NodeError::Link(_)
             | NodeError::Server { .. }
             | NodeError::RestartForRepair
             | NodeError::FirstNodeId { .. }

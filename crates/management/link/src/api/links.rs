@@ -13,7 +13,7 @@ use web::name::display;
 use wire::v1;
 use wire::{ErrorCode, Page};
 
-use super::{Actor, Shares, failure, figures, invalid, slots};
+use super::{Actor, Links, failure, figures, invalid, slots};
 use crate::figures::Figures;
 use crate::link::{Confinement, Link, authority};
 use crate::reader::Reader;
@@ -27,7 +27,7 @@ const LINKS_MAX: usize = 1000;
 /// For each creator, the revoked and expired links that are kept for their figures.
 const ENDED_LINKS_MAX: usize = 100;
 
-impl Shares {
+impl Links {
     /// Creates a link. `admission` is the export that confines the caller, if any.
     ///
     /// A retry creates another link. The token of the first was never disclosed, so nobody can use it.

@@ -1,4 +1,4 @@
-//! The methods of the `Shares` service. Every change is one conditional, audited update of records.
+//! The methods of the gRPC service `Shares`. Every change is one conditional, audited update of records.
 
 mod links;
 mod slots;
@@ -21,7 +21,7 @@ use crate::token;
 /// # Errors
 /// Every method fails without a quorum, and for an invalid request. The links of other users are reported to a client as
 /// missing.
-pub struct Shares {
+pub struct Links {
     /// The replicated state.
     pub state: ReplicatedState,
     /// Finds a node that has a listener.
@@ -69,7 +69,7 @@ impl Actor {
     }
 }
 
-impl Shares {
+impl Links {
     /// Performs a linearizable read, which also receives the accounts and the time.
     async fn read<T: Send + 'static>(
         &self,

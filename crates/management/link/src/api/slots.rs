@@ -10,7 +10,7 @@ use web::format::time;
 use web::name::display;
 use wire::{ErrorCode, RequestId, v1};
 
-use super::{Actor, Shares, failure, figures, invalid};
+use super::{Actor, Links, failure, figures, invalid};
 use crate::figures::Figures;
 use crate::link::Link;
 use crate::slot::{Booking, SECONDS_PER_DAY, Slot};
@@ -25,7 +25,7 @@ const BOOKINGS_MAX: usize = 64;
 /// How far a start may lie in the past, because clocks differ.
 const START_SLACK: Duration = Duration::from_secs(60);
 
-impl Shares {
+impl Links {
     /// Offers a link's slot, or changes its price or title. Existing bookings keep their price.
     pub async fn offer_slot(&self, actor: Actor, request: v1::OfferSlotRequest) -> Result<v1::Slot, ClusterError> {
         let price = billing::parse_amount(&request.price)?;
@@ -113,7 +113,7 @@ impl Shares {
         self.change(actor, link, move |_, _, now, Stored { name: id, value: link, .. }| {
             let mut bookings = link.slot.iter_mut().flat_map(|slot| &mut slot.bookings);
             let Some(booking) = bookings.find(|booking| booking.id == wanted) else {
-                let message = format!("slot {id} has no such booking: see `holdfast share slot list`");
+                let message = format!("slot {id} has no such booking: see `holdfast link slot list`");
                 return Err(failure(ErrorKind::NotFound, ErrorCode::NoBooking, message));
             };
             let update = RecordUpdate::default().audited(Action::CancelBooking, format!("{id}: booking {wanted}"));
@@ -154,7 +154,7 @@ fn require_active(
 }
 
 fn not_offered(id: &str) -> ClusterError {
-    let message = format!("share link {id} offers no sponsor slot: its owner can run `holdfast share slot offer`");
+    let message = format!("share link {id} offers no sponsor slot: its owner can run `holdfast link slot offer`");
     failure(ErrorKind::NotFound, ErrorCode::NoSlot, message)
 }
 

@@ -9,7 +9,7 @@ use clap::builder::Styles;
 pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ("Cluster", &["status", "notify", "console", "apply", "cluster", "node", "disk", "pool", "job", "audit", "fsck"]),
     ("File", &["mount", "fs", "quota", "placement"]),
-    ("Sharing", &["export", "address", "smb", "share", "user", "group", "billing"]),
+    ("Sharing", &["export", "address", "smb", "link", "user", "group", "billing"]),
     ("Protection", &["protect", "snapshot", "site", "policy", "backup"]),
     ("Recovery", &["repo", "restore"]),
     ("Local", &["context", "generate"]),

@@ -23,7 +23,7 @@ use self::files::{fs, mount, placement, quota};
 pub use self::help::command;
 use self::protection::{backup, policy, site, snapshot};
 use self::recovery::{repo, restore};
-use self::sharing::{address, billing, export, group, share, smb, user};
+use self::sharing::{address, billing, export, group, link, smb, user};
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::exit;
@@ -130,9 +130,9 @@ pub enum Command {
     #[command(after_help = examples(&["holdfast smb show"]))]
     Smb(smb::Command),
     /// Publish files and directories by link, and manage their sponsor slots
-    #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast share create /photos/2026 --expires 7d"]))]
-    Share(share::Command),
+    #[command(subcommand, alias = "share")]
+    #[command(after_help = examples(&["holdfast link create /photos/2026 --expires 7d"]))]
+    Link(link::Command),
     /// Manage users: their passwords, groups, roles and certificates
     #[command(subcommand)]
     #[command(after_help = examples(&["holdfast user create ann --group finance", "holdfast user create backup-bot --role operator"]))]
@@ -247,7 +247,7 @@ impl Command {
             Self::Export(command) => Box::pin(export::run(command, invocation)).await,
             Self::Address(command) => Box::pin(address::run(command, invocation)).await,
             Self::Smb(command) => Box::pin(smb::run(command, invocation)).await,
-            Self::Share(command) => Box::pin(share::run(command, invocation)).await,
+            Self::Link(command) => Box::pin(link::run(command, invocation)).await,
             Self::User(command) => Box::pin(user::run(command, invocation)).await,
             Self::Group(command) => Box::pin(group::run(command, invocation)).await,
             Self::Protect(arguments) => Box::pin(apply::protect::run(*arguments, invocation)).await,
@@ -365,8 +365,7 @@ mod tests {
                 assert!(has("list") && (has("delete") || has("revoke")), "{group}");
             }
             // The lists of these show everything.
-            let needs_show =
-                has("list") && !["disk", "backup", "share slot", "smb user", "repo key"].contains(&&*group);
+            let needs_show = has("list") && !["disk", "backup", "link slot", "smb user", "repo key"].contains(&&*group);
             assert!(has("show") || !needs_show, "{group}");
         }
     }
@@ -392,6 +391,12 @@ mod tests {
         for line in ["restore --kit kit --epoch 2 out", "--json fs stat /a", "fs stat /a --json", "-q fs put a /a"] {
             parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
+    }
+
+    #[test]
+    fn former_name_of_link_works_but_is_hidden() {
+        assert!(matches!(parse("share list").unwrap().command, Command::Link(link::Command::List)));
+        assert_eq!(command().find_subcommand("link").unwrap().get_visible_aliases().count(), 0);
     }
 
     #[test]

@@ -193,9 +193,9 @@ impl Member {
     }
 
     /// Returns a handle for managing share links.
-    pub fn shares(&self) -> link::Shares {
+    pub fn links(&self) -> link::Links {
         let Platform { clock, seed, .. } = self.platform.clone();
-        link::Shares {
+        link::Links {
             state: self.state.clone(),
             survey: self.survey.clone(),
             url: self.config.share_url(),

@@ -166,7 +166,7 @@ fn check_interrupted(link: &Link, suffix: &str, interrupt: impl FnOnce()) {
 }
 
 fn check_figures(cli: &Cli, ports: [u16; 2]) -> Link {
-    let link = Link::create(cli, "share create /top/public/sub");
+    let link = Link::create(cli, "link create /top/public/sub");
     let links = ports.map(|port| Link { port, ..link.clone() });
     for (index, visitor) in ["192.0.2.1", "192.0.2.200", "192.0.2.200, 2001:db8::1", "203.0.113.9"].iter().enumerate() {
         links[index % 2].send("GET", "", &[&format!("X-Forwarded-For: {visitor}")]);
@@ -181,7 +181,7 @@ fn check_figures(cli: &Cli, ports: [u16; 2]) -> Link {
         { "japan": counts(2, 0, 0), "tokyo": counts(1, 0, 0), "unknown": counts(1, 0, 0), "office": counts(0, 1, 10) },
     ]);
     let poll = || {
-        let shown = cli.json(&format!("share show {}", link.id));
+        let shown = cli.json(&format!("link show {}", link.id));
         if json!([shown["contents"], shown["regions"]]) == expected { Ok(()) } else { Err(shown) }
     };
     wait_for("the figures of both nodes", DEADLINE, poll).unwrap();
@@ -190,68 +190,68 @@ fn check_figures(cli: &Cli, ports: [u16; 2]) -> Link {
 
 /// Renames and replacements.
 fn check_identity(cli: &Cli) {
-    let link = Link::create(cli, "share create /top/public/sub/note");
+    let link = Link::create(cli, "link create /top/public/sub/note");
     assert!(link.get("").text().contains(&format!("{}/note", link.path)));
     link.assert_hidden("/other");
     cli.ok("fs mv /top/public/sub/note /top/moved");
     cli.ok("fs ln /top/secret /top/public/sub/note");
     assert_eq!(link.get("/note").text(), "content");
-    assert_eq!(cli.json(&format!("share show {}", link.id))["path"], "/top/moved");
+    assert_eq!(cli.json(&format!("link show {}", link.id))["path"], "/top/moved");
     cli.ok("fs rm /top/moved");
     cli.ok("fs ln /top/secret /top/moved");
     link.assert_hidden("/note");
-    assert_eq!(cli.json(&format!("share show {}", link.id))["state"], "removed");
-    assert!(cli.ok("share list").contains("deleted or replaced"));
+    assert_eq!(cli.json(&format!("link show {}", link.id))["state"], "removed");
+    assert!(cli.ok("link list").contains("deleted or replaced"));
     for (path, advice) in [("/top/public", "mode 0600"), ("/top/secret", "if the file is replaced")] {
-        let created = cli.run(&["share", "create", path]);
+        let created = cli.run(&["link", "create", path]);
         assert!(created.code == Some(0) && created.stderr.contains(advice), "{created:?}");
     }
 
-    let brief = Link::create(cli, "share create /top/public --expires 1s");
+    let brief = Link::create(cli, "link create /top/public --expires 1s");
     wait_for("expiry", DEADLINE, || if brief.get("").status == 404 { Ok(()) } else { Err("served") }).unwrap();
     brief.assert_hidden("/data");
-    cli.fails("share create /top/public/link", "symbolic links");
+    cli.fails("link create /top/public/link", "symbolic links");
     for path in [".", "..", "top", "/."] {
-        cli.fails(&format!("share create {path}"), "absolute path");
+        cli.fails(&format!("link create {path}"), "absolute path");
     }
-    cli.fails("share create /top/missing", "no such file");
-    cli.fails("share create /top --expires 0", "must expire after");
+    cli.fails("link create /top/missing", "no such file");
+    cli.fails("link create /top --expires 0", "must expire after");
 }
 
 fn check_client(cli: &Cli, others: &Link) {
     cli.ok("export create public /top/public");
     cli.ok("user create ann --role client --export public --run-as 4242:4242");
-    cli.fails("--context ann share create /private", "may not read");
-    cli.fails("--context ann share create /closed/file", "may not read");
-    cli.fails("--context ann share create /../secret", "secret");
-    cli.fails(&format!("--context ann share revoke {}", others.id), "does not exist");
-    let link = Link::create(cli, "--context ann share create /");
-    assert_eq!(cli.json("--context ann share list")["id"], link.id);
+    cli.fails("--context ann link create /private", "may not read");
+    cli.fails("--context ann link create /closed/file", "may not read");
+    cli.fails("--context ann link create /../secret", "secret");
+    cli.fails(&format!("--context ann link revoke {}", others.id), "does not exist");
+    let link = Link::create(cli, "--context ann link create /");
+    assert_eq!(cli.json("--context ann link list")["id"], link.id);
     let page = link.get("");
     assert!(page.text().contains("data") && !page.text().contains("private") && !page.text().contains("closed"));
     ["/private", "/closed", "/closed/file"].into_iter().for_each(|suffix| link.assert_hidden(suffix));
 
-    let inner = Link::create(cli, "--context ann share create /many");
+    let inner = Link::create(cli, "--context ann link create /many");
     cli.ok("fs mv /top/public/many /top/many");
     inner.assert_hidden("/f000");
     check_sponsor(cli, &link);
-    let last = Link::create(cli, "--context ann share create /data");
+    let last = Link::create(cli, "--context ann link create /data");
     cli.ok("user revoke ann");
     last.assert_hidden("");
 }
 
 fn check_sponsor(cli: &Cli, link: &Link) {
-    let book = format!("share slot book {} --text <b>Bread</b> --url", link.id);
+    let book = format!("link slot book {} --text <b>Bread</b> --url", link.id);
     cli.fails(&format!("{book} https://bakery.example --days 3"), "offers no sponsor slot");
     cli.ok("billing update --enable");
-    cli.ok(&format!("--context ann share slot offer {} --price 0.10 --title Photos", link.id));
+    cli.ok(&format!("--context ann link slot offer {} --price 0.10 --title Photos", link.id));
     cli.fails(&format!("--context ann {book} https://bakery.example --days 3"), "may not call");
     cli.fails(&format!("{book} javascript:alert(1) --days 3"), "http or https");
     assert_eq!(cli.json(&format!("{book} https://bakery.example/?a=1&b=2 --days 3"))["amount"], "0.3");
     cli.fails(&format!("{book} https://other.example --days 1"), "already booked");
     let sponsor = r#"href="https://bakery.example/?a=1&amp;b=2" rel="sponsored noopener noreferrer">&lt;b&gt;Bread"#;
     assert!(link.get("/sub").text().contains(sponsor));
-    let slot = cli.json("share slot list");
+    let slot = cli.json("link slot list");
     assert_eq!((&slot["title"], &slot["bookings"][0]["amount"]), (&json!("Photos"), &json!("0.3")));
     assert!(!slot.to_string().contains(&link.path[3..]));
 
@@ -261,7 +261,7 @@ fn check_sponsor(cli: &Cli, link: &Link) {
         credits.map(|credit| (credit["amount"].as_str().unwrap().parse::<f64>().unwrap() * 100.0).round()).sum::<f64>()
     };
     assert_eq!(credited(), 30.0);
-    cli.ok(&format!("--context ann share revoke {}", link.id));
+    cli.ok(&format!("--context ann link revoke {}", link.id));
     assert_eq!(credited(), 10.0, "the days that have not begun are reversed");
 }
 
@@ -279,7 +279,7 @@ fn links_serve_only_what_was_shared_and_count_accesses() {
         cluster.form().unwrap();
         let cli = &cluster.cli(1);
         let data = upload_tree(&cluster);
-        let link = Link::create(cli, "share create /top/public --expires 7d");
+        let link = Link::create(cli, "link create /top/public --expires 7d");
         check_pages(&link);
         check_downloads(&link, &data);
         let counted = check_figures(cli, ports);
@@ -288,7 +288,7 @@ fn links_serve_only_what_was_shared_and_count_accesses() {
 
         check_interrupted(&link, "/huge", || drop(cli.ok("fs mv /top/public/huge /top/huge")));
         cli.ok("fs mv /top/huge /top/public/huge");
-        let revoke = format!("share revoke http://127.0.0.1{}", link.path);
+        let revoke = format!("link revoke http://127.0.0.1{}", link.path);
         check_interrupted(&link, "/huge", || drop(cli.ok(&revoke)));
         ports.into_iter().for_each(|port| Link { port, ..link.clone() }.assert_hidden(""));
         let audit = cli.ok("audit");
@@ -298,7 +298,7 @@ fn links_serve_only_what_was_shared_and_count_accesses() {
 
         assert_eq!(Link { port: ports[1], ..counted.clone() }.get("").status, 200);
         assert!(cluster.node(3).terminate(DEADLINE).unwrap().unwrap().success());
-        assert_eq!(cli.json(&format!("share show {}", counted.id))["views"], 5, "figures are stored at shutdown");
+        assert_eq!(cli.json(&format!("link show {}", counted.id))["views"], 5, "figures are stored at shutdown");
         cluster.node(1).kill().unwrap();
         assert_eq!(Link { port: ports[0], ..counted }.get("/note").status, 503, "nothing is served without a quorum");
     });
@@ -314,8 +314,8 @@ fn links_see_the_buffered_changes_of_a_lease_holder() {
         let mut holder = Holder::new(&mut cluster);
         let [public, sub] = ["/public", "/public/sub"].map(|path| holder.lin(path));
         holder.lease(public);
-        holder.while_buffering(Change::Create(create(public, "new")), || Link::create(cli, "share create /public/new"));
-        let link = Link::create(cli, "share create /public");
+        holder.while_buffering(Change::Create(create(public, "new")), || Link::create(cli, "link create /public/new"));
+        let link = Link::create(cli, "link create /public");
         holder.lease(sub);
         assert_eq!(
             holder.while_buffering(Change::Create(create(sub, "note")), || link.get("/sub/note")).text(),
@@ -338,7 +338,7 @@ fn link_acts_as_its_creator_is_now() {
             "user create bob --uid 2002 --group finance --role client --export finance",
             "user create laptop --role client --export finance --run-as 2002:100",
         ]);
-        let links = ["bob", "laptop"].map(|user| Link::create(cli, &format!("--context {user} share create /reports")));
+        let links = ["bob", "laptop"].map(|user| Link::create(cli, &format!("--context {user} link create /reports")));
         for (file, export, uid) in
             [("moved", "other", 2002), ("repinned", "finance", 2003), ("original", "finance", 2002)]
         {
@@ -363,6 +363,6 @@ fn link_acts_as_its_creator_is_now() {
             cli.ok(command);
             assert_eq!(links.each_ref().map(|link| link.get("").status), expected, "after {command}");
         }
-        assert_eq!(cli.json(&format!("share show {}", links[1].id))["state"], "denied");
+        assert_eq!(cli.json(&format!("link show {}", links[1].id))["state"], "denied");
     });
 }

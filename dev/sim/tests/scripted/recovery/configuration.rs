@@ -22,7 +22,7 @@ const LISTINGS: [&str; 9] = [
     "export list",
     "quota list",
     "notify list",
-    "share list",
+    "link list",
     "snapshot schedule list",
     "user show laptop",
     "user show ann",
@@ -123,7 +123,7 @@ fn configure(old: &Cli, webhook: &Webhook) -> String {
     ]);
     eventually("an invoice", || old.json("billing invoice")["invoices"][0].is_object());
     old.ok("billing update --disable");
-    old.json("share create /home")["url"].as_str().unwrap().to_owned()
+    old.json("link create /home")["url"].as_str().unwrap().to_owned()
 }
 
 /// Returns the certificate of a node of the lost cluster, and one that its CA key has made for a node of the new cluster.
@@ -235,7 +235,7 @@ fn revocations_and_a_new_authority_lock_out_old_certificates() {
             "site add other file://DIR/other",
             "repo kit other --output DIR/other.kit",
             "policy create p --site cloud --site other /",
-            "share create /block",
+            "link create /block",
             "user create ann --password-file DIR/password",
             "user create honest --role viewer --output DIR/honest",
             "user create stolen --role viewer --output DIR/stolen",
@@ -275,7 +275,7 @@ fn revocations_and_a_new_authority_lock_out_old_certificates() {
         let recovered = replacement(address, "");
         let new = recovered.cli(1).in_dir(lost.dir());
         let warnings = new.json("cluster recover --kit DIR/kit --new-authority")["warnings"].to_string();
-        assert_eq!([new.rows("share list").len(), new.rows("notify list").len()], [0, 0]);
+        assert_eq!([new.rows("link list").len(), new.rows("notify list").len()], [0, 0]);
         assert!(warnings.contains("share links were not restored") && warnings.contains("hook"), "{warnings}");
         let ann = new.json("user show ann");
         assert_eq!((&ann["uid"], &ann["has_password"]), (&json!(70_000), &json!(false)));

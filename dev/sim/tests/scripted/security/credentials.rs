@@ -237,7 +237,7 @@ impl Activity {
         let session =
             thief.runtime.block_on(NamespaceClient::new(channel).open_session(open)).unwrap().into_inner().session;
         let token = cli.ok(&as_user(user, "cluster token"));
-        let link = cli.json(&as_user(user, "share create /"))["id"].as_str().unwrap().to_owned();
+        let link = cli.json(&as_user(user, "link create /"))["id"].as_str().unwrap().to_owned();
         assert!(!upload.is_finished());
         Self { session, upload, token, link }
     }
@@ -246,7 +246,7 @@ impl Activity {
         let upload = thief.runtime.block_on(async { tokio::time::timeout(DEADLINE, self.upload).await });
         assert!(!upload.expect("the stream is still open").unwrap());
         cluster.cli(2).exits(DENIED, &["cluster", "join", self.token.trim()]).assert_stderr("join token");
-        assert_eq!(cluster.cli(1).json(&format!("share show {}", self.link))["state"], "denied");
+        assert_eq!(cluster.cli(1).json(&format!("link show {}", self.link))["state"], "denied");
         let socket = thief.runtime.block_on(Endpoint::Unix(cluster.nodes()[0].socket()).connect()).unwrap();
         eventually("the session to be closed, with its locks", || {
             let request = v1::RaiseBlockMarkRequest { session: self.session, ..Default::default() };

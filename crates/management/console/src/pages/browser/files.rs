@@ -34,7 +34,7 @@ pub async fn show(page: Page) -> PageResult {
     let buttons = html! {
         (versions_button(&page, &location))
         @if location.source == Source::Live && page.may("Shares/Create") {
-            a.button href=(location.url("/shares")) { "Share" }
+            a.button href=(location.url("/shares")) { "Publish by link" }
         }
         @if location.source == Source::Live && listing.found.attributes.kind != FileKind::Symlink {
             a.button href=(location.url(permissions::PATH)) { "Permissions" }

@@ -5,6 +5,6 @@ pub mod address;
 pub mod billing;
 pub mod export;
 pub mod group;
-pub mod share;
+pub mod link;
 pub mod smb;
 pub mod user;

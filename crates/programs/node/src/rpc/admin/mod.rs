@@ -13,13 +13,13 @@ mod exports;
 mod file_audit;
 mod fsck;
 mod jobs;
+mod links;
 mod nodes;
 mod permissions;
 mod placement;
 mod pools;
 mod protection;
 mod quotas;
-mod shares;
 mod smb;
 mod users;
 

@@ -105,7 +105,7 @@ fn recovery_notes(job: &RestoreJob) -> Vec<String> {
     notes.extend(saved.map(|time| {
         format!(
             "the configuration is as of {time}, and later changes are lost: review `holdfast user list` (revocations), \
-             `share list`, `export list`, `policy list` (retention), `snapshot schedule list` and `quota list`"
+             `link list`, `export list`, `policy list` (retention), `snapshot schedule list` and `quota list`"
         )
     }));
     if matches!(&job.scope, Some(restore_job::Scope::Cluster(cluster)) if cluster.new_authority) {

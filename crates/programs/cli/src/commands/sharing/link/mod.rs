@@ -1,4 +1,4 @@
-//! `holdfast share`: manages share links.
+//! `holdfast link`: manages share links.
 
 mod slot;
 
@@ -25,26 +25,26 @@ pub enum Command {
     /// Print a secret link to a read-only web page for a file or directory
     ///
     /// Anyone who has the link can download whatever you can read beneath the path: for an admin, every file,
-    /// whatever its permissions. The link is not stored, and cannot be shown again. At least one node needs a share table
+    /// whatever its permissions. The link is not stored, and cannot be shown again. At least one node needs a `[share]` table
     /// in its configuration.
-    #[command(after_help = examples(&["holdfast share create /photos/2026 --expires 7d"]))]
+    #[command(after_help = examples(&["holdfast link create /photos/2026 --expires 7d"]))]
     Create(Create),
     /// List links with their access figures
-    #[command(after_help = examples(&["holdfast share list"]))]
+    #[command(after_help = examples(&["holdfast link list"]))]
     List,
     /// Show a link's accesses by content and by region
-    #[command(after_help = examples(&["holdfast share show 5f0c2a9be417"]))]
+    #[command(after_help = examples(&["holdfast link show 5f0c2a9be417"]))]
     Show(Link),
     /// Disable a link at once and for good, and cancel its bookings
-    #[command(after_help = examples(&["holdfast share revoke 5f0c2a9be417"]))]
+    #[command(after_help = examples(&["holdfast link revoke 5f0c2a9be417"]))]
     Revoke(Link),
     /// Offer, list and book the spaces for sponsors on shared pages
     #[command(subcommand)]
-    #[command(after_help = examples(&["holdfast share slot list"]))]
+    #[command(after_help = examples(&["holdfast link slot list"]))]
     Slot(slot::Command),
 }
 
-/// Arguments of `share create`.
+/// Arguments of `link create`.
 #[derive(Debug, Args)]
 pub struct Create {
     /// Absolute path in the cluster; the link follows it if it is renamed, and ends if it is replaced

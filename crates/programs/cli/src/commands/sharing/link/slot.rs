@@ -1,4 +1,4 @@
-//! `holdfast share slot`: manages sponsor slots and their bookings.
+//! `holdfast link slot`: manages sponsor slots and their bookings.
 
 use clap::{Args, Subcommand};
 use client::printable;
@@ -20,7 +20,7 @@ const REGIONS_SHOWN: usize = 3;
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Offer a space on a link's pages to sponsors, or change the offer
-    #[command(after_help = examples(&["holdfast share slot offer 5f0c2a9be417 --price 500 --title 'Festival photos'"]))]
+    #[command(after_help = examples(&["holdfast link slot offer 5f0c2a9be417 --price 500 --title 'Festival photos'"]))]
     Offer {
         #[command(flatten)]
         link: Link,
@@ -32,18 +32,18 @@ pub enum Command {
         title: Option<String>,
     },
     /// Accept no further bookings; existing ones remain
-    #[command(after_help = examples(&["holdfast share slot withdraw 5f0c2a9be417"]))]
+    #[command(after_help = examples(&["holdfast link slot withdraw 5f0c2a9be417"]))]
     Withdraw(Link),
     /// List slots with their prices, access figures and bookings
-    #[command(after_help = examples(&["holdfast share slot list"]))]
+    #[command(after_help = examples(&["holdfast link slot list"]))]
     List,
     /// Book a slot for a sponsor, and credit the price to the owner's invoice
     #[command(after_help = examples(&[
-        "holdfast share slot book 5f0c2a9be417 --days 7 --text 'Fresh bread daily' --url https://bakery.example",
+        "holdfast link slot book 5f0c2a9be417 --days 7 --text 'Fresh bread daily' --url https://bakery.example",
     ]))]
     Book(Book),
     /// End a booking, and reverse the credit for the days that have not begun
-    #[command(after_help = examples(&["holdfast share slot cancel 5f0c2a9be417 93d1c07a2e"]))]
+    #[command(after_help = examples(&["holdfast link slot cancel 5f0c2a9be417 93d1c07a2e"]))]
     Cancel {
         #[command(flatten)]
         link: Link,
@@ -52,7 +52,7 @@ pub enum Command {
     },
 }
 
-/// Arguments of `share slot book`.
+/// Arguments of `link slot book`.
 #[derive(Debug, Args)]
 pub struct Book {
     #[command(flatten)]
