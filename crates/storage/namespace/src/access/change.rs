@@ -31,6 +31,7 @@ pub fn authorize_change(tx: &mut Transaction<'_>, subject: &Subject, change: &Ch
 }
 
 impl<R: Rows> Guard<'_, R> {
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn change(&self, change: &mut Change, now: Timestamp) -> Result<(), Failure> {
         let who = &self.subject.credentials;
         match change {

@@ -162,6 +162,7 @@ impl Transaction<'_> {
 }
 
 /// Returns what a change modifies in a way that a holder could notice.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub fn modified_by(change: &Change) -> Vec<Target<'_>> {
     match change {
         Change::Create(Create { parent, name, replace, .. }) => vec![(*parent, replace.then_some(name))],

@@ -56,6 +56,7 @@ pub enum Aspect {
 }
 
 /// Returns `None` for a change that has no event.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub fn intent<'a>(tx: &Transaction<'_>, change: &'a Change) -> Result<Option<Intent<'a>>, StoreError> {
     let entry = |parent: Lin, name: &Name| tx.entry(&entry_key(parent, name));
     Ok(match change {

@@ -19,13 +19,38 @@ use crate::storage::transaction::Transaction;
 
 impl Transaction<'_> {
     /// Rejects a change, after it has been applied, if it published a block in the wrong pool.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn check_pools(&mut self, change: &Change) -> Result<(), Failure> {
         let (lin, extents) = match change {
             Change::Create(create) => (create.parent, extents_of(&create.inode.content)),
             Change::Write { lin, content, .. } => (*lin, extents_of(content)),
             Change::Append(append) => (append.lin, extents_of(&append.content)),
             Change::Rewrite(rewrite) => (rewrite.lin, rewrite.extents.as_slice()),
-            _ => return Ok(()),
+            // These publish no new block.
+            Change::Link { .. }
+            | Change::Remove { .. }
+            | Change::Rename(_)
+            | Change::SetAttributes { .. }
+            | Change::SetXattr { .. }
+            | Change::RemoveXattr { .. }
+            | Change::WriteInline { .. }
+            | Change::Patch { .. }
+            | Change::ClearRange { .. }
+            | Change::Clone(_)
+            | Change::MarkRead { .. }
+            | Change::OpenHandle { .. }
+            | Change::CloseHandle { .. }
+            | Change::Lock { .. }
+            | Change::Unlock { .. }
+            | Change::ReserveLins { .. }
+            | Change::AcquireLeases { .. }
+            | Change::ReleaseLeases { .. }
+            | Change::CreateSnapshot { .. }
+            | Change::DeleteSnapshot { .. }
+            | Change::DropStep { .. }
+            | Change::PinSnapshot { .. }
+            | Change::UnpinSnapshot { .. }
+            | Change::AcknowledgeFreed { .. } => return Ok(()),
         };
         match self.group_in_wrong_pool(lin, extents)? {
             // An open file without a name may go on using the pool that it had.

@@ -157,6 +157,7 @@ impl Transaction<'_> {
     }
 
     /// Checks the precondition of a replayed change, which has been authorized.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn check_precondition(&self, change: &Change) -> Result<(), Failure> {
         let Some(Precondition { source, replaced, is_unchanged }) = self.precondition else { return Ok(()) };
         let lin = match change {
@@ -173,7 +174,27 @@ impl Transaction<'_> {
             | Change::WriteInline { lin, .. }
             | Change::Patch { lin, .. }
             | Change::Lock { lin, .. } => *lin,
-            _ => return Ok(()),
+            // A creation fails if its name exists, and an append overwrites nothing. The other changes are never
+            // in a change log, or modify no file.
+            Change::Create(_)
+            | Change::RemoveXattr { .. }
+            | Change::Append(_)
+            | Change::ClearRange { .. }
+            | Change::Clone(_)
+            | Change::Rewrite(_)
+            | Change::MarkRead { .. }
+            | Change::OpenHandle { .. }
+            | Change::CloseHandle { .. }
+            | Change::Unlock { .. }
+            | Change::ReserveLins { .. }
+            | Change::AcquireLeases { .. }
+            | Change::ReleaseLeases { .. }
+            | Change::CreateSnapshot { .. }
+            | Change::DeleteSnapshot { .. }
+            | Change::DropStep { .. }
+            | Change::PinSnapshot { .. }
+            | Change::UnpinSnapshot { .. }
+            | Change::AcknowledgeFreed { .. } => return Ok(()),
         };
         if is_unchanged && self.has_changed(lin)? {
             return Err(OperationError::RangeChanged { lin, offset: 0 }.into());

@@ -25,13 +25,14 @@ pub enum Kind {
     /// Changes no attribute. It finds out whether the dirty pages of a mapping would conflict.
     Probe,
     Lock,
-    /// Opens, closes or unlocks a file, which needs no lease.
+    /// Needs no lease, like opening, closing or unlocking a file.
     Handle,
     /// Concerns the leases or reservations of the ended epoch.
     Lease,
 }
 
 impl Kind {
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn of(record: &Record) -> Self {
         let Body::Change(change) = &record.body else { return Self::Write };
         match change {
@@ -44,7 +45,23 @@ impl Kind {
             Change::SetAttributes { .. } | Change::SetXattr { .. } => Self::Attributes,
             Change::Lock { .. } => Self::Lock,
             Change::OpenHandle { .. } | Change::CloseHandle { .. } | Change::Unlock { .. } => Self::Handle,
-            _ => Self::Lease,
+            Change::ReserveLins { .. } | Change::AcquireLeases { .. } | Change::ReleaseLeases { .. } => Self::Lease,
+            // A client commits the following synchronously, and logs its writes as `Body::Write`. Before one of them is
+            // logged, `Transaction::check_precondition` in `namespace` must be able to detect its conflicts.
+            Change::Write { .. }
+            | Change::WriteInline { .. }
+            | Change::Patch { .. }
+            | Change::Append(_)
+            | Change::ClearRange { .. }
+            | Change::Clone(_)
+            | Change::Rewrite(_) => Self::Write,
+            Change::RemoveXattr { .. } | Change::MarkRead { .. } => Self::Attributes,
+            Change::CreateSnapshot { .. }
+            | Change::DeleteSnapshot { .. }
+            | Change::DropStep { .. }
+            | Change::PinSnapshot { .. }
+            | Change::UnpinSnapshot { .. }
+            | Change::AcknowledgeFreed { .. } => Self::Handle,
         }
     }
 }
