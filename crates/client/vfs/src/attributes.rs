@@ -159,20 +159,24 @@ impl Vfs {
         Ok(inode)
     }
 
-    /// Caches attributes that were requested at `sent`, and returns the current ones. Returns `None` if a local change may have
-    /// overtaken the request.
+    /// Caches attributes that were requested at `sent`, and returns the current ones. Returns `None` if they are too old
+    /// to be cached, or if a local change or a newer response may have overtaken them.
     pub(crate) fn remember(&self, node: Node, attributes: &Attributes, sent: Stamp) -> Option<Attributes> {
         let mut local = self.local.lock();
         if !self.attributes.is_fresh(node.lin, sent) || local.log.pending(node.lin).is_some() {
+            self.attributes.supersede(node, attributes);
             return None;
         }
         let is_covered = node.view == View::Head && local.tree.learn_attributes(attributes, sent);
+        if is_covered {
+            // The lease can end at any moment, and must not uncover what was cached before it began.
+            self.attributes.supersede(node, attributes);
+        }
         drop(local);
         if let Some(leased) = self.leased_attributes(node).filter(|_| is_covered) {
             return Some(leased);
         }
-        self.attributes.insert(node, sent, attributes.clone());
-        Some(attributes.clone())
+        self.attributes.insert(node, sent, attributes.clone()).then(|| attributes.clone())
     }
 
     /// Caches the details of an inode whose attributes [`Self::remember`] has accepted.

@@ -3,10 +3,14 @@
 //! A response can be overtaken by a local change: the server answers a read, the change commits and invalidates the entry,
 //! and only then is the old response inserted. Each entry therefore carries a [`Stamp`] taken *before* its request was sent,
 //! and is valid only if the inode has not been invalidated since.
+//!
+//! The cache never returns an older revision of an inode than any response has shown. Close-to-open consistency depends on
+//! that: `open` learns the current revision, and the reads that follow take the revision of their data from this cache.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use runtime::Clock;
 use tokio::time::Instant;
@@ -82,7 +86,10 @@ impl Invalidations {
 
 /// The attributes of inodes that no lease covers, and the latest lookups in such directories.
 pub struct AttributeCache {
-    entries: Cache<Node, (Stamp, Attributes)>,
+    /// The newest revision seen of each inode. An entry without a fresh stamp is not returned, but still keeps older ones out.
+    entries: Cache<Node, (Option<Stamp>, Attributes)>,
+    /// Makes the comparison with an entry and its replacement atomic.
+    updating: Mutex<()>,
     recent_lookups: Cache<(Lin, Name), (Stamp, Entry)>,
     invalidations: Invalidations,
 }
@@ -91,6 +98,7 @@ impl AttributeCache {
     pub fn new(clock: &Clock) -> Self {
         Self {
             entries: Cache::new(ENTRIES_MAX),
+            updating: Mutex::default(),
             recent_lookups: Cache::new(RECENT_LOOKUPS_MAX),
             invalidations: Invalidations::new(clock),
         }
@@ -119,20 +127,31 @@ impl AttributeCache {
 
     /// Returns whether an entry has been inserted within its time to live, even if it has been invalidated since.
     pub fn is_recent(&self, node: Node) -> bool {
-        self.entries.peek(&node).is_some_and(|(stamp, _)| self.invalidations.clock.now() < stamp.time + CACHE_TTL)
+        let stamp = self.entries.peek(&node).and_then(|(stamp, _)| stamp);
+        stamp.is_some_and(|stamp| self.invalidations.clock.now() < stamp.time + CACHE_TTL)
     }
 
     pub fn get_stamped(&self, node: Node) -> Option<(Stamp, Attributes)> {
-        self.entries.get(&node).filter(|(stamp, _)| self.is_fresh(node.lin, *stamp))
+        let (stamp, value) = self.entries.get(&node)?;
+        Some((stamp.filter(|stamp| self.is_fresh(node.lin, *stamp))?, value))
     }
 
-    pub fn insert(&self, node: Node, stamp: Stamp, value: Attributes) {
-        // Responses can overtake each other.
-        let is_newer = |(cached, attributes): (Stamp, Attributes)| {
-            self.is_fresh(node.lin, cached) && attributes.revision > value.revision
-        };
-        if !self.entries.peek(&node).is_some_and(is_newer) {
-            self.entries.insert(node, (stamp, value));
+    /// Caches the response to a request that was sent at `stamp`. Returns `false`, and does not, if a response with a newer
+    /// revision has overtaken it.
+    pub fn insert(&self, node: Node, stamp: Stamp, value: Attributes) -> bool {
+        let _updating = self.updating.lock();
+        let is_newest = self.entries.peek(&node).is_none_or(|(_, cached)| cached.revision <= value.revision);
+        if is_newest {
+            self.entries.insert(node, (Some(stamp), value));
+        }
+        is_newest
+    }
+
+    /// Records a response that is not to be cached here, so that no older revision of its inode is returned from now on.
+    pub fn supersede(&self, node: Node, value: &Attributes) {
+        let _updating = self.updating.lock();
+        if self.entries.peek(&node).is_none_or(|(_, cached)| cached.revision < value.revision) {
+            self.entries.insert(node, (None, value.clone()));
         }
     }
 
@@ -203,6 +222,34 @@ mod tests {
         assert_eq!(cache.get(NODE), Some(at_revision(2)));
         cache.insert(NODE, sent, at_revision(3));
         assert_eq!(cache.get(NODE), Some(at_revision(3)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn older_revision_does_not_return_when_a_newer_one_has_expired() {
+        let clock = Clock::real();
+        let cache = AttributeCache::new(&clock);
+        let first = cache.stamp();
+        clock.sleep(CACHE_TTL / 2).await;
+        let second = cache.stamp();
+        // The cluster has answered the second request first, and that response is delayed.
+        cache.insert(NODE, first, at_revision(2));
+        clock.sleep(CACHE_TTL / 2).await;
+        cache.insert(NODE, second, at_revision(1));
+        assert_eq!(cache.get(NODE), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn uncached_response_displaces_older_revisions_and_is_not_returned() {
+        let cache = AttributeCache::new(&Clock::real());
+        let sent = cache.stamp();
+        cache.insert(NODE, sent, at_revision(1));
+        cache.supersede(NODE, &at_revision(1));
+        assert_eq!(cache.get(NODE), Some(at_revision(1)));
+        cache.supersede(NODE, &at_revision(2));
+        assert!(!cache.insert(NODE, sent, at_revision(1)));
+        assert_eq!(cache.get(NODE), None);
+        assert!(cache.insert(NODE, sent, at_revision(2)));
+        assert_eq!(cache.get(NODE), Some(at_revision(2)));
     }
 
     #[tokio::test(start_paused = true)]

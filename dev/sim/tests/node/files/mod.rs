@@ -2,6 +2,7 @@
 
 mod appending;
 mod attribution;
+mod caching;
 mod headroom;
 mod kinds;
 mod leases;
