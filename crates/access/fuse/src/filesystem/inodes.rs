@@ -17,8 +17,9 @@ struct KernelInode {
     attributes: Version,
     /// The size in those attributes, or the end of a later write if that is larger. In bytes.
     size: u64,
-    /// Its cached pages are at least this new. `None` if the file has never been opened.
-    pages: Option<Version>,
+    /// Its cached pages and attributes are at least this new: the version of the first lookup, or of the last time that both were
+    /// dropped. `attributes` proves less, because the kernel ignores a reply if it has applied another since it sent the request.
+    pages: Version,
     handles: u32,
     writers: u32,
     has_had_reader: bool,
@@ -60,7 +61,7 @@ impl KernelInodes {
             lookups: 0,
             attributes: stat.version,
             size: 0,
-            pages: None,
+            pages: stat.version,
             handles: 0,
             writers: 0,
             has_had_reader: false,
@@ -119,7 +120,6 @@ impl KernelInodes {
         self.with(ino, |inode| {
             inode.handles += 1;
             inode.writers += u32::from(is_writer);
-            inode.pages.get_or_insert(stat.version);
             inode.last_seen = Some(Box::new(stat.clone()));
         });
     }
@@ -147,21 +147,21 @@ impl KernelInodes {
 
     /// Returns whether a file is open, and has cached pages of another version.
     pub fn is_open_with_stale_pages(&self, ino: INodeNo, version: Version) -> bool {
-        self.with(ino, |inode| inode.handles > 0 && inode.pages != Some(version)).unwrap_or(false)
+        self.with(ino, |inode| inode.handles > 0 && inode.pages != version).unwrap_or(false)
     }
 
     pub fn stale(&self, ino: INodeNo, version: Version) -> Stale {
-        let compare = |inode: &mut KernelInode| match inode.pages {
-            Some(pages) if pages != version => Stale::AttributesAndPages,
-            _ if inode.attributes != version => Stale::Attributes,
-            _ => Stale::Nothing,
+        let compare = |inode: &mut KernelInode| match (inode.pages == version, inode.attributes == version) {
+            (false, _) => Stale::AttributesAndPages,
+            (true, false) => Stale::Attributes,
+            (true, true) => Stale::Nothing,
         };
         self.with(ino, compare).unwrap_or(Stale::AttributesAndPages)
     }
 
     /// Records that the kernel's pages were dropped after `version` had been current.
     pub fn pages_dropped(&self, ino: INodeNo, version: Version) {
-        self.with(ino, |inode| inode.pages = Some(version));
+        self.with(ino, |inode| inode.pages = version);
     }
 
     /// Returns the attributes of a deleted inode that is still in use.
