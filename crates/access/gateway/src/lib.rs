@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use runtime::{Clock, OnError, Tasks};
 use rustix::io::Errno;
 use types::{Actor, Credentials, Export, FileAuditor, HeldLock, Lin, Origin, Protocol};
-use vfs::{Error, Result, Vfs};
+use vfs::{Error, FrontEnd, Result, Vfs};
 use wire::{Failure, Requester};
 
 pub use self::access::Access;
@@ -218,7 +218,9 @@ impl Gateway {
         let tasks = self.tasks().child("session");
         let stop = CancelOnDrop(tasks.shutdown());
         let client = Client::connect(Options { tasks: tasks.clone(), ..self.options.clone() }).await?;
-        let vfs = Vfs::new(client.clone(), session_label(self.state.node), None, clock.clone(), tasks.clone()).await?;
+        let vfs =
+            Vfs::new(client.clone(), session_label(self.state.node), FrontEnd::NfsServer, clock.clone(), tasks.clone())
+                .await?;
         vfs.forbid_new_sessions();
         let files = Arc::new(OpenFiles::new(vfs, client, clock.clone(), seed.u64(), stop));
         let closing = OpenFiles::close_idle_periodically(Arc::downgrade(&files), clock.clone(), tasks.shutdown());

@@ -15,8 +15,8 @@ use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 use tokio::sync::mpsc;
-use types::{LeaseMode, Lin, SmbDomain};
-use vfs::Vfs;
+use types::{Lin, SmbDomain};
+use vfs::{FrontEnd, Vfs};
 use wire::Endpoint;
 
 use crate::affinity::Affinity;
@@ -139,9 +139,8 @@ impl Server {
         let options =
             Options { retry_timeout: RETRY_TIMEOUT, ..Options::new(vec![Endpoint::Unix(socket)], tasks.clone()) };
         let client = Client::connect(options).await.map_err(cannot("connect to the node"))?;
-        let vfs = Vfs::new(client, label, Some(LeaseMode::Exclusive), Clock::real(), tasks.clone()).await;
+        let vfs = Vfs::new(client, label, FrontEnd::SmbServer, Clock::real(), tasks.clone()).await;
         let vfs = vfs.map_err(cannot("open a session"))?;
-        vfs.act_as_server();
         vfs.forbid_new_sessions();
         vfs.rename_snapshots(settings::name_by_time);
         let audit = AuditLog::start(&tasks).map_err(cannot("create the audit log"))?;

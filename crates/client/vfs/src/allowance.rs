@@ -285,7 +285,7 @@ impl Vfs {
 
     /// Tries to get an allowance, without which no change may be logged. Returns whether the client has one.
     pub(crate) async fn has_allowance(&self) -> bool {
-        self.strongest_lease == Some(LeaseMode::Exclusive) && self.obtain(None).await
+        self.front_end.strongest_lease() == Some(LeaseMode::Exclusive) && self.obtain(None).await
     }
 
     /// Records the export's current settings. An allowance that was granted under others ends.
@@ -357,7 +357,7 @@ impl Vfs {
         };
         let session = self.sessions.current();
         // A server's allowance serves all of its exports. It records the settings of none, so the current ones always apply.
-        let requester = Requester::current().filter(|_| !self.is_server());
+        let requester = Requester::current().filter(|_| !self.is_smb_server());
         let request = Box::pin(session.request_allowance(generation, origin));
         let Ok(response) = Requester::scope_of(requester, request).await else {
             // Another client may have removed the origin, after moving the directory out of it.
@@ -367,7 +367,7 @@ impl Vfs {
         if response.grant.as_ref().is_some_and(|grant| !grant.reservations.is_empty()) {
             self.allowance.state.lock().release_at.get_or_insert(self.clock.now() + IDLE_MAX);
         }
-        if is_new && self.strongest_lease == Some(LeaseMode::Exclusive) {
+        if is_new && self.front_end.strongest_lease() == Some(LeaseMode::Exclusive) {
             // Permissions must be checked under the settings that the cluster has recorded with the allowance.
             let current = Box::pin(self.client.current_attachment()).await.ok()?;
             self.learn_attachment(current);

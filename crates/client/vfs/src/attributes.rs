@@ -117,7 +117,7 @@ impl Vfs {
             Some(attributes) => Ok(attributes),
             // `ls -l` must not cost the writers in the subdirectories their leases. A gateway takes no leases, and its clients
             // validate their cached names by a directory's times.
-            None if node.view == View::Head && self.strongest_lease.is_some() => {
+            None if node.view == View::Head && self.front_end.strongest_lease().is_some() => {
                 let describe = || self.client.describe_committed(node.lin);
                 Ok(self.fetch_inode_with(node, describe).await?.attributes)
             }
@@ -284,7 +284,7 @@ impl Vfs {
         }
         // Windows sets the size of a copy before it writes the data.
         if let Some(bytes) = changes.size.filter(|size| *size > 0) {
-            let may_extend = self.is_server() && current.size == 0;
+            let may_extend = self.is_smb_server() && current.size == 0;
             (may_extend && self.reserve(lin, owner, Headroom { bytes, inodes: 0 }).await).then_some(())?;
         }
         // Checked last, because the lease may belong to a session that has just replaced the one with the locks.

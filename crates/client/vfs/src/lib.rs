@@ -3,7 +3,7 @@
 //!
 //! - **Directory leases** let a client that is alone in a directory answer from its cache, and commit changes in the
 //!   background through an ordered log; see [`lease`] and [`log`]. [`Vfs::sync`] makes them durable, and in a
-//!   [file server](Vfs::act_as_server) so does [`Vfs::flush`].
+//!   [file server](FrontEnd::SmbServer) so does [`Vfs::flush`].
 //! - **Without an exclusive lease, metadata changes are synchronous.** The exception is [`Vfs::set_attributes_buffered`].
 //! - **File data has close-to-open consistency**, as in NFS. Writes are buffered until [`Vfs::flush`], or for about a second.
 //!   [`Vfs::open`] revalidates the file, and so does acquiring a lock.
@@ -26,6 +26,7 @@ mod error;
 mod export;
 mod fail_stop;
 mod file;
+mod front_end;
 mod ignore_case;
 mod lease;
 mod log;
@@ -39,14 +40,14 @@ mod windows_acl;
 mod xattr;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
 use client::Client;
 use parking_lot::Mutex;
 use runtime::{Clock, OnError, Tasks};
 use rustix::io::Errno;
-use types::{FileKind, LeaseMode, Lin, Snapshot, Timestamp};
+use types::{FileKind, Lin, Snapshot, Timestamp};
 
 pub use attributes::{Stat, Version};
 pub use cache::{CACHE_TTL, Stamp};
@@ -55,6 +56,7 @@ pub use directory::{DirectoryEntry, DirectoryReader};
 pub use error::{Error, Result};
 pub use fail_stop::check_rescue_directory;
 pub use file::{Fallocate, FileHandle, OpenMode, WriteMode};
+pub use front_end::FrontEnd;
 pub use namespace::{Creator, NewFile, Renamed};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};
 pub use session::MOUNT_LABEL;
@@ -81,9 +83,7 @@ pub struct Vfs {
     sessions: Sessions,
     clock: Clock,
     tasks: Tasks,
-    strongest_lease: Option<LeaseMode>,
-    /// See [`server`].
-    is_server: AtomicBool,
+    front_end: FrontEnd,
     temporary: server::TemporaryDirectories,
     recent_usage: server::RecentUsage,
     local: Mutex<Local>,
@@ -110,15 +110,15 @@ pub struct Vfs {
 }
 
 impl Vfs {
-    /// Opens a session named `label` and starts background write-back in `tasks`. The client takes leases up to
-    /// `strongest_lease`; without exclusive ones, all changes but writes are durable when they return.
+    /// Opens a session named `label` and starts background write-back in `tasks`. `front_end` decides which
+    /// leases the client takes, and when its changes are durable.
     ///
     /// # Errors
     /// The session cannot be opened.
     pub async fn new(
         client: Client,
         label: String,
-        strongest_lease: Option<LeaseMode>,
+        front_end: FrontEnd,
         clock: Clock,
         tasks: Tasks,
     ) -> Result<Arc<Self>, client::ClientError> {
@@ -126,8 +126,7 @@ impl Vfs {
         let local = Local::new(sessions.id(), client.attachment().cloned(), clock.now() + clock.suspended());
         let vfs = Arc::new(Self {
             sessions,
-            strongest_lease,
-            is_server: AtomicBool::new(false),
+            front_end,
             temporary: server::TemporaryDirectories::default(),
             recent_usage: server::RecentUsage::default(),
             local: Mutex::new(local),
@@ -160,7 +159,7 @@ impl Vfs {
         vfs.tasks.spawn("open handles", OnError::Log, Arc::clone(&vfs).update_handles_periodically());
         vfs.tasks.spawn("report reads", OnError::Log, Arc::clone(&vfs).report_reads_periodically());
         vfs.tasks.spawn("keepalive", OnError::Log, Arc::clone(&vfs).keep_alive());
-        if strongest_lease.is_some() {
+        if front_end.strongest_lease().is_some() {
             vfs.tasks.spawn("recalls", OnError::Log, Arc::clone(&vfs).answer_recalls());
         }
         Ok(vfs)
@@ -190,7 +189,7 @@ impl Vfs {
     /// # Errors
     /// `EIO` if the cluster is unreachable.
     pub async fn stat_fs(&self, node: Node) -> Result<StatFs> {
-        if self.is_server() { self.recent_usage(node).await } else { self.fetch_usage(node).await }
+        if self.is_smb_server() { self.recent_usage(node).await } else { self.fetch_usage(node).await }
     }
 
     async fn fetch_usage(&self, node: Node) -> Result<StatFs> {

@@ -44,7 +44,7 @@ impl Vfs {
                 && (1..=XATTRS_PER_FILE_MAX).contains(&attributes.xattrs)
                 && self.cached_details(*node, attributes).is_none()
         };
-        if self.is_server() {
+        if self.is_smb_server() {
             self.listed.add(&entries.iter().filter(is_wanted).map(|entry| entry.node).collect::<Vec<_>>());
         }
     }

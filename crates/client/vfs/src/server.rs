@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use types::{Lin, Name};
 
 use crate::log::queue::{Body, Record};
-use crate::{CACHE_TTL, Error, FileHandle, NewFile, Node, Requester, Result, Stat, StatFs, Vfs};
+use crate::{CACHE_TTL, Error, FileHandle, FrontEnd, NewFile, Node, Requester, Result, Stat, StatFs, Vfs};
 
 /// Each of Samba's processes has at most one at a time.
 const TEMPORARY_DIRECTORIES_MAX: usize = 4096;
@@ -38,14 +38,8 @@ impl Default for RecentUsage {
 }
 
 impl Vfs {
-    /// Makes [`Self::flush`] durable under exclusive leases too, and lets one commit carry the changes of several requesters.
-    /// The client must be connected to a node's own socket. Call this before the first operation.
-    pub fn act_as_server(&self) {
-        self.is_server.store(true, Ordering::SeqCst);
-    }
-
-    pub(crate) fn is_server(&self) -> bool {
-        self.is_server.load(Ordering::SeqCst)
+    pub(crate) fn is_smb_server(&self) -> bool {
+        self.front_end == FrontEnd::SmbServer
     }
 
     /// SMB clients ask for the free space with each listing. A current answer takes a commit and a request to every node.
@@ -117,8 +111,9 @@ impl Vfs {
     /// Records that a logged change has not been applied as it was made.
     pub(crate) fn record_loss(&self, record: &Record, error: Error) {
         let is_new = |lin: &Lin| self.is_new_file(Node::head(*lin), record.user());
-        let is_acknowledged =
-            !self.is_server() || matches!(record.body, Body::Write(_)) || record.affected.first().is_some_and(is_new);
+        let is_acknowledged = !self.is_smb_server()
+            || matches!(record.body, Body::Write(_))
+            || record.affected.first().is_some_and(is_new);
         let losses = &mut self.local.lock().losses;
         if is_acknowledged { losses.record(record, error) } else { losses.record_for_user(record, error) }
     }

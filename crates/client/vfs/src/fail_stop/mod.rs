@@ -223,7 +223,7 @@ impl Vfs {
 
     /// Reports that a record has made a conflict copy, or has been skipped.
     pub(crate) fn report_conflict(&self, record: &Record) {
-        if self.is_server() {
+        if self.is_smb_server() {
             tracing::warn!(inodes = ?record.affected, "conflict with another client");
             self.record_loss(record, Errno::IO.into());
         }

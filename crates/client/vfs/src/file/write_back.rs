@@ -109,7 +109,7 @@ impl Vfs {
     pub async fn flush(self: &Arc<Self>, handle: &FileHandle) -> Result<()> {
         if let Some(file) = &handle.file {
             self.write_back(file).await?;
-            if self.is_server() {
+            if self.is_smb_server() {
                 self.commit_logged(handle).await?;
             }
         }
@@ -123,7 +123,8 @@ impl Vfs {
     pub async fn sync(self: &Arc<Self>, handle: &FileHandle) -> Result<()> {
         let Some(file) = &handle.file else { return Ok(()) };
         let written = self.write_back_for(file, Purpose::Sync).await;
-        let logged = if self.is_server() { self.commit_logged(handle).await } else { self.sync_log(file.lin).await };
+        let logged =
+            if self.is_smb_server() { self.commit_logged(handle).await } else { self.sync_log(file.lin).await };
         written.and(self.check(handle)).and(logged)
     }
 
@@ -132,7 +133,7 @@ impl Vfs {
     /// # Errors
     /// The mount has stopped, changes of this user have failed since this was last reported, or the cluster is unreachable.
     pub async fn sync_directory(&self, node: Node) -> Result<()> {
-        if self.is_server() { self.drain_changes().await } else { self.sync_log(node.lin).await }
+        if self.is_smb_server() { self.drain_changes().await } else { self.sync_log(node.lin).await }
     }
 
     pub(super) fn check(&self, handle: &FileHandle) -> Result<()> {
@@ -155,7 +156,7 @@ impl Vfs {
     /// That of an open file of the user, other than `removed`, which has lost writes. Each loss fails one call, so that the user
     /// can still make room.
     pub(crate) async fn commit_possible_copies(self: &Arc<Self>, removed: Option<Lin>) -> Result<()> {
-        if !self.is_server() {
+        if !self.is_smb_server() {
             return Ok(());
         }
         let user = Requester::current().as_ref().and_then(Requester::user);

@@ -266,7 +266,7 @@ impl Vfs {
 
     /// Returns the leases and the log, if leases may be used at the moment.
     pub(crate) fn leases(&self) -> Option<parking_lot::MutexGuard<'_, Local>> {
-        self.strongest_lease?;
+        self.front_end.strongest_lease()?;
         let local = self.local.lock();
         (local.epoch.is_some() && self.moment() < local.valid_until).then_some(local)
     }
@@ -295,7 +295,7 @@ impl Vfs {
     pub(crate) fn request_subdirectories(&self, parent: Lin, directories: Vec<Lin>) {
         if let Some(mut local) = self.leases().filter(|local| !local.contended.contains_key(&parent)) {
             let is_removing = local.is_removing_a_tree(self.clock.now());
-            let mode = self.strongest_lease.filter(|_| is_removing).unwrap_or(LeaseMode::Shared);
+            let mode = self.front_end.strongest_lease().filter(|_| is_removing).unwrap_or(LeaseMode::Shared);
             self.request_leases(&mut local, directories, mode);
         }
     }
@@ -303,7 +303,9 @@ impl Vfs {
     /// Tries to get a lease, and returns whether the client has it.
     pub(crate) async fn acquire(&self, directory: Lin, mode: LeaseMode) -> bool {
         let request = {
-            let Some(mut local) = self.leases().filter(|_| self.strongest_lease >= Some(mode)) else { return false };
+            let Some(mut local) = self.leases().filter(|_| self.front_end.strongest_lease() >= Some(mode)) else {
+                return false;
+            };
             let now = self.clock.now();
             if let Some(held) = local.tree.directory_mut(directory).filter(|held| held.mode >= mode) {
                 held.last_used = now;
@@ -333,7 +335,7 @@ impl Vfs {
     pub(crate) async fn own(&self, lin: Lin) -> Option<Attributes> {
         let directory = self.leases()?.tree.covered(lin)?.directory;
         // A server gains only where it creates files. Elsewhere, the lease would just delay other readers.
-        if self.is_server() && !self.leases()?.tree.is_exclusive(lin) {
+        if self.is_smb_server() && !self.leases()?.tree.is_exclusive(lin) {
             return None;
         }
         self.own_in(directory, lin).await

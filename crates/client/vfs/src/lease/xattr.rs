@@ -19,7 +19,7 @@ impl Vfs {
         let is_valid = (1..=XATTR_NAME_LENGTH_MAX).contains(&name.len())
             && !name.contains(&0)
             && value.len() <= XATTR_VALUE_LENGTH_MAX;
-        if !self.is_server() || !is_valid || name == XATTR_CAPABILITY.as_bytes() {
+        if !self.is_smb_server() || !is_valid || name == XATTR_CAPABILITY.as_bytes() {
             return None;
         }
         let inode = self.own(*lin).await?;

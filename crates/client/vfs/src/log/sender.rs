@@ -69,7 +69,7 @@ impl Sender {
             }
             let requester = self.batch.front().and_then(|first| first.record.requester.clone());
             // A server names its requesters in the request.
-            match Requester::scope_of(requester.filter(|_| !self.vfs.is_server()), Box::pin(self.send())).await {
+            match Requester::scope_of(requester.filter(|_| !self.vfs.is_smb_server()), Box::pin(self.send())).await {
                 Ok(()) => {}
                 Err(error) if error.kind() == ErrorKind::Unavailable && error.code() != ErrorCode::LogFenced => {
                     tracing::warn!(%error, "cannot commit changes; retrying");
@@ -84,13 +84,13 @@ impl Sender {
     async fn next_batch(&self) -> VecDeque<Outgoing> {
         let vfs = &self.vfs;
         // A server's clients pause for each round trip, and their `close` sends the log anyway.
-        let quiet_time = if vfs.is_server() { DELAY_MAX } else { QUIET_TIME };
+        let quiet_time = if vfs.is_smb_server() { DELAY_MAX } else { QUIET_TIME };
         loop {
             let due = {
                 let log = &mut vfs.local.lock().log;
                 let due = log.age().map(|age| (age.last + quiet_time).min(age.first + DELAY_MAX));
                 if due.is_some_and(|due| log.is_urgent() || due <= vfs.clock.now()) {
-                    let records = if vfs.is_server() { log.take_mixed_batch() } else { log.take_batch() };
+                    let records = if vfs.is_smb_server() { log.take_mixed_batch() } else { log.take_batch() };
                     return Outgoing::all(log, records);
                 }
                 due
@@ -118,7 +118,7 @@ impl Sender {
         self.is_sent = true;
         let mut rejection = None;
         let mut outcomes = Vec::new();
-        let requesters = if self.vfs.is_server() { self.requesters(changes.len()) } else { Vec::new() };
+        let requesters = if self.vfs.is_smb_server() { self.requesters(changes.len()) } else { Vec::new() };
         for result in self.session.apply_logged_for(requesters, self.position, changes).await? {
             match result {
                 Ok(outcome) => outcomes.push(outcome),

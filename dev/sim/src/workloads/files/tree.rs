@@ -7,7 +7,7 @@ use client::Client;
 use runtime::{Clock, Tasks};
 use rustix::io::Errno;
 use types::{Lin, Name, Removal};
-use vfs::{DirectoryEntry, Node, OpenMode, Vfs};
+use vfs::{DirectoryEntry, FrontEnd, Node, OpenMode, Vfs};
 
 use crate::checkers::durable::Tree;
 use crate::workloads::name;
@@ -45,7 +45,7 @@ pub(super) async fn remove_files(client: Client, root: String) -> anyhow::Result
 }
 
 async fn attach(client: Client) -> Result<Arc<Vfs>, client::ClientError> {
-    Vfs::new(client, "checker".to_owned(), None, Clock::real(), Tasks::new("checker")).await
+    Vfs::new(client, "checker".to_owned(), FrontEnd::NfsServer, Clock::real(), Tasks::new("checker")).await
 }
 
 async fn find_files(vfs: &Vfs, root: &str) -> vfs::Result<Vec<Found>> {

@@ -9,7 +9,7 @@ use client::{Client, ClientError, Options};
 use futures::future::select;
 use runtime::{Clock, Seed, Tasks};
 use types::{FileKind, LeaseMode, Lin, Removal, RenameMode};
-use vfs::{Creator, FileHandle, NewFile, Node, OpenMode, Vfs, WriteMode};
+use vfs::{Creator, FileHandle, FrontEnd, NewFile, Node, OpenMode, Vfs, WriteMode};
 
 use super::revocation::Revocation;
 use super::shared::SharedWrite;
@@ -75,7 +75,8 @@ impl Mount {
         let tasks = Tasks::new("mount");
         let options = Options::new(self.run.endpoints(0..self.run.nodes.count()), tasks.clone());
         let client = Box::pin(Client::connect(Options { retry_timeout: RETRY_TIMEOUT, ..options })).await?;
-        let vfs = Box::pin(Vfs::new(client, self.journal.root.clone(), Some(lease), Clock::real(), tasks)).await?;
+        let vfs =
+            Box::pin(Vfs::new(client, self.journal.root.clone(), FrontEnd::Mount(lease), Clock::real(), tasks)).await?;
         vfs.stop_after_loss(self.journal.root.clone(), self.journal.rescue_directory.clone());
         Ok(vfs)
     }

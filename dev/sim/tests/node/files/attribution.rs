@@ -11,7 +11,7 @@ use types::{
     AttributeChanges, Change, Create, Credentials, FileKind, LeaseMode, Lin, LogPosition, Name, NewInode, Protocol,
     Removal, Rename, RenameMode, Timestamp,
 };
-use vfs::{Creator, FileHandle, NewFile, Node, Vfs, WriteMode};
+use vfs::{Creator, FileHandle, FrontEnd, NewFile, Node, Vfs, WriteMode};
 use wire::{Endpoint, ErrorCode, Identity, Relay, Requester, v1};
 use zeroize::Zeroizing;
 
@@ -71,8 +71,8 @@ impl Office {
 
     async fn mount(&self, endpoint: Endpoint) -> Arc<Vfs> {
         let client = Box::pin(self.attach(endpoint)).await;
-        let mode = Some(LeaseMode::Exclusive);
-        Box::pin(Vfs::new(client, "test".to_owned(), mode, Clock::real(), Tasks::new("test"))).await.unwrap()
+        let front_end = FrontEnd::Mount(LeaseMode::Exclusive);
+        Box::pin(Vfs::new(client, "test".to_owned(), front_end, Clock::real(), Tasks::new("test"))).await.unwrap()
     }
 
     /// Waits for an event, and returns the actor of the newest.

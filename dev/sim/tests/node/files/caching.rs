@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use runtime::{Clock, Tasks};
 use types::{Change, Create, FileKind, LeaseMode, Lin, NewInode};
-use vfs::{FileHandle, Node, OpenMode, Vfs};
+use vfs::{FileHandle, FrontEnd, Node, OpenMode, Vfs};
 
 use super::attribution::name;
 use crate::harness::{Daemons, simulate};
@@ -29,8 +29,9 @@ fn file_opened_under_a_lease_does_not_revert_when_the_lease_is_recalled() {
         writer.execute_one("write", write("old")).await.unwrap();
 
         let client = daemons.client(0).await;
-        let mode = Some(LeaseMode::Shared);
-        let vfs = Box::pin(Vfs::new(client, "test".to_owned(), mode, Clock::real(), Tasks::new("test"))).await.unwrap();
+        let front_end = FrontEnd::Mount(LeaseMode::Shared);
+        let vfs =
+            Box::pin(Vfs::new(client, "test".to_owned(), front_end, Clock::real(), Tasks::new("test"))).await.unwrap();
         // Only a lookup requests a lease.
         let (_, earlier) = Box::pin(vfs.open(Node::head(lin), OpenMode::Read)).await.unwrap();
         assert_eq!(read(&vfs, &earlier).await, "old");

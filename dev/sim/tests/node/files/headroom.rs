@@ -3,7 +3,7 @@
 use runtime::{Clock, Tasks};
 use rustix::io::Errno;
 use types::{Account, Change, FileKind, LeaseMode, Limits, Lin, Name, Removal, Rename, RenameMode, Revision};
-use vfs::{Creator, NewFile, Node, Stat, Vfs};
+use vfs::{Creator, FrontEnd, NewFile, Node, Stat, Vfs};
 
 use crate::harness::{Daemons, simulate};
 
@@ -23,8 +23,8 @@ fn changes_are_still_logged_after_another_client_removes_the_origin() {
         let daemons = Daemons::start(1);
         daemons.form().await;
         let clock = Clock::real();
-        let mode = Some(LeaseMode::Exclusive);
-        let vfs = Vfs::new(daemons.client(0).await, "test".to_owned(), mode, clock.clone(), Tasks::new("test"))
+        let front_end = FrontEnd::Mount(LeaseMode::Exclusive);
+        let vfs = Vfs::new(daemons.client(0).await, "test".to_owned(), front_end, clock.clone(), Tasks::new("test"))
             .await
             .unwrap();
         let create = async |parent: Node, text: &str, kind| {
@@ -65,9 +65,9 @@ fn leased_directory_below_a_moved_one_gets_the_new_quota() {
         const INODES: u64 = 10;
         let daemons = Daemons::start(1);
         daemons.form().await;
-        let mode = Some(LeaseMode::Exclusive);
+        let front_end = FrontEnd::Mount(LeaseMode::Exclusive);
         let client = daemons.client(0).await;
-        let vfs = Vfs::new(client, "test".to_owned(), mode, Clock::real(), Tasks::new("test")).await.unwrap();
+        let vfs = Vfs::new(client, "test".to_owned(), front_end, Clock::real(), Tasks::new("test")).await.unwrap();
         let mkdir = async |parent: Node, text: &str| {
             let new = NewFile::new(FileKind::Directory, 0o755, Creator { uid: 0, gid: 0 });
             Box::pin(vfs.create(parent, name(text), new)).await.map(|stat| stat.node).map_err(|error| error.0)

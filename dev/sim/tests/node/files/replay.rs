@@ -2,7 +2,7 @@
 
 use runtime::{Clock, Tasks};
 use types::{FileKind, LeaseMode, Lin, Name, RenameMode};
-use vfs::{Creator, NewFile, Node, Vfs};
+use vfs::{Creator, FrontEnd, NewFile, Node, Vfs};
 use wire::{Endpoint, v1};
 
 use crate::harness::{Daemons, simulate};
@@ -16,8 +16,8 @@ fn client_asks_for_a_new_allowance_before_it_logs_changes_again() {
         let daemons = Daemons::start(1);
         daemons.form().await;
         let admin = daemons.client(0).await;
-        let mode = Some(LeaseMode::Exclusive);
-        let vfs = Vfs::new(daemons.client(0).await, "test".to_owned(), mode, Clock::real(), Tasks::new("test"))
+        let front_end = FrontEnd::Mount(LeaseMode::Exclusive);
+        let vfs = Vfs::new(daemons.client(0).await, "test".to_owned(), front_end, Clock::real(), Tasks::new("test"))
             .await
             .unwrap();
         let new = |kind| NewFile::new(kind, 0o755, Creator { uid: 0, gid: 0 });

@@ -3,7 +3,7 @@
 use runtime::{Clock, Files, Tasks};
 use rustix::io::Errno;
 use types::{FileKind, LeaseMode, Lin, Name};
-use vfs::{Creator, NewFile, Node, Vfs, WriteMode};
+use vfs::{Creator, FrontEnd, NewFile, Node, Vfs, WriteMode};
 
 use crate::harness::{Daemons, simulate};
 
@@ -14,8 +14,8 @@ fn logged_and_buffered_changes_are_rescued_without_the_cluster() {
         daemons.form().await;
         let home = tempfile::tempdir().unwrap();
         let rescue = home.path().join("rescue");
-        let mode = Some(LeaseMode::Exclusive);
-        let vfs = Vfs::new(daemons.client(0).await, "test".to_owned(), mode, Clock::real(), Tasks::new("test"))
+        let front_end = FrontEnd::Mount(LeaseMode::Exclusive);
+        let vfs = Vfs::new(daemons.client(0).await, "test".to_owned(), front_end, Clock::real(), Tasks::new("test"))
             .await
             .unwrap();
         vfs.stop_after_loss("test".to_owned(), rescue.clone());

@@ -6,10 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use runtime::{Clock, Tasks};
 use rustix::io::Errno;
-use types::{
-    AttributeChanges, Credentials, FileKind, LeaseMode, Lin, LogPosition, Protocol, Removal, Timestamp, XattrMode,
-};
-use vfs::{Creator, DirectoryReader, FileHandle, NewFile, Node, Vfs, WriteMode};
+use types::{AttributeChanges, Credentials, FileKind, Lin, LogPosition, Protocol, Removal, Timestamp, XattrMode};
+use vfs::{Creator, DirectoryReader, FileHandle, FrontEnd, NewFile, Node, Vfs, WriteMode};
 use wire::{Endpoint, ErrorCode, Relay, Requester, v1};
 
 use super::attribution::{Office, create_as, name, user};
@@ -23,9 +21,9 @@ const DATA: &[u8] = b"data";
 
 async fn serve(office: &Office) -> Arc<Vfs> {
     let client = office.daemons.client(0).await;
-    let mode = Some(LeaseMode::Exclusive);
-    let vfs = Box::pin(Vfs::new(client, "test".to_owned(), mode, Clock::real(), Tasks::new("test"))).await.unwrap();
-    vfs.act_as_server();
+    let front_end = FrontEnd::SmbServer;
+    let vfs =
+        Box::pin(Vfs::new(client, "test".to_owned(), front_end, Clock::real(), Tasks::new("test"))).await.unwrap();
     vfs.forbid_new_sessions();
     vfs
 }

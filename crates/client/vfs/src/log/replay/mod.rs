@@ -425,7 +425,7 @@ impl Replay {
         // At once, because those who wait for this record continue before the replay ends.
         self.vfs.record_loss(&record, cause.error);
         // The clients of a server build on no change before it has been committed.
-        if !self.facts.withhold(&record) && !self.vfs.is_server() {
+        if !self.facts.withhold(&record) && !self.vfs.is_smb_server() {
             self.vfs.stop(&cause);
             self.facts.has_rescued = true;
         }

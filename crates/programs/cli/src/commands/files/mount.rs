@@ -11,7 +11,7 @@ use runtime::{Clock, Files, OnError};
 use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use types::LeaseMode;
-use vfs::Vfs;
+use vfs::{FrontEnd, Vfs};
 
 use super::unmount::Unmount;
 use crate::config::ClusterOptions;
@@ -161,7 +161,9 @@ async fn connect(
     }
     let is_read_only = client.attachment().is_some_and(|export| export.read_only);
     let label = format!("{}{}", vfs::MOUNT_LABEL, this_process());
-    Ok((Vfs::new(client, label, Some(strongest_lease), Clock::real(), invocation.tasks.clone()).await?, is_read_only))
+    let vfs =
+        Vfs::new(client, label, FrontEnd::Mount(strongest_lease), Clock::real(), invocation.tasks.clone()).await?;
+    Ok((vfs, is_read_only))
 }
 
 /// Returns the host name and the process ID, which identify the mount to administrators.
