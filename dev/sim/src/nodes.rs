@@ -9,6 +9,7 @@ use std::time::Duration;
 use client::{Client, ClientError};
 use node::Exit;
 use runtime::{Clock, Shutdown, Tasks};
+use testkit::cluster::interface::{self, CONSOLE_OFF};
 use wire::{Endpoint, v1};
 
 use crate::{Failure, Machine, Process, World};
@@ -265,17 +266,8 @@ impl Nodes {
 }
 
 fn configuration(machine: &Machine, tables: &str) -> String {
-    let console = if tables.contains("[console]") { "" } else { "[console]\nenabled = false\n" };
-    format!(
-        "name = \"{name}\"\n\
-         data_dir = \"data\"\n\
-         volumes = [\"volume\"]\n\
-         [network]\nlisten = \"0.0.0.0:{port}\"\nadvertise = \"{ip}:{port}\"\n\
-         [confinement]\ndirectories = [\"/\"]\nnetworks = [\"127.0.0.0/8\", \"::1\"]\nlend_credentials = true\n\
-         [admin]\nsocket = \"admin.sock\"\n\
-         {console}{tables}",
-        name = machine.name().rsplit('/').next().unwrap_or_default(),
-        ip = machine.ip(),
-        port = Nodes::PORT,
-    )
+    let console = if tables.contains("[console]") { "" } else { CONSOLE_OFF };
+    let name = machine.name().rsplit('/').next().unwrap_or_default();
+    let (ip, port) = (machine.ip(), Nodes::PORT);
+    interface::configuration(name, &format!("0.0.0.0:{port}"), &format!("{ip}:{port}")) + console + tables
 }

@@ -1,15 +1,16 @@
 //! One `holdfastd` under test.
 
 use std::ffi::OsString;
-use std::fs;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Deref;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
 
 use runtime::Clock;
+use testkit::cluster::interface::Node;
 
 use super::image::Image;
 use super::tcp::{TcpStream, free_port};
@@ -18,9 +19,8 @@ use crate::{Failure, Machine, Nodes, World};
 /// Time allowed for the admin socket to accept connections.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-const LOG_LINES_SHOWN: usize = 30;
 
-/// A node under test. Its methods take `&mut self` where those of a real process do.
+/// A node under test. It also has the methods of [`Node`]. Its console is off until `configure` adds `[console]`.
 pub struct Daemon {
     world: World,
     nodes: Nodes,
@@ -38,16 +38,6 @@ impl Daemon {
         daemon.move_to_another_port()?;
         daemon.configure(&format!("[metrics]\nlisten = \"127.0.0.1:{metrics_port}\"\n"))?;
         Ok(daemon)
-    }
-
-    /// Appends TOML tables to the configuration for subsequent starts. The console is off unless they have `[console]`.
-    pub fn configure(&mut self, tables: &str) -> Result<(), Failure> {
-        let path = self.nodes.configuration(self.index);
-        let mut text = fs::read_to_string(&path).map_err(file_failure)?;
-        if tables.contains("[console]") {
-            text = text.replace("[console]\nenabled = false\n", "");
-        }
-        fs::write(&path, text + tables).map_err(file_failure)
     }
 
     /// Assigns a new port for subsequent starts.
@@ -81,37 +71,9 @@ impl Daemon {
         self.metrics_port
     }
 
-    /// Scrapes all metrics.
-    pub fn metrics(&self) -> io::Result<String> {
-        self.http_get("/metrics")
-    }
-
-    /// Requests a path from the metrics port, and returns the response with its status line and headers.
-    pub fn http_get(&self, path: &str) -> io::Result<String> {
-        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.metrics_port))?;
-        stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").as_bytes())?;
-        io::read_to_string(stream)
-    }
-
-    /// Scrapes one metric, or returns `None` if the node does not export it.
-    pub fn metric(&self, name: &str) -> Option<u64> {
-        self.metrics().ok()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
-    }
-
     /// Sets an environment variable for subsequent starts.
     pub fn set_variable(&mut self, name: &str, value: impl Into<OsString>) {
         self.nodes.set_variable(self.index, name, &value.into().to_string_lossy());
-    }
-
-    /// Replaces text in the configuration for subsequent starts.
-    ///
-    /// # Panics
-    /// The configuration does not contain `from`.
-    pub fn reconfigure(&self, from: &str, to: &str) -> Result<(), Failure> {
-        let path = self.nodes.configuration(self.index);
-        let text = fs::read_to_string(&path).map_err(file_failure)?;
-        assert!(text.contains(from), "{from:?} is not in: {text}");
-        fs::write(&path, text.replace(from, to)).map_err(file_failure)
     }
 
     /// Starts the process and waits for its admin socket.
@@ -155,7 +117,7 @@ impl Daemon {
         }
         let mut image = None;
         self.nodes.kill(self.index, || image = Some(Image::take(self.dir())));
-        image.map_or(Ok(()), |image| image.and_then(Image::restore)).map_err(file_failure)
+        image.map_or(Ok(()), |image| image.and_then(Image::restore)).map_err(|error| Failure::new("file", error))
     }
 
     /// Shuts the process down as SIGTERM does. Returns `None` if it was not running, and otherwise success.
@@ -189,31 +151,33 @@ impl Daemon {
     pub fn machine(&self) -> &Machine {
         self.nodes.machine(self.index)
     }
+}
 
-    /// Returns the path of the admin socket.
-    pub fn socket(&self) -> PathBuf {
-        self.nodes.socket(self.index)
+impl Node for Daemon {
+    fn number(&self) -> usize {
+        self.index + 1
     }
 
-    /// Returns the node's directory.
-    pub fn dir(&self) -> &Path {
+    fn dir(&self) -> &Path {
         self.machine().dir()
     }
 
-    /// Returns the log of the node's machine, across all starts.
-    pub fn log(&self) -> String {
+    fn log(&self) -> String {
         self.nodes.log(self.index)
     }
 
-    /// Returns the last lines of the log.
-    pub fn log_tail(&self) -> String {
-        let log = self.log();
-        log.lines().skip(log.lines().count().saturating_sub(LOG_LINES_SHOWN)).collect::<Vec<_>>().join("\n")
+    fn send_to_metrics_port(&self, request: &str) -> io::Result<String> {
+        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.metrics_port))?;
+        stream.write_all(request.as_bytes())?;
+        io::read_to_string(stream)
     }
+}
 
-    /// Returns the node's number, starting at 1.
-    pub fn number(&self) -> usize {
-        self.index + 1
+impl Deref for Daemon {
+    type Target = dyn Node;
+
+    fn deref(&self) -> &Self::Target {
+        self
     }
 }
 
@@ -223,8 +187,4 @@ impl Drop for Daemon {
             self.nodes.kill(self.index, || ());
         }
     }
-}
-
-fn file_failure(error: io::Error) -> Failure {
-    Failure::new("file", error)
 }

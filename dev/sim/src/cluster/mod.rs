@@ -1,4 +1,4 @@
-//! The interface of `testkit::cluster` on virtual time. A call advances the world until it returns.
+//! The backend of `testkit::cluster::interface` on virtual time. A call advances the world until it returns.
 //!
 //! A test moves here by importing these names, and wrapping its body in [`simulate`].
 

@@ -1,9 +1,10 @@
 //! One `holdfastd` process.
 
 use std::ffi::OsString;
-use std::fs::OpenOptions;
-use std::io::Write as _;
-use std::net::{Ipv4Addr, TcpStream};
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::ops::Deref;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -11,21 +12,20 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
 
-use super::dir::NodeDir;
+use super::interface::{Node, configuration};
 use super::{ClusterError, free_ports, wait_for};
 
 /// Time allowed for the admin socket to accept connections; generous for loaded machines.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Log lines included in errors.
-const LOG_LINES_SHOWN: usize = 30;
-
-/// A node under test: its directory and, while running, its process.
+/// A node under test: its directory and, while running, its process. It also has the methods of [`Node`].
 #[derive(Debug)]
 pub struct Daemon {
     number: usize,
     program: PathBuf,
-    dir: NodeDir,
+    dir: PathBuf,
+    port: u16,
+    metrics_port: u16,
     /// A program that starts the daemon, and its arguments.
     wrapper: Vec<String>,
     environment: Vec<(String, OsString)>,
@@ -34,16 +34,26 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    pub(super) fn new(number: usize, program: PathBuf, dir: NodeDir) -> Self {
-        Self {
+    /// Creates the node's directory in `parent`, and its configuration with two free ports.
+    pub(super) fn create(number: usize, program: &Path, parent: &Path) -> Result<Self, ClusterError> {
+        let (port, metrics_port) = (free_ports(1)?.remove(0), free_ports(1)?.remove(0));
+        let (name, address) = (format!("n{number}"), format!("127.0.0.1:{port}"));
+        let metrics = format!("[metrics]\nlisten = \"127.0.0.1:{metrics_port}\"\n");
+        let text = configuration(&name, &address, &address) + &metrics;
+        let dir = parent.join(name);
+        let created = fs::create_dir_all(&dir).and_then(|()| fs::write(dir.join("holdfastd.toml"), text));
+        created.map_err(ClusterError::file("create", &dir))?;
+        Ok(Self {
             number,
-            program,
+            program: program.to_owned(),
             dir,
+            port,
+            metrics_port,
             wrapper: Vec::new(),
             environment: Vec::new(),
             working_dir: ".".into(),
             process: None,
-        }
+        })
     }
 
     /// Sets an environment variable for subsequent starts.
@@ -61,59 +71,27 @@ impl Daemon {
         self.working_dir = self.dir().to_owned();
     }
 
-    /// Appends TOML tables to the configuration for subsequent starts.
-    pub fn configure(&mut self, tables: &str) -> Result<(), ClusterError> {
-        let path = self.dir.configuration();
-        let written =
-            OpenOptions::new().append(true).open(&path).and_then(|mut file| file.write_all(tables.as_bytes()));
-        written.map_err(|source| self.dir.error("write", &path, source))
-    }
-
-    /// Replaces text in the configuration for subsequent starts.
-    ///
-    /// # Panics
-    /// The configuration does not contain `from`.
-    pub fn reconfigure(&self, from: &str, to: &str) -> Result<(), ClusterError> {
-        let path = self.dir.configuration();
-        let text = std::fs::read_to_string(&path).map_err(|source| self.dir.error("read", &path, source))?;
-        assert!(text.contains(from), "{from:?} is not in: {text}");
-        std::fs::write(&path, text.replace(from, to)).map_err(|source| self.dir.error("write", &path, source))
-    }
-
     /// Assigns a new port for subsequent starts.
     pub fn move_to_another_port(&mut self) -> Result<(), ClusterError> {
         let port = free_ports(1)?.remove(0);
-        self.reconfigure(&format!(":{}\"", self.dir.port), &format!(":{port}\""))?;
-        self.dir.port = port;
+        self.reconfigure(&format!(":{}\"", self.port), &format!(":{port}\""))?;
+        self.port = port;
         Ok(())
+    }
+
+    /// Returns the address at which peers and clients reach the node.
+    pub fn address(&self) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.port).into()
     }
 
     /// Returns the loopback port for peers and clients.
     pub fn port(&self) -> u16 {
-        self.dir.port
+        self.port
     }
 
     /// Returns the loopback port of the Prometheus endpoint.
     pub fn metrics_port(&self) -> u16 {
-        self.dir.metrics_port
-    }
-
-    /// Scrapes all metrics.
-    pub fn metrics(&self) -> std::io::Result<String> {
-        self.http_get("/metrics")
-    }
-
-    /// Requests a path from the metrics port, and returns the response with its status line and headers.
-    pub fn http_get(&self, path: &str) -> std::io::Result<String> {
-        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.dir.metrics_port))?;
-        let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes())?;
-        std::io::read_to_string(stream)
-    }
-
-    /// Scrapes one metric, or returns `None` if the node does not export it.
-    pub fn metric(&self, name: &str) -> Option<u64> {
-        self.metrics().ok()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        self.metrics_port
     }
 
     /// Starts the process and waits for its admin socket.
@@ -143,9 +121,9 @@ impl Daemon {
     }
 
     fn spawn(&self) -> Result<Child, ClusterError> {
-        let path = self.dir.log();
+        let path = self.dir.join("log");
         let log = OpenOptions::new().create(true).append(true).open(&path);
-        let log = log.map_err(|source| self.dir.error("open", &path, source))?;
+        let log = log.map_err(ClusterError::file("open", &path))?;
         // `env` executes the rest of its arguments in place, with or without a wrapper.
         crate::cloud::isolate(&mut Command::new("env"))
             .args(&self.wrapper)
@@ -153,7 +131,7 @@ impl Daemon {
             .env("HOME", self.dir())
             .current_dir(&self.working_dir)
             .arg("--config")
-            .arg(self.dir.configuration())
+            .arg(self.dir.join("holdfastd.toml"))
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -217,44 +195,50 @@ impl Daemon {
         self.process.as_ref().map(Child::id)
     }
 
-    /// Returns the path of the admin socket.
-    pub fn socket(&self) -> PathBuf {
-        self.dir.socket()
-    }
-
-    /// Returns the node's directory.
-    pub fn dir(&self) -> &Path {
-        self.dir.root()
-    }
-
-    /// Returns the node's log, across all starts.
-    pub fn log(&self) -> String {
-        self.dir.logged()
-    }
-
-    /// Returns the last lines of the log.
-    pub fn log_tail(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines.get(lines.len().saturating_sub(LOG_LINES_SHOWN)..).unwrap_or_default().join("\n")
-    }
-
-    /// Returns the node's number, starting at 1.
-    pub fn number(&self) -> usize {
-        self.number
-    }
-
     fn exited_error(&self, status: ExitStatus, waiting_for: &'static str) -> ClusterError {
         ClusterError::Exited { node: self.number, status, waiting_for, log_tail: self.log_tail() }
     }
 
-    fn process_error(&self, action: &'static str, source: std::io::Error) -> ClusterError {
+    fn process_error(&self, action: &'static str, source: io::Error) -> ClusterError {
         ClusterError::Process { action, program: format!("holdfastd of node {}", self.number), source }
     }
 }
 
+impl Node for Daemon {
+    fn number(&self) -> usize {
+        self.number
+    }
+
+    fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.dir.join("log")).unwrap_or_default()).into_owned()
+    }
+
+    fn send_to_metrics_port(&self, request: &str) -> io::Result<String> {
+        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.metrics_port))?;
+        stream.write_all(request.as_bytes())?;
+        io::read_to_string(stream)
+    }
+}
+
+impl Deref for Daemon {
+    type Target = dyn Node;
+
+    fn deref(&self) -> &Self::Target {
+        self
+    }
+}
+
 impl Drop for Daemon {
+    /// Kills the process, and prints the end of its log if the test is failing.
+    #[expect(clippy::print_stderr, reason = "the test runner shows it when the test fails")]
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("end of the log of node {}:\n{}\n", self.number, self.log_tail());
+        }
         if let Some(mut process) = self.process.take() {
             let _already_gone = process.kill();
             let _reaped = process.wait();

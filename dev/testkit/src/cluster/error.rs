@@ -1,7 +1,7 @@
 //! Test cluster errors.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
@@ -85,4 +85,11 @@ pub enum ClusterError {
         /// The number of attempts.
         tries: u32,
     },
+}
+
+impl ClusterError {
+    /// Returns a function for `map_err` that names the failed operation and its file.
+    pub(super) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::File { action, path: path.to_owned(), source }
+    }
 }

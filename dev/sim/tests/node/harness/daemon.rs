@@ -13,6 +13,7 @@ use std::time::Duration;
 use node::Exit;
 use runtime::{Clock, Shutdown};
 use sim::Process;
+use testkit::cluster::interface::{CONSOLE_OFF, configuration};
 
 use super::DEADLINE;
 use super::host::Host;
@@ -47,17 +48,10 @@ impl Daemon {
     pub(super) fn create(parent: &Path, number: u16, more: &str) -> Self {
         let port = BASE_PORT + number;
         let metrics_port = BASE_METRICS_PORT + number;
-        let configuration = format!(
-            "name = \"n{number}\"\n\
-             data_dir = \"disk/data\"\n\
-             volumes = [\"disk/volume\"]\n\
-             [network]\nlisten = \"127.0.0.1:{port}\"\nadvertise = \"127.0.0.1:{port}\"\n\
-             [confinement]\ndirectories = [\"/\"]\nnetworks = [\"127.0.0.0/8\", \"::1\"]\nlend_credentials = true\n\
-             [admin]\nsocket = \"admin.sock\"\n\
-             [console]\nenabled = false\n\
-             [metrics]\nlisten = \"127.0.0.1:{metrics_port}\"\n\
-             {more}"
-        );
+        let address = format!("127.0.0.1:{port}");
+        let base = configuration(&format!("n{number}"), &address, &address);
+        let base = base.replace("\"data\"", "\"disk/data\"").replace("\"volume\"", "\"disk/volume\"");
+        let text = format!("{base}{CONSOLE_OFF}[metrics]\nlisten = \"127.0.0.1:{metrics_port}\"\n{more}");
         let daemon = Self {
             dir: parent.join(format!("n{number}")),
             port: Cell::new(port),
@@ -67,7 +61,7 @@ impl Daemon {
             processes: RefCell::default(),
         };
         fs::create_dir_all(&daemon.dir).unwrap();
-        fs::write(daemon.configuration(), configuration).unwrap();
+        fs::write(daemon.configuration(), text).unwrap();
         daemon
     }
 

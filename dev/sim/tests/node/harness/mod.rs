@@ -30,18 +30,6 @@ pub struct Daemons {
 }
 
 impl Daemons {
-    /// Starts unjoined daemons.
-    pub fn start(nodes: usize) -> Self {
-        Self::start_with(nodes, "")
-    }
-
-    /// Starts unjoined daemons with `more` appended to their configuration.
-    pub fn start_with(nodes: usize, more: &str) -> Self {
-        let mut daemons = Self::prepare(nodes, more);
-        (0..nodes).for_each(|number| daemons.spawn(number));
-        daemons
-    }
-
     /// Creates directories and configuration files without starting the daemons.
     pub fn prepare(nodes: usize, more: &str) -> Self {
         let host = Host::current();

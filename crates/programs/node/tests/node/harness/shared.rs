@@ -14,6 +14,18 @@ use wire::{Endpoint, v1};
 use super::{DEADLINE, Daemons};
 
 impl Daemons {
+    /// Starts unjoined daemons.
+    pub fn start(nodes: usize) -> Self {
+        Self::start_with(nodes, "")
+    }
+
+    /// Starts unjoined daemons with `more` appended to their configuration.
+    pub fn start_with(nodes: usize, more: &str) -> Self {
+        let mut daemons = Self::prepare(nodes, more);
+        (0..nodes).for_each(|number| daemons.spawn(number));
+        daemons
+    }
+
     /// Returns a node's directory.
     pub fn home(&self, number: usize) -> PathBuf {
         self.node(number).dir().to_owned()
