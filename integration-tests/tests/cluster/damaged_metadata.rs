@@ -5,7 +5,8 @@ use std::process::Command;
 
 use testkit::cluster::{Cluster, Programs, eventually};
 
-use super::runbooks::{assert_stored, blocks, put, set_options, shell, start, stop};
+use super::runbooks::{put, set_options, shell};
+use crate::support::runbooks::{assert_stored, blocks, start, stop};
 use crate::support::{PROMPT_ALERTS, Webhook, files_under};
 
 /// Flips a bit at `offset` in each of the first node's files below `dir` that `is_selected` accepts by its content.

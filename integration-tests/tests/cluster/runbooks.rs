@@ -5,23 +5,12 @@ use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 
 use testkit::SmallDisk;
-use testkit::cluster::{Cli, Cluster, Programs, eventually, wait_for};
+use testkit::cluster::{Cli, Cluster, Programs, eventually};
 
+use crate::support::runbooks::{assert_stored, blocks, prepare_to_fill, start, until_healthy};
 use crate::support::{Holder, PROMPT_ALERTS, Webhook, files_under, write_random};
-
-const RUNBOOKS: &str = include_str!("../../../docs/runbooks.md");
-const DEADLINE: Duration = Duration::from_mins(2);
-
-/// Returns the code blocks of a runbook, without comments.
-pub fn blocks<const N: usize>(heading: &str) -> [Vec<&'static str>; N] {
-    let section = RUNBOOKS.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
-    let code = |line: &'static str| line.split(" # ").next().map(str::trim).filter(|line| !line.is_empty());
-    let blocks = section.split("```").skip(1).step_by(2).map(|block| block.lines().skip(1).filter_map(code).collect());
-    blocks.collect::<Vec<_>>().try_into().unwrap()
-}
 
 /// Runs lines in a shell, and returns their output.
 #[track_caller]
@@ -39,36 +28,10 @@ pub fn set_options(cluster: &mut Cluster, node: usize, options: &str) {
     cluster.node(node).run_through(&format!("sh {}", script.display()));
 }
 
-pub fn stop(cluster: &mut Cluster, nodes: &[usize]) {
-    for node in nodes {
-        cluster.node(*node).terminate(DEADLINE).unwrap();
-    }
-}
-
-pub fn start(cluster: &mut Cluster, nodes: &[usize]) {
-    nodes.iter().for_each(|node| cluster.node(*node).start().unwrap());
-}
-
 /// Stores a local file of random bytes under the same name in the cluster.
 pub fn put(cli: &Cli, name: &str) {
     shell(cli, &[&format!("head -c 100000 /dev/urandom > {name}")]);
     cli.ok(&format!("fs put {name} /{name}"));
-}
-
-#[track_caller]
-pub fn assert_stored(cli: &Cli, name: &str) {
-    assert!(cli.bytes(&format!("fs cat /{name}")) == fs::read(cli.dir().join(name)).unwrap(), "{name}");
-}
-
-fn until_healthy(cli: &Cli, names: &[&str]) {
-    let poll = || {
-        let nodes = cli.run_json("node list").rows();
-        let status = cli.run_json("cluster status").rows();
-        let has_nodes = nodes.iter().map(|node| node["name"].as_str().unwrap()).eq(names.iter().copied());
-        let is_healthy = status.iter().any(|status| status["health"] == "healthy");
-        if has_nodes && is_healthy { Ok(()) } else { Err(format!("{status:?}")) }
-    };
-    wait_for("a healthy cluster", DEADLINE, poll).unwrap();
 }
 
 #[test]
@@ -170,14 +133,6 @@ fn full_site_is_reported_and_pruned_without_any_free_space() {
     cli.ok("repo check --kit DIR/kit");
     let restored = cli.download("restore --kit DIR/kit");
     assert!(fs::read(restored.join("e")).unwrap() == fs::read(cluster.path("e")).unwrap());
-}
-
-/// Gives a cluster what the runbook "A full cluster" names, and a webhook.
-fn prepare_to_fill(cli: &Cli) -> Webhook {
-    fs::create_dir(cli.dir().join("bucket")).unwrap();
-    cli.add_site("file://DIR/bucket");
-    cli.all_ok(&["fs mkdir /home /scratch", "policy create daily --site cloud /home"]);
-    Webhook::subscribe(cli, "hook")
 }
 
 #[test]

@@ -1,32 +1,8 @@
 //! Healing in both directions.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
 
-use super::{Fixture, assert_contains, edit};
-use crate::support::files_under;
-
-impl Fixture {
-    fn flip_byte(&self, name: &str) {
-        edit(&self.repository.join(name), |bytes| bytes[100] ^= 1);
-    }
-
-    /// Corrupts the only replica of a file's first block.
-    fn corrupt_replica(&mut self, file: &str) {
-        let content = fs::read(self.cluster.path(file)).unwrap();
-        for path in files_under(self.cluster.node(1).dir()).into_iter().filter(|path| path.is_file()) {
-            let stored = fs::read(&path).unwrap_or_default();
-            if let Some(at) = stored.windows(32).position(|window| window == &content[1000..1032]) {
-                fs::File::options().write(true).open(path).unwrap().write_all_at(&[0; 32], at as u64).unwrap();
-            }
-        }
-    }
-
-    #[track_caller]
-    fn assert_state(&self, path: &str, code: i32, state: &str) {
-        assert_eq!(self.cli.run_json(&format!("status {path}")).assert_code(code).last_row()["state"], state, "{path}");
-    }
-}
+use super::{Fixture, assert_contains};
 
 #[test]
 fn block_lost_on_all_replicas_comes_back_from_the_repository() {

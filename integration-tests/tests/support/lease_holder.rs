@@ -1,16 +1,13 @@
-//! A scripted holder of directory leases.
+//! Connects a [`Holder`] to a real cluster, and answers recalls while a command runs.
 
-use client::{Client, FilePath, LastLink, Options, Session};
+use std::sync::Arc;
+
+use client::{Client, Options};
 use testkit::cluster::Cluster;
 use tokio::runtime::Runtime;
-use types::{Change, LeaseMode, Lin, Lock, LockKind, LockMode, LockRange, LogPosition, Outcome, Timestamp};
+use types::{Change, LogPosition};
 
-/// A session of node 1's admin socket.
-pub struct Holder {
-    session: Session,
-    position: LogPosition,
-    runtime: Runtime,
-}
+use super::Holder;
 
 impl Holder {
     pub fn new(cluster: &mut Cluster) -> Self {
@@ -19,30 +16,7 @@ impl Holder {
         let client = runtime.block_on(Client::connect(options)).unwrap();
         let session = runtime.block_on(client.open_session("scripted holder")).unwrap();
         client.read_as(session.id());
-        Self { session, position: LogPosition::default(), runtime }
-    }
-
-    pub fn lin(&self, path: &'static str) -> Lin {
-        let path = FilePath::new(path).unwrap();
-        self.runtime.block_on(self.session.client().resolve(&path, LastLink::Keep, None)).unwrap().lin
-    }
-
-    /// Acquires an exclusive lease.
-    pub fn lease(&mut self, directory: Lin) {
-        let granted = self.log(Change::AcquireLeases { directories: vec![directory], mode: LeaseMode::Exclusive });
-        assert_eq!(granted, Outcome::Leases(vec![directory]));
-    }
-
-    /// Gets an allowance, as a mount does before it logs a change.
-    pub fn get_allowance(&self) {
-        let response = self.runtime.block_on(self.session.request_allowance(1, None)).unwrap();
-        assert!(response.grant.unwrap().open);
-    }
-
-    /// Takes an exclusive `flock`.
-    pub fn lock(&self, lin: Lin) {
-        let lock = Lock { kind: LockKind::Whole, owner: 1, range: LockRange::ALL, mode: LockMode::Exclusive };
-        self.runtime.block_on(self.session.execute(vec![Change::Lock { lin, lock }])).unwrap().remove(0).unwrap();
+        Self { session: Arc::new(session), position: LogPosition::default(), runtime }
     }
 
     /// Runs `action`, which must cause a recall or a flush request. Only then is `buffered` sent.
@@ -62,11 +36,5 @@ impl Holder {
             assert_eq!(buffered, None, "the holder was not asked for its changes");
             result
         })
-    }
-
-    pub fn log(&mut self, change: Change) -> Outcome {
-        let results = self.session.apply_logged(self.position, vec![(Timestamp::default(), change)]);
-        self.position.index += 1;
-        self.runtime.block_on(results).unwrap().remove(0).unwrap()
     }
 }

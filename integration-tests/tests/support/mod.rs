@@ -9,12 +9,19 @@ mod lease_holder;
 mod lossy_disk;
 mod webhook;
 
-use testkit::cluster::{Cli, wait_for};
+// Only the simulator has a separate way to wait for a state that lasts.
+use testkit::cluster::{self as patient, Cli, Cluster, eventually, free_ports, wait_for};
+use tokio::runtime::Runtime;
+use tonic::transport::{Channel, Endpoint};
 
 pub use clocks::{WallClock, cluster_with_clocks, nodes_with_clocks};
 pub use common::{
-    PROMPT_ALERTS, assert_complete, assert_same, create, files_under, plant_dangling_xattr, snapshots, write_random,
+    Certificate, Holder, PROMPT_ALERTS, assert_complete, assert_same, create, credentials, failing_disk, files_under,
+    nfs, plant_dangling_xattr, recovery, repository, runbooks, snapshots, write_random,
 };
-pub use lease_holder::Holder;
 pub use lossy_disk::LossyDisk;
 pub use webhook::Webhook;
+
+async fn open_channel(endpoint: Endpoint) -> Channel {
+    endpoint.connect().await.unwrap()
+}

@@ -10,18 +10,8 @@ use jiff::{SignedDuration, Timestamp};
 use sim::cluster::patient::{eventually, wait_for};
 use sim::cluster::{Cli, Cluster, simulate, sleep};
 
+use crate::support::runbooks::{DEADLINE, assert_stored, blocks, prepare_to_fill, start, stop, until_healthy};
 use crate::support::{PROMPT_ALERTS, Webhook, files_under, nodes_with_clocks, snapshots, write_random};
-
-const RUNBOOKS: &str = include_str!("../../../../../docs/runbooks.md");
-const DEADLINE: Duration = Duration::from_mins(2);
-
-/// Returns the code blocks of a runbook, without comments.
-pub fn blocks<const N: usize>(heading: &str) -> [Vec<&'static str>; N] {
-    let section = RUNBOOKS.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
-    let code = |line: &'static str| line.split(" # ").next().map(str::trim).filter(|line| !line.is_empty());
-    let blocks = section.split("```").skip(1).step_by(2).map(|block| block.lines().skip(1).filter_map(code).collect());
-    blocks.collect::<Vec<_>>().try_into().unwrap()
-}
 
 /// Runs lines that must succeed, and returns the output of `holdfast`. Other programs run outside the world, in a real shell.
 #[track_caller]
@@ -39,25 +29,10 @@ pub fn shell(cli: &Cli, lines: &[&str]) -> String {
     output
 }
 
-pub fn stop(cluster: &mut Cluster, nodes: &[usize]) {
-    for node in nodes {
-        cluster.node(*node).terminate(DEADLINE).unwrap();
-    }
-}
-
-pub fn start(cluster: &mut Cluster, nodes: &[usize]) {
-    nodes.iter().for_each(|node| cluster.node(*node).start().unwrap());
-}
-
 /// Stores a local file of random bytes under the same name in the cluster.
 fn put(cli: &Cli, name: &str) {
     write_random(&cli.dir().join(name), 100_000);
     cli.ok(&format!("fs put {name} /{name}"));
-}
-
-#[track_caller]
-fn assert_stored(cli: &Cli, name: &str) {
-    assert!(cli.bytes(&format!("fs cat /{name}")) == fs::read(cli.dir().join(name)).unwrap(), "{name}");
 }
 
 /// Returns a file's LIN, which is the revision that created or reserved it.
@@ -70,17 +45,6 @@ pub fn form(cluster: &Cluster) {
     cluster.cli(1).ok("cluster init --bootstrap-expect 3");
     [2, 3].into_iter().for_each(|node| cluster.join(node, 1).unwrap());
     cluster.wait_until_ready().unwrap();
-}
-
-fn until_healthy(cli: &Cli, names: &[&str]) {
-    let poll = || {
-        let nodes = cli.run_json("node list").rows();
-        let status = cli.run_json("cluster status").rows();
-        let has_nodes = nodes.iter().map(|node| node["name"].as_str().unwrap()).eq(names.iter().copied());
-        let is_healthy = status.iter().any(|status| status["health"] == "healthy");
-        if has_nodes && is_healthy { Ok(()) } else { Err(format!("{status:?}")) }
-    };
-    wait_for("a healthy cluster", DEADLINE, poll).unwrap();
 }
 
 pub fn until_error(cli: &Cli, message: &str) {
@@ -322,14 +286,6 @@ fn cluster_forms_again_after_all_addresses_changed() {
         start(&mut cluster, &[1, 2, 3]);
         put(&context, "after");
     });
-}
-
-/// Gives a cluster what the runbook "A full cluster" names, and a webhook.
-fn prepare_to_fill(cli: &Cli) -> Webhook {
-    fs::create_dir(cli.dir().join("bucket")).unwrap();
-    cli.add_site("file://DIR/bucket");
-    cli.all_ok(&["fs mkdir /home /scratch", "policy create daily --site cloud /home"]);
-    Webhook::subscribe(cli, "hook")
 }
 
 /// Stores 2 MiB of random bytes, and returns whether there was space.

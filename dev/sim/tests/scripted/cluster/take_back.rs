@@ -6,7 +6,8 @@ use serde_json::Value;
 use sim::cluster::patient::eventually;
 use sim::cluster::{Cli, Cluster, simulate};
 
-use super::runbooks::{blocks, corrupt_replica, form, shell, start, stop, until_error};
+use super::runbooks::{corrupt_replica, form, shell, until_error};
+use crate::support::runbooks::{blocks, start, stop};
 use crate::support::{files_under, write_random};
 
 const MIB: u64 = 1 << 20;

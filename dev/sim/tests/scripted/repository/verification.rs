@@ -1,12 +1,11 @@
 //! Deduplication, verification, and healing in both directions.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
 
 use serde_json::Value;
 use sim::cluster::{Cluster, eventually, simulate};
 
-use super::{Fixture, assert_contains, edit};
+use super::{Fixture, assert_contains};
 use crate::support::files_under;
 
 const MIB: u64 = 1 << 20;
@@ -19,26 +18,6 @@ impl Fixture {
         let before = size();
         self.cli.ok(&format!("backup run {arguments}"));
         size() - before
-    }
-
-    fn flip_byte(&self, name: &str) {
-        edit(&self.repository.join(name), |bytes| bytes[100] ^= 1);
-    }
-
-    /// Corrupts the only replica of a file's first block.
-    fn corrupt_replica(&mut self, file: &str) {
-        let content = fs::read(self.cluster.path(file)).unwrap();
-        for path in files_under(self.cluster.node(1).dir()).into_iter().filter(|path| path.is_file()) {
-            let stored = fs::read(&path).unwrap_or_default();
-            if let Some(at) = stored.windows(32).position(|window| window == &content[1000..1032]) {
-                fs::File::options().write(true).open(path).unwrap().write_all_at(&[0; 32], at as u64).unwrap();
-            }
-        }
-    }
-
-    #[track_caller]
-    fn assert_state(&self, path: &str, code: i32, state: &str) {
-        assert_eq!(self.cli.run_json(&format!("status {path}")).assert_code(code).last_row()["state"], state, "{path}");
     }
 }
 

@@ -1,102 +1,24 @@
 //! Credentials end: by revocation, by date, and by a rotation of the CA.
 
 use std::fs;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use auth::{Authority, AuthorityCertificate, Credentials, NodeKey, SecretText, Token};
-use hyper_util::rt::TokioIo;
+use auth::{Credentials, NodeKey, Token};
 use serde_json::json;
-use sim::cluster::{Cli, Cluster, Runtime, TcpStream, eventually, free_ports, simulate};
+use sim::cluster::{Cluster, TcpStream, eventually, free_ports, simulate};
 use tonic::Code;
 use tonic::codegen::tokio_stream;
-use tonic::transport::{self, Channel, ClientTlsConfig};
-use types::{ClusterId, NodeId, Timestamp, User, UserRole};
-use wire::v1::cluster_client::ClusterClient;
+use types::{NodeId, User, UserRole};
 use wire::v1::namespace_client::NamespaceClient;
 use wire::{Endpoint, ErrorCode, peer, v1};
 
 use crate::support::cluster_with_clocks;
+use crate::support::credentials::{Thief, as_user, credentials_of, keystore, new_root, now, read};
 
 const DENIED: i32 = 5;
 const DEADLINE: Duration = Duration::from_secs(60);
 
-fn read(path: impl AsRef<Path>) -> String {
-    fs::read_to_string(path).unwrap()
-}
-
-fn now() -> Timestamp {
-    Timestamp { seconds: jiff::Timestamp::now().as_second(), nanoseconds: 0 }
-}
-
-fn keystore(cluster: &Cluster, node: usize) -> PathBuf {
-    cluster.path(&format!("n{node}/data/keystore"))
-}
-
-/// Returns a command line that runs with what `user create --output DIR/USER` wrote.
-fn as_user(user: &str, command: &str) -> String {
-    format!("--config DIR/{user}/config.toml {command}")
-}
-
-fn credentials_of(cluster: &Cluster, user: &str) -> Credentials {
-    let dir = cluster.path(user).join(user);
-    Credentials { chain_pem: read(dir.join("user.pem")), key_pem: SecretText::new(read(dir.join("user.key"))) }
-}
-
-fn cluster_id(cli: &Cli) -> ClusterId {
-    cli.json("cluster status")["cluster"].as_str().unwrap().parse().unwrap()
-}
-
-/// Somebody with a copy of the first node's keystore, and raw access to its port.
-struct Thief {
-    cluster: ClusterId,
-    authority: Authority,
-    address: SocketAddr,
-    runtime: Runtime,
-}
-
 impl Thief {
-    fn new(cluster: &Cluster) -> Self {
-        wire::install_crypto_provider();
-        let id = cluster_id(&cluster.cli(1));
-        let root = AuthorityCertificate::from_pem(&read(keystore(cluster, 1).join("authority.crt"))).unwrap();
-        let key = SecretText::new(read(keystore(cluster, 1).join("authority.key")));
-        let authority = Authority::load(id, root, &key).unwrap();
-        Self { cluster: id, authority, address: cluster.nodes()[0].address(), runtime: Runtime::new().unwrap() }
-    }
-
-    fn connect(&self, credentials: Option<&Credentials>) -> Channel {
-        let mut tls = ClientTlsConfig::new()
-            .domain_name(auth::cluster_name(self.cluster))
-            .ca_certificate(transport::Certificate::from_pem(self.authority.certificate().pem()));
-        if let Some(Credentials { chain_pem, key_pem }) = credentials {
-            tls = tls.identity(transport::Identity::from_pem(chain_pem, key_pem.expose()));
-        }
-        let endpoint = transport::Endpoint::from_shared(format!("https://{}", self.address)).unwrap();
-        let address = self.address.to_string();
-        let connector = tower::service_fn(move |_: http::Uri| {
-            let address = address.clone();
-            async move { runtime::net::connect(&address).await.map(TokioIo::new) }
-        });
-        self.runtime.block_on(endpoint.tls_config(tls).unwrap().connect_with_connector(connector)).unwrap()
-    }
-
-    /// Calls a method that every valid certificate may call.
-    fn call(&self, credentials: &Credentials) -> Result<(), Code> {
-        let mut client = ClusterClient::new(self.connect(Some(credentials)));
-        self.runtime
-            .block_on(client.list_addresses(v1::ListAddressesRequest {}))
-            .map(drop)
-            .map_err(|error| error.code())
-    }
-
-    fn forge_node(&self, node: u64) -> Credentials {
-        let key = NodeKey::generate().unwrap();
-        let certificate = self.authority.sign_node(&key.signing_request().unwrap(), NodeId(node), [1; 16], now());
-        Credentials::new(&certificate.unwrap(), self.authority.certificate(), &key).unwrap()
-    }
-
     /// Certifies a user's real key once more, in any role.
     fn forge_role(&self, name: &str, real: &Credentials, role: UserRole) -> Credentials {
         let key = NodeKey::from_pem(&real.key_pem).unwrap();
@@ -106,17 +28,6 @@ impl Thief {
         let user: User = serde_json::from_value(user).unwrap();
         let certificate = self.authority.sign_user(&key.signing_request().unwrap(), &user, [1; 16], now());
         Credentials::new(&certificate.unwrap(), self.authority.certificate(), &key).unwrap()
-    }
-
-    fn assert_forgeries_fail(&self, cli: &Cli) {
-        let admin = cli.rows("user list").into_iter().find(|user| user["role"] == "admin").unwrap();
-        for name in ["ghost", admin["name"].as_str().unwrap()] {
-            let forged = self.authority.issue_admin(name, [1; 16], now()).unwrap();
-            assert_eq!(self.call(&forged), Err(Code::PermissionDenied), "admin {name}");
-        }
-        for node in [1, 99] {
-            assert_eq!(self.call(&self.forge_node(node)), Err(Code::PermissionDenied), "node {node}");
-        }
     }
 }
 
@@ -328,21 +239,6 @@ fn account_ends_although_its_user_keeps_renewing() {
         cli.exits(DENIED, &as_user("temp", "user list")).assert_stderr("account has ended");
         activity.assert_ended(&cluster, &thief);
     });
-}
-
-/// Waits until all nodes have the same new root, its key and a certificate from it, and returns the root.
-fn new_root(cluster: &Cluster, old: &str) -> String {
-    let file = |node, name| fs::read_to_string(keystore(cluster, node).join(name)).unwrap_or_default();
-    eventually("all nodes to have the new root", || {
-        let root = file(1, "authority.crt");
-        let has_switched = |node| {
-            file(node, "authority.crt") == root
-                && file(node, "node.crt").contains(&root)
-                && !file(node, "authority.key").is_empty()
-        };
-        root != old && (1..=3).all(has_switched)
-    });
-    file(1, "authority.crt")
 }
 
 /// After a takeover, the job's node can receive the key of the earlier attempt while it holds the only copy of its own.

@@ -4,17 +4,17 @@
 
 mod certificate;
 mod clocks;
-#[path = "../../../../../integration-tests/tests/support/common.rs"]
+#[path = "../../../../../integration-tests/tests/support/common/mod.rs"]
 mod common;
 mod lease_holder;
 mod webhook;
 
-use sim::cluster::{Cli, wait_for};
+use sim::cluster::{Cli, Cluster, Runtime, eventually, free_ports, patient, wait_for};
 
-pub use certificate::Certificate;
+use certificate::open_channel;
 pub use clocks::{WallClock, cluster_with_clocks, nodes_with_clocks};
 pub use common::{
-    PROMPT_ALERTS, assert_complete, assert_same, create, files_under, plant_dangling_xattr, snapshots, write_random,
+    Certificate, Holder, PROMPT_ALERTS, assert_complete, assert_same, create, credentials, failing_disk, files_under,
+    nfs, plant_dangling_xattr, recovery, repository, runbooks, snapshots, write_random,
 };
-pub use lease_holder::Holder;
 pub use webhook::Webhook;

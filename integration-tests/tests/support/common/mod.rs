@@ -1,4 +1,15 @@
-//! Helpers that the scripted simulations in `dev/sim` include too.
+//! Helpers that work on real and on simulated clusters. The scripted tests in `dev/sim` include this module too.
+//!
+//! The parent module chooses the backend, by importing `Cluster`, `Cli` and the other names that this one takes from it.
+
+mod certificate;
+pub mod credentials;
+pub mod failing_disk;
+mod lease_holder;
+pub mod nfs;
+pub mod recovery;
+pub mod repository;
+pub mod runbooks;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +20,9 @@ use serde_json::{Value, json};
 use testkit::compare::{CompareOptions, compare};
 use types::{Content, Create, FileKind, Lin, Name, NewInode};
 
-use super::{Cli, Webhook, wait_for};
+pub use self::certificate::Certificate;
+pub use self::lease_holder::Holder;
+use super::{Cli, Cluster, Runtime, Webhook, eventually, free_ports, open_channel, patient, wait_for};
 
 /// The configuration of a node that sends alerts without much delay.
 pub const PROMPT_ALERTS: &str = "[alerts]\ninterval_seconds = 1\n";
