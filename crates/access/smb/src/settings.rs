@@ -432,7 +432,7 @@ pub mod tests {
             smb_no_caching: false,
             audit_reads: false,
             blocked: Vec::new(),
-            blocks_suspects: false,
+            block_suspects: false,
         };
         let boss = LocalUser { run_as: "70000:100:2000".parse().unwrap(), is_admin: true, secret: Some(1) };
         Settings {

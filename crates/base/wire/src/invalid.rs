@@ -32,6 +32,9 @@ pub enum InvalidMessage {
     /// A field is not a UUID.
     #[error("field {field} is not a UUID: {text:?}")]
     Uuid { field: &'static str, text: String },
+    /// A field is not an IP address, or not a network in CIDR notation.
+    #[error("field {field}: {reason}")]
+    Address { field: &'static str, reason: String },
     /// A page token or an etag is not one that the server has returned.
     #[error("field {field} must be empty, or a value from an earlier response")]
     Token { field: &'static str },

@@ -1,16 +1,20 @@
-//! What the settings of policies and snapshot schedules mean, and how people type them. Pure functions only.
+//! What the settings of policies, snapshot schedules and exports mean, and how people type them. Pure functions only.
 //!
-//! To add a setting, give it a field in [`types::PolicySpec`] and in the message of that name, an entry in
+//! To add a setting to a policy, give it a field in [`types::PolicySpec`] and in the message of that name, an entry in
 //! [`PolicyPatch`], and a label in the console's form. Flags, `apply` files, `policy show` and field masks follow.
 
+mod backup;
 pub mod exclude;
+mod export;
 mod patch;
 pub mod schedule;
 mod units;
 mod validate;
 mod values;
 
-pub use patch::{CHECKED, PolicyPatch, SchedulePatch, Setting};
+pub use backup::{PolicyPatch, SchedulePatch};
+pub use export::ExportPatch;
+pub use patch::{CHECKED, Negated, Opposite, Setting};
 pub use units::{exact_bytes, exact_duration, exact_quota, parse_bytes, parse_duration, parse_quota};
 pub use validate::{PolicyError, validate};
-pub use values::{Name, Pattern, Period, QuotaSize, RootPath, Size, fingerprint};
+pub use values::{Name, Pattern, Period, QuotaSize, RootPath, Size, fingerprint, parse_networks};

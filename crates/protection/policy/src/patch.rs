@@ -1,15 +1,13 @@
-//! The one list of the settings of policies and snapshot schedules.
-//!
-//! Each entry gives a flag, a key of an `apply` file, a line of `policy show`, and the parser of a field of the console.
+//! The mechanism that derives flags, `apply` files, output and forms from one list of a resource's settings.
 
 use std::str::FromStr;
 
-use clap::{Args, ValueEnum as _};
+use clap::ValueEnum as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use types::{Distinct, PolicySpec, SnapshotSchedule};
+use types::{Distinct, Network};
 
-use crate::values::{Expression, Label, Pattern, Percent, Period, Rate, RootPath, Size, TimeZone, Typed};
+use crate::values::{Label, Typed, parse_networks};
 
 /// The text of a switch that is on.
 pub const CHECKED: &str = "yes";
@@ -21,6 +19,12 @@ const LINES_MAX: usize = 1024;
 pub struct Setting<S> {
     /// Its key in an `apply` file.
     pub key: &'static str,
+    /// The field of `S` that stores it. For an export, that is also its name in a field mask and in JSON output.
+    pub field: &'static str,
+    /// The flag that resets it, unless the resource's `update` command has `--clear` for that.
+    pub opposite: Option<Opposite>,
+    /// A sentence that the resource's `show` command prints if the setting differs from its default.
+    pub remark: Option<&'static str>,
     /// Returns its value for output. Sizes are in bytes, and secrets are hidden.
     pub json: fn(&S) -> Value,
     /// Returns its text.
@@ -29,45 +33,35 @@ pub struct Setting<S> {
     pub set: fn(&mut S, &str) -> Result<(), String>,
 }
 
-/// Defines a patch with the given settings, followed by those of everything that runs on a schedule.
+impl<S> Setting<S> {
+    /// Returns whether the setting differs from its default.
+    pub fn is_set(&self, spec: &S) -> bool {
+        !(self.text)(spec).is_empty()
+    }
+}
+
+/// The flag of an `update` command that resets a setting to its default.
+pub struct Opposite {
+    /// Its name, without the leading dashes.
+    pub flag: &'static str,
+    /// Its line in `--help`.
+    pub help: &'static str,
+}
+
+/// Defines a patch, which is a struct of flags and keys that change a resource, and the list of its [`Setting`]s.
+///
+/// An entry is `key: Type => field`, where `Type` implements [`Change`] for the type of that field of the resource.
 macro_rules! patch {
-    ($(#[$doc:meta])* $name:ident for $spec:ident { $($own:tt)* }) => {
-        patch! { @all $(#[$doc])* $name for $spec {
-            $($own)*
-            /// Run on this schedule: a cron expression ('30 2 * * *'), '@daily' or an interval ('@every 15m')
-            #[arg(long, value_name = "EXPRESSION")]
-            schedule: Option<Expression> => schedule.expression;
-            /// Evaluate the schedule in this time zone, such as Europe/Berlin [default: UTC]
-            #[arg(long, value_name = "ZONE")]
-            timezone: Option<TimeZone> => schedule.timezone;
-            /// Whether scheduled runs are suspended
-            #[arg(skip)]
-            paused: Option<bool> => schedule.paused;
-            /// Keep the newest N
-            #[arg(long, value_name = "N")]
-            keep_last: Option<u32> => retention.last;
-            /// Keep the newest of each of the last N hours that have one
-            #[arg(long, value_name = "N")]
-            keep_hourly: Option<u32> => retention.hourly;
-            /// Keep the newest of each of the last N days that have one
-            #[arg(long, value_name = "N")]
-            keep_daily: Option<u32> => retention.daily;
-            /// Keep the newest of each of the last N weeks that have one
-            #[arg(long, value_name = "N")]
-            keep_weekly: Option<u32> => retention.weekly;
-            /// Keep the newest of each of the last N months that have one
-            #[arg(long, value_name = "N")]
-            keep_monthly: Option<u32> => retention.monthly;
-            /// Keep the newest of each of the last N years that have one
-            #[arg(long, value_name = "N")]
-            keep_yearly: Option<u32> => retention.yearly;
-        }}
-    };
-    (@all $(#[$doc:meta])* $name:ident for $spec:ident {
-        $($(#[$meta:meta])* $key:ident: $change:ty => $($field:ident).+;)+
+    (@optional) => { None };
+    (@optional $value:expr) => { Some($value) };
+    ($(#[$doc:meta])* $name:ident for $spec:ident {
+        $(
+            $(#[$meta:meta])* $key:ident: $change:ty => $($field:ident).+
+            $(, opposite $flag:literal $help:literal)? $(, remark $remark:literal)?;
+        )+
     }) => {
         $(#[$doc])*
-        #[derive(Clone, Debug, Default, Args, Deserialize)]
+        #[derive(Clone, Debug, Default, clap::Args, serde::Deserialize)]
         #[serde(default, deny_unknown_fields)]
         pub struct $name {
             $($(#[$meta])* pub $key: $change,)+
@@ -75,78 +69,31 @@ macro_rules! patch {
 
         impl $name {
             /// All settings, in the order in which they are shown.
-            pub const SETTINGS: &[Setting<$spec>] = &[$(
-                Setting {
+            pub const SETTINGS: &[$crate::Setting<$spec>] = &[$(
+                $crate::Setting {
                     key: stringify!($key),
-                    json: |spec| <$change as Change<_>>::json(&spec.$($field).+),
-                    text: |spec| <$change as Change<_>>::text(&spec.$($field).+),
-                    set: |spec, text| replace::<$change, _>(&mut spec.$($field).+, text),
+                    field: stringify!($($field).+),
+                    opposite: patch!(@optional $($crate::Opposite { flag: $flag, help: $help })?),
+                    remark: patch!(@optional $($remark)?),
+                    json: |spec| <$change as $crate::patch::Change<_>>::json(&spec.$($field).+),
+                    text: |spec| <$change as $crate::patch::Change<_>>::text(&spec.$($field).+),
+                    set: |spec, text| {
+                        $crate::patch::replace::<$change, _>(&mut spec.$($field).+, $spec::default().$($field).+, text)
+                    },
                 },
             )+];
 
             /// Changes the settings that the patch has a value for.
             pub fn apply(self, spec: &mut $spec) {
-                $(self.$key.apply(&mut spec.$($field).+);)+
+                $($crate::patch::Change::apply(self.$key, &mut spec.$($field).+);)+
             }
         }
     };
 }
-
-patch! {
-    /// Changes to the settings of a policy, other than its name and sites.
-    PolicyPatch for PolicySpec {
-        /// Make this many copies of each backup; the remaining sites take over from those that fail [default: all sites]
-        #[arg(long, value_name = "N")]
-        copies: Option<u8> => copies.count;
-        /// Use only sites that differ in these labels from the cluster and from each other
-        #[arg(long, value_name = "LABEL", value_delimiter = ',')]
-        distinct: Vec<Label> => copies.distinct;
-        /// Directories or files in the cluster to back up
-        paths: Vec<RootPath> => definition.paths;
-        /// Exclude paths that match a gitignore pattern (repeatable)
-        #[arg(long, value_name = "PATTERN")]
-        exclude: Vec<Pattern> => definition.excludes;
-        /// Exclude files larger than this, such as 2GiB
-        #[arg(long, value_name = "SIZE")]
-        exclude_larger_than: Option<Size> => definition.exclude_larger_than;
-        /// Exclude the contents of directories that have a CACHEDIR.TAG
-        #[arg(long)]
-        exclude_caches: bool => definition.exclude_caches;
-        /// Limit the combined upload rate of all nodes, such as 10MiB/s; 0 is unlimited
-        #[arg(long, value_name = "RATE")]
-        bandwidth_limit: Option<Rate> => bandwidth_limit;
-        /// Compress file data again for the site, at this zstd level from 1 to 19 [default: upload it as it is stored]
-        #[arg(long, value_name = "LEVEL")]
-        compression_level: Option<u8> => compression_level;
-        /// Between backups, send changes to the site at this interval, such as 5s
-        #[arg(long, value_name = "INTERVAL")]
-        continuous: Option<Period> => continuous;
-        /// Keep those changes for this long before the newest backup, such as 7d [default: 1d]
-        #[arg(long, value_name = "DURATION")]
-        keep_journal: Option<Period> => keep_journal;
-        /// Keep every backup for at least this long, such as 3d; a lower value takes effect once the old one has passed
-        #[arg(long, value_name = "DURATION")]
-        keep_within: Option<Period> => keep_within;
-        /// Free the local replicas of backed-up data that was not accessed for this long, such as 90d
-        #[arg(long, value_name = "DURATION")]
-        tier_after: Option<Period> => tier_after;
-        /// Free the local replicas of backed-up data while the cluster is fuller than this, such as 80%
-        #[arg(long, value_name = "PERCENT")]
-        tier_watermark: Option<Percent> => tier_watermark;
-    }
-}
-
-patch! {
-    /// Changes to the settings of a snapshot schedule, other than its name.
-    SchedulePatch for SnapshotSchedule {
-        /// Lock each new snapshot for this long, such as 7d; nobody can delete it meanwhile
-        #[arg(long, value_name = "DURATION")]
-        lock_for: Option<Period> => lock_for;
-    }
-}
+pub(crate) use patch;
 
 /// A field of a patch, which changes a setting that is stored as an `F`. Its default changes nothing.
-trait Change<F>: Sized {
+pub(crate) trait Change<F>: Sized {
     fn apply(self, field: &mut F);
 
     fn parse(text: &str) -> Result<Self, String>;
@@ -156,9 +103,9 @@ trait Change<F>: Sized {
     fn json(field: &F) -> Value;
 }
 
-fn replace<C: Change<F>, F: Default>(field: &mut F, text: &str) -> Result<(), String> {
+pub(crate) fn replace<C: Change<F>, F>(field: &mut F, default: F, text: &str) -> Result<(), String> {
     let change = C::parse(text)?;
-    *field = F::default();
+    *field = default;
     change.apply(field);
     Ok(())
 }
@@ -239,6 +186,50 @@ impl Change<Self> for bool {
 
     fn text(field: &Self) -> String {
         if *field { CHECKED.to_owned() } else { String::new() }
+    }
+
+    fn json(field: &Self) -> Value {
+        json!(field)
+    }
+}
+
+/// A flag such as `--no-root-squash`, which turns off a setting that is on by default.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(transparent)]
+pub struct Negated(pub bool);
+
+impl Change<bool> for Negated {
+    fn apply(self, field: &mut bool) {
+        *field &= !self.0;
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        bool::parse(text).map(Self)
+    }
+
+    fn text(field: &bool) -> String {
+        bool::text(&!field)
+    }
+
+    fn json(field: &bool) -> Value {
+        json!(!field)
+    }
+}
+
+/// As text, networks are separated by commas or spaces.
+impl Change<Self> for Vec<Network> {
+    fn apply(self, field: &mut Self) {
+        if !self.is_empty() {
+            *field = self;
+        }
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        parse_networks(text).map_err(|error| error.to_string())
+    }
+
+    fn text(field: &Self) -> String {
+        field.iter().map(Network::to_string).collect::<Vec<_>>().join(", ")
     }
 
     fn json(field: &Self) -> Value {

@@ -1,11 +1,13 @@
 //! Values that are valid once they have been parsed.
 
+use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ValueEnum;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
+use types::{Network, ParseNetworkError};
 
 use crate::{exact_bytes, exact_duration, exclude, parse_bytes, parse_duration, parse_quota, schedule};
 
@@ -121,6 +123,23 @@ impl Typed for Rate {
     fn json(bytes: &u64) -> Value {
         json!(bytes)
     }
+}
+
+impl Typed for IpAddr {
+    type Stored = Self;
+
+    fn stored(self) -> Option<Self> {
+        Some(self)
+    }
+
+    fn text(address: &Self) -> String {
+        address.to_string()
+    }
+}
+
+/// Parses networks in CIDR notation that are separated by commas or spaces.
+pub fn parse_networks(text: &str) -> Result<Vec<Network>, ParseNetworkError> {
+    text.split([',', ' ']).filter(|word| !word.is_empty()).map(str::parse).collect()
 }
 
 impl Typed for u8 {

@@ -48,8 +48,31 @@ pub struct Export {
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub blocked: Vec<Network>,
     /// Whether a writer that is suspected of being ransomware is blocked automatically. Needs format level 2.
-    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
-    pub blocks_suspects: bool,
+    #[serde(rename = "blocks_suspects", default, skip_serializing_if = "crate::encoding::is_default")]
+    pub block_suspects: bool,
+}
+
+/// An export without a name or a directory, which has the settings that `holdfast export create` uses without options.
+impl Default for Export {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            id: 0,
+            root: Lin(0),
+            path: String::new(),
+            clients: Vec::new(),
+            read_only: false,
+            root_squash: true,
+            nfs: false,
+            insecure: false,
+            smb_address: None,
+            smb_encrypt: false,
+            smb_no_caching: false,
+            audit_reads: false,
+            blocked: Vec::new(),
+            block_suspects: false,
+        }
+    }
 }
 
 /// Why an export does not admit an NFS client.

@@ -10,6 +10,7 @@ mod change;
 mod cluster;
 mod credentials;
 mod enumeration;
+mod export;
 mod extent;
 pub(crate) mod file_audit;
 mod labels;

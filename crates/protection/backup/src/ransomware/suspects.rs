@@ -130,7 +130,7 @@ struct Damage {
 fn damage(view: &View, victims: &[Victim]) -> Result<BTreeMap<Target, Damage>, Failure> {
     let mut found = BTreeMap::<Target, Damage>::new();
     let mut exports = view.records::<Export>()?;
-    exports.retain(|export| export.value.blocks_suspects);
+    exports.retain(|export| export.value.block_suspects);
     if exports.is_empty() {
         return Ok(found);
     }

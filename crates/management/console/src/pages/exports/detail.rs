@@ -3,7 +3,8 @@
 use axum::extract::{Form, Path};
 use client::MountCommands;
 use maud::{Markup, html};
-use types::{Account, Limits, Lin};
+use policy::ExportPatch;
+use types::{Account, Export, Limits, Lin};
 use wire::v1;
 
 use super::protection;
@@ -16,19 +17,6 @@ use crate::{Page, PageError, PageResult};
 const ACCESS: &str = "access";
 const QUOTA: &str = "quota";
 const SETTINGS: &str = "settings";
-const SETTINGS_MASK: [&str; 11] = [
-    "clients",
-    "read_only",
-    "root_squash",
-    "nfs",
-    "insecure",
-    "smb_address",
-    "smb_encrypt",
-    "smb_no_caching",
-    "audit_reads",
-    "block_suspects",
-    "blocked",
-];
 
 pub async fn show(page: Page, Path(name): Path<String>) -> PageResult {
     let export = page.client().await?.get_export(v1::GetExportRequest { name }).await?;
@@ -58,7 +46,8 @@ async fn save_access(page: &Page, export: &v1::Export, fields: &Fields) -> Resul
 async fn save_settings(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String, PageError> {
     let etag = fields.text("etag").to_owned();
     let update = v1::Export { name: export.name.clone(), etag, ..super::settings(fields)? };
-    save(page, update, &SETTINGS_MASK).await
+    let mask: Vec<_> = ExportPatch::SETTINGS.iter().map(|setting| setting.field).chain(["blocked"]).collect();
+    save(page, update, &mask).await
 }
 
 async fn save(page: &Page, export: v1::Export, mask: &[&str]) -> Result<String, PageError> {
@@ -93,7 +82,7 @@ async fn render(page: &Page, export: &v1::Export, submitted: &Fields) -> PageRes
         (access_card(page, export, submitted))
         (suggestions)
         div.columns { (quota) (protection) }
-        (settings_card(page, export, submitted, &addresses))
+        (settings_card(page, export, submitted, &addresses)?)
     };
     Ok(submitted.respond(page.render_with(&format!("Export {}", export.name), actions, body)))
 }
@@ -185,24 +174,17 @@ async fn quota_card(page: &Page, export: &v1::Export, submitted: &Fields) -> Res
     Ok(ui::card("Quota", body))
 }
 
-fn settings_card(page: &Page, export: &v1::Export, submitted: &Fields, addresses: &[String]) -> Markup {
-    let clients = export.clients.join(", ");
-    let blocked = export.blocked.join(", ");
-    let values = [
-        ("etag", export.etag.as_str()),
-        ("blocked", blocked.as_str()),
-        ("clients", clients.as_str()),
-        ("smb_address", export.smb_address.as_str()),
-    ];
-    let initial = Fields::of(&values)
-        .checked("read_only", export.read_only)
-        .checked("no_root_squash", !export.root_squash)
-        .checked("nfs", export.nfs)
-        .checked("insecure", export.insecure)
-        .checked("smb_encrypt", export.smb_encrypt)
-        .checked("smb_no_caching", export.smb_no_caching)
-        .checked("audit_reads", export.audit_reads)
-        .checked("block_suspects", export.block_suspects);
+fn settings_card(
+    page: &Page,
+    export: &v1::Export,
+    submitted: &Fields,
+    addresses: &[String],
+) -> Result<Markup, PageError> {
+    let settings = Export::try_from(export)?;
+    let changed = ExportPatch::SETTINGS.iter().filter(|setting| setting.is_set(&settings));
+    let mut values: Vec<_> = changed.map(|setting| (setting.key, (setting.text)(&settings))).collect();
+    values.extend([("etag", export.etag.clone()), ("blocked", export.blocked.join(", "))]);
+    let initial = Fields::of(&Vec::from_iter(values.iter().map(|(key, text)| (*key, text.as_str()))));
     let fields = submitted.section_or(SETTINGS, &initial);
     let action = super::url(&export.name);
     let frame =
@@ -214,5 +196,5 @@ fn settings_card(page: &Page, export: &v1::Export, submitted: &Fields, addresses
         (super::settings_controls(fields, addresses))
         (fields.input("blocked", "Blocked addresses", "Addresses or networks that are refused, whoever logs in from them."))
     };
-    fields.card(page, &frame, controls)
+    Ok(fields.card(page, &frame, controls))
 }

@@ -9,7 +9,8 @@ use axum::extract::{Form, Path};
 use axum::routing::{get, post};
 use client::{Client, FilePath, LastLink};
 use maud::{Markup, html};
-use types::{FileKind, Lin, Network};
+use policy::{CHECKED, ExportPatch};
+use types::{Export, FileKind, Lin};
 use wire::v1;
 
 use super::access::{self, Changes};
@@ -19,6 +20,18 @@ use crate::{App, Page, PageError, PageResult};
 
 const NEW_EXPORT: Frame<'static> =
     Frame { title: "New export", action: "/exports", method: "Exports/Create", button: "Create export", confirm: None };
+
+/// The key in [`ExportPatch::SETTINGS`] and the label of each setting that is a checkbox.
+const CHECKBOXES: [(&str, &str); 8] = [
+    ("encrypt", "Require SMB clients to encrypt"),
+    ("no_caching", "Let no SMB client cache files or delay a close"),
+    ("read_only", "Read-only"),
+    ("nfs", "Admit NFS clients from these networks, without authentication"),
+    ("insecure", "Admit NFS clients that use ports from 1024 on"),
+    ("no_root_squash", "Trust root on the clients, and file admins"),
+    ("audit_reads", "Record reads in the file audit, as well as changes"),
+    ("block_suspects", "Block a writer automatically if it looks like ransomware"),
+];
 
 pub fn routes() -> Router<App> {
     Router::new()
@@ -35,7 +48,7 @@ fn url(name: &str) -> String {
 async fn list(page: Page) -> PageResult {
     let addresses = smb_addresses(&page).await?;
     let first = addresses.first().map_or("", String::as_str);
-    Box::pin(render(&page, &Fields::of(&[("smb_address", first)]))).await
+    Box::pin(render(&page, &Fields::of(&[("address", first)]))).await
 }
 
 async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
@@ -54,23 +67,13 @@ async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
 async fn submit(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
     let settings = settings(fields)?;
     let path = FilePath::new(fields.text("path").to_owned()).map_err(PageError::invalid)?.absolute();
-    let request = v1::CreateExportRequest {
+    let export = v1::Export {
         name: fields.text("name").to_owned(),
         path: String::from_utf8_lossy(path.as_bytes()).into_owned(),
-        clients: settings.clients,
-        read_only: settings.read_only,
-        no_root_squash: !settings.root_squash,
-        nfs: settings.nfs,
-        insecure: settings.insecure,
-        smb_address: settings.smb_address,
-        smb_encrypt: settings.smb_encrypt,
-        smb_no_caching: settings.smb_no_caching,
-        audit_reads: settings.audit_reads,
-        block_suspects: settings.block_suspects,
         allow: Changes::parse(page, fields).await?.set,
-        ..Default::default()
+        ..settings
     };
-    Ok(page.client().await?.create_export(request).await?)
+    Ok(page.client().await?.create_export(export.into()).await?)
 }
 
 fn notice(verb: &str, export: &v1::Export) -> String {
@@ -84,30 +87,19 @@ fn notice(verb: &str, export: &v1::Export) -> String {
 
 /// Parses the values of [`settings_controls`].
 fn settings(fields: &Fields) -> Result<v1::Export, PageError> {
-    let clients = fields.parse("clients", "Client networks", networks)?.unwrap_or_default();
-    if fields.is_checked("nfs") && clients.is_empty() {
+    let blocked = fields.parse("blocked", "Blocked addresses", policy::parse_networks)?.unwrap_or_default();
+    let mut export = Export { blocked, ..Export::default() };
+    for setting in ExportPatch::SETTINGS {
+        let label = if setting.key == "clients" { "Client networks" } else { setting.key };
+        // A browser sends a checkbox only if it is checked, and its value means nothing.
+        let is_checkbox = CHECKBOXES.iter().any(|(key, _)| *key == setting.key);
+        fields
+            .parse(setting.key, label, |text| (setting.set)(&mut export, if is_checkbox { CHECKED } else { text }))?;
+    }
+    if export.nfs && export.clients.is_empty() {
         return Err(PageError::invalid("NFS does not authenticate its clients: enter the networks that it admits."));
     }
-    Ok(v1::Export {
-        clients,
-        read_only: fields.is_checked("read_only"),
-        root_squash: !fields.is_checked("no_root_squash"),
-        nfs: fields.is_checked("nfs"),
-        insecure: fields.is_checked("insecure"),
-        smb_address: fields.text("smb_address").to_owned(),
-        smb_encrypt: fields.is_checked("smb_encrypt"),
-        smb_no_caching: fields.is_checked("smb_no_caching"),
-        audit_reads: fields.is_checked("audit_reads"),
-        block_suspects: fields.is_checked("block_suspects"),
-        blocked: fields.parse("blocked", "Blocked addresses", networks)?.unwrap_or_default(),
-        ..Default::default()
-    })
-}
-
-/// Parses networks that are separated by commas or spaces.
-fn networks(text: &str) -> Result<Vec<String>, types::ParseNetworkError> {
-    let words = text.split([',', ' ']).filter(|word| !word.is_empty());
-    words.map(|word| word.parse::<Network>().map(String::from)).collect()
+    Ok(export.into())
 }
 
 /// Resolves a path that must lead to a directory.
@@ -163,17 +155,10 @@ fn settings_controls(fields: &Fields, addresses: &[String]) -> Markup {
     let clients_hint = "Such as `192.0.2.0/24`. If empty, users with credentials connect from anywhere.";
     html! {
         div.fields {
-            (fields.select("smb_address", "SMB", "The floating address of the share.", &smb_choices))
+            (fields.select("address", "SMB", "The floating address of the share.", &smb_choices))
             (fields.input("clients", "Client networks", clients_hint))
         }
-        (fields.checkbox("smb_encrypt", "Require SMB clients to encrypt"))
-        (fields.checkbox("smb_no_caching", "Let no SMB client cache files or delay a close"))
-        (fields.checkbox("read_only", "Read-only"))
-        (fields.checkbox("nfs", "Admit NFS clients from these networks, without authentication"))
-        (fields.checkbox("insecure", "Admit NFS clients that use ports from 1024 on"))
-        (fields.checkbox("no_root_squash", "Trust root on the clients, and file admins"))
-        (fields.checkbox("audit_reads", "Record reads in the file audit, as well as changes"))
-        (fields.checkbox("block_suspects", "Block a writer automatically if it looks like ransomware"))
+        @for (key, label) in CHECKBOXES { (fields.checkbox(key, label)) }
     }
 }
 
@@ -226,6 +211,15 @@ fn path(export: &v1::Export) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Saving the form would reset a setting that it does not show.
+    #[test]
+    fn form_has_a_control_for_each_setting() {
+        let form = settings_controls(&Fields::default(), &[]).into_string();
+        for setting in ExportPatch::SETTINGS {
+            assert!(form.contains(&format!("name=\"{}\"", setting.key)), "{}", setting.key);
+        }
+    }
 
     #[test]
     fn windows_accepts_the_name_of_a_share() {

@@ -35,7 +35,8 @@ pub fn schedule_fields(schedule: types::ScheduleSpec) -> Fields {
     fields
 }
 
-fn fields<S>(settings: &[Setting<S>], spec: &S) -> Fields {
+/// Returns the value of each setting in a list.
+pub fn fields<S>(settings: &[Setting<S>], spec: &S) -> Fields {
     settings.iter().map(|setting| (setting.key, (setting.json)(spec))).collect()
 }
 

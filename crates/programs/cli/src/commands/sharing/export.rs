@@ -2,10 +2,11 @@
 
 use std::net::IpAddr;
 
-use clap::{Args, Subcommand};
-use client::{Client, FilePath, LastLink, MountCommands, printable};
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Args, FromArgMatches, Subcommand};
+use client::{Client, ClientError, FilePath, LastLink, MountCommands, printable};
+use policy::{ExportPatch, Setting};
 use serde_json::{Value, json};
-use types::{ErrorKind, FileKind, Lin, Network};
+use types::{ErrorKind, Export, FileKind, Lin, Network};
 use wire::v1;
 
 use super::address;
@@ -52,6 +53,12 @@ pub enum Command {
 
 /// Arguments of `export create`.
 #[derive(Debug, Args)]
+#[command(
+    mut_arg("nfs", |flag| flag.requires("clients")),
+    mut_arg("insecure", |flag| flag.requires("nfs")),
+    mut_arg("encrypt", |flag| flag.requires("smb")),
+    mut_arg("no_caching", |flag| flag.requires("smb")),
+)]
 pub struct Create {
     /// Export name
     name: String,
@@ -61,111 +68,30 @@ pub struct Create {
     /// or closed [default: an existing directory keeps its permissions, and every account may write to a new one]
     #[arg(long, value_name = "WHO=LEVEL", value_parser = acl::parse_entry)]
     allow: Vec<v1::AclEntry>,
-    /// Admit clients only from these networks [default: client certificates and SMB users from anywhere]
-    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
-    clients: Vec<Network>,
-    /// Reject changes
-    #[arg(long)]
-    read_only: bool,
-    /// Trust root on the clients, instead of mapping it to user 65534
-    #[arg(long)]
-    no_root_squash: bool,
-    /// Also admit NFS clients from those networks, without authentication
-    #[arg(long, requires = "clients")]
-    nfs: bool,
-    /// Admit NFS calls from unprivileged ports, which lets any user of a client act as any other
-    #[arg(long, requires = "nfs")]
-    insecure: bool,
-    #[command(flatten)]
-    smb: SmbOptions,
-    /// Require SMB clients to encrypt
-    #[arg(long, requires = "smb")]
-    encrypt: bool,
-    /// Let no SMB client cache files, so that a file is safe from a node's crash once the program has closed it
-    #[arg(long, requires = "smb")]
-    no_caching: bool,
-    /// Also record in the file audit who reads files
-    #[arg(long)]
-    audit_reads: bool,
-    /// Block a user or host automatically if it appears to encrypt files
-    #[arg(long)]
-    block_suspects: bool,
-}
-
-/// The options that make an export an SMB share.
-#[derive(Debug, Args)]
-struct SmbOptions {
     /// Also serve it as an SMB share of the same name; see `holdfast smb`
     #[arg(long, requires = "address")]
     smb: bool,
-    /// Floating address of the SMB share; a new one is created if another is in its subnet
-    #[arg(long, value_name = "IP", requires = "smb")]
-    address: Option<IpAddr>,
-}
-
-impl SmbOptions {
-    fn address(&self) -> String {
-        self.address.map(|ip| ip.to_string()).unwrap_or_default()
-    }
+    #[command(flatten)]
+    patch: ExportPatch,
 }
 
 /// Arguments of `export update`.
 #[derive(Debug, Args)]
-#[group(required = true, multiple = true, args = [
-    "clients", "no_clients", "read_only", "read_write", "root_squash", "no_root_squash", "nfs", "no_nfs", "insecure", "secure",
-    "smb", "no_smb", "encrypt", "no_encrypt", "allow", "disallow", "block", "unblock", "audit_reads", "no_audit_reads",
-    "block_suspects", "no_block_suspects", "caching", "no_caching",
-])]
+#[command(
+    group = at_least_one_change(),
+    mut_arg("no-nfs", |flag| flag.conflicts_with("insecure")),
+    mut_arg("no-smb", |flag| flag.conflicts_with_all(["smb", "encrypt"])),
+)]
 pub struct Update {
     /// Export name
     name: String,
-    /// Replace the networks that clients may connect from
-    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
-    clients: Vec<Network>,
-    /// Remove all networks: admit client certificates and SMB users from anywhere
-    #[arg(long, conflicts_with = "clients")]
-    no_clients: bool,
-    /// Reject changes
-    #[arg(long)]
-    read_only: bool,
-    /// Accept changes
-    #[arg(long, conflicts_with = "read_only")]
-    read_write: bool,
-    /// Map root on the clients to user 65534
-    #[arg(long)]
-    root_squash: bool,
-    /// Trust root on the clients
-    #[arg(long, conflicts_with = "root_squash")]
-    no_root_squash: bool,
-    /// Also admit NFS clients from the export's networks, without authentication
-    #[arg(long)]
-    nfs: bool,
-    /// Admit no NFS clients
-    #[arg(long, conflicts_with_all = ["nfs", "insecure"])]
-    no_nfs: bool,
-    /// Admit NFS calls from unprivileged ports, which lets any user of a client act as any other
-    #[arg(long)]
-    insecure: bool,
-    /// Admit NFS calls only from privileged ports
-    #[arg(long, conflicts_with = "insecure")]
-    secure: bool,
+    /// Also serve it as an SMB share of the same name; see `holdfast smb`
+    #[arg(long, requires = "address")]
+    smb: bool,
     #[command(flatten)]
-    smb: SmbOptions,
-    /// Stop serving it over SMB
-    #[arg(long, conflicts_with = "smb")]
-    no_smb: bool,
-    /// Require SMB clients to encrypt
-    #[arg(long, conflicts_with = "no_smb")]
-    encrypt: bool,
-    /// Let SMB clients choose whether to encrypt
-    #[arg(long, conflicts_with = "encrypt")]
-    no_encrypt: bool,
-    /// Let SMB clients cache files if nothing else serves them
-    #[arg(long)]
-    caching: bool,
-    /// Let no SMB client cache files, so that a file is safe from a node's crash once the program has closed it
-    #[arg(long, conflicts_with = "caching")]
-    no_caching: bool,
+    patch: ExportPatch,
+    #[command(flatten)]
+    resets: Resets,
     /// Give access, or change its level, such as group:finance=write or user:carl=read, also to existing files that are not
     /// private or closed
     #[arg(long, value_name = "WHO=LEVEL", value_parser = acl::parse_entry)]
@@ -179,18 +105,44 @@ pub struct Update {
     /// Undo --block
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     unblock: Vec<Network>,
-    /// Also record in the file audit who reads files
-    #[arg(long)]
-    audit_reads: bool,
-    /// Record only changes and denials
-    #[arg(long, conflicts_with = "audit_reads")]
-    no_audit_reads: bool,
-    /// Block a user or host automatically if it appears to encrypt files
-    #[arg(long)]
-    block_suspects: bool,
-    /// Only raise an alert if files appear to be encrypted
-    #[arg(long, conflicts_with = "block_suspects")]
-    no_block_suspects: bool,
+}
+
+fn at_least_one_change() -> ArgGroup {
+    let keys = ExportPatch::SETTINGS.iter().map(|setting| setting.key);
+    let opposites = ExportPatch::SETTINGS.iter().filter_map(|setting| Some(setting.opposite.as_ref()?.flag));
+    let flags = keys.chain(opposites).chain(["smb", "allow", "disallow", "block", "unblock"]);
+    ArgGroup::new("changes").required(true).multiple(true).args(flags)
+}
+
+/// The fields of an export that flags such as `--read-write` reset to their defaults.
+#[derive(Debug)]
+struct Resets(Vec<&'static str>);
+
+impl Args for Resets {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command.args(ExportPatch::SETTINGS.iter().filter_map(|setting| {
+            let opposite = setting.opposite.as_ref()?;
+            let flag = Arg::new(opposite.flag).long(opposite.flag).help(opposite.help);
+            Some(flag.action(ArgAction::SetTrue).conflicts_with(setting.key))
+        }))
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for Resets {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let is_reset = |setting: &&Setting<Export>| {
+            setting.opposite.as_ref().is_some_and(|opposite| matches.get_flag(opposite.flag))
+        };
+        Ok(Self(ExportPatch::SETTINGS.iter().filter(is_reset).map(|setting| setting.field).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|resets| *self = resets)
+    }
 }
 
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -199,12 +151,12 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let exports = match command {
         Command::Create(arguments) => {
             vec![
-                with_address(arguments.smb.address, &client, format, Box::pin(create(arguments, &client, format)))
+                with_address(arguments.patch.address, &client, format, Box::pin(create(arguments, &client, format)))
                     .await?,
             ]
         }
         Command::Update(arguments) => {
-            let ip = arguments.smb.address;
+            let ip = arguments.patch.address;
             vec![with_address(ip, &client, format, Box::pin(update(arguments, &client))).await?]
         }
         Command::List => client.exports().await?,
@@ -217,7 +169,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     for export in exports.iter().filter(|export| !export.smb_problem.is_empty()) {
         warn(format, &format!("the SMB share {} is unavailable: {}", export.name, export.smb_problem));
     }
-    let rows: Vec<_> = exports.iter().map(|export| (cells(export), value(export))).collect();
+    let row = |export| Ok((cells(export), value(export)?));
+    let rows = exports.iter().map(row).collect::<Result<Vec<_>, CliError>>()?;
     invocation.output.table(&HEADINGS, &rows)
 }
 
@@ -246,50 +199,17 @@ async fn with_address<E: Into<CliError>>(
 }
 
 async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1::Export, CliError> {
-    let Create {
-        name,
-        path,
-        allow,
-        clients,
-        read_only,
-        no_root_squash,
-        nfs,
-        insecure,
-        smb,
-        encrypt,
-        no_caching,
-        audit_reads,
-        block_suspects,
-    } = arguments;
-    if encrypt || no_caching || audit_reads || block_suspects || !allow.is_empty() {
-        // A node of release 0.2.0 would ignore these options, but refuses this request.
-        client.get_acl(v1::GetAclRequest { path: "/".into() }).await?;
-    }
+    let Create { name, path, allow, smb: _, patch } = arguments;
     let path = FilePath::new(path)?.absolute();
     let text = String::from_utf8_lossy(path.as_bytes()).into_owned();
     let root = match directory(client, &text).await {
         Err(CliError::Client(error)) if error.kind() == ErrorKind::NotFound => None,
         found => Some(found?),
     };
-    let clients = texts(clients);
-    let request = v1::CreateExportRequest {
-        name,
-        root: root.map_or(0, |root| root.0),
-        path: text,
-        clients,
-        read_only,
-        no_root_squash,
-        nfs,
-        insecure,
-        smb_address: smb.address(),
-        smb_encrypt: encrypt,
-        smb_no_caching: no_caching,
-        allow: acl::resolve_entries(client, allow).await?,
-        audit_reads,
-        block_suspects,
-        validate_only: false,
-    };
-    let export = client.create_export(request).await.map_err(CliError::at(&path))?;
+    let mut export = Export { name, root: root.unwrap_or(Lin(0)), path: text, ..Export::default() };
+    patch.apply(&mut export);
+    let export = v1::Export { allow: acl::resolve_entries(client, allow).await?, ..export.into() };
+    let export = client.create_export(export.into()).await.map_err(CliError::at(&path))?;
     if root.is_none() && format != Format::Json {
         notify(format, &format!("Created directory {path} with access for {}.", allowed(&export)));
     }
@@ -351,43 +271,24 @@ pub async fn directory(client: &Client, path: &str) -> Result<Lin, CliError> {
 
 impl From<Update> for v1::UpdateExportRequest {
     fn from(update: Update) -> Self {
-        let given = [
-            ("clients", update.no_clients || !update.clients.is_empty()),
-            ("read_only", update.read_only || update.read_write),
-            ("root_squash", update.root_squash || update.no_root_squash),
-            ("nfs", update.nfs || update.no_nfs),
-            ("insecure", update.insecure || update.secure || update.no_nfs),
-            ("smb_address", update.smb.smb || update.no_smb),
-            ("smb_encrypt", update.encrypt || update.no_encrypt),
-            ("smb_no_caching", update.caching || update.no_caching),
-            ("allow", !update.allow.is_empty() || !update.disallow.is_empty()),
-            ("blocked", !update.block.is_empty() || !update.unblock.is_empty()),
-            ("audit_reads", update.audit_reads || update.no_audit_reads),
-            ("block_suspects", update.block_suspects || update.no_block_suspects),
-        ];
-        let paths: Vec<_> = given.into_iter().filter_map(|(path, is_given)| is_given.then_some(path)).collect();
-        let Update { name, clients, read_only, root_squash, nfs, insecure, smb, encrypt, allow, .. } = update;
-        let export = v1::Export {
-            name,
-            clients: texts(clients),
-            read_only,
-            root_squash,
-            nfs,
-            insecure,
-            smb_address: smb.address(),
-            smb_encrypt: encrypt,
-            allow,
-            smb_no_caching: update.no_caching,
-            audit_reads: update.audit_reads,
-            block_suspects: update.block_suspects,
-            ..v1::Export::default()
-        };
-        Self { export: Some(export), update_mask: Some(wire::mask(&paths)), validate_only: false }
+        let mut export = Export { name: update.name, ..Export::default() };
+        update.patch.apply(&mut export);
+        let mut fields = update.resets.0;
+        // `insecure` is valid only with `nfs`, so `--no-nfs` resets both.
+        fields.extend(fields.contains(&"nfs").then_some("insecure"));
+        fields.extend(
+            ExportPatch::SETTINGS.iter().filter(|setting| setting.is_set(&export)).map(|setting| setting.field),
+        );
+        fields.extend((!update.allow.is_empty() || !update.disallow.is_empty()).then_some("allow"));
+        fields.extend((!update.block.is_empty() || !update.unblock.is_empty()).then_some("blocked"));
+        let export = v1::Export { allow: update.allow, ..export.into() };
+        Self { export: Some(export), update_mask: Some(wire::mask(&fields)), validate_only: false }
     }
 }
 
-fn texts(networks: Vec<Network>) -> Vec<String> {
-    networks.into_iter().map(Into::into).collect()
+/// Decodes the settings of an export that the cluster has returned.
+pub fn settings(export: &v1::Export) -> Result<Export, ClientError> {
+    export.try_into().map_err(|source| ClientError::InvalidResponse { action: "get the export", source })
 }
 
 async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
@@ -403,18 +304,9 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     if !export.smb_problem.is_empty() {
         lines.push(format!("The SMB share is unavailable: {}.", export.smb_problem));
     }
-    if export.smb_encrypt {
-        lines.push("SMB clients must encrypt.".to_owned());
-    }
-    if export.smb_no_caching {
-        lines.push("SMB clients may not cache files.".to_owned());
-    }
-    if export.audit_reads {
-        lines.push("The file audit also records reads.".to_owned());
-    }
-    if export.block_suspects {
-        lines.push("A user or host that appears to encrypt files is blocked automatically.".to_owned());
-    }
+    let settings = settings(export)?;
+    let changed = ExportPatch::SETTINGS.iter().filter(|setting| setting.is_set(&settings));
+    lines.extend(changed.filter_map(|setting| setting.remark).map(str::to_owned));
     if !export.smb_warning.is_empty() {
         lines.push(format!("Warning: {}.", export.smb_warning));
     }
@@ -429,7 +321,7 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
             "Its directory has been removed, so it cannot be mounted: restore it, or delete the export.".to_owned(),
         );
     }
-    let value = text::merged(value(export), json!({ "nfs_mount_commands": nfs, "mount_command": fuse }));
+    let value = text::merged(value(export)?, json!({ "nfs_mount_commands": nfs, "mount_command": fuse }));
     invocation.output.result(lines.join("\n"), &value)
 }
 
@@ -467,28 +359,65 @@ fn cells(export: &v1::Export) -> Vec<String> {
     ]
 }
 
-fn value(export: &v1::Export) -> Value {
+fn value(export: &v1::Export) -> Result<Value, CliError> {
+    let settings = settings(export)?;
+    let fields = ExportPatch::SETTINGS.iter().map(|setting| (setting.field, (setting.json)(&settings)));
     let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
-    json!({
+    let others = json!({
         "name": export.name,
         "id": format!("{:016x}", export.id),
         "root": export.root,
         "path": export.path,
         "current_path": (!export.current_path.is_empty()).then(|| text::name(&export.current_path)),
-        "clients": export.clients,
-        "read_only": export.read_only,
+        // The list of settings has the value of `--no-root-squash`, which is the opposite.
         "root_squash": export.root_squash,
-        "nfs": export.nfs,
-        "insecure": export.insecure,
-        "smb_address": known(&export.smb_address),
         "smb_node": known(&export.smb_node),
         "smb_problem": known(&export.smb_problem),
         "smb_warning": known(&export.smb_warning),
-        "smb_encrypt": export.smb_encrypt,
-        "smb_no_caching": export.smb_no_caching,
         "blocked": export.blocked,
-        "audit_reads": export.audit_reads,
-        "block_suspects": export.block_suspects,
         "allow": Vec::from_iter(export.allow.iter().map(acl::entry_value)),
-    })
+    });
+    Ok(text::merged(fields.collect(), others))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        update: Update,
+    }
+
+    fn parse(flags: &str) -> Result<v1::UpdateExportRequest, clap::Error> {
+        Line::try_parse_from(["update", "home"].into_iter().chain(flags.split_whitespace()))
+            .map(|line| line.update.into())
+    }
+
+    #[test]
+    fn update_names_only_the_fields_that_its_flags_change() {
+        let request = parse("--read-write --no-nfs --no-root-squash --audit-reads").unwrap();
+        assert_eq!(request.update_mask.unwrap().paths, ["read_only", "nfs", "insecure", "root_squash", "audit_reads"]);
+        let expected = v1::Export { name: "home".to_owned(), audit_reads: true, ..Default::default() };
+        assert_eq!(request.export.unwrap(), expected);
+        assert!(parse("--root-squash").unwrap().export.unwrap().root_squash);
+    }
+
+    #[test]
+    fn update_needs_a_change_that_does_not_contradict_itself() {
+        for flags in
+            ["", "--read-only --read-write", "--no-nfs --insecure", "--smb", "--smb --no-smb", "--encrypt --no-smb"]
+        {
+            assert!(parse(flags).is_err(), "{flags}");
+        }
+    }
+
+    #[test]
+    fn each_setting_is_a_field_that_a_mask_can_name() {
+        let fields: Vec<_> = ExportPatch::SETTINGS.iter().map(|setting| setting.field).collect();
+        wire::apply_mask(&v1::Export::default(), v1::Export::default(), Some(wire::mask(&fields))).unwrap();
+    }
 }

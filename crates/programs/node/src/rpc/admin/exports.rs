@@ -6,6 +6,7 @@ use cluster::ClusterError;
 use cluster::accounts::{blocklist, require_level_2};
 use cluster::leases::{Holders, Updated};
 use namespace::View;
+use policy::{CHECKED, ExportPatch};
 use tonic::{Request, Response};
 use types::{
     Action, Condition, ConditionFault, Directory, Errno, ErrorKind, Export, FileKind, Grant, Lin, Network,
@@ -31,11 +32,12 @@ impl Exports for AdminService {
     async fn create(&self, request: Request<v1::CreateExportRequest>) -> RpcResult<v1::Export> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        let request = request.into_inner();
+        let validate_only = request.get_ref().validate_only;
+        let request = v1::Export::from(request.into_inner());
         let mut export = new_export(&request, member.platform.seed.u64())?;
         member.smb().check_share(&export).await?;
         let creation = Box::pin(Creation::prepare(member, export.clone(), request.allow)).await?;
-        if request.validate_only {
+        if validate_only {
             creation.check_name_is_free(&export)?;
             return Ok(Response::new(v1::Export { name: export.name, path: export.path, ..Default::default() }));
         }
@@ -235,65 +237,19 @@ impl Update {
         let modified = wire::etag_revision(&update.etag, stored.modified)?;
         // A client that does not know the field must not lock everyone out by replacing all fields.
         let names_allow = request.update_mask.iter().flat_map(|mask| &mask.paths).any(|path| path == "allow");
-        let v1::Export {
-            clients,
-            read_only,
-            root_squash,
-            nfs,
-            insecure,
-            smb_address,
-            smb_encrypt,
-            smb_no_caching,
-            allow,
-            audit_reads,
-            blocked,
-            block_suspects,
-            ..
-        } = wire::apply_mask(&current, update, request.update_mask)?;
-        let changes_allow = allow != current.allow && (names_allow || !allow.is_empty());
-        let former_address = stored.value.smb_address;
-        let export = Export {
-            clients: networks(&clients)?,
-            read_only,
-            root_squash,
-            nfs,
-            insecure,
-            smb_address: parse_smb_address(&smb_address)?,
-            smb_encrypt,
-            smb_no_caching,
-            audit_reads,
-            blocked: networks(&blocked)?,
-            blocks_suspects: block_suspects,
-            ..stored.value
-        };
-        check_nfs_settings(&export)?;
+        let update = wire::apply_mask(&current, update, request.update_mask)?;
+        let changes_allow = update.allow != current.allow && (names_allow || !update.allow.is_empty());
+        let Export { name, id, root, path, smb_address: former_address, .. } = stored.value;
+        let export = Export { name, id, root, path, ..parse_settings(&update)? };
         check_format_level(view, &export, changes_allow)?;
-        let allow = changes_allow.then(|| Edit::parse(directory, &allow, &[])).transpose()?;
+        let allow = changes_allow.then(|| Edit::parse(directory, &update.allow, &[])).transpose()?;
         Ok(Self { export, allow: allow.map(|edit| edit.grants()), former_address, modified })
     }
 }
 
-fn new_export(request: &v1::CreateExportRequest, id: u64) -> Result<Export, Failure> {
+fn new_export(request: &v1::Export, id: u64) -> Result<Export, Failure> {
     check_export_name(&request.name).and(check_path(&request.path))?;
-    let export = Export {
-        name: request.name.clone(),
-        id,
-        root: Lin(request.root),
-        path: request.path.clone(),
-        clients: networks(&request.clients)?,
-        read_only: request.read_only,
-        root_squash: !request.no_root_squash,
-        nfs: request.nfs,
-        insecure: request.insecure,
-        smb_address: parse_smb_address(&request.smb_address)?,
-        smb_encrypt: request.smb_encrypt,
-        smb_no_caching: request.smb_no_caching,
-        audit_reads: request.audit_reads,
-        blocked: Vec::new(),
-        blocks_suspects: request.block_suspects,
-    };
-    check_nfs_settings(&export)?;
-    Ok(export)
+    Ok(Export { id, ..parse_settings(request)? })
 }
 
 /// Like other names, but as on Windows it may have inner blanks, and a final `$` that hides the share.
@@ -314,7 +270,7 @@ fn check_format_level(view: &View, export: &Export, changes_allow: bool) -> Resu
         (export.smb_no_caching, "turning off SMB caching"),
         (export.audit_reads, "auditing reads"),
         (!export.blocked.is_empty(), "blocking an address"),
-        (export.blocks_suspects, "blocking suspects"),
+        (export.block_suspects, "blocking suspects"),
         (changes_allow, "choosing who may use an export"),
     ];
     features.into_iter().filter(|(is_used, _)| *is_used).try_for_each(|(_, feature)| require_level_2(view, feature))
@@ -343,73 +299,53 @@ async fn show(member: &Member, name: String, acl_job: Option<u64>) -> RpcResult<
 
 fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result<v1::Export, ClusterError> {
     let smb = smb::ShareStatus::read(view, &export.value)?;
-    let Export {
-        name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt, ..
-    } = export.value;
+    let root = export.value.root;
     let current_path = match view.directory_path(root) {
         Err(namespace::Failure::Rejected(_)) => None,
         found => found?,
     };
-    let current_path = current_path.unwrap_or_default();
-    let clients = clients.into_iter().map(Into::into).collect();
     Ok(v1::Export {
-        name,
-        id,
-        root: root.0,
-        path,
-        current_path,
-        clients,
-        read_only,
-        root_squash,
-        nfs,
-        insecure,
-        smb_address: smb_address.map(|ip| ip.to_string()).unwrap_or_default(),
+        current_path: current_path.unwrap_or_default(),
         smb_node: smb.node.unwrap_or_default(),
         smb_problem: smb.problem.unwrap_or_default(),
-        smb_encrypt,
-        smb_no_caching: export.value.smb_no_caching,
         smb_warning: smb.warning.unwrap_or_default(),
         allow: acl::export::allowed(view, directory, root)?,
-        audit_reads: export.value.audit_reads,
-        blocked: export.value.blocked.into_iter().map(Into::into).collect(),
-        block_suspects: export.value.blocks_suspects,
-        acl_job: None,
         etag: export.modified.to_string(),
+        ..export.value.into()
     })
 }
 
 /// Describes an export for the audit log, in the style of `exports(5)`.
 fn summary(export: &Export) -> String {
-    let Export { name, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt, .. } = export;
-    let clients: Vec<_> = clients.iter().map(Network::to_string).collect();
-    let access = if *read_only { "ro" } else { "rw" };
-    let squash = if *root_squash { "" } else { ",no_root_squash" };
-    let nfs = if *nfs { ",nfs" } else { "" };
-    let insecure = if *insecure { ",insecure" } else { "" };
-    let smb = smb_address.map(|ip| format!(",smb={ip}")).unwrap_or_default();
-    let encrypt = if *smb_encrypt { ",encrypt" } else { "" };
-    let caching = if export.smb_no_caching { ",no_caching" } else { "" };
-    let reads = if export.audit_reads { ",audit_reads" } else { "" };
-    let suspects = if export.blocks_suspects { ",block_suspects" } else { "" };
-    let blocked: Vec<_> = export.blocked.iter().map(|network| format!(",block={network}")).collect();
-    let options =
-        format!("{access}{squash}{nfs}{insecure}{smb}{encrypt}{caching}{reads}{suspects}{}", blocked.concat());
-    format!("{name}: {path} {}({options})", clients.join(","))
+    let mut options = vec![if export.read_only { "ro" } else { "rw" }.to_owned()];
+    for setting in ExportPatch::SETTINGS.iter().filter(|setting| setting.is_set(export)) {
+        match (setting.key, (setting.text)(export)) {
+            ("clients" | "read_only", _) => {}
+            ("address", ip) => options.push(format!("smb={ip}")),
+            (key, text) if text == CHECKED => options.push(key.to_owned()),
+            (key, text) => options.push(format!("{key}={text}")),
+        }
+    }
+    options.extend(export.blocked.iter().map(|network| format!("block={network}")));
+    let clients: Vec<_> = export.clients.iter().map(Network::to_string).collect();
+    format!("{}: {} {}({})", export.name, export.path, clients.join(","), options.join(","))
 }
 
-fn parse_smb_address(text: &str) -> Result<Option<IpAddr>, Failure> {
-    let parsed = (!text.is_empty()).then(|| text.parse()).transpose();
-    parsed.map_err(|_| invalid_setting("`smb_address` must be an IP address from `holdfast address list`"))
-}
-
-fn check_nfs_settings(export: &Export) -> Result<(), Failure> {
+/// Decodes an export from a request, and checks that its settings fit together.
+fn parse_settings(message: &v1::Export) -> Result<Export, Failure> {
+    if message.clients.len().max(message.blocked.len()) > NETWORKS_MAX {
+        return Err(invalid_setting(format!(
+            "an export can have at most {NETWORKS_MAX} client networks, and as many blocked ones"
+        )));
+    }
+    let export = Export::try_from(message).map_err(invalid_setting)?;
     if export.nfs && export.clients.is_empty() {
         return Err(invalid_setting("NFS does not authenticate, so `nfs` requires the networks of its `clients`"));
     }
     if export.insecure && !export.nfs {
         return Err(invalid_setting("`insecure` applies only to NFS, so it requires `nfs`"));
     }
-    Ok(())
+    Ok(export)
 }
 
 fn check_path_is_free(view: &View, new: &Export) -> Result<(), ClusterError> {
@@ -444,13 +380,4 @@ fn check_path(path: &str) -> Result<(), Failure> {
     Err(invalid_setting(format!(
         "an export's path must be absolute, without `..`, and at most {PATH_LENGTH_MAX} bytes"
     )))
-}
-
-fn networks(texts: &[String]) -> Result<Vec<Network>, Failure> {
-    if texts.len() > NETWORKS_MAX {
-        return Err(invalid_setting(format!(
-            "an export can have at most {NETWORKS_MAX} client networks, and as many blocked ones"
-        )));
-    }
-    texts.iter().map(|text| text.parse().map_err(invalid_setting)).collect()
 }

@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use client::Client;
+use policy::ExportPatch;
 use serde_json::json;
-use types::{ErrorKind, UserRole};
+use types::{ErrorKind, Export, UserRole};
 use wire::{Numbered as _, v1};
 
 use super::accounts::Pending;
 use super::diff::Diff;
 use super::file::{Declarations, ExportEntry, Source, UserEntry};
 use super::{Desired, Steps, with_undeclared};
-use crate::commands::protection::settings::Fields;
+use crate::commands::protection::settings::{self, Fields};
 use crate::commands::sharing::{address, export, user};
 use crate::error::CliError;
 use crate::ui::output::{Format, warn};
@@ -34,7 +35,7 @@ pub async fn plan_exports(
         let invalid = |reason: String| source.entry_error("export", name, entry, reason);
         let entry = entry.get_ref();
         check_protocols(entry).map_err(|reason| invalid(reason.to_owned()))?;
-        if let Some(ip) = entry.address {
+        if let Some(ip) = entry.patch.address {
             let floating = client.floating_addresses().await?;
             let mut known = floating.iter().map(|known| &known.address).chain(declared.address.keys());
             if !known.any(|known| address::ip(known) == Some(ip)) {
@@ -51,7 +52,7 @@ pub async fn plan_exports(
         if let Some(texts) = &entry.allow {
             wanted.allow = acl_entries(texts, client, pending).await.map_err(|error| invalid(error.to_string()))?;
         }
-        let diff = Diff::new("export", name, current.map(export_fields), export_fields(&wanted));
+        let diff = Diff::new("export", name, current.map(export_fields).transpose()?, export_fields(&wanted)?);
         let desired = match current {
             Some(current) if current.path != *path => {
                 let reason =
@@ -65,7 +66,7 @@ pub async fn plan_exports(
                     Some(_) => 0,
                     None => export::directory(client, path).await.map_err(|error| invalid(error.to_string()))?.0,
                 };
-                Desired::CreateExport(create_request(root, wanted))
+                Desired::CreateExport(v1::Export { root, ..wanted }.into())
             }
         };
         steps.push((diff, desired));
@@ -74,13 +75,14 @@ pub async fn plan_exports(
 }
 
 fn check_protocols(entry: &ExportEntry) -> Result<(), &'static str> {
-    if (entry.nfs && entry.clients.is_empty()) || (entry.insecure && !entry.nfs) {
+    let ExportEntry { smb, patch, .. } = entry;
+    if (patch.nfs && patch.clients.is_empty()) || (patch.insecure && !patch.nfs) {
         return Err("`nfs` requires `clients`, and `insecure` requires `nfs`");
     }
-    if entry.smb != entry.address.is_some() {
+    if *smb != patch.address.is_some() {
         return Err("`smb` and `address` require each other");
     }
-    if entry.encrypt && !entry.smb {
+    if patch.encrypt && !smb {
         return Err("`encrypt` requires `smb`");
     }
     Ok(())
@@ -88,52 +90,16 @@ fn check_protocols(entry: &ExportEntry) -> Result<(), &'static str> {
 
 /// Returns the export that an entry declares, but with the current `allow`.
 fn declared_export(name: &str, entry: &ExportEntry, current: Option<&v1::Export>) -> v1::Export {
-    v1::Export {
-        name: name.to_owned(),
-        path: entry.path.0.clone(),
-        clients: entry.clients.iter().map(ToString::to_string).collect(),
-        read_only: entry.read_only,
-        root_squash: !entry.no_root_squash,
-        nfs: entry.nfs,
-        insecure: entry.insecure,
-        smb_address: entry.address.map(|ip| ip.to_string()).unwrap_or_default(),
-        smb_encrypt: entry.encrypt,
-        smb_no_caching: entry.no_caching,
-        audit_reads: entry.audit_reads,
-        block_suspects: entry.block_suspects,
-        ..current.cloned().unwrap_or_default()
-    }
+    let mut export = Export { name: name.to_owned(), path: entry.path.0.clone(), ..Export::default() };
+    entry.patch.clone().apply(&mut export);
+    let v1::Export { allow, etag, .. } = current.cloned().unwrap_or_default();
+    v1::Export { allow, etag, ..export.into() }
 }
 
-/// Names the fields that release 0.2.0 lacks only if they change.
 fn update_request(current: &v1::Export, wanted: v1::Export) -> v1::UpdateExportRequest {
-    let mut paths = vec!["clients", "read_only", "root_squash", "nfs", "insecure", "smb_address"];
-    paths.extend((current.smb_encrypt != wanted.smb_encrypt).then_some("smb_encrypt"));
-    paths.extend((current.smb_no_caching != wanted.smb_no_caching).then_some("smb_no_caching"));
-    paths.extend((current.audit_reads != wanted.audit_reads).then_some("audit_reads"));
-    paths.extend((current.block_suspects != wanted.block_suspects).then_some("block_suspects"));
+    let mut paths: Vec<_> = ExportPatch::SETTINGS.iter().map(|setting| setting.field).collect();
     paths.extend((allowed(current) != allowed(&wanted)).then_some("allow"));
     v1::UpdateExportRequest { export: Some(wanted), update_mask: Some(wire::mask(&paths)), validate_only: false }
-}
-
-fn create_request(root: u64, wanted: v1::Export) -> v1::CreateExportRequest {
-    v1::CreateExportRequest {
-        name: wanted.name,
-        root,
-        path: wanted.path,
-        clients: wanted.clients,
-        read_only: wanted.read_only,
-        no_root_squash: !wanted.root_squash,
-        nfs: wanted.nfs,
-        insecure: wanted.insecure,
-        smb_address: wanted.smb_address,
-        allow: wanted.allow,
-        smb_encrypt: wanted.smb_encrypt,
-        smb_no_caching: wanted.smb_no_caching,
-        audit_reads: wanted.audit_reads,
-        block_suspects: wanted.block_suspects,
-        validate_only: false,
-    }
 }
 
 /// Parses the `allow` of an export, with the names as the cluster spells them.
@@ -160,22 +126,12 @@ fn allowed(export: &v1::Export) -> BTreeSet<String> {
     entries.filter(|entry| !["owner=write", "owning-group=none", "everyone=none"].contains(&entry.as_str())).collect()
 }
 
-fn export_fields(export: &v1::Export) -> Fields {
-    vec![
-        ("path", json!(export.path)),
-        ("clients", json!(export.clients)),
-        ("read_only", json!(export.read_only)),
-        ("no_root_squash", json!(!export.root_squash)),
-        ("nfs", json!(export.nfs)),
-        ("insecure", json!(export.insecure)),
-        ("smb", json!(!export.smb_address.is_empty())),
-        ("address", json!(Some(&export.smb_address).filter(|address| !address.is_empty()))),
-        ("encrypt", json!(export.smb_encrypt)),
-        ("no_caching", json!(export.smb_no_caching)),
-        ("audit_reads", json!(export.audit_reads)),
-        ("block_suspects", json!(export.block_suspects)),
-        ("allow", json!(allowed(export))),
-    ]
+fn export_fields(export: &v1::Export) -> Result<Fields, CliError> {
+    let settings = export::settings(export)?;
+    let mut fields = vec![("path", json!(export.path)), ("smb", json!(settings.smb_address.is_some()))];
+    fields.extend(settings::fields(ExportPatch::SETTINGS, &settings));
+    fields.push(("allow", json!(allowed(export))));
+    Ok(fields)
 }
 
 pub async fn plan_users(

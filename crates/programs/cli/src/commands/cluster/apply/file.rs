@@ -5,12 +5,12 @@ use std::fmt::Display;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use policy::{Name, Period, PolicyPatch, QuotaSize, RootPath, SchedulePatch};
+use policy::{ExportPatch, Name, Period, PolicyPatch, QuotaSize, RootPath, SchedulePatch};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
-use types::{Network, Rank, UserRole};
+use types::{Rank, UserRole};
 
 use crate::commands::protection::site::SiteOptions;
 use crate::error::CliError;
@@ -47,32 +47,15 @@ pub struct Declarations {
 
 /// `[export.NAME]`
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct ExportEntry {
     pub path: RootPath,
     #[serde(default)]
-    pub clients: Vec<Network>,
-    #[serde(default)]
-    pub read_only: bool,
-    #[serde(default)]
-    pub no_root_squash: bool,
-    #[serde(default)]
-    pub nfs: bool,
-    #[serde(default)]
-    pub insecure: bool,
-    #[serde(default)]
     pub smb: bool,
-    pub address: Option<std::net::IpAddr>,
-    #[serde(default)]
-    pub encrypt: bool,
-    #[serde(default)]
-    pub no_caching: bool,
-    #[serde(default)]
-    pub audit_reads: bool,
-    #[serde(default)]
-    pub block_suspects: bool,
     /// Each is `WHO=LEVEL`. If absent, the permissions are left as they are.
     pub allow: Option<Vec<String>>,
+    /// All other keys, from the second pass.
+    #[serde(skip)]
+    pub patch: ExportPatch,
 }
 
 /// `[address."ADDRESS/LENGTH"]`
@@ -255,10 +238,13 @@ fn parse(text: &str) -> Result<Declarations, toml::de::Error> {
     let mut file = Declarations::deserialize(Deserializer::from(root.clone()))?;
     let root = root.get_ref();
     for (name, site) in &mut file.site {
-        site.options = other_keys(root, "site", name, &["url", "passphrase_file", "kit"])?;
+        site.options = other_keys(root, "site", &name.0, &["url", "passphrase_file", "kit"])?;
     }
     for (name, policy) in &mut file.policy {
-        policy.patch = other_keys(root, "policy", name, &["site", "sites"])?;
+        policy.patch = other_keys(root, "policy", &name.0, &["site", "sites"])?;
+    }
+    for (name, export) in &mut file.export {
+        export.get_mut().patch = other_keys(root, "export", name, &["path", "smb", "allow"])?;
     }
     Ok(file)
 }
@@ -267,10 +253,10 @@ fn parse(text: &str) -> Result<Declarations, toml::de::Error> {
 fn other_keys<T: DeserializeOwned + Default>(
     root: &DeTable<'_>,
     kind: &str,
-    name: &Name,
+    name: &str,
     consumed: &[&str],
 ) -> Result<T, toml::de::Error> {
-    let Some(entry) = root.get(kind).and_then(|entries| entries.get_ref().get(name.0.as_str())) else {
+    let Some(entry) = root.get(kind).and_then(|entries| entries.get_ref().get(name)) else {
         return Ok(T::default());
     };
     let DeValue::Table(mut table) = entry.get_ref().clone() else { return Ok(T::default()) };

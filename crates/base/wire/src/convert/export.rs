@@ -1,0 +1,137 @@
+//! Exports and their settings.
+
+use std::str::FromStr;
+
+use types::{Export, Lin, Network};
+
+use crate::{InvalidMessage, v1};
+
+/// Leaves the fields empty that the record of an export does not store: its status, its etag and `allow`.
+impl From<Export> for v1::Export {
+    fn from(export: Export) -> Self {
+        let texts = |networks: Vec<Network>| networks.into_iter().map(String::from).collect();
+        Self {
+            name: export.name,
+            id: export.id,
+            root: export.root.0,
+            path: export.path,
+            clients: texts(export.clients),
+            read_only: export.read_only,
+            root_squash: export.root_squash,
+            nfs: export.nfs,
+            insecure: export.insecure,
+            smb_address: export.smb_address.map(|ip| ip.to_string()).unwrap_or_default(),
+            smb_encrypt: export.smb_encrypt,
+            smb_no_caching: export.smb_no_caching,
+            audit_reads: export.audit_reads,
+            blocked: texts(export.blocked),
+            block_suspects: export.block_suspects,
+            ..Self::default()
+        }
+    }
+}
+
+impl TryFrom<&v1::Export> for Export {
+    type Error = InvalidMessage;
+
+    fn try_from(export: &v1::Export) -> Result<Self, InvalidMessage> {
+        let networks =
+            |field, texts: &[String]| texts.iter().map(|text| address(field, text)).collect::<Result<_, _>>();
+        let smb_address = Some(&export.smb_address).filter(|text| !text.is_empty());
+        Ok(Self {
+            name: export.name.clone(),
+            id: export.id,
+            root: Lin(export.root),
+            path: export.path.clone(),
+            clients: networks("clients", &export.clients)?,
+            read_only: export.read_only,
+            root_squash: export.root_squash,
+            nfs: export.nfs,
+            insecure: export.insecure,
+            smb_address: smb_address.map(|text| address("smb_address", text)).transpose()?,
+            smb_encrypt: export.smb_encrypt,
+            smb_no_caching: export.smb_no_caching,
+            audit_reads: export.audit_reads,
+            blocked: networks("blocked", &export.blocked)?,
+            block_suspects: export.block_suspects,
+        })
+    }
+}
+
+fn address<T: FromStr<Err: ToString>>(field: &'static str, text: &str) -> Result<T, InvalidMessage> {
+    text.parse().map_err(|error: T::Err| InvalidMessage::Address { field, reason: error.to_string() })
+}
+
+/// A new setting needs no line here, because `other_settings` carries it.
+impl From<v1::Export> for v1::CreateExportRequest {
+    fn from(export: v1::Export) -> Self {
+        Self {
+            other_settings: Some(export.clone()),
+            name: export.name,
+            root: export.root,
+            path: export.path,
+            clients: export.clients,
+            read_only: export.read_only,
+            no_root_squash: !export.root_squash,
+            nfs: export.nfs,
+            insecure: export.insecure,
+            smb_address: export.smb_address,
+            allow: export.allow,
+            smb_encrypt: export.smb_encrypt,
+            smb_no_caching: export.smb_no_caching,
+            audit_reads: export.audit_reads,
+            block_suspects: export.block_suspects,
+            validate_only: false,
+        }
+    }
+}
+
+impl From<v1::CreateExportRequest> for v1::Export {
+    fn from(request: v1::CreateExportRequest) -> Self {
+        Self {
+            name: request.name,
+            root: request.root,
+            path: request.path,
+            clients: request.clients,
+            read_only: request.read_only,
+            root_squash: !request.no_root_squash,
+            nfs: request.nfs,
+            insecure: request.insecure,
+            smb_address: request.smb_address,
+            allow: request.allow,
+            smb_encrypt: request.smb_encrypt,
+            smb_no_caching: request.smb_no_caching,
+            audit_reads: request.audit_reads,
+            block_suspects: request.block_suspects,
+            ..request.other_settings.unwrap_or_default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_to_create_an_export_carries_every_setting() {
+        let export = Export {
+            name: "home".to_owned(),
+            id: 1,
+            root: Lin(2),
+            path: "/home".to_owned(),
+            clients: vec!["192.0.2.0/24".parse().unwrap()],
+            read_only: true,
+            root_squash: false,
+            nfs: true,
+            insecure: true,
+            smb_address: Some([192, 0, 2, 51].into()),
+            smb_encrypt: true,
+            smb_no_caching: true,
+            audit_reads: true,
+            blocked: vec!["192.0.2.7".parse().unwrap()],
+            block_suspects: true,
+        };
+        let request = v1::CreateExportRequest::from(v1::Export::from(export.clone()));
+        assert_eq!(Export::try_from(&v1::Export::from(request)).unwrap(), export);
+    }
+}
