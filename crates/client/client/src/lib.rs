@@ -33,7 +33,6 @@ pub use error::ClientError;
 pub use error::path::PathError;
 pub use file::random_access::ExtentMap;
 pub use file::reader::{FileReader, Piece};
-pub use file::restore::{RestoreEntry, Restored, SnapshotRestore};
 pub use file::small::{SMALL_FILE_LENGTH_MAX, SmallFile};
 pub use file::temporary::TEMPORARY_PREFIX;
 pub use file::update::{FileUpdate, Published, StagedUpdate, UPDATE_RANGES_MAX};

@@ -78,7 +78,7 @@ impl Alerts {
             alerts.extend(crate::quota_alerts::alerts(&state, &view)?);
             alerts.extend(cluster::erasure::alerts(&view)?);
             alerts.extend(crate::mount_losses::alerts(&view)?);
-            alerts.extend(crate::snapshot_restore::missing_export_alerts(&view)?);
+            alerts.extend(rollback::missing_export_alerts(&view)?);
             alerts.extend(address::alerts(&view)?);
             alerts.extend(smb::alerts(&view)?);
             alerts.extend(crate::audit::retention_alert(&view.file_audit()?, now));

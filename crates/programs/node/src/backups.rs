@@ -22,13 +22,13 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use import::Restorer;
 use repo::ObjectOptions;
+use rollback::{Rollback, SnapshotRestore, SnapshotRestorer};
 use tiering::jobs::{Recall, Tier};
 use types::Registration;
 use types::{BlockLocation, BlockPart, BlockRange, ErrorKind, Extent, Incarnation, NodeId, Operation, Outcome};
 use wire::{Connection, ErrorCode, Failure, JobName, peer, v1};
 
 use crate::daemon::Platform;
-use crate::snapshot_restore::{Rollback, SnapshotRestore, SnapshotRestorer};
 
 const LIST_KEYS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Long, because the peer probes the site, which may be a hung mount.

@@ -39,7 +39,6 @@ mod quota_alerts;
 mod rotation;
 mod rpc;
 mod scrub;
-mod snapshot_restore;
 
 use std::ffi::OsString;
 use std::path::Path;

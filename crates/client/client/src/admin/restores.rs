@@ -74,7 +74,8 @@ impl Client {
     /// Starts a job that restores `source` of a snapshot as `destination`.
     ///
     /// # Errors
-    /// As for [`Session::restore_from_snapshot`](crate::Session::restore_from_snapshot).
+    /// `NotFound` if the snapshot lacks the source; `AlreadyExists` if the destination exists; `InvalidRequest` if either
+    /// path leads through a symbolic link or `..`, or the destination contains `.snapshot`.
     pub async fn start_snapshot_restore(
         &self,
         snapshot: SnapshotId,

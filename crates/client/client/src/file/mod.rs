@@ -6,7 +6,6 @@ pub(crate) mod merge;
 pub(crate) mod overwrite;
 pub(crate) mod random_access;
 pub(crate) mod reader;
-pub(crate) mod restore;
 pub(crate) mod restore_paths;
 pub(crate) mod small;
 pub(crate) mod sparse;

@@ -3,35 +3,66 @@
 //! An administrator restores into directories that users control, so no symbolic link is followed. Each component is
 //! looked up once and then addressed by its LIN, so replacing it with a link meanwhile has no effect.
 
-use types::{Attributes, Change, Create, ErrorKind, FileKind, Lin, Name, NewInode, SnapshotId};
+use types::{Attributes, ErrorKind, FileKind, Lin, Name, SnapshotId};
 use wire::{ErrorCode, Failure};
 
-use crate::{Client, ClientError, FilePath, Inode, Parts, PathError, Session};
+use crate::{Client, ClientError, FilePath, PathError};
 
 /// A real entry of this name would hide the directory's snapshots from mounts.
 const SNAPSHOT_DIRECTORY: &str = ".snapshot";
 
-/// Returns the components of a destination's directory, and its final name.
-pub(super) fn split_destination(path: &FilePath) -> Result<(Vec<Name>, Name), PathError> {
-    let mut names = names(path)?;
-    if names.iter().any(|name| name.as_bytes() == SNAPSHOT_DIRECTORY.as_bytes()) {
-        return Err(PathError::Reserved { path: path.to_string(), name: SNAPSHOT_DIRECTORY.to_owned() });
+impl FilePath {
+    /// Splits the destination of a restore into the components of its directory and its final name.
+    ///
+    /// # Errors
+    /// The path is the root, or contains `..` or `.snapshot`.
+    pub fn split_destination(&self) -> Result<(Vec<Name>, Name), PathError> {
+        let mut names = names(self)?;
+        if names.iter().any(|name| name.as_bytes() == SNAPSHOT_DIRECTORY.as_bytes()) {
+            return Err(PathError::Reserved { path: self.to_string(), name: SNAPSHOT_DIRECTORY.to_owned() });
+        }
+        let name = names.pop().ok_or_else(|| PathError::Root { path: self.to_string() })?;
+        Ok((names, name))
     }
-    let name = names.pop().ok_or_else(|| PathError::Root { path: path.to_string() })?;
-    Ok((names, name))
+
+    /// Fails unless `kind`, the type of the inode at component number `index` (from 0), is a directory. The error names
+    /// that component.
+    pub fn check_directory(&self, index: usize, kind: FileKind) -> Result<(), PathError> {
+        let prefix = || self.prefixes().get(index).map(Self::to_string).unwrap_or_default();
+        match kind {
+            FileKind::Directory => Ok(()),
+            FileKind::Symlink => Err(PathError::SymbolicLink { path: self.to_string(), link: prefix() }),
+            _ => Err(PathError::NotDirectory { path: self.to_string(), name: prefix() }),
+        }
+    }
 }
 
 impl Client {
+    /// Returns the attributes of the entry `name` of the directory `parent`, or `None` if there is none. Reads `snapshot`
+    /// if one is given, and otherwise the live file system.
+    pub async fn find_entry(
+        &self,
+        parent: Lin,
+        name: &Name,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<Option<Attributes>, ClientError> {
+        match self.lookup(parent, std::slice::from_ref(name), snapshot).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            // The first result is the starting directory.
+            steps => Ok(steps?.into_iter().nth(1)),
+        }
+    }
+
     /// Returns the inode at `path` in a snapshot. Only the final component may be a symbolic link.
     pub async fn find_in_snapshot(&self, path: &FilePath, snapshot: SnapshotId) -> Result<Lin, ClientError> {
         let names = names(path)?;
         let mut lin = self.root_directory();
         for (index, name) in names.iter().enumerate() {
-            let found = entry(self, lin, name, Some(snapshot)).await?;
+            let found = self.find_entry(lin, name, Some(snapshot)).await?;
             let found =
                 found.ok_or_else(|| PathError::NotFound { path: path.to_string(), missing: name.to_string() })?;
             if index + 1 < names.len() || path.has_trailing_slash() {
-                check_directory(path, index, found.kind)?;
+                path.check_directory(index, found.kind)?;
             }
             lin = found.lin;
         }
@@ -41,14 +72,14 @@ impl Client {
 
 /// Fails if `path` exists, or could not be created.
 pub(crate) async fn check_destination(client: &Client, path: &FilePath) -> Result<(), ClientError> {
-    let (names, name) = split_destination(path)?;
+    let (names, name) = path.split_destination()?;
     let mut parent = client.root_directory();
     for (index, name) in names.iter().enumerate() {
-        let Some(found) = entry(client, parent, name, None).await? else { return Ok(()) };
-        check_directory(path, index, found.kind)?;
+        let Some(found) = client.find_entry(parent, name, None).await? else { return Ok(()) };
+        path.check_directory(index, found.kind)?;
         parent = found.lin;
     }
-    if entry(client, parent, &name, None).await?.is_none() {
+    if client.find_entry(parent, &name, None).await?.is_none() {
         return Ok(());
     }
     let message =
@@ -59,64 +90,7 @@ pub(crate) async fn check_destination(client: &Client, path: &FilePath) -> Resul
     })
 }
 
-/// Like `mkdir -p` for `names`, the directory of `path`, which it returns. A missing directory gets the owner, mode and
-/// extended attributes of the one at the same path in the snapshot, if there is one.
-pub(super) async fn create_parents(
-    session: &Session,
-    path: &FilePath,
-    names: &[Name],
-    snapshot: SnapshotId,
-) -> Result<Lin, ClientError> {
-    let client = session.client();
-    let mut parent = client.root_directory();
-    let mut saved = Some(client.root_directory());
-    for (index, name) in names.iter().enumerate() {
-        if let Some(above) = saved {
-            let found = entry(client, above, name, Some(snapshot)).await?;
-            saved = found.filter(|found| found.kind == FileKind::Directory).map(|found| found.lin);
-        }
-        if let Some(found) = entry(client, parent, name, None).await? {
-            check_directory(path, index, found.kind)?;
-            parent = found.lin;
-            continue;
-        }
-        let create = Create::new(parent, name.clone(), new_directory(client, saved, snapshot).await?);
-        parent = session.execute_on_inode("create the directory", Change::Create(create)).await?.lin;
-    }
-    Ok(parent)
-}
-
-async fn new_directory(client: &Client, saved: Option<Lin>, snapshot: SnapshotId) -> Result<NewInode, ClientError> {
-    let Some(lin) = saved else { return Ok(NewInode::new(FileKind::Directory, 0o755)) };
-    let Inode { attributes: Attributes { mode, uid, gid, .. }, xattrs, .. } =
-        client.describe(lin, Parts { xattrs: true, content: false }, Some(snapshot)).await?;
-    Ok(NewInode { uid, gid, xattrs, ..NewInode::new(FileKind::Directory, mode) })
-}
-
 fn names(path: &FilePath) -> Result<Vec<Name>, PathError> {
     let names: Option<_> = path.prefixes().iter().map(|prefix| prefix.last().cloned()).collect();
     names.ok_or_else(|| PathError::Reserved { path: path.to_string(), name: "..".to_owned() })
-}
-
-pub(super) async fn entry(
-    client: &Client,
-    parent: Lin,
-    name: &Name,
-    snapshot: Option<SnapshotId>,
-) -> Result<Option<Attributes>, ClientError> {
-    match client.lookup(parent, std::slice::from_ref(name), snapshot).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        // The first result is the starting directory.
-        steps => Ok(steps?.into_iter().nth(1)),
-    }
-}
-
-/// Fails unless component number `index` of `path`, which is of this kind, is a directory.
-fn check_directory(path: &FilePath, index: usize, kind: FileKind) -> Result<(), PathError> {
-    let prefix = || path.prefixes().get(index).map(FilePath::to_string).unwrap_or_default();
-    match kind {
-        FileKind::Directory => Ok(()),
-        FileKind::Symlink => Err(PathError::SymbolicLink { path: path.to_string(), link: prefix() }),
-        _ => Err(PathError::NotDirectory { path: path.to_string(), name: prefix() }),
-    }
 }

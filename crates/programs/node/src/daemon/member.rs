@@ -245,6 +245,16 @@ impl Member {
         }
     }
 
+    /// Returns a handle for restoring from snapshots.
+    pub fn snapshot_restorer(&self) -> rollback::SnapshotRestorer {
+        rollback::SnapshotRestorer {
+            state: self.state.clone(),
+            jobs: self.jobs(),
+            seed: self.platform.seed.clone(),
+            client: self.gateway.client_options().clone(),
+        }
+    }
+
     /// Fails until the first pool exists, without which blocks cannot be placed. The first success also ensures that no
     /// new session gets the ID of blocks that are already on the volumes.
     pub async fn require_formed(&self) -> Result<(), ClusterError> {

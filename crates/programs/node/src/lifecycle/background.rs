@@ -31,7 +31,6 @@ use crate::config::mebibytes;
 use crate::daemon::{DataDir, Member};
 use crate::metrics::Collector;
 use crate::passwords::PasswordConverter;
-use crate::snapshot_restore::SnapshotRestorer;
 
 /// How long a tiering key may be unneeded, such as between its grant and the first tiered block.
 const TIERING_KEY_GRACE_TICKS: u32 = 10;
@@ -226,7 +225,7 @@ fn spawn_backups(runner: &TaskRunner, member: &Arc<Member>, scratch_dir: PathBuf
         services: Arc::clone(&member.backups),
         member: Arc::clone(member),
         tiering: member.tiering(),
-        snapshot_restorer: SnapshotRestorer { state: state.clone(), client: member.gateway.client_options().clone() },
+        snapshot_restorer: member.snapshot_restorer(),
     };
     background.spawn("incarnation", OnError::Exit, launcher.run());
     let scheduler = Scheduler {

@@ -1,24 +1,15 @@
 //! The `Restores` service: jobs that restore from a repository or a snapshot into the cluster.
 
-use cluster::ClusterError;
-use cluster::accounts::{actor_filter, read_directory, require_level_2};
 use cluster::leases::Holders;
 use import::ImportError;
-use import::in_place::undo_snapshot_name;
-use namespace::View;
-use tonic::{Request, Response, Status};
-use types::{ClusterRole, ErrorKind, SnapshotId, UseKind, User, UserRole};
+use tonic::{Request, Response};
+use types::{ClusterRole, ErrorKind};
 use wire::v1::restores_server::Restores;
 use wire::v1::start_restore_request::Scope;
 use wire::{ErrorCode, Failure, RpcResult, v1};
 
 use crate::rpc::admin::jobs::read_job;
-use crate::rpc::{AdminService, invalid_setting, principal};
-use crate::snapshot_restore::undo::{ChangedBy, check_audit};
-use crate::snapshot_restore::{Rollback, SnapshotRestore};
-
-/// Linux's `PATH_MAX`, which bounds the size of a job's record.
-const PATH_LENGTH_MAX: usize = 4096;
+use crate::rpc::{AdminService, principal};
 
 #[tonic::async_trait]
 impl Restores for AdminService {
@@ -78,88 +69,15 @@ impl Restores for AdminService {
     }
 
     async fn start_from_snapshot(&self, request: Request<v1::StartFromSnapshotRequest>) -> RpcResult<v1::Job> {
-        let member = self.daemon.member()?;
+        let restorer = self.daemon.member()?.snapshot_restorer();
         let principal = principal(&request)?;
-        self.check_primary().await?;
-        let restore = self.snapshot_restore(request.into_inner()).await?;
-        Ok(Response::new(member.jobs().start(principal, &restore).await?))
+        Ok(Response::new(Box::pin(restorer.start_restore(principal, request.into_inner())).await?))
     }
 
     async fn start_rollback(&self, request: Request<v1::StartRollbackRequest>) -> RpcResult<v1::Job> {
-        let member = self.daemon.member()?;
+        let restorer = self.daemon.member()?.snapshot_restorer();
         let principal = principal(&request)?;
-        let v1::StartRollbackRequest { snapshot, path, dry_run, changed_by, changed_from } = request.into_inner();
-        self.check_primary().await?;
-        let select = move |view: View| select_changes(&view, SnapshotId(snapshot), &changed_by, &changed_from);
-        let changed_by = member.state.read(select).await?;
-        let in_place = v1::StartFromSnapshotRequest { snapshot, destination: path.clone(), path };
-        let rollback = Rollback {
-            restore: self.snapshot_restore(in_place).await?,
-            undo_snapshot: undo_snapshot_name("rollback", &member.platform.seed),
-            dry_run,
-            changed_by,
-        };
-        // The job flushes too, but cannot warn the caller.
-        member.state.flush_holders(rollback.holders()).await?;
-        Ok(Response::new(member.jobs().start(principal, &rollback).await?))
-    }
-}
-
-/// Returns whose changes a rollback undoes, or `None` for everyone's. An unknown user is an error, so that a typing error does not
-/// pass for a user without changes. Blocks.
-fn select_changes(
-    view: &View,
-    snapshot: SnapshotId,
-    user: &str,
-    network: &str,
-) -> Result<Option<ChangedBy>, ClusterError> {
-    let given: Vec<_> = [user, network].into_iter().filter(|text| !text.is_empty()).collect();
-    if given.is_empty() {
-        return Ok(None);
-    }
-    require_level_2(view, "undoing the changes of a user")?;
-    let directory = read_directory(view)?;
-    let mut filter = actor_filter(&directory, user, network)?;
-    if !user.is_empty() && filter.uid.is_none() {
-        filter.uid = directory.uid(&format!("{user} (deleted)"));
-        match view.record::<User>(user)?.map(|record| record.value.role) {
-            _ if filter.uid.is_some() => {}
-            Some(UserRole::Client | UserRole::Admin) => {}
-            Some(role) => {
-                let reason = format!("user {user} has only the role {role}: select its changes with --changed-from");
-                return Err(invalid_setting(reason).into());
-            }
-            None => filter.uid = Some(directory.require_uid(user)?),
-        }
-    }
-    check_audit(view, snapshot)?;
-    Ok(Some(ChangedBy { filter, description: given.join(" at ") }))
-}
-
-impl AdminService {
-    async fn check_primary(&self) -> Result<(), Status> {
-        match self.daemon.member()?.state.read(|view| view.role()).await? {
-            None => Ok(()),
-            Some(_) => {
-                Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, UseKind::NotPrimary.to_string()).into())
-            }
-        }
-    }
-
-    async fn snapshot_restore(&self, request: v1::StartFromSnapshotRequest) -> Result<SnapshotRestore, Status> {
-        let member = self.daemon.member()?;
-        let v1::StartFromSnapshotRequest { snapshot, path, destination } = request;
-        if path.len().max(destination.len()) > PATH_LENGTH_MAX {
-            return Err(invalid_setting(format!("a path has at most {PATH_LENGTH_MAX} bytes")).into());
-        }
-        let snapshot = member.state.read(move |view| view.snapshot(SnapshotId(snapshot))).await?;
-        Ok(SnapshotRestore {
-            snapshot: snapshot.id,
-            snapshot_name: snapshot.name,
-            path: path.into(),
-            destination: destination.into(),
-            session_label: format!("snapshot restore {:016x}", member.platform.seed.u64()),
-        })
+        Ok(Response::new(Box::pin(restorer.start_rollback(principal, request.into_inner())).await?))
     }
 }
 

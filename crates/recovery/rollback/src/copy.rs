@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use client::{
+    ChangeResult, Client, ClientError, FilePath, Inode, Parts, Session, StoredContent, TEMPORARY_PREFIX,
+    metadata_changes,
+};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use types::{
     AttributeChanges, Attributes, Change, Content, Create, ErrorKind, FileKind, Lin, Name, NewInode, Outcome, Removal,
     SnapshotId,
 };
-
-use super::restore_paths::{create_parents, entry, split_destination};
-use super::temporary::TEMPORARY_PREFIX;
-use crate::{ChangeResult, ClientError, FilePath, Inode, Parts, Session, StoredContent, metadata_changes};
 
 const RESTORE: &str = "restore";
 /// Entries that are read and created together.
@@ -34,8 +34,8 @@ pub struct Restored {
     pub failures: Vec<String>,
 }
 
-/// A restore in progress. Call [`SnapshotRestore::step`] until it returns `false`.
-pub struct SnapshotRestore {
+/// A restore in progress. Call [`TreeCopy::step`] until it returns `false`.
+pub struct TreeCopy {
     session: Session,
     snapshot: SnapshotId,
     /// Directories that have been created but not filled, the deepest last.
@@ -79,12 +79,12 @@ struct Item {
     has_blocks: bool,
 }
 
-impl Session {
-    /// Returns a restore with nothing to do yet, to fill the gaps of a tree with [`SnapshotRestore::add`]. `kept` maps each
+impl TreeCopy {
+    /// Returns a restore with nothing to do yet, to fill the gaps of a tree with [`Self::add`]. `kept` maps each
     /// hard-linked file of the snapshot that still has a live copy to that copy. The caller pins the snapshot.
-    pub fn restore_entries(&self, snapshot: SnapshotId, kept: BTreeMap<Lin, Lin>) -> SnapshotRestore {
-        SnapshotRestore {
-            session: self.clone(),
+    pub(crate) fn empty(session: &Session, snapshot: SnapshotId, kept: BTreeMap<Lin, Lin>) -> Self {
+        Self {
+            session: session.clone(),
             snapshot,
             pending: Vec::new(),
             links: kept.into_iter().map(|(source, copy)| (source, (copy, u32::MAX))).collect(),
@@ -100,20 +100,20 @@ impl Session {
     /// # Errors
     /// `NotFound` if the snapshot lacks the source; `AlreadyExists` if the destination exists;
     /// `InvalidRequest` if either path leads through a symbolic link or `..`, or the destination contains `.snapshot`.
-    pub async fn restore_from_snapshot(
-        &self,
+    pub async fn start(
+        session: &Session,
         snapshot: SnapshotId,
         source: &FilePath,
         destination: &FilePath,
         resume: bool,
-    ) -> Result<SnapshotRestore, ClientError> {
-        let (parents, name) = split_destination(destination)?;
-        self.pin_snapshot(snapshot, "restore").await?;
-        let lin = self.client().find_in_snapshot(source, snapshot).await?;
-        let inode = self.client().describe(lin, Parts { xattrs: true, content: true }, Some(snapshot)).await?;
-        let parent = create_parents(self, destination, &parents, snapshot).await?;
+    ) -> Result<Self, ClientError> {
+        let (parents, name) = destination.split_destination()?;
+        session.pin_snapshot(snapshot, "restore").await?;
+        let lin = session.client().find_in_snapshot(source, snapshot).await?;
+        let inode = session.client().describe(lin, Parts { xattrs: true, content: true }, Some(snapshot)).await?;
+        let parent = create_parents(session, destination, &parents, snapshot).await?;
         let item = Item::new(inode, parent, name, destination.clone());
-        let mut restore = SnapshotRestore { resume, ..self.restore_entries(snapshot, BTreeMap::new()) };
+        let mut restore = Self { resume, ..Self::empty(session, snapshot, BTreeMap::new()) };
         let copy = restore.create(&item).await?;
         restore.record(item, Ok(copy))?;
         Ok(restore)
@@ -141,7 +141,7 @@ impl Item {
     }
 }
 
-impl SnapshotRestore {
+impl TreeCopy {
     /// Returns what has been done so far.
     pub const fn restored(&self) -> &Restored {
         &self.restored
@@ -182,7 +182,7 @@ impl SnapshotRestore {
     }
 
     /// Restores further entries. Directories are still empty; [`Self::step`] fills them.
-    pub async fn add(&mut self, entries: &[RestoreEntry]) -> Result<(), ClientError> {
+    pub(crate) async fn add(&mut self, entries: &[RestoreEntry]) -> Result<(), ClientError> {
         for page in entries.chunks(PAGE as usize) {
             let lins: Vec<_> = page.iter().map(|entry| entry.source).collect();
             let parts = Parts { xattrs: true, content: true };
@@ -204,7 +204,12 @@ impl SnapshotRestore {
     }
 
     /// Gives the live directory `copy` the owner, mode, extended attributes and times of `source` in the snapshot.
-    pub async fn restore_metadata(&mut self, source: Lin, copy: Lin, path: &FilePath) -> Result<(), ClientError> {
+    pub(crate) async fn restore_metadata(
+        &mut self,
+        source: Lin,
+        copy: Lin,
+        path: &FilePath,
+    ) -> Result<(), ClientError> {
         let client = self.session.client();
         let parts = Parts { xattrs: true, content: false };
         let saved = client.describe(source, parts, Some(self.snapshot)).await?;
@@ -224,7 +229,7 @@ impl SnapshotRestore {
     }
 
     /// Applies removals and renames. An entry that is gone already is no failure.
-    pub async fn apply(&mut self, changes: Vec<(FilePath, Change)>) -> Result<(), ClientError> {
+    pub(crate) async fn apply(&mut self, changes: Vec<(FilePath, Change)>) -> Result<(), ClientError> {
         let (paths, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
         for (path, result) in paths.iter().zip(self.session.execute(changes).await?) {
             if let Some(failure) = result.err().filter(|failure| failure.kind != ErrorKind::NotFound) {
@@ -261,7 +266,7 @@ impl SnapshotRestore {
         let (entries, _) = client.read_entries(directory.copy, Some(&prefix), PAGE, None).await?;
         let names = entries.into_iter().map(|entry| entry.name);
         for name in names.take_while(|name| name.as_bytes().starts_with(prefix.as_bytes())) {
-            if entry(client, directory.source.lin, &name, Some(self.snapshot)).await?.is_none() {
+            if client.find_entry(directory.source.lin, &name, Some(self.snapshot)).await?.is_none() {
                 let remove = Change::Remove { parent: directory.copy, name, expect: Removal::NotDirectory };
                 self.session.execute(vec![remove]).await?;
             }
@@ -304,7 +309,7 @@ impl SnapshotRestore {
                 && found.mode & 0o777 == source.mode & 0o777
                 && (found.kind == FileKind::Directory || (found.size == source.size && found.mtime == source.mtime))
         };
-        let found = entry(self.session.client(), item.create.parent, &item.create.name, None).await?;
+        let found = self.session.client().find_entry(item.create.parent, &item.create.name, None).await?;
         Ok(found.filter(is_copy).map(|found| found.lin))
     }
 
@@ -365,7 +370,7 @@ impl SnapshotRestore {
     }
 
     /// Records the failure of one path, or returns the error if the others would fail too.
-    pub fn fail(&mut self, path: &FilePath, error: ClientError) -> Result<(), ClientError> {
+    pub(crate) fn fail(&mut self, path: &FilePath, error: ClientError) -> Result<(), ClientError> {
         let is_general = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::NoSpace);
         if is_general || matches!(error, ClientError::SessionExpired { .. }) {
             return Err(error);
@@ -383,4 +388,38 @@ fn created(result: ChangeResult) -> Result<Lin, ClientError> {
         Outcome::Inode(attributes) => Ok(attributes.lin),
         _ => Err(ClientError::missing(RESTORE, "inode")),
     }
+}
+
+/// Like `mkdir -p` for `names`, the directory of `path`, which it returns. A missing directory gets the owner, mode and
+/// extended attributes of the one at the same path in the snapshot, if there is one.
+async fn create_parents(
+    session: &Session,
+    path: &FilePath,
+    names: &[Name],
+    snapshot: SnapshotId,
+) -> Result<Lin, ClientError> {
+    let client = session.client();
+    let mut parent = client.root_directory();
+    let mut saved = Some(client.root_directory());
+    for (index, name) in names.iter().enumerate() {
+        if let Some(above) = saved {
+            let found = client.find_entry(above, name, Some(snapshot)).await?;
+            saved = found.filter(|found| found.kind == FileKind::Directory).map(|found| found.lin);
+        }
+        if let Some(found) = client.find_entry(parent, name, None).await? {
+            path.check_directory(index, found.kind)?;
+            parent = found.lin;
+            continue;
+        }
+        let create = Create::new(parent, name.clone(), new_directory(client, saved, snapshot).await?);
+        parent = session.execute_on_inode("create the directory", Change::Create(create)).await?.lin;
+    }
+    Ok(parent)
+}
+
+async fn new_directory(client: &Client, saved: Option<Lin>, snapshot: SnapshotId) -> Result<NewInode, ClientError> {
+    let Some(lin) = saved else { return Ok(NewInode::new(FileKind::Directory, 0o755)) };
+    let Inode { attributes: Attributes { mode, uid, gid, .. }, xattrs, .. } =
+        client.describe(lin, Parts { xattrs: true, content: false }, Some(snapshot)).await?;
+    Ok(NewInode { uid, gid, xattrs, ..NewInode::new(FileKind::Directory, mode) })
 }

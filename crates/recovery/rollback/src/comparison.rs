@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{FilePath, RestoreEntry};
+use client::FilePath;
 use cluster::ClusterError;
 use control::optional;
 use import::in_place::{Difference, Differences, Growth, quotas_in};
@@ -15,7 +15,8 @@ use namespace::{StoredContent, View};
 use types::{Account, Attributes, Change, ErrorKind, FileKind, Lin, Name, Removal, RenameMode};
 use wire::{ErrorCode, Failure};
 
-use super::moves::{Moves, rename, temporary_name};
+use crate::copy::RestoreEntry;
+use crate::moves::{Moves, rename, temporary_name};
 
 /// Directory entries or extents that are read at once.
 const PAGE: usize = 256;

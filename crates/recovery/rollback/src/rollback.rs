@@ -6,7 +6,7 @@
 //!
 //! A rollback of only one user's changes continues in [`Undo`].
 
-use client::{FilePath, Restored, Session};
+use client::{FilePath, Session};
 use cluster::leases::Holders;
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobError, JobKind, Progress};
@@ -18,21 +18,25 @@ use types::{Action, Change, ErrorKind, Lin, Operation, QuotaOperation};
 use wire::Failure;
 use wire::v1::RollbackJob;
 
-use super::comparison::{Comparison, Matching, Steps};
-use super::moves::{Mover, Moves};
-use super::undo::{ChangedBy, Undo};
-use super::{SnapshotRestore, SnapshotRestorer, job_error, reattach};
+use crate::SnapshotRestorer;
+use crate::comparison::{Comparison, Matching, Steps};
+use crate::copy::{Restored, TreeCopy};
+use crate::moves::{Mover, Moves};
+use crate::restore::{SnapshotRestore, job_error};
+use crate::settings::reattach;
+use crate::undo::{ChangedBy, Undo};
 
+/// The job that rolls a path back to a snapshot, in place.
 #[derive(Serialize, Deserialize)]
 pub struct Rollback {
     /// Its destination is its path.
-    pub restore: SnapshotRestore,
+    pub(crate) restore: SnapshotRestore,
     /// The name of the snapshot to take first. Unique to the job, so that all attempts share one.
-    pub undo_snapshot: String,
-    pub dry_run: bool,
+    pub(crate) undo_snapshot: String,
+    pub(crate) dry_run: bool,
     /// Limits it to the changes of a user. Needs format level 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub changed_by: Option<ChangedBy>,
+    pub(crate) changed_by: Option<ChangedBy>,
 }
 
 impl JobKind for Rollback {
@@ -100,7 +104,7 @@ async fn advance(mut comparison: Comparison) -> Result<(Comparison, Option<Steps
 
 impl Rollback {
     /// Returns the lease holders whose changes the rollback would replace.
-    pub fn holders(&self) -> Holders {
+    pub(crate) fn holders(&self) -> Holders {
         Holders::OnPaths(vec![self.restore.path.clone()])
     }
 
@@ -152,7 +156,7 @@ impl Rollback {
     }
 
     /// Exempts the session from quotas, and takes the undo snapshot unless an earlier attempt has.
-    pub(super) async fn prepare(&self, session: &Session, state: &ReplicatedState) -> Result<(), JobError> {
+    pub(crate) async fn prepare(&self, session: &Session, state: &ReplicatedState) -> Result<(), JobError> {
         // The comparison may have taken long enough for mounts to buffer more.
         state.flush_holders(self.holders()).await.map_err(Failure::from)?;
         state
@@ -167,7 +171,7 @@ impl Rollback {
     }
 
     /// Names the undo snapshot in an error that ends the job half-way.
-    pub(super) fn with_undo_snapshot(&self, error: JobError) -> JobError {
+    pub(crate) fn with_undo_snapshot(&self, error: JobError) -> JobError {
         let JobError::Failed(failure) = error else { return error };
         let message = format!("{failure}; the state before the rollback is in snapshot {}", self.undo_snapshot);
         JobError::Failed(Failure { message, ..failure })
@@ -194,8 +198,8 @@ impl Rollback {
         progress.begin("cloning");
         let path = &versions.path;
         let mut restore = match lacks_parent {
-            true => Box::pin(session.restore_from_snapshot(snapshot, path, path, false)).await.map_err(job_error)?,
-            false => session.restore_entries(snapshot, kept),
+            true => Box::pin(TreeCopy::start(session, snapshot, path, path, false)).await.map_err(job_error)?,
+            false => TreeCopy::empty(session, snapshot, kept),
         };
         for (path, error) in unmoved {
             restore.fail(path, error).map_err(job_error)?;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{FilePath, RestoreEntry, Session, TEMPORARY_PREFIX};
+use client::{FilePath, Session, TEMPORARY_PREFIX};
 use cluster::{ClusterError, ReplicatedState};
 use control::job::JobError;
 use namespace::View;
@@ -20,7 +20,9 @@ use super::events::{Copied, Entry, Slot};
 use super::goal::{CHANGED, Content, Metadata};
 use super::guard::{Edit, Guard, Next};
 use super::plan::{Action, Plan, Step, Target};
-use crate::snapshot_restore::{Rollback, job_error};
+use crate::Rollback;
+use crate::copy::{RestoreEntry, TreeCopy};
+use crate::restore::job_error;
 
 const BATCH: usize = 128;
 /// An inode takes a round for each extended attribute that it loses or gains.
@@ -190,7 +192,7 @@ impl<'a> Applier<'a> {
             }
         }
         // Directories stay empty, because the restore is never stepped.
-        let mut restore = self.session.restore_entries(snapshot, BTreeMap::new());
+        let mut restore = TreeCopy::empty(self.session, snapshot, BTreeMap::new());
         Box::pin(restore.add(entries)).await.map_err(job_error)?;
         let restored = restore.restored();
         self.failed.count += restored.failed;

@@ -1,16 +1,7 @@
 //! The jobs that restore a file or tree from a snapshot, to a new path or in place. Each is a client of its own node, like
 //! the gateway.
 
-mod comparison;
-mod moves;
-mod rollback;
-mod settings;
-pub mod undo;
-
-pub use rollback::Rollback;
-pub use settings::{missing_export_alerts, reattach};
-
-use client::{Client, ClientError, FilePath, Restored, Session};
+use client::{Client, ClientError, FilePath, Session};
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobError, JobKind, Progress};
 use import::Provenance;
@@ -21,32 +12,29 @@ use types::{Action, ErrorKind, FileKind, Lin, Operation, OperationError, Snapsho
 use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
 use wire::{Failure, JobName};
 
+use crate::SnapshotRestorer;
+use crate::copy::{Restored, TreeCopy};
+use crate::settings::reattach;
+
 /// Directory entries or sessions that are read at once.
 const PAGE: usize = 1024;
 
 /// Another attempt continues in what the earlier ones have created.
 #[derive(Serialize, Deserialize)]
 pub struct SnapshotRestore {
-    pub snapshot: SnapshotId,
-    pub snapshot_name: String,
-    pub path: Vec<u8>,
-    pub destination: Vec<u8>,
+    pub(crate) snapshot: SnapshotId,
+    pub(crate) snapshot_name: String,
+    pub(crate) path: Vec<u8>,
+    pub(crate) destination: Vec<u8>,
     /// Unique to the job, so that an attempt finds the sessions of the earlier ones.
-    pub session_label: String,
-}
-
-/// The parts of the node that the job uses.
-#[derive(Clone)]
-pub struct SnapshotRestorer {
-    pub state: ReplicatedState,
-    pub client: client::Options,
+    pub(crate) session_label: String,
 }
 
 /// Closes the session of an attempt that is dropped, which would otherwise keep the snapshot until it expires.
-struct CloseOnDrop<'a>(Option<Session>, &'a Tasks);
+pub struct CloseOnDrop<'a>(Option<Session>, &'a Tasks);
 
 impl CloseOnDrop<'_> {
-    async fn close(mut self) {
+    pub async fn close(mut self) {
         if let Some(session) = self.0.clone()
             && session.close().await.is_ok()
         {
@@ -103,7 +91,7 @@ impl JobKind for SnapshotRestore {
 }
 
 impl SnapshotRestore {
-    async fn open_session<'a>(
+    pub(crate) async fn open_session<'a>(
         &self,
         restorer: &'a SnapshotRestorer,
         progress: &Progress,
@@ -143,7 +131,7 @@ impl SnapshotRestore {
         let source = parse(&self.path)?;
         let destination = parse(&self.destination)?;
         let snapshot = self.snapshot;
-        let start = session.restore_from_snapshot(snapshot, &source, &destination, progress.is_repeated());
+        let start = TreeCopy::start(session, snapshot, &source, &destination, progress.is_repeated());
         let mut restore = Box::pin(start).await.map_err(job_error)?;
 
         progress.begin("scanning");
@@ -192,7 +180,7 @@ async fn measure(view: View, root: Lin) -> Result<u64, ClusterError> {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
-fn job_error(error: ClientError) -> JobError {
+pub fn job_error(error: ClientError) -> JobError {
     if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NotLeader)
         || matches!(error, ClientError::SessionExpired { .. })
     {

@@ -31,7 +31,8 @@ use wire::{ErrorCode, Failure, Relay, Requester};
 use self::apply::Applier;
 use self::files::recreated_directories;
 use self::plan::Plan;
-use super::{Rollback, reattach};
+use crate::Rollback;
+use crate::settings::reattach;
 
 /// Paths that are listed; all are counted.
 const LISTED_MAX: usize = 200;

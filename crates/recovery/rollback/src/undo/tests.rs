@@ -18,7 +18,7 @@ use super::goal;
 use super::guard::{Edit, Guard, Next};
 use super::history::{History, record};
 use super::plan::{Action, Plan, Step, Target};
-use crate::snapshot_restore::moves::rename;
+use crate::moves::rename;
 
 const BOB: u32 = 1;
 const UNDO: Origin = Origin { protocol: Protocol::Undo, ..Origin::INTERNAL };

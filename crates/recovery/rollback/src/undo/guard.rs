@@ -11,7 +11,7 @@ use wire::{ErrorCode, Failure};
 use super::events::{Entry, Slot, Temporaries, for_each_change, is_by_undo};
 use super::goal::Metadata;
 use super::plan::{Target, metadata_change};
-use crate::snapshot_restore::moves::rename;
+use crate::moves::rename;
 
 /// A step on entries and inodes that exist.
 pub enum Edit {

@@ -1,0 +1,129 @@
+//! Validates requests for a restore from a snapshot or a rollback, and starts their jobs.
+
+use cluster::accounts::{actor_filter, read_directory, require_level_2};
+use cluster::{ClusterError, ReplicatedState};
+use control::job::Jobs;
+use import::in_place::undo_snapshot_name;
+use namespace::View;
+use runtime::Seed;
+use types::{ErrorKind, Principal, SnapshotId, UseKind, User, UserRole};
+use wire::{ErrorCode, Failure, v1};
+
+use crate::undo::{ChangedBy, check_audit};
+use crate::{Rollback, SnapshotRestore};
+
+/// Linux's `PATH_MAX`, which bounds the size of a job's record.
+const PATH_LENGTH_MAX: usize = 4096;
+
+/// The handles of a node with which it starts and runs [`SnapshotRestore`] and [`Rollback`] jobs.
+#[derive(Clone)]
+pub struct SnapshotRestorer {
+    /// The replicated state.
+    pub state: ReplicatedState,
+    /// Records new jobs.
+    pub jobs: Jobs,
+    /// The randomness in session labels and in the names of undo snapshots.
+    pub seed: Seed,
+    /// How a job connects to its own node as a client.
+    pub client: client::Options,
+}
+
+impl SnapshotRestorer {
+    /// Starts a job that restores a file or tree from a snapshot to a new path.
+    ///
+    /// # Errors
+    /// `Conflict` if the cluster is not the primary; `NotFound` if the snapshot does not exist; `InvalidRequest` if a path is
+    /// too long.
+    pub async fn start_restore(
+        &self,
+        principal: Principal,
+        request: v1::StartFromSnapshotRequest,
+    ) -> Result<v1::Job, Failure> {
+        self.check_primary().await?;
+        let restore = self.snapshot_restore(request).await?;
+        self.jobs.start(principal, &restore).await
+    }
+
+    /// Starts a job that rolls a path back to a snapshot. If the request names a user or a network, the job undoes only
+    /// their changes.
+    ///
+    /// # Errors
+    /// As for [`Self::start_restore`]. An undo also fails if the user is unknown, or the file audit has a gap after the snapshot.
+    pub async fn start_rollback(
+        &self,
+        principal: Principal,
+        request: v1::StartRollbackRequest,
+    ) -> Result<v1::Job, Failure> {
+        let v1::StartRollbackRequest { snapshot, path, dry_run, changed_by, changed_from } = request;
+        self.check_primary().await?;
+        let select = move |view: View| select_changes(&view, SnapshotId(snapshot), &changed_by, &changed_from);
+        let changed_by = self.state.read(select).await?;
+        let in_place = v1::StartFromSnapshotRequest { snapshot, destination: path.clone(), path };
+        let rollback = Rollback {
+            restore: self.snapshot_restore(in_place).await?,
+            undo_snapshot: undo_snapshot_name("rollback", &self.seed),
+            dry_run,
+            changed_by,
+        };
+        // The job flushes too, but cannot warn the caller.
+        self.state.flush_holders(rollback.holders()).await?;
+        self.jobs.start(principal, &rollback).await
+    }
+
+    async fn check_primary(&self) -> Result<(), Failure> {
+        match self.state.read(|view| view.role()).await? {
+            None => Ok(()),
+            Some(_) => Err(Failure::new(ErrorKind::Conflict, ErrorCode::Restore, UseKind::NotPrimary.to_string())),
+        }
+    }
+
+    async fn snapshot_restore(&self, request: v1::StartFromSnapshotRequest) -> Result<SnapshotRestore, Failure> {
+        let v1::StartFromSnapshotRequest { snapshot, path, destination } = request;
+        if path.len().max(destination.len()) > PATH_LENGTH_MAX {
+            return Err(invalid_setting(format!("a path has at most {PATH_LENGTH_MAX} bytes")));
+        }
+        let snapshot = self.state.read(move |view| view.snapshot(SnapshotId(snapshot))).await?;
+        Ok(SnapshotRestore {
+            snapshot: snapshot.id,
+            snapshot_name: snapshot.name,
+            path: path.into(),
+            destination: destination.into(),
+            session_label: format!("snapshot restore {:016x}", self.seed.u64()),
+        })
+    }
+}
+
+/// Returns whose changes a rollback undoes, or `None` for everyone's. An unknown user is an error, so that a typing error does not
+/// pass for a user without changes. Blocks.
+fn select_changes(
+    view: &View,
+    snapshot: SnapshotId,
+    user: &str,
+    network: &str,
+) -> Result<Option<ChangedBy>, ClusterError> {
+    let given: Vec<_> = [user, network].into_iter().filter(|text| !text.is_empty()).collect();
+    if given.is_empty() {
+        return Ok(None);
+    }
+    require_level_2(view, "undoing the changes of a user")?;
+    let directory = read_directory(view)?;
+    let mut filter = actor_filter(&directory, user, network)?;
+    if !user.is_empty() && filter.uid.is_none() {
+        filter.uid = directory.uid(&format!("{user} (deleted)"));
+        match view.record::<User>(user)?.map(|record| record.value.role) {
+            _ if filter.uid.is_some() => {}
+            Some(UserRole::Client | UserRole::Admin) => {}
+            Some(role) => {
+                let reason = format!("user {user} has only the role {role}: select its changes with --changed-from");
+                return Err(invalid_setting(reason).into());
+            }
+            None => filter.uid = Some(directory.require_uid(user)?),
+        }
+    }
+    check_audit(view, snapshot)?;
+    Ok(Some(ChangedBy { filter, description: given.join(" at ") }))
+}
+
+fn invalid_setting(message: String) -> Failure {
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message)
+}
