@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ impl Alerts {
         let repair_report = self.repair_report.clone();
         let state = self.state.clone();
         let complete = move |view: View| {
-            alerts.extend(crate::lifecycle::repair::alert(&repair_report));
+            alerts.extend(of_repair_report(&repair_report));
             alerts.extend(backup::alerts(&view, now, &cache).map_err(Failure::from)?);
             alerts.extend(of_jobs(&view, now)?);
             alerts.extend(import::alerts(&view, now)?);
@@ -105,6 +105,16 @@ fn of_jobs(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, ClusterError> 
         code.alert(&job.name, format!("Job {}: {}.", job.name, job.problems.join("; "))).since(job.end_time)
     };
     Ok(jobs.iter().filter(|job| !job.problems.is_empty()).map(alert).collect())
+}
+
+/// Returns an alert while the file exists in which `holdfastd --repair` has listed its losses. Performs blocking I/O.
+pub fn of_repair_report(report: &Path) -> Option<v1::Alert> {
+    let path = report.display();
+    report.exists().then(|| v1::Alert {
+        risk: "Some changes are lost, and the space of their blocks is not freed.".to_owned(),
+        remedy: format!("Restore the lost files or recover the cluster, and then delete {path}: see docs/runbooks.md."),
+        ..AlertCode::MetadataDamaged.alert("repair", format!("A repair of the metadata lost what {path} lists."))
+    })
 }
 
 fn of_tiering(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {

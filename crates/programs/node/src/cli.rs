@@ -4,12 +4,11 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use wire::v1::namespace_server::SERVICE_NAME;
 
 use crate::NodeError;
 use crate::config::Overrides;
-use crate::lifecycle::FirstStart;
 
 /// The version, commit, protocol and on-disk format versions.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
@@ -85,6 +84,39 @@ pub struct Arguments {
     pub reuse_volumes: bool,
     #[command(subcommand)]
     pub command: Option<Command>,
+}
+
+/// What an empty node does when it starts.
+#[derive(Debug, Args)]
+pub struct FirstStart {
+    /// Found a new cluster, unless this node is already a member of one
+    ///
+    /// Refused if there are signs that the node has lost its data and its cluster still exists.
+    #[arg(long, conflicts_with_all = ["join", "join_file"])]
+    pub bootstrap: bool,
+    /// Refuse to found a cluster if a member of one answers at this address (repeatable)
+    #[arg(long, value_name = "HOST:PORT", requires = "bootstrap", value_parser = parse_address)]
+    pub peer: Vec<String>,
+    /// Join a cluster with a token from `holdfast cluster token`, unless this node is already a member
+    ///
+    /// A node that has been removed, or has lost its data directory, joins again with the blocks on its volumes.
+    #[arg(long, value_name = "TOKEN", conflicts_with = "join_file")]
+    pub join: Option<String>,
+    /// Like --join, with the token in this file; a member does not read it
+    #[arg(long, value_name = "FILE")]
+    pub join_file: Option<PathBuf>,
+}
+
+/// A mistyped address would never answer, and so would protect nothing.
+fn parse_address(text: &str) -> Result<String, String> {
+    crate::config::is_address(text).then(|| text.to_owned()).ok_or_else(|| "expected host:port".to_owned())
+}
+
+impl FirstStart {
+    /// Returns whether an empty node founds or joins a cluster by itself.
+    pub const fn is_requested(&self) -> bool {
+        self.bootstrap || self.join.is_some() || self.join_file.is_some()
+    }
 }
 
 /// Commands that exit without starting the node.

@@ -4,6 +4,7 @@
 //! restarts for a repair only if that can succeed. Otherwise it goes on serving what is readable.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster::ClusterError;
@@ -43,7 +44,8 @@ async fn heal_identity_files(member: &Member) -> Result<u64, ClusterError> {
 /// Starts the periodic scrub, and the task that acts on damage.
 pub fn spawn(daemon: &Daemon, member: &Arc<Member>) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
-    runner.spawn("metadata scrub", Scrubber { member: Arc::clone(member), is_new: !daemon.repair.is_resumed() });
+    let is_new = !daemon.repair.is_resumed.load(Ordering::Relaxed);
+    runner.spawn("metadata scrub", Scrubber { member: Arc::clone(member), is_new });
     if let Some(delay) = daemon.repair.restart_delay() {
         let restart = daemon.repair.restart.clone();
         runner.spawn("metadata repair", Restarter { member: Arc::clone(member), restart, delay });

@@ -18,6 +18,7 @@ use runtime::Tasks;
 use tokio::sync::{OnceCell, Semaphore};
 use types::{ErrorKind, NodeId};
 use wire::{ErrorCode, Failure};
+use zeroize::Zeroizing;
 
 use super::{DataDir, IoHistory, Platform};
 use crate::NodeError;
@@ -274,4 +275,10 @@ impl Member {
         let failure = Failure::new(ErrorKind::Conflict, ErrorCode::ClusterForming, message);
         Err(failure.with("joined", nodes).with("bootstrap_expect", expected).into())
     }
+}
+
+/// Returns the credentials in the form that outgoing connections need.
+pub fn client_identity(credentials: &Credentials, introductions_pem: &str) -> wire::Identity {
+    let key_pem = Zeroizing::new(credentials.key_pem.expose().to_owned());
+    wire::Identity::new([&credentials.chain_pem, introductions_pem].concat(), key_pem)
 }

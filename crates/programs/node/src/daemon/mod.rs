@@ -6,6 +6,7 @@ mod io_history;
 mod limits;
 mod member;
 mod platform;
+mod repair;
 mod requests;
 mod tokens;
 
@@ -19,6 +20,7 @@ use types::ErrorKind;
 use wire::{ErrorCode, Failure};
 
 use self::limits::Limits;
+use self::repair::RepairState;
 use crate::audit::{Accesses, Observations};
 use crate::cli::Arguments;
 use crate::config::{Config, mebibytes};
@@ -26,7 +28,7 @@ use crate::config::{Config, mebibytes};
 pub use self::command::{COMMAND_QUEUE, Command};
 pub use self::data_dir::DataDir;
 pub use self::io_history::{IoHistory, IoKind};
-pub use self::member::Member;
+pub use self::member::{Member, client_identity};
 pub use self::platform::Platform;
 pub use self::requests::RequestTracker;
 pub use self::tokens::Invitation;
@@ -59,7 +61,7 @@ pub struct Daemon {
     /// Issues login links, once the console has started.
     pub console: console::Console,
     pub passwords: crate::passwords::Passwords,
-    pub repair: crate::lifecycle::repair::RepairState,
+    pub repair: RepairState,
     /// Registered once, because volumes are opened again if a join is retried.
     block_metrics: BlockStoreMetrics,
     stage: Stage,
@@ -127,7 +129,7 @@ impl Daemon {
             work: backup::WorkService::default(),
             console: console::Console::default(),
             passwords: crate::passwords::Passwords::default(),
-            repair: crate::lifecycle::repair::RepairState::default(),
+            repair: RepairState::default(),
             block_metrics,
             stage: Stage::default(),
         }

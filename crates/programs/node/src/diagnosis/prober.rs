@@ -7,7 +7,7 @@ use wire::peer::{MeasureRequest, Measurement, ProbeRequest, Workload};
 use wire::{ClientTls, Connection, Endpoint};
 
 use super::workloads::{PADDING_MAX, SYNCS, WORK_BYTES, padding};
-use crate::daemon::Member;
+use crate::daemon::{Member, client_identity};
 
 const PINGS: usize = 4;
 /// The first transfer, in bytes. Each further one is four times as long, until one takes [`TRANSFER_SECONDS`].
@@ -18,7 +18,7 @@ const RESOLUTION: f64 = 1e-5;
 
 /// Measures the target over a new connection.
 pub async fn measure(member: &Member, target: MeasureRequest) -> Result<Measurement, ClusterError> {
-    let identity = crate::lifecycle::client_identity(&member.credentials.borrow(), &member.introductions_pem);
+    let identity = client_identity(&member.credentials.borrow(), &member.introductions_pem);
     let tls = ClientTls {
         server_name: auth::node_name(member.identity.cluster, NodeId(target.node)),
         authority: wire::Authority(target.authority_pem),

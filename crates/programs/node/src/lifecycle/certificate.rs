@@ -18,9 +18,8 @@ use control::secrets::SharedSecret;
 use runtime::{Clock, blocking};
 use types::Node;
 use wire::{ClientTls, Endpoint, Failure, peer};
-use zeroize::Zeroizing;
 
-use crate::daemon::Member;
+use crate::daemon::{Member, client_identity};
 use crate::{NodeError, rotation};
 
 /// Between two looks at the local state.
@@ -158,12 +157,6 @@ impl CertificateRenewer {
         }
         Err(NodeError::NotAuthority { node: peer.id }.into())
     }
-}
-
-/// Returns the credentials in the form that outgoing connections need.
-pub fn client_identity(credentials: &Credentials, introductions_pem: &str) -> wire::Identity {
-    let key_pem = Zeroizing::new(credentials.key_pem.expose().to_owned());
-    wire::Identity::new([&credentials.chain_pem, introductions_pem].concat(), key_pem)
 }
 
 /// Lets outgoing connections recognize the registered nodes by their keys.

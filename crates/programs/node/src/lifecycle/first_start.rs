@@ -4,13 +4,12 @@
 //! The node's record outside its data directory gets the cluster's ID after the identity file does. If a crash
 //! separates the two, the next start completes the record.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{LocalNode, LocalNodes};
 use blockstore::volumes::VolumeError;
-use clap::Args;
 use cluster::ClusterError;
 use futures::future::try_join_all;
 use runtime::blocking;
@@ -19,69 +18,32 @@ use types::{ErrorKind, Principal};
 
 use super::{bootstrap, join};
 use crate::NodeError;
+use crate::cli::FirstStart;
 use crate::config::absolute;
 use crate::daemon::Daemon;
 
 /// How long a founder listens for former peers, which send a heartbeat every second.
 const LISTEN_PERIOD: Duration = Duration::from_secs(3);
 
-/// What an empty node does when it starts.
-#[derive(Debug, Args)]
-pub struct FirstStart {
-    /// Found a new cluster, unless this node is already a member of one
-    ///
-    /// Refused if there are signs that the node has lost its data and its cluster still exists.
-    #[arg(long, conflicts_with_all = ["join", "join_file"])]
-    bootstrap: bool,
-    /// Refuse to found a cluster if a member of one answers at this address (repeatable)
-    #[arg(long, value_name = "HOST:PORT", requires = "bootstrap", value_parser = parse_address)]
-    peer: Vec<String>,
-    /// Join a cluster with a token from `holdfast cluster token`, unless this node is already a member
-    ///
-    /// A node that has been removed, or has lost its data directory, joins again with the blocks on its volumes.
-    #[arg(long, value_name = "TOKEN", conflicts_with = "join_file")]
-    join: Option<String>,
-    /// Like --join, with the token in this file; a member does not read it
-    #[arg(long, value_name = "FILE")]
-    join_file: Option<PathBuf>,
+/// Founds or joins a cluster. The node must not be a member.
+pub async fn run(daemon: &Arc<Daemon>, options: &FirstStart) -> Result<(), NodeError> {
+    if !options.bootstrap {
+        let token = read_token(daemon, options).await?;
+        return Box::pin(join::join(daemon, token.trim(), daemon.config.labels())).await.map(drop).map_err(refusal);
+    }
+    refuse_if_recorded(daemon).await?;
+    // Before this node listens, since one of the addresses may be its own.
+    Box::pin(refuse_if_answered(daemon, &options.peer)).await?;
+    Box::pin(refuse_if_called(daemon)).await?;
+    let principal = Principal::User(geteuid().as_raw());
+    Box::pin(bootstrap::found(daemon, &principal, 1, &daemon.config.labels())).await.map(drop)
 }
 
-/// A mistyped address would never answer, and so would protect nothing.
-fn parse_address(text: &str) -> Result<String, String> {
-    crate::config::is_address(text).then(|| text.to_owned()).ok_or_else(|| "expected host:port".to_owned())
-}
-
-impl FirstStart {
-    /// Returns whether an empty node founds or joins a cluster by itself.
-    pub const fn is_requested(&self) -> bool {
-        self.bootstrap || self.join.is_some() || self.join_file.is_some()
-    }
-
-    /// Returns whether an empty node founds a cluster.
-    pub const fn is_bootstrap(&self) -> bool {
-        self.bootstrap
-    }
-
-    /// Founds or joins a cluster. The node must not be a member.
-    pub async fn run(&self, daemon: &Arc<Daemon>) -> Result<(), NodeError> {
-        if !self.bootstrap {
-            let token = self.token(daemon).await?;
-            return Box::pin(join::join(daemon, token.trim(), daemon.config.labels())).await.map(drop).map_err(refusal);
-        }
-        refuse_if_recorded(daemon).await?;
-        // Before this node listens, since one of the addresses may be its own.
-        Box::pin(refuse_if_answered(daemon, &self.peer)).await?;
-        Box::pin(refuse_if_called(daemon)).await?;
-        let principal = Principal::User(geteuid().as_raw());
-        Box::pin(bootstrap::found(daemon, &principal, 1, &daemon.config.labels())).await.map(drop)
-    }
-
-    async fn token(&self, daemon: &Daemon) -> Result<String, NodeError> {
-        let Some(path) = self.join_file.clone() else { return Ok(self.join.clone().unwrap_or_default()) };
-        let files = daemon.platform.files.clone();
-        let bytes = blocking(move || files.read(&path)).await?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
-    }
+async fn read_token(daemon: &Daemon, options: &FirstStart) -> Result<String, NodeError> {
+    let Some(path) = options.join_file.clone() else { return Ok(options.join.clone().unwrap_or_default()) };
+    let files = daemon.platform.files.clone();
+    let bytes = blocking(move || files.read(&path)).await?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Marks the errors that another attempt with the same token would repeat.

@@ -21,7 +21,7 @@ use types::NodeId;
 use super::{background, certificate, file_access, force};
 use crate::backups::BackupHost;
 use crate::config::{Config, mebibytes};
-use crate::daemon::{Daemon, DataDir, IoHistory, Member, Platform};
+use crate::daemon::{Daemon, DataDir, IoHistory, Member, Platform, client_identity};
 use crate::{NodeError, rpc};
 
 /// The contents of the keystore that a member needs at startup.
@@ -140,7 +140,7 @@ async fn start_raft(daemon: &Daemon, node: NodeId, peers: &Peers) -> Result<Repl
     let Platform { tasks, clock, files, metrics, .. } = daemon.platform.clone();
     let transport = Arc::new(PeerTransport::new(node, clock.clone(), peers.clone()));
     let context = Context { tasks, clock: clock.clone(), files, metrics, transport };
-    let state_damage = daemon.repair.state_damage();
+    let state_damage = daemon.repair.state_damage.get().cloned();
     let cache_bytes = daemon.config.metadata.cache_bytes(&daemon.platform.files);
     tracing::info!(mib = cache_bytes >> 20, "sized the metadata cache");
     let options = Options { cache_bytes, state_damage, ..raft_options(&daemon.config, &daemon.dir, node) };
@@ -233,7 +233,7 @@ async fn open_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
 }
 
 fn channels(identity: &Identity, keys: &Keys, registry: &Registry) -> Channels {
-    let own = certificate::client_identity(&keys.credentials, &keys.acquaintances.introductions_pem);
+    let own = client_identity(&keys.credentials, &keys.acquaintances.introductions_pem);
     let authority = wire::Authority(keys.roots.trusted_pem());
     Channels::new(identity.cluster, &authority, &own.with_known_servers(certificate::known_servers(registry)))
 }

@@ -20,6 +20,4 @@ mod startup;
 mod volumes;
 mod welcome;
 
-pub use certificate::client_identity;
-pub use first_start::FirstStart;
 pub use startup::{run, run_embedded};

@@ -9,17 +9,15 @@
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use auth::{IdentityFile, MembershipState};
 use cluster::ClusterError;
 use consensus::{ConsensusError, Salvage};
 use control::Task;
-use runtime::{Clock, Files, Shutdown, blocking};
+use runtime::{Clock, Files, blocking};
 use types::NodeId;
-use wire::{AlertCode, v1};
 
 use super::member::raft_options;
 use crate::NodeError;
@@ -30,48 +28,17 @@ use crate::daemon::{Daemon, DataDir};
 pub const RESTART_VARIABLE: &str = "HOLDFAST_METADATA_DAMAGED";
 /// How often a suspended task checks whether the report of a repair still exists.
 const HOLD_INTERVAL: Duration = Duration::from_secs(5);
-/// The time between a restart that found no damage and the next. It keeps a transient read error from causing a loop.
-const RESTART_BACKOFF: Duration = Duration::from_secs(3600);
 
 const RECOVERY_COMMANDS: &str = "
   holdfastd --config node.toml --reuse-volumes    (or with --data-dir)
   holdfast cluster init --bootstrap-expect 1 --name recovered
   holdfast cluster recover --kit KIT";
 
-/// What the process knows about the repair of its metadata.
-#[derive(Default)]
-pub struct RepairState {
-    /// Cancelled to make the process restart for a repair.
-    pub restart: Shutdown,
-    is_resumed: AtomicBool,
-    has_found_nothing: AtomicBool,
-    /// Damage to the state that only `--repair` can remove.
-    state_damage: OnceLock<String>,
-}
-
-impl RepairState {
-    /// Returns whether an earlier process wrote the metadata.
-    pub fn is_resumed(&self) -> bool {
-        self.is_resumed.load(Ordering::Relaxed)
-    }
-
-    /// Returns how long after its start this process may restart for a repair, or `None` if only `--repair` can help.
-    pub fn restart_delay(&self) -> Option<Duration> {
-        let delay = if self.has_found_nothing.load(Ordering::Relaxed) { RESTART_BACKOFF } else { Duration::ZERO };
-        self.state_damage.get().is_none().then_some(delay)
-    }
-
-    /// Describes the damage that the last restart has left in the state.
-    pub fn state_damage(&self) -> Option<String> {
-        self.state_damage.get().cloned()
-    }
-
-    /// Adds the instruction to the error of a start that this damage has prevented.
-    pub fn explain_start(&self, error: NodeError) -> NodeError {
-        match self.state_damage() {
-            Some(reason) if is_damage(&error) => ConsensusError::NeedsRepair { reason, is_log_intact: true }.into(),
-            _ => error,
-        }
+/// Replaces the error of a failed start by the advice to run `--repair`, if damage that a restart could not remove caused it.
+pub fn explain_start(daemon: &Daemon, error: NodeError) -> NodeError {
+    match daemon.repair.state_damage.get().cloned() {
+        Some(reason) if is_damage(&error) => ConsensusError::NeedsRepair { reason, is_log_intact: true }.into(),
+        _ => error,
     }
 }
 
@@ -211,16 +178,6 @@ fn report(salvage: &Salvage, dir: &DataDir) -> String {
     )
 }
 
-/// Returns an alert while the report of a repair exists. Blocks.
-pub fn alert(report: &Path) -> Option<v1::Alert> {
-    let path = report.display();
-    report.exists().then(|| v1::Alert {
-        risk: "Some changes are lost, and the space of their blocks is not freed.".to_owned(),
-        remedy: format!("Restore the lost files or recover the cluster, and then delete {path}: see docs/runbooks.md."),
-        ..AlertCode::MetadataDamaged.alert("repair", format!("A repair of the metadata lost what {path} lists."))
-    })
-}
-
 /// Suspends a task while the report of a repair exists.
 pub struct HeldByReport<T> {
     pub report: PathBuf,
@@ -246,6 +203,7 @@ impl<T: Task> Task for HeldByReport<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::alerts::of_repair_report;
 
     struct Steps(u32);
 
@@ -258,16 +216,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn restart_that_found_nothing_only_delays_the_next() {
-        let state = RepairState::default();
-        assert_eq!(state.restart_delay(), Some(Duration::ZERO));
-        state.has_found_nothing.store(true, Ordering::Relaxed);
-        assert_eq!(state.restart_delay(), Some(RESTART_BACKOFF));
-        state.state_damage.get_or_init(|| "a damaged table".to_owned());
-        assert_eq!(state.restart_delay(), None);
-    }
-
     #[tokio::test]
     async fn report_holds_the_task_and_raises_the_alert_until_it_is_deleted() {
         let dir = tempfile::tempdir().unwrap();
@@ -275,9 +223,9 @@ mod tests {
         let mut held = HeldByReport { report: report.clone(), task: Steps(0) };
         Files::real().write_atomic(&report, b"Lost", 0o600).unwrap();
         held.step(&Clock::real()).await.unwrap();
-        assert_eq!((held.task.0, alert(&report).is_some()), (0, true));
+        assert_eq!((held.task.0, of_repair_report(&report).is_some()), (0, true));
         Files::real().remove(&report).unwrap();
         held.step(&Clock::real()).await.unwrap();
-        assert_eq!((held.task.0, alert(&report).is_some()), (1, false));
+        assert_eq!((held.task.0, of_repair_report(&report).is_some()), (1, false));
     }
 }

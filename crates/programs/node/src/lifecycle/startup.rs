@@ -9,9 +9,9 @@ use runtime::{OnError, Shutdown, blocking};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{FirstStart, commands, file_access, first_start, member, polling, removal, repair, shutdown, welcome};
+use super::{commands, file_access, first_start, member, polling, removal, repair, shutdown, welcome};
 use crate::NodeError;
-use crate::cli::Arguments;
+use crate::cli::{Arguments, FirstStart};
 use crate::config::{Config, Instance};
 use crate::daemon::{COMMAND_QUEUE, Command, Daemon, DataDir, Platform};
 use crate::rpc;
@@ -130,9 +130,9 @@ async fn start_and_wait(
     file_access::start(daemon).await?;
     let is_empty = !resume_membership(daemon).await?;
     let is_removed = !is_empty && daemon.started_member().is_none();
-    let is_first_start = first.is_requested() && (is_empty || (is_removed && !first.is_bootstrap()));
+    let is_first_start = first.is_requested() && (is_empty || (is_removed && !first.bootstrap));
     if is_first_start {
-        Box::pin(first.run(daemon)).await?;
+        Box::pin(first_start::run(daemon, first)).await?;
     } else if is_empty {
         daemon.set_unjoined();
         tracing::info!("this node does not belong to a cluster yet");
@@ -144,7 +144,7 @@ async fn start_and_wait(
     daemon.platform.tasks.spawn("commands", OnError::Exit, serving);
     tracing::info!(socket = %daemon.config.admin.socket.display(), "node started");
     if is_first_start {
-        welcome::run(daemon, first.is_bootstrap()).await;
+        welcome::run(daemon, first.bootstrap).await;
     }
     super::readiness::notify();
     daemon.platform.tasks.shutdown().cancelled().await;
@@ -209,7 +209,7 @@ async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool, NodeError> {
             let (dirs, expected) = identity.locate_volumes(&daemon.config.volumes);
             let volumes = daemon.volume_opener().open(&dirs, &expected).await?;
             let opened = member::open(daemon, identity, volumes).await;
-            member::start(daemon, &opened.map_err(|error| daemon.repair.explain_start(error))?, listener);
+            member::start(daemon, &opened.map_err(|error| repair::explain_start(daemon, error))?, listener);
         }
     }
     Ok(true)
