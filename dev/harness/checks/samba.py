@@ -59,7 +59,7 @@ def torture(work, share, suite):
 
 def compare_with_local_share(cluster, work, suites):
     """Every case that passes on a local directory, under the same smbd and settings, must pass on Holdfast, except `KNOWN_DIFFERENCES`."""
-    cluster.cli("smb", "user", "create", "tester")
+    cluster.cli("user", "create", "tester")
     for share in "cluster", "local":
         cluster.cli("fs", "mkdir", "-m", "777", f"/{share}")
         created = cluster.cli("--json", "export", "create", share, f"/{share}", "--smb", "--address", ADDRESS)
@@ -125,7 +125,7 @@ def serve_domain_user(cluster, work):
         samba_tool("user", "create", "carol", PASSWORD)
         rid = int(re.search(r"objectSid: S-.*-(\d+)", samba_tool("user", "show", "carol"))[1])
         carol = f"OFFICE\\carol%{PASSWORD}"
-        cluster.cli("smb", "user", "create", "ann")
+        cluster.cli("user", "create", "ann")
         cluster.cli("fs", "mkdir", "-m", "777", "/office")
         cluster.cli("export", "create", "office", "/office", "--smb", "--address", ADDRESS, "--no-root-squash")
         wrong = subprocess.run(cluster.command(*JOIN), env=dict(cluster.environment, HOLDFAST_SMB_PASSWORD="wrong"))

@@ -197,7 +197,7 @@ def write_during_maintenance(cluster):
 
 
 def create_share(cluster):
-    cluster.cli("smb", "user", "create", "cacher")
+    cluster.cli("user", "create", "cacher")
     cluster.cli("export", "create", "cached", "/cached", "--smb", "--address", ADDRESS)
     wait_until(lambda: smbclient(f"cacher%{PASSWORD}", "cached", "ls"), "the share")
 

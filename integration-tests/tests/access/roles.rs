@@ -20,7 +20,7 @@ const VIEWER: &str = "Cluster/Status Alerts/List Notifications/List Pools/List E
     Exports/Get Sites/Get Snapshots/Get Quotas/Get Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \
     Jobs/Get Jobs/List Jobs/Watch Backups/List Audit/List Console/CreateLink Catalog/ListRetained \
     Accounts/ListAccounts Accounts/ListGroups Accounts/GetSignInPolicy \
-    Smb/ListUsers Smb/GetDomain Activity/Get Users/ChangeConsolePassword \
+    Smb/GetDomain Activity/Get Users/ChangeConsolePassword \
     Addresses/List Tiering/Status Verification/Status Verification/DescribePath Placement/ListRules Placement/Explain";
 const OPERATOR: &str = "Cluster/Fsck Snapshots/Create Snapshots/Diff Snapshots/Lock Schedules/* Backups/Run \
     Jobs/Cancel Pools/Scrub Verification/Verify Catalog/Browse Shares/BookSlot Shares/CancelBooking \

@@ -114,7 +114,7 @@ pub fn finish(client: Child, command: &str) {
 }
 
 fn with_password(cli: &Cli, password: &str) -> Cli {
-    cli.with_variables(&[("HOLDFAST_SMB_PASSWORD", password.to_owned())])
+    cli.with_variables(&[("HOLDFAST_PASSWORD", password.to_owned())])
 }
 
 /// Returns a wrapper that runs a node as the packages do: as a user with the capabilities of the unit and its drop-in.
@@ -145,7 +145,7 @@ pub fn single_node() -> Cluster {
     }
     let cluster = Cluster::formed_with(1, &format!("{PROMPT_ALERTS}\n{NFS}")).unwrap();
     cluster.cli(1).all_ok(&["fs mkdir -m 777 /office", CREATE_V4]);
-    with_password(&cluster.cli(1), "sécret number one").ok("smb user create ann");
+    with_password(&cluster.cli(1), "sécret number one").ok("user create ann");
     cluster
 }
 
@@ -158,7 +158,7 @@ fn serving_node() -> (Cluster, Cli) {
     cluster.node(1).start().unwrap();
     cluster.wait_until_ready().unwrap();
     let cli = with_password(&cluster.cli(1), "secret number two");
-    cli.all_ok(&["smb user create bob --run-as 1001:100:2000", "smb user create boss --admin", CREATE_SHARE]);
+    cli.all_ok(&["user create bob --uid 1001 --group 2000", "user create boss --file-admin", CREATE_SHARE]);
     wait_until_served(&cli, "office");
     (cluster, cli)
 }
@@ -361,7 +361,7 @@ fn check_guess_limit(cli: &Cli, user: Share<'_>) {
         let audit = cli.ok("audit");
         audit.contains("smb.login") && audit.contains("SMB user ann")
     });
-    cli.ok("smb user passwd ann");
+    cli.ok("user passwd ann");
     user.ok("ls");
 }
 
@@ -376,31 +376,31 @@ fn logins_follow_users() {
     Share { login: "%", ..ann }.fails("ls", DENIED);
     let connected = bob.connect();
     let unaffected = ann.connect();
-    cli.ok("smb user delete bob");
+    cli.ok("user delete bob");
     bob.fails("ls", LOGON_FAILURE);
     finish(connected, "mkdir late");
     cli.exits(3, "fs stat /office/late");
     finish(unaffected, "mkdir kept");
-    cli.all_ok(&["fs stat /office/kept", "smb user passwd ann"]);
+    cli.all_ok(&["fs stat /office/kept", "user passwd ann"]);
     Share { login: "ann%secret number two", ..ann }.ok("ls");
     ann.fails("ls", LOGON_FAILURE);
     check_connection_limit(Share { login: "ann%secret number two", ..ann });
     check_guess_limit(&cli, Share { login: "ann%secret number two", ..ann });
 
     for (command, message) in [
-        ("smb user create ann", "already exists"),
-        ("smb user create eve --run-as 0:0", "cannot have the UID or GID 0"),
-        ("smb user create eve --run-as 70000:100", "ann has the UID"),
+        ("user create ann", "already exists"),
+        ("user create eve --uid 0", "cannot have the UID or GID 0"),
+        ("user create eve --uid 70000", "ann has the UID"),
     ] {
         cli.fails(command, message);
     }
     let audit = cli.ok("audit");
-    assert!(audit.contains("smb.user_passwd") && !audit.contains("sécret"), "{audit}");
+    assert!(audit.contains("account.passwd") && !audit.contains("sécret"), "{audit}");
 
     // A change that a hung server has not applied is not reported as done.
     let server = processes_in(&server_namespace()).into_iter().find(|pid| !copy_fuse_devices(*pid).is_empty()).unwrap();
     kill_process(server, Signal::STOP).unwrap();
-    let mut deletion = cli.command("smb user delete boss").spawn().unwrap();
+    let mut deletion = cli.command("user delete boss").spawn().unwrap();
     eventually("the node to report the delay", || {
         assert!(!deletion.try_wait().unwrap().is_some_and(|status| status.success()));
         cluster.nodes()[0].log().contains("the SMB server at 192.0.2.51 on node n1 has not applied it")
@@ -505,8 +505,8 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     ann.wait();
     assert_eq!(ann.read("file"), b"data");
     assert_eq!(ann.run("smbcacls", &["file"]).unwrap(), acl);
-    cli.ok("smb user delete ann");
-    assert_eq!(cli.json("smb user create bob")["run_as"], "70001:100");
+    cli.ok("user delete ann");
+    assert_eq!(cli.json("user create bob")["uid"], 70_001);
 }
 
 #[test]
@@ -522,7 +522,7 @@ fn share_fails_over_with_its_address() {
     lan.cluster.node(3).start().unwrap();
     lan.cluster.wait_until_ready().unwrap();
     let cli = with_password(&lan.cluster.cli(1), "sécret number one");
-    cli.all_ok(&["fs mkdir -m 777 /office", "smb user create ann", CREATE_V6]);
+    cli.all_ok(&["fs mkdir -m 777 /office", "user create ann", CREATE_V6]);
     cli.ok(&format!("export create office /office --smb --address {V6} --clients 2001:db8::100"));
     let ann = Share { dir: &dir, address: V6, name: "office", login: ANN };
     ann.wait();

@@ -15,7 +15,7 @@ fn clients_may_do_what_the_permissions_show() {
     }
     let (cluster, cli) = serving_node();
     let [ann, bob, boss] = users(cluster.dir());
-    cli.all_ok(&["smb user create carl", "smb user create eve --run-as 1002:2000"]);
+    cli.all_ok(&["user create carl", "user create eve --uid 1002 --primary-group 2000"]);
     let [carl, eve] = ["carl%secret number two", "eve%secret number two"].map(|login| Share { login, ..ann });
     fs::write(cluster.path("old"), "old").unwrap();
     fs::write(cluster.path("new"), "new").unwrap();

@@ -162,6 +162,10 @@ fn check_without_role(console: &Console) {
         .all_ok(&["user create ann --password-file DIR/password", "user create ann --role admin --output DIR/ann"]);
     let (page, other) = (sign_in(FIRST), sign_in(FIRST));
     assert!(has_no_role(&page), "an SMB password does not give the role of a namesake: {}", page.text);
+    console
+        .cli
+        .all_ok(&["user create dora --role admin --output DIR/dora", "user create dora --password-file DIR/password"]);
+    assert!(has_no_role(&console.sign_in("dora", FIRST, &["--interface", "127.0.0.21"])), "nor if the role is older");
 
     let change = |page: &Reply, new: &str| console.submit(page, &format!("new={new}&confirmation={new}")).status;
     assert_eq!([change(&page, "a"), change(&page, SECOND), change(&other, WRONG)], [400, 200, 401]);

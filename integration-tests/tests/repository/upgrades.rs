@@ -2,19 +2,23 @@
 //!
 //! `scripts/make-fixture` writes two files for a release into `fixtures/`. The archive has a repository, a node that was
 //! killed, and the trees that were stored in them. The JSON file has commands, and what they must print or restore. Version 0.1.0
-//! promised only its repository. Later fixtures also have three nodes, and all their nodes are opened.
+//! promised only its repository. Later fixtures also have three nodes. Those of 0.2.0 are at format level 1, and must be refused.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use testkit::cluster::{Cli, Cluster, Programs};
+use testkit::cluster::{Cli, Cluster, Programs, eventually};
 use testkit::compare::{CompareOptions, compare};
+
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name)
+}
 
 /// Returns the archive and the expectations of each release.
 fn fixtures() -> Vec<(PathBuf, Value)> {
-    let files = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures")).unwrap();
+    let files = fs::read_dir(fixture("")).unwrap();
     let listings = files.map(|file| file.unwrap().path()).filter(|path| path.extension() == Some("json".as_ref()));
     let read = |path: PathBuf| (path.with_extension("txz"), serde_json::from_slice(&fs::read(path).unwrap()).unwrap());
     let fixtures: Vec<_> = listings.map(read).collect();
@@ -88,10 +92,8 @@ fn repositories_of_earlier_releases_are_restored_and_adopted() {
 #[test]
 fn nodes_of_earlier_releases_are_opened() {
     let mut released = fixtures();
-    released.retain(|(archive, _)| !archive.ends_with("0.1.0.txz"));
-    if released.is_empty() {
-        return testkit::skip("no release has frozen the formats of nodes yet");
-    }
+    released.retain(|(archive, _)| !archive.ends_with("0.1.0.txz") && !archive.ends_with("0.2.0.txz"));
+    assert!(!released.is_empty());
     for (archive, steps) in released {
         let single = start(&archive, &["bucket", "kit", "passphrase", "trees", "data", "volume"]);
         single.wait_until_ready().unwrap();
@@ -102,4 +104,27 @@ fn nodes_of_earlier_releases_are_opened() {
         three.wait_until_ready().unwrap();
         run_steps(&three.cli(1), three.dir(), &steps["cluster"]);
     }
+}
+
+#[test]
+fn node_at_format_level_1_is_refused_before_raft_starts() {
+    let mut cluster = Cluster::prepare(1, &Programs::find().unwrap()).unwrap();
+    let node = cluster.node(1);
+    extract(&fixture("0.2.0.txz"), node.dir(), &["data", "volume"]);
+    // The node is the only voter, so it would elect itself at once.
+    let vote = node.dir().join("data/raft/vote");
+    let before = fs::read(&vote).unwrap();
+    // The first start applies the log, and the second may find it applied.
+    for starts in 1..=2 {
+        node.launch().unwrap();
+        let mut status = None;
+        eventually("the node to exit", || {
+            status = node.exit_status().unwrap();
+            status.is_some()
+        });
+        let log = node.log();
+        assert!(!status.unwrap().success(), "{log}");
+        assert!(log.matches("run release 0.3.0 on every node").count() >= starts, "{log}");
+    }
+    assert_eq!(fs::read(&vote).unwrap(), before);
 }

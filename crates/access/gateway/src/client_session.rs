@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use cluster::{ClusterError, ReplicatedState, format_level};
+use cluster::{ClusterError, ReplicatedState};
 use namespace::SessionState;
 use runtime::Clock;
 use rustix::io::Errno;
@@ -140,7 +140,7 @@ impl ClientSession {
             caller.ensure_unblocked(Node::head(*lin))?;
         }
         self.commit_releases().await?;
-        let request = self.request(caller.opener(), change)?;
+        let request = self.request(caller.opener(), change);
         self.propose_all(vec![request]).await?.into_iter().collect()
     }
 
@@ -148,8 +148,7 @@ impl ClientSession {
     pub async fn open_handles(&mut self, files: Vec<(Lin, Opener)>) -> Result<Vec<bool>, SessionError> {
         self.commit_releases().await?;
         let requests = files.into_iter().map(|(lin, opener)| self.request(opener, Change::OpenHandle { lin }));
-        let requests = requests.collect::<Result<_>>()?;
-        Ok(self.propose_all(requests).await?.iter().map(Result::is_ok).collect())
+        Ok(self.propose_all(requests.collect()).await?.iter().map(Result::is_ok).collect())
     }
 
     /// Reserves a sequence number for [`Access::create_and_open`] or [`Access::open_handle`].
@@ -168,17 +167,16 @@ impl ClientSession {
             || self.releases.contains(&Change::CloseHandle { lin })
     }
 
-    /// Only the opener of a handle is recorded. Format level 1 cannot store it.
-    fn request(&self, Opener { subject, origin }: Opener, change: Change) -> Result<Request> {
-        let level = self.state.peek(|view| format_level::current(&view)).map_err(errno)?;
+    /// Builds the request for a change. It names an author only if the change opens a handle.
+    fn request(&self, Opener { subject, origin }: Opener, change: Change) -> Request {
         let node = self.state.node;
-        let has_author = level >= 2 && matches!(change, Change::OpenHandle { .. });
+        let has_author = matches!(change, Change::OpenHandle { .. });
         let author = has_author.then_some(Author { principal: Principal::Node(node), node, request_id: None, origin });
         let operation = match subject {
             Some(subject) => Operation::ChangeAs { subject: Box::new(subject), change },
             None => Operation::Change(change),
         };
-        Ok(Request { key: None, author, operation })
+        Request { key: None, author, operation }
     }
 
     /// Closes handles or releases all locks of owners. If that fails, the next use of the session repeats it.

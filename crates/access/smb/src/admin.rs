@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::accounts::{changed, require_level_2};
+use cluster::accounts::changed;
 use cluster::{ClusterError, ReplicatedState};
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use namespace::View;
@@ -75,11 +75,7 @@ impl Smb {
     pub async fn check_share(&self, export: &Export) -> Result<(), ClusterError> {
         let Some(ip) = export.smb_address else { return Ok(()) };
         settings::check_share_name(&export.name).map_err(invalid)?;
-        let has_new_characters = export.name.contains([' ', '$']);
         let read = move |view: View| {
-            if has_new_characters {
-                require_level_2(&view, "a share name with a blank or `$`")?;
-            }
             Ok::<_, ClusterError>((view.record::<FloatingAddress>(&ip.to_string())?, status::shares(&view)?))
         };
         let (address, mut others) = self.state.read(read).await?;

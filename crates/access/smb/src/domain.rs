@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::ClusterError;
-use cluster::accounts::{changed, require_level_2};
+use cluster::accounts::changed;
 use control::secrets::SharedSecret;
 use control::{By, State, StateError, Task};
 use namespace::View;
@@ -155,7 +155,7 @@ impl Smb {
     /// Copies the domain's users and groups from a controller, through this node.
     ///
     /// # Errors
-    /// The cluster is in no domain or at format level 1, or the search fails. The copy then stays as it is.
+    /// The cluster is in no domain, or the search fails. The copy then stays as it is.
     pub async fn refresh_domain(&self) -> Result<(), ClusterError> {
         for _ in 0..SEARCH_ATTEMPTS {
             let before = self.state.read(|view| domain_to_copy(&view)).await?;
@@ -216,9 +216,7 @@ impl Smb {
 }
 
 fn domain_to_copy(view: &View) -> Result<Stored<SmbDomain>, ClusterError> {
-    let domain = view.record(DOMAIN)?.ok_or_else(|| invalid("the cluster is in no domain: see `holdfast smb join`"))?;
-    require_level_2(view, "copying the domain's accounts")?;
-    Ok(domain)
+    view.record(DOMAIN)?.ok_or_else(|| invalid("the cluster is in no domain: see `holdfast smb join`"))
 }
 
 /// The task that refreshes the copy. It works on the node with the lowest address that has shares, or else on the leader.

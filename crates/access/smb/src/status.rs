@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use cluster::{ClusterError, format_level};
+use cluster::ClusterError;
 use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{
@@ -50,27 +50,28 @@ pub struct Report {
 }
 
 /// The records that a server follows.
+///
+/// Nodes of consecutive releases compare digests of its JSON, so the fields that are omitted while empty must stay so.
 #[derive(Serialize)]
 pub struct Plan {
     pub shares: Vec<Export>,
     pub users: BTreeMap<String, LocalUser>,
-    /// Omitted while empty, so that nodes of release 0.2.0 compute the same digest.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<String, u32>,
     pub domain: Option<SmbDomain>,
-    /// By the name of the share. Empty at format level 1, for the same reason.
+    /// By the name of the share.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub audiences: BTreeMap<String, Audience>,
-    /// By UID. Omitted while empty, for the same reason.
+    /// By UID.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub domain_members: BTreeMap<u32, Membership>,
-    /// Changes with the copy of the domain's accounts, which is too large to read for every check. Omitted at format level 1.
+    /// Changes with the copy of the domain's accounts, which is too large to read for every check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub domain_revision: Option<u64>,
-    /// The UIDs of the blocked users. Omitted while empty, as it is at format level 1.
+    /// The UIDs of the blocked users.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub blocked: BTreeSet<u32>,
-    /// The roots of the shares that grant leases. Omitted while empty, as it is at format level 1.
+    /// The roots of the shares that grant leases.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub caching: BTreeSet<Lin>,
 }
@@ -99,20 +100,14 @@ impl Plan {
     pub fn read(view: &View, ip: IpAddr) -> Result<Self, ClusterError> {
         let shares: Vec<_> = shares(view)?.into_iter().filter(|share| share.smb_address == Some(ip)).collect();
         let mut audiences = BTreeMap::new();
-        let mut domain_revision = None;
-        let mut caching = BTreeSet::new();
-        if format_level::current(view)? >= 2 {
-            caching = leases::caching_roots(view, &shares)?;
-            domain_revision = view.record::<SmbDomain>(DOMAIN)?.map(|stored| stored.modified.0);
-            for share in &shares {
-                audiences.extend(Audience::read(view, share.root)?.map(|audience| (share.name.clone(), audience)));
-            }
+        for share in &shares {
+            audiences.extend(Audience::read(view, share.root)?.map(|audience| (share.name.clone(), audience)));
         }
         Ok(Self {
+            caching: leases::caching_roots(view, &shares)?,
             shares,
             audiences,
-            caching,
-            domain_revision,
+            domain_revision: view.record::<SmbDomain>(DOMAIN)?.map(|stored| stored.modified.0),
             blocked: cluster::accounts::blocklist(view)?.users.iter().filter_map(|user| user.uid).collect(),
             domain_members: domain_members(view)?,
             users: view.records()?.into_iter().map(|stored| (stored.name, stored.value)).collect(),

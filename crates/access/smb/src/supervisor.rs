@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::membership::{Health, Mode, NodeStates};
-use cluster::{ClusterError, ReplicatedState, format_level};
+use cluster::{ClusterError, ReplicatedState};
 use control::secrets::{SharedSecret, SiteSecrets};
 use control::{Supervisor, Task, TaskRunner};
 use gateway::{AddressLease, Gateway};
@@ -350,13 +350,10 @@ impl Context {
     }
 
     fn audit(&self, host: IpAddr, resource: &str, reason: &str) {
-        // Release 0.2.0 cannot decode the specific action.
-        let is_known = self.state.peek(|view| format_level::current(&view)).is_ok_and(|level| level >= 2);
-        let action = if is_known { Action::SmbLogIn } else { Action::DenyAccess };
         self.auditor.observe(Observation {
             principal: Principal::Anonymous,
             address: Some(host),
-            event: AuditEvent { action, resource: resource.to_owned() },
+            event: AuditEvent { action: Action::SmbLogIn, resource: resource.to_owned() },
             denial: Some(reason.to_owned()),
         });
     }

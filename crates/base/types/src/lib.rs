@@ -73,8 +73,8 @@ pub use file_audit::{
     FileEventFilter, Guarded, Origin, Protocol,
 };
 pub use fs::allowance::{
-    ALLOWANCE_BYTES, ALLOWANCE_CHANGES, ALLOWANCE_FORMAT_LEVEL, AllowanceOperation, AllowanceRequest, ExportTerms,
-    NAME_CHARGE, Place, Reservation, xattr_length,
+    ALLOWANCE_BYTES, ALLOWANCE_CHANGES, AllowanceOperation, AllowanceRequest, ExportTerms, NAME_CHARGE, Place,
+    Reservation, xattr_length,
 };
 pub use fs::attributes::{
     AttributeChanges, Attributes, Device, FileKind, ParseDeviceError, SPARSE_SIZE_MIN, without_set_id,

@@ -97,10 +97,6 @@ enum Phase {
     Refused {
         until: Instant,
     },
-    /// The cluster's format level has no allowances. Nothing is logged then, so `close` reports the fate of buffered writes.
-    Withheld {
-        until: Instant,
-    },
 }
 
 /// What the cluster has granted at a place.
@@ -176,7 +172,6 @@ impl State {
                 confirmed_until
             }
             Phase::Refused { until } if now < until => return Some(false),
-            Phase::Withheld { until } if now < until => return Some(place.is_some()),
             _ => return None,
         };
         let Some(Place { lin, owner, wanted }) = place else { return (now < confirmed_until).then_some(true) };
@@ -190,15 +185,11 @@ impl State {
 
     /// Processes a response. Returns whether the place has been refused, which the next generation would not change.
     fn learn(&mut self, place: Option<Place>, response: v1::HeadroomResponse, now: Instant) -> bool {
-        let Some(grant) = response.grant else {
-            self.phase = Phase::Withheld { until: now + OPEN_TTL };
-            return false;
-        };
-        if !grant.open {
+        let Some(grant) = response.grant.filter(|grant| grant.open) else {
             self.phase = if self.is_open() { Phase::Closed } else { Phase::Refused { until: now + REFUSAL_TTL } };
             self.forget_places();
             return false;
-        }
+        };
         self.phase = Phase::Open { confirmed_until: now + self.period.unwrap_or(OPEN_TTL).min(OPEN_TTL) };
         self.is_in_use = true;
         let Some(Place { lin, owner, .. }) = place else { return false };
@@ -227,14 +218,10 @@ impl Allowance {
         self.vfs.get_or_init(|| Arc::downgrade(vfs));
     }
 
-    /// Returns whether changes may be logged. Call it with the log locked, so that the final flush includes the change.
+    /// Returns whether changes may be logged or buffered. Call it with the log or the file locked, so that the final flush
+    /// includes the change.
     pub fn is_open(&self) -> bool {
         self.state.lock().is_open()
-    }
-
-    /// Like [`Self::is_open`], for a write, with its file locked.
-    pub fn accepts_writes(&self) -> bool {
-        matches!(self.state.lock().phase, Phase::Open { .. } | Phase::Withheld { .. })
     }
 
     /// Makes the next change ask the cluster.
@@ -447,15 +434,6 @@ mod tests {
         state.learn(Some(other), granted(), now);
         assert_eq!(state.take(Some(other), 0, now), None);
         assert_eq!((state.take(None, 0, now), state.take(None, RECORDS_MAX, now)), (Some(true), None));
-    }
-
-    #[test]
-    fn cluster_without_allowances_permits_buffered_writes_but_no_log() {
-        let now = runtime::Clock::real().now();
-        let mut state = State::default();
-        state.learn(None, v1::HeadroomResponse { bytes: 1000, inodes: 1000, grant: None }, now);
-        assert_eq!((state.take(None, 0, now), state.take(Some(PLACE), 0, now)), (Some(false), Some(true)));
-        assert!(!state.is_open());
     }
 
     #[test]

@@ -132,10 +132,10 @@ pub async fn resolve_credentials(client: &Client, text: &str) -> Result<Credenti
     within_limit(credentials).map_err(CliError::usage)
 }
 
-/// Returns an empty response if the account is unknown. A node of release 0.2.0 knows none, and denies the method.
+/// Returns an empty response if the account is unknown, or if the caller may not look it up.
 fn or_unknown<T: Default>(response: Result<T, ClientError>) -> Result<T, ClientError> {
     response.or_else(|error| match error.kind() {
-        ErrorKind::NotFound | ErrorKind::Unsupported | ErrorKind::Denied => Ok(T::default()),
+        ErrorKind::NotFound | ErrorKind::Denied => Ok(T::default()),
         _ => Err(error),
     })
 }

@@ -18,10 +18,8 @@ use namespace::{Repair, View};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
-use types::{
-    Action, BlockId, ErrorKind, Node, NodeId, OperationError, PgId, PoolId, Principal, RecordKind, SessionId, VolumeId,
-};
-use wire::{ErrorCode, Failure, peer, v1};
+use types::{Action, BlockId, Node, NodeId, OperationError, PgId, PoolId, Principal, RecordKind, SessionId, VolumeId};
+use wire::{Failure, peer, v1};
 
 use crate::config::mebibytes;
 use crate::daemon::Member;
@@ -63,23 +61,11 @@ pub fn pace(member: &Member) -> ScrubPace {
     }
 }
 
-/// Fails unless the cluster is at format level 2, which `command` needs.
-pub fn require_level_2(view: &View, command: &str) -> Result<(), ClusterError> {
-    if cluster::format_level::current(view)? >= 2 {
-        return Ok(());
-    }
-    let message = format!("`holdfast {command}` needs format level 2: raise the level with `holdfast cluster upgrade`");
-    Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message).into())
-}
-
 /// Starts a scrub of the pool with this name.
 pub async fn start(member: &Member, principal: Principal, name: String) -> Result<v1::Job, Failure> {
-    let read = move |view: View| {
-        require_level_2(&view, "pool scrub")?;
-        match view.pools()?.into_iter().find(|pool| pool.name() == name) {
-            Some(pool) => Ok::<_, ClusterError>(Scrub { pool: pool.id, name }),
-            None => Err(OperationError::NoRecord { what: RecordKind::Pool, name }.into()),
-        }
+    let read = move |view: View| match view.pools()?.into_iter().find(|pool| pool.name() == name) {
+        Some(pool) => Ok::<_, ClusterError>(Scrub { pool: pool.id, name }),
+        None => Err(OperationError::NoRecord { what: RecordKind::Pool, name }.into()),
     };
     let scrub = member.state.read(read).await?;
     member.jobs().start(principal, &scrub).await

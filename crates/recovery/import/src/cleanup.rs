@@ -7,14 +7,13 @@ use control::job::shared;
 use namespace::{StoreError, View};
 use runtime::{Clock, blocking};
 
-use crate::job::{Job, former, running};
+use crate::job::{Job, running};
 use crate::standby::snapshots;
 use crate::{ImportContext, ImportError};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Deletes the grants that are no longer needed, and the snapshots of a former standby. On the leader, it also takes over
-/// the jobs of release 0.2.0.
+/// Deletes the grants that are no longer needed, and the snapshots of a former standby.
 pub struct Cleanup {
     context: ImportContext,
     /// The log index of the state that was read last, if it left nothing to do.
@@ -51,11 +50,8 @@ impl Task for Cleanup {
         if let Some(index) = self.idle_at.take() {
             state.idle_after(index).await;
         }
-        let read = |view: View| Ok::<_, StoreError>((view.applied_index(), importing(&view)?, former::read(&view)?));
-        let (index, importing, former) = state.read_local(read).await?;
-        if !former.is_empty() && state.is_leader() {
-            Box::pin(former::convert(&self.context)).await?;
-        }
+        let read = |view: View| Ok::<_, StoreError>((view.applied_index(), importing(&view)?));
+        let (index, importing) = state.read_local(read).await?;
         let keystore = self.context.keystore.clone();
         for id in blocking(move || keystore.granted_jobs()).await? {
             if !importing.contains(&id) {

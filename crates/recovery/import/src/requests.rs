@@ -8,12 +8,12 @@ use control::{By, optional};
 use namespace::View;
 use repo::{Interval, Listed, PrivateKey, Repository, Secret};
 use site::Credentials;
-use types::{Action, Epoch, ErrorKind, Generation, Lin, Name, Principal, RecordUpdate, Site, SiteId, UseKind};
+use types::{Action, Epoch, ErrorKind, Generation, Lin, Name, Principal, Site, SiteId, UseKind};
 use wire::v1::start_restore_request::Scope as Requested;
 use wire::{InvalidMessage, JobName, RequestId, v1};
 
 use crate::grant::{Access, Grant};
-use crate::job::{Job, Mode, Scope, Source, Stage, former};
+use crate::job::{Job, Mode, Scope, Source, Stage};
 use crate::plan::components;
 use crate::standby::{self, Standby};
 use crate::{ImportContext, ImportError, parents, prepare};
@@ -53,11 +53,6 @@ impl ImportContext {
             }
             Requested::Path(path) => self.path_job(path, site, &repository.clone().with_deleted()).await?,
         };
-        if let Some(node) = Box::pin(former::convert(self)).await? {
-            let message =
-                format!("node {node} still runs release 0.2.0: finish the upgrade, or run the command on that node");
-            return Err(ImportError::rejected(ErrorKind::Conflict, message));
-        }
         let jobs = self.state.read(|view| shared::list::<Job>(&view)).await?;
         let request = RequestId::current().map(|request| request.to_string());
         if let Some(repeated) = jobs.iter().find(|old| !old.is_open && request.is_some() && old.request == request) {
@@ -141,7 +136,7 @@ impl ImportContext {
         let checked = job.clone();
         let (action, resource) = runtime::blocking(move || check_destination(&view, &checked)).await?;
         let by = By::user(principal, action, resource);
-        self.jobs().start_shared(by, job.id, &job, RecordUpdate::default()).await.map_err(ImportError::Start)?;
+        self.jobs().start_shared(by, job.id, &job).await.map_err(ImportError::Start)?;
         Ok(job)
     }
 

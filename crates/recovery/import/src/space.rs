@@ -14,7 +14,7 @@ use types::{
     rounded_bytes,
 };
 
-use crate::copy::{CODED_IMPORT_LEVEL, PARTS_IN_FLIGHT};
+use crate::copy::PARTS_IN_FLIGHT;
 use crate::job::{Job, Scope};
 use crate::plan::{Plan, UNIT_BYTES};
 use crate::runner::WORKERS;
@@ -102,8 +102,7 @@ pub async fn check_recovery(
         measured => measured?,
     };
     let topology = context.host.topology().await?;
-    let level = context.state.read(|view| cluster::format_level::current(&view)).await?;
-    let layouts = layouts(&topology, saved, job.scope.is_instant() || level >= CODED_IMPORT_LEVEL);
+    let layouts = layouts(&topology, saved);
     let room = Room { topology, layouts, priority: job.scope.priority() };
     let message = if let Some(shortage) = room.shortage(demand, previous_bytes) {
         let tiers = !job.scope.is_instant() && saved.policies.iter().any(|policy| policy.spec.tiers());
@@ -227,7 +226,7 @@ fn recovered_backups(
 }
 
 /// Returns the layouts that the pools will have. The new cluster's own settings win, and what its nodes cannot meet is left out.
-fn layouts(topology: &Topology, saved: &Configuration, may_code: bool) -> Vec<Layout> {
+fn layouts(topology: &Topology, saved: &Configuration) -> Vec<Layout> {
     let Some(default) = topology.pools.iter().find(|pool| pool.id == PoolId::DEFAULT) else { return Vec::new() };
     let nodes = topology.eligible_nodes(&default.constraint);
     let layout = |old: &Pool| {
@@ -237,7 +236,7 @@ fn layouts(topology: &Topology, saved: &Configuration, may_code: bool) -> Vec<La
         let scheme = default.erasure.or(old.erasure).map(|policy| policy.scheme);
         Layout {
             replicas: if is_restored { chosen } else { default.replicas },
-            scheme: scheme.filter(|scheme| may_code && usize::from(scheme.shards()) <= nodes),
+            scheme: scheme.filter(|scheme| usize::from(scheme.shards()) <= nodes),
         }
     };
     let used = saved.pools.iter().filter(|old| old.pool.id == PoolId::DEFAULT || !old.directories.is_empty());

@@ -11,7 +11,7 @@ use backup::{BlockReadError, BlockSource};
 use bytes::Bytes;
 use cluster::ClusterError;
 use cluster::data::Put;
-use control::job::{self, RunnerOptions, shared};
+use control::job::{self, RunnerOptions};
 use control::secrets::SharedSecret;
 use control::{LocalCluster, TaskRunner};
 use futures::future::BoxFuture;
@@ -25,14 +25,13 @@ use runtime::{Clock, Files, Seed};
 use site::Site;
 use tiering::{CloudTier, Mover, TierContext, Tiering};
 use types::{
-    BlockId, ClusterId, Condition, Epoch, Extent, Fence, FileExtent, FileKind, Generation, ImportLock, Incarnation,
-    Lin, Name, NewNode, NodeId, ObjectReport, Operation, PgId, Principal, RecordUpdate, RecordWrite, Registration,
-    ReplicaSet, RepositoryId, SetId, Timestamp, VolumeId,
+    BlockId, ClusterId, Epoch, Extent, Fence, FileExtent, FileKind, Generation, Incarnation, Lin, Name, NewNode,
+    NodeId, ObjectReport, Operation, PgId, Principal, Registration, ReplicaSet, RepositoryId, SetId, Timestamp,
+    VolumeId,
 };
 use wire::JobName;
 use wire::v1::{self, RestorePhase};
 
-use crate::job::Job;
 use crate::{Cleanup, Host, ImportContext, Restorer};
 
 /// The files in the root directory of the backup. Each has one block, in an object of its own.
@@ -356,36 +355,4 @@ async fn a_job_waits_for_a_site_that_may_have_a_lost_block() {
     Files::real().rename(&fixture.path("unmounted"), &fixture.path("b")).unwrap();
     assert_eq!(fixture.finish().await.failed, 0);
     assert_eq!(fixture.restored(), FILES);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn running_job_of_release_0_2_0_is_continued() {
-    let donor = Fixture::idle();
-    let source = Box::pin(repository(&donor.path("a"), &[])).await;
-    donor.restore(&source, &[]).await;
-    let job = shared::value::<Job>(&donor.cluster.view(), 1).unwrap().unwrap();
-    let grant = donor.context.keystore.grant(1).unwrap().unwrap();
-
-    let fixture = Fixture::idle();
-    fixture.context.keystore.put_grant(1, grant.expose().as_bytes()).unwrap();
-    let mut update = RecordUpdate::default().put("1", &ImportLock, Condition::Absent);
-    for (name, stage) in [("1", serde_json::to_value(&job.stage).unwrap()), ("2", "Cancelled".into())] {
-        let mut document = serde_json::to_value(&job).unwrap();
-        document["stage"] = stage;
-        document["is_dismissed"] = false.into();
-        let value = Some(document.to_string().into());
-        update.writes.push(RecordWrite {
-            kind: "restore job".into(),
-            name: name.into(),
-            condition: Condition::Absent,
-            value,
-        });
-    }
-    fixture.cluster.apply(None, update.into()).unwrap();
-    fixture.run_jobs().await;
-    fixture.finish().await;
-    assert_eq!(fixture.restored(), FILES);
-    let view = fixture.cluster.view();
-    assert_eq!(view.raw_records("restore job", "").count(), 0);
-    assert!(view.records::<ImportLock>().unwrap().is_empty());
 }

@@ -1,6 +1,6 @@
 //! Validates requests for a restore from a snapshot or a rollback, and starts their jobs.
 
-use cluster::accounts::{actor_filter, read_directory, require_level_2};
+use cluster::accounts::{actor_filter, read_directory};
 use cluster::{ClusterError, ReplicatedState};
 use control::job::Jobs;
 use import::in_place::undo_snapshot_name;
@@ -105,7 +105,6 @@ fn select_changes(
     if given.is_empty() {
         return Ok(None);
     }
-    require_level_2(view, "undoing the changes of a user")?;
     let directory = read_directory(view)?;
     let mut filter = actor_filter(&directory, user, network)?;
     if !user.is_empty() && filter.uid.is_none() {

@@ -34,7 +34,7 @@ pub struct Rollback {
     /// The name of the snapshot to take first. Unique to the job, so that all attempts share one.
     pub(crate) undo_snapshot: String,
     pub(crate) dry_run: bool,
-    /// Limits it to the changes of a user. Needs format level 2.
+    /// Limits it to the changes of a user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) changed_by: Option<ChangedBy>,
 }

@@ -5,15 +5,12 @@ use std::sync::Arc;
 use namespace::{StoreError, View};
 use parking_lot::Mutex;
 use types::{
-    AccountsVersion, ActorFilter, Blocklist, Condition, Credentials, Directory, DirectoryRecords, ErrorKind, Network,
-    RecordUpdate, Revision, SmbDomain, Subject,
+    AccountsVersion, ActorFilter, Blocklist, Condition, Directory, DirectoryRecords, ErrorKind, Network, RecordUpdate,
+    Revision, SmbDomain, Subject,
 };
 use wire::{ErrorCode, Failure};
 
-use crate::{ClusterError, ReplicatedState, format_level};
-
-/// The format level that adds groups, and all account records other than users with passwords.
-const FORMAT_LEVEL: u32 = 2;
+use crate::ReplicatedState;
 
 /// The directory that was read last.
 #[derive(Default)]
@@ -27,26 +24,21 @@ struct Cached {
 
 impl DirectoryCache {
     fn get(&self, view: &View) -> Result<Arc<Directory>, StoreError> {
-        let level = format_level::current(view)?;
-        // Release 0.2.0 changes accounts without rewriting the version.
-        if level < FORMAT_LEVEL {
-            return read(view, level);
-        }
         let version = view.cached_record::<AccountsVersion>(AccountsVersion::NAME)?.map(|stored| stored.modified);
         // The lock is held while reading, so that concurrent requests do not each read every record.
         let mut cached = self.0.lock();
         if let Some(current) = cached.as_ref().filter(|cached| cached.version == version) {
             return Ok(Arc::clone(&current.directory));
         }
-        let directory = read(view, level)?;
+        let directory = read_directory(view)?;
         *cached = Some(Cached { version, directory: Arc::clone(&directory) });
         Ok(directory)
     }
 }
 
-fn read(view: &View, format_level: u32) -> Result<Arc<Directory>, StoreError> {
+/// Reads every account, without the cache of [`ReplicatedState::directory`]. Performs blocking I/O.
+pub fn read_directory(view: &View) -> Result<Arc<Directory>, StoreError> {
     Ok(Arc::new(Directory::new(DirectoryRecords {
-        format_level,
         users: view.records()?,
         groups: view.records()?,
         domain: view.records::<SmbDomain>()?.pop().map(|stored| stored.value),
@@ -56,36 +48,20 @@ fn read(view: &View, format_level: u32) -> Result<Arc<Directory>, StoreError> {
     })))
 }
 
-/// Reads every account, without the cache of [`ReplicatedState::directory`]. Blocks.
-pub fn read_directory(view: &View) -> Result<Arc<Directory>, StoreError> {
-    read(view, format_level::current(view)?)
-}
-
 impl ReplicatedState {
-    /// Returns the users and groups as of `view`. It reads all their records after a change, and always at format level 1.
+    /// Returns the users and groups as of `view`. It reads all their records after a change.
     pub fn directory(&self, view: &View) -> Result<Arc<Directory>, StoreError> {
         self.directory_cache.get(view)
     }
 
-    /// Runs [`Directory::complete`] for a file request. At format level 1, where that adds nothing, no account is read.
-    pub fn complete_credentials(&self, view: &View, asserted: Credentials) -> Result<Credentials, StoreError> {
-        if format_level::current(view)? < FORMAT_LEVEL {
-            return Ok(asserted);
-        }
-        Ok(self.directory(view)?.complete(asserted))
-    }
-
-    /// Adds the account's groups to a subject. One that `uses_handles`, as NFS clients do, also skips ancestors. Changes nothing
-    /// at format level 1.
+    /// Adds the account's groups to a subject. One that `uses_handles`, as NFS clients do, also skips ancestors.
     pub fn complete_subject(&self, view: &View, subject: Subject, uses_handles: bool) -> Result<Subject, StoreError> {
-        let skips_ancestors = uses_handles && format_level::current(view)? >= FORMAT_LEVEL;
-        Ok(Subject { credentials: self.complete_credentials(view, subject.credentials)?, skips_ancestors, ..subject })
+        let credentials = self.directory(view)?.complete(subject.credentials);
+        Ok(Subject { credentials, skips_ancestors: uses_handles, ..subject })
     }
 }
 
 /// Adds the write that invalidates every node's cached [`Directory`]. Each update of [`DirectoryRecords`] needs it.
-///
-/// That includes format level 1, because the level may be raised before the update commits. Older releases ignore the record.
 pub fn changed(update: RecordUpdate) -> RecordUpdate {
     update.put(AccountsVersion::NAME, &AccountsVersion, Condition::Any)
 }
@@ -116,23 +92,10 @@ pub fn actor_filter(directory: &Directory, user: &str, address: &str) -> Result<
     Ok(ActorFilter { uid, client: (!is_number).then(|| spelling.unwrap_or_else(|| user.to_owned())), network })
 }
 
-/// Checks that the cluster may use a feature, which is a singular noun phrase such as `creating a group`.
-///
-/// # Errors
-/// `Conflict` at format level 1.
-pub fn require_level_2(view: &View, feature: &str) -> Result<(), ClusterError> {
-    if format_level::current(view)? >= FORMAT_LEVEL {
-        return Ok(());
-    }
-    let message =
-        format!("{feature} needs format level {FORMAT_LEVEL}: upgrade every node, and run `holdfast cluster upgrade`");
-    Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormatLevelNotRaised, message).into())
-}
-
 #[cfg(test)]
 mod tests {
     use control::LocalCluster;
-    use types::{LocalUser, NodeId};
+    use types::{Credentials, LocalUser};
 
     use super::*;
 
@@ -158,19 +121,12 @@ mod tests {
     }
 
     #[test]
-    fn directory_is_cached_from_level_2_until_an_account_changes() {
+    fn directory_is_cached_until_an_account_changes() {
         let cluster = LocalCluster::default();
         let apply = |update: RecordUpdate| drop(cluster.apply(None, update.into()).unwrap());
         let cache = DirectoryCache::default();
         let directory = || cache.get(&cluster.view()).unwrap();
         assert_eq!(directory().uid("ann"), None);
-        apply(creation("ann", 70_000));
-        assert_eq!(directory().uid("ann"), Some(70_000));
-        let refusal = require_level_2(&cluster.view(), "creating a group").unwrap_err();
-        assert!(refusal.to_string().contains("holdfast cluster upgrade"), "{refusal}");
-
-        apply(format_level::initial(NodeId(1), 2));
-        require_level_2(&cluster.view(), "creating a group").unwrap();
         assert!(Arc::ptr_eq(&directory(), &directory()));
         for (name, uid) in [("bob", 70_001), ("carl", 70_002)] {
             apply(changed(creation(name, uid)));

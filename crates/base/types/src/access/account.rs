@@ -1,8 +1,7 @@
 //! The records of accounts and groups. Their secrets are in the nodes' keystores.
 //!
 //! An account consists of a [`LocalUser`], which is its identity in the file system, and of the [`crate::User`] of the same
-//! name, which has its role and certificates. Either may exist alone. All kinds but [`LocalUser`] and [`AccountsVersion`] need
-//! format level 2.
+//! name, which has its role and certificates. Either may exist alone.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -36,7 +35,7 @@ pub struct LocalUser {
     pub run_as: Credentials,
     /// Whether it is a file admin, which acts as root in SMB shares that do not squash root.
     pub is_admin: bool,
-    /// The random ID of its password's NT hash. An account without a password needs format level 2.
+    /// The random ID of its password's NT hash.
     pub secret: Option<u64>,
 }
 

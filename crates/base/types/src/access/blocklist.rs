@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Record, Timestamp};
 
-/// The blocked users of the cluster. Needs format level 2.
+/// The blocked users of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blocklist {
     /// At most [`Self::USERS_MAX`] users.

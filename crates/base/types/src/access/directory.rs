@@ -16,8 +16,6 @@ const QUOTED_LENGTH_MAX: usize = 300;
 /// The records that a [`Directory`] is built from.
 #[derive(Debug, Default)]
 pub struct DirectoryRecords {
-    /// The cluster's format level.
-    pub format_level: u32,
     /// The local users.
     pub users: Vec<Stored<LocalUser>>,
     /// The local groups.
@@ -44,7 +42,6 @@ pub struct Directory {
     domain: Option<SmbDomain>,
     /// The local groups of the domain's users, by UID.
     domain_members: BTreeMap<u32, BTreeSet<u32>>,
-    adds_groups: bool,
 }
 
 /// The names of users, or those of groups.
@@ -114,9 +111,8 @@ pub enum UnknownAccount {
 impl Directory {
     /// Indexes the records.
     pub fn new(records: DirectoryRecords) -> Self {
-        let DirectoryRecords { format_level, users, groups, domain, domain_accounts, domain_members, former_ids } =
-            records;
-        let mut directory = Self { adds_groups: format_level >= 2, ..Self::default() };
+        let DirectoryRecords { users, groups, domain, domain_accounts, domain_members, former_ids } = records;
+        let mut directory = Self::default();
         directory.add_built_in();
         for Stored { name, value, .. } in users {
             directory.add_user(name, value.run_as, value.is_admin);
@@ -247,10 +243,9 @@ impl Directory {
         self.credentials.get(&uid).cloned()
     }
 
-    /// Adds the groups of the account that has the asserted UID, up to [`Credentials::GROUPS_MAX`]. Adds none at format level 1,
-    /// where an older node would decide differently.
+    /// Adds the groups of the account that has the asserted UID, up to [`Credentials::GROUPS_MAX`].
     pub fn complete(&self, asserted: Credentials) -> Credentials {
-        match self.credentials.get(&asserted.uid).filter(|_| self.adds_groups) {
+        match self.credentials.get(&asserted.uid) {
             Some(account) => with_groups(asserted, [account.gid].into_iter().chain(account.groups.iter().copied())),
             None => asserted,
         }
@@ -322,7 +317,6 @@ mod tests {
             )
         };
         DirectoryRecords {
-            format_level: 2,
             users: vec![user("ann", "70000:100:70000", false), user("boss", "70001:100", true)],
             groups: vec![stored("finance", LocalGroup { gid: 70_000 })],
             domain: Some(SmbDomain {
@@ -389,8 +383,6 @@ mod tests {
         assert!(directory.credentials(CAROL).unwrap().is_in_group(ADMINISTRATORS_GID));
         let many = directory.complete(Credentials::new(DOMAIN_ANN, 9000));
         assert!(many.groups.len() == Credentials::GROUPS_MAX && many.is_in_group(AUTHENTICATED_GID));
-        let level_1 = Directory::new(DirectoryRecords { format_level: 1, ..records() });
-        assert_eq!(level_1.complete(who("70000:5")), who("70000:5"));
     }
 
     #[test]

@@ -35,19 +35,19 @@ pub struct Export {
     /// The floating address at which it is an SMB share, if it is one.
     #[serde(default)]
     pub smb_address: Option<IpAddr>,
-    /// Whether SMB clients must encrypt. Needs format level 2.
+    /// Whether SMB clients must encrypt.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub smb_encrypt: bool,
-    /// Whether SMB clients get no leases, oplocks or durable handles. Needs format level 2.
+    /// Whether SMB clients get no leases, oplocks or durable handles.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub smb_no_caching: bool,
-    /// Whether the file audit records reads. Needs format level 2.
+    /// Whether the file audit records reads.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub audit_reads: bool,
-    /// The networks that are refused even if `clients` has them; at most 256. Needs format level 2.
+    /// The networks that are refused even if `clients` has them; at most 256.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub blocked: Vec<Network>,
-    /// Whether a writer that is suspected of being ransomware is blocked automatically. Needs format level 2.
+    /// Whether a writer that is suspected of being ransomware is blocked automatically.
     #[serde(rename = "blocks_suspects", default, skip_serializing_if = "crate::encoding::is_default")]
     pub block_suspects: bool,
 }
@@ -141,7 +141,7 @@ pub struct Subject {
     /// The authenticated caller, if any. Unlinked inodes remain accessible while one of its sessions has them open.
     pub principal: Option<Principal>,
     /// Whether an inode only has to be beneath the root, without search permission on the directories between them, as for
-    /// an NFS file handle. Needs format level 2.
+    /// an NFS file handle.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub skips_ancestors: bool,
 }

@@ -9,8 +9,6 @@ use crate::{Account, Append, Change, Content, Create, Credentials, FileOwner, He
 pub const ALLOWANCE_BYTES: u64 = 2 << 30;
 /// The logged changes that one allowance covers.
 pub const ALLOWANCE_CHANGES: u64 = 65_536;
-/// The format level from which a cluster grants allowances and exclusive leases.
-pub const ALLOWANCE_FORMAT_LEVEL: u32 = 2;
 /// The charge for each name of an inode but the first, in bytes.
 pub const NAME_CHARGE: u64 = 256;
 /// The charge for the row of an extended attribute, in bytes.

@@ -132,7 +132,7 @@ pub enum LeaseOperation {
     EndCooldowns(Vec<Lin>),
     /// Like [`Self::Flush`], for these sessions only.
     FlushSessions(Vec<SessionId>),
-    /// Changes allowances. Needs [`crate::ALLOWANCE_FORMAT_LEVEL`].
+    /// Changes allowances. Needs format level 2.
     Allowance(Box<crate::AllowanceOperation>),
     /// Like [`Self::Reset`], and prepares the replay of the changes that the epoch has not applied. Needs format level 2.
     /// Returns [`crate::Outcome::ResumedLog`].

@@ -137,7 +137,7 @@ impl Pool {
     }
 }
 
-/// A node of release 0.2.0 answers with HTTP/2 frames.
+/// Opens a data connection on a Unix socket. The peer accepts it by repeating the name of the protocol.
 async fn connect_unix(path: &Path) -> io::Result<Stream> {
     let mut stream = BufReader::new(net::connect_unix(path).await.map_err(|error| error.source)?);
     stream.write_all(ALPN).await?;

@@ -45,8 +45,6 @@ impl Client {
         get_user(GetUserRequest) -> User = users.get, "get the user";
         /// Revokes all certificates of a user.
         revoke_user(RevokeUserRequest) -> RevokeUserResponse = users.revoke, "revoke the user";
-        /// Sets or removes a user's console password.
-        set_console_password(SetConsolePasswordRequest) -> User = users.set_console_password, "set the password";
         /// Starts a job that replaces the CA's key and root certificate.
         rotate_authority(RotateAuthorityRequest) -> Job = cluster.rotate_authority, "rotate the CA";
         /// Raises the cluster's format level, which cannot be undone.

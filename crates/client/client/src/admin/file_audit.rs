@@ -13,9 +13,6 @@ impl Client {
     }
 
     /// Sets the size limit of the file audit, in bytes. 0 turns it off.
-    ///
-    /// # Errors
-    /// `Conflict` at format level 1.
     pub async fn resize_file_audit(&self, bytes: u64) -> Result<v1::FileAuditStatus, ClientError> {
         call!(self, "resize the file audit", file_audit.resize(v1::ResizeFileAuditRequest { bytes })).await
     }
@@ -27,9 +24,6 @@ impl Client {
     }
 
     /// Blocks or unblocks a user. Returns warnings about what a block does not prevent.
-    ///
-    /// # Errors
-    /// `Conflict` at format level 1.
     pub async fn block_user(&self, name: &str, blocked: bool) -> Result<Vec<String>, ClientError> {
         let action = if blocked { "block the user" } else { "unblock the user" };
         let request = v1::BlockUserRequest { name: name.to_owned(), blocked };

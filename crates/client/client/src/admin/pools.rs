@@ -19,7 +19,7 @@ impl Client {
         /// Starts a job that scrubs a pool.
         ///
         /// # Errors
-        /// `NotFound` if the pool does not exist; `Conflict` at format level 1.
+        /// `NotFound` if the pool does not exist.
         scrub_pool(ScrubPoolRequest) -> Job = pools.scrub, "start the scrub";
     }
 }

@@ -57,7 +57,7 @@ impl Client {
     /// Starts a job that undoes the changes of one user or network since a snapshot.
     ///
     /// # Errors
-    /// `InvalidRequest` if the request names neither; `Conflict` at format level 1, or if the file audit has a gap.
+    /// `InvalidRequest` if the request names neither; `Conflict` if the file audit has a gap.
     pub async fn start_undo(&self, request: v1::StartRollbackRequest) -> Result<v1::Job, ClientError> {
         let action = "start the undo";
         if request.changed_by.is_empty() && request.changed_from.is_empty() {
@@ -65,9 +65,6 @@ impl Client {
             let failure = Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message);
             return Err(ClientError::Rejected { action, failure });
         }
-        // An older node would ignore the filter and roll back everyone's changes. This call fails if there can be one.
-        let probe = v1::ListFileEventsRequest { path: request.path.clone(), page_size: 1, ..Default::default() };
-        Box::pin(self.file_events(probe)).await?;
         call!(self, action, restores.start_rollback(request)).await
     }
 

@@ -1,4 +1,4 @@
-//! The accounts of SMB clients.
+//! The Active Directory domain of the SMB servers.
 
 use wire::v1;
 
@@ -16,14 +16,6 @@ impl Client {
     }
 
     rpcs! {
-        /// Creates a local account.
-        create_smb_user(CreateSmbUserRequest) -> SmbUser = smb.create_user, "create the SMB user";
-        /// Replaces the password of a local account.
-        set_smb_password(SetSmbPasswordRequest) -> SmbUser = smb.set_password, "set the password";
-        /// Lists the local accounts by name.
-        smb_users(ListSmbUsersRequest) -> ListSmbUsersResponse = smb.list_users, "list the SMB users";
-        /// Deletes a local account.
-        delete_smb_user(DeleteSmbUserRequest) -> DeleteSmbUserResponse = smb.delete_user, "delete the SMB user";
         /// Returns the Active Directory domain.
         smb_domain(GetDomainRequest) -> SmbDomain = smb.get_domain, "get the domain";
         /// Leaves the Active Directory domain.

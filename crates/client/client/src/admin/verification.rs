@@ -68,7 +68,7 @@ impl Client {
     /// Gives up some lost blocks. `page_token` is empty at first, and then that of the previous response.
     ///
     /// # Errors
-    /// `Conflict` if a node that may have the blocks does not answer, or at format level 1.
+    /// `Conflict` if a node that may have the blocks does not answer.
     pub async fn accept_loss(&self, page_token: String) -> Result<v1::AcceptLossResponse, ClientError> {
         let request = v1::AcceptLossRequest { page_token };
         call!(self, "give up the lost blocks", verification.accept_loss(request), Long).await

@@ -262,7 +262,7 @@ impl Vfs {
             {
                 let mut state = file.writes.lock();
                 // Another writer may have come first meanwhile, or ended the allowance.
-                if state.can_combine(mode) && self.allowance.accepts_writes() {
+                if state.can_combine(mode) && self.allowance.is_open() {
                     let offset = state.range_of(mode, data.len(), range.start)?.start;
                     return self.buffer_write(handle, &mut state, mode, offset, data).map(|()| true);
                 }

@@ -365,7 +365,7 @@ mod tests {
                 assert!(has("list") && (has("delete") || has("revoke")), "{group}");
             }
             // The lists of these show everything.
-            let needs_show = has("list") && !["disk", "backup", "link slot", "smb user", "repo key"].contains(&&*group);
+            let needs_show = has("list") && !["disk", "backup", "link slot", "repo key"].contains(&&*group);
             assert!(has("show") || !needs_show, "{group}");
         }
     }

@@ -81,10 +81,12 @@ pub async fn read_smtp_password(file: Option<&Path>) -> Result<Zeroizing<String>
     read(file, "HOLDFAST_SMTP_PASSWORD", "SMTP password: ", Prompt::Once).await
 }
 
-/// Reads the password of an SMB user, or of a domain's administrator.
-pub async fn read_smb_password(file: Option<&Path>, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
+/// Reads the password of a domain's administrator.
+pub async fn read_domain_password(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
     let reason = "no terminal to prompt on; use --password-file or $HOLDFAST_SMB_PASSWORD";
-    read(file, "HOLDFAST_SMB_PASSWORD", "Password: ", prompt).await.map_err(|error| without_terminal(error, reason))
+    read(file, "HOLDFAST_SMB_PASSWORD", "Password: ", Prompt::Once)
+        .await
+        .map_err(|error| without_terminal(error, reason))
 }
 
 /// Returns the environment variable that holds a new password for an account, if one is set.

@@ -12,7 +12,7 @@ pub mod report;
 
 use std::collections::VecDeque;
 
-use cluster::{ClusterError, format_level};
+use cluster::ClusterError;
 use namespace::View;
 use types::{
     Action, Author, Change, ErrorKind, Lin, Operation, OperationError, Origin, Outcome, Principal, RecordUpdate,
@@ -77,8 +77,7 @@ async fn commit(member: &Member, files: Vec<Vec<Change>>) -> Result<Vec<Rejectio
 async fn propose(member: &Member, changes: Vec<Change>) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
     let node = member.node();
     let author = Author { principal: Principal::Node(node), node, request_id: None, origin: Some(Origin::INTERNAL) };
-    let author = (member.state.peek(|view| format_level::current(&view))? >= 2).then_some(author);
-    let request = |change| Request { key: None, author: author.clone(), operation: Operation::Change(change) };
+    let request = |change| Request { key: None, author: Some(author.clone()), operation: Operation::Change(change) };
     let requests: Vec<_> = changes.into_iter().map(request).collect();
     member.metadata_space.check(&requests)?;
     member.state.propose_all(requests).await

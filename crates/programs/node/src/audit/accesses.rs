@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::{ClusterError, ReplicatedState, format_level};
+use cluster::{ClusterError, ReplicatedState};
 use control::Task;
 use parking_lot::Mutex;
 use runtime::Clock;
@@ -159,7 +159,7 @@ impl Accesses {
 }
 
 fn is_recording(view: &namespace::View) -> Result<bool, ClusterError> {
-    Ok(format_level::current(view)? >= 2 && view.file_audit()?.bytes_max > 0)
+    Ok(view.file_audit()?.bytes_max > 0)
 }
 
 fn request(Counted { access, count }: Counted) -> Request {

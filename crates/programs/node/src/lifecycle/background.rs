@@ -30,7 +30,6 @@ use crate::backups::{BackupHost, BackupLauncher, VerifiedBackups};
 use crate::config::mebibytes;
 use crate::daemon::{DataDir, Member};
 use crate::metrics::Collector;
-use crate::passwords::PasswordConverter;
 
 /// How long a tiering key may be unneeded, such as between its grant and the first tiered block.
 const TIERING_KEY_GRACE_TICKS: u32 = 10;
@@ -43,7 +42,6 @@ pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     runner.spawn("certificate", CertificateRenewer::new(Arc::clone(member)));
     runner.spawn("site fencing", SiteFencer { member: Arc::clone(member) });
-    runner.spawn("password conversion", PasswordConverter(Arc::clone(member)));
     spawn_format_level(member);
     spawn_control(&runner, member);
     spawn_alerts(&runner, member, dir);

@@ -18,10 +18,11 @@ use auth::{
 };
 use blockstore::volumes::{Claim, Claimed};
 use cluster::ClusterError;
+use cluster::format_level::{FLOOR, Unfinished};
 use consensus::Status;
 use runtime::blocking;
-use types::{ClusterId, Labels, NodeId, VolumeId};
-use wire::{ClientTls, Connection, Endpoint, ErrorCode, peer, v1};
+use types::{ClusterId, ErrorKind, Labels, NodeId, VolumeId};
+use wire::{ClientTls, Connection, Endpoint, ErrorCode, Failure, peer, v1};
 
 use super::{member, removal, shutdown};
 use crate::NodeError;
@@ -221,7 +222,23 @@ async fn send_request(
         labels: Some(labels.into()),
         format_level: crate::FORMAT_LEVEL,
     };
+    Box::pin(check_cluster_level(&connection, request.clone())).await?;
     Ok(connection.enrolment().join(request).await?.into_inner())
+}
+
+/// Fails if the cluster is below the oldest format level that this release supports. The token stays unused.
+///
+/// Earlier releases tell a candidate their level only by refusing it. So this asks to join at the level below the floor,
+/// and without a signing request, which a cluster at that level rejects before it registers anything.
+async fn check_cluster_level(connection: &Connection, request: peer::JoinRequest) -> Result<(), ClusterError> {
+    let probe = peer::JoinRequest { format_level: FLOOR - 1, certificate_request_pem: String::new(), ..request };
+    let Err(status) = connection.enrolment().join(probe).await else { return Ok(()) };
+    let failure = Failure::from(status);
+    match (failure.kind, failure.code) {
+        (_, ErrorCode::ReleaseTooOld) => Ok(()),
+        (ErrorKind::InvalidRequest, ErrorCode::Node) => Err(Failure::from(Unfinished::Level).into()),
+        _ => Err(failure.into()),
+    }
 }
 
 /// Stores the response, creates the Raft log, and marks the identity as member.

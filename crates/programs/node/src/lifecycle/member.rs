@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use auth::{Acquaintances, Credentials, Identity, Keystore, Roots, TokenStore};
 use blockstore::volumes::Volumes;
-use cluster::ReplicatedState;
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
 use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
 use cluster::membership::RevocationSync;
@@ -12,11 +11,13 @@ use cluster::net::{Channels, PeerTransport, Peers, Registry, Survey};
 use cluster::secrets::Keyring;
 use cluster::status::NodeReporter;
 use cluster::time::ClockTracker;
+use cluster::{ClusterError, ReplicatedState, format_level};
 use consensus::{Context, Options, Retention, Stopped};
 use parking_lot::Mutex;
 use runtime::net::TcpListener;
 use runtime::{OnError, blocking};
 use types::NodeId;
+use wire::Failure;
 
 use super::{background, certificate, file_access, force};
 use crate::backups::BackupHost;
@@ -145,7 +146,7 @@ async fn start_raft(daemon: &Daemon, node: NodeId, peers: &Peers) -> Result<Repl
     tracing::info!(mib = cache_bytes >> 20, "sized the metadata cache");
     let options = Options { cache_bytes, state_damage, ..raft_options(&daemon.config, &daemon.dir, node) };
     let mut raft = Stopped::open(options, context).await?;
-    check_format_level(&raft.view()?)?;
+    check_format_level(&raft, node)?;
     peers.registry.load(&raft.view()?)?;
     use_configured_addresses(daemon, peers);
     Box::pin(force::apply(daemon, node, &mut raft, peers)).await?;
@@ -155,8 +156,15 @@ async fn start_raft(daemon: &Daemon, node: NodeId, peers: &Peers) -> Result<Repl
     Ok(ReplicatedState::new(node, raft.start().await?, clock).with_action_rate(rate))
 }
 
-fn check_format_level(view: &namespace::View) -> Result<(), cluster::ClusterError> {
-    Ok(cluster::format_level::admit(cluster::format_level::current(view)?, crate::FORMAT_LEVEL)?)
+/// Refuses a cluster that is too new or too old for this release, before Raft can change anything.
+fn check_format_level(raft: &Stopped, node: NodeId) -> Result<(), ClusterError> {
+    let view = raft.view()?;
+    format_level::admit(format_level::current(&view)?, crate::FORMAT_LEVEL)?;
+    // During a repair, the state may be any earlier one.
+    match format_level::unfinished_upgrade(&view, node)? {
+        Some(unfinished) if !raft.is_incomplete() => Err(Failure::from(unfinished).into()),
+        _ => Ok(()),
+    }
 }
 
 /// Treats `network.peers` like announcements, which the nodes' own replace.

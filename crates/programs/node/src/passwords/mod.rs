@@ -20,15 +20,15 @@ use namespace::View;
 use parking_lot::Mutex;
 use runtime::{Clock, blocking};
 use tokio::sync::Semaphore;
-use types::{Action, Condition, ErrorKind, LocalUser, Principal, RecordUpdate, Stored, User, UserRole};
+use types::{Action, Condition, ErrorKind, LocalUser, Login, Principal, RecordUpdate, Stored, User, UserRole};
 use wire::{ErrorCode, Failure};
 use zeroize::Zeroizing;
 
 use self::code::UsedSteps;
 use self::hash::{Algorithm, PasswordHash};
 pub use self::sign_in::SignIn;
-use self::stored::{Account, ConsolePassword, Credential, LOGIN_LEVEL, LoginSecret, NewLogin, read_secret};
-pub use self::stored::{PasswordConverter, removal, status};
+use self::stored::{Account, LoginSecret, NewLogin, login_of, read_secret};
+pub use self::stored::{removal, status};
 use self::throttle::{Subject, Throttle};
 use crate::daemon::Member;
 
@@ -107,7 +107,7 @@ impl Passwords {
         let mut change = PasswordChange { smb_secret: None, update: RecordUpdate::default() };
         if let Some(user) = user {
             let owner = user.clone();
-            let previous = member.state.read(move |view| Credential::of(&view, &owner)).await?;
+            let previous = member.state.read(move |view| login_of(&view, &owner)).await?;
             change.update = Box::pin(self.console_update(member, user, previous, password.clone())).await?;
         }
         if has_identity {
@@ -123,11 +123,11 @@ impl Passwords {
     pub async fn reset_code(&self, member: &Member, name: &str) -> Result<RecordUpdate, Failure> {
         let (secrets, name) = (Arc::clone(&member.secrets), name.to_owned());
         let account = member.state.read(move |view| Account::find(&view, &*secrets, &name)).await?;
-        let Some(Account { user, credential, secret }) = account.filter(|found| found.credential.has_code()) else {
+        let Some(Account { user, login, secret }) = account.filter(|found| found.login.value.has_code) else {
             return Ok(RecordUpdate::default());
         };
         let secret = LoginSecret { code_key: None, ..secret };
-        Ok(NewLogin::distribute(member, &user, Some(&credential), &secret, 0).await?.update)
+        Ok(NewLogin::distribute(member, &user, Some(&login), &secret, 0).await?.update)
     }
 
     /// Lets a user with a role replace their console password, and their SMB password if that is the same.
@@ -144,8 +144,8 @@ impl Passwords {
     ) -> Result<(), Failure> {
         check_rules(name, &new)?;
         let Verified { account, identity } = Box::pin(self.verify(member, name, current, address)).await?;
-        let Account { user, credential, .. } = account.ok_or_else(wrong_password)?;
-        let update = Box::pin(self.console_update(member, &user, Some(credential), new.clone())).await?;
+        let Account { user, login, .. } = account.ok_or_else(wrong_password)?;
+        let update = Box::pin(self.console_update(member, &user, Some(login), new.clone())).await?;
         let update = update.audited(Action::SetConsolePassword, name);
         let principal = user.role.principal(user.name);
         if let Some(identity) = identity {
@@ -162,26 +162,18 @@ impl Passwords {
         &self,
         member: &Member,
         user: &User,
-        previous: Option<Credential>,
+        previous: Option<Stored<Login>>,
         password: Zeroizing<String>,
     ) -> Result<RecordUpdate, Failure> {
         let level = member.state.read(|view| format_level::current(&view)).await?;
         let (algorithm, salt) = (Algorithm::at(level), member.platform.seed.bytes());
         let hash = self.run(&member.platform.clock, move || PasswordHash::new(algorithm, salt, &password)).await?;
-        if level < LOGIN_LEVEL {
-            let condition = match previous {
-                Some(Credential::Password(stored)) => Condition::Unchanged(stored.modified),
-                _ => Condition::Any,
-            };
-            let record = ConsolePassword { generation: user.generation, role: user.role, hash };
-            return Ok(RecordUpdate::default().put(&user.name, &record, condition));
-        }
         let mut secret = LoginSecret { hash, code_key: None };
-        if let Some(enrolled) = previous.clone().filter(Credential::has_code) {
+        if let Some(enrolled) = previous.clone().filter(|login| login.value.has_code) {
             let secrets = Arc::clone(&member.secrets);
-            secret.code_key = blocking(move || enrolled.secret(&*secrets)).await?.code_key;
+            secret.code_key = blocking(move || LoginSecret::read(&*secrets, &enrolled.value)).await?.code_key;
         }
-        let last_step = previous.as_ref().map_or(0, Credential::last_step);
+        let last_step = previous.as_ref().map_or(0, |login| login.value.last_step);
         Ok(NewLogin::distribute(member, user, previous.as_ref(), &secret, last_step).await?.update)
     }
 

@@ -19,7 +19,7 @@ use wire::{ErrorCode, Failure};
 use zeroize::Zeroizing;
 
 use super::code::CodeKey;
-use super::stored::{Account, ConsolePassword, Credential, LoginSecret, NewLogin, Version};
+use super::stored::{Account, LoginSecret, NewLogin, login_of};
 use super::{Verified, check_rules, commit_with_nt_hash, wrong_password};
 use crate::daemon::{Daemon, Member};
 
@@ -39,11 +39,11 @@ impl PasswordSignIn for SignIn {
         let (daemon, member) = (Arc::clone(&self.0), self.0.member()?);
         let Verified { account, identity } =
             self.0.passwords.verify(member, &name, password.into(), Some(address)).await?;
-        let Some(Account { user, credential, secret }) = account else {
+        let Some(Account { user, login, secret }) = account else {
             let identity = identity.ok_or_else(wrong_password)?;
             return Ok(SignInStep::WithoutRole(Arc::new(SmbPassword { daemon, identity })));
         };
-        let version = credential.version();
+        let version = login.value.secret;
         let policy = member.state.read_local(|view| view.record::<SignInPolicy>(SignInPolicy::NAME)).await?;
         if !policy.is_some_and(|policy| policy.value.requires_code) {
             return Ok(SignInStep::Done(delegation(member, user, version, address)));
@@ -54,30 +54,28 @@ impl PasswordSignIn for SignIn {
 }
 
 fn has_passwords(view: &View) -> Result<bool, StoreError> {
-    let exists = |kind: &str| view.raw_records(kind, "").next().is_some();
-    Ok(exists(ConsolePassword::KIND)
-        || exists(Login::KIND)
+    Ok(view.raw_records(Login::KIND, "").next().is_some()
         || view.records::<LocalUser>()?.iter().any(|user| user.value.secret.is_some()))
 }
 
-fn delegation(member: &Member, user: User, version: Version, address: IpAddr) -> Delegation {
+fn delegation(member: &Member, user: User, version: u64, address: IpAddr) -> Delegation {
     let User { name, role, generation, .. } = user;
     let caller = Caller::User { name: name.clone(), role, generation, address: Some(address) };
     let state = member.state.clone();
     Delegation::by_password(caller, move |clock: &Clock| check_session(&state, &name, version, clock))
 }
 
-fn check_session(state: &ReplicatedState, name: &str, version: Version, clock: &Clock) -> Result<(), Status> {
+fn check_session(state: &ReplicatedState, name: &str, version: u64, clock: &Clock) -> Result<(), Status> {
     if state.peek(|view| unchanged(&view, name, version, wall_time(clock)))?.is_some() {
         return Ok(());
     }
     Err(Status::permission_denied(format!("the password of user {name:?} has changed, or the user has lost access")))
 }
 
-/// Returns a user's credential if the user is still valid, and the credential still has this version.
-fn unchanged(view: &View, name: &str, version: Version, now: Timestamp) -> Result<Option<Credential>, ClusterError> {
+/// Returns a user's login if the user is still valid, and `version` is still the ID of its secret.
+fn unchanged(view: &View, name: &str, version: u64, now: Timestamp) -> Result<Option<Stored<Login>>, ClusterError> {
     let Some(user) = view.record::<User>(name)?.filter(|user| user.value.is_active(now)) else { return Ok(None) };
-    Ok(Credential::of(view, &user.value)?.filter(|credential| credential.version() == version))
+    Ok(login_of(view, &user.value)?.filter(|login| login.value.secret == version))
 }
 
 fn outdated() -> Failure {
@@ -88,7 +86,8 @@ fn outdated() -> Failure {
 struct PendingCode {
     daemon: Arc<Daemon>,
     user: User,
-    version: Version,
+    /// The ID of `secret`, which changes with the password.
+    version: u64,
     secret: LoginSecret,
     /// The key in `secret`, or else a new one, which the first right code confirms.
     key: CodeKey,
@@ -108,15 +107,14 @@ impl CodePrompt for PendingCode {
         let (passwords, member) = (&self.daemon.passwords, self.daemon.member()?);
         let subjects = passwords.charge(&member.platform.clock, &self.user.name, Some(address))?;
         let (name, version, now) = (self.user.name.clone(), self.version, member.platform.wall());
-        let credential = member.state.read_local(move |view| unchanged(&view, &name, version, now)).await?;
-        let credential = credential.ok_or_else(outdated)?;
-        let step = self.key.step_of(&code, now, credential.last_step()).ok_or_else(wrong_code)?;
-        let version = match &credential {
-            Credential::Login(login) if login.value.has_code => {
-                self.use_step(member, login, step).await?;
-                version
-            }
-            _ => self.enrol(member, &credential, step).await?,
+        let login = member.state.read_local(move |view| unchanged(&view, &name, version, now)).await?;
+        let login = login.ok_or_else(outdated)?;
+        let step = self.key.step_of(&code, now, login.value.last_step).ok_or_else(wrong_code)?;
+        let version = if login.value.has_code {
+            self.use_step(member, &login, step).await?;
+            version
+        } else {
+            self.enrol(member, &login, step).await?
         };
         passwords.throttle.lock().refund(&subjects);
         Ok(delegation(member, self.user.clone(), version, address))
@@ -138,11 +136,11 @@ impl PendingCode {
         if is_rejected { Err(wrong_code()) } else { Ok(()) }
     }
 
-    async fn enrol(&self, member: &Member, credential: &Credential, step: u64) -> Result<Version, Failure> {
+    async fn enrol(&self, member: &Member, login: &Stored<Login>, step: u64) -> Result<u64, Failure> {
         let User { name, role, .. } = &self.user;
         let secret = LoginSecret { hash: self.secret.hash.clone(), code_key: Some(self.key) };
-        let NewLogin { version, update } =
-            NewLogin::distribute(member, &self.user, Some(credential), &secret, step).await?;
+        let NewLogin { secret: version, update } =
+            NewLogin::distribute(member, &self.user, Some(login), &secret, step).await?;
         let update = update.audited(Action::UpdateAccount, format!("{name}: enrolled for one-time codes"));
         member.state.propose_for(role.principal(name.clone()), update.into()).await?;
         // The session is checked against this node's copy of the state.

@@ -8,9 +8,6 @@ use types::{Action, ClusterId, ClusterRole, Condition, RecordUpdate, SiteId, Sto
 use crate::sites::OpenError;
 use crate::{BackupContext, Options};
 
-/// The format level that [`ClusterRole`] needs.
-const ROLE_LEVEL: u32 = 2;
-
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
     #[error(transparent)]
@@ -37,17 +34,12 @@ async fn check(context: &BackupContext, options: &Options, site: SiteId, owner: 
     if repository.manifest().promotion <= Some(record.generation) {
         return Ok(repository.head().is_some_and(|head| head.writer.generation > record.generation));
     }
-    let read = |view: &View| {
-        Ok::<_, StoreError>((
-            view.format_level()?,
-            view.is_recovering()?,
-            view.record::<ClusterRole>(ClusterRole::NAME)?,
-        ))
-    };
+    let read =
+        |view: &View| Ok::<_, StoreError>((view.is_recovering()?, view.record::<ClusterRole>(ClusterRole::NAME)?));
     let superseded = ClusterRole::Superseded { site: record.name.clone(), owner };
-    let plan = |(level, is_locked, role): (u32, bool, Option<Stored<ClusterRole>>)| {
+    let plan = |(is_locked, role): (bool, Option<Stored<ClusterRole>>)| {
         let lock = match role.as_ref().map(|role| &role.value) {
-            None if level >= ROLE_LEVEL && !is_locked => Condition::Absent,
+            None if !is_locked => Condition::Absent,
             Some(ClusterRole::Demoting) => Condition::Any,
             _ => return Ok::<_, StateError>((RecordUpdate::default(), true)),
         };

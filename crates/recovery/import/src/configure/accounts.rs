@@ -7,30 +7,17 @@ use std::collections::BTreeMap;
 use backup::Configuration;
 use control::secrets::SharedSecret;
 use types::{
-    Blocklist, Condition, DomainAccount, DomainMember, FormerId, Issuance, LocalGroup, LocalUser, Login, Record,
-    RecordUpdate, SignInPolicy, SmbDomain, Stored, User,
+    Condition, DomainAccount, Issuance, LocalGroup, LocalUser, Login, Record, RecordUpdate, SmbDomain, Stored, User,
 };
 
 use super::records::{UNTRUSTED, saved_records};
 use super::{Configurer, FirstId};
 use crate::ImportError;
 
-/// The kinds that need format level 2.
-const LEVEL_2_KINDS: [&str; 7] = [
-    LocalGroup::KIND,
-    FormerId::KIND,
-    Login::KIND,
-    SignInPolicy::KIND,
-    DomainAccount::KIND,
-    DomainMember::KIND,
-    Blocklist::KIND,
-];
-
 type Secrets = BTreeMap<SharedSecret, String>;
 
 /// Decides which records of accounts remain to be copied as they are.
 pub struct Remaining {
-    is_level_2: bool,
     has_domain: bool,
 }
 
@@ -39,8 +26,8 @@ impl Remaining {
     pub fn includes(&self, kind: &str) -> bool {
         match kind {
             LocalUser::KIND | LocalGroup::KIND | Login::KIND | SmbDomain::KIND | FirstId::KIND => false,
-            DomainAccount::KIND => self.is_level_2 && self.has_domain,
-            _ => self.is_level_2 || !LEVEL_2_KINDS.contains(&kind),
+            DomainAccount::KIND => self.has_domain,
+            _ => true,
         }
     }
 }
@@ -52,27 +39,15 @@ impl Configurer<'_> {
         saved: &Configuration,
         secrets: &Secrets,
     ) -> Result<Remaining, ImportError> {
-        let is_level_2 = self.context.state.read(|view| cluster::format_level::current(&view)).await? >= 2;
         Box::pin(self.reserve_ids(saved)).await?;
-        self.add_identities(saved, secrets, is_level_2).await?;
-        if is_level_2 {
-            self.add_groups(saved).await?;
-            self.add_logins(saved, secrets).await?;
-        } else if saved.records.iter().any(|record| LEVEL_2_KINDS.contains(&record.kind.as_str())) {
-            self.job.warn(
-                "groups, domain accounts and console passwords were not restored: they need format level 2".to_owned(),
-            );
-        }
-        Ok(Remaining { is_level_2, has_domain: self.add_domain(saved, secrets).await? })
+        self.add_identities(saved, secrets).await?;
+        self.add_groups(saved).await?;
+        self.add_logins(saved, secrets).await?;
+        Ok(Remaining { has_domain: self.add_domain(saved, secrets).await? })
     }
 
     /// An account whose password cannot be restored keeps its name and IDs, because its files have them.
-    async fn add_identities(
-        &mut self,
-        saved: &Configuration,
-        secrets: &Secrets,
-        is_level_2: bool,
-    ) -> Result<(), ImportError> {
+    async fn add_identities(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<(), ImportError> {
         let existing = self.context.state.read(|view| view.records::<LocalUser>()).await?;
         let mut reset = BTreeMap::<&str, usize>::new();
         for (name, mut user) in Vec::from_iter(saved_records::<LocalUser>(saved)) {
@@ -90,11 +65,7 @@ impl Configurer<'_> {
                 *reset.entry(reason).or_default() += 1;
                 user.secret = None;
             }
-            if is_level_2 || user.secret.is_some() {
-                self.add_record(name, user).await?;
-            } else {
-                self.job.warn(format!("user {name:?} was not restored: without a password, it needs format level 2"));
-            }
+            self.add_record(name, user).await?;
         }
         for (reason, count) in reset {
             self.job.warn(format!("SMB passwords were not restored ({count}): {reason}; see `holdfast user passwd`"));

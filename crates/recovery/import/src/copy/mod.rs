@@ -22,7 +22,6 @@ use types::{
 };
 
 use self::fetch::{Payload, Wanted, read_options};
-pub use self::session::CODED_IMPORT_LEVEL;
 use self::session::{NewBlock, Publisher};
 use crate::job::{Job, PathFailure, Report, Scope};
 use crate::plan::{Data, Item, UNIT_BYTES, UNIT_ROWS};

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use block::Encoded;
+use cluster::ClusterError;
 use cluster::data::{Put, StoredBlock};
 use cluster::rules::Targets;
-use cluster::{ClusterError, format_level};
 use futures::future::try_join_all;
-use namespace::{StoreError, View};
 use parking_lot::Mutex;
 use placement::PlacementKey;
 use types::{
@@ -29,8 +28,6 @@ const PUT_BYTES: usize = 4 << 20;
 /// A proposal is closed at this many operations or bytes, well within the limits of a log entry.
 const PROPOSAL_STEPS: usize = 1024;
 const PROPOSAL_BYTES: usize = 2 << 20;
-/// The format level that [`Import::coded`] needs.
-pub const CODED_IMPORT_LEVEL: u32 = 2;
 /// Coded blocks have a range of sequence numbers of their own, because aligning them among the others would leave gaps, of
 /// which a session may have only so many.
 const FIRST_CODED_SEQUENCE: u64 = 1 << 48;
@@ -131,11 +128,9 @@ impl<'a> Publisher<'a> {
             return Ok(Vec::new());
         }
         let owners = blocks.iter().map(|block| block.key.owner).collect();
-        let read =
-            move |view: View| Ok::<_, StoreError>((Targets::read(&view, owners)?, format_level::current(&view)?));
-        let (targets, level) = self.context.state.read_local(read).await?;
+        let targets = self.context.state.read_local(move |view| Targets::read(&view, owners)).await?;
         // The backup that is being recovered is the one that a single parity shard requires.
-        let may_code = level >= CODED_IMPORT_LEVEL && matches!(self.job.scope, Scope::Cluster { .. });
+        let may_code = matches!(self.job.scope, Scope::Cluster { .. });
         let requests = requests(blocks, &targets, may_code);
         let puts: Vec<_> = requests.iter().map(|request| self.put_anywhere(&targets, request)).collect();
         let mut extents: Vec<_> = try_join_all(puts).await?.into_iter().flatten().collect();

@@ -1,7 +1,6 @@
 //! The replicated value of a restore job, and its transitions as pure functions.
 
 mod convert;
-pub mod former;
 mod queue;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,7 +74,7 @@ pub struct Job {
     /// Of an overwrite: the result of the comparison.
     pub differences: Option<Differences>,
     pub undo: Option<Undo>,
-    /// Of a recovery that follows the repository. Needs format level 2.
+    /// Of a recovery that follows the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<Standby>,
 }
@@ -229,10 +228,9 @@ impl Source {
     }
 }
 
-/// Returns the jobs that have work left, including those that nodes of release 0.2.0 run. Blocks.
+/// Returns the jobs that have work left. Performs blocking I/O.
 pub fn running(view: &View) -> Result<Vec<Job>, StoreError> {
     let mut jobs = shared::open::<Job>(view)?;
-    jobs.extend(former::read(view)?.into_iter().filter_map(|former| former.job));
     jobs.retain(|job| !job.has_ended());
     Ok(jobs)
 }

@@ -1,7 +1,6 @@
 //! Changes the role of the cluster on behalf of an administrator.
 
 use backup::sites::site_credentials;
-use cluster::accounts::require_level_2;
 use control::By;
 use control::secrets::SharedSecret;
 use namespace::{Failure, StoreError, View};
@@ -50,7 +49,6 @@ pub async fn admit(
     let view = context.view().await?;
     let unsent = format!("before-follow-{}", policy::schedule::utc(Timestamp { nanoseconds: 0, ..view.state_time() }));
     runtime::blocking(move || {
-        require_level_2(&view, "a standby")?;
         let Some(site) = view.sites()?.into_iter().find(|site| site.repository == id) else {
             return prepare::check_empty(&view, "only a new cluster or the former primary can follow")
                 .map(|()| standby);
@@ -299,8 +297,6 @@ impl ImportContext {
     /// # Errors
     /// The cluster has no policy, is not the primary, or is restoring files.
     pub async fn demote(&self, principal: Principal, next: ClusterRole) -> Result<(), ImportError> {
-        let view = self.view().await?;
-        runtime::blocking(move || require_level_2(&view, "a demotion")).await?;
         let read = |view: &View| {
             let role = view.record::<ClusterRole>(ClusterRole::NAME)?;
             Ok::<_, Failure>((role, view.records::<ImportLock>()?.len(), view.policies()?.len()))

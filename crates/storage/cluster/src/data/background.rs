@@ -110,7 +110,7 @@ impl BlockWriter {
         self.write_replica(&share.put, share.member, share.priority).await
     }
 
-    /// Fails only if a member that counts answers that the blocks do not fit. Release 0.2.0 rejects the question.
+    /// Fails only if a member that counts answers that the blocks do not fit.
     async fn ask_for_room(&self, put: &Put, member: &Replica, priority: WritePriority) -> Result<(), ClusterError> {
         if priority == WritePriority::Client || !member.state.counts_towards_quorum() {
             return Ok(());

@@ -16,7 +16,6 @@ use runtime::Clock;
 use tokio::time::Instant;
 use types::{LeaseOperation, Principal, Revision, SessionId};
 
-use super::has_level_2;
 use super::revoker::{INTERVAL, directory_recalls};
 use crate::{ClusterError, ReplicatedState};
 
@@ -113,7 +112,7 @@ impl ReplicatedState {
         }
         let is_due = self.peek(|view| -> Result<bool, StoreError> {
             let recorded = view.session(session)?.and_then(|session| session.address);
-            Ok(recorded.as_ref() != Some(&address) && has_level_2(&view)?)
+            Ok(recorded.as_ref() != Some(&address))
         })?;
         if is_due {
             self.propose_lease_operation(LeaseOperation::SetAddress { session, address }).await?;
@@ -166,9 +165,6 @@ fn oldest_recalls(view: &View) -> Result<Vec<(Party, Revision)>, StoreError> {
 }
 
 fn sessions_to_recall(view: &View, parties: &[Party]) -> Result<Vec<SessionState>, StoreError> {
-    if !has_level_2(view)? {
-        return Ok(Vec::new());
-    }
     view.find_sessions(|session| parties.contains(&Party::of(session)))
 }
 

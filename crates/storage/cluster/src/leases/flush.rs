@@ -9,7 +9,6 @@ use std::time::Duration;
 use namespace::{Failure, StoreError, View};
 use types::{LEASE_VALIDITY, LeaseOperation, Lin, Principal, Revision, SessionId};
 
-use super::has_level_2;
 use crate::{ClusterError, ReplicatedState};
 
 /// How long holders have to answer. A request that flushes twice must still end before its client stops waiting.
@@ -82,7 +81,7 @@ struct Audience {
     revision: Revision,
     /// Those with an exclusive lease anywhere.
     writers: BTreeSet<SessionId>,
-    /// The others, to which no flush request can be sent. Empty at format level 1.
+    /// The others, to which no flush request can be sent.
     readers: BTreeSet<SessionId>,
 }
 
@@ -99,7 +98,7 @@ impl Audience {
             page = view.leases(last, LEASE_PAGE)?;
         }
         let all_writers = view.writers_below(Lin::ROOT)?;
-        let readers = if has_level_2(view)? { &holders - &all_writers } else { BTreeSet::new() };
+        let readers = &holders - &all_writers;
         Ok(Self { revision: view.revision(), writers: &holders & &all_writers, readers })
     }
 }

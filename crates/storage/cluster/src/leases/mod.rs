@@ -17,8 +17,3 @@ pub(crate) use self::delays::Delays;
 pub use self::flush::{Holders, Updated};
 pub use self::revoker::Revoker;
 pub use self::watcher::RecallWatcher;
-
-/// Returns whether the cluster's format level allows the lease operations that level 2 has added.
-fn has_level_2(view: &namespace::View) -> Result<bool, namespace::StoreError> {
-    Ok(crate::format_level::current(view)? >= 2)
-}

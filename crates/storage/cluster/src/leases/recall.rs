@@ -7,7 +7,6 @@ use runtime::blocking;
 use tokio::time::Instant;
 use types::{LeaseConflict, LeaseOperation, Operation, OperationError, Outcome, Recall, Request, SessionId};
 
-use super::has_level_2;
 use crate::{ClusterError, ReplicatedState};
 
 /// How long one request waits for holders: until a silent one has been revoked, but less than a client waits for a response.
@@ -103,8 +102,7 @@ impl ReplicatedState {
             let waited_for = conflict.clone();
             let is_recalling = move |view: &View| Ok(view.is_recalling(&waited_for)?);
             if !self.watch_recalls(deadline, is_recalling, |is_recalling| !is_recalling).await? {
-                let is_prompt = self.clock.now() - started < PROMPT_ANSWER;
-                if is_prompt && self.peek(|view| has_level_2(&view))? {
+                if self.clock.now() - started < PROMPT_ANSWER {
                     self.propose_lease_operation(LeaseOperation::ShortenCooldowns(conflict.directories)).await?;
                 }
                 return Ok(());

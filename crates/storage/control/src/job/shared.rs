@@ -60,18 +60,12 @@ pub fn list<K: SharedJob>(view: &View) -> Result<Vec<Listed<K>>, StoreError> {
 }
 
 impl Jobs {
-    /// Starts a job, and atomically applies `also`. The caller chooses a `number` above those of the jobs that it has
+    /// Starts a job. The caller chooses a `number` above those of the jobs that it has
     /// [listed](list), so that no job which it has not seen can precede this one.
     ///
     /// # Errors
     /// `Conflict` if another job was started meanwhile, or too many are open.
-    pub async fn start_shared<K: SharedJob>(
-        &self,
-        by: By,
-        number: u64,
-        value: &K,
-        mut also: RecordUpdate,
-    ) -> Result<(), Failure> {
+    pub async fn start_shared<K: SharedJob>(&self, by: By, number: u64, value: &K) -> Result<(), Failure> {
         let held = value.held_records().writes;
         let job = Job {
             number,
@@ -80,8 +74,9 @@ impl Jobs {
             must_finish: value.must_finish(),
             ..self.new_job(value)
         };
-        also.writes.extend(held);
-        self.create(by, job, also, |_, other| other.is_of_current_request()).await.map(drop)
+        self.create(by, job, RecordUpdate { writes: held, audit: None }, |_, other| other.is_of_current_request())
+            .await
+            .map(drop)
     }
 
     /// Changes the value of an open job atomically. `change` runs again after a concurrent update. Returns the new value

@@ -348,7 +348,7 @@ async fn shared_job_runs_on_every_node_and_holds_its_records_until_it_ends() {
         fixture.cluster.view().records::<ImportLock>().unwrap().into_iter().map(|lock| lock.name).collect()
     };
     let value = Shared(Manual("first".to_owned()));
-    let start = |number| jobs.start_shared(By::NODE, number, &value, RecordUpdate::default());
+    let start = |number| jobs.start_shared(By::NODE, number, &value);
     let name = |number| JobName { kind: Shared::NAME.to_owned(), number };
     let rename = |job: &mut Shared| job.0 = Manual("second".to_owned());
     start(1).await.unwrap();

@@ -1,4 +1,4 @@
-//! Accounts and groups: their IDs, their memberships, and what format level 1 allows.
+//! Accounts and groups: their IDs, their memberships, and the users that release 0.2.0 has left.
 
 use client::{Client, ClientError};
 use namespace::{Family, damage};
@@ -114,16 +114,8 @@ async fn check_roles(client: &Client) {
     let role = || client.get_user(v1::GetUserRequest { name: "vera".to_owned() });
     assert_eq!(role().await.unwrap().expires, None, "she has no certificate");
 
-    client.delete_smb_user(v1::DeleteSmbUserRequest { name: "vera".to_owned() }).await.unwrap();
-    let vera = client.get_account(named("vera")).await.unwrap();
-    assert_eq!((vera.uid, vera.role(), vera.has_password), (None, UserRole::Viewer, true));
     client.delete_account(named("vera")).await.unwrap();
     assert!(role().await.unwrap().revoked);
-
-    // The first admin has this name.
-    client.create_account(user("test", &[])).await.unwrap();
-    client.delete_smb_user(v1::DeleteSmbUserRequest { name: "test".to_owned() }).await.unwrap();
-    assert!(!client.get_account(named("test")).await.unwrap().has_password, "a namesake's password grants no role");
 }
 
 async fn check_retries(daemons: &Daemons) {
@@ -183,7 +175,7 @@ fn user_of_the_domain_joins_and_leaves_local_groups() {
 }
 
 #[test]
-fn format_level_one_has_only_the_users_of_the_previous_release() {
+fn users_of_release_0_2_0_are_accounts_and_their_ids_are_not_reused() {
     simulate(async || {
         let mut daemons = Daemons::start(1);
         daemons.form().await;
@@ -191,7 +183,6 @@ fn format_level_one_has_only_the_users_of_the_previous_release() {
         put_records(
             &daemons,
             &[
-                ("format level\0cluster\0", r#"{"level":1}"#),
                 (
                     "SMB user\0old\0",
                     r#"{"run_as":{"uid":70003,"gid":100,"groups":[2000]},"is_admin":false,"secret":1}"#,
@@ -200,23 +191,11 @@ fn format_level_one_has_only_the_users_of_the_previous_release() {
             ],
         );
         daemons.spawn(0);
-        assert_eq!(daemons.ready(0).await.format_level, 1);
+        daemons.ready(0).await;
         let client = daemons.client(0).await;
 
         let old = client.get_account(named("old")).await.unwrap();
         assert_eq!((old.uid, groups_of(&old), old.has_password), (Some(70_003), vec!["users", "2000"], true));
         assert_eq!(client.create_account(user("ann", &[])).await.unwrap().uid, Some(70_005));
-        client.delete_account(named("ann")).await.unwrap();
-        assert_eq!(client.create_account(user("ann", &[])).await.unwrap().uid, Some(70_006));
-
-        let without_password = v1::CreateAccountRequest { password: None, ..user("bob", &[]) };
-        let refusals = [
-            code(client.create_account(without_password).await),
-            code(client.set_password(v1::SetPasswordRequest { name: "ann".to_owned(), password: None }).await),
-            code(client.update_account(change("ann", &["2000"], &[])).await),
-            code(client.create_group(group("finance")).await),
-            code(client.set_sign_in_policy(v1::SignInPolicy { requires_code: true }).await),
-        ];
-        assert!(refusals.iter().all(|code| *code == ErrorCode::FormatLevelNotRaised), "{refusals:?}");
     });
 }

@@ -3,7 +3,6 @@
 use std::pin::pin;
 
 use client::{ChangeResult, Client, Recalls, Session};
-use namespace::{Family, damage};
 use types::{
     Account, Change, Create, FileKind, Headroom, LeaseMode, Limits, Lin, LogPosition, Name, NewInode, Outcome, Recall,
     Rename, RenameMode, Timestamp,
@@ -376,27 +375,5 @@ fn client_gets_no_share_of_the_quota_of_a_user_that_it_cannot_act_as() {
                 "user {uid}"
             );
         }
-    });
-}
-
-#[test]
-fn format_level_one_has_no_exclusive_leases_and_no_allowances() {
-    simulate(async || {
-        let mut daemons = Daemons::start(1);
-        daemons.form().await;
-        daemons.terminate(0).await;
-        // Row version 1, the mask of all three fields, two revisions, and the length of the document.
-        let row = [&[1_u8, 0b111, 1, 1, 11][..], br#"{"level":1}"#.as_slice()].concat();
-        damage::put_row(&daemons.state_store(0), Family::Record, b"format level\0cluster\0", &row).unwrap();
-        daemons.spawn(0);
-        assert_eq!(daemons.ready(0).await.format_level, 1);
-
-        let session = daemons.client(0).await.open_session("holder").await.unwrap();
-        let mut holder = Holder { session, position: LogPosition::default() };
-        for (mode, granted) in [(LeaseMode::Exclusive, Vec::new()), (LeaseMode::Shared, vec![Lin::ROOT])] {
-            let acquire = Change::AcquireLeases { directories: vec![Lin::ROOT], mode };
-            assert_eq!(holder.log(vec![acquire]).await, [Ok(Outcome::Leases(granted))]);
-        }
-        assert!(holder.session.request_allowance(1, None).await.unwrap().grant.is_none());
     });
 }

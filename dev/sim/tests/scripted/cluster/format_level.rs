@@ -1,11 +1,11 @@
-//! Raising the format level, as far as one build can show it. `scripts/upgrade` uses two.
+//! The format levels that a node accepts. A raise needs two builds, so `scripts/upgrade` tests it.
 
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use namespace::{Family, damage};
-use sim::cluster::{Cluster, eventually, simulate, wait_for};
+use sim::cluster::{Cluster, eventually, simulate};
 use types::encoding::FORMAT_LEVEL;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -21,44 +21,26 @@ fn plant_level(node: &Path, level: u32) {
 }
 
 #[test]
-fn level_is_raised_only_with_every_node_and_excludes_older_releases() {
+fn node_runs_only_at_the_levels_that_it_supports() {
     simulate(|| {
         let mut cluster = Cluster::formed(3).unwrap();
         let cli = cluster.cli(1);
         assert_eq!(cli.json("cluster upgrade")["format_level"], FORMAT_LEVEL);
-        cli.fails(&format!("cluster upgrade --to {}", FORMAT_LEVEL + 1), "node n2 supports only level");
-
-        // Every node must have applied the same declarations before the record is replaced.
+        // Every node must have applied the declarations, which would otherwise replace the planted record.
         (1..=3).for_each(|node| drop(cluster.cli(node).ok("user list")));
-        for node in 1..=3 {
-            cluster.node(node).terminate(DEADLINE).unwrap();
-            plant_level(cluster.node(node).dir(), FORMAT_LEVEL - 1);
-        }
-        (1..=2).for_each(|node| cluster.node(node).start().unwrap());
-        cli.ok("cluster status --wait");
-        let raise = format!("cluster upgrade --to {FORMAT_LEVEL}");
-        cli.fails(&raise, "node n3 is offline");
-        let is_offered = || cli.run_json("status").text().contains("upgrade_unfinished");
-        assert!(!is_offered());
-        for line in ["audit --files", "audit --files --set-size 0", "user block 1000", "user unblock 1000"] {
-            cli.fails(line, "format level 2");
-        }
-
-        cluster.node(3).start().unwrap();
-        wait_for("status to offer the raise", DEADLINE, || if is_offered() { Ok(()) } else { Err("no alert") })
-            .unwrap();
-        // A node declares its level just after it has started.
-        wait_for("the raise", DEADLINE, || cli.try_ok(&raise)).unwrap();
-        assert!(!is_offered());
-        assert_eq!(cli.json(&raise)["former_level"], FORMAT_LEVEL);
-        assert_eq!(cli.rows("audit").iter().filter(|row| row["action"] == "cluster.upgrade").count(), 1);
+        cli.fails(&format!("cluster upgrade --to {}", FORMAT_LEVEL + 1), "node n2 supports only level");
         cli.fails(&format!("cluster upgrade --to {}", FORMAT_LEVEL - 1), "cannot be lowered");
+        assert_eq!(cli.json(&format!("cluster upgrade --to {FORMAT_LEVEL}"))["former_level"], FORMAT_LEVEL);
 
-        cluster.node(3).terminate(DEADLINE).unwrap();
-        plant_level(cluster.node(3).dir(), FORMAT_LEVEL + 1);
-        cluster.node(3).launch().unwrap();
-        eventually("the node to exit", || !cluster.node(3).is_running());
-        let failure = cluster.node(3).failure().unwrap();
-        assert!(failure.message.contains("upgrade Holdfast on this node"), "{failure}");
+        for (node, level, advice) in
+            [(2, FORMAT_LEVEL + 1, "upgrade Holdfast on this node"), (3, 1, "run release 0.3.0 on every node")]
+        {
+            cluster.node(node).terminate(DEADLINE).unwrap();
+            plant_level(cluster.node(node).dir(), level);
+            cluster.node(node).launch().unwrap();
+            eventually("the node to exit", || !cluster.node(node).is_running());
+            let failure = cluster.node(node).failure().unwrap();
+            assert!(failure.message.contains(advice), "{failure}");
+        }
     });
 }

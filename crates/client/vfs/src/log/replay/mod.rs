@@ -286,7 +286,7 @@ impl Replay {
 
     fn change_of(&self, step: &Outgoing) -> Option<ReplayedChange> {
         let Action::Send(expected) = self.facts.plan(&step.record) else { return None };
-        // Only handles remain then, and the cluster may be at a format level that has no preconditions.
+        // A replay that has given up sends only changes of handles, which need no precondition.
         let precondition = (!self.facts.is_hopeless).then_some(expected);
         let has_moved = step.record.is_append && !expected.is_unchanged;
         let change = if has_moved { into_append(step.change()?) } else { step.change()? };

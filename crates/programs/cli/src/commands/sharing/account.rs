@@ -4,9 +4,8 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
 use clap::Args;
-use client::{Client, ClientError, printable};
+use client::{Client, printable};
 use serde_json::{Value, json};
-use types::ErrorKind;
 use wire::v1;
 
 use crate::error::CliError;
@@ -110,23 +109,10 @@ impl Changes {
     }
 }
 
-/// Returns whether an admin's request may have reached a node of release 0.2.0, which denies the methods of accounts.
-pub fn is_unknown_method(error: &ClientError) -> bool {
-    matches!(error.kind(), ErrorKind::Denied | ErrorKind::Unsupported)
-}
-
 /// Sets or removes a password.
 pub async fn passwd(request: v1::SetPasswordRequest, client: &Client, output: &mut Output) -> Result<(), CliError> {
-    let v1::SetPasswordRequest { name, password } = request.clone();
-    let verb = if password.is_some() { "set" } else { "removed" };
-    let account = match client.set_password(request).await {
-        Err(error) if is_unknown_method(&error) => {
-            let has_password = password.is_some();
-            let user = client.set_console_password(v1::SetConsolePasswordRequest { name, password }).await?;
-            v1::UserAccount { name: user.name, role: user.role, has_password, ..Default::default() }
-        }
-        result => result?,
-    };
+    let verb = if request.password.is_some() { "set" } else { "removed" };
+    let account = client.set_password(request).await?;
     output.summary(format!("{verb} the password of user {}", account.name), &value(&account))
 }
 

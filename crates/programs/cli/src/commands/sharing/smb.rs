@@ -1,26 +1,19 @@
-//! `holdfast smb`: the Active Directory domain, and the former commands for local accounts.
+//! `holdfast smb`: the Active Directory domain.
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
-use client::Client;
+use clap::Subcommand;
 use serde_json::{Value, json};
 use wire::v1;
 
-use crate::accounts;
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::Output;
-use crate::ui::passphrase::{self, Prompt};
+use crate::ui::passphrase;
 
 /// SMB commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Manage the SMB part of local accounts; replaced by `holdfast user`
-    #[command(subcommand, hide = true)]
-    #[command(after_help = examples(&["holdfast smb user create ann"]))]
-    User(UserCommand),
     /// Join an Active Directory domain, so that its users can log in; SMB clients are disconnected
     ///
     /// Run it on a node that has Samba and winbind.
@@ -40,8 +33,9 @@ pub enum Command {
         /// Accept another domain than the last one; its users inherit the files of those with the same RIDs
         #[arg(long)]
         replace_domain: bool,
-        #[command(flatten)]
-        password: Password,
+        /// Read the password from the first line of this file, such as /dev/stdin [default: $HOLDFAST_SMB_PASSWORD, or a prompt]
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
     },
     /// Leave the Active Directory domain; SMB clients are disconnected
     #[command(after_help = examples(&["holdfast smb leave"]))]
@@ -54,68 +48,12 @@ pub enum Command {
     Refresh,
 }
 
-/// Commands for local accounts.
-#[derive(Debug, Subcommand)]
-pub enum UserCommand {
-    /// Create an account; it needs no Unix account on the nodes
-    #[command(after_help = examples(&[
-        "holdfast smb user create ann",
-        "holdfast smb user create bob --run-as 1001:100:2000 --password-file bob.txt",
-    ]))]
-    Create {
-        /// Login name
-        name: String,
-        /// Access files with these IDs [default: a new UID from 70000 on, and the group 100]
-        ///
-        /// Users and groups are names or IDs. A user alone gets the groups that it now has on this host.
-        #[arg(long, value_name = "USER[:GROUP[:GROUP,...]]")]
-        run_as: Option<String>,
-        /// Act as root in exports that have --no-root-squash
-        #[arg(long)]
-        admin: bool,
-        #[command(flatten)]
-        password: Password,
-    },
-    /// List accounts
-    #[command(after_help = examples(&["holdfast smb user list"]))]
-    List,
-    /// Set the password of an account, and close its connections
-    #[command(after_help = examples(&["holdfast smb user passwd ann"]))]
-    Passwd {
-        /// Login name
-        name: String,
-        #[command(flatten)]
-        password: Password,
-    },
-    /// Delete an account, and close its connections; its files are kept
-    #[command(after_help = examples(&["holdfast smb user delete ann"]))]
-    Delete {
-        /// Login name
-        name: String,
-    },
-}
-
-/// The `--password-file` option.
-#[derive(Debug, Args)]
-pub struct Password {
-    /// Read the password from the first line of this file, such as /dev/stdin [default: $HOLDFAST_SMB_PASSWORD, or a prompt]
-    #[arg(long, value_name = "FILE")]
-    password_file: Option<PathBuf>,
-}
-
-impl Password {
-    async fn read(&self, prompt: Prompt) -> Result<String, CliError> {
-        Ok(passphrase::read_smb_password(self.password_file.as_deref(), prompt).await?.to_string())
-    }
-}
-
 pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let output = &mut invocation.output;
     match command {
-        Command::User(command) => Box::pin(run_for_user(command, &client, output)).await,
-        Command::Join { realm, user, computer, server, replace_domain, password } => {
-            let password = password.read(Prompt::Once).await?;
+        Command::Join { realm, user, computer, server, replace_domain, password_file } => {
+            let password = passphrase::read_domain_password(password_file.as_deref()).await?.to_string();
             let server = server.unwrap_or_default();
             let request = v1::JoinDomainRequest { realm, computer, server, user, password, replace_domain };
             let domain = client.join_domain(request).await?;
@@ -141,44 +79,6 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             domain => output.record(&domain_value(&domain)),
         },
     }
-}
-
-async fn run_for_user(command: UserCommand, client: &Client, output: &mut Output) -> Result<(), CliError> {
-    match command {
-        UserCommand::Create { name, run_as, admin, password } => {
-            let run_as = super::user::resolve_run_as(client, run_as.as_deref()).await?;
-            let password = password.read(Prompt::Confirm).await?;
-            let user = client.create_smb_user(v1::CreateSmbUserRequest { name, password, run_as, admin }).await?;
-            super::user::prefetch_run_as(client, vec![&user.run_as]).await;
-            output.summary(format!("Created SMB user {}, who runs as {}.", user.name, ids(&user)), &value(&user))
-        }
-        UserCommand::List => {
-            let cells = |user: &v1::SmbUser| {
-                vec![user.name.clone(), ids(user), if user.admin { "yes" } else { "no" }.to_owned()]
-            };
-            let users = client.smb_users(v1::ListSmbUsersRequest {}).await?.users;
-            super::user::prefetch_run_as(client, users.iter().map(|user| &user.run_as).collect()).await;
-            let rows: Vec<_> = users.iter().map(|user| (cells(user), value(user))).collect();
-            output.table(&["NAME", "RUN AS", "ADMIN"], &rows)
-        }
-        UserCommand::Passwd { name, password } => {
-            let password = password.read(Prompt::Confirm).await?;
-            let user = client.set_smb_password(v1::SetSmbPasswordRequest { name, password }).await?;
-            output.summary(format!("Set the password of SMB user {}.", user.name), &value(&user))
-        }
-        UserCommand::Delete { name } => {
-            client.delete_smb_user(v1::DeleteSmbUserRequest { name: name.clone() }).await?;
-            output.summary(format!("Deleted SMB user {name}."), &json!({ "name": name }))
-        }
-    }
-}
-
-fn ids(user: &v1::SmbUser) -> String {
-    user.run_as.parse().map(|credentials| accounts::credential_names(&credentials)).unwrap_or_default()
-}
-
-fn value(user: &v1::SmbUser) -> Value {
-    json!({ "name": user.name, "run_as": user.run_as, "admin": user.admin })
 }
 
 fn domain_value(domain: &v1::SmbDomain) -> Value {

@@ -239,11 +239,7 @@ async fn list(client: &Client, output: &mut Output) -> Result<(), CliError> {
     for user in client.users().await? {
         rows.insert(user.name.clone(), Row { account: None, role: Some(user) });
     }
-    let accounts = match client.all_accounts("").await {
-        Err(error) if account::is_unknown_method(&error) => Vec::new(),
-        result => result?,
-    };
-    for account in accounts {
+    for account in client.all_accounts("").await? {
         let row = rows.entry(account.name.clone()).or_default();
         row.account = Some(account);
     }
@@ -253,9 +249,7 @@ async fn list(client: &Client, output: &mut Output) -> Result<(), CliError> {
 async fn show(name: String, client: &Client, output: &mut Output) -> Result<(), CliError> {
     let role = find_role(client, &name).await?;
     let account = match client.get_account(v1::AccountName { name }).await {
-        Err(error) if role.is_some() && (error.kind() == ErrorKind::NotFound || account::is_unknown_method(&error)) => {
-            None
-        }
+        Err(error) if role.is_some() && error.kind() == ErrorKind::NotFound => None,
         result => Some(result?),
     };
     print(vec![Row { account, role }], client, output).await
@@ -421,7 +415,7 @@ pub async fn resolve_run_as(client: &Client, text: Option<&str>) -> Result<Optio
 }
 
 /// Fetches the names for credentials in their text form.
-pub async fn prefetch_run_as(client: &Client, texts: Vec<&String>) {
+async fn prefetch_run_as(client: &Client, texts: Vec<&String>) {
     let (mut uids, mut gids) = (Vec::new(), Vec::new());
     for Credentials { uid, gid, groups } in texts.into_iter().filter_map(|text| text.parse::<Credentials>().ok()) {
         uids.push(uid);

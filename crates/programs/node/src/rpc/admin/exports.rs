@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use cluster::ClusterError;
-use cluster::accounts::{blocklist, require_level_2};
+use cluster::accounts::blocklist;
 use cluster::leases::{Holders, Updated};
 use namespace::View;
 use policy::{CHECKED, ExportPatch};
@@ -176,7 +176,6 @@ impl Creation {
     }
 
     fn read(view: &View, directory: &Directory, new: &Export, allow: &[v1::AclEntry]) -> Result<Self, ClusterError> {
-        check_format_level(view, new, !allow.is_empty())?;
         let allow = Edit::parse(directory, allow, &[])?.grants();
         let walk = (new.root == NO_ROOT).then(|| Walk::read(view, new.path.as_bytes())).transpose()?;
         if view.attributes(walk.as_ref().map_or(new.root, Walk::last))?.kind != FileKind::Directory {
@@ -241,7 +240,6 @@ impl Update {
         let changes_allow = update.allow != current.allow && (names_allow || !update.allow.is_empty());
         let Export { name, id, root, path, smb_address: former_address, .. } = stored.value;
         let export = Export { name, id, root, path, ..parse_settings(&update)? };
-        check_format_level(view, &export, changes_allow)?;
         let allow = changes_allow.then(|| Edit::parse(directory, &update.allow, &[])).transpose()?;
         Ok(Self { export, allow: allow.map(|edit| edit.grants()), former_address, modified })
     }
@@ -261,19 +259,6 @@ fn check_export_name(name: &str) -> Result<(), Failure> {
             invalid_setting(format!("{}. It may also have blanks, and end with `$`", failure.message))
         }),
     }
-}
-
-fn check_format_level(view: &View, export: &Export, changes_allow: bool) -> Result<(), ClusterError> {
-    let features = [
-        (export.name.contains([' ', '$']), "an export name with a blank or `$`"),
-        (export.smb_encrypt, "requiring SMB encryption"),
-        (export.smb_no_caching, "turning off SMB caching"),
-        (export.audit_reads, "auditing reads"),
-        (!export.blocked.is_empty(), "blocking an address"),
-        (export.block_suspects, "blocking suspects"),
-        (changes_allow, "choosing who may use an export"),
-    ];
-    features.into_iter().filter(|(is_used, _)| *is_used).try_for_each(|(_, feature)| require_level_2(view, feature))
 }
 
 /// Returns the credentials of a pinned client with its account's groups, by which it predicts the cluster's checks.

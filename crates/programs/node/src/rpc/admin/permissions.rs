@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cluster::ClusterError;
-use cluster::accounts::require_level_2;
 use namespace::View;
 use tonic::{Request, Response};
 use types::Export;
@@ -70,7 +69,6 @@ struct Plan {
 
 impl Plan {
     fn read(member: &Member, view: &View, request: &v1::SetAclRequest) -> Result<Self, ClusterError> {
-        require_level_2(view, "changing permissions")?;
         let directory = member.state.directory(view)?;
         let edit = Edit::parse(&directory, &request.set, &request.remove)?;
         if edit.is_empty() {

@@ -21,7 +21,6 @@ use wire::v1::create_user_request::End;
 use wire::v1::users_server::Users;
 use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, v1};
 
-use super::accounts::{Editor, Scope};
 use crate::NodeError;
 use crate::daemon::{Invitation, Member};
 use crate::passwords;
@@ -155,14 +154,6 @@ impl Users for AdminService {
             ));
         }
         Ok(Response::new(response))
-    }
-
-    async fn set_console_password(&self, request: Request<v1::SetConsolePasswordRequest>) -> RpcResult<v1::User> {
-        let member = self.daemon.member()?;
-        let editor = Editor::new(&self.daemon, &request)?;
-        let v1::SetConsolePasswordRequest { name, password } = request.into_inner();
-        Box::pin(editor.set_password(&name, password, Scope::Role)).await?;
-        Ok(Response::new(with_etag(member.state.read(move |view| existing::<User>(&view, &name)).await?)))
     }
 
     async fn change_console_password(

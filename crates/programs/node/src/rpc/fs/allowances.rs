@@ -1,22 +1,17 @@
 //! The node's part in allowances: granting them, and exempting the changes that they cover from the node's checks
 //! (docs/protocols/access.md#allowances).
 
-use cluster::{ClusterError, format_level};
+use cluster::ClusterError;
 use namespace::{Coverage, Need, View};
 use types::{
-    ALLOWANCE_FORMAT_LEVEL, Account, AllowanceRequest, Change, Credentials, ExportTerms, FileKind, FileOwner, Headroom,
-    LeaseMode, Lin, Operation, Place, Reservation, SessionId,
+    Account, AllowanceRequest, Change, Credentials, ExportTerms, FileKind, FileOwner, Headroom, LeaseMode, Lin,
+    Operation, Place, Reservation, SessionId,
 };
 use wire::v1;
 
 use super::admission::{Admission, check, check_cached, denied};
 use super::namespace::{check_space, client_changes};
 use crate::daemon::Member;
-
-/// Returns whether the cluster's format level permits allowances. A stale answer errs on the safe side.
-pub fn are_enabled(member: &Member) -> Result<bool, ClusterError> {
-    Ok(member.state.peek(|view| format_level::current(&view))? >= ALLOWANCE_FORMAT_LEVEL)
-}
 
 /// Answers a request for an allowance for an owner at `lin`.
 pub async fn grant(

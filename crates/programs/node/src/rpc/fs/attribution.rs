@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use auth::Caller;
 use bytes::Bytes;
-use cluster::{ClusterError, format_level};
+use cluster::ClusterError;
 use types::{
     Actor, Author, Change, ErrorKind, FileAccess, FileAuditor, Lin, Name, OperationError, Origin, Outcome, Principal,
     Protocol, Request,
@@ -139,11 +139,8 @@ fn entry_of(change: &Change) -> Option<Entry> {
     Some(Entry { parent, name: name.clone() })
 }
 
-/// Names the author of the changes that modify or open files. Format level 1 cannot store it.
-pub fn set_authors(member: &Member, attribution: &Attribution, requests: &mut [Request]) -> Result<(), ClusterError> {
-    if member.state.peek(|view| format_level::current(&view))? < 2 {
-        return Ok(());
-    }
+/// Names the author of the changes that modify or open files.
+pub fn set_authors(member: &Member, attribution: &Attribution, requests: &mut [Request]) {
     let Actor { principal, origin } = &attribution.actor;
     let node = member.node();
     let principal = principal.clone().unwrap_or(Principal::Node(node));
@@ -152,7 +149,6 @@ pub fn set_authors(member: &Member, attribution: &Attribution, requests: &mut [R
     for request in requests.iter_mut().filter(|request| request.operation.change().is_some_and(needs_author)) {
         request.author = Some(author.clone());
     }
-    Ok(())
 }
 
 /// Returns whether a change alters the names, data or attributes of files.

@@ -66,8 +66,8 @@ impl Leases for LeasesService {
         admit(member, &request).await?.check_session(member, session).await?;
         let v1::ResetLeasesRequest { epoch, previous_session, .. } = request.into_inner();
         let reset = match previous_session.map(SessionId) {
-            Some(previous) if can_replay(member).await? => LeaseOperation::Resume { session, previous, epoch },
-            _ => LeaseOperation::Reset { session, epoch },
+            Some(previous) => LeaseOperation::Resume { session, previous, epoch },
+            None => LeaseOperation::Reset { session, epoch },
         };
         match member.state.propose(Operation::Lease(reset)).await? {
             Outcome::LeaseEpoch(epoch) => Ok(Response::new(v1::ResetLeasesResponse { epoch, applied: None })),
@@ -82,9 +82,7 @@ impl Leases for LeasesService {
         let member = self.daemon.member()?;
         let admission = admit(member, &request).await?;
         let v1::HeadroomRequest { lin, uid, gid, allowance } = request.into_inner();
-        if let Some(request) = allowance
-            && allowances::are_enabled(member)?
-        {
+        if let Some(request) = allowance {
             let grant = allowances::grant(member, admission, Lin(lin), FileOwner { uid, gid }, request);
             return Ok(Response::new(Box::pin(grant).await?));
         }
@@ -131,10 +129,6 @@ async fn admit_log(
     let session = SessionId(request.get_ref().session);
     let admission = admit_holder(member, &request, Some(session)).await?;
     let uses_allowances = request.get_ref().uses_allowances;
-    if request.get_ref().changes.iter().any(|timed| timed.precondition.is_some()) && !can_replay(member).await? {
-        let message = "replaying a change log needs format level 2: run `holdfast cluster upgrade`";
-        return Err(Failure::new(types::ErrorKind::InvalidRequest, wire::ErrorCode::InvalidMessage, message).into());
-    }
     let mut requests = logged_requests(request.into_inner(), admission.subject.as_ref())?;
     admission.check_session(member, session).await?;
     if admission.has_former_terms {
@@ -170,11 +164,6 @@ fn split_by_requester(request: Request<v1::ApplyLogRequest>) -> Result<Vec<Reque
         rest.index = rest.index.saturating_add(requester.count.into());
     }
     Ok(parts)
-}
-
-/// Returns whether all nodes can apply the replay of a change log.
-async fn can_replay(member: &Member) -> Result<bool, ClusterError> {
-    member.state.read(|view: View| Ok::<_, ClusterError>(cluster::format_level::current(&view)? >= 2)).await
 }
 
 fn precondition(v1::ReplayPrecondition { source, replaced, unchanged }: v1::ReplayPrecondition) -> Precondition {

@@ -369,8 +369,7 @@ fn keyed_requests(
 }
 
 /// Makes the checks that precede the proposal of a session's changes: refuses those of a blocked user, names their author, corrects
-/// what an untrusted caller claims about blocks, withholds exclusive leases from a cluster without allowances, and refuses
-/// growth beyond them while metadata space is low.
+/// what an untrusted caller claims about blocks, and refuses growth beyond the allowances while metadata space is low.
 pub async fn check_changes(
     member: &Member,
     admission: &Admission,
@@ -381,7 +380,7 @@ pub async fn check_changes(
         client_changes(requests).try_for_each(|change| check_names(change))?;
         check_unblocked(member, admission, requests).await?;
     }
-    attribution::set_authors(member, &admission.attribution, requests)?;
+    attribution::set_authors(member, &admission.attribution, requests);
     if admission.is_untrusted {
         let is_client = admission.client.is_some();
         let mut extents = Vec::new();
@@ -396,10 +395,6 @@ pub async fn check_changes(
         Box::pin(member.acknowledgements.verify(extents, &member.state, &member.reader)).await?;
     }
     check_lease_requests(member, admission, session, requests).await?;
-    let is_acquisition = |change: &mut Change| matches!(change, Change::AcquireLeases { .. });
-    if client_changes(requests).any(is_acquisition) && !allowances::are_enabled(member)? {
-        allowances::withhold_exclusive_leases(requests);
-    }
     let space = check_space(member, member.metadata_space.check(requests));
     let is_covered = space.is_err()
         && member.metadata_space.has_margin()

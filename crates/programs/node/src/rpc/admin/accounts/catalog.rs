@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::{ClusterError, ReplicatedState, format_level};
+use cluster::{ClusterError, ReplicatedState};
 use import::FirstId;
 use namespace::{StoreError, View};
 use types::{
@@ -25,7 +25,6 @@ pub enum Who {
 /// What changes and listings of accounts are based on.
 pub struct Catalog {
     pub now: Timestamp,
-    pub is_level_2: bool,
     pub directory: Arc<Directory>,
     pub blocklist: Blocklist,
     /// The condition under which `blocklist` is current. An automatic block changes no account.
@@ -46,7 +45,6 @@ impl Catalog {
         let blocklist = view.record::<Blocklist>(Blocklist::NAME)?;
         Ok(Self {
             now,
-            is_level_2: format_level::current(view)? >= 2,
             directory: state.directory(view)?,
             blocklist_version: Condition::as_read(blocklist.as_ref()),
             blocklist: blocklist.map(|stored| stored.value).unwrap_or_default(),

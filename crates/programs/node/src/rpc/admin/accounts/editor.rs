@@ -2,7 +2,6 @@
 
 use auth::Caller;
 use cluster::ClusterError;
-use cluster::accounts::require_level_2;
 use cluster::leases::{Holders, Updated};
 use cluster::membership::close_sessions_without_owner;
 use control::{By, State, StateError};
@@ -13,7 +12,6 @@ use types::{
 };
 use wire::{Failure, RequestId, v1};
 
-use super::Scope;
 use super::blocking::is_admin_mount;
 use super::catalog::{Catalog, Who};
 use crate::daemon::{Daemon, Member};
@@ -49,20 +47,17 @@ impl<'a> Editor<'a> {
     }
 
     /// Creates an identity, and perhaps a role. The password never applies to a role that already exists.
-    pub async fn create(&self, request: v1::CreateAccountRequest, scope: Scope) -> Result<(), ClusterError> {
+    pub async fn create(&self, request: v1::CreateAccountRequest) -> Result<(), ClusterError> {
         let name = request.name.clone();
-        let result = Box::pin(self.try_create(request, scope)).await;
-        self.unless_repeated(result, &name, &[Action::CreateAccount, Action::CreateSmbUser]).await?;
+        let result = Box::pin(self.try_create(request)).await;
+        self.unless_repeated(result, &name, &[Action::CreateAccount]).await?;
         self.settle().await
     }
 
-    async fn try_create(&self, mut request: v1::CreateAccountRequest, scope: Scope) -> Result<(), ClusterError> {
+    async fn try_create(&self, mut request: v1::CreateAccountRequest) -> Result<(), ClusterError> {
         let password = request.password.take();
-        if password.is_none() || request.role != 0 {
-            self.require_level_2("creating an account with a role or without a password").await?;
-        }
         let catalog = self.read().await?;
-        catalog.creation(&request, None, scope)?;
+        catalog.creation(&request, None)?;
         let role = self.new_role(&request).await?;
         let user = role.as_ref().map(|role| &role.user);
         let new = match password {
@@ -70,7 +65,7 @@ impl<'a> Editor<'a> {
             None => NewPassword::default(),
         };
         self.commit(|catalog| {
-            let mut update = catalog.creation(&request, new.smb_secret, scope)?;
+            let mut update = catalog.creation(&request, new.smb_secret)?;
             update.writes.extend(role.iter().flat_map(|role| &role.update.writes).chain(&new.update.writes).cloned());
             Ok(update)
         })
@@ -78,10 +73,10 @@ impl<'a> Editor<'a> {
         let former = catalog.directory.uid(&request.name).and_then(|uid| catalog.directory.user_name(uid));
         warn_if_shadowed("user", &request.name, former.as_deref());
         let namesake = catalog.active_role(&request.name).filter(|user| user.role != UserRole::Client);
-        if let Some(User { name, role, .. }) = namesake.filter(|_| scope == Scope::Account) {
+        if let Some(User { name, role, .. }) = namesake {
             wire::warning::add(&format!(
                 "user {name} already had the role {role}, and keeps its console password until `holdfast user passwd`: if that \
-                 is another person, undo this with `holdfast smb user delete {name}`, and choose another name"
+                 is another person, delete both with `holdfast user delete {name}`, and create them again under different names"
             ));
         }
         Ok(())
@@ -102,7 +97,6 @@ impl<'a> Editor<'a> {
     }
 
     pub async fn update(&self, request: &v1::UpdateAccountRequest) -> Result<(), ClusterError> {
-        self.require_level_2("changing an account").await?;
         let catalog = self.read().await?;
         if let Who::Domain(uid) = catalog.find(&request.name)?
             && !request.reset_code
@@ -141,16 +135,15 @@ impl<'a> Editor<'a> {
         self.settle().await
     }
 
-    pub async fn delete(&self, name: &str, scope: Scope) -> Result<(), ClusterError> {
+    pub async fn delete(&self, name: &str) -> Result<(), ClusterError> {
         let catalog = self.read().await?;
         let name = catalog.local_name(name).unwrap_or_else(|_| name.to_owned());
         let clients = pinned_clients(&catalog, &name);
         self.flush(&clients).await?;
-        let result = self.commit(|catalog| catalog.deletion(&name, scope)).await;
-        self.unless_repeated(result, &name, &[Action::DeleteAccount, Action::DeleteSmbUser, Action::RevokeUser])
-            .await?;
+        let result = self.commit(|catalog| catalog.deletion(&name)).await;
+        self.unless_repeated(result, &name, &[Action::DeleteAccount]).await?;
         let is_derived = |user: &User| clients.contains(&user.name) || user.certified_by.contains(&name);
-        let others = catalog.roles.keys().filter(|other| **other != name && scope == Scope::Account);
+        let others = catalog.roles.keys().filter(|other| **other != name);
         let others: Vec<_> =
             others.filter(|other| catalog.active_role(other).is_some_and(is_derived)).cloned().collect();
         if !others.is_empty() {
@@ -159,7 +152,7 @@ impl<'a> Editor<'a> {
                 others.join(", ")
             ));
         }
-        let blocked = catalog.blocklist.find(None, Some(&name)).filter(|_| scope == Scope::Account);
+        let blocked = catalog.blocklist.find(None, Some(&name));
         if let Some(uid) = blocked.and_then(|user| user.uid) {
             wire::warning::add(&format!("the UID of {name} stays blocked until `holdfast user unblock {uid}`"));
         }
@@ -168,7 +161,6 @@ impl<'a> Editor<'a> {
 
     /// Blocks a user from accessing files, and ends the user's connections. Returns what the block does not prevent.
     pub async fn block(&self, name: &str) -> Result<Vec<String>, ClusterError> {
-        self.require_level_2("blocking a user").await?;
         self.commit(|catalog| catalog.blocking(name)).await?;
         // First, because these sessions can no longer answer the requests that follow.
         close_sessions_without_owner(&self.member.state, self.member.platform.wall()).await?;
@@ -182,7 +174,6 @@ impl<'a> Editor<'a> {
 
     /// Ends a block. Returns a warning if there was none.
     pub async fn unblock(&self, name: &str) -> Result<Vec<String>, ClusterError> {
-        self.require_level_2("blocking a user").await?;
         let before = self.read().await?;
         let was_blocked = before.without_block(name)? != before.blocklist;
         self.commit(|catalog| catalog.unblocking(name)).await?;
@@ -197,21 +188,16 @@ impl<'a> Editor<'a> {
     }
 
     /// Sets the password of an account, or with `None` removes it.
-    pub async fn set_password(&self, name: &str, password: Option<String>, scope: Scope) -> Result<(), ClusterError> {
+    pub async fn set_password(&self, name: &str, password: Option<String>) -> Result<(), ClusterError> {
         let catalog = self.read().await?;
-        let name = match scope {
-            Scope::Identity => catalog.identity(name)?.name.clone(),
-            Scope::Account if !catalog.roles.contains_key(name) => catalog.local_name(name)?,
-            Scope::Account | Scope::Role => name.to_owned(),
-        };
-        let has_identity = scope != Scope::Role && catalog.identities.contains_key(&name);
+        let name = if catalog.roles.contains_key(name) { name.to_owned() } else { catalog.local_name(name)? };
+        let has_identity = catalog.identities.contains_key(&name);
         let signs_in = catalog.active_role(&name).is_some_and(|user| user.role != UserRole::Client);
-        let has_role = !has_identity || (scope == Scope::Account && signs_in);
+        let has_role = !has_identity || signs_in;
         let action = match (has_identity, password.is_some()) {
             (false, true) => Action::SetConsolePassword,
             (false, false) => Action::RemoveConsolePassword,
-            (true, _) if catalog.audits_account(scope) => Action::SetAccountPassword,
-            (true, _) => Action::SetSmbPassword,
+            (true, _) => Action::SetAccountPassword,
         };
         let event = if has_identity && password.is_none() { format!("{name}: removed") } else { name.clone() };
         let new = match password {
@@ -238,9 +224,7 @@ impl<'a> Editor<'a> {
     }
 
     async fn removal(&self, name: &str, has_identity: bool) -> Result<NewPassword, ClusterError> {
-        if has_identity {
-            self.require_level_2("an account without a password").await?;
-        } else {
+        if !has_identity {
             let name = name.to_owned();
             self.member.state.read(move |view| existing::<User>(&view, &name)).await?;
         }
@@ -260,7 +244,6 @@ impl<'a> Editor<'a> {
     }
 
     pub async fn create_group(&self, request: &v1::CreateGroupRequest) -> Result<(), ClusterError> {
-        self.require_level_2("creating a group").await?;
         let directory = self.read().await?.directory;
         let result = self.commit(|catalog| catalog.group_creation(request)).await;
         self.unless_repeated(result, &request.name, &[Action::CreateGroup]).await?;
@@ -278,10 +261,6 @@ impl<'a> Editor<'a> {
     async fn read(&self) -> Result<Catalog, ClusterError> {
         let (state, now) = (self.member.state.clone(), self.member.platform.wall());
         self.member.state.read(move |view| Catalog::read(&state, &view, now)).await
-    }
-
-    async fn require_level_2(&self, feature: &'static str) -> Result<(), ClusterError> {
-        self.member.state.read(move |view| require_level_2(&view, feature)).await
     }
 
     /// Commits the writes of `plan`, which runs again if an account has changed meanwhile.

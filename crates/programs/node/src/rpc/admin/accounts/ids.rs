@@ -15,7 +15,7 @@ const FIRST_RESERVED_ID: u32 = 99_999_000;
 /// The RID of a larger one would overflow.
 const GID_MAX: u32 = 2_000_000_000;
 
-/// The lowest UID that has never been allocated. At format level 1, a deleted user leaves no other trace.
+/// The lowest UID that has never been allocated. A user that was deleted at format level 1 has left no other trace.
 #[derive(Serialize, Deserialize)]
 pub struct NextUid(u32);
 

@@ -19,7 +19,6 @@ mod listing;
 mod plan;
 
 use cluster::ClusterError;
-use cluster::accounts::require_level_2;
 use namespace::View;
 use tonic::{Request, Response};
 use types::{Action, Condition, RecordUpdate, SignInPolicy};
@@ -32,19 +31,6 @@ use crate::rpc::{AdminService, principal, too_many};
 
 /// The most items in each list of a `ResolveRequest`.
 const RESOLVED_MAX: usize = 1000;
-
-/// The part of an account that a request changes.
-///
-/// Release 0.2.0 kept SMB users apart from users with a role, so two people may have one name. Its RPCs keep their scope.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
-    /// Both parts.
-    Account,
-    /// The identity in the file system, and the password for SMB.
-    Identity,
-    /// The role, and the password for the console.
-    Role,
-}
 
 impl AdminService {
     /// Answers a query from a linearizable view.
@@ -68,7 +54,7 @@ impl Accounts for AdminService {
     async fn create_account(&self, request: Request<v1::CreateAccountRequest>) -> RpcResult<v1::UserAccount> {
         let editor = Editor::new(&self.daemon, &request)?;
         let name = request.get_ref().name.clone();
-        Box::pin(editor.create(request.into_inner(), Scope::Account)).await?;
+        Box::pin(editor.create(request.into_inner())).await?;
         self.describe_account(name).await
     }
 
@@ -91,14 +77,14 @@ impl Accounts for AdminService {
 
     async fn delete_account(&self, request: Request<v1::AccountName>) -> RpcResult<v1::AccountDeleted> {
         let editor = Editor::new(&self.daemon, &request)?;
-        Box::pin(editor.delete(&request.into_inner().name, Scope::Account)).await?;
+        Box::pin(editor.delete(&request.into_inner().name)).await?;
         Ok(Response::new(v1::AccountDeleted {}))
     }
 
     async fn set_password(&self, request: Request<v1::SetPasswordRequest>) -> RpcResult<v1::UserAccount> {
         let editor = Editor::new(&self.daemon, &request)?;
         let v1::SetPasswordRequest { name, password } = request.into_inner();
-        Box::pin(editor.set_password(&name, password, Scope::Account)).await?;
+        Box::pin(editor.set_password(&name, password)).await?;
         self.describe_account(name).await
     }
 
@@ -143,7 +129,6 @@ impl Accounts for AdminService {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
         let requires_code = request.into_inner().requires_code;
-        member.state.read(|view| require_level_2(&view, "requiring one-time codes")).await?;
         let event = if requires_code { "one-time codes are required" } else { "one-time codes are optional" };
         let update = RecordUpdate::default().put(SignInPolicy::NAME, &SignInPolicy { requires_code }, Condition::Any);
         member.state.propose_for(principal, update.audited(Action::SetSignInPolicy, event).into()).await?;

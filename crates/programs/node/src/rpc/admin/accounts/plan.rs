@@ -7,7 +7,6 @@ use types::{
 };
 use wire::{ErrorCode, Failure, v1};
 
-use super::Scope;
 use super::catalog::{Catalog, unknown};
 use super::ids::{Allocation, Wish};
 use crate::rpc::admin::users::revocation;
@@ -25,17 +24,11 @@ const GROUP_NAME_LENGTH_MAX: usize = 32;
 const QUOTED_MEMBERS_MAX: usize = 10;
 
 impl Catalog {
-    /// Returns whether a change is audited as one of an account. Release 0.2.0 cannot decode those actions.
-    pub fn audits_account(&self, scope: Scope) -> bool {
-        self.is_level_2 && scope == Scope::Account
-    }
-
     /// Plans the identity of a new account.
     pub fn creation(
         &self,
         request: &v1::CreateAccountRequest,
         secret: Option<u64>,
-        scope: Scope,
     ) -> Result<RecordUpdate, ClusterError> {
         let name = request.name.as_str();
         smb::check_user_name(name).map_err(invalid_setting)?;
@@ -55,9 +48,8 @@ impl Catalog {
         }
         let mut user = LocalUser { run_as: Credentials::new(id, primary), is_admin: request.file_admin, secret };
         self.join(&mut user, &request.groups)?;
-        let action = if self.audits_account(scope) { Action::CreateAccount } else { Action::CreateSmbUser };
         let role = if request.role == 0 { String::new() } else { format!(", role {}", request.role().name()) };
-        Ok(update.put(name, &user, Condition::Absent).audited(action, self.summary(name, &user) + &role))
+        Ok(update.put(name, &user, Condition::Absent).audited(Action::CreateAccount, self.summary(name, &user) + &role))
     }
 
     /// Plans a change of the memberships and rights of the local account `name`.
@@ -121,22 +113,15 @@ impl Catalog {
     }
 
     /// Plans the deletion of an account, and the revocation of its certificates.
-    pub fn deletion(&self, name: &str, scope: Scope) -> Result<RecordUpdate, ClusterError> {
-        let name = if scope == Scope::Identity { self.identity(name)?.name.clone() } else { self.local_name(name)? };
-        let role = self.role(&name).filter(|_| scope == Scope::Account);
-        let mut update = role.map(|user| revocation(user.clone()).0).unwrap_or_default();
+    pub fn deletion(&self, name: &str) -> Result<RecordUpdate, ClusterError> {
+        let name = self.local_name(name)?;
+        let mut update = self.role(&name).map(|user| revocation(user.clone()).0).unwrap_or_default();
         if let Some(identity) = self.identities.get(&name) {
+            let key = FormerId::user_key(identity.value.run_as.uid);
             update = update.delete::<LocalUser>(&name, Condition::Unchanged(identity.modified));
-            if self.is_level_2 {
-                let key = FormerId::user_key(identity.value.run_as.uid);
-                update = update.put(&key, &FormerId { name: name.clone() }, Condition::Any);
-            }
-            update = update.audited(Action::DeleteSmbUser, &name);
+            update = update.put(&key, &FormerId { name: name.clone() }, Condition::Any);
         }
-        if scope == Scope::Account {
-            update = self.free_blocked_name(update, &name);
-        }
-        Ok(if self.audits_account(scope) { update.audited(Action::DeleteAccount, name) } else { update })
+        Ok(self.free_blocked_name(update, &name).audited(Action::DeleteAccount, name))
     }
 
     pub fn group_creation(&self, request: &v1::CreateGroupRequest) -> Result<RecordUpdate, ClusterError> {

@@ -1,7 +1,7 @@
 //! Queries of the file audit.
 
 use cluster::ClusterError;
-use cluster::accounts::{actor_filter, require_level_2};
+use cluster::accounts::actor_filter;
 use cluster::leases::Holders;
 use namespace::{FileAuditStatus, FileEventPage, View};
 use types::{ActorFilter, Directory, FileAction, FileEventFilter, Revision, Timestamp, User};
@@ -55,7 +55,6 @@ fn read_filter(
     directory: &Directory,
     request: &v1::ListFileEventsRequest,
 ) -> Result<FileEventFilter, ClusterError> {
-    require_level_2(view, "the file audit")?;
     Ok(FileEventFilter {
         actor: actor(view, directory, request)?,
         path: Some(normalized(&request.path)?).filter(|path| !path.is_empty()),

@@ -168,7 +168,6 @@ impl Verification for AdminService {
         let principal = principal(&request)?;
         // No inode has the number 0.
         let after = Lin(Page::<u64>::new(0, &request.get_ref().page_token)?.after.unwrap_or_default());
-        member.state.read(|view| crate::scrub::require_level_2(&view, "fs damaged --accept-loss")).await?;
         let acceptor = LossAcceptor { state: &member.state, peers: &member.peers, volumes: &member.volumes, principal };
         let accepted = Box::pin(acceptor.accept(after)).await?;
         Ok(Response::new(v1::AcceptLossResponse {

@@ -3,6 +3,8 @@
 //! One record holds the level, and the level that each node has declared when it last joined or started. A declaration and
 //! a raise are conditional updates of that record, so one of them comes first: either the raise is refused, or the node is.
 
+mod floor;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use types::{Action, Condition, ErrorKind, Node, NodeId, Principal, Record, RecordUpdate, Stored};
 use wire::{AlertCode, ErrorCode, Failure, v1};
 
+pub use self::floor::{FLOOR, Unfinished, unfinished_upgrade};
 use crate::ReplicatedState;
 use crate::net::{Survey, node_id};
 
@@ -42,14 +45,6 @@ impl Default for Levels {
 /// Returns the cluster's format level. It only grows, so a stale view errs on the safe side.
 pub fn current(view: &View) -> Result<u32, StoreError> {
     Ok(view.cached_record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default().level)
-}
-
-/// Returns the members that have not declared that they support `level`. There is none once the cluster is at that level.
-pub fn members_below(view: &View, level: u32) -> Result<Vec<Node>, StoreError> {
-    let levels = view.cached_record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default();
-    let mut nodes = view.nodes()?;
-    nodes.retain(|node| levels.declared.get(&node.id).map_or(levels.level, |own| levels.level.max(*own)) < level);
-    Ok(nodes)
 }
 
 /// Checks that a release whose newest level is `supported` may be a member of a cluster at `level`.
@@ -84,7 +79,8 @@ pub async fn declare(state: &dyn State, node: NodeId, supported: u32) -> Result<
 
 /// Declares this node's level, and returns only with the reason for which the node must stop.
 ///
-/// The check at startup is not enough: the node may have been downgraded before it had applied a raise.
+/// The checks at startup are not enough: the node may have been downgraded before it had applied a raise, or may have
+/// had no state to judge.
 pub async fn enforce(state: ReplicatedState, supported: u32) -> Failure {
     let mut is_declared = false;
     loop {
@@ -94,7 +90,10 @@ pub async fn enforce(state: ReplicatedState, supported: u32) -> Failure {
             return refusal;
         }
         if !is_declared && state.consensus.status().leader.is_some() {
-            is_declared = declare(&state, state.node, supported).await.is_ok();
+            match declare(&state, state.node, supported).await {
+                Ok(level) if level < FLOOR => return Unfinished::Level.into(),
+                declared => is_declared = declared.is_ok(),
+            }
         }
         state.clock.sleep(INTERVAL).await;
     }
@@ -190,5 +189,18 @@ mod tests {
         levels.declared.insert(NodeId(2), 1);
         let downgraded = levels.check_raise(2, &[member(1), member(2)], &survey).unwrap_err();
         assert!(downgraded.message.contains("node n2"), "{downgraded}");
+    }
+
+    #[test]
+    fn raise_is_offered_and_accepted_only_while_every_node_is_online() {
+        let levels = Levels { level: 1, declared: BTreeMap::from([(NodeId(1), 2), (NodeId(2), 2)]) };
+        let offline = v1::NodeStatus { reachable: false, format_level: 0, ..upgraded(2) };
+        let refusal = levels.check_raise(2, &[member(1), member(2)], &[upgraded(1), offline.clone()]).unwrap_err();
+        assert!(refusal.message.contains("node n2 is offline"), "{refusal}");
+
+        let is_offered = |format_level, second| {
+            alert(&v1::ClusterStatus { format_level, nodes: vec![upgraded(1), second], ..Default::default() }).is_some()
+        };
+        assert!(is_offered(1, upgraded(2)) && !is_offered(1, offline) && !is_offered(2, upgraded(2)));
     }
 }
