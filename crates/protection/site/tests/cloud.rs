@@ -116,6 +116,32 @@ async fn s3_requests_survive_each_transient_fault() {
 }
 
 #[tokio::test]
+async fn only_the_stores_own_error_code_means_that_an_object_is_missing() {
+    let store = ObjectStore::gcs();
+    let proxy = FaultProxy::start(&store.endpoint);
+    let site = connect(&store, &proxy.endpoint(), |_| ());
+    site.put_new("objects/a", Bytes::from_static(b"content")).await.unwrap();
+    let answer_with_a_proxys_page = |mut times: u32| {
+        proxy.set(move |_| {
+            let Some(left) = times.checked_sub(1) else { return Action::Forward };
+            times = left;
+            Action::Reply(Response::new(404, "404 page not found"))
+        });
+    };
+    answer_with_a_proxys_page(2);
+    assert_eq!(site.get_range("objects/a", 0..3).await.unwrap(), "con");
+    answer_with_a_proxys_page(2);
+    assert_eq!(site.size("objects/a").await.unwrap(), 7);
+    answer_with_a_proxys_page(u32::MAX);
+    let error = site.get("objects/a").await.unwrap_err();
+    assert!(error.kind() == ErrorKind::Unavailable && error.to_string().contains("--endpoint"), "{error}");
+
+    answer_with_a_proxys_page(0);
+    assert_eq!(site.get("objects/b").await.unwrap_err().kind(), ErrorKind::NotFound);
+    assert_eq!(site.size("objects/b").await.unwrap_err().kind(), ErrorKind::NotFound);
+}
+
+#[tokio::test]
 async fn permanent_errors_say_what_to_fix_and_are_not_retried() {
     let store = ObjectStore::gcs();
     let proxy = FaultProxy::start(&store.endpoint);

@@ -2,7 +2,7 @@
 //! (docs/protocols/protection-backups.md#independent-copies).
 //!
 //! Reads are sorted by object and offset, and merged. Every block is verified against its digest. Damage affects only
-//! the blocks concerned; any other error ends the read.
+//! the blocks concerned, and counts only if a second read finds it too. Any other error ends the read.
 
 mod fallback;
 mod ranges;
@@ -182,7 +182,22 @@ impl BlockReader {
         Ok(())
     }
 
+    /// Reads blocks from one repository, and then once more those that seemed damaged or missing. A store or a proxy can
+    /// answer wrongly once, and callers give up the files whose blocks are lost.
     async fn read_from<E: Send + 'static>(
+        &self,
+        backup: Backup,
+        mut wanted: Vec<Wanted>,
+        read: &Arc<Read<E>>,
+        is_fallback: bool,
+    ) -> Result<(), Abort<E>> {
+        Box::pin(self.read_once(backup.clone(), wanted.clone(), read, is_fallback)).await?;
+        let damaged = read.take_damaged();
+        wanted.retain(|(index, _)| damaged.contains(index));
+        Box::pin(self.read_once(backup, wanted, read, is_fallback)).await
+    }
+
+    async fn read_once<E: Send + 'static>(
         &self,
         backup: Backup,
         wanted: Vec<Wanted>,
@@ -302,6 +317,18 @@ impl<E> Read<E> {
         }
         self.outcome.lock().lost.push((error, blocks.into_iter().map(|(index, _)| *index).collect()));
         Ok(())
+    }
+
+    /// Forgets the losses that are due to damage, and returns the indices of their blocks that are still pending.
+    fn take_damaged(&self) -> BTreeSet<usize> {
+        let damaged: Vec<_> = self.outcome.lock().lost.extract_if(.., |(error, _)| error.is_damage()).collect();
+        // A fallback may have supplied what an earlier one had lost.
+        let pending = self.pending.lock();
+        damaged
+            .into_iter()
+            .flat_map(|(_, indices)| indices)
+            .filter(|index| pending.get(*index) == Some(&true))
+            .collect()
     }
 
     fn remaining(&self, blocks: &[BlockRow]) -> Vec<Wanted> {

@@ -20,6 +20,7 @@ mod merging;
 mod model;
 mod rebuild;
 mod requests;
+mod rereads;
 mod round_trip;
 mod size;
 mod sweep;

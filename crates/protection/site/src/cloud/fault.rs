@@ -16,7 +16,10 @@ pub enum Class {
     /// The credentials have expired, or none could be obtained.
     NoToken,
     NoBucket,
+    /// The store says, with an error code of its own, that the object does not exist.
     NoObject,
+    /// A 404 without an error code. It may come from a proxy, so it proves nothing about the object.
+    BareNotFound,
     Exists,
     OutOfRange,
     /// The response has this many bytes, which exceeds the read limit.
@@ -44,9 +47,10 @@ impl Fault {
     pub fn from_response(status: StatusCode, headers: &HeaderMap, body: &str) -> Self {
         let header = |name| headers.get(name)?.to_str().ok();
         let element = |name| body.split_once(&format!("<{name}>"))?.1.split(['<', '\n']).next();
-        let code = element("Code").or(header("x-ms-error-code")).or(status.canonical_reason()).unwrap_or_default();
+        let own_code = element("Code").or(header("x-ms-error-code"));
+        let code = own_code.or(status.canonical_reason()).unwrap_or_default();
         let detail = element("Message").unwrap_or_default().trim_end_matches('.');
-        let (class, advice) = classify(status.as_u16(), code, detail);
+        let (class, advice) = classify(status.as_u16(), own_code.unwrap_or_default(), detail);
         let mut message = format!("HTTP {} {code}", status.as_u16());
         if let Some(detail) =
             quick_xml::escape::unescape(detail).ok().filter(|detail| (1..1000).contains(&detail.len()))
@@ -64,12 +68,14 @@ impl Fault {
 
 const CHECK_REGION: &str = "check --region and --endpoint";
 
+/// Returns the class of an error response, and advice. `code` is the store's own error code, or empty without one.
 fn classify(status: u16, code: &str, detail: &str) -> (Class, &'static str) {
     let mentions = |word| format!("{code} {detail}").to_lowercase().contains(word);
     match (status, code) {
         (_, "NoSuchBucket" | "ContainerNotFound") => (Class::NoBucket, "create the bucket, or correct its name"),
         (_, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated") => (Class::Archived, ""),
         (304 | 412, _) | (_, "BlobAlreadyExists" | "UnauthorizedBlobOverwrite") => (Class::Exists, ""),
+        (404, "") => (Class::BareNotFound, "no object store seems to have answered: check --endpoint and any proxy"),
         (404, _) => (Class::NoObject, "check the bucket and --endpoint"),
         (416, _) => (Class::OutOfRange, ""),
         (_, "ExpiredToken" | "TokenRefreshRequired") => (Class::NoToken, "renew the credentials"),

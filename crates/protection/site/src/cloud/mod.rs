@@ -119,7 +119,7 @@ impl Cloud {
             Class::Archived => return SiteError::Archived { site, name },
             Class::TooLong(length) => return SiteError::TooLong { site, name, length },
             Class::NoObject | Class::NoBucket => ErrorKind::NotFound,
-            Class::Transient => ErrorKind::Unavailable,
+            Class::Transient | Class::BareNotFound => ErrorKind::Unavailable,
             Class::NoToken if self.authenticated.load(Ordering::Relaxed) => ErrorKind::Unavailable,
             Class::NoToken | Class::Denied | Class::Exists => ErrorKind::Denied,
             Class::OverQuota => ErrorKind::OverQuota,
@@ -218,8 +218,8 @@ impl Backend for Cloud {
     fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {
         Box::pin(self.on_object(Operation::Size, name, |client, path| async move {
             match client.store.head(&path).await.map_err(Fault::from) {
-                // A HEAD response has no body to say whether the token has expired or the object is archived.
-                Err(Fault { class: Class::Denied | Class::Misconfigured, .. }) => {
+                // A HEAD response has no body to say whether the token has expired, or the object is archived or missing.
+                Err(Fault { class: Class::Denied | Class::Misconfigured | Class::BareNotFound, .. }) => {
                     let first_byte = GetOptions::new().with_range(Some(0..1));
                     Ok(client.store.get_opts(&path, first_byte).await?.meta.size)
                 }

@@ -59,13 +59,17 @@ impl Inventory {
         Ok(self.lost_among(vec![row]).await?.is_empty())
     }
 
-    /// Reads an object, and returns its damage if it fails its CRCs or its hash.
+    /// Reads an object, and returns its damage if it fails its CRCs or its hash. It must fail twice, because a store or a
+    /// proxy can answer wrongly once.
     pub async fn read_object(&self, row: &ObjectRow) -> Result<Option<Damage>, RepoError> {
-        let read = async {
+        let read = || async {
             let reader = ObjectReader::open_sized(&self.shared.site, row.writer, self.shared.id, row.size, 0).await?;
             reader.check_hash(row.hash).await
         };
-        damage(row, Box::pin(read).await)
+        if damage(row, Box::pin(read()).await)?.is_none() {
+            return Ok(None);
+        }
+        damage(row, Box::pin(read()).await)
     }
 
     async fn lost_among(&self, rows: Vec<ObjectRow>) -> Result<Vec<(ObjectNumber, Damage)>, RepoError> {
