@@ -20,6 +20,8 @@ use crate::{ImportContext, ImportError, configure, space, standby};
 
 /// What to do about a recovery into a cluster that is not empty.
 pub const RECOVERY_ADVICE: &str = "recover into a new cluster, or use `holdfast restore --to-cluster`";
+/// The command that fetches a file which a recovery has left out. It names the backup, because later ones lack the file.
+pub const REFETCH_COMMAND: &str = "holdfast restore --kit KIT --backup NUMBER --path PATH --to-cluster PATH";
 /// The LINs that a promotion leaves to the former primary, which may go on creating files until it notices.
 const SKIPPED_LINS: u64 = 1 << 40;
 

@@ -15,6 +15,7 @@ use wire::{InvalidMessage, JobName, RequestId, v1};
 use crate::grant::{Access, Grant};
 use crate::job::{Job, Mode, Scope, Source, Stage};
 use crate::plan::components;
+use crate::prepare::REFETCH_COMMAND;
 use crate::standby::{self, Standby};
 use crate::{ImportContext, ImportError, parents, prepare};
 
@@ -127,8 +128,9 @@ impl ImportContext {
         {
             let name = JobName::restore(old.value.id);
             let message = format!(
-                "the cluster is not empty, because job {name} has already recovered it: see `holdfast job wait {name}`, and \
-                 add any other sites with `holdfast site adopt`"
+                "the cluster is not empty, because job {name} has already recovered it: see `holdfast job wait {name}`, \
+                 fetch any files that it left out with `{REFETCH_COMMAND}`, and add any other sites with \
+                 `holdfast site adopt`"
             );
             return Err(ImportError::rejected(ErrorKind::Conflict, message));
         }

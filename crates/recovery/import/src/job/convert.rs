@@ -8,6 +8,7 @@ use wire::v1::{self, JobState, RestorePhase, restore_job};
 use wire::{AlertCode, JobDetails as _, JobName};
 
 use super::{Counts, Job, Mode, Report, Scope, Source, Stage};
+use crate::prepare::REFETCH_COMMAND;
 use crate::standby::Standby;
 
 /// The failed paths that the problems of a job name.
@@ -74,7 +75,8 @@ pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(),
         listed.problems.splice(1..1, failures);
         if let Some(advice) = listed.problems.last_mut().filter(|_| details.incomplete) {
             *advice = format!(
-                "the recovery is incomplete: see `holdfast job show {name}`, then run `holdfast job dismiss {name}`"
+                "the recovery is incomplete: see `holdfast job show {name}`, fetch what has become readable with \
+                 `{REFETCH_COMMAND}`, then run `holdfast job dismiss {name}`"
             );
         }
     }

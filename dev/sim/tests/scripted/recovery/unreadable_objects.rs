@@ -27,3 +27,26 @@ fn status_reports_what_an_instant_recovery_cannot_recall() {
         assert!(!String::from_utf8_lossy(&new.run("status").stdout).contains("/d/lost"));
     });
 }
+
+#[test]
+fn advice_of_an_incomplete_recovery_fetches_the_missing_file() {
+    simulate(|| {
+        let (_cluster, old) =
+            start_old(&["fs mkdir /d", "fs put DIR/block /d/lost", "policy create p --site cloud /d", "backup run p"]);
+        let lost = contents(&old.dir().join("bucket/objects"));
+        old.all_ok(&["fs put DIR/passphrase /d/intact", "backup run p"]);
+        lost.keys().for_each(|object| fs::remove_file(object).unwrap());
+
+        let cluster = Cluster::formed(1).unwrap();
+        let new = cluster.cli(1).in_dir(old.dir());
+        new.exits(7, "cluster recover --kit DIR/kit");
+        lost.iter().for_each(|(object, bytes)| fs::write(object, bytes).unwrap());
+        let advice = "restore --kit KIT --backup NUMBER --path PATH --to-cluster PATH";
+        new.finds("status", advice);
+        new.fails("cluster recover --kit DIR/kit", advice);
+        // The newest backup then lacks the file.
+        new.ok("backup run p");
+        new.ok(&advice.replace("KIT", "DIR/kit").replace("NUMBER", "2").replace("PATH", "/d/lost"));
+        assert!(new.bytes("fs cat /d/lost") == fs::read(old.dir().join("block")).unwrap());
+    });
+}
