@@ -71,6 +71,7 @@ impl Alerts {
         let state = self.state.clone();
         let complete = move |view: View| {
             alerts.extend(of_repair_report(&repair_report));
+            alerts.extend(cluster::gc::revert_alert(&view)?);
             alerts.extend(backup::alerts(&view, now, &cache).map_err(Failure::from)?);
             alerts.extend(of_jobs(&view, now)?);
             alerts.extend(import::alerts(&view, now)?);

@@ -113,6 +113,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (GrantedKey::KIND, Recovery::Dropped),
     ("tiering status", Recovery::Dropped),
     ("unfenced site", Recovery::Dropped),
+    ("volume doubt", Recovery::Dropped),
     ("waiting conversion", Recovery::Dropped),
 ];
 

@@ -60,9 +60,10 @@ pub use store::{BlockStore, NewBlock, StoredBlock, Usage};
 pub use unchecked::{BlockRanges, Selection};
 
 /// Names and versions of the on-disk formats, for `--version`.
-pub const FORMATS: [(&str, u32); 7] = [
+pub const FORMATS: [(&str, u32); 8] = [
     ("volume", format::identity::VERSION as u32),
     ("volume owner", format::owner::VERSION as u32),
+    ("volume revision", format::revision::VERSION as u32),
     ("segment", format::segment::VERSION as u32),
     ("retired segments", format::retired::VERSION as u32),
     ("block record", format::record::VERSION as u32),

@@ -2,17 +2,18 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use runtime::{ByteBudget, Files, OnError, Seed, Tasks, blocking};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use types::{BlockId, BlockPart, Digest, PgId, VolumeId, WritePriority};
+use types::{BlockId, BlockPart, Digest, PgId, Revision, VolumeId, WritePriority};
 
 use crate::fault::FaultLatch;
 use crate::format::identity::{self, Expectation, HasSegments, identify};
 use crate::format::record::{RecordHeader, RecordKind};
+use crate::format::revision;
 use crate::format::segment::SEGMENT_HEADER_LENGTH;
 use crate::index::Reconciled;
 use crate::metrics::VolumeMetrics;
@@ -110,6 +111,8 @@ struct Inner {
     unchecked: Arc<Mutex<BlockRanges>>,
     metrics: VolumeMetrics,
     recovery: Recovery,
+    /// The content of the revision file, or 0 without one.
+    revision: AtomicU64,
     fault: FaultLatch,
     /// Set once the identity file is gone. Never cleared: the open files may no longer be those in the directory.
     deleted: FaultLatch,
@@ -291,6 +294,18 @@ impl BlockStore {
         (self.inner.files.clone(), self.inner.options.dir.clone())
     }
 
+    pub(crate) fn recorded_revision(&self) -> Revision {
+        Revision(self.inner.revision.load(Ordering::Relaxed))
+    }
+
+    pub(crate) async fn record_revision(&self, revision: Revision) -> Result<(), BlockStoreError> {
+        let (files, dir) = self.files_and_dir();
+        let volume = self.volume();
+        blocking(move || revision::write(&files, &dir, volume, revision)).await?;
+        self.inner.revision.store(revision.0, Ordering::Relaxed);
+        Ok(())
+    }
+
     pub(crate) fn unchecked(&self) -> &Mutex<BlockRanges> {
         &self.inner.unchecked
     }
@@ -397,6 +412,7 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
     let reader = Reader { index, segments, suspects, completed_reads: Arc::default(), writer: writer.clone() };
     let reads = Arc::new(Semaphore::new(options.reads_max));
     let compactions = Arc::new(Semaphore::new(1));
+    let revision = AtomicU64::new(revision::read(&files, &options.dir, volume).map_or(0, |revision| revision.0));
     let inner = Inner {
         volume,
         options,
@@ -410,6 +426,7 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
         unchecked,
         metrics,
         recovery,
+        revision,
         fault,
         deleted: FaultLatch::default(),
     };

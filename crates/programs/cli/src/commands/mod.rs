@@ -74,7 +74,12 @@ pub enum Command {
         /// File or directory in the cluster
         path: Option<std::ffi::OsString>,
         /// End this alert instead, once you have dealt with it
-        #[arg(long, value_name = "ALERT", conflicts_with = "path", value_parser = ["ransomware_suspected", "changes_lost"])]
+        #[arg(
+            long,
+            value_name = "ALERT",
+            conflicts_with = "path",
+            value_parser = ["ransomware_suspected", "changes_lost", "metadata_reverted"]
+        )]
         dismiss: Option<String>,
     },
     /// Print a link that signs a browser in to the web console

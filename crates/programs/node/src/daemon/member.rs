@@ -46,6 +46,7 @@ pub struct Member {
     pub volumes: Arc<Volumes>,
     /// The subgroup of `background` that maintains each volume.
     pub volume_tasks: Mutex<BTreeMap<types::VolumeId, Tasks>>,
+    pub revert_guard: cluster::gc::RevertGuard,
     pub losses: cluster::repair::LossReporter,
     pub reader: BlockReader,
     pub writer: BlockWriter,
@@ -266,8 +267,8 @@ impl Member {
             self.state.read(|view| Ok::<_, ClusterError>((view.pools()?.len(), view.nodes()?.len()))).await?;
         if pools > 0 {
             let volumes = self.volumes.ids();
-            Box::pin(self.is_formed.get_or_try_init(|| skip_past_volumes(&self.state, &self.volumes, &volumes)))
-                .await?;
+            let skip = || skip_past_volumes(&self.state, &self.revert_guard, &self.volumes, &volumes);
+            Box::pin(self.is_formed.get_or_try_init(skip)).await?;
             return Ok(());
         }
         let expected = self.identity.bootstrap_expect;

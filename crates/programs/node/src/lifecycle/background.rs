@@ -7,7 +7,7 @@ use std::time::Duration;
 use backup::scheduler::Scheduler;
 use cluster::balance::{Backfiller, Balancer};
 use cluster::erasure::{Converter, ConverterContext};
-use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks};
+use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks, RevisionRecorder, UnlessReverted};
 use cluster::health::HealthMonitor;
 use cluster::leases::{DelayLimiter, RecallWatcher, Revoker};
 use cluster::maintenance::{BaseReleaser, Compactor, ConsistencyChecker, Housekeeper, Reopener, Scrubber};
@@ -140,6 +140,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     let blocks = &member.config.blocks;
     let metrics = &member.platform.metrics;
     let tick = tick_period(member.config.sessions.lease_seconds);
+    let guard = || member.revert_guard.clone();
     let locks = Arc::new(RemovalLocks::default());
 
     let passes = runner.tasks.reporter("gc orphan scan", runner.clock.clone());
@@ -147,9 +148,11 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
         OrphanCollector::new(state(), member.survey.clone(), volumes(), Arc::clone(&locks), tick, metrics, passes);
     runner.spawn("ticks", Ticker::new(state(), tick, orphans.quarantined()));
     runner.spawn("lock lease", LockLeaseMonitor::new(state()));
+    let orphans = UnlessReverted { guard: guard(), task: orphans };
     runner.spawn("gc orphans", HeldByReport { report: DataDir::repair_report(&member.config.data_dir), task: orphans });
     let deletions = runner.tasks.reporter("gc deletions", runner.clock.clone());
-    runner.spawn("gc freed", FreedCollector::new(state(), volumes(), deletions));
+    let freed = FreedCollector::new(state(), volumes(), deletions);
+    runner.spawn("gc freed", UnlessReverted { guard: guard(), task: freed });
 
     let repair = RepairContext {
         state: state(),
@@ -190,11 +193,13 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     let losses = &member.losses;
     let bytes_per_second = mebibytes(blocks.compaction_mib_per_second);
     let name = |task: &str| format!("{task} {volume}");
+    let guard = || member.revert_guard.clone();
+    runner.spawn(&name("revision"), RevisionRecorder { guard: guard(), volume });
     runner.spawn(&name("compact"), Compactor { volumes: volumes(), volume, bytes_per_second });
     runner.spawn(&name("damage"), DamageReporter::new(state(), volumes(), losses.clone(), volume));
     runner.spawn(
         &name("reconcile"),
-        Reconciler::new(state(), volumes(), losses.clone(), volume, member.identity.cluster),
+        Reconciler::new(state(), volumes(), losses.clone(), guard(), volume, member.identity.cluster),
     );
     runner.spawn(&name("reopen"), Reopener::new(volumes(), volume));
     runner.spawn(&name("scrub"), Scrubber::new(volumes(), volume, crate::scrub::pace(member), member.activity.clone()));

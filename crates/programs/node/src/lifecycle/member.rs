@@ -104,6 +104,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         secrets,
         writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone()),
         survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
+        revert_guard: cluster::gc::RevertGuard::new(state.clone(), Arc::clone(&volumes)),
         losses: cluster::repair::LossReporter::new(state.clone(), Arc::clone(&volumes)),
         acknowledgements: Acknowledgements::default(),
         uploads: Uploads::new(mebibytes(config.sessions.unpublished_mib)),

@@ -6,7 +6,7 @@
 //! 2. Transfer leadership, so that the other nodes need not wait for an election timeout.
 //! 3. Wait for the background tasks.
 //! 4. Close the listeners.
-//! 5. Stop Raft, which makes the applied state durable.
+//! 5. Record the applied revision on the volumes. Stop Raft, which makes the applied state durable.
 //! 6. Close the volumes.
 //! 7. Stop the metrics endpoint and all other tasks.
 //!
@@ -15,6 +15,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use runtime::Clock;
 use tokio::time::Instant;
 
@@ -34,6 +35,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(8);
 /// Only connections with aborted requests remain by then.
 const LISTENERS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Enough to write a small file to each volume, unless its disk hangs.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shuts the node down.
 ///
@@ -62,6 +65,7 @@ pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
         tracing::warn!(%stuck, "aborting open connections");
     }
     if let Some(member) = &member {
+        record_revision(member, &progress).await;
         progress.record(close(member, progress.remaining()).await);
     }
     progress.record(daemon.platform.tasks.close(progress.remaining()).await);
@@ -82,6 +86,14 @@ async fn flush_observations(daemon: &Daemon, member: &Member) {
     });
     if !matches!(daemon.platform.clock.timeout(AUDIT_TIMEOUT, flushing).await, Ok(Ok(()))) {
         tracing::info!("the latest denials and logins may be missing from the audit log");
+    }
+}
+
+/// Lets the next start notice a data directory that lacks even the last few seconds.
+async fn record_revision(member: &Member, progress: &Progress) {
+    let recording = join_all(member.volumes.ids().into_iter().map(|volume| member.revert_guard.record(volume)));
+    if progress.clock.timeout(progress.at_most(RECORD_TIMEOUT), recording).await.is_err() {
+        tracing::info!("timed out recording the revision on the volumes");
     }
 }
 

@@ -6,4 +6,5 @@ pub(crate) mod identity;
 pub(crate) mod owner;
 pub(crate) mod record;
 pub(crate) mod retired;
+pub(crate) mod revision;
 pub(crate) mod segment;

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use runtime::blocking;
-use types::{ClusterId, VolumeId};
+use types::{ClusterId, Revision, VolumeId};
 
 use super::open::abort;
 use super::{Opener, Volume, VolumeError, Volumes, WRITE_TIMEOUT, previous};
@@ -62,7 +62,9 @@ impl Opener {
         let id = store.volume();
         // From here on, the caller closes it after an error.
         claimed.volumes.add(Volume::new(id, dir.to_owned(), Ok(store.clone())));
-        match (content(store).await?, claim.cluster) {
+        match (content(store.clone()).await?, claim.cluster) {
+            // The revision may be another cluster's, and no block depends on it.
+            (Content::Nothing, _) if store.recorded_revision().0 > 0 => store.record_revision(Revision(0)).await?,
             (Content::Nothing, _) => {}
             (Content::Of(owner), Some(cluster)) if owner == cluster => claimed.has_blocks = true,
             (_, None) if claim.reuses_others => self.replace(dir, id, &claimed.volumes).await?,
@@ -179,6 +181,21 @@ mod tests {
         assert_eq!(claimed.volumes.ids(), [fixture.first, fixture.second]);
         assert!(claimed.has_blocks && claimed.unlabelled == [fixture.second]);
         claimed.volumes.close().await;
+    }
+
+    #[tokio::test]
+    async fn only_a_volume_with_blocks_keeps_its_revision_when_claimed() {
+        let fixture = Fixture::new(testkit::tasks()).await;
+        let ids = [fixture.first, fixture.second];
+        fixture.put(fixture.first, 1).await.unwrap();
+        for volume in ids {
+            fixture.volumes.record_revision(volume, Revision(7)).await.unwrap();
+        }
+        fixture.volumes.close().await;
+        let claim = Claim { cluster: Some(OURS), reuses_others: false };
+        let volumes = fixture.opener.claim(&fixture.dirs, claim).await.unwrap().volumes;
+        assert_eq!(ids.map(|volume| volumes.recorded_revision(volume).unwrap()), [Revision(7), Revision(0)]);
+        volumes.close().await;
     }
 
     #[tokio::test]

@@ -25,7 +25,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::RwLock;
-use types::{BlockId, BlockPart, VolumeId};
+use types::{BlockId, BlockPart, Revision, VolumeId};
 
 pub use self::capacity::Capacity;
 pub use self::claim::{Claim, Claimed};
@@ -332,6 +332,24 @@ impl Volumes {
     pub async fn save_scrub_progress(&self, volume: VolumeId, progress: ScrubProgress) -> Result<(), VolumeError> {
         let found = &self.volume(volume)?;
         self.with_read_timeout(found, found.store()?.save_scrub_progress(progress)).await
+    }
+
+    /// Returns the revision of the cluster's metadata that was last recorded on the volume, or 0 if none is readable.
+    /// Performs no I/O.
+    pub fn recorded_revision(&self, volume: VolumeId) -> Result<Revision, VolumeError> {
+        Ok(self.volume(volume)?.store()?.recorded_revision())
+    }
+
+    /// Durably records on a volume that the cluster's metadata has reached `revision`, unless it has that or a later one.
+    pub async fn record_revision(&self, volume: VolumeId, revision: Revision) -> Result<(), VolumeError> {
+        let found = &self.volume(volume)?;
+        let store = found.store()?;
+        if store.recorded_revision() >= revision {
+            return Ok(());
+        }
+        found.check_writable()?;
+        found.check_responsive()?;
+        self.with_timeout(WRITE_TIMEOUT, found, store.record_revision(revision)).await
     }
 
     fn volume(&self, volume: VolumeId) -> Result<Arc<Volume>, VolumeError> {

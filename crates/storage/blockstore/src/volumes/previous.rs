@@ -24,7 +24,7 @@ const DIRECTORY: &str = "previous";
 /// The name of a previous volume while it is being deleted.
 const DELETED: &str = "deleted";
 /// The files of a volume, without extensions.
-const FILES: [&str; 6] = ["segments", "index", "gone", "scrub", "owner", IDENTITY];
+const FILES: [&str; 7] = ["segments", "index", "gone", "scrub", "owner", "revision", IDENTITY];
 const IDENTITY: &str = "volume";
 /// Blocks that are indexed at a time.
 const PAGE: usize = 1000;

@@ -22,6 +22,7 @@ pub use detector::FailureDetector;
 pub use force::{continue_alone, running_nodes};
 pub use node_state::{Health, Mode, NodeState, NodeStates, Outage, down_timeout};
 pub use placement::Disposition;
+pub(crate) use revision_gap::skip_past;
 pub use revision_gap::skip_past_volumes;
 pub use revocations::{RevocationSync, SessionCloser, close_sessions_without_owner};
 pub use take_back::TakeBack;

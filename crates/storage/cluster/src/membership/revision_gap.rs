@@ -9,6 +9,7 @@ use types::{
     BlockId, Condition, Import, ImportLock, ImportStep, Operation, RecordUpdate, Revision, SessionId, VolumeId,
 };
 
+use crate::gc::RevertGuard;
 use crate::{ClusterError, ReplicatedState};
 
 /// Forty days of 5,000 operations a second. It cannot be much larger, because mounts need LINs below 2⁴⁴ to number the
@@ -34,16 +35,26 @@ pub(super) fn skip(count: u64) -> Vec<Operation> {
     ]
 }
 
+/// Advances the metadata from `revision` to far beyond `used`, a later revision of the lost history.
+pub(crate) async fn skip_past(state: &ReplicatedState, revision: Revision, used: Revision) -> Result<(), ClusterError> {
+    for result in <dyn control::State>::submit_all(state, skip(used.0 - revision.0 + GAP)).await? {
+        result?;
+    }
+    Ok(())
+}
+
 /// Skips far past the sessions that have blocks on these volumes but are newer than the cluster's metadata. Ignores the
-/// volumes that cannot be listed.
+/// volumes that cannot be listed. `guard` first checks the volumes, since it could not notice a revert after a skip.
 ///
 /// # Errors
 /// There is no leader.
 pub async fn skip_past_volumes(
     state: &ReplicatedState,
+    guard: &RevertGuard,
     volumes: &Volumes,
     ids: &[VolumeId],
 ) -> Result<(), ClusterError> {
+    Box::pin(guard.check()).await?;
     let mut revision = state.view()?.revision();
     while let Some(session) = later_session(volumes, ids, revision).await {
         // This read follows the listing, so it includes every session of this history that the listing has found.
@@ -51,10 +62,8 @@ pub async fn skip_past_volumes(
         if session.0 <= revision.0 {
             continue;
         }
-        tracing::error!(%session, %revision, "a volume is newer than the metadata; its newer blocks will be deleted");
-        for result in <dyn control::State>::submit_all(state, skip(session.0 - revision.0 + GAP)).await? {
-            result?;
-        }
+        tracing::error!(%session, %revision, "a volume has blocks of a session that the metadata lacks; skipping its ID");
+        skip_past(state, revision, Revision(session.0)).await?;
         revision = Revision(session.0 + GAP);
     }
     Ok(())

@@ -20,6 +20,7 @@ use runtime::Clock;
 use types::{ClusterId, VolumeId};
 
 use super::losses::{LossReporter, Report};
+use crate::gc::RevertGuard;
 use crate::membership::skip_past_volumes;
 use crate::{ClusterError, ReplicatedState};
 
@@ -37,6 +38,7 @@ pub struct Reconciler {
     state: ReplicatedState,
     volumes: Arc<Volumes>,
     losses: LossReporter,
+    revert_guard: RevertGuard,
     volume: VolumeId,
     cluster: ClusterId,
     pass: Option<Pass>,
@@ -57,10 +59,11 @@ impl Reconciler {
         state: ReplicatedState,
         volumes: Arc<Volumes>,
         losses: LossReporter,
+        revert_guard: RevertGuard,
         volume: VolumeId,
         cluster: ClusterId,
     ) -> Self {
-        Self { state, volumes, losses, volume, cluster, pass: None, has_recorded_rollback: false }
+        Self { state, volumes, losses, revert_guard, volume, cluster, pass: None, has_recorded_rollback: false }
     }
 
     async fn start_pass_if_due(&self, now_seconds: i64) -> Result<Option<Pass>, ClusterError> {
@@ -75,7 +78,7 @@ impl Reconciler {
         }
         // Catch up on blocks published while this node was offline.
         self.state.latest().await?;
-        skip_past_volumes(&self.state, volumes, &[volume]).await?;
+        skip_past_volumes(&self.state, &self.revert_guard, volumes, &[volume]).await?;
         // The pass consults the index, which does not know about deleted segment files.
         volumes.detect_lost_segments(volume).await?;
         if !volumes.is_reconciled(volume).await? {

@@ -38,7 +38,7 @@ fn round_of(path: &str) -> Option<Round> {
         | ["data", "identity.toml" | "raft.marker" | "tokens.toml" | "clock.toml" | "notified.json" | "console.pem"]
         | ["data", "syslog.position" | "syslog-files.position" | "forced.marker"]
         | ["data", "keystore", _]
-        | ["volume", "volume" | "owner" | "scrub" | "gone" | "lock"]
+        | ["volume", "volume" | "owner" | "revision" | "scrub" | "gone" | "lock"]
         | ["volume", "index", _] => Round::Small,
         _ => panic!("no round damages {path}"),
     })

@@ -7,13 +7,18 @@ use std::time::Duration;
 
 use serde_json::Value;
 use sim::cluster::patient::eventually;
-use sim::cluster::{Cli, Cluster, simulate};
+use sim::cluster::{Cli, Cluster, Runtime, simulate, sleep};
+use types::{Create, FileKind, Lin, Name, NewInode};
 
-use super::runbooks::lin;
-use crate::support::{Webhook, write_random};
+use super::runbooks::{lin, shell};
+use crate::support::runbooks::{blocks, start, stop};
+use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 
 const DEADLINE: Duration = Duration::from_mins(2);
 const FILE_BYTES: usize = 300_000;
+const SHORT_LEASE: &str = "[sessions]\nlease_seconds = 12\n";
+/// With [`SHORT_LEASE`], enough for a session to expire and for its blocks to pass the quarantine.
+const COLLECTION_TIME: Duration = Duration::from_secs(25);
 
 /// Replaces one path in the cluster's directory with a copy of another.
 fn copy(cluster: &Cluster, from: &str, to: &str) {
@@ -45,6 +50,14 @@ fn files_when_healthy(cli: &Cli) -> u64 {
     cli.json("node show n3")["block_bytes"].as_u64().unwrap() / FILE_BYTES as u64
 }
 
+fn stored_files(cli: &Cli, node: usize) -> u64 {
+    cli.json(&format!("node show n{node}"))["block_bytes"].as_u64().unwrap() / FILE_BYTES as u64
+}
+
+fn is_reported_as_reverted(cli: &Cli) -> bool {
+    cli.run_json("status").text().contains("metadata_reverted")
+}
+
 /// Copies the third node's disks while it is stopped, and then gives it another file.
 fn cluster_with_older_copy() -> Cluster {
     let mut cluster = Cluster::formed(3).unwrap();
@@ -71,6 +84,7 @@ fn older_copy_is_repaired_before_the_cluster_is_healthy() {
             cluster.node(3).start().unwrap();
             assert_eq!(files_when_healthy(&cli), 2, "{disks:?}");
             assert!(cluster.cli(3).ok("fs ls /").contains("late"), "{disks:?}");
+            assert!(!is_reported_as_reverted(&cli), "{disks:?}");
         }
         assert!(cluster.nodes().iter().all(|node| !node.log().contains("panicked")));
     });
@@ -95,6 +109,116 @@ fn metadata_older_than_the_volume_repeats_no_block_id() {
         assert!(cli.bytes("fs cat /new") == fs::read(cluster.path("new")).unwrap());
         assert!(cluster.node(1).log().contains("a volume is newer than the metadata"));
         cli.ok("fsck");
+    });
+}
+
+/// Copies the data directory of a running lone node to `old-data`. Then stores `/late` in a session that is older than the
+/// copy, as a mount does.
+fn write_after_copy_in_open_session(cluster: &mut Cluster) {
+    let runtime = Runtime::new().unwrap();
+    let endpoints = vec![wire::Endpoint::Unix(cluster.node(1).socket())];
+    let session = runtime.block_on(async {
+        let options = client::Options::new(endpoints, runtime::Tasks::new("test"));
+        client::Client::connect(options).await.unwrap().open_session("mount").await.unwrap()
+    });
+    copy(cluster, "n1/data", "old-data");
+    write_random(&cluster.path("late"), FILE_BYTES);
+    let content = fs::read(cluster.path("late")).unwrap();
+    runtime.block_on(async move {
+        let inode = NewInode::new(FileKind::File, 0o644);
+        let mut writer = session.write_file(Create::new(Lin::ROOT, Name::new("late").unwrap(), inode));
+        writer.write(0, &content).await.unwrap();
+        writer.finish().await.unwrap();
+    });
+}
+
+/// Starts a lone node without its volume, and advances its metadata beyond `revision`.
+fn advance_without_volume(cluster: &mut Cluster, revision: u64) {
+    let cli = cluster.cli(1);
+    let [volume, unmounted] = ["n1/volume", "unmounted"].map(|name| cluster.path(name));
+    fs::rename(&volume, &unmounted).unwrap();
+    fs::create_dir(&volume).unwrap();
+    start(cluster, &[1]);
+    let mut round = 0;
+    eventually("a later revision", || {
+        round += 1;
+        let path = format!("/{round}").repeat(100);
+        cli.ok(&format!("fs mkdir -p {path}"));
+        lin(&cli, &path) > revision
+    });
+    stop(cluster, &[1]);
+    fs::remove_dir(&volume).unwrap();
+    fs::rename(&unmounted, &volume).unwrap();
+}
+
+#[test]
+fn lone_node_on_an_older_data_directory_deletes_nothing_until_the_loss_is_accepted() {
+    simulate(|| {
+        let mut cluster = Cluster::formed_with(1, &format!("{PROMPT_ALERTS}{SHORT_LEASE}")).unwrap();
+        let cli = cluster.cli(1);
+        let webhook = Webhook::subscribe(&cli, "hook");
+        put(&cli, "early");
+        write_after_copy_in_open_session(&mut cluster);
+        // Only the periodic record of the revision precedes a crash.
+        sleep(Duration::from_secs(12));
+        cli.ok("fs mkdir /last");
+        let last_revision = lin(&cli, "/last");
+        cluster.node(1).kill().unwrap();
+        copy(&cluster, "n1/data", "right-data");
+        copy(&cluster, "old-data", "n1/data");
+        advance_without_volume(&mut cluster, last_revision + 10);
+
+        start(&mut cluster, &[1]);
+        cli.ok("fs rm /early");
+        for _ in 0..2 {
+            sleep(COLLECTION_TIME);
+            assert_eq!(stored_files(&cli, 1), 2, "a freed or an unknown block was deleted");
+            stop(&mut cluster, &[1]);
+            start(&mut cluster, &[1]);
+        }
+        let alert = webhook.wait_for("firing", "metadata_reverted");
+        assert!(alert["summary"].as_str().unwrap().contains("n1/volume"), "{alert}");
+
+        stop(&mut cluster, &[1]);
+        copy(&cluster, "right-data", "n1/data");
+        start(&mut cluster, &[1]);
+        for name in ["early", "late"] {
+            assert!(cli.bytes(&format!("fs cat /{name}")) == fs::read(cluster.path(name)).unwrap(), "{name}");
+        }
+        cli.ok("fs rm /early");
+        eventually("the freed block to be deleted", || stored_files(&cli, 1) == 1);
+        assert!(!is_reported_as_reverted(&cli));
+
+        stop(&mut cluster, &[1]);
+        copy(&cluster, "old-data", "n1/data");
+        start(&mut cluster, &[1]);
+        eventually("the alert", || is_reported_as_reverted(&cli));
+        let [accept] = blocks("An older data directory");
+        shell(&cli, &accept);
+        eventually("the unknown block to be deleted", || stored_files(&cli, 1) == 0);
+        cluster.node(1).kill().unwrap();
+        start(&mut cluster, &[1]);
+        put(&cli, "new");
+        assert!(!is_reported_as_reverted(&cli));
+    });
+}
+
+#[test]
+fn older_data_directories_on_all_nodes_stop_deletion_on_each() {
+    simulate(|| {
+        let mut cluster = Cluster::formed_with(3, SHORT_LEASE).unwrap();
+        let cli = cluster.cli(1);
+        let nodes = [1, 2, 3];
+        nodes.into_iter().for_each(|node| copy(&cluster, &format!("n{node}/data"), &format!("old-{node}")));
+        put(&cli, "late");
+        cli.ok(&format!("fs mkdir -p {}", "/late-too".repeat(50)));
+        eventually("three replicas", || nodes.into_iter().all(|node| stored_files(&cli, node) == 1));
+        stop(&mut cluster, &nodes);
+        nodes.into_iter().for_each(|node| copy(&cluster, &format!("old-{node}"), &format!("n{node}/data")));
+        start(&mut cluster, &nodes);
+        sleep(COLLECTION_TIME);
+        assert_eq!(nodes.map(|node| stored_files(&cli, node)), [1, 1, 1]);
+        assert!(is_reported_as_reverted(&cli));
     });
 }
 
