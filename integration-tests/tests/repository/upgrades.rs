@@ -3,6 +3,7 @@
 //! `scripts/make-fixture` writes two files for a release into `fixtures/`. The archive has a repository, a node that was
 //! killed, and the trees that were stored in them. The JSON file has commands, and what they must print or restore. Version 0.1.0
 //! promised only its repository. Later fixtures also have three nodes. Those of 0.2.0 are at format level 1, and must be refused.
+//! `0.2.0-raised.txz` has the same nodes after release 0.3.0 has raised them to level 2.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,11 +33,10 @@ fn extract(archive: &Path, dir: &Path, arguments: &[&str]) {
     assert!(tar.current_dir(dir).status().unwrap().success());
 }
 
-/// Starts the three nodes of an archive, on other ports than they had.
+/// Starts the three nodes of an archive, on other ports than they had. A fourth, empty one is not started.
 fn start_three(archive: &Path) -> Cluster {
-    let mut cluster = Cluster::prepare(3, &Programs::find().unwrap()).unwrap();
-    extract(archive, cluster.dir(), &["trees"]);
-    let peers = cluster.nodes().iter().map(|node| format!("n{} = \"127.0.0.1:{}\"", node.number(), node.port()));
+    let mut cluster = Cluster::prepare(4, &Programs::find().unwrap()).unwrap();
+    let peers = cluster.nodes()[..3].iter().map(|node| format!("n{} = \"127.0.0.1:{}\"", node.number(), node.port()));
     let peers = format!("[network.peers]\n{}\n", peers.collect::<Vec<_>>().join("\n"));
     for number in 1..=3 {
         let node = cluster.node(number);
@@ -101,6 +101,7 @@ fn nodes_of_earlier_releases_are_opened() {
         drop(single);
 
         let three = start_three(&archive);
+        extract(&archive, three.dir(), &["trees"]);
         three.wait_until_ready().unwrap();
         run_steps(&three.cli(1), three.dir(), &steps["cluster"]);
     }
@@ -127,4 +128,41 @@ fn node_at_format_level_1_is_refused_before_raft_starts() {
         assert!(log.matches("run release 0.3.0 on every node").count() >= starts, "{log}");
     }
     assert_eq!(fs::read(&vote).unwrap(), before);
+}
+
+/// Returns the steps of release 0.2.0 under `key`, without those that expect format level 1 or a removed command.
+fn steps_after_raise(key: &str) -> Value {
+    let all: Value = serde_json::from_slice(&fs::read(fixture("0.2.0.json")).unwrap()).unwrap();
+    let applies = |step: &&Value| step["command"] != "cluster upgrade" && step["command"] != "smb user list";
+    all[key].as_array().unwrap().iter().filter(applies).cloned().collect()
+}
+
+#[test]
+fn node_that_was_raised_from_level_1_is_opened() {
+    let single = start(&fixture("0.2.0-raised.txz"), &["bucket", "data", "volume"]);
+    extract(&fixture("0.2.0.txz"), &single.path("n1"), &["kit", "passphrase", "trees"]);
+    single.wait_until_ready().unwrap();
+    let cli = single.cli(1);
+    run_steps(&cli, &single.path("n1"), &steps_after_raise("node"));
+    for name in ["test-only", "test-viewer"] {
+        assert_eq!(cli.json(&format!("user show {name}"))["has_password"], true, "{name}");
+    }
+}
+
+#[test]
+fn new_node_replays_a_log_that_began_at_level_1_to_the_same_digest() {
+    let mut cluster = start_three(&fixture("0.2.0-raised.txz"));
+    extract(&fixture("0.2.0.txz"), cluster.dir(), &["trees"]);
+    cluster.wait_until_ready().unwrap();
+    run_steps(&cluster.cli(1), cluster.dir(), &steps_after_raise("cluster"));
+
+    cluster.node(4).start().unwrap();
+    cluster.join(4, 1).unwrap();
+    // The first node has the state that the earlier releases computed.
+    let [first, .., new] = cluster.nodes() else { panic!("the cluster has four nodes") };
+    eventually("equal digests", || {
+        let digest = first.metric("holdfast_raft_state_digest");
+        digest.is_some() && digest == new.metric("holdfast_raft_state_digest")
+    });
+    assert_eq!(new.metric("holdfast_raft_snapshots_installed_total"), Some(0), "it has replayed the log");
 }
