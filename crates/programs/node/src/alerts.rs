@@ -78,7 +78,7 @@ impl Alerts {
             alerts.extend(of_tiering(&view)?);
             alerts.extend(crate::quota_alerts::alerts(&state, &view)?);
             alerts.extend(cluster::erasure::alerts(&view)?);
-            alerts.extend(crate::mount_losses::alerts(&view)?);
+            alerts.extend(service::mount_losses::alerts(&view)?);
             alerts.extend(rollback::missing_export_alerts(&view)?);
             alerts.extend(address::alerts(&view)?);
             alerts.extend(smb::alerts(&view)?);

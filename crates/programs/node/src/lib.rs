@@ -33,7 +33,6 @@ mod lifecycle;
 mod lost_files;
 mod metadata_scrub;
 mod metrics;
-mod mount_losses;
 mod passwords;
 mod quota_alerts;
 mod rotation;

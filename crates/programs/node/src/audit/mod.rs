@@ -2,7 +2,6 @@
 
 mod accesses;
 mod observations;
-mod origin;
 mod retention;
 mod syslog;
 
@@ -12,7 +11,6 @@ use control::TaskRunner;
 
 pub use self::accesses::Accesses;
 pub use self::observations::Observations;
-pub use self::origin::Origin;
 pub use self::retention::retention_alert;
 pub use self::syslog::SyslogTarget;
 use crate::daemon::{Daemon, Member};

@@ -7,7 +7,6 @@ use runtime::Metrics;
 use runtime::limits::{ConnectionLimits, Connections, LimitMetrics};
 
 use crate::config::LimitsConfig;
-use crate::rpc::SessionCharges;
 
 /// Enough for a rack to join at once. Each can hold about 256 KiB.
 const UNAUTHENTICATED: ConnectionLimits = ConnectionLimits { total: 128, per_peer: 64 };
@@ -23,7 +22,6 @@ pub struct Limits {
     pub metrics: LimitMetrics,
     pub acceptor: AcceptorLimits,
     pub users: UserLimits,
-    pub sessions: SessionCharges,
     pub nfs: Connections,
     pub console: Connections,
     pub share: Connections,
@@ -46,7 +44,6 @@ impl Limits {
                 unauthenticated_timeout: UNAUTHENTICATED_LIFETIME,
             },
             users: UserLimits::new(config.user_shares(open_files), &metrics),
-            sessions: SessionCharges::default(),
             nfs: connections("nfs_connections", NFS_CONNECTIONS_MAX, config.nfs_connections_per_address),
             console: connections("console_connections", CONSOLE_CONNECTIONS_MAX, config.http_connections_per_address),
             share: connections("share_connections", link::CONNECTIONS_MAX, config.http_connections_per_address),

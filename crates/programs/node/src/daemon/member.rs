@@ -5,22 +5,22 @@ use std::sync::{Arc, OnceLock};
 
 use auth::{Credentials, Identity, Keystore, Roots, TokenStore};
 use blockstore::volumes::Volumes;
-use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
+use cluster::ReplicatedState;
+use cluster::data::{BlockReader, BlockWriter};
 use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
-use cluster::membership::{RevocationSync, skip_past_volumes};
+use cluster::membership::RevocationSync;
 use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
 use cluster::time::ClockTracker;
-use cluster::{ClusterError, ReplicatedState};
 use gateway::Gateway;
 use parking_lot::Mutex;
 use runtime::Tasks;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::Semaphore;
 use types::{ErrorKind, NodeId};
 use wire::{ErrorCode, Failure};
 use zeroize::Zeroizing;
 
-use super::{DataDir, IoHistory, Platform};
+use super::{DataDir, Platform};
 use crate::NodeError;
 use crate::backups::BackupServices;
 use crate::config::Config;
@@ -38,8 +38,6 @@ pub struct Member {
     pub state: ReplicatedState,
     pub metadata_space: MetadataSpace,
     pub space_meter: SpaceMeter,
-    /// Caches the success of [`Self::require_formed`]; pools are never deleted.
-    pub is_formed: OnceCell<()>,
     /// Admits one `fsck` at a time.
     pub fsck_slot: Arc<Semaphore>,
 
@@ -53,11 +51,10 @@ pub struct Member {
     /// Access to tiered blocks.
     pub cloud: Arc<tiering::CloudTier>,
     pub reads: Arc<tiering::Reads>,
-    pub acknowledgements: Acknowledgements,
-    pub uploads: Uploads,
     pub activity: cluster::repair::Activity,
-    pub io_history: IoHistory,
 
+    /// The handles of the gRPC services for file system clients.
+    pub files: Arc<service::FileContext>,
     /// File access for NFS, share links and the `Files` service.
     pub gateway: Arc<Gateway>,
     /// The task group of the NFS server and of the listener for share links.
@@ -83,8 +80,6 @@ pub struct Member {
     pub roots: tokio::sync::watch::Sender<Roots>,
     /// See [`auth::introduce`].
     pub introductions_pem: String,
-    /// The seed of the cluster's FastCDC gear table.
-    pub gear_seed: u64,
     /// The join tokens that this node has issued.
     pub tokens: Mutex<TokenStore>,
 
@@ -255,26 +250,6 @@ impl Member {
             seed: self.platform.seed.clone(),
             client: self.gateway.client_options().clone(),
         }
-    }
-
-    /// Fails until the first pool exists, without which blocks cannot be placed. The first success also ensures that no
-    /// new session gets the ID of blocks that are already on the volumes.
-    pub async fn require_formed(&self) -> Result<(), ClusterError> {
-        if self.is_formed.initialized() {
-            return Ok(());
-        }
-        let (pools, nodes) =
-            self.state.read(|view| Ok::<_, ClusterError>((view.pools()?.len(), view.nodes()?.len()))).await?;
-        if pools > 0 {
-            let volumes = self.volumes.ids();
-            let skip = || skip_past_volumes(&self.state, &self.revert_guard, &self.volumes, &volumes);
-            Box::pin(self.is_formed.get_or_try_init(skip)).await?;
-            return Ok(());
-        }
-        let expected = self.identity.bootstrap_expect;
-        let message = format!("the cluster is forming: {nodes} of {expected} expected nodes have joined");
-        let failure = Failure::new(ErrorKind::Conflict, ErrorCode::ClusterForming, message);
-        Err(failure.with("joined", nodes).with("bootstrap_expect", expected).into())
     }
 }
 

@@ -2,7 +2,6 @@
 
 mod command;
 mod data_dir;
-mod io_history;
 mod limits;
 mod member;
 mod platform;
@@ -15,6 +14,7 @@ use std::sync::{Arc, OnceLock};
 use blockstore::volumes::Opener;
 use blockstore::{BlockStoreMetrics, Context};
 use runtime::Tasks;
+use service::{AuditContext, FileContext, Provider};
 use tokio::sync::{mpsc, watch};
 use types::ErrorKind;
 use wire::{ErrorCode, Failure};
@@ -27,7 +27,6 @@ use crate::config::{Config, mebibytes};
 
 pub use self::command::{COMMAND_QUEUE, Command};
 pub use self::data_dir::DataDir;
-pub use self::io_history::{IoHistory, IoKind};
 pub use self::member::{Member, client_identity};
 pub use self::platform::Platform;
 pub use self::requests::RequestTracker;
@@ -161,6 +160,11 @@ impl Daemon {
         self.stage.member.get()
     }
 
+    /// Returns what is needed to audit the result of a call.
+    pub fn audit(&self) -> AuditContext<'_> {
+        AuditContext { auditor: &*self.observations, state: self.started_member().map(|member| &member.state) }
+    }
+
     /// Rejects all further requests, because the node has been removed from its cluster.
     pub fn set_removed(&self, identity: &auth::Identity) {
         let (answer, step) = match self.started_member() {
@@ -192,6 +196,12 @@ impl Daemon {
             tracing::error!("a second member was started in one process");
         }
         self.serving.send_replace(true);
+    }
+}
+
+impl Provider<FileContext> for Daemon {
+    fn context(&self) -> Result<&Arc<FileContext>, Failure> {
+        Ok(&self.member()?.files)
     }
 }
 

@@ -67,7 +67,7 @@ async fn supervise(
     let Ok(member) = daemon.member() else { return Ok(()) };
     if let Some(listener) = listener {
         let Platform { clock, metrics, .. } = &member.platform;
-        let secret = format!("{} {}", member.identity.cluster, member.gear_seed);
+        let secret = format!("{} {}", member.identity.cluster, member.files.gear_seed);
         let auditor = Arc::clone(&daemon.observations);
         let gateway = Arc::clone(&member.gateway);
         let limits = &daemon.limits.metrics;

@@ -1,6 +1,7 @@
 //! Assembles a [`Member`] from the data directory and starts it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use auth::{Acquaintances, Credentials, Identity, Keystore, Roots, TokenStore};
 use blockstore::volumes::Volumes;
@@ -16,13 +17,14 @@ use consensus::{Context, Options, Retention, Stopped};
 use parking_lot::Mutex;
 use runtime::net::TcpListener;
 use runtime::{OnError, blocking};
+use service::{FileContext, IoHistory, SessionCharges};
 use types::NodeId;
 use wire::Failure;
 
 use super::{background, certificate, file_access, force};
 use crate::backups::BackupHost;
 use crate::config::{Config, mebibytes};
-use crate::daemon::{Daemon, DataDir, IoHistory, Member, Platform, client_identity};
+use crate::daemon::{Daemon, DataDir, Member, Platform, client_identity};
 use crate::{NodeError, rpc};
 
 /// The contents of the keystore that a member needs at startup.
@@ -88,28 +90,53 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         keyring: keyring.clone(),
     };
     let cloud = Arc::new(host.into_cloud_tier(&daemon.platform, daemon.dir.scratch().join("tier"), cache_bytes));
+    let reader = replicas.with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud))));
+    let reads =
+        Arc::new(tiering::Reads::new(Arc::new(state.clone()), Arc::clone(&cloud), background.clone(), cache_bytes));
+    let writer =
+        BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone());
+    let survey = Survey::new(state.clone(), peers.clone(), Arc::new(reporter));
+    let revert_guard = cluster::gc::RevertGuard::new(state.clone(), Arc::clone(&volumes));
+    let files = Arc::new(FileContext {
+        state: state.clone(),
+        clock: clock.clone(),
+        peers: peers.clone(),
+        survey: survey.clone(),
+        metadata_space: metadata_space.clone(),
+        volumes: Arc::clone(&volumes),
+        revert_guard: revert_guard.clone(),
+        reader: reader.clone(),
+        writer: writer.clone(),
+        reads: Arc::clone(&reads),
+        acknowledgements: Acknowledgements::default(),
+        uploads: Uploads::new(mebibytes(config.sessions.unpublished_mib)),
+        activity: activity.clone(),
+        io_history: IoHistory::new(clock.clone()),
+        gateway: Arc::clone(&gateway),
+        auditor: Arc::clone(&daemon.observations) as _,
+        sessions: SessionCharges::default(),
+        session_lease: Duration::from_secs(config.sessions.lease_seconds.into()),
+        gear_seed: keys.gear_seed,
+        bootstrap_expect: identity.bootstrap_expect,
+        is_formed: tokio::sync::OnceCell::new(),
+        network: daemon.network.clone(),
+        background: background.clone(),
+    });
     Ok(Arc::new(Member {
+        files,
+        reader,
+        reads,
         metadata_space,
         space_meter: SpaceMeter::new(state.clone()),
         backup_alert_cache: Arc::default(),
         alert_history: notify::History::default(),
-        reader: replicas.with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud)))),
-        reads: Arc::new(tiering::Reads::new(
-            Arc::new(state.clone()),
-            Arc::clone(&cloud),
-            background.clone(),
-            cache_bytes,
-        )),
         cloud,
         secrets,
-        writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone()),
-        survey: Survey::new(state.clone(), peers.clone(), Arc::new(reporter)),
-        revert_guard: cluster::gc::RevertGuard::new(state.clone(), Arc::clone(&volumes)),
+        writer,
+        survey,
+        revert_guard,
         losses: cluster::repair::LossReporter::new(state.clone(), Arc::clone(&volumes)),
-        acknowledgements: Acknowledgements::default(),
-        uploads: Uploads::new(mebibytes(config.sessions.unpublished_mib)),
         activity,
-        io_history: IoHistory::new(clock.clone()),
         revocations,
         file_servers: gateway.tasks().child("file servers"),
         machine: address::Machine::new(config.nfs.as_ref().map(|nfs| nfs.listen)),
@@ -120,7 +147,6 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         config: config.clone(),
         background,
         state,
-        is_formed: tokio::sync::OnceCell::new(),
         fsck_slot: Arc::new(tokio::sync::Semaphore::new(1)),
         volumes,
         volume_tasks: Mutex::default(),
@@ -132,7 +158,6 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         credentials,
         roots: tokio::sync::watch::Sender::new(keys.roots),
         introductions_pem: keys.acquaintances.introductions_pem,
-        gear_seed: keys.gear_seed,
         tokens: Mutex::new(keys.tokens),
         backups: Arc::default(),
     }))

@@ -11,6 +11,8 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use runtime::net::PeerCredentials;
 use runtime::{OnError, Shutdown};
+use service::budget::{charge, decode_budget};
+use service::{BlocksService, LeasesService, NamespaceService, Origin};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::oneshot;
 use tonic::transport::server::Connected as _;
@@ -24,11 +26,8 @@ use wire::v1::leases_server::Leases;
 use wire::v1::namespace_server::Namespace;
 use wire::{REQUEST_TIMEOUT_MAX, peer, v1};
 
-use super::budget::{charge, decode_budget};
-use super::fs::{BlocksService, LeasesService, NamespaceService};
 use super::middleware::{TrackingLayer, TrackingService, stopping};
 use super::peer::{RaftService, ReplicasService};
-use crate::audit::Origin;
 use crate::daemon::Daemon;
 
 /// A local client that has sent nothing by then may be waiting for the settings of HTTP/2.
@@ -142,7 +141,7 @@ impl DataServer {
         connection: &mut TlsConnection,
         peer: &PeerCertificate,
     ) -> io::Result<()> {
-        Origin::Network(peer.clone()).audit_call(&self.daemon, "data connection", Some(&status));
+        Origin::Network(peer.clone()).audit_call(self.daemon.audit(), "data connection", Some(&status));
         write(status.into_http(), connection).await
     }
 }
@@ -200,10 +199,10 @@ impl Service<http::Request<Body>> for Dispatcher {
 
 async fn dispatch(daemon: Arc<Daemon>, request: http::Request<Body>) -> Result<Body, Status> {
     match request.uri().path() {
-        v1::FetchRequest::PATH => BlocksService::new(daemon).fetch(decode(request)?).await.map(encode),
-        v1::ReplicateRequest::PATH => BlocksService::new(daemon).replicate(decode(request)?).await.map(encode),
-        v1::ExecuteRequest::PATH => NamespaceService::new(daemon).execute(decode(request)?).await.map(encode),
-        v1::ApplyLogRequest::PATH => LeasesService::new(daemon).apply_log(decode(request)?).await.map(encode),
+        v1::FetchRequest::PATH => BlocksService(daemon).fetch(decode(request)?).await.map(encode),
+        v1::ReplicateRequest::PATH => BlocksService(daemon).replicate(decode(request)?).await.map(encode),
+        v1::ExecuteRequest::PATH => NamespaceService(daemon).execute(decode(request)?).await.map(encode),
+        v1::ApplyLogRequest::PATH => LeasesService(daemon).apply_log(decode(request)?).await.map(encode),
         peer::GetRequest::PATH => ReplicasService::new(daemon).get(decode(request)?).await.map(encode),
         peer::PutRequest::PATH => ReplicasService::new(daemon).put(decode(request)?).await.map(encode),
         peer::RaftMessage::PATH => RaftService::new(daemon).exchange(decode(request)?).await.map(encode),

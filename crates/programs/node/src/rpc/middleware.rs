@@ -10,13 +10,13 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Either, Ready, ready};
 use http::HeaderValue;
 use runtime::metrics::Gauge;
+use service::Origin;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 use tracing::Instrument as _;
 use types::ErrorKind;
 use wire::{ErrorCode, Failure, REQUEST_HEADER, RequestId};
 
-use crate::audit::Origin;
 use crate::daemon::Daemon;
 
 const RAFT_PREFIX: &str = "/holdfast.peer.v1.Raft/";
@@ -64,7 +64,7 @@ struct Call {
 impl Call {
     fn answer(mut self, error: Option<&Status>) {
         self.is_answered = true;
-        self.origin.audit_call(&self.daemon, self.uri.path(), error);
+        self.origin.audit_call(self.daemon.audit(), self.uri.path(), error);
     }
 }
 
@@ -72,7 +72,7 @@ impl Drop for Call {
     fn drop(&mut self) {
         if !self.is_answered {
             let status = Status::cancelled("the caller hung up before the answer");
-            self.origin.audit_call(&self.daemon, self.uri.path(), Some(&status));
+            self.origin.audit_call(self.daemon.audit(), self.uri.path(), Some(&status));
         }
     }
 }

@@ -13,6 +13,8 @@ use auth::{AuthorizerLayer, ConnectionQueues, Listener, LocalConnection, RolePol
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use runtime::OnError;
 use runtime::net::{TcpListener, UnixListener};
+use service::budget::Budgeted;
+use service::{BlocksService, FilesService, LeasesService, NamespaceService};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
@@ -22,9 +24,7 @@ use wire::MESSAGE_LENGTH_MAX;
 use wire::peer::enrolment_server::EnrolmentServer;
 
 use super::admin::AdminService;
-use super::budget::Budgeted;
 use super::data::DataServer;
-use super::fs::{BlocksService, FilesService, LeasesService, NamespaceService};
 use super::limits::SizedByMethod;
 use super::middleware::TrackingLayer;
 use super::peer::{
@@ -239,15 +239,15 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::cluster_server::ClusterServer(AdminService::new(daemon())),
         v1::console_server::ConsoleServer(daemon().console.clone()),
         v1::nodes_server::NodesServer(AdminService::new(daemon())),
-        v1::namespace_server::NamespaceServer(NamespaceService::new(daemon())),
-        v1::leases_server::LeasesServer(LeasesService::new(daemon())),
-        v1::blocks_server::BlocksServer(BlocksService::new(daemon())),
+        v1::namespace_server::NamespaceServer(NamespaceService(daemon())),
+        v1::leases_server::LeasesServer(LeasesService(daemon())),
+        v1::blocks_server::BlocksServer(BlocksService(daemon())),
         v1::exports_server::ExportsServer(AdminService::new(daemon())),
         v1::shares_server::SharesServer(AdminService::new(daemon())),
         v1::users_server::UsersServer(AdminService::new(daemon())),
         v1::accounts_server::AccountsServer(AdminService::new(daemon())),
         v1::permissions_server::PermissionsServer(AdminService::new(daemon())),
-        v1::files_server::FilesServer(FilesService::new(daemon())),
+        v1::files_server::FilesServer(FilesService(daemon())),
         v1::snapshots_server::SnapshotsServer(AdminService::new(daemon())),
         v1::sites_server::SitesServer(AdminService::new(daemon())),
         v1::restores_server::RestoresServer(AdminService::new(daemon())),

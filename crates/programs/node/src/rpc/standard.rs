@@ -20,7 +20,7 @@ use tower::util::Oneshot;
 use tower::{Service, ServiceExt as _};
 use wire::RpcResult;
 
-use super::service;
+use super::daemon_service;
 use crate::daemon::Daemon;
 
 /// Adds health checking and both versions of reflection to `routes`.
@@ -64,7 +64,7 @@ impl<S: Service<R> + Clone, R> Service<R> for Lazy<S> {
     }
 }
 
-service!(HealthService);
+daemon_service!(HealthService);
 
 #[tonic::async_trait]
 impl Health for HealthService {

@@ -25,7 +25,7 @@ impl Activity for AdminService {
         let member = self.daemon.member()?;
         let nfs_peers = self.daemon.limits.nfs.peers();
         let clients = nfs_peers.into_iter().map(|peer| nfs_client(peer, &member.config.name)).collect();
-        let mut report = v1::ActivityReport { clients, ..member.io_history.report() };
+        let mut report = v1::ActivityReport { clients, ..member.files.io_history.report() };
         if is_from_node(&request) {
             return Ok(Response::new(report));
         }

@@ -1,11 +1,11 @@
 //! The `Alerts` and `Notifications` services.
 
+use service::mount_losses;
 use tonic::{Request, Response};
 use wire::v1::alerts_server::Alerts;
 use wire::v1::notifications_server::Notifications;
 use wire::{AlertCode, Failure, RpcResult, v1};
 
-use crate::mount_losses;
 use crate::rpc::{AdminService, check_name, invalid_setting, principal};
 
 #[tonic::async_trait]

@@ -10,7 +10,7 @@ use wire::{ErrorCode, Failure, RpcResult, v1};
 
 use super::fsck;
 use crate::daemon::Command;
-use crate::rpc::{AdminService, is_from_node, node_addresses, principal, too_many};
+use crate::rpc::{AdminService, is_from_node, principal, too_many};
 
 const TOKENS_MAX: u32 = 64;
 
@@ -90,7 +90,11 @@ impl Cluster for AdminService {
         let member = self.daemon.member()?;
         let cluster = member.identity.cluster.to_string();
         let authority_pem = member.roots.borrow().trusted_pem();
-        Ok(Response::new(v1::ListAddressesResponse { cluster, addresses: node_addresses(member), authority_pem }))
+        Ok(Response::new(v1::ListAddressesResponse {
+            cluster,
+            addresses: service::node_addresses(&member.peers, &member.config.network.advertise),
+            authority_pem,
+        }))
     }
 
     async fn rotate_authority(&self, request: Request<v1::RotateAuthorityRequest>) -> RpcResult<v1::Job> {

@@ -7,6 +7,7 @@ use cluster::accounts::blocklist;
 use cluster::leases::{Holders, Updated};
 use namespace::View;
 use policy::{CHECKED, ExportPatch};
+use service::admission::{Admission, admit, check};
 use tonic::{Request, Response};
 use types::{
     Action, Condition, ConditionFault, Directory, Errno, ErrorKind, Export, FileKind, Grant, Lin, Network,
@@ -18,8 +19,7 @@ use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, v
 use crate::acl::export::Inherited;
 use crate::acl::{self, Acls, Edit, Walk};
 use crate::daemon::Member;
-use crate::rpc::fs::admission::{Admission, admit, check};
-use crate::rpc::{AdminService, check_name, existing, invalid_setting, node_addresses, principal};
+use crate::rpc::{AdminService, check_name, existing, invalid_setting, principal};
 
 /// `MNTPATHLEN` in RFC 1813, section 5.1.4.
 const PATH_LENGTH_MAX: usize = 1024;
@@ -122,23 +122,23 @@ impl Exports for AdminService {
 
     async fn attach(&self, request: Request<v1::AttachRequest>) -> RpcResult<v1::AttachResponse> {
         let member = self.daemon.member()?;
-        let Admission { export, client, subject, .. } = admit(member, &request).await?;
+        let Admission { export, client, subject, .. } = admit(&member.files, &request).await?;
         let Export { name, root, read_only, root_squash, audit_reads, .. } =
             export.ok_or(InvalidMessage::Missing { field: EXPORT_HEADER })?;
         let pinned = subject.filter(|_| client.is_some_and(|user| user.run_as.is_some()));
-        let run_as = check(member, move |view| {
+        let run_as = check(&member.files, move |view| {
             check_root(view, &name, root)?;
             pinned.as_ref().map(|subject| pinned_credentials(view, &name, subject)).transpose()
         })
         .await?;
-        let blocked = check(member, |view| Ok::<_, ClusterError>(blocklist(view)?)).await?;
+        let blocked = check(&member.files, |view| Ok::<_, ClusterError>(blocklist(view)?)).await?;
         Ok(Response::new(v1::AttachResponse {
             root: root.0,
             read_only,
             root_squash,
             run_as,
             cluster: member.identity.cluster.to_string(),
-            addresses: node_addresses(member),
+            addresses: service::node_addresses(&member.peers, &member.config.network.advertise),
             blocked_uids: blocked.users.iter().filter_map(|user| user.uid).collect(),
             audit_reads,
         }))
@@ -149,7 +149,7 @@ impl Exports for AdminService {
         request: Request<v1::VisibleSnapshotsRequest>,
     ) -> RpcResult<v1::ListSnapshotsResponse> {
         let member = self.daemon.member()?;
-        admit(member, &request).await?;
+        admit(&member.files, &request).await?;
         let snapshots = member.state.read(|view| view.snapshots()).await?;
         let snapshots = snapshots.into_iter().filter(Snapshot::is_visible).map(Into::into).collect();
         Ok(Response::new(v1::ListSnapshotsResponse { snapshots, next_page_token: String::new() }))

@@ -2,10 +2,10 @@
 
 use auth::Caller;
 use link::{Actor, Links};
+use service::admission::{Admission, admit};
 use tonic::{Request, Response, Status};
 use wire::{Page, RpcResult, v1};
 
-use crate::rpc::fs::admission::{Admission, admit};
 use crate::rpc::{AdminService, principal};
 
 impl AdminService {
@@ -18,7 +18,7 @@ impl AdminService {
 #[tonic::async_trait]
 impl v1::shares_server::Shares for AdminService {
     async fn create(&self, request: Request<v1::CreateShareRequest>) -> RpcResult<v1::CreateShareResponse> {
-        let Admission { export, subject, .. } = admit(self.daemon.member()?, &request).await?;
+        let Admission { export, subject, .. } = admit(&self.daemon.member()?.files, &request).await?;
         let (links, actor, request) = self.link_request(request)?;
         Ok(Response::new(links.create(actor, export.zip(subject), request).await?))
     }

@@ -25,4 +25,4 @@ mod users;
 
 pub(super) use self::users::certifiers;
 
-super::service!(AdminService);
+super::daemon_service!(AdminService);

@@ -3,12 +3,12 @@
 use cluster::leases::Holders;
 use cluster::{ClusterError, rules};
 use namespace::{StoreError, View};
+use service::admission::admit_holder;
 use tonic::{Request, Response};
 use types::{Action, Condition, Constraint, ErrorKind, Labels, Lin, NodeId, OperationError, RecordUpdate, SnapshotId};
 use wire::v1::placement_server::Placement;
 use wire::{ErrorCode, Failure, Page, RpcResult, v1};
 
-use crate::rpc::fs::admission::admit_holder;
 use crate::rpc::{AdminService, principal, too_many};
 
 const LINS_MAX: usize = 1024;
@@ -40,7 +40,7 @@ impl Placement for AdminService {
         let principal = principal(&request)?;
         let v1::SetRuleRequest { directory, constraint, best_effort } = request.into_inner();
         let constraint = Constraint::try_from(constraint.unwrap_or_default())?;
-        member.require_formed().await?;
+        member.files.require_formed().await?;
         member.state.flush_holders(Holders::Below(Lin(directory))).await?;
         rules::set(&member.state, &member.survey, principal, Lin(directory), constraint, best_effort).await?;
         member.state.flush_holders(Holders::Below(Lin(directory))).await?;
@@ -74,7 +74,7 @@ impl Placement for AdminService {
 
     async fn choose_pools(&self, request: Request<v1::ChoosePoolsRequest>) -> RpcResult<v1::ChoosePoolsResponse> {
         let member = self.daemon.member()?;
-        admit_holder(member, &request, wire::reading_session(request.metadata())).await?;
+        admit_holder(&member.files, &request, wire::reading_session(request.metadata())).await?;
         let lins = request.into_inner().lins;
         if lins.len() > LINS_MAX {
             return Err(too_many("lins", lins.len()).into());

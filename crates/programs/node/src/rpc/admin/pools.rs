@@ -17,7 +17,7 @@ impl Pools for AdminService {
     async fn update(&self, request: Request<v1::UpdatePoolRequest>) -> RpcResult<v1::ListPoolsResponse> {
         let member = self.daemon.member()?;
         let principal = principal(&request)?;
-        member.require_formed().await?;
+        member.files.require_formed().await?;
         update_pool(&member.state, &member.survey, principal, request.into_inner()).await?;
         Ok(Response::new(list_pools(&member.state, &member.survey).await?))
     }

@@ -13,6 +13,7 @@ use cluster::membership::close_sessions_without_owner;
 use control::secrets::FormerCluster;
 use namespace::View;
 use runtime::blocking;
+use service::admission::current_user;
 use tonic::{Request, Response, Status};
 use types::{
     Action, Condition, Credentials, ErrorKind, Export, LocalUser, RecordUpdate, Stored, Timestamp, User, UserRole,
@@ -24,8 +25,7 @@ use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, v1};
 use crate::NodeError;
 use crate::daemon::{Invitation, Member};
 use crate::passwords;
-use crate::rpc::fs::admission::current_user;
-use crate::rpc::{AdminService, check_name, existing, invalid_setting, node_addresses, principal};
+use crate::rpc::{AdminService, check_name, existing, invalid_setting, principal};
 
 /// Bounds [`User::certified_by`].
 const CERTIFIERS_MAX: usize = 256;
@@ -319,7 +319,7 @@ impl Signer {
             certificate_pem: certificate + &self.roots.chain_pem(),
             authority_pem: self.roots.trusted_pem(),
             cluster: member.identity.cluster.to_string(),
-            addresses: node_addresses(member),
+            addresses: service::node_addresses(&member.peers, &member.config.network.advertise),
             former_clusters: self.former_clusters,
         }))
     }

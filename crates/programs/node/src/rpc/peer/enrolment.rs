@@ -20,7 +20,7 @@ use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, peer, v1};
 
 use crate::daemon::{Invitation, Member};
 use crate::rpc::admin::certifiers;
-use crate::rpc::{check_address, service};
+use crate::rpc::{check_address, daemon_service};
 use crate::{NodeError, diagnosis};
 
 /// Small, because the sender is unauthenticated. A valid request has a few KiB.
@@ -28,7 +28,7 @@ pub const MESSAGE_LENGTH_MAX: usize = 64 << 10;
 /// Matches the limit of the configuration.
 const VOLUMES_MAX: usize = 64;
 
-service!(EnrolmentService);
+daemon_service!(EnrolmentService);
 
 #[tonic::async_trait]
 impl Enrolment for EnrolmentService {
@@ -80,7 +80,7 @@ impl Enrolment for EnrolmentService {
             roots_toml,
             introductions_pem,
             members: members.into_iter().map(Into::into).collect(),
-            gear_seed: member.gear_seed,
+            gear_seed: member.files.gear_seed,
             bootstrap_expect: member.identity.bootstrap_expect.into(),
         }))
     }

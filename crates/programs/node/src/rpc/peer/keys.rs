@@ -7,9 +7,9 @@ use tonic::{Request, Response};
 use wire::peer::keys_server::Keys;
 use wire::{RpcResult, peer};
 
-use crate::rpc::{calling_node, service};
+use crate::rpc::{calling_node, daemon_service};
 
-service!(KeysService);
+daemon_service!(KeysService);
 
 #[tonic::async_trait]
 impl Keys for KeysService {

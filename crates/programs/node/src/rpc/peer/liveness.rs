@@ -4,9 +4,9 @@ use tonic::{Request, Response};
 use wire::peer::liveness_server::Liveness;
 use wire::{RpcResult, peer};
 
-use crate::rpc::{calling_node, check_address, service};
+use crate::rpc::{calling_node, check_address, daemon_service};
 
-service!(LivenessService);
+daemon_service!(LivenessService);
 
 #[tonic::async_trait]
 impl Liveness for LivenessService {

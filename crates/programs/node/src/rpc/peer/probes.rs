@@ -5,9 +5,9 @@ use wire::peer::probes_server::Probes;
 use wire::{RpcResult, peer};
 
 use crate::diagnosis::{prober, workloads};
-use crate::rpc::{check_address, invalid_setting, service};
+use crate::rpc::{check_address, daemon_service, invalid_setting};
 
-service!(ProbesService);
+daemon_service!(ProbesService);
 
 #[tonic::async_trait]
 impl Probes for ProbesService {

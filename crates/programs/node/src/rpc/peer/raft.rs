@@ -6,9 +6,9 @@ use types::ErrorKind;
 use wire::peer::raft_server::Raft;
 use wire::{ErrorCode, Failure, RpcResult, peer};
 
-use crate::rpc::{calling_node, service};
+use crate::rpc::{calling_node, daemon_service};
 
-service!(RaftService);
+daemon_service!(RaftService);
 
 #[tonic::async_trait]
 impl Raft for RaftService {

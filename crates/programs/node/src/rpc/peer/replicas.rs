@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use cluster::ClusterError;
 use cluster::data::{priority_of, to_message};
+use service::blocks::{Page, block_parts, placement_group, read_until_full, stored_blocks};
 use tonic::{Request, Response};
 use types::{BlockPart, NodeId, OperationError, PgId, PgVersion, PlacementGroup};
 use wire::peer::replicas_server::Replicas;
 use wire::{RpcResult, peer};
 
-use crate::rpc::fs::blocks::{Page, block_parts, placement_group, read_until_full, stored_blocks};
-use crate::rpc::{calling_node, service};
+use crate::rpc::{calling_node, daemon_service};
 
-service!(ReplicasService);
+daemon_service!(ReplicasService);
 
 #[tonic::async_trait]
 impl Replicas for ReplicasService {
@@ -24,7 +24,7 @@ impl Replicas for ReplicasService {
         let member = self.daemon.member()?;
         let priority = priority_of(request.get_ref());
         let peer::PutRequest { pg, pg_version, blocks, probe_bytes, .. } = request.into_inner();
-        let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
+        let group = placement_group(&member.files, PgId(pg), PgVersion(pg_version)).await?;
         let replica = local_volume(&group, member.node())?;
         if probe_bytes > 0 {
             member.volumes.check_room(replica, probe_bytes, priority).await.map_err(ClusterError::from)?;

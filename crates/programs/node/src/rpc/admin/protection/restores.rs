@@ -25,7 +25,7 @@ impl Restores for AdminService {
                 confinement.check_site(url, &settings, &credentials.clone().unwrap_or_default().into()).await?;
             }
         }
-        member.require_formed().await?;
+        member.files.require_formed().await?;
         let holders = match &request.get_ref().scope {
             Some(Scope::Path(restore)) => Holders::OnPaths(vec![restore.destination.to_vec()]),
             _ => Holders::ALL,

@@ -9,13 +9,13 @@ use control::job::JobKind;
 use futures::stream::{self, BoxStream};
 use namespace::{Need, View};
 use repo::SlotKey;
+use service::admission::admit;
 use tiering::jobs::{Recall, Tier, Tree};
 use tonic::{Request, Response, Status};
 use types::{Lin, SiteId, SnapshotId};
 use wire::v1::tiering_server::Tiering;
 use wire::{RpcResult, v1};
 
-use crate::rpc::fs::admission::admit;
 use crate::rpc::{AdminService, invalid_setting, principal};
 
 #[tonic::async_trait]
@@ -89,7 +89,7 @@ impl Tiering for AdminService {
 
     async fn describe(&self, request: Request<v1::DescribeTieringRequest>) -> RpcResult<v1::FileTiering> {
         let member = self.daemon.member()?;
-        let admission = admit(member, &request).await?;
+        let admission = admit(&member.files, &request).await?;
         let lin = Lin(request.get_ref().lin);
         let snapshot = request.get_ref().snapshot.map(SnapshotId);
         let read = move |head: View| {

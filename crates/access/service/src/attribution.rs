@@ -14,7 +14,7 @@ use types::{
 use wire::Relay;
 
 use super::admission::Admission;
-use crate::daemon::Member;
+use crate::FileContext;
 
 /// Who has made a request. The default is the cluster itself.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ impl Default for Attribution {
 
 impl Attribution {
     /// Attributes a request that has not been admitted to an export yet. `is_internal` says that this process has sent it.
-    pub fn of<T>(member: &Member, request: &tonic::Request<T>, is_internal: bool) -> Self {
+    pub fn of<T>(member: &FileContext, request: &tonic::Request<T>, is_internal: bool) -> Self {
         let caller = request.extensions().get::<Caller>().unwrap_or(&Caller::Anonymous);
         let relayed = matches!(caller, Caller::Local { .. }).then(|| Relay::actor_in(request.metadata())).flatten();
         let is_relayed = relayed.is_some();
@@ -99,7 +99,7 @@ impl Admission {
     /// Proposes changes, and audits those that are denied. Samba reports its own denials, which include these.
     pub async fn propose_all(
         &self,
-        member: &Member,
+        member: &FileContext,
         requests: Vec<Request>,
     ) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
         let Some(subject) = self.subject.as_ref().filter(|_| self.attribution.actor.origin.protocol != Protocol::Smb)
@@ -140,9 +140,9 @@ fn entry_of(change: &Change) -> Option<Entry> {
 }
 
 /// Names the author of the changes that modify or open files.
-pub fn set_authors(member: &Member, attribution: &Attribution, requests: &mut [Request]) {
+pub fn set_authors(member: &FileContext, attribution: &Attribution, requests: &mut [Request]) {
     let Actor { principal, origin } = &attribution.actor;
-    let node = member.node();
+    let node = member.state.node;
     let principal = principal.clone().unwrap_or(Principal::Node(node));
     let author = Author { principal, node, request_id: None, origin: Some(*origin) };
     let needs_author = |change: &Change| modifies_files(change) || matches!(change, Change::OpenHandle { .. });

@@ -17,21 +17,21 @@ use wire::v1::files_server::Files;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
 
 use super::admission::admit;
-use crate::daemon::Member;
-use crate::rpc::service;
+use crate::{FileContext, Provider};
 
 const CHUNK_BYTES: u64 = 1 << 20;
 const PAGE_ENTRIES: u32 = 1024;
 
 type Responses<T> = ReceiverStream<Result<T, Status>>;
 
-service!(FilesService);
+/// The handlers of the `Files` gRPC service.
+pub struct FilesService(pub Arc<dyn Provider<FileContext>>);
 
 impl FilesService {
     fn split<T>(&self, request: Request<T>) -> Result<(Caller, T), Status> {
         let (metadata, extensions, message) = request.into_parts();
         let request = Request::from_parts(metadata, extensions, ());
-        Ok((Caller { member: Arc::clone(self.daemon.member()?), request }, message))
+        Ok((Caller { member: Arc::clone(self.0.context()?), request }, message))
     }
 
     async fn access<T>(&self, request: Request<T>) -> Result<(Access, T), Status> {
@@ -47,7 +47,7 @@ impl FilesService {
     {
         let (sender, receiver) = mpsc::channel(1);
         let handling = Box::pin(handler(Sink(sender.clone())));
-        self.daemon.member()?.gateway.tasks().spawn("files", OnError::Log, async move {
+        self.0.context()?.gateway.tasks().spawn("files", OnError::Log, async move {
             let status = match handling.await {
                 Ok(()) => return,
                 Err(Error::File(error)) => status(&path, error),
@@ -194,7 +194,7 @@ fn new_file(access: &Access, kind: FileKind, mode: Option<u32>) -> NewFile {
 
 /// The sender of a request. It can keep a stream open indefinitely, so it is authorized again for every chunk of data.
 struct Caller {
-    member: Arc<Member>,
+    member: Arc<FileContext>,
     request: Request<()>,
 }
 

@@ -1,6 +1,7 @@
 //! The `Leases` service: the change logs and recalls of the clients that hold directory leases.
 
 use std::mem;
+use std::sync::Arc;
 
 use auth::Caller;
 use cluster::ClusterError;
@@ -16,21 +17,20 @@ use wire::{Failure, InvalidMessage, Numbered as _, RpcResult, v1};
 use super::admission::{Admission, admit, admit_holder, denied};
 use super::allowances;
 use super::namespace::{CHANGES_MAX, check_changes, check_space};
-use crate::audit::Origin;
-use crate::daemon::{IoKind, Member};
 use crate::mount_losses::{self, Loss};
-use crate::rpc::{principal, service, too_many};
+use crate::{FileContext, IoKind, Origin, Provider, principal, too_many};
 
 /// Directories per response. Each can have 256 holders and a path of 4 KiB.
 const LISTED_MAX: usize = 32;
 
-service!(LeasesService);
+/// The handlers of the `Leases` gRPC service.
+pub struct LeasesService(pub Arc<dyn Provider<FileContext>>);
 
 #[tonic::async_trait]
 impl Leases for LeasesService {
     async fn apply_log(&self, request: Request<v1::ApplyLogRequest>) -> RpcResult<v1::ApplyLogResponse> {
-        let member = self.daemon.member()?;
-        let started = member.platform.clock.now();
+        let member = self.0.context()?;
+        let started = member.clock.now();
         member.require_formed().await?;
         let origin = Origin::of_request(&request);
         let mut results = if request.get_ref().requesters.is_empty() {
@@ -48,12 +48,12 @@ impl Leases for LeasesService {
             results.truncate(rejected + 1);
         }
         member.io_history.record(IoKind::Commit, started, 0);
-        origin.audit_changes(&self.daemon, "Leases/ApplyLog", &results);
+        origin.audit_changes(member.audit(), "Leases/ApplyLog", &results);
         Ok(Response::new(v1::ApplyLogResponse { results: super::results::named_results(member, results).await }))
     }
 
     async fn poll_recalls(&self, request: Request<v1::PollRecallsRequest>) -> RpcResult<v1::PollRecallsResponse> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let session = SessionId(request.get_ref().session);
         admit(member, &request).await?.check_session(member, session).await?;
         let (epoch, recalls) = member.state.poll_recalls(session).await?;
@@ -61,7 +61,7 @@ impl Leases for LeasesService {
     }
 
     async fn reset(&self, request: Request<v1::ResetLeasesRequest>) -> RpcResult<v1::ResetLeasesResponse> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let session = SessionId(request.get_ref().session);
         admit(member, &request).await?.check_session(member, session).await?;
         let v1::ResetLeasesRequest { epoch, previous_session, .. } = request.into_inner();
@@ -79,7 +79,7 @@ impl Leases for LeasesService {
     }
 
     async fn headroom(&self, request: Request<v1::HeadroomRequest>) -> RpcResult<v1::HeadroomResponse> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let admission = admit(member, &request).await?;
         let v1::HeadroomRequest { lin, uid, gid, allowance } = request.into_inner();
         if let Some(request) = allowance {
@@ -99,16 +99,15 @@ impl Leases for LeasesService {
     }
 
     async fn report_loss(&self, request: Request<v1::ReportLossRequest>) -> RpcResult<v1::ReportLossResponse> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let user = principal(&request)?;
         if request.get_ref().mount.is_empty() {
             return Err(InvalidMessage::Missing { field: "mount" }.into());
         }
         // The client may have lost the changes because it has lost its export.
         let export = admit(member, &request).await.ok().and_then(|admission| Some(admission.export?.name));
-        let loss = Loss::new(request.get_ref(), export, control::wall_time(&member.platform.clock));
-        let state = member.shared_state();
-        mount_losses::record(&*state, &user, loss).await.map_err(Failure::from)?;
+        let loss = Loss::new(request.get_ref(), export, control::wall_time(&member.clock));
+        mount_losses::record(&member.state, &user, loss).await.map_err(Failure::from)?;
         Ok(Response::new(v1::ReportLossResponse {}))
     }
 
@@ -117,13 +116,13 @@ impl Leases for LeasesService {
         let read = move |view: View| -> Result<Vec<_>, ClusterError> {
             view.leases(after, LISTED_MAX)?.into_iter().map(|lease| message(&view, lease)).collect()
         };
-        Ok(Response::new(v1::ListLeasesResponse { leases: self.daemon.member()?.state.read(read).await? }))
+        Ok(Response::new(v1::ListLeasesResponse { leases: self.0.context()?.state.read(read).await? }))
     }
 }
 
 /// Admits the changes of one requester, and returns them ready to be proposed.
 async fn admit_log(
-    member: &Member,
+    member: &FileContext,
     request: Request<v1::ApplyLogRequest>,
 ) -> Result<(Admission, Vec<types::Request>), Status> {
     let session = SessionId(request.get_ref().session);

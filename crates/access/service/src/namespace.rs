@@ -18,9 +18,7 @@ use wire::{ErrorCode, Failure, InvalidMessage, Numbered as _, RpcResult, v1};
 use super::admission::{Admission, admit, admit_holder, check_cached};
 use super::results::named_results;
 use super::{allowances, attribution, disk_usage, reads, sessions};
-use crate::audit::Origin;
-use crate::daemon::{IoKind, Member};
-use crate::rpc::{budget, principal, service, too_many};
+use crate::{FileContext, IoKind, Origin, Provider, budget, principal, too_many};
 
 /// Changes per request; together they fit in one log entry.
 pub const CHANGES_MAX: usize = 1024;
@@ -29,11 +27,12 @@ const LINS_MAX: usize = 1024;
 /// Directory entries or extents per response.
 const PAGE_MAX: u32 = 4096;
 
-service!(NamespaceService);
+/// The handlers of the `Namespace` gRPC service.
+pub struct NamespaceService(pub Arc<dyn Provider<FileContext>>);
 
 impl NamespaceService {
-    fn member(&self) -> Result<&Arc<Member>, Status> {
-        Ok(self.daemon.member()?)
+    fn member(&self) -> Result<&Arc<FileContext>, Status> {
+        Ok(self.0.context()?)
     }
 
     async fn admit<T: Sync>(&self, request: &Request<T>) -> Result<Admission, Status> {
@@ -100,9 +99,9 @@ impl Namespace for NamespaceService {
         self.admit(&request).await?;
         let owner = principal(&request)?;
         let allowance = budget::allowance(request.extensions().get());
-        match sessions::open(&self.daemon, allowance, owner, request.into_inner().label).await? {
+        match sessions::open(member, allowance, owner, request.into_inner().label).await? {
             Outcome::Session(session) => {
-                let lease = std::time::Duration::from_secs(member.config.sessions.lease_seconds.into()).try_into().ok();
+                let lease = member.session_lease.try_into().ok();
                 let session = session.0;
                 let gear_seed = member.gear_seed;
                 Ok(Response::new(v1::OpenSessionResponse { session, gear_seed, lease }))
@@ -112,13 +111,14 @@ impl Namespace for NamespaceService {
     }
 
     async fn close_session(&self, request: Request<v1::CloseSessionRequest>) -> RpcResult<v1::CloseSessionResponse> {
+        let member = self.member()?;
         let admission = self.admit(&request).await?;
         let session = SessionId(request.into_inner().session);
         match self.propose_for_session(&admission, session, Operation::CloseSession { session }).await {
             // Closing is idempotent.
             Err(status) if Failure::from(status.clone()).code != ErrorCode::NoSession => Err(status),
             _ => {
-                self.daemon.limits.sessions.release(session);
+                member.sessions.release(session);
                 Ok(Response::new(v1::CloseSessionResponse {}))
             }
         }
@@ -137,7 +137,7 @@ impl Namespace for NamespaceService {
 
     async fn execute(&self, request: Request<v1::ExecuteRequest>) -> RpcResult<v1::ExecuteResponse> {
         let member = self.member()?;
-        let started = member.platform.clock.now();
+        let started = member.clock.now();
         member.require_formed().await?;
         let admission = admit_holder(member, &request, None).await?;
         let origin = Origin::of_request(&request);
@@ -163,7 +163,7 @@ impl Namespace for NamespaceService {
         }
         let results = admission.propose_all(member, requests).await?;
         member.io_history.record(IoKind::Commit, started, 0);
-        origin.audit_changes(&self.daemon, "Namespace/Execute", &results);
+        origin.audit_changes(member.audit(), "Namespace/Execute", &results);
         Ok(Response::new(v1::ExecuteResponse { results: named_results(member, results).await }))
     }
 
@@ -329,17 +329,17 @@ impl Namespace for NamespaceService {
 }
 
 /// Returns the nodes that are online, nearest first.
-fn online_nodes(member: &Member) -> Vec<v1::NodeAddress> {
+fn online_nodes(member: &FileContext) -> Vec<v1::NodeAddress> {
     let peers = &member.peers;
     let others = peers.others().into_iter().map(|node| node.id).filter(|node| peers.is_online(*node));
-    let nodes = std::iter::once(member.node()).chain(peers.by_nearness(others));
+    let nodes = std::iter::once(member.state.node).chain(peers.by_nearness(others));
     let registered = nodes.filter_map(|node| peers.registry.node(node));
     registered.map(|node| v1::NodeAddress { node: node.id.0, address: node.address }).collect()
 }
 
 /// Checks that there is space for changes. This node's own lack of it does not count while a majority of the voters has
 /// some: their clients' changes reach its log anyway, and its own clients may have no other node to turn to.
-pub fn check_space(member: &Member, local: Result<(), ClusterError>) -> Result<(), ClusterError> {
+pub fn check_space(member: &FileContext, local: Result<(), ClusterError>) -> Result<(), ClusterError> {
     local.or_else(|full| {
         let raft = member.state.consensus.status();
         let with_space = raft.voters().filter(|voter| member.peers.liveness.has_metadata_space(*voter)).count();
@@ -371,7 +371,7 @@ fn keyed_requests(
 /// Makes the checks that precede the proposal of a session's changes: refuses those of a blocked user, names their author, corrects
 /// what an untrusted caller claims about blocks, and refuses growth beyond the allowances while metadata space is low.
 pub async fn check_changes(
-    member: &Member,
+    member: &FileContext,
     admission: &Admission,
     session: SessionId,
     requests: &mut [types::Request],
@@ -425,7 +425,7 @@ fn check_names(change: &Change) -> Result<(), Failure> {
 
 /// Refuses the changes and locks of a blocked user in a shared session, which [`admit_holder`] has let in.
 async fn check_unblocked(
-    member: &Member,
+    member: &FileContext,
     admission: &Admission,
     requests: &[types::Request],
 ) -> Result<(), ClusterError> {
@@ -436,7 +436,7 @@ async fn check_unblocked(
     // An SMB server can still report the refusal to its client.
     let is_smb = admission.attribution.actor.origin.protocol == types::Protocol::Smb;
     let has_grace = matches!(first.operation, Operation::Logged(_)) && !is_smb;
-    let now = control::wall_time(&member.platform.clock);
+    let now = control::wall_time(&member.clock);
     let admission = Box::new(admission.clone());
     let test = move |view: &View| {
         let blocked = cluster::accounts::blocklist(view)?;
@@ -447,7 +447,7 @@ async fn check_unblocked(
 
 /// Withholds leases from a client that has been slow to return others.
 async fn check_lease_requests(
-    member: &Member,
+    member: &FileContext,
     admission: &Admission,
     session: SessionId,
     requests: &mut [types::Request],

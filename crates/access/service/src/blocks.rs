@@ -15,8 +15,7 @@ use wire::v1::blocks_server::Blocks;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
 
 use super::admission::{Admission, admit, admit_holder, check, check_cached, denied};
-use crate::daemon::{IoKind, Member};
-use crate::rpc::{budget, principal, service, too_many};
+use crate::{FileContext, IoKind, Provider, budget, principal, too_many};
 
 /// Blocks per request. The message size limit bounds their bytes.
 const BLOCKS_MAX: usize = 4096;
@@ -25,13 +24,14 @@ const RESPONSE_BYTES: usize = 8 << 20;
 /// Concurrent reads per request, to hide disk and network latency.
 const READS_IN_FLIGHT: usize = 4;
 
-service!(BlocksService);
+/// The handlers of the `Blocks` gRPC service.
+pub struct BlocksService(pub Arc<dyn Provider<FileContext>>);
 
 #[tonic::async_trait]
 impl Blocks for BlocksService {
     async fn replicate(&self, request: Request<v1::ReplicateRequest>) -> RpcResult<v1::ReplicateResponse> {
-        let member = self.daemon.member()?;
-        let started = member.platform.clock.now();
+        let member = self.0.context()?;
+        let started = member.clock.now();
         let admission = admit_holder(member, &request, wire::reading_session(request.metadata())).await?;
         member.activity.record_client_io();
         let writer = principal(&request)?;
@@ -70,8 +70,8 @@ impl Blocks for BlocksService {
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> RpcResult<v1::FetchResponse> {
-        let member = self.daemon.member()?;
-        let started = member.platform.clock.now();
+        let member = self.0.context()?;
+        let started = member.clock.now();
         let admission = admit(member, &request).await?;
         member.activity.record_client_io();
         let allowance = budget::allowance(request.extensions().get());
@@ -169,8 +169,10 @@ fn check_used_by(view: &View, admission: &Admission, file: &v1::BlockUse, ids: &
     Ok(())
 }
 
+/// The blocks that fit in one response.
 #[derive(Debug, PartialEq)]
 pub struct Page {
+    /// The blocks that were found, in the order of the request.
     pub blocks: Vec<v1::StoredBlock>,
     /// The number of trailing IDs that the client must request again.
     pub remaining: u32,
@@ -197,6 +199,7 @@ where
     Ok(Page { blocks, remaining })
 }
 
+/// Validates the block IDs of a read request, and pairs each with its byte range. Empty `ranges` ask for whole blocks.
 pub fn block_parts(ids: Vec<v1::BlockId>, ranges: Vec<v1::BlockRange>) -> Result<Vec<BlockPart>, InvalidMessage> {
     if ids.len() > BLOCKS_MAX {
         return Err(too_many("ids", ids.len()));
@@ -210,7 +213,7 @@ pub fn block_parts(ids: Vec<v1::BlockId>, ranges: Vec<v1::BlockRange>) -> Result
 
 /// Returns the placement group if its version matches the request (docs/protocols/storage-data.md#group-versions). A
 /// newer version in the request means that this node lags, so it catches up first.
-pub async fn placement_group(member: &Arc<Member>, id: PgId, given: PgVersion) -> Result<PlacementGroup, ClusterError> {
+pub async fn placement_group(member: &FileContext, id: PgId, given: PgVersion) -> Result<PlacementGroup, ClusterError> {
     let known = member.state.peek(|view| Ok::<_, ClusterError>(view.placement_group(id).ok()))?;
     let group = match known.filter(|group| group.version >= given) {
         Some(group) => group,
@@ -222,6 +225,7 @@ pub async fn placement_group(member: &Arc<Member>, id: PgId, given: PgVersion) -
     Err(OperationError::StalePlacement { pg: id, given, current: group.version }.into())
 }
 
+/// Validates and converts the blocks of a write request, which must have at least one.
 pub fn stored_blocks(blocks: Vec<v1::StoredBlock>) -> Result<Vec<StoredBlock>, InvalidMessage> {
     if blocks.is_empty() || blocks.len() > BLOCKS_MAX {
         return Err(too_many("blocks", blocks.len()));

@@ -9,7 +9,7 @@ use runtime::OnError;
 use types::{Change, Operation, Outcome, ReplicaSet, Request};
 use wire::v1;
 
-use crate::daemon::Member;
+use crate::FileContext;
 
 /// The time between the acknowledgement and the write.
 const DELAY: Duration = Duration::from_secs(10);
@@ -19,7 +19,7 @@ fn is_enabled() -> bool {
 }
 
 /// If enabled, claims that all replicas have stored the blocks.
-pub fn replicate(member: &Member, put: &Put) -> Option<ReplicaSet> {
+pub fn replicate(member: &FileContext, put: &Put) -> Option<ReplicaSet> {
     if !is_enabled() {
         return None;
     }
@@ -31,7 +31,7 @@ pub fn replicate(member: &Member, put: &Put) -> Option<ReplicaSet> {
 }
 
 /// If enabled, claims that a change of an extended attribute is committed.
-pub fn execute(member: &Member, requests: &[Request]) -> Option<v1::ExecuteResponse> {
+pub fn execute(member: &FileContext, requests: &[Request]) -> Option<v1::ExecuteResponse> {
     let sets_xattr = matches!(requests, [Request { operation: Operation::Change(Change::SetXattr { .. }), .. }]);
     if !(sets_xattr && is_enabled()) {
         return None;
@@ -42,8 +42,8 @@ pub fn execute(member: &Member, requests: &[Request]) -> Option<v1::ExecuteRespo
     Some(v1::ExecuteResponse { results: vec![Ok::<_, types::OperationError>(Outcome::Done).into()] })
 }
 
-fn later(member: &Member, write: impl Future<Output = ()> + Send + 'static) {
-    let clock = member.platform.clock.clone();
+fn later(member: &FileContext, write: impl Future<Output = ()> + Send + 'static) {
+    let clock = member.clock.clone();
     let write = Box::pin(write);
     member.background.spawn("early-ack", OnError::Log, async move {
         clock.sleep(DELAY).await;

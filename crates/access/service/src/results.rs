@@ -3,10 +3,13 @@
 use types::{Account, Directory, OperationError, Outcome};
 use wire::{Failure, v1};
 
-use crate::daemon::Member;
+use crate::FileContext;
 
 /// Converts results, and names the user or group of each exceeded quota. The number stays if the accounts cannot be read.
-pub async fn named_results(member: &Member, results: Vec<Result<Outcome, OperationError>>) -> Vec<v1::ChangeResult> {
+pub async fn named_results(
+    member: &FileContext,
+    results: Vec<Result<Outcome, OperationError>>,
+) -> Vec<v1::ChangeResult> {
     let mut directory = None;
     if results.iter().any(|result| result.as_ref().err().and_then(quota_owner).is_some()) {
         let state = member.state.clone();

@@ -22,8 +22,7 @@ use types::{
 use wire::{CREDENTIALS_HEADER, EXPORT_HEADER, ErrorCode, Failure};
 
 use super::attribution::Attribution;
-use crate::daemon::Member;
-use crate::rpc::{is_from_node, principal};
+use crate::{FileContext, existing, is_from_node, principal};
 
 /// How long after a block a shared mount may still commit the user's logged changes. It learns of the block within seconds.
 const BLOCK_GRACE: Duration = Duration::from_secs(30);
@@ -61,7 +60,7 @@ struct Claim {
 
 /// Admits a request to the export in its metadata, unless its certificate, user or address is blocked.
 pub fn admit<'a, T>(
-    member: &'a Member,
+    member: &'a FileContext,
     request: &Request<T>,
 ) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
     admit_with(member, request, None, Admission::check_user)
@@ -73,7 +72,7 @@ pub fn admit<'a, T>(
 /// A blocked user of a session that others share is admitted, so that the session can release what that user held. The caller
 /// must refuse that user's changes with [`Admission::check_user`].
 pub fn admit_holder<'a, T>(
-    member: &'a Member,
+    member: &'a FileContext,
     request: &Request<T>,
     holder: Option<SessionId>,
 ) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
@@ -83,7 +82,7 @@ pub fn admit_holder<'a, T>(
 }
 
 fn admit_with<'a, T>(
-    member: &'a Member,
+    member: &'a FileContext,
     request: &Request<T>,
     holder: Option<SessionId>,
     check_user: fn(&Admission, &Blocklist) -> Result<(), ClusterError>,
@@ -126,7 +125,7 @@ fn is_from_this_process<T>(request: &Request<T>) -> bool {
 
 /// Runs a check on the local state. A failure may only mean that this node lags, so it is confirmed by a linearizable read.
 pub async fn check<T: Send + 'static>(
-    member: &Member,
+    member: &FileContext,
     test: impl Fn(&View) -> Result<T, ClusterError> + Clone + Send + 'static,
 ) -> Result<T, ClusterError> {
     let first = test.clone();
@@ -138,7 +137,7 @@ pub async fn check<T: Send + 'static>(
 
 /// Like [`check`], for a test that looks up only a few rows.
 pub async fn check_cached<T: Send + 'static>(
-    member: &Member,
+    member: &FileContext,
     test: impl Fn(&View) -> Result<T, ClusterError> + Send + 'static,
 ) -> Result<T, ClusterError> {
     if let Ok(passed) = member.state.peek(|view| test(&view)) {
@@ -299,7 +298,7 @@ impl Admission {
     }
 
     /// Checks that a client opened the session that it names.
-    pub async fn check_session(&self, member: &Member, session: SessionId) -> Result<(), ClusterError> {
+    pub async fn check_session(&self, member: &FileContext, session: SessionId) -> Result<(), ClusterError> {
         if self.client.is_none() {
             return Ok(());
         }
@@ -325,7 +324,7 @@ pub fn current_user(view: &View, name: &str, generation: u64) -> Result<User, Cl
 }
 
 fn find_export(view: &View, name: &str) -> Result<Export, ClusterError> {
-    match crate::rpc::existing::<Export>(view, name) {
+    match existing::<Export>(view, name) {
         // Programs on a mount of a deleted export have lost their access, which is not an I/O error.
         Err(ClusterError::Operation(missing)) => Err(Failure { errno: Some(Errno::EACCES), ..missing.into() }.into()),
         found => Ok(found?.value),
@@ -340,6 +339,7 @@ fn blocked(message: String) -> ClusterError {
     Failure { errno: Some(Errno::EACCES), ..Failure::new(ErrorKind::Denied, ErrorCode::Blocked, message) }.into()
 }
 
+/// Returns a `Denied` error with this message.
 pub fn denied(message: String) -> ClusterError {
     Failure::new(ErrorKind::Denied, ErrorCode::Denied, message).into()
 }

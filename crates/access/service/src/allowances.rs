@@ -11,11 +11,11 @@ use wire::v1;
 
 use super::admission::{Admission, check, check_cached, denied};
 use super::namespace::{check_space, client_changes};
-use crate::daemon::Member;
+use crate::FileContext;
 
 /// Answers a request for an allowance for an owner at `lin`.
 pub async fn grant(
-    member: &Member,
+    member: &FileContext,
     admission: Admission,
     lin: Lin,
     owner: FileOwner,
@@ -102,7 +102,7 @@ pub fn withhold_exclusive_leases(requests: &mut [types::Request]) {
 
 /// Checks that requests continue a session's log, and that its allowance has enough left for those that are new.
 pub async fn check_covered(
-    member: &Member,
+    member: &FileContext,
     session: SessionId,
     requests: &[types::Request],
 ) -> Result<(), ClusterError> {

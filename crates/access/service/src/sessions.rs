@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use types::{ErrorKind, Operation, Outcome, Principal, SessionId};
 use wire::{ErrorCode, Failure};
 
-use crate::daemon::Daemon;
+use crate::FileContext;
 
 /// Bounds the work that refused requests cause.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,9 +34,9 @@ impl SessionCharges {
         self.charges.lock().remove(&session);
     }
 
-    async fn release_ended(&self, daemon: &Daemon) -> Result<(), ClusterError> {
+    async fn release_ended(&self, member: &FileContext) -> Result<(), ClusterError> {
         let mut released = self.released.lock().await;
-        let now = daemon.platform.clock.now();
+        let now = member.clock.now();
         if released.is_some_and(|released| now < released + RELEASE_INTERVAL) {
             return Ok(());
         }
@@ -47,16 +47,16 @@ impl SessionCharges {
             let applied = sessions.into_iter().filter(|session| session.0 <= view.revision().0);
             applied.filter(|session| matches!(view.session(*session), Ok(None))).collect::<Vec<_>>()
         };
-        let ended = daemon.member()?.state.read_local(move |view| Ok::<_, ClusterError>(find_ended(view))).await?;
+        let ended = member.state.read_local(move |view| Ok::<_, ClusterError>(find_ended(view))).await?;
         ended.into_iter().for_each(|session| self.release(session));
         Ok(())
     }
 
-    async fn charge(&self, daemon: &Daemon, allowance: &Allowance) -> Result<Charge, ClusterError> {
+    async fn charge(&self, member: &FileContext, allowance: &Allowance) -> Result<Charge, ClusterError> {
         if let Ok(charge) = allowance.sessions.charge(1) {
             return Ok(charge);
         }
-        self.release_ended(daemon).await?;
+        self.release_ended(member).await?;
         allowance.sessions.charge(1).map_err(|exceeded| {
             let message = format!("too many sessions: {exceeded}; close some, or raise limits.sessions");
             Failure::new(ErrorKind::Conflict, ErrorCode::TooManySessions, message).into()
@@ -66,23 +66,23 @@ impl SessionCharges {
 
 /// Opens a session, and charges it if its owner has an allowance.
 pub async fn open(
-    daemon: &Arc<Daemon>,
+    member: &Arc<FileContext>,
     allowance: Option<Arc<Allowance>>,
     owner: Principal,
     label: String,
 ) -> Result<Outcome, ClusterError> {
-    let state = daemon.member()?.state.clone();
+    let state = member.state.clone();
     let opening = Box::pin(async move { state.propose_for(owner, Operation::OpenSession { label }).await });
     let Some(allowance) = allowance else { return opening.await };
-    let charge = daemon.limits.sessions.charge(daemon, &allowance).await?;
+    let charge = member.sessions.charge(member, &allowance).await?;
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    let owned = Arc::clone(daemon);
-    let shutdown = daemon.network.shutdown();
+    let owned = Arc::clone(member);
+    let shutdown = member.network.shutdown();
     // In a task, because a caller that cancels its request would otherwise leave a session that is not charged.
-    daemon.network.spawn("open session", OnError::Log, async move {
+    member.network.spawn("open session", OnError::Log, async move {
         let Some(result) = shutdown.unless_cancelled(opening).await else { return };
         if let Ok(Outcome::Session(session)) = &result {
-            owned.limits.sessions.charges.lock().insert(*session, charge);
+            owned.sessions.charges.lock().insert(*session, charge);
         }
         let _cancelled = sender.send(result);
     });

@@ -1,12 +1,11 @@
 //! Decides what the audit log says about the result of an RPC, besides the records that the state machine writes.
 
 use auth::{Delegation, PeerCertificate};
+use cluster::ReplicatedState;
 use runtime::net::PeerCredentials;
 use tonic::{Code, Status};
-use types::{Action, AuditEvent, Auditor as _, ErrorKind, Lin, Observation, OperationError, Principal};
+use types::{Action, AuditEvent, Auditor, ErrorKind, Lin, Observation, OperationError, Principal};
 use wire::{ErrorCode, Failure};
-
-use crate::daemon::Daemon;
 
 /// The administrative methods that change no replicated state, which would record them.
 const ACTIONS: [(&str, Action); 8] = [
@@ -20,13 +19,25 @@ const ACTIONS: [(&str, Action); 8] = [
     ("/holdfast.peer.v1.Enrolment/Diagnose", Action::DiagnoseNode),
 ];
 
+/// What is needed to audit the result of a call.
+#[derive(Clone, Copy)]
+pub struct AuditContext<'a> {
+    /// Receives the events for the audit log.
+    pub auditor: &'a dyn Auditor,
+    /// The replicated state, once the node is a member. It tells whether an inode that was "not found" exists in another export.
+    pub state: Option<&'a ReplicatedState>,
+}
+
 /// Who has sent a request, whether or not it is authorized.
 pub enum Origin {
+    /// A peer on the TLS port, with the certificate that it has presented, if any.
     Network(PeerCertificate),
+    /// A process on the admin socket, or a user of the console.
     Local(Principal),
 }
 
 impl Origin {
+    /// Identifies the sender from the extensions that the listeners attach to a request.
     pub fn of(
         certificate: Option<&PeerCertificate>,
         socket: Option<&Option<PeerCredentials>>,
@@ -46,47 +57,47 @@ impl Origin {
     }
 
     /// Audits the result of a call to the method with the gRPC path `method`.
-    pub fn audit_call(&self, daemon: &Daemon, method: &str, error: Option<&Status>) {
+    pub fn audit_call(&self, audit: AuditContext<'_>, method: &str, error: Option<&Status>) {
         match error {
-            None => self.audit_action(daemon, method, None),
+            None => self.audit_action(audit, method, None),
             Some(status) if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => {
-                self.observe(daemon, Action::DenyAccess, method, Some(status.message().to_owned()));
+                self.observe(audit, Action::DenyAccess, method, Some(status.message().to_owned()));
             }
             Some(status) => {
                 // A call that fails may have had its effect.
-                self.audit_action(daemon, method, Some(status.message()));
-                self.audit_failure(daemon, method, Failure::from(status.clone()));
+                self.audit_action(audit, method, Some(status.message()));
+                self.audit_failure(audit, method, Failure::from(status.clone()));
             }
         }
     }
 
-    fn audit_action(&self, daemon: &Daemon, method: &str, failure: Option<&str>) {
+    fn audit_action(&self, audit: AuditContext<'_>, method: &str, failure: Option<&str>) {
         let action = ACTIONS.iter().find(|(path, _)| *path == method).map(|(_, action)| *action);
         // A node only passes on what has been recorded where it arrived.
         if let Some(action) = action.filter(|_| !matches!(self.principal(), Principal::Node(_))) {
-            self.observe(daemon, action, method, failure.map(str::to_owned));
+            self.observe(audit, action, method, failure.map(str::to_owned));
         }
     }
 
     /// Audits the changes to files that were denied. They do not fail their call.
-    pub fn audit_changes<T>(&self, daemon: &Daemon, method: &str, results: &[Result<T, OperationError>]) {
+    pub fn audit_changes<T>(&self, audit: AuditContext<'_>, method: &str, results: &[Result<T, OperationError>]) {
         for error in results.iter().filter_map(|result| result.as_ref().err()) {
             if error.kind() == ErrorKind::Denied || matches!(error, OperationError::NoInode { .. }) {
-                self.audit_failure(daemon, method, error.into());
+                self.audit_failure(audit, method, error.into());
             }
         }
     }
 
-    fn audit_failure(&self, daemon: &Daemon, method: &str, failure: Failure) {
+    fn audit_failure(&self, audit: AuditContext<'_>, method: &str, failure: Failure) {
         let reason = match failure.code {
             _ if failure.kind == ErrorKind::Denied => Some(failure.message),
             ErrorCode::OverLimit | ErrorCode::TooManySessions => Some(failure.message),
             ErrorCode::BadBlock | ErrorCode::WrongDigest => Some(failure.message),
-            ErrorCode::NoInode if matches!(self.principal(), Principal::Client(_)) => outside_export(daemon, &failure),
+            ErrorCode::NoInode if matches!(self.principal(), Principal::Client(_)) => outside_export(audit, &failure),
             _ => None,
         };
         if reason.is_some() {
-            self.observe(daemon, Action::DenyAccess, method, reason);
+            self.observe(audit, Action::DenyAccess, method, reason);
         }
     }
 
@@ -97,7 +108,7 @@ impl Origin {
         }
     }
 
-    fn observe(&self, daemon: &Daemon, action: Action, method: &str, denial: Option<String>) {
+    fn observe(&self, audit: AuditContext<'_>, action: Action, method: &str, denial: Option<String>) {
         let address = match self {
             Self::Network(certificate) => certificate.address,
             Self::Local(_) => None,
@@ -105,14 +116,14 @@ impl Origin {
         // `Service/Method`.
         let resource = method.rsplit('.').next().unwrap_or(method).to_owned();
         let event = AuditEvent { action, resource };
-        daemon.observations.observe(Observation { principal: self.principal(), address, event, denial });
+        audit.auditor.observe(Observation { principal: self.principal(), address, event, denial });
     }
 }
 
 /// A client is told that an inode outside its export does not exist. Returns the true reason, if it is that.
-fn outside_export(daemon: &Daemon, failure: &Failure) -> Option<String> {
+fn outside_export(audit: AuditContext<'_>, failure: &Failure) -> Option<String> {
     let lin = Lin(failure.fields.get("lin")?.parse().ok()?);
-    let inode = daemon.member().ok()?.state.peek(|view| view.attributes(lin)).ok()?;
+    let inode = audit.state?.peek(|view| view.attributes(lin)).ok()?;
     (inode.nlink > 0).then(|| format!("inode {lin} is outside the export"))
 }
 

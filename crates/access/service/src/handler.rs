@@ -1,0 +1,76 @@
+//! What the gRPC handlers of all crates share: access to their context, the caller's identity, and common checks and errors.
+
+use std::sync::Arc;
+
+use auth::Caller;
+use cluster::ClusterError;
+use cluster::net::Peers;
+use namespace::View;
+use tonic::Request;
+use types::{ConditionFault, ErrorKind, OperationError, Principal, Record, Stored};
+use wire::{ErrorCode, Failure, InvalidMessage};
+
+/// The limit of a certificate's common name (RFC 5280, appendix A.1).
+pub const NAME_LENGTH_MAX: usize = 64;
+
+/// Gives a gRPC service the handles `C` that its handlers use.
+///
+/// A node listens before it has joined a cluster, so its services are created before those handles exist.
+pub trait Provider<C>: Send + Sync {
+    /// Returns the handles.
+    ///
+    /// # Errors
+    /// The node is starting, does not belong to a cluster yet, or has been removed from it.
+    fn context(&self) -> Result<&Arc<C>, Failure>;
+}
+
+/// Returns the authenticated client, for the audit log.
+pub fn principal<T>(request: &Request<T>) -> Result<Principal, Failure> {
+    match request.extensions().get::<Caller>() {
+        Some(Caller::Anonymous) | None => {
+            Err(Failure::new(ErrorKind::Denied, ErrorCode::Unauthenticated, "this method requires authentication"))
+        }
+        Some(caller) => Ok(caller.principal()),
+    }
+}
+
+/// Returns whether the client is a node, in which case a cluster-wide query must not fan out again.
+pub fn is_from_node<T>(request: &Request<T>) -> bool {
+    matches!(request.extensions().get::<Caller>(), Some(Caller::Node { .. }))
+}
+
+/// Returns a record, or the error that an update of a missing one would get.
+pub fn existing<R: Record + Clone + Send + 'static>(view: &View, name: &str) -> Result<Stored<R>, ClusterError> {
+    let found = if name.contains('\0') { None } else { view.cached_record(name)? };
+    found.ok_or_else(|| {
+        let kind = R::KIND.to_owned();
+        let name = name.chars().take(NAME_LENGTH_MAX).collect();
+        OperationError::ConditionFailed { kind, name, fault: ConditionFault::Missing }.into()
+    })
+}
+
+/// Checks the name of an export or user, which must suit gRPC metadata, certificates and directory names.
+pub fn check_name(what: &str, name: &str) -> Result<(), Failure> {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-@".contains(letter);
+    if name.len() <= NAME_LENGTH_MAX && name.starts_with(char::is_alphanumeric) && name.chars().all(is_allowed) {
+        return Ok(());
+    }
+    let rule = "letters, digits or `._-@`, starting with a letter or digit";
+    Err(invalid_setting(format!("invalid {what} name: use 1 to {NAME_LENGTH_MAX} {rule}")))
+}
+
+/// Rejects an invalid setting of a policy, schedule, export or user.
+pub fn invalid_setting(reason: impl ToString) -> Failure {
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.to_string())
+}
+
+/// Returns the error for a count that is out of range.
+pub fn too_many(field: &'static str, value: usize) -> InvalidMessage {
+    InvalidMessage::Range { field, value: value as u64 }
+}
+
+/// Returns the `host:port` of every node that is not fenced, starting with `own`, the address that this node advertises.
+pub fn node_addresses(peers: &Peers, own: &str) -> Vec<String> {
+    let others = peers.others().into_iter().filter(|node| !peers.registry.is_fenced(node.id));
+    std::iter::once(own.to_owned()).chain(others.map(|node| node.address)).collect()
+}
