@@ -55,6 +55,7 @@ impl LastDomain {
 }
 
 /// The administration of SMB on one node.
+#[derive(Clone)]
 pub struct Smb {
     /// The state with the records.
     pub state: ReplicatedState,

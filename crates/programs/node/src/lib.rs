@@ -33,11 +33,11 @@ mod lifecycle;
 mod lost_files;
 mod metadata_scrub;
 mod metrics;
-mod passwords;
 mod quota_alerts;
 mod rotation;
 mod rpc;
 mod scrub;
+mod sign_in;
 
 use std::ffi::OsString;
 use std::path::Path;

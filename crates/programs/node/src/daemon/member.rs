@@ -61,7 +61,10 @@ pub struct Member {
     pub file_servers: Tasks,
     /// The network interfaces, for floating addresses.
     pub machine: address::Machine,
-    pub smb_servers: smb::RunningServers,
+    /// The SMB servers and the domain.
+    pub smb: smb::Smb,
+    /// The handles of the gRPC services for users and groups, and of the sign-in to the console.
+    pub accounts: Arc<accounts::AccountContext>,
 
     pub peers: Peers,
     pub survey: Survey,
@@ -136,18 +139,6 @@ impl Member {
             peers: self.peers.clone(),
             machine: self.machine.clone(),
             clock: self.platform.clock.clone(),
-        }
-    }
-
-    /// Returns a handle to the SMB servers and the domain.
-    pub fn smb(&self) -> smb::Smb {
-        smb::Smb {
-            state: self.state.clone(),
-            secrets: self.secrets.clone(),
-            distributor: Arc::new(self.keyring.clone()),
-            clock: self.platform.clock.clone(),
-            seed: self.platform.seed.clone(),
-            running: self.smb_servers.clone(),
         }
     }
 

@@ -11,6 +11,7 @@ mod tokens;
 
 use std::sync::{Arc, OnceLock};
 
+use accounts::AccountContext;
 use blockstore::volumes::Opener;
 use blockstore::{BlockStoreMetrics, Context};
 use runtime::Tasks;
@@ -30,7 +31,6 @@ pub use self::data_dir::DataDir;
 pub use self::member::{Member, client_identity};
 pub use self::platform::Platform;
 pub use self::requests::RequestTracker;
-pub use self::tokens::Invitation;
 
 /// The process, whether or not it has joined a cluster.
 pub struct Daemon {
@@ -59,7 +59,6 @@ pub struct Daemon {
     pub work: backup::WorkService,
     /// Issues login links, once the console has started.
     pub console: console::Console,
-    pub passwords: crate::passwords::Passwords,
     pub repair: RepairState,
     /// Registered once, because volumes are opened again if a join is retried.
     block_metrics: BlockStoreMetrics,
@@ -127,7 +126,6 @@ impl Daemon {
             listeners,
             work: backup::WorkService::default(),
             console: console::Console::default(),
-            passwords: crate::passwords::Passwords::default(),
             repair: RepairState::default(),
             block_metrics,
             stage: Stage::default(),
@@ -202,6 +200,12 @@ impl Daemon {
 impl Provider<FileContext> for Daemon {
     fn context(&self) -> Result<&Arc<FileContext>, Failure> {
         Ok(&self.member()?.files)
+    }
+}
+
+impl Provider<AccountContext> for Daemon {
+    fn context(&self) -> Result<&Arc<AccountContext>, Failure> {
+        Ok(&self.member()?.accounts)
     }
 }
 

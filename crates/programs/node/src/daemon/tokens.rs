@@ -5,28 +5,12 @@ use std::time::Duration;
 
 use auth::{Expiry, Inviter, Token, token_fingerprint};
 use runtime::blocking;
-use serde::{Deserialize, Serialize};
-use types::{Action, AuditEvent, Operation, Principal, Record};
+use types::{Action, AuditEvent, Operation, Principal};
 
 use super::Member;
 use crate::NodeError;
 
 const TOKEN_LIFETIME: Duration = Duration::from_hours(24);
-
-/// How a node has joined. The record has the node's ID as its name, and outlives the node.
-#[derive(Serialize, Deserialize)]
-pub struct Invitation {
-    /// The [`token_fingerprint`] of its token.
-    pub token: String,
-    /// The fingerprint of its key.
-    pub key: String,
-    /// The admin who created the token, and those who had certified that admin.
-    pub invited_by: Vec<String>,
-}
-
-impl Record for Invitation {
-    const KIND: &'static str = "invitation";
-}
 
 impl Member {
     /// Issues join tokens and returns them once the audit log records them.

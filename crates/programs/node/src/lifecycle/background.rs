@@ -118,10 +118,17 @@ pub fn spawn_addresses(
     runner.spawn("address holder", holder);
     runner.spawn("address controller", address::Controller::new(state.clone()));
     let socket = member.config.admin.socket.clone();
-    let servers =
-        smb::Servers::new(&runner, member.smb(), Arc::clone(gateway), machine.clone(), auditor, file_auditor, socket);
+    let servers = smb::Servers::new(
+        &runner,
+        member.smb.clone(),
+        Arc::clone(gateway),
+        machine.clone(),
+        auditor,
+        file_auditor,
+        socket,
+    );
     runner.spawn("smb", servers);
-    runner.spawn("domain accounts", smb::DomainCopier(member.smb()));
+    runner.spawn("domain accounts", smb::DomainCopier(member.smb.clone()));
 }
 
 fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {

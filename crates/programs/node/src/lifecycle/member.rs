@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accounts::{AccountContext, Passwords};
 use auth::{Acquaintances, Credentials, Identity, Keystore, Roots, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
@@ -42,7 +43,7 @@ struct Keys {
 /// # Errors
 /// A file is missing, corrupt, or belongs to another node.
 pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) -> Result<Arc<Member>, NodeError> {
-    let Platform { tasks, clock, files, metrics, .. } = &daemon.platform;
+    let Platform { tasks, clock, files, metrics, seed } = &daemon.platform;
     let config = &daemon.config;
     let node = identity.node;
     let volumes = Arc::new(volumes);
@@ -122,6 +123,28 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         network: daemon.network.clone(),
         background: background.clone(),
     });
+    let smb = smb::Smb {
+        state: state.clone(),
+        secrets: secrets.clone(),
+        distributor: Arc::new(keyring.clone()),
+        clock: clock.clone(),
+        seed: seed.clone(),
+        running: smb::RunningServers::default(),
+    };
+    let accounts = Arc::new(AccountContext {
+        cluster: identity.cluster,
+        state: state.clone(),
+        clock: clock.clone(),
+        seed: seed.clone(),
+        peers: peers.clone(),
+        address: config.network.advertise.clone(),
+        keystore: keys.keystore.clone(),
+        keyring: keyring.clone(),
+        secrets: secrets.clone(),
+        revocations: revocations.clone(),
+        smb: smb.clone(),
+        passwords: Passwords::default(),
+    });
     Ok(Arc::new(Member {
         files,
         reader,
@@ -140,7 +163,8 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         revocations,
         file_servers: gateway.tasks().child("file servers"),
         machine: address::Machine::new(config.nfs.as_ref().map(|nfs| nfs.listen)),
-        smb_servers: smb::RunningServers::default(),
+        smb,
+        accounts,
         gateway,
         identity,
         platform: daemon.platform.clone(),

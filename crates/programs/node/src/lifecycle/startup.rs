@@ -184,7 +184,7 @@ async fn serve_console(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
         connections: daemon.limits.console.clone(),
         auditor: Arc::clone(&daemon.observations) as _,
         has_billing: Arc::new(move || owner.member().is_ok_and(|member| member.has_billing())),
-        passwords: Arc::new(crate::passwords::SignIn(Arc::clone(daemon))),
+        passwords: Arc::new(crate::sign_in::SignIn(Arc::clone(daemon) as _)),
         clock,
         seed,
         files,

@@ -35,7 +35,7 @@ impl Exports for AdminService {
         let validate_only = request.get_ref().validate_only;
         let request = v1::Export::from(request.into_inner());
         let mut export = new_export(&request, member.platform.seed.u64())?;
-        member.smb().check_share(&export).await?;
+        member.smb.check_share(&export).await?;
         let creation = Box::pin(Creation::prepare(member, export.clone(), request.allow)).await?;
         if validate_only {
             creation.check_name_is_free(&export)?;
@@ -46,7 +46,7 @@ impl Exports for AdminService {
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Absent);
         member.state.propose_for(principal, update.audited(Action::CreateExport, summary(&export)).into()).await?;
         if export.smb_address.is_some() {
-            member.smb().settle().await?;
+            member.smb.settle().await?;
         }
         show(member, export.name, acl_job).await
     }
@@ -60,7 +60,7 @@ impl Exports for AdminService {
         let Update { export, allow, former_address, modified } =
             member.state.read(move |view| Update::read(&view, &*state.directory(&view)?, request)).await?;
         if export.smb_address != former_address {
-            member.smb().check_share(&export).await?;
+            member.smb.check_share(&export).await?;
         }
         if validate_only {
             return show(member, export.name, None).await;
@@ -79,7 +79,7 @@ impl Exports for AdminService {
         };
         Box::pin(member.state.refresh_holders(Updated::Export(export.root))).await?;
         if export.smb_address.or(former_address).is_some() {
-            member.smb().settle().await?;
+            member.smb.settle().await?;
         }
         show(member, export.name, acl_job?).await
     }
@@ -116,7 +116,7 @@ impl Exports for AdminService {
             member.state.flush_holders(Holders::Below(export.value.root)).await?;
         }
         member.state.propose_for(principal, update.audited(Action::DeleteExport, name).into()).await?;
-        member.smb().settle().await?;
+        member.smb.settle().await?;
         Ok(Response::new(v1::DeleteExportResponse {}))
     }
 

@@ -1,6 +1,5 @@
 //! Services for administrators. One type implements them all.
 
-mod accounts;
 mod actions;
 mod activity;
 mod addresses;
@@ -21,8 +20,5 @@ mod pools;
 mod protection;
 mod quotas;
 mod smb;
-mod users;
-
-pub(super) use self::users::certifiers;
 
 super::daemon_service!(AdminService);

@@ -44,7 +44,7 @@ impl Permissions for AdminService {
             job = Box::pin(tree.start(member, principal)).await?;
         }
         if is_share {
-            member.smb().settle().await?;
+            member.smb.settle().await?;
         }
         Ok(Response::new(v1::SetAclResponse { acl: Some(show(member, path).await?), job }))
     }

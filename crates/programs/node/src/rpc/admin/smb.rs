@@ -19,22 +19,22 @@ impl Smb for AdminService {
         let member = std::sync::Arc::clone(self.daemon.member()?);
         let request = request.into_inner();
         // The domain has the machine account before the cluster records the join.
-        let work = Box::pin(async move { member.smb().join(principal, request).await });
+        let work = Box::pin(async move { member.smb.join(principal, request).await });
         Ok(Response::new(self.detached("join domain", work).await??))
     }
 
     async fn get_domain(&self, _: Request<v1::GetDomainRequest>) -> RpcResult<v1::SmbDomain> {
-        Ok(Response::new(self.daemon.member()?.smb().domain().await?))
+        Ok(Response::new(self.daemon.member()?.smb.domain().await?))
     }
 
     async fn refresh_domain(&self, _: Request<v1::GetDomainRequest>) -> RpcResult<v1::SmbDomain> {
-        let smb = self.daemon.member()?.smb();
+        let smb = &self.daemon.member()?.smb;
         Box::pin(smb.refresh_domain()).await?;
         Ok(Response::new(smb.domain().await?))
     }
 
     async fn leave_domain(&self, request: Request<v1::LeaveDomainRequest>) -> RpcResult<v1::LeaveDomainResponse> {
-        self.daemon.member()?.smb().leave(principal(&request)?).await?;
+        self.daemon.member()?.smb.leave(principal(&request)?).await?;
         Ok(Response::new(v1::LeaveDomainResponse {}))
     }
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accounts::{Invitation, certifiers};
 use auth::{Authority, KeyFingerprint, TokenStore, TokenStoreError, token_fingerprint};
 use bytes::Bytes;
 use cluster::membership::TakeBack;
@@ -18,8 +19,7 @@ use types::{
 use wire::peer::enrolment_server::Enrolment;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, peer, v1};
 
-use crate::daemon::{Invitation, Member};
-use crate::rpc::admin::certifiers;
+use crate::daemon::Member;
 use crate::rpc::{check_address, daemon_service};
 use crate::{NodeError, diagnosis};
 

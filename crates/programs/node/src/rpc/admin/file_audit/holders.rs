@@ -89,7 +89,7 @@ impl Holder {
     /// Ends a connection to an SMB server of this node.
     pub async fn close_here(self, member: &Member) -> Result<(), ClusterError> {
         let Self::Smb { process, server } = self else { return Err(self.missing().into()) };
-        let smb = member.smb();
+        let smb = member.smb.clone();
         if Box::pin(smb.disconnect(server, process)).await? { Ok(()) } else { Err(self.missing().into()) }
     }
 

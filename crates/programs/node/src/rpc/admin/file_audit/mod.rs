@@ -6,13 +6,13 @@ mod open_files;
 
 use std::sync::Arc;
 
+use accounts::Editor;
 use bytes::Bytes;
 use tonic::{Request, Response};
 use types::{FileAuditOperation, Operation, path_components};
 use wire::v1::file_audit_server::FileAudit;
 use wire::{Failure, RpcResult, v1};
 
-use super::accounts::Editor;
 use crate::rpc::{AdminService, invalid_setting, is_from_node, principal};
 
 /// The smallest size limit of a file audit that is on.
@@ -76,7 +76,7 @@ impl FileAudit for AdminService {
     }
 
     async fn block_user(&self, request: Request<v1::BlockUserRequest>) -> RpcResult<v1::BlockUserResponse> {
-        let editor = Editor::new(&self.daemon, &request)?;
+        let editor = Editor::new(&self.daemon.member()?.accounts, &request)?;
         let v1::BlockUserRequest { name, blocked } = request.into_inner();
         let warnings = match blocked {
             true => Box::pin(editor.block(&name)).await?,

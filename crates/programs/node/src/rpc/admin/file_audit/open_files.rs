@@ -73,7 +73,7 @@ async fn query(member: &Member, node: &Node, path: Bytes) -> Result<v1::ListOpen
 
 /// Like [`list`], for the SMB clients of this node.
 pub async fn list_local(member: &Member, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
-    let smb = member.smb();
+    let smb = member.smb.clone();
     let opened = Box::pin(smb.open_files()).await?;
     let state = member.state.clone();
     let read = move |view: View| -> Result<_, ClusterError> {

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use service::invalid_setting;
 use types::{BUILT_IN_GROUPS, Condition, Credentials, DOMAIN_IDS, ErrorKind, FormerId, Record, RecordUpdate};
 use wire::v1::IdChoice;
 use wire::{ErrorCode, Failure};
 
 use super::catalog::Catalog;
-use crate::rpc::invalid_setting;
 
 /// The start of the range that Samba and the built-in groups use.
 const FIRST_RESERVED_ID: u32 = 99_999_000;

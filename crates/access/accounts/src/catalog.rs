@@ -6,13 +6,13 @@ use std::sync::Arc;
 use cluster::{ClusterError, ReplicatedState};
 use import::FirstId;
 use namespace::{StoreError, View};
+use service::invalid_setting;
 use types::{
     AccountsVersion, Blocklist, Condition, Directory, FormerId, LocalGroup, LocalUser, Record, RecordUpdate, Stored,
     Timestamp, UnknownAccount, User,
 };
 
 use super::ids::NextUid;
-use crate::rpc::invalid_setting;
 
 /// An existing account.
 pub enum Who {
@@ -121,7 +121,7 @@ impl Catalog {
 
 /// Returns the error for a number or a built-in name that has no record.
 pub fn unknown(kind: &'static str, name: &str) -> UnknownAccount {
-    UnknownAccount::Name { kind, name: name.chars().take(crate::rpc::NAME_LENGTH_MAX).collect(), in_domain: false }
+    UnknownAccount::Name { kind, name: name.chars().take(service::NAME_LENGTH_MAX).collect(), in_domain: false }
 }
 
 fn by_name<R: Record>(view: &View) -> Result<BTreeMap<String, Stored<R>>, StoreError> {

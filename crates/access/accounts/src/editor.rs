@@ -6,6 +6,7 @@ use cluster::leases::{Holders, Updated};
 use cluster::membership::close_sessions_without_owner;
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
+use service::{existing, principal};
 use tonic::Request;
 use types::{
     Action, AuditRecord, Condition, ErrorKind, Export, Lin, LocalUser, Principal, RecordUpdate, Stored, User, UserRole,
@@ -14,18 +15,16 @@ use wire::{Failure, RequestId, v1};
 
 use super::blocking::is_admin_mount;
 use super::catalog::{Catalog, Who};
-use crate::daemon::{Daemon, Member};
-use crate::passwords::{self, PasswordChange, Passwords};
-use crate::rpc::admin::users::{Creation, caller, console_role, password_owner};
-use crate::rpc::{existing, principal};
+use crate::AccountContext;
+use crate::passwords::{self, PasswordChange};
+use crate::users::{Creation, caller, console_role, password_owner};
 
 /// The attempts of `transact`, each of which has a request ID of its own.
 const ATTEMPTS_MAX: u32 = 64;
 
 /// Changes accounts and groups for the caller of one request.
 pub struct Editor<'a> {
-    member: &'a Member,
-    passwords: &'a Passwords,
+    member: &'a AccountContext,
     principal: Principal,
     caller: Caller,
 }
@@ -41,9 +40,9 @@ struct NewPassword {
 }
 
 impl<'a> Editor<'a> {
-    pub fn new<T>(daemon: &'a Daemon, request: &Request<T>) -> Result<Self, Failure> {
-        let member = daemon.member()?;
-        Ok(Self { member, passwords: &daemon.passwords, principal: principal(request)?, caller: caller(request) })
+    /// Creates an editor that acts for the sender of `request`. Fails with `Denied` if that is anonymous.
+    pub fn new<T>(member: &'a AccountContext, request: &Request<T>) -> Result<Self, Failure> {
+        Ok(Self { member, principal: principal(request)?, caller: caller(request) })
     }
 
     /// Creates an identity, and perhaps a role. The password never applies to a role that already exists.
@@ -86,7 +85,7 @@ impl<'a> Editor<'a> {
         if request.role == 0 {
             return Ok(None);
         }
-        let now = self.member.platform.wall();
+        let now = self.member.now();
         let caller = self.caller.clone();
         let request = v1::CreateUserRequest { name: request.name.clone(), role: request.role, ..Default::default() };
         let creation = self.member.state.read(move |view| console_role(&view, &caller, &request, now)).await?;
@@ -96,6 +95,7 @@ impl<'a> Editor<'a> {
         Ok(Some(creation))
     }
 
+    /// Changes the groups or the admin flag of an account, or resets its key for one-time codes.
     pub async fn update(&self, request: &v1::UpdateAccountRequest) -> Result<(), ClusterError> {
         let catalog = self.read().await?;
         if let Who::Domain(uid) = catalog.find(&request.name)?
@@ -106,7 +106,7 @@ impl<'a> Editor<'a> {
         let name = catalog.local_name(&request.name)?;
         catalog.change(&name, request)?;
         let reset = match request.reset_code {
-            true => Box::pin(self.passwords.reset_code(self.member, &name)).await?,
+            true => Box::pin(self.member.passwords.reset_code(self.member, &name)).await?,
             false => RecordUpdate::default(),
         };
         let clients = pinned_clients(&catalog, &name);
@@ -135,6 +135,7 @@ impl<'a> Editor<'a> {
         self.settle().await
     }
 
+    /// Deletes an account and revokes its certificates. Warns of the users that it has certified, which stay valid.
     pub async fn delete(&self, name: &str) -> Result<(), ClusterError> {
         let catalog = self.read().await?;
         let name = catalog.local_name(name).unwrap_or_else(|_| name.to_owned());
@@ -163,7 +164,7 @@ impl<'a> Editor<'a> {
     pub async fn block(&self, name: &str) -> Result<Vec<String>, ClusterError> {
         self.commit(|catalog| catalog.blocking(name)).await?;
         // First, because these sessions can no longer answer the requests that follow.
-        close_sessions_without_owner(&self.member.state, self.member.platform.wall()).await?;
+        close_sessions_without_owner(&self.member.state, self.member.now()).await?;
         self.spread_blocklist().await?;
         let catalog = self.read().await?;
         let exports = self.member.state.read(|view| view.records::<Export>()).await?;
@@ -215,7 +216,7 @@ impl<'a> Editor<'a> {
         has_role: bool,
         password: String,
     ) -> Result<NewPassword, ClusterError> {
-        let now = self.member.platform.wall();
+        let now = self.member.now();
         let (caller, key) = (self.caller.clone(), name.to_owned());
         let read = move |view: View| has_role.then(|| password_owner(&view, &caller, &key, now)).transpose();
         let owner = self.member.state.read(read).await?;
@@ -238,11 +239,12 @@ impl<'a> Editor<'a> {
         user: Option<&User>,
         password: String,
     ) -> Result<NewPassword, ClusterError> {
-        let preparing = self.passwords.prepare(self.member, name, has_identity, user, password.into());
+        let preparing = self.member.passwords.prepare(self.member, name, has_identity, user, password.into());
         let PasswordChange { smb_secret, update } = Box::pin(preparing).await?;
         Ok(NewPassword { smb_secret, update, owner: None })
     }
 
+    /// Creates a local group.
     pub async fn create_group(&self, request: &v1::CreateGroupRequest) -> Result<(), ClusterError> {
         let directory = self.read().await?.directory;
         let result = self.commit(|catalog| catalog.group_creation(request)).await;
@@ -252,6 +254,7 @@ impl<'a> Editor<'a> {
         self.settle().await
     }
 
+    /// Deletes a local group, which must have no members.
     pub async fn delete_group(&self, name: &str) -> Result<(), ClusterError> {
         let result = self.commit(|catalog| catalog.group_deletion(name)).await;
         self.unless_repeated(result, name, &[Action::DeleteGroup]).await?;
@@ -259,7 +262,7 @@ impl<'a> Editor<'a> {
     }
 
     async fn read(&self) -> Result<Catalog, ClusterError> {
-        let (state, now) = (self.member.state.clone(), self.member.platform.wall());
+        let (state, now) = (self.member.state.clone(), self.member.now());
         self.member.state.read(move |view| Catalog::read(&state, &view, now)).await
     }
 
@@ -268,7 +271,7 @@ impl<'a> Editor<'a> {
         &self,
         plan: impl Fn(&Catalog) -> Result<RecordUpdate, ClusterError> + Send + Sync,
     ) -> Result<(), ClusterError> {
-        let (replicated, now) = (self.member.state.clone(), self.member.platform.wall());
+        let (replicated, now) = (self.member.state.clone(), self.member.now());
         let read = move |view: &View| Catalog::read(&replicated, view, now);
         let guarded = |catalog: Catalog| plan(&catalog).map(|update| (catalog.guard(update), ()));
         let state: &dyn State = &self.member.state;
@@ -312,8 +315,7 @@ impl<'a> Editor<'a> {
     }
 
     async fn settle(&self) -> Result<(), ClusterError> {
-        let smb = self.member.smb();
-        Box::pin(smb.settle()).await
+        Box::pin(self.member.smb.settle()).await
     }
 }
 

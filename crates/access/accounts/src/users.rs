@@ -13,33 +13,51 @@ use cluster::membership::close_sessions_without_owner;
 use control::secrets::FormerCluster;
 use namespace::View;
 use runtime::blocking;
+use serde::{Deserialize, Serialize};
 use service::admission::current_user;
+use service::{Provider, check_name, existing, invalid_setting, principal};
 use tonic::{Request, Response, Status};
 use types::{
-    Action, Condition, Credentials, ErrorKind, Export, LocalUser, RecordUpdate, Stored, Timestamp, User, UserRole,
+    Action, Condition, Credentials, ErrorKind, Export, LocalUser, Record, RecordUpdate, Stored, Timestamp, User,
+    UserRole,
 };
 use wire::v1::create_user_request::End;
 use wire::v1::users_server::Users;
 use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, v1};
 
-use crate::NodeError;
-use crate::daemon::{Invitation, Member};
-use crate::passwords;
-use crate::rpc::{AdminService, check_name, existing, invalid_setting, principal};
+use crate::{AccountContext, passwords};
 
 /// Bounds [`User::certified_by`].
 const CERTIFIERS_MAX: usize = 256;
 /// Bounds a cascade whose users keep creating others. Those that remain are listed.
 const CASCADE_ROUNDS_MAX: usize = 8;
 
+/// How a node has joined. The record has the node's ID as its name, and outlives the node.
+#[derive(Serialize, Deserialize)]
+pub struct Invitation {
+    /// The [`auth::token_fingerprint`] of its token.
+    pub token: String,
+    /// The fingerprint of its key.
+    pub key: String,
+    /// The admin who created the token, and those who had certified that admin.
+    pub invited_by: Vec<String>,
+}
+
+impl Record for Invitation {
+    const KIND: &'static str = "invitation";
+}
+
+/// The handlers of the `Users` gRPC service.
+pub struct UsersService(pub Arc<dyn Provider<AccountContext>>);
+
 #[tonic::async_trait]
-impl Users for AdminService {
+impl Users for UsersService {
     async fn create(&self, request: Request<v1::CreateUserRequest>) -> RpcResult<v1::UserCertificate> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let principal = principal(&request)?;
         let caller = caller(&request);
         let request = request.into_inner();
-        let now = member.platform.wall();
+        let now = member.now();
         let mut user = new_user(&request, now)?;
         let signer = Signer::new(member, request.certificate_request_pem).await?;
         user.certify(signer.key.as_str(), now);
@@ -56,7 +74,7 @@ impl Users for AdminService {
     }
 
     async fn update(&self, request: Request<v1::UpdateUserRequest>) -> RpcResult<v1::User> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let principal = principal(&request)?;
         let caller = caller(&request);
         let v1::UpdateUserRequest { user, update_mask } = request.into_inner();
@@ -69,7 +87,7 @@ impl Users for AdminService {
         let User { name, role, .. } = stored.value.clone();
         let settings =
             v1::CreateUserRequest { name, role: role.number(), exports, run_as, lifetime, ..Default::default() };
-        let User { name, exports, run_as, lifetime_seconds, .. } = new_user(&settings, member.platform.wall())?;
+        let User { name, exports, run_as, lifetime_seconds, .. } = new_user(&settings, member.now())?;
         let ends = end_time.map(|time| wire::time("end_time", Some(time))).transpose()?;
         let user = User { exports, run_as, lifetime_seconds, ends, ..stored.value };
         let update = RecordUpdate::default().put(&name, &user, Condition::Unchanged(modified));
@@ -91,11 +109,11 @@ impl Users for AdminService {
     }
 
     async fn renew(&self, request: Request<v1::RenewUserRequest>) -> RpcResult<v1::UserCertificate> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let principal = principal(&request)?;
         let caller = caller(&request);
         let v1::RenewUserRequest { name, certificate_request_pem } = request.into_inner();
-        let now = member.platform.wall();
+        let now = member.now();
         let renewer = caller.clone();
         let stored = member.state.read(move |view| renewable(&view, &renewer, &name, now)).await?;
         let signer = Signer::new(member, certificate_request_pem).await?;
@@ -108,20 +126,20 @@ impl Users for AdminService {
 
     async fn get(&self, request: Request<v1::GetUserRequest>) -> RpcResult<v1::User> {
         let name = request.into_inner().name;
-        let stored = self.daemon.member()?.state.read(move |view| existing::<User>(&view, &name)).await?;
+        let stored = self.0.context()?.state.read(move |view| existing::<User>(&view, &name)).await?;
         Ok(Response::new(with_etag(stored)))
     }
 
     async fn list(&self, request: Request<v1::ListUsersRequest>) -> RpcResult<v1::ListUsersResponse> {
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
-        let mut users = self.daemon.member()?.state.read(|view| view.records::<User>()).await?;
+        let mut users = self.0.context()?.state.read(|view| view.records::<User>()).await?;
         let next_page_token = page.select(&mut users, |user| user.name.clone());
         let users = users.into_iter().map(with_etag).collect();
         Ok(Response::new(v1::ListUsersResponse { users, next_page_token }))
     }
 
     async fn revoke(&self, request: Request<v1::RevokeUserRequest>) -> RpcResult<v1::RevokeUserResponse> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let principal = principal(&request)?;
         let own_name = user_name(&caller(&request)).map(str::to_owned);
         let v1::RevokeUserRequest { name, cascade } = request.into_inner();
@@ -133,12 +151,12 @@ impl Users for AdminService {
                 let (update, user) = revocation(stored);
                 // With the same ID, the later proposals would count as repetitions of the first.
                 let first = RequestId::current().filter(|_| response.revoked.is_empty());
-                let id = first.unwrap_or_else(|| RequestId::new(member.platform.seed.u64(), 1));
+                let id = first.unwrap_or_else(|| RequestId::new(member.seed.u64(), 1));
                 id.scope(member.state.propose_for(principal.clone(), update.into())).await?;
                 response.revoked.push(message(user));
             }
             let admin = admin.clone();
-            let now = member.platform.wall();
+            let now = member.now();
             (wanted, response.invited_nodes) = member.state.read(move |view| admitted_by(&view, &admin, now)).await?;
             response.certified_users = wanted.iter().map(|user| user.name.clone()).collect();
             wanted.retain(|user| cascade && Some(&user.name) != own_name.as_ref());
@@ -160,13 +178,13 @@ impl Users for AdminService {
         &self,
         request: Request<v1::ChangeConsolePasswordRequest>,
     ) -> RpcResult<v1::ChangeConsolePasswordResponse> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let Caller::User { name, address, .. } = caller(&request) else {
             return Err(invalid_setting("the admin socket has no password: use `holdfast user passwd NAME`").into());
         };
         let v1::ChangeConsolePasswordRequest { current_password, new_password } = request.into_inner();
         let (current, new) = (current_password.into(), new_password.into());
-        Box::pin(self.daemon.passwords.change(member, &name, current, new, address)).await?;
+        Box::pin(member.passwords.change(member, &name, current, new, address)).await?;
         Ok(Response::new(v1::ChangeConsolePasswordResponse {}))
     }
 }
@@ -280,14 +298,18 @@ struct Signer {
 }
 
 impl Signer {
-    async fn new(member: &Arc<Member>, request: String) -> Result<Self, Status> {
+    async fn new(member: &AccountContext, request: String) -> Result<Self, Status> {
         let key = Authority::verify_request(&request).map_err(invalid_setting)?;
         let keystore = member.keystore.clone();
-        let cluster = member.identity.cluster;
-        let node = member.node();
-        let authority = blocking(move || keystore.authority(cluster)).await.map_err(NodeError::from)?;
+        let cluster = member.cluster;
+        let node = member.state.node;
+        let authority = blocking(move || keystore.authority(cluster)).await.map_err(ClusterError::from)?;
         // Reported as transient, so that the client tries the next node.
-        let missing = || Failure { kind: ErrorKind::Unavailable, ..NodeError::NotAuthority { node }.into() };
+        let missing = || {
+            let message =
+                format!("node {node} does not have the certificate authority's key: send the request to a voter");
+            Failure::new(ErrorKind::Unavailable, ErrorCode::NotAuthority, message)
+        };
         let (authority, roots) = authority.ok_or_else(missing)?;
         let former = member.state.read_local(|view| view.records::<FormerCluster>()).await?;
         Ok(Self {
@@ -300,8 +322,8 @@ impl Signer {
     }
 
     /// Signs for the committed record, which after a retry is the one that the first attempt wrote.
-    async fn sign(self, member: &Member, caller: Caller, name: String) -> RpcResult<v1::UserCertificate> {
-        let now = member.platform.wall();
+    async fn sign(self, member: &AccountContext, caller: Caller, name: String) -> RpcResult<v1::UserCertificate> {
+        let now = member.now();
         let read = move |view: View| {
             // The revocation of the caller has listed its users, and may have come just before this one.
             if let Caller::User { name, generation, .. } = &caller {
@@ -312,14 +334,17 @@ impl Signer {
         let stored = member.state.read(read).await?;
         member.revocations.list.extend([stored.clone()]);
         let user = stored.value;
-        let serial = member.platform.seed.bytes();
-        let certificate = self.authority.sign_user(&self.request, &user, serial, now).map_err(NodeError::from)?;
+        let serial = member.seed.bytes();
+        let certificate = self
+            .authority
+            .sign_user(&self.request, &user, serial, now)
+            .map_err(|error| Failure::new(error.kind(), ErrorCode::Node, error.to_string()))?;
         Ok(Response::new(v1::UserCertificate {
             user: Some(message(user)),
             certificate_pem: certificate + &self.roots.chain_pem(),
             authority_pem: self.roots.trusted_pem(),
-            cluster: member.identity.cluster.to_string(),
-            addresses: service::node_addresses(&member.peers, &member.config.network.advertise),
+            cluster: member.cluster.to_string(),
+            addresses: service::node_addresses(&member.peers, &member.address),
             former_clusters: self.former_clusters,
         }))
     }

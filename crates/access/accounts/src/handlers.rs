@@ -1,46 +1,33 @@
 //! The `Accounts` service: users and groups.
-//!
-//! A secret is distributed before its record is committed. A crash in between leaves a secret that nothing refers to, which the
-//! nodes delete.
-//!
-//! | Module | Purpose |
-//! | --- | --- |
-//! | `catalog` | the records that changes are based on |
-//! | `ids`, `plan` | the choice of IDs, and the writes of each change; both are pure |
-//! | `blocking` | the changes of the blocklist, and what a block leaves open; pure too |
-//! | `editor` | distributes secrets, commits, and waits for the effect |
-//! | `listing` | the responses |
 
-mod blocking;
-mod catalog;
-mod editor;
-mod ids;
-mod listing;
-mod plan;
+use std::sync::Arc;
 
 use cluster::ClusterError;
 use namespace::View;
+use service::{Provider, principal, too_many};
 use tonic::{Request, Response};
 use types::{Action, Condition, RecordUpdate, SignInPolicy};
 use wire::v1::accounts_server::Accounts;
 use wire::{Page, RpcResult, v1};
 
-use self::catalog::Catalog;
-pub(super) use self::editor::Editor;
-use crate::rpc::{AdminService, principal, too_many};
+use crate::catalog::Catalog;
+use crate::{AccountContext, Editor, listing};
 
 /// The most items in each list of a `ResolveRequest`.
 const RESOLVED_MAX: usize = 1000;
 
-impl AdminService {
+/// The handlers of the `Accounts` gRPC service.
+pub struct AccountsService(pub Arc<dyn Provider<AccountContext>>);
+
+impl AccountsService {
     /// Answers a query from a linearizable view.
     async fn query_accounts<T: Send + 'static>(
         &self,
         query: impl FnOnce(&View, &Catalog) -> Result<T, ClusterError> + Send + 'static,
     ) -> RpcResult<T> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let state = member.state.clone();
-        let now = member.platform.wall();
+        let now = member.now();
         Ok(Response::new(member.state.read(move |view| query(&view, &Catalog::read(&state, &view, now)?)).await?))
     }
 
@@ -50,16 +37,16 @@ impl AdminService {
 }
 
 #[tonic::async_trait]
-impl Accounts for AdminService {
+impl Accounts for AccountsService {
     async fn create_account(&self, request: Request<v1::CreateAccountRequest>) -> RpcResult<v1::UserAccount> {
-        let editor = Editor::new(&self.daemon, &request)?;
+        let editor = Editor::new(self.0.context()?, &request)?;
         let name = request.get_ref().name.clone();
         Box::pin(editor.create(request.into_inner())).await?;
         self.describe_account(name).await
     }
 
     async fn update_account(&self, request: Request<v1::UpdateAccountRequest>) -> RpcResult<v1::UserAccount> {
-        let editor = Editor::new(&self.daemon, &request)?;
+        let editor = Editor::new(self.0.context()?, &request)?;
         let request = request.into_inner();
         Box::pin(editor.update(&request)).await?;
         self.describe_account(request.name).await
@@ -76,20 +63,20 @@ impl Accounts for AdminService {
     }
 
     async fn delete_account(&self, request: Request<v1::AccountName>) -> RpcResult<v1::AccountDeleted> {
-        let editor = Editor::new(&self.daemon, &request)?;
+        let editor = Editor::new(self.0.context()?, &request)?;
         Box::pin(editor.delete(&request.into_inner().name)).await?;
         Ok(Response::new(v1::AccountDeleted {}))
     }
 
     async fn set_password(&self, request: Request<v1::SetPasswordRequest>) -> RpcResult<v1::UserAccount> {
-        let editor = Editor::new(&self.daemon, &request)?;
+        let editor = Editor::new(self.0.context()?, &request)?;
         let v1::SetPasswordRequest { name, password } = request.into_inner();
         Box::pin(editor.set_password(&name, password)).await?;
         self.describe_account(name).await
     }
 
     async fn create_group(&self, request: Request<v1::CreateGroupRequest>) -> RpcResult<v1::Group> {
-        let editor = Editor::new(&self.daemon, &request)?;
+        let editor = Editor::new(self.0.context()?, &request)?;
         let request = request.into_inner();
         Box::pin(editor.create_group(&request)).await?;
         self.query_accounts(move |_, catalog| listing::local_group(catalog, request.name)).await
@@ -102,7 +89,7 @@ impl Accounts for AdminService {
     }
 
     async fn delete_group(&self, request: Request<v1::AccountName>) -> RpcResult<v1::AccountDeleted> {
-        let editor = Editor::new(&self.daemon, &request)?;
+        let editor = Editor::new(self.0.context()?, &request)?;
         Box::pin(editor.delete_group(&request.into_inner().name)).await?;
         Ok(Response::new(v1::AccountDeleted {}))
     }
@@ -114,19 +101,19 @@ impl Accounts for AdminService {
         if let Some((field, length)) = lengths.into_iter().find(|(_, length)| *length > RESOLVED_MAX) {
             return Err(too_many(field, length).into());
         }
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let state = member.state.clone();
         let directory = member.state.read(move |view| state.directory(&view)).await?;
         Ok(Response::new(listing::resolve(&directory, request)))
     }
 
     async fn get_sign_in_policy(&self, _: Request<v1::GetSignInPolicyRequest>) -> RpcResult<v1::SignInPolicy> {
-        let stored = self.daemon.member()?.state.read(|view| view.record::<SignInPolicy>(SignInPolicy::NAME)).await?;
+        let stored = self.0.context()?.state.read(|view| view.record::<SignInPolicy>(SignInPolicy::NAME)).await?;
         Ok(Response::new(v1::SignInPolicy { requires_code: stored.is_some_and(|stored| stored.value.requires_code) }))
     }
 
     async fn set_sign_in_policy(&self, request: Request<v1::SignInPolicy>) -> RpcResult<v1::SignInPolicy> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let principal = principal(&request)?;
         let requires_code = request.into_inner().requires_code;
         let event = if requires_code { "one-time codes are required" } else { "one-time codes are optional" };

@@ -3,10 +3,10 @@
 use cluster::ClusterError;
 use cluster::accounts::actor_filter;
 use namespace::SessionState;
+use service::invalid_setting;
 use types::{Action, BlockedUser, Blocklist, Credentials, Principal, RecordUpdate, UserRole};
 
 use super::catalog::{Catalog, unknown};
-use crate::rpc::invalid_setting;
 
 /// Returns whether a session is that of a mount which needs no export.
 pub fn is_admin_mount(session: &SessionState) -> bool {

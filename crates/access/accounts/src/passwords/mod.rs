@@ -26,11 +26,11 @@ use zeroize::Zeroizing;
 
 use self::code::UsedSteps;
 use self::hash::{Algorithm, PasswordHash};
-pub use self::sign_in::SignIn;
+pub use self::sign_in::{PendingCode, SignInOutcome, SmbPassword};
 use self::stored::{Account, LoginSecret, NewLogin, login_of, read_secret};
 pub use self::stored::{removal, status};
 use self::throttle::{Subject, Throttle};
-use crate::daemon::Member;
+use crate::AccountContext;
 
 /// In characters.
 const LENGTH_MIN: usize = 12;
@@ -91,16 +91,16 @@ impl Passwords {
     ///
     /// # Errors
     /// `InvalidRequest` if the password breaks a rule or would have no use; `Unavailable` if the node is busy with others.
-    pub async fn prepare(
+    pub(crate) async fn prepare(
         &self,
-        member: &Member,
+        member: &AccountContext,
         name: &str,
         has_identity: bool,
         user: Option<&User>,
         password: Zeroizing<String>,
     ) -> Result<PasswordChange, Failure> {
         check_rules(name, &password)?;
-        let user = user.filter(|user| user.role != UserRole::Client && user.is_active(member.platform.wall()));
+        let user = user.filter(|user| user.role != UserRole::Client && user.is_active(member.now()));
         if user.is_none() && !has_identity {
             return Err(invalid(format!("user {name:?} can use neither the console nor SMB, so it has no password")));
         }
@@ -120,7 +120,7 @@ impl Passwords {
     ///
     /// # Errors
     /// `Unavailable` if this node has not received the user's secret.
-    pub async fn reset_code(&self, member: &Member, name: &str) -> Result<RecordUpdate, Failure> {
+    pub(crate) async fn reset_code(&self, member: &AccountContext, name: &str) -> Result<RecordUpdate, Failure> {
         let (secrets, name) = (Arc::clone(&member.secrets), name.to_owned());
         let account = member.state.read(move |view| Account::find(&view, &*secrets, &name)).await?;
         let Some(Account { user, login, secret }) = account.filter(|found| found.login.value.has_code) else {
@@ -134,9 +134,9 @@ impl Passwords {
     ///
     /// # Errors
     /// `Denied` if `current` is wrong; `InvalidRequest` if `new` breaks a rule.
-    pub async fn change(
+    pub(crate) async fn change(
         &self,
-        member: &Member,
+        member: &AccountContext,
         name: &str,
         current: Zeroizing<String>,
         new: Zeroizing<String>,
@@ -160,14 +160,14 @@ impl Passwords {
     /// Returns the writes that replace `previous` with a new console password.
     async fn console_update(
         &self,
-        member: &Member,
+        member: &AccountContext,
         user: &User,
         previous: Option<Stored<Login>>,
         password: Zeroizing<String>,
     ) -> Result<RecordUpdate, Failure> {
         let level = member.state.read(|view| format_level::current(&view)).await?;
-        let (algorithm, salt) = (Algorithm::at(level), member.platform.seed.bytes());
-        let hash = self.run(&member.platform.clock, move || PasswordHash::new(algorithm, salt, &password)).await?;
+        let (algorithm, salt) = (Algorithm::at(level), member.seed.bytes());
+        let hash = self.run(&member.clock, move || PasswordHash::new(algorithm, salt, &password)).await?;
         let mut secret = LoginSecret { hash, code_key: None };
         if let Some(enrolled) = previous.clone().filter(|login| login.value.has_code) {
             let secrets = Arc::clone(&member.secrets);
@@ -184,25 +184,25 @@ impl Passwords {
     /// `user` is set if the account exists, and is only for the audit log.
     async fn verify(
         &self,
-        member: &Member,
+        member: &AccountContext,
         name: &str,
         password: Zeroizing<String>,
         address: Option<IpAddr>,
     ) -> Result<Verified, Failure> {
         // The key of a record cannot contain NUL, and no name contains a blank.
         let name = name.chars().take(NAME_LENGTH_MAX).collect::<String>().replace('\0', " ");
-        let subjects = self.charge(&member.platform.clock, &name, address)?;
+        let subjects = self.charge(&member.clock, &name, address)?;
         let (secrets, key) = (Arc::clone(&member.secrets), name.clone());
         let find = move |view: View| {
             Ok::<_, ClusterError>((Account::find(&view, &*secrets, &key)?, Identity::find(&view, &*secrets, &key)?))
         };
         let (account, identity) = member.state.read_local(find).await?;
-        let account = account.filter(|account| account.user.is_active(member.platform.wall()));
+        let account = account.filter(|account| account.user.is_active(member.now()));
         let exists = account.is_some() || identity.is_some();
         let nt_hash = Zeroizing::new(smb::password_hash(&password));
         let identity = identity.filter(|found| found.nt_hash == nt_hash.as_bytes()).map(|found| found.stored);
         let hash = account.as_ref().map_or(PasswordHash::DECOY, |account| account.secret.hash.clone());
-        let is_match = self.run(&member.platform.clock, move || hash.matches(&password)).await?;
+        let is_match = self.run(&member.clock, move || hash.matches(&password)).await?;
         let account = account.filter(|_| is_match);
         if account.is_none() && identity.is_none() {
             return Err(if exists { wrong_password().with("user", name) } else { wrong_password() });
@@ -262,15 +262,15 @@ fn check_rules(name: &str, password: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn distribute_nt_hash(member: &Member, password: &str) -> Result<u64, Failure> {
-    let id = member.platform.seed.u64();
+async fn distribute_nt_hash(member: &AccountContext, password: &str) -> Result<u64, Failure> {
+    let id = member.seed.u64();
     Distributor::distribute(&member.keyring, SharedSecret::Smb(id), smb::password_hash(password).into_bytes()).await?;
     Ok(id)
 }
 
 /// Commits `update` together with a new SMB password, and waits for the SMB servers.
 async fn commit_with_nt_hash(
-    member: &Member,
+    member: &AccountContext,
     principal: Principal,
     update: RecordUpdate,
     identity: Stored<LocalUser>,
@@ -279,7 +279,7 @@ async fn commit_with_nt_hash(
     let user = LocalUser { secret: Some(distribute_nt_hash(member, password).await?), ..identity.value };
     let update = changed(update.put(&identity.name, &user, Condition::Unchanged(identity.modified)));
     member.state.propose_for(principal, update.into()).await?;
-    Ok(member.smb().settle().await?)
+    Ok(member.smb.settle().await?)
 }
 
 fn wrong_password() -> Failure {

@@ -1,12 +1,10 @@
 //! The steps of a sign-in to the console: the password, and then a one-time code if the cluster requires one.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Caller, Delegation};
 use cluster::{ClusterError, ReplicatedState};
-use console::{CodePrompt, PasswordPrompt, PasswordSignIn, SignInStep};
 use control::wall_time;
 use namespace::{StoreError, View};
 use runtime::Clock;
@@ -21,35 +19,45 @@ use zeroize::Zeroizing;
 use super::code::CodeKey;
 use super::stored::{Account, LoginSecret, NewLogin, login_of};
 use super::{Verified, check_rules, commit_with_nt_hash, wrong_password};
-use crate::daemon::{Daemon, Member};
+use crate::AccountContext;
 
 /// How long a sign-in waits for the use of its code to be committed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The console's access to the passwords.
-pub struct SignIn(pub Arc<Daemon>);
+/// What follows a correct password.
+pub enum SignInOutcome {
+    /// The user is signed in, with these rights.
+    Done(Delegation),
+    /// The user must also give a one-time code.
+    Code(Box<PendingCode>),
+    /// The password is only that for SMB, so the user may change it but gets no session.
+    WithoutRole(SmbPassword),
+}
 
-#[tonic::async_trait]
-impl PasswordSignIn for SignIn {
-    fn is_enabled(&self) -> bool {
-        self.0.member().is_ok_and(|member| member.state.peek(|view| has_passwords(&view)).unwrap_or(false))
+impl AccountContext {
+    /// Returns whether any account has a password, as far as this node's copy of the state knows.
+    pub fn has_passwords(&self) -> bool {
+        self.state.peek(|view| has_passwords(&view)).unwrap_or(false)
     }
 
-    async fn sign_in(&self, name: String, password: String, address: IpAddr) -> Result<SignInStep, Failure> {
-        let (daemon, member) = (Arc::clone(&self.0), self.0.member()?);
-        let Verified { account, identity } =
-            self.0.passwords.verify(member, &name, password.into(), Some(address)).await?;
+    /// Checks the name and password that a browser at `address` has sent. Works without a quorum.
+    ///
+    /// # Errors
+    /// `Denied` if either is wrong, with the field `user` for the audit log if the account exists; the code
+    /// [`ErrorCode::OverLimit`] after too many failures.
+    pub async fn sign_in(&self, name: String, password: String, address: IpAddr) -> Result<SignInOutcome, Failure> {
+        let Verified { account, identity } = self.passwords.verify(self, &name, password.into(), Some(address)).await?;
         let Some(Account { user, login, secret }) = account else {
             let identity = identity.ok_or_else(wrong_password)?;
-            return Ok(SignInStep::WithoutRole(Arc::new(SmbPassword { daemon, identity })));
+            return Ok(SignInOutcome::WithoutRole(SmbPassword { identity }));
         };
         let version = login.value.secret;
-        let policy = member.state.read_local(|view| view.record::<SignInPolicy>(SignInPolicy::NAME)).await?;
+        let policy = self.state.read_local(|view| view.record::<SignInPolicy>(SignInPolicy::NAME)).await?;
         if !policy.is_some_and(|policy| policy.value.requires_code) {
-            return Ok(SignInStep::Done(delegation(member, user, version, address)));
+            return Ok(SignInOutcome::Done(delegation(self, user, version, address)));
         }
-        let key = secret.code_key.unwrap_or_else(|| CodeKey(member.platform.seed.bytes()));
-        Ok(SignInStep::Code(Arc::new(PendingCode { daemon, user, version, secret, key })))
+        let key = secret.code_key.unwrap_or_else(|| CodeKey(self.seed.bytes()));
+        Ok(SignInOutcome::Code(Box::new(PendingCode { user, version, secret, key })))
     }
 }
 
@@ -58,7 +66,7 @@ fn has_passwords(view: &View) -> Result<bool, StoreError> {
         || view.records::<LocalUser>()?.iter().any(|user| user.value.secret.is_some()))
 }
 
-fn delegation(member: &Member, user: User, version: u64, address: IpAddr) -> Delegation {
+fn delegation(member: &AccountContext, user: User, version: u64, address: IpAddr) -> Delegation {
     let User { name, role, generation, .. } = user;
     let caller = Caller::User { name: name.clone(), role, generation, address: Some(address) };
     let state = member.state.clone();
@@ -83,8 +91,7 @@ fn outdated() -> Failure {
 }
 
 /// A user who has given the right password, and owes a code.
-struct PendingCode {
-    daemon: Arc<Daemon>,
+pub struct PendingCode {
     user: User,
     /// The ID of `secret`, which changes with the password.
     version: u64,
@@ -93,20 +100,25 @@ struct PendingCode {
     key: CodeKey,
 }
 
-#[tonic::async_trait]
-impl CodePrompt for PendingCode {
-    fn user(&self) -> &str {
+impl PendingCode {
+    /// Returns the name of the account.
+    pub fn user(&self) -> &str {
         &self.user.name
     }
 
-    fn new_key(&self) -> Option<String> {
+    /// Returns the key, in Base32, that the user must enter in an authenticator app, or `None` if the user has enrolled already.
+    pub fn new_key(&self) -> Option<String> {
         self.secret.code_key.is_none().then(|| self.key.to_base32())
     }
 
-    async fn answer(&self, code: String, address: IpAddr) -> Result<Delegation, Failure> {
-        let (passwords, member) = (&self.daemon.passwords, self.daemon.member()?);
-        let subjects = passwords.charge(&member.platform.clock, &self.user.name, Some(address))?;
-        let (name, version, now) = (self.user.name.clone(), self.version, member.platform.wall());
+    /// Checks a one-time code, and returns the rights of the new session. The first correct code enrols the user.
+    ///
+    /// # Errors
+    /// `Denied` if the code is wrong or has been used, after too many failures, or if the account has changed.
+    pub async fn answer(&self, member: &AccountContext, code: String, address: IpAddr) -> Result<Delegation, Failure> {
+        let passwords = &member.passwords;
+        let subjects = passwords.charge(&member.clock, &self.user.name, Some(address))?;
+        let (name, version, now) = (self.user.name.clone(), self.version, member.now());
         let login = member.state.read_local(move |view| unchanged(&view, &name, version, now)).await?;
         let login = login.ok_or_else(outdated)?;
         let step = self.key.step_of(&code, now, login.value.last_step).ok_or_else(wrong_code)?;
@@ -119,24 +131,22 @@ impl CodePrompt for PendingCode {
         passwords.throttle.lock().refund(&subjects);
         Ok(delegation(member, self.user.clone(), version, address))
     }
-}
 
-impl PendingCode {
     /// Keeps a code from being accepted again: on every node if there is a quorum, and otherwise on this one.
-    async fn use_step(&self, member: &Member, login: &Stored<Login>, step: u64) -> Result<(), Failure> {
-        if !self.daemon.passwords.used_steps.lock().claim(login.value.secret, step) {
+    async fn use_step(&self, member: &AccountContext, login: &Stored<Login>, step: u64) -> Result<(), Failure> {
+        if !member.passwords.used_steps.lock().claim(login.value.secret, step) {
             return Err(wrong_code());
         }
         let used = Login { last_step: step, ..login.value };
         let update = RecordUpdate::default().put(&login.name, &used, Condition::Unchanged(login.modified));
         let proposal = member.state.propose(update);
-        let Ok(Err(error)) = member.platform.clock.timeout(COMMIT_TIMEOUT, proposal).await else { return Ok(()) };
+        let Ok(Err(error)) = member.clock.timeout(COMMIT_TIMEOUT, proposal).await else { return Ok(()) };
         // An admin needs the console most when the cluster cannot commit.
         let is_rejected = matches!(Failure::from(error).kind, ErrorKind::Conflict | ErrorKind::NotFound);
         if is_rejected { Err(wrong_code()) } else { Ok(()) }
     }
 
-    async fn enrol(&self, member: &Member, login: &Stored<Login>, step: u64) -> Result<u64, Failure> {
+    async fn enrol(&self, member: &AccountContext, login: &Stored<Login>, step: u64) -> Result<u64, Failure> {
         let User { name, role, .. } = &self.user;
         let secret = LoginSecret { hash: self.secret.hash.clone(), code_key: Some(self.key) };
         let NewLogin { secret: version, update } =
@@ -155,23 +165,27 @@ fn wrong_code() -> Failure {
 }
 
 /// A user who has given the right SMB password, which permits nothing but to change it.
-struct SmbPassword {
-    daemon: Arc<Daemon>,
+pub struct SmbPassword {
     identity: Stored<LocalUser>,
 }
 
-#[tonic::async_trait]
-impl PasswordPrompt for SmbPassword {
-    fn user(&self) -> &str {
+impl SmbPassword {
+    /// Returns the name of the account.
+    pub fn user(&self) -> &str {
         &self.identity.name
     }
 
-    fn principal(&self) -> Principal {
+    /// Returns how the audit log names the user.
+    pub fn principal(&self) -> Principal {
         Principal::User(self.identity.value.run_as.uid)
     }
 
-    async fn change(&self, new: String) -> Result<(), Failure> {
-        let (member, new) = (self.daemon.member()?, Zeroizing::new(new));
+    /// Replaces the SMB password, and waits until the SMB servers use the new one.
+    ///
+    /// # Errors
+    /// `InvalidRequest` if `new` breaks a rule; `Denied` if the password has changed since the sign-in.
+    pub async fn change(&self, member: &AccountContext, new: String) -> Result<(), Failure> {
+        let new = Zeroizing::new(new);
         let name = self.identity.name.clone();
         check_rules(&name, &new)?;
         let update = RecordUpdate::default().audited(Action::SetSmbPassword, &name);

@@ -24,7 +24,7 @@ impl Algorithm {
     #[cfg_attr(not(feature = "next-format-level"), expect(unused_variables, reason = "all released levels use one"))]
     pub const fn at(level: u32) -> Self {
         #[cfg(feature = "next-format-level")]
-        if level >= crate::FORMAT_LEVEL {
+        if level > types::encoding::FORMAT_LEVEL {
             return Self::Argon2i;
         }
         Self::Argon2id

@@ -1,6 +1,7 @@
 //! Checks changes of accounts and groups, and turns them into writes.
 
 use cluster::ClusterError;
+use service::invalid_setting;
 use types::{
     ADMINISTRATORS_GID, AUTHENTICATED_GID, Action, BUILT_IN_GROUPS, Condition, Credentials, DOMAIN_IDS, DomainMember,
     ErrorKind, FormerId, LocalGroup, LocalUser, RecordUpdate, SYSTEM_GID, Stored, USERS_GID, User,
@@ -9,8 +10,7 @@ use wire::{ErrorCode, Failure, v1};
 
 use super::catalog::{Catalog, unknown};
 use super::ids::{Allocation, Wish};
-use crate::rpc::admin::users::revocation;
-use crate::rpc::invalid_setting;
+use crate::users::revocation;
 
 /// Each is a file in every keystore, and a line that Samba searches at every login.
 const USERS_MAX: usize = 1000;

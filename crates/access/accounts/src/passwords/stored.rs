@@ -9,7 +9,7 @@ use wire::{ErrorCode, Failure};
 
 use super::code::CodeKey;
 use super::hash::PasswordHash;
-use crate::daemon::Member;
+use crate::AccountContext;
 
 /// The content of a [`SharedSecret::Login`], as JSON.
 #[derive(Clone, Serialize, Deserialize)]
@@ -66,13 +66,13 @@ pub struct NewLogin {
 impl NewLogin {
     /// Distributes a secret. The update is rejected if `previous` has changed.
     pub async fn distribute(
-        member: &Member,
+        member: &AccountContext,
         user: &User,
         previous: Option<&Stored<Login>>,
         secret: &LoginSecret,
         last_step: u64,
     ) -> Result<Self, Failure> {
-        let id = member.platform.seed.u64();
+        let id = member.seed.u64();
         let json = serde_json::to_vec(secret)
             .map_err(|error| Failure::new(ErrorKind::Internal, ErrorCode::Node, error.to_string()))?;
         Distributor::distribute(&member.keyring, SharedSecret::Login(id), json).await?;
