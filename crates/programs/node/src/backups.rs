@@ -160,7 +160,7 @@ impl BackupLauncher {
             .register::<Recall>(self.tiering.clone())
             .register::<crate::rotation::Rotation>(Arc::clone(&self.member))
             .register::<crate::scrub::Scrub>(Arc::clone(&self.member))
-            .register::<crate::acl::EditTree>(Arc::clone(&self.member))
+            .register::<exports::EditTree>(Arc::clone(&self.member.exports))
             .register::<Rollback>(self.snapshot_restorer.clone())
             .register::<SnapshotRestore>(self.snapshot_restorer.clone());
         self.services.get_or_init(|| BackupServices {

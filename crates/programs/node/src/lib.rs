@@ -17,7 +17,6 @@
 // Proving that the futures of the lifecycle are `Send` exceeds the default.
 #![recursion_limit = "256"]
 
-mod acl;
 mod alerts;
 mod audit;
 mod backups;

@@ -65,6 +65,8 @@ pub struct Member {
     pub smb: smb::Smb,
     /// The handles of the gRPC services for users and groups, and of the sign-in to the console.
     pub accounts: Arc<accounts::AccountContext>,
+    /// The handles of the gRPC services for exports and permissions.
+    pub exports: Arc<exports::ExportContext>,
 
     pub peers: Peers,
     pub survey: Survey,

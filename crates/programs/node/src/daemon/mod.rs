@@ -14,6 +14,7 @@ use std::sync::{Arc, OnceLock};
 use accounts::AccountContext;
 use blockstore::volumes::Opener;
 use blockstore::{BlockStoreMetrics, Context};
+use exports::ExportContext;
 use runtime::Tasks;
 use service::{AuditContext, FileContext, Provider};
 use tokio::sync::{mpsc, watch};
@@ -206,6 +207,12 @@ impl Provider<FileContext> for Daemon {
 impl Provider<AccountContext> for Daemon {
     fn context(&self) -> Result<&Arc<AccountContext>, Failure> {
         Ok(&self.member()?.accounts)
+    }
+}
+
+impl Provider<ExportContext> for Daemon {
+    fn context(&self) -> Result<&Arc<ExportContext>, Failure> {
+        Ok(&self.member()?.exports)
     }
 }
 

@@ -15,6 +15,7 @@ use cluster::status::NodeReporter;
 use cluster::time::ClockTracker;
 use cluster::{ClusterError, ReplicatedState, format_level};
 use consensus::{Context, Options, Retention, Stopped};
+use exports::ExportContext;
 use parking_lot::Mutex;
 use runtime::net::TcpListener;
 use runtime::{OnError, blocking};
@@ -145,6 +146,15 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         smb: smb.clone(),
         passwords: Passwords::default(),
     });
+    let exports = Arc::new(ExportContext {
+        cluster: identity.cluster,
+        state: state.clone(),
+        seed: seed.clone(),
+        address: config.network.advertise.clone(),
+        files: Arc::clone(&files),
+        jobs: control::job::Jobs { node, state: Arc::new(state.clone()), clock: clock.clone() },
+        smb: smb.clone(),
+    });
     Ok(Arc::new(Member {
         files,
         reader,
@@ -165,6 +175,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         machine: address::Machine::new(config.nfs.as_ref().map(|nfs| nfs.listen)),
         smb,
         accounts,
+        exports,
         gateway,
         identity,
         platform: daemon.platform.clone(),

@@ -1,6 +1,7 @@
 //! The `Exports` service: manages exports, and tells their clients what they need to use them.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use cluster::ClusterError;
 use cluster::accounts::blocklist;
@@ -8,6 +9,7 @@ use cluster::leases::{Holders, Updated};
 use namespace::View;
 use policy::{CHECKED, ExportPatch};
 use service::admission::{Admission, admit, check};
+use service::{Provider, check_name, existing, invalid_setting, principal};
 use tonic::{Request, Response};
 use types::{
     Action, Condition, ConditionFault, Directory, Errno, ErrorKind, Export, FileKind, Grant, Lin, Network,
@@ -16,10 +18,9 @@ use types::{
 use wire::v1::exports_server::Exports;
 use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
 
+use crate::ExportContext;
 use crate::acl::export::Inherited;
 use crate::acl::{self, Acls, Edit, Walk};
-use crate::daemon::Member;
-use crate::rpc::{AdminService, check_name, existing, invalid_setting, principal};
 
 /// `MNTPATHLEN` in RFC 1813, section 5.1.4.
 const PATH_LENGTH_MAX: usize = 1024;
@@ -27,14 +28,17 @@ const NETWORKS_MAX: usize = 256;
 /// The root of a request that names its directory only by its path.
 const NO_ROOT: Lin = Lin(0);
 
+/// The handlers of the `Exports` gRPC service.
+pub struct ExportsService(pub Arc<dyn Provider<ExportContext>>);
+
 #[tonic::async_trait]
-impl Exports for AdminService {
+impl Exports for ExportsService {
     async fn create(&self, request: Request<v1::CreateExportRequest>) -> RpcResult<v1::Export> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let principal = principal(&request)?;
         let validate_only = request.get_ref().validate_only;
         let request = v1::Export::from(request.into_inner());
-        let mut export = new_export(&request, member.platform.seed.u64())?;
+        let mut export = new_export(&request, member.seed.u64())?;
         member.smb.check_share(&export).await?;
         let creation = Box::pin(Creation::prepare(member, export.clone(), request.allow)).await?;
         if validate_only {
@@ -52,7 +56,7 @@ impl Exports for AdminService {
     }
 
     async fn update(&self, request: Request<v1::UpdateExportRequest>) -> RpcResult<v1::Export> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let principal = principal(&request)?;
         let request = request.into_inner();
         let validate_only = request.validate_only;
@@ -85,12 +89,12 @@ impl Exports for AdminService {
     }
 
     async fn get(&self, request: Request<v1::GetExportRequest>) -> RpcResult<v1::Export> {
-        show(self.daemon.member()?, request.into_inner().name, None).await
+        show(self.0.context()?, request.into_inner().name, None).await
     }
 
     async fn list(&self, request: Request<v1::ListExportsRequest>) -> RpcResult<v1::ListExportsResponse> {
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let state = member.state.clone();
         let read = move |view: View| -> Result<_, ClusterError> {
             let directory = state.directory(&view)?;
@@ -108,7 +112,7 @@ impl Exports for AdminService {
         let name = request.into_inner().name;
         check_export_name(&name)?;
         let update = RecordUpdate::default().delete::<Export>(&name, Condition::Present);
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let key = name.clone();
         let read = move |view: View| view.record::<Export>(&key);
         // Afterwards its clients could not answer. Their polls fail, so they stop using their leases.
@@ -121,7 +125,7 @@ impl Exports for AdminService {
     }
 
     async fn attach(&self, request: Request<v1::AttachRequest>) -> RpcResult<v1::AttachResponse> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let Admission { export, client, subject, .. } = admit(&member.files, &request).await?;
         let Export { name, root, read_only, root_squash, audit_reads, .. } =
             export.ok_or(InvalidMessage::Missing { field: EXPORT_HEADER })?;
@@ -137,8 +141,8 @@ impl Exports for AdminService {
             read_only,
             root_squash,
             run_as,
-            cluster: member.identity.cluster.to_string(),
-            addresses: service::node_addresses(&member.peers, &member.config.network.advertise),
+            cluster: member.cluster.to_string(),
+            addresses: service::node_addresses(&member.files.peers, &member.address),
             blocked_uids: blocked.users.iter().filter_map(|user| user.uid).collect(),
             audit_reads,
         }))
@@ -148,7 +152,7 @@ impl Exports for AdminService {
         &self,
         request: Request<v1::VisibleSnapshotsRequest>,
     ) -> RpcResult<v1::ListSnapshotsResponse> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         admit(&member.files, &request).await?;
         let snapshots = member.state.read(|view| view.snapshots()).await?;
         let snapshots = snapshots.into_iter().filter(Snapshot::is_visible).map(Into::into).collect();
@@ -165,7 +169,7 @@ struct Creation {
 }
 
 impl Creation {
-    async fn prepare(member: &Member, export: Export, allow: Vec<v1::AclEntry>) -> Result<Self, ClusterError> {
+    async fn prepare(member: &ExportContext, export: Export, allow: Vec<v1::AclEntry>) -> Result<Self, ClusterError> {
         let holders = match export.root {
             NO_ROOT => Holders::OnPaths(vec![export.path.clone().into_bytes()]),
             root => Holders::Below(root),
@@ -196,7 +200,7 @@ impl Creation {
     /// Gives the export its directory, with the requested ACL. Returns the job that changes the existing files.
     async fn prepare_root(
         self,
-        member: &Member,
+        member: &ExportContext,
         principal: Principal,
         export: &mut Export,
     ) -> Result<Option<u64>, ClusterError> {
@@ -276,7 +280,7 @@ fn pinned_credentials(view: &View, export: &str, subject: &Subject) -> Result<St
     Err(Failure { errno: Some(Errno::EACCES), ..Failure::new(ErrorKind::Denied, ErrorCode::Denied, text) }.into())
 }
 
-async fn show(member: &Member, name: String, acl_job: Option<u64>) -> RpcResult<v1::Export> {
+async fn show(member: &ExportContext, name: String, acl_job: Option<u64>) -> RpcResult<v1::Export> {
     let state = member.state.clone();
     let read = move |view: View| message(&view, &*state.directory(&view)?, existing::<Export>(&view, &name)?);
     Ok(Response::new(v1::Export { acl_job, ..member.state.read(read).await? }))

@@ -5,23 +5,26 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::View;
+use service::{Provider, invalid_setting, principal};
 use tonic::{Request, Response};
 use types::Export;
 use wire::v1::permissions_server::Permissions;
 use wire::{RpcResult, v1};
 
+use crate::ExportContext;
 use crate::acl::{self, Acls, Edit, EditTree, Walk, report};
-use crate::daemon::Member;
-use crate::rpc::{AdminService, invalid_setting, principal};
+
+/// The handlers of the `Permissions` gRPC service.
+pub struct PermissionsService(pub Arc<dyn Provider<ExportContext>>);
 
 #[tonic::async_trait]
-impl Permissions for AdminService {
+impl Permissions for PermissionsService {
     async fn get_acl(&self, request: Request<v1::GetAclRequest>) -> RpcResult<v1::FileAcl> {
-        Ok(Response::new(show(self.daemon.member()?, request.into_inner().path).await?))
+        Ok(Response::new(show(self.0.context()?, request.into_inner().path).await?))
     }
 
     async fn set_acl(&self, request: Request<v1::SetAclRequest>) -> RpcResult<v1::SetAclResponse> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let principal = principal(&request)?;
         let request = request.into_inner();
         let (path, is_recursive) = (request.path.clone(), request.recursive);
@@ -50,7 +53,7 @@ impl Permissions for AdminService {
     }
 
     async fn check_access(&self, request: Request<v1::CheckAccessRequest>) -> RpcResult<v1::AccessReport> {
-        let member = self.daemon.member()?;
+        let member = self.0.context()?;
         let v1::CheckAccessRequest { path, user } = request.into_inner();
         let state = member.state.clone();
         let report = acl::read(member, move |view| report::check_access(view, &*state.directory(view)?, &path, &user));
@@ -68,7 +71,7 @@ struct Plan {
 }
 
 impl Plan {
-    fn read(member: &Member, view: &View, request: &v1::SetAclRequest) -> Result<Self, ClusterError> {
+    fn read(member: &ExportContext, view: &View, request: &v1::SetAclRequest) -> Result<Self, ClusterError> {
         let directory = member.state.directory(view)?;
         let edit = Edit::parse(&directory, &request.set, &request.remove)?;
         if edit.is_empty() {
@@ -81,7 +84,7 @@ impl Plan {
     }
 }
 
-async fn show(member: &Member, path: Bytes) -> Result<v1::FileAcl, ClusterError> {
+async fn show(member: &ExportContext, path: Bytes) -> Result<v1::FileAcl, ClusterError> {
     let state = member.state.clone();
     acl::read(member, move |view| {
         let acls = Acls::read(view, Walk::existing(view, &path)?.last())?;

@@ -4,13 +4,12 @@ use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::View;
 use serde::{Deserialize, Serialize};
+use service::invalid_setting;
 use types::{
     Acl, AttributeChanges, Attributes, Change, Directory, FileKind, Grant, Lin, OperationError, Permissions, Trustee,
     XattrMode,
 };
 use wire::v1;
-
-use crate::rpc::invalid_setting;
 
 const WINDOWS_ACL: &[u8] = b"security.NTACL";
 const STICKY: u32 = 0o1000;

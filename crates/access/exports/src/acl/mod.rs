@@ -22,11 +22,11 @@ use types::{
 pub use self::edit::{Acls, Edit};
 pub use self::job::EditTree;
 pub use self::path::Walk;
-use crate::daemon::Member;
+use crate::ExportContext;
 
 /// Performs a linearizable read, and recalls the leases that it reports.
 pub async fn read<T: Send + 'static>(
-    member: &Member,
+    member: &ExportContext,
     read: impl Fn(&View) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
 ) -> Result<T, ClusterError> {
     let read = move |view: View| read(&view);
@@ -35,7 +35,7 @@ pub async fn read<T: Send + 'static>(
 
 /// Makes the changes to one file, and records `summary` in the audit log first.
 pub async fn change_file(
-    member: &Member,
+    member: &ExportContext,
     principal: Principal,
     summary: String,
     changes: Vec<Change>,
@@ -53,7 +53,7 @@ struct Rejection {
 
 /// Commits the changes of each file in order, and stops at its first rejection: a new mask must not apply to the old entries.
 /// Ignores files and attributes that have been removed meanwhile.
-async fn commit(member: &Member, files: Vec<Vec<Change>>) -> Result<Vec<Rejection>, ClusterError> {
+async fn commit(member: &ExportContext, files: Vec<Vec<Change>>) -> Result<Vec<Rejection>, ClusterError> {
     let mut files: Vec<_> = files.into_iter().map(VecDeque::from).collect();
     let mut rejections = Vec::new();
     loop {
@@ -74,12 +74,15 @@ async fn commit(member: &Member, files: Vec<Vec<Change>>) -> Result<Vec<Rejectio
 }
 
 /// Proposes changes as the cluster's own. Their origin starts the file audit, so a new cluster's first export leaves no gap in it.
-async fn propose(member: &Member, changes: Vec<Change>) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
-    let node = member.node();
+async fn propose(
+    member: &ExportContext,
+    changes: Vec<Change>,
+) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
+    let node = member.state.node;
     let author = Author { principal: Principal::Node(node), node, request_id: None, origin: Some(Origin::INTERNAL) };
     let request = |change| Request { key: None, author: Some(author.clone()), operation: Operation::Change(change) };
     let requests: Vec<_> = changes.into_iter().map(request).collect();
-    member.metadata_space.check(&requests)?;
+    member.files.metadata_space.check(&requests)?;
     member.state.propose_all(requests).await
 }
 

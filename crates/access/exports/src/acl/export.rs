@@ -12,7 +12,7 @@ use wire::v1;
 use super::baseline::Baseline;
 use super::edit::entry;
 use super::{Acls, Edit, EditTree, Walk, change_file, propose, read};
-use crate::daemon::Member;
+use crate::ExportContext;
 
 const SET_GID: u32 = 0o2000;
 const OWNER: Grant = Grant { trustee: Trustee::Owner, permissions: Permissions::ALL };
@@ -44,7 +44,7 @@ fn owning_group(allow: &[Grant], gid: u32) -> Grant {
 
 /// Creates the missing directories of a path, and returns the last. Only that one gets the ACL, which by default lets every
 /// account write.
-pub async fn create_root(member: &Member, walk: Walk, mut allow: Vec<Grant>) -> Result<Lin, ClusterError> {
+pub async fn create_root(member: &ExportContext, walk: Walk, mut allow: Vec<Grant>) -> Result<Lin, ClusterError> {
     let mut parent = walk.last();
     let Some((name, above)) = walk.missing().split_last() else { return Ok(parent) };
     for name in above {
@@ -73,7 +73,7 @@ fn root_inode(allow: &[Grant]) -> NewInode {
     }
 }
 
-async fn create(member: &Member, parent: Lin, name: &Name, inode: NewInode) -> Result<Lin, ClusterError> {
+async fn create(member: &ExportContext, parent: Lin, name: &Name, inode: NewInode) -> Result<Lin, ClusterError> {
     let change = Change::Create(Create::new(parent, name.clone(), inode));
     match propose(member, vec![change]).await?.pop().transpose()?.unwrap_or(Outcome::Done) {
         Outcome::Inode(created) => Ok(created.lin),
@@ -93,7 +93,7 @@ pub enum Inherited {
 /// Replaces the entries of an export's root. Returns the number of the job that applies the difference to its files,
 /// without opening those that are private or closed.
 pub async fn replace(
-    member: &Member,
+    member: &ExportContext,
     principal: Principal,
     root: Lin,
     allow: &[Grant],

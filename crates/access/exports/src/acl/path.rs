@@ -2,10 +2,9 @@
 
 use cluster::ClusterError;
 use namespace::{Accessor, View};
+use service::invalid_setting;
 use types::{ErrorKind, FileKind, Lin, Name};
 use wire::{ErrorCode, Failure};
-
-use crate::rpc::invalid_setting;
 
 /// `PATH_MAX`.
 const LENGTH_MAX: usize = 4096;

@@ -13,7 +13,7 @@ use wire::{ErrorCode, Failure, JobName};
 
 use super::baseline::{Baseline, Plan};
 use super::{Acls, Edit, commit, has_entries, read};
-use crate::daemon::Member;
+use crate::ExportContext;
 
 /// The files of one commit. Each may have an ACL of 64 KiB.
 const PAGE_ENTRIES: usize = 64;
@@ -21,8 +21,11 @@ const PAGE_ENTRIES: usize = 64;
 /// Applies an edit to the files and directories below a directory. The request changes that directory itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EditTree {
+    /// The directory at the top of the tree.
     pub root: Lin,
+    /// The path of `root`, escaped for display.
     pub path: String,
+    /// The entries to set and to remove.
     pub edit: Edit,
     /// For a change of an export's list, the entries by which closed files are recognized. Without it, every file gets the whole edit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -53,9 +56,9 @@ struct Page {
 
 impl EditTree {
     /// Starts the job and returns its number, unless it would have nothing to do.
-    pub async fn start(mut self, member: &Member, principal: Principal) -> Result<Option<u64>, ClusterError> {
+    pub async fn start(mut self, member: &ExportContext, principal: Principal) -> Result<Option<u64>, ClusterError> {
         let root = self.root;
-        let now = member.jobs().now();
+        let now = member.jobs.now();
         let (has_files, jobs) = read(member, move |view| Ok((has_entries(view, root)?, job::list(view, now)?))).await?;
         let path = Path::new(&self.path);
         let is_above = |other: &str| path != Path::new(other) && path.starts_with(other);
@@ -64,7 +67,7 @@ impl EditTree {
         if self.edit.is_empty() || !(has_files || self.repeats_root) {
             return Ok(None);
         }
-        let job = member.jobs().start(principal, &self).await?;
+        let job = member.jobs.start(principal, &self).await?;
         Ok(job.name.parse::<JobName>().ok().map(|name| name.number))
     }
 
@@ -104,7 +107,7 @@ impl EditTree {
     }
 
     /// A rejected file does not stop the walk, which may be withdrawing someone's access.
-    async fn walk(&self, member: &Member) -> Result<(), ClusterError> {
+    async fn walk(&self, member: &ExportContext) -> Result<(), ClusterError> {
         let job = Arc::new(self.clone());
         let mut pending = vec![Cursor { directory: self.root, after: None, is_closed: false }];
         let mut failed = 0;
@@ -141,14 +144,14 @@ impl JobKind for EditTree {
     const ACTION: Action = Action::SetAcl;
     const IS_SERIAL: bool = true;
 
-    type Context = Arc<Member>;
+    type Context = Arc<ExportContext>;
     type Report = ();
 
     fn subject(&self) -> String {
         self.path.clone()
     }
 
-    async fn run(&self, member: &Arc<Member>, progress: &Progress) -> Result<(), JobError> {
+    async fn run(&self, member: &Arc<ExportContext>, progress: &Progress) -> Result<(), JobError> {
         progress.begin("changing permissions");
         Box::pin(self.walk(member)).await.map_err(|error| match Failure::from(error) {
             failure if failure.is_transient() => JobError::Interrupted(failure.message),
