@@ -2,7 +2,7 @@
 
 use auth::Caller;
 use cluster::ClusterError;
-use cluster::leases::{Holders, Updated};
+use cluster::leases::Updated;
 use cluster::membership::close_sessions_without_owner;
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
@@ -101,7 +101,8 @@ impl<'a> Editor<'a> {
         if let Who::Domain(uid) = catalog.find(&request.name)?
             && !request.reset_code
         {
-            return Box::pin(self.update_domain_user(&catalog, uid, request)).await;
+            self.commit(|catalog| catalog.domain_change(uid, request)).await?;
+            return self.settle().await;
         }
         let name = catalog.local_name(&request.name)?;
         catalog.change(&name, request)?;
@@ -109,29 +110,12 @@ impl<'a> Editor<'a> {
             true => Box::pin(self.member.passwords.reset_code(self.member, &name)).await?,
             false => RecordUpdate::default(),
         };
-        let clients = pinned_clients(&catalog, &name);
-        // Before, so that the new groups reject no buffered change; afterwards, so that no mount uses the old ones.
-        self.flush(&clients).await?;
         self.commit(|catalog| {
             let mut update = catalog.change(&name, request)?;
             update.writes.extend(reset.writes.iter().cloned());
             Ok(update)
         })
         .await?;
-        self.refresh(&clients).await?;
-        self.settle().await
-    }
-
-    async fn update_domain_user(
-        &self,
-        catalog: &Catalog,
-        uid: u32,
-        request: &v1::UpdateAccountRequest,
-    ) -> Result<(), ClusterError> {
-        let clients: Vec<_> = catalog.pinned_to(uid).into_iter().map(|client| client.name.clone()).collect();
-        self.flush(&clients).await?;
-        self.commit(|catalog| catalog.domain_change(uid, request)).await?;
-        self.refresh(&clients).await?;
         self.settle().await
     }
 
@@ -140,7 +124,6 @@ impl<'a> Editor<'a> {
         let catalog = self.read().await?;
         let name = catalog.local_name(name).unwrap_or_else(|_| name.to_owned());
         let clients = pinned_clients(&catalog, &name);
-        self.flush(&clients).await?;
         let result = self.commit(|catalog| catalog.deletion(&name)).await;
         self.unless_repeated(result, &name, &[Action::DeleteAccount]).await?;
         let is_derived = |user: &User| clients.contains(&user.name) || user.certified_by.contains(&name);
@@ -298,20 +281,6 @@ impl<'a> Editor<'a> {
                 && record.event.resource.split(' ').next() == Some(name)
         };
         if records.iter().any(is_done) { Ok(()) } else { Err(error) }
-    }
-
-    async fn flush(&self, clients: &[String]) -> Result<(), ClusterError> {
-        for name in clients {
-            Box::pin(self.member.state.flush_holders(Holders::Of(Principal::Client(name.clone())))).await?;
-        }
-        Ok(())
-    }
-
-    async fn refresh(&self, clients: &[String]) -> Result<(), ClusterError> {
-        for name in clients {
-            Box::pin(self.member.state.refresh_holders(Updated::User(Principal::Client(name.clone())))).await?;
-        }
-        Ok(())
     }
 
     async fn settle(&self) -> Result<(), ClusterError> {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use auth::{Authority, Caller, KeyFingerprint, Roots};
 use cluster::ClusterError;
-use cluster::leases::{Holders, Updated};
 use cluster::membership::close_sessions_without_owner;
 use control::secrets::FormerCluster;
 use namespace::View;
@@ -99,12 +98,8 @@ impl Users for UsersService {
             check_exports(&view, &user)
         };
         member.state.read(check).await?;
-        // Before, so that the new settings reject no buffered change; afterwards, so that no mount uses the old ones.
-        let holder = role.principal(name.clone());
-        member.state.flush_holders(Holders::Of(holder.clone())).await?;
         member.state.propose_for(principal, update.into()).await?;
         member.revocations.catch_up().await?;
-        Box::pin(member.state.refresh_holders(Updated::User(holder))).await?;
         Ok(Response::new(with_etag(member.state.read(move |view| existing::<User>(&view, &name)).await?)))
     }
 

@@ -70,18 +70,19 @@ impl Exports for ExportsService {
             return show(member, export.name, None).await;
         }
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
-        // Before, so that the new settings reject no buffered change; afterwards, so that no mount uses the old ones.
-        member.state.flush_holders(Holders::Below(export.root)).await?;
         // The record comes first, so that a request whose condition fails leaves the ACL alone.
         let update = update.audited(Action::UpdateExport, summary(&export));
         member.state.propose_for(principal.clone(), update.into()).await?;
         let acl_job = match allow {
             Some(allow) => {
-                Box::pin(acl::export::replace(member, principal, export.root, &allow, Inherited::Edited)).await
+                let job =
+                    Box::pin(acl::export::replace(member, principal, export.root, &allow, Inherited::Edited)).await;
+                // A mount that has lost its access to the root must stop serving the directories below it from its leases.
+                Box::pin(member.state.refresh_holders(Updated::Export(export.root))).await?;
+                job
             }
             None => Ok(None),
         };
-        Box::pin(member.state.refresh_holders(Updated::Export(export.root))).await?;
         if export.smb_address.or(former_address).is_some() {
             member.smb.settle().await?;
         }
@@ -113,12 +114,6 @@ impl Exports for ExportsService {
         check_export_name(&name)?;
         let update = RecordUpdate::default().delete::<Export>(&name, Condition::Present);
         let member = self.0.context()?;
-        let key = name.clone();
-        let read = move |view: View| view.record::<Export>(&key);
-        // Afterwards its clients could not answer. Their polls fail, so they stop using their leases.
-        if let Some(export) = member.state.read(read).await? {
-            member.state.flush_holders(Holders::Below(export.value.root)).await?;
-        }
         member.state.propose_for(principal, update.audited(Action::DeleteExport, name).into()).await?;
         member.smb.settle().await?;
         Ok(Response::new(v1::DeleteExportResponse {}))

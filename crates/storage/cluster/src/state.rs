@@ -14,7 +14,7 @@ use types::{Author, ClusterRole, NodeId, Operation, OperationError, Outcome, Pri
 use wire::RequestId;
 
 use crate::accounts::DirectoryCache;
-use crate::leases::Delays;
+use crate::leases::{Affected, Delays};
 use crate::{ActionRate, ClusterError};
 
 /// One node's [`State`] on Raft, with the Raft group and the leases. Code that needs neither takes the trait.
@@ -63,6 +63,11 @@ impl ReplicatedState {
         if !matches!(principal, Principal::Node(_)) && is_mirrored(&operation) {
             self.warn_if_standby()?;
         }
+        // Scheduled work must not wait for clients, and jobs flush at the points that they choose.
+        let follow_up = match Affected::by(&operation).filter(|_| !matches!(principal, Principal::Node(_))) {
+            Some(affected) => Some(Box::pin(self.flush_affected(affected)).await?),
+            None => None,
+        };
         let request_id = RequestId::current().map(|request| request.to_string());
         let author = Some(Author { principal, node: self.node, request_id, origin: None });
         let results = self.propose_recalling(vec![Request { key: None, author, operation }]).await?;
@@ -70,7 +75,11 @@ impl ReplicatedState {
             peer: "the leader".to_owned(),
             reason: "no result for the request".to_owned(),
         })?;
-        Ok(result?)
+        let outcome = result?;
+        if let Some(follow_up) = follow_up {
+            Box::pin(self.follow_up(follow_up)).await?;
+        }
+        Ok(outcome)
     }
 
     fn warn_if_standby(&self) -> Result<(), ClusterError> {

@@ -3,8 +3,9 @@
 //! The node that serves a conflicting request recalls the lease, waits and tries again (`recall`). Holders learn of recalls by
 //! long polling, and the leader revokes the leases of one that does not answer ([`Revoker`]). A flush request (`flush`)
 //! only asks holders for their changes, and never costs them a lease. A holder that answers, but slowly, has all its leases
-//! recalled at once ([`DelayLimiter`]).
+//! recalled at once ([`DelayLimiter`]). `affected` decides which holders are flushed around an administrator's operation.
 
+mod affected;
 mod allowances;
 mod delays;
 mod flush;
@@ -12,6 +13,7 @@ mod recall;
 mod revoker;
 mod watcher;
 
+pub(crate) use self::affected::Affected;
 pub use self::delays::DelayLimiter;
 pub(crate) use self::delays::Delays;
 pub use self::flush::{Holders, Updated};

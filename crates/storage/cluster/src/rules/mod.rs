@@ -25,6 +25,7 @@ pub use self::report::{alerts, explain, list};
 pub use self::suspender::RuleSuspender;
 pub use self::targets::Targets;
 use crate::balance::{ensure_pool, observe};
+use crate::leases::Holders;
 use crate::net::Survey;
 use crate::{ClusterError, ReplicatedState};
 
@@ -66,6 +67,7 @@ pub async fn set(
         }
         pool = current;
         state.propose(put(pool)).await?;
+        Box::pin(state.flush_holders(Holders::Below(directory))).await?;
     }
     Err(control::StateError::Contended.into())
 }

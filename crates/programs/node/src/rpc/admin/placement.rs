@@ -1,6 +1,5 @@
 //! The `Placement` service: node labels and the placement rules of directories.
 
-use cluster::leases::Holders;
 use cluster::{ClusterError, rules};
 use namespace::{StoreError, View};
 use service::admission::admit_holder;
@@ -41,9 +40,7 @@ impl Placement for AdminService {
         let v1::SetRuleRequest { directory, constraint, best_effort } = request.into_inner();
         let constraint = Constraint::try_from(constraint.unwrap_or_default())?;
         member.files.require_formed().await?;
-        member.state.flush_holders(Holders::Below(Lin(directory))).await?;
         rules::set(&member.state, &member.survey, principal, Lin(directory), constraint, best_effort).await?;
-        member.state.flush_holders(Holders::Below(Lin(directory))).await?;
         let rule = rules::list(&member.state).await?.into_iter().find(|rule| rule.directory == directory);
         let removed = || Failure::new(ErrorKind::Conflict, ErrorCode::NoRule, "the rule was removed concurrently");
         Ok(Response::new(rule.ok_or_else(removed)?))
@@ -54,7 +51,6 @@ impl Placement for AdminService {
         let principal = principal(&request)?;
         let directory = request.into_inner().directory;
         rules::unset(&member.state, principal, Lin(directory)).await?;
-        member.state.flush_holders(Holders::Below(Lin(directory))).await?;
         Ok(Response::new(v1::UnsetRuleResponse {}))
     }
 

@@ -6,7 +6,6 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use cluster::ClusterError;
-use cluster::leases::Holders;
 use namespace::View;
 use tonic::{Request, Response};
 use types::{Account, Limits, Operation, Quota, QuotaOperation};
@@ -33,11 +32,7 @@ impl Quotas for AdminService {
         let limits = Limits::from(limits.ok_or(InvalidMessage::Missing { field: "limits" })?);
         let set = QuotaOperation::Set { account, limits };
         let state = &self.daemon.member()?.state;
-        // This brings the usage up to date. What a holder has not sent by then stays covered by its allowance.
-        state.flush_holders(holders_of(account)).await?;
         state.propose_for(principal, Operation::Quota(set)).await?;
-        // This makes the holders ask for the new limits.
-        state.flush_holders(holders_of(account)).await?;
         self.current_quota(account).await
     }
 
@@ -61,16 +56,7 @@ impl Quotas for AdminService {
         let account = account_of(request.into_inner().account)?;
         let state = &self.daemon.member()?.state;
         state.propose_for(principal, Operation::Quota(QuotaOperation::Remove { account })).await?;
-        state.flush_holders(holders_of(account)).await?;
         Ok(Response::new(v1::DeleteQuotaResponse {}))
-    }
-}
-
-/// Returns the lease holders whose changes may count against an account.
-const fn holders_of(account: Account) -> Holders {
-    match account {
-        Account::Directory(directory) => Holders::Below(directory),
-        Account::User(_) | Account::Group(_) => Holders::ALL,
     }
 }
 

@@ -1,7 +1,6 @@
 //! The `Backups` service: starts and lists backup jobs.
 
 use cluster::ClusterError;
-use cluster::leases::Holders;
 use tonic::{Request, Response};
 use types::{ErrorKind, Job, JobId, JobOperation, Outcome, PolicyId, Shrinkage};
 use wire::v1::backups_server::Backups;
@@ -27,10 +26,6 @@ impl Backups for AdminService {
         };
         if let Some(reason) = destinations.filter(is_hopeless).and_then(|sites| sites.shortfall()) {
             return Err(Failure::new(ErrorKind::Conflict, ErrorCode::TooFewSites, reason).into());
-        }
-        if let Ok(found) = member.state.read(move |view| view.policy(policy)).await {
-            let paths = found.spec.definition.paths.into_iter().map(String::into_bytes).collect();
-            member.state.flush_holders(Holders::OnPaths(paths)).await?;
         }
         let start = JobOperation::Start { policy, coordinator, shrinkage, full };
         match key.scope(member.state.propose_for(principal, start.into())).await? {

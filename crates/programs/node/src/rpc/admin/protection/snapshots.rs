@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster::ClusterError;
-use cluster::leases::Holders;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use namespace::{PathChange, StoreError, View};
 use runtime::blocking;
@@ -39,7 +38,6 @@ impl Snapshots for AdminService {
             let reason = format!("there are {OPERATOR_SNAPSHOTS_MAX} snapshots or more: ask an admin to delete some");
             return Err(Failure::new(ErrorKind::Conflict, ErrorCode::Limit(types::Quantity::Snapshots), reason).into());
         }
-        self.daemon.member()?.state.flush_holders(Holders::ALL).await?;
         let change = Change::CreateSnapshot { name };
         match key.scope(self.daemon.member()?.state.propose_for(principal, Operation::Change(change))).await? {
             Outcome::Snapshot(snapshot) => Ok(Response::new(snapshot.into())),

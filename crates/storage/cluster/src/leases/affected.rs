@@ -1,0 +1,157 @@
+//! Decides which lease holders must be flushed before and after an administrator's operation
+//! (docs/protocols/access.md). Every proposal on behalf of a user passes through here, so no handler can forget that.
+//!
+//! A holder buffers changes, and caches its quotas and the settings of its export and user. It is flushed before an operation, so
+//! that a snapshot contains its changes and new settings reject none of them, and afterwards, so that it stops using the old settings.
+
+use namespace::View;
+use types::{
+    Account, Action, Change, DomainMember, Export, JobOperation, Lin, LocalUser, Operation, PlacementRule, PolicyId,
+    Principal, QuotaOperation, Record as _, RecordUpdate, Timestamp, User,
+};
+
+use super::{Holders, Updated};
+use crate::{ClusterError, ReplicatedState};
+
+/// What an operation changes or captures, as far as lease holders are concerned.
+pub(crate) enum Affected {
+    /// The files below a directory: their quota or placement rule is set, or a snapshot is taken.
+    Tree { root: Lin, flush_before: bool, flush_after: bool },
+    /// The paths of a policy, whose backup starts.
+    Policy(PolicyId),
+    /// The export with this name.
+    Export { name: String, is_deleted: bool },
+    /// The settings of the user with this name.
+    User(String),
+    /// The groups of the local account with this name, which the clients that run as it have too.
+    LocalAccount { name: String, is_deleted: bool },
+    /// The local groups of the domain's user with this UID.
+    DomainAccount(u32),
+}
+
+/// The requests that are sent to lease holders around one proposal.
+#[derive(Default)]
+struct Flushes {
+    before: Vec<Holders>,
+    after: FollowUp,
+}
+
+/// The requests that are sent to lease holders once a proposal has been committed.
+#[derive(Default)]
+pub(crate) struct FollowUp {
+    flushed: Option<Holders>,
+    refreshed: Vec<Updated>,
+}
+
+impl Affected {
+    /// Returns `None` for an operation that concerns no holder, or whose conflicts the state machine detects by itself.
+    pub(crate) fn by(operation: &Operation) -> Option<Self> {
+        let quota = |account: &Account, flush_before| {
+            let root = if let Account::Directory(directory) = account { *directory } else { Lin::ROOT };
+            Some(Self::Tree { root, flush_before, flush_after: true })
+        };
+        match operation {
+            Operation::Change(Change::CreateSnapshot { .. }) => {
+                Some(Self::Tree { root: Lin::ROOT, flush_before: true, flush_after: false })
+            }
+            Operation::Job(JobOperation::Start { policy, .. }) => Some(Self::Policy(*policy)),
+            // The first flush brings the usage up to date. What a holder has not sent by then stays covered by its allowance.
+            Operation::Quota(QuotaOperation::Set { account, .. }) => quota(account, true),
+            Operation::Quota(QuotaOperation::Remove { account }) => quota(account, false),
+            Operation::Records(update) => Self::by_update(update),
+            _ => None,
+        }
+    }
+
+    /// The audit action tells a change of settings from other writes of the same record, such as a renewal or a new password.
+    fn by_update(update: &RecordUpdate) -> Option<Self> {
+        let name = |kind: &str| update.writes.iter().find(|write| write.kind == kind).map(|write| write.name.clone());
+        let action = update.audit.as_ref()?.action;
+        Some(match action {
+            Action::SetPlacement | Action::UnsetPlacement => {
+                let root = Lin(name(PlacementRule::KIND)?.parse().ok()?);
+                Self::Tree { root, flush_before: action == Action::SetPlacement, flush_after: true }
+            }
+            Action::UpdateExport | Action::DeleteExport => {
+                Self::Export { name: name(Export::KIND)?, is_deleted: action == Action::DeleteExport }
+            }
+            Action::UpdateUser => Self::User(name(User::KIND)?),
+            Action::UpdateAccount | Action::DeleteAccount => match name(LocalUser::KIND) {
+                Some(name) => Self::LocalAccount { name, is_deleted: action == Action::DeleteAccount },
+                None => Self::DomainAccount(name(DomainMember::KIND)?.parse().ok()?),
+            },
+            _ => return None,
+        })
+    }
+
+    /// Finds the holders. There are none if the resource does not exist, which the state machine then reports.
+    fn flushes(self, view: &View, now: Timestamp) -> Result<Flushes, ClusterError> {
+        let mut flushes = Flushes::default();
+        let mut users = Vec::new();
+        let mut is_refreshed = true;
+        match self {
+            Self::Tree { root, flush_before, flush_after } => {
+                flushes.before.extend(flush_before.then_some(Holders::Below(root)));
+                flushes.after.flushed = flush_after.then_some(Holders::Below(root));
+            }
+            Self::Policy(policy) => {
+                if let Ok(policy) = view.policy(policy) {
+                    let paths = policy.spec.definition.paths.into_iter().map(String::into_bytes).collect();
+                    flushes.before.push(Holders::OnPaths(paths));
+                }
+            }
+            Self::Export { name, is_deleted } => {
+                if let Some(export) = view.record::<Export>(&name)? {
+                    flushes.before.push(Holders::Below(export.value.root));
+                    // The clients of a deleted export cannot answer. Their polls fail, so they stop using their leases.
+                    flushes.after.refreshed.extend((!is_deleted).then_some(Updated::Export(export.value.root)));
+                }
+            }
+            Self::User(name) => {
+                users.extend(view.record::<User>(&name)?.map(|user| user.value.role.principal(user.name)));
+            }
+            Self::LocalAccount { name, is_deleted } => {
+                if let Some(account) = view.record::<LocalUser>(&name)? {
+                    users = clients_running_as(view, account.value.run_as.uid, now)?;
+                }
+                is_refreshed = !is_deleted;
+            }
+            Self::DomainAccount(uid) => users = clients_running_as(view, uid, now)?,
+        }
+        flushes.before.extend(users.iter().cloned().map(Holders::Of));
+        if is_refreshed {
+            flushes.after.refreshed.extend(users.into_iter().map(Updated::User));
+        }
+        Ok(flushes)
+    }
+}
+
+/// Returns the valid clients whose certificates make all their requests run as `uid`.
+fn clients_running_as(view: &View, uid: u32, now: Timestamp) -> Result<Vec<Principal>, ClusterError> {
+    let mut users = view.records::<User>()?;
+    users.retain(|user| user.value.is_active(now) && user.value.run_as.as_ref().is_some_and(|ids| ids.uid == uid));
+    Ok(users.into_iter().map(|user| Principal::Client(user.name)).collect())
+}
+
+impl ReplicatedState {
+    /// Sends the flush requests that precede a proposal, and returns those for [`Self::follow_up`].
+    pub(crate) async fn flush_affected(&self, affected: Affected) -> Result<FollowUp, ClusterError> {
+        let now = control::wall_time(&self.clock);
+        let Flushes { before, after } = self.read(move |view: View| affected.flushes(&view, now)).await?;
+        for holders in before {
+            self.flush_holders(holders).await?;
+        }
+        Ok(after)
+    }
+
+    /// Makes the holders learn of a change that has been committed.
+    pub(crate) async fn follow_up(&self, follow_up: FollowUp) -> Result<(), ClusterError> {
+        if let Some(holders) = follow_up.flushed {
+            self.flush_holders(holders).await?;
+        }
+        for updated in follow_up.refreshed {
+            self.refresh_holders(updated).await?;
+        }
+        Ok(())
+    }
+}
