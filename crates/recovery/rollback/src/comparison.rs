@@ -1,9 +1,12 @@
-//! Compares a path of a snapshot with the live one, and derives the steps that make them equal.
+//! Compares a path in a snapshot with the same path in the live file system, and derives the steps that make the live
+//! one equal. In this file, `saved` is the snapshot's side and `live` is the present one. All functions perform
+//! blocking I/O.
 //!
-//! Directories are kept, so their quotas, exports and placement rules stay. They are matched by LIN if they have been renamed
-//! within the path, and otherwise by name. Any other entry that differs is replaced, never changed in place, because it may have
-//! links outside the path. All functions block. Memory grows with the depth of the tree, the number of hard-linked files and
-//! the number of renamed directories.
+//! Live directories are kept, so that their quotas, exports and placement rules stay. They are matched by inode number
+//! (LIN) if they have been renamed within the path, and otherwise by name. Any other entry that differs is replaced,
+//! never changed in place, because it may have hard links outside the path.
+//!
+//! Memory grows with the depth of the tree, the number of hard-linked files and the number of renamed directories.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,28 +21,35 @@ use wire::{ErrorCode, Failure};
 use crate::copy::RestoreEntry;
 use crate::moves::{Moves, rename, temporary_name};
 
-/// Directory entries or extents that are read at once.
+/// How many directory entries or extents are read from a view at a time.
 const PAGE: usize = 256;
-/// Entries and directories after which [`Comparison::advance`] returns.
+/// How many entries and directories one call of [`Comparison::advance`] handles before it returns, so that the job can
+/// be cancelled in between.
 const STEP_COST: usize = 1024;
 
-/// The steps for a part of the tree. A directory's removal and update follow the steps for its entries.
+/// The changes that roll back one part of the tree. The removal or update of a directory comes after the steps for its
+/// entries.
 #[derive(Default)]
 pub struct Steps {
-    /// Each is restored with everything below it.
+    /// The entries to copy from the snapshot. A directory is copied with everything below it.
     pub additions: Vec<RestoreEntry>,
-    /// No rename replaces a directory by a file, or the reverse. Such an addition gets a temporary name, and then swaps it.
+    /// The swaps that put additions in place where a directory replaces a file, or the reverse. A rename cannot do
+    /// that, so such an addition is created under a temporary name first.
     pub exchanges: Vec<(FilePath, Change)>,
+    /// The live entries to remove, each with its path for error messages.
     pub removals: Vec<(FilePath, Change)>,
-    /// Directories whose metadata must be restored: in the snapshot, live, and their path.
+    /// The directories whose owner, mode, extended attributes or times must be restored. Each is given as its inode in
+    /// the snapshot, its live inode, and its path.
     pub updates: Vec<(Lin, Lin, FilePath)>,
 }
 
-/// How directories are matched.
+/// How a directory of the snapshot is paired with a live one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Matching {
-    /// The steps are only valid once [`Comparison::moves`] have been made.
+    /// A directory that has been renamed within the path is paired with itself, and recorded in [`Comparison::moves`].
+    /// The steps are valid only after those moves have been made.
     FollowRenames,
+    /// Directories are paired if they have the same path.
     ByName,
 }
 
@@ -47,48 +57,62 @@ pub enum Matching {
 pub struct Comparison {
     saved: View,
     live: View,
-    /// The directories at the path, in the snapshot and live, if renames below them are followed.
+    /// The inodes at the compared path, in the snapshot and live. Set only with [`Matching::FollowRenames`], which
+    /// follows renames below them.
     roots: Option<(Lin, Lin)>,
+    /// The stack of the depth-first walk.
     pending: Vec<Task>,
     steps: Steps,
+    /// The counts and the first paths of what differs, for the job's report.
     pub differences: Differences,
     pub moves: Moves,
-    /// Whether the directory above the path is missing. There are no steps then.
+    /// Whether the parent directory of the compared path no longer exists. The comparison then yields no steps, and the
+    /// caller restores the whole path with its parents.
     pub lacks_parent: bool,
-    /// The live copy of each hard-linked file of the snapshot that has one.
+    /// Maps each hard-linked file of the snapshot to the live inode that is kept for it, if any. Its missing names are
+    /// restored as links to that inode.
     pub kept: BTreeMap<Lin, Lin>,
-    /// Live hard-linked files that are kept. Each can stand for only one file of the snapshot.
+    /// The live hard-linked files that are kept. Each may stand for only one file of the snapshot, or names that were
+    /// separate files would stay linked.
     claimed: BTreeSet<Lin>,
-    /// Hard-linked files that gain a name. They take space only if none of their names is kept.
+    /// The snapshot's hard-linked files of which a name is restored, with the directory quotas that cover it. Such a
+    /// file counts against quotas only if no live inode is kept for it.
     added_links: BTreeMap<Lin, (Attributes, Vec<Account>)>,
+    /// How the steps change the usage of each quota.
     growth: Growth,
     temporary_names: u64,
 }
 
+/// A piece of work on the stack of the walk.
 enum Task {
+    /// Compares the next page of a directory's entries.
     List(Directory),
-    /// Follows the removal of the subdirectories, which changes the directory's times.
+    /// Compares the directory's own metadata. This comes after its subdirectories, because removing one changes the
+    /// directory's times.
     Finish(Directory),
+    /// Emits the removal of a live directory, after the removals of its entries.
     Remove(FilePath, Change),
 }
 
-/// A directory that exists on one side or both.
+/// A directory of the walk, which exists in the snapshot, in the live file system, or in both.
 struct Directory {
     saved: Option<Lin>,
     live: Option<Lin>,
     path: FilePath,
-    /// The directory quotas that will cover its entries.
+    /// The directory quotas that will cover its entries after the rollback.
     quotas: Vec<Account>,
-    /// Those that cover them now, which differ below a renamed directory.
+    /// The directory quotas that cover its entries now. They differ from `quotas` below a directory that is moved back.
     live_quotas: Vec<Account>,
-    /// The last entry that has been compared.
+    /// The name of the last entry that has been compared, after which the next page starts.
     after: Option<Name>,
-    /// Whether one of its entries is added or removed, which changes its times.
+    /// Whether the rollback adds or removes one of its entries. That changes the directory's times, which must then be
+    /// restored.
     is_touched: bool,
 }
 
 impl Comparison {
-    /// Starts at `path`, which is the inode `source` in the snapshot.
+    /// Starts a comparison of `path`. `source` is the inode that the snapshot has there. Fails if a live ancestor of
+    /// the path is no longer a directory.
     pub fn start(
         saved: View,
         live: View,
@@ -157,7 +181,8 @@ impl Comparison {
         Ok(Some(std::mem::take(&mut self.steps)))
     }
 
-    /// Fails if the steps would take an account over its quota. Call it once, at the end.
+    /// Fails if the steps would take a user, group or directory over its quota. Call it once, after [`Self::advance`]
+    /// has returned `None`.
     pub fn check_quotas(&mut self) -> Result<(), ClusterError> {
         for (lin, (inode, quotas)) in std::mem::take(&mut self.added_links) {
             if !self.kept.contains_key(&lin) {
@@ -203,7 +228,7 @@ impl Comparison {
         };
         let saved = list(&self.saved, directory.saved)?;
         let live = list(&self.live, directory.live)?;
-        // Beyond the end of a full page, that side is not known yet.
+        // A full page may be followed by more entries, so compare only up to the lowest name that ends a full page.
         let end = [&saved, &live].into_iter().filter_map(|page| Some(page.get(PAGE - 1)?.name.clone())).min();
         let mut pairs = BTreeMap::<Name, (Option<Lin>, Option<Lin>)>::new();
         saved.into_iter().for_each(|entry| pairs.entry(entry.name).or_default().0 = Some(entry.lin));
@@ -239,7 +264,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Compares one entry, and returns whether it is added, removed or replaced.
+    /// Compares the entry `name` of `parent`, given its inode on each side, and plans its steps. Returns whether the
+    /// entry is added, removed or replaced.
     fn compare(
         &mut self,
         parent: &Directory,
@@ -253,7 +279,7 @@ impl Comparison {
         let mut live = live.map(|lin| self.live.attributes(lin)).transpose()?;
         let mut is_renamed = false;
         if let Some((saved_root, live_root)) = self.roots.filter(|_| !is_in_place) {
-            // A renamed directory is compared where the snapshot has it.
+            // A renamed directory is compared at the path that it has in the snapshot, so ignore it at its live path.
             if ancestors_within(&self.saved, live.as_ref(), saved_root)?.is_some() {
                 live = None;
                 is_renamed = true;
@@ -277,7 +303,8 @@ impl Comparison {
         Ok(true)
     }
 
-    /// Returns whether `live` can stay in the place of `saved`.
+    /// Returns whether the live inode can stay in the place of the snapshot's. Two directories always match, and their
+    /// entries are queued for comparison.
     fn keep(
         &mut self,
         saved: &Attributes,
@@ -294,7 +321,8 @@ impl Comparison {
         Ok(true)
     }
 
-    /// Plans to move a directory from below `ancestors` into `parent`.
+    /// Plans to move a renamed directory back into `parent`, and queues its entries for comparison. `ancestors` are the
+    /// directories above it now, nearest first.
     fn move_back(
         &mut self,
         saved: &Attributes,
@@ -319,6 +347,7 @@ impl Comparison {
         Ok(())
     }
 
+    /// Accounts for an inode that moves from one set of directory quotas to another.
     fn transfer(&mut self, inode: &Attributes, from: &[Account], to: &[Account]) {
         if from != to {
             self.growth.subtract(inode, from);
@@ -326,7 +355,8 @@ impl Comparison {
         }
     }
 
-    /// Plans the steps that put `saved` in the place of `live`, without a moment in which the name is missing.
+    /// Plans the steps that put the snapshot's inode in the place of the live one; either may be absent. If both exist,
+    /// the name exists throughout.
     fn replace(
         &mut self,
         saved: Option<Attributes>,
@@ -370,7 +400,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Returns whether keeping `live` for `saved` leaves the same names linked to each other as in the snapshot.
+    /// Reserves the live inode as the copy of the snapshot's file. Returns `false` if that would link other names
+    /// together than the snapshot does.
     fn claim(&mut self, saved: &Attributes, live: &Attributes) -> bool {
         if let Some(copy) = self.kept.get(&saved.lin) {
             return *copy == live.lin;
@@ -418,7 +449,7 @@ impl Comparison {
     }
 }
 
-/// If `inode` is a directory that `view` has below `root`, returns all directories above it there, nearest first.
+/// If `inode` is a directory that lies below `root` in `view`, returns all its ancestors in that view, nearest first.
 fn ancestors_within(view: &View, inode: Option<&Attributes>, root: Lin) -> Result<Option<Vec<Lin>>, ClusterError> {
     let mut ancestors = Vec::new();
     let mut next = inode.filter(|inode| inode.kind == FileKind::Directory).map(|inode| inode.lin);

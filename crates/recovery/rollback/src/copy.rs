@@ -1,7 +1,9 @@
-//! Restores a file or tree from a snapshot. Files share their blocks with the snapshot, so no data is copied.
+//! Copies files and directories from a snapshot into the live file system, through a client session. The copies share
+//! their blocks with the snapshot, so no file data is transferred.
 //!
-//! Only a [`RestoreEntry`] overwrites anything. A file appears only once it is complete, and an interrupted restore leaves those that it has
-//! finished. Memory grows with the depth of the tree, and with the hard links whose other names are still to come.
+//! An existing entry is overwritten only if [`RestoreEntry::replace`] asks for it. A file appears only once it is
+//! complete, and an interrupted copy leaves the files that it has finished. Memory grows with the depth of the tree,
+//! and with the number of hard-linked files whose other names have not been reached yet.
 
 use std::collections::BTreeMap;
 
@@ -17,71 +19,79 @@ use types::{
 };
 
 const RESTORE: &str = "restore";
-/// Entries that are read and created together.
+/// How many directory entries are read from the snapshot, and created, in one request.
 const PAGE: u32 = 256;
+/// How many files are cloned concurrently.
 const CLONES_MAX: usize = 4;
-/// Failures that are described; all are counted.
+/// How many failed paths are listed with their reason. Further ones are only counted.
 const FAILURES_MAX: usize = 100;
 
 /// What a restore from a snapshot has done so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restored {
-    /// The restored inodes and the total length of the files.
+    /// The number of restored inodes of each type, and the total size of the files in bytes.
     pub counts: wire::v1::RestoreCounts,
-    /// Paths that could not be restored. A directory counts once, whatever it contains.
+    /// The number of paths that could not be restored. A directory counts once, whatever it contains.
     pub failed: u64,
-    /// The first of those, each with its reason.
+    /// The first failed paths, each as `path: reason`.
     pub failures: Vec<String>,
 }
 
-/// A restore in progress. Call [`TreeCopy::step`] until it returns `false`.
+/// A copy from a snapshot into the live file system that is in progress. Call [`TreeCopy::step`] until it returns
+/// `false`.
 pub struct TreeCopy {
     session: Session,
     snapshot: SnapshotId,
     /// Directories that have been created but not filled, the deepest last.
     pending: Vec<Directory>,
-    /// For each file with further names: its copy, and the number of those names.
+    /// Maps each hard-linked file of the snapshot that has been copied to its copy, and to the number of its names that
+    /// are still to be linked to the copy.
     links: BTreeMap<Lin, (Lin, u32)>,
     restored: Restored,
-    /// Whether an interrupted restore may have created some of the entries.
+    /// Whether this continues an interrupted restore, so that some of the entries may exist already.
     resume: bool,
 }
 
-/// An inode of a snapshot, and the name that it is to get.
+/// A request to copy one inode of the snapshot into a live directory.
 #[derive(Clone, Debug)]
 pub struct RestoreEntry {
-    /// The inode in the snapshot.
+    /// The inode to copy, in the snapshot.
     pub source: Lin,
-    /// The live directory.
+    /// The live directory in which the copy is created.
     pub parent: Lin,
-    /// The name in it.
+    /// The name that the copy gets in `parent`.
     pub name: Name,
-    /// Whether to replace a non-directory of that name, atomically.
+    /// Whether to atomically replace an existing entry of that name, unless it is a directory.
     pub replace: bool,
-    /// The resulting path, for messages.
+    /// The full path of the copy, for error messages.
     pub path: FilePath,
 }
 
+/// A directory of the snapshot whose live copy exists, and still has to be filled.
 struct Directory {
     source: Attributes,
     copy: Lin,
     path: FilePath,
-    /// The last entry that has been restored.
+    /// The name of the last entry that has been copied, after which the next page starts.
     after: Option<Name>,
 }
 
-/// An entry to restore.
+/// An inode of the snapshot, with the change that creates its copy.
 struct Item {
     source: Attributes,
     path: FilePath,
     create: Create,
-    /// Whether its content is in blocks, which are cloned.
+    /// Whether the file's data is stored in blocks, so that it must be cloned. Otherwise `create` carries all of its
+    /// content.
     has_blocks: bool,
 }
 
 impl TreeCopy {
-    /// Returns a restore with nothing to do yet, to fill the gaps of a tree with [`Self::add`]. `kept` maps each
-    /// hard-linked file of the snapshot that still has a live copy to that copy. The caller pins the snapshot.
+    /// Returns a copy with nothing to do yet, to which [`Self::add`] adds single entries. The caller must have pinned
+    /// the snapshot.
+    ///
+    /// `kept` maps hard-linked files of the snapshot to live inodes that are equal to them. A name of such a file is
+    /// restored as a link to that inode.
     pub(crate) fn empty(session: &Session, snapshot: SnapshotId, kept: BTreeMap<Lin, Lin>) -> Self {
         Self {
             session: session.clone(),
@@ -93,13 +103,13 @@ impl TreeCopy {
         }
     }
 
-    /// Pins a snapshot until the session ends, and restores its `source` as `destination`, whose missing parents are
-    /// created as the snapshot has them. A directory is still empty; the result fills it. With `resume`, what an
-    /// interrupted restore has created counts as restored.
+    /// Starts to copy the path `source` of a snapshot to `destination`, and pins the snapshot until the session ends.
+    /// Missing parents of `destination` are created as the snapshot has them. A directory is created empty, and
+    /// [`Self::step`] fills it. With `resume`, the entries that an interrupted copy has created count as restored.
     ///
     /// # Errors
-    /// `NotFound` if the snapshot lacks the source; `AlreadyExists` if the destination exists;
-    /// `InvalidRequest` if either path leads through a symbolic link or `..`, or the destination contains `.snapshot`.
+    /// `NotFound` if the snapshot lacks the source; `AlreadyExists` if the destination exists; `InvalidRequest` if
+    /// either path leads through a symbolic link or `..`, or the destination contains `.snapshot`.
     pub async fn start(
         session: &Session,
         snapshot: SnapshotId,
@@ -142,12 +152,13 @@ impl Item {
 }
 
 impl TreeCopy {
-    /// Returns what has been done so far.
+    /// Returns the counts and failures so far.
     pub const fn restored(&self) -> &Restored {
         &self.restored
     }
 
-    /// Restores some more entries. Returns `false` if none were left.
+    /// Copies the next page of entries of a directory that is not full yet. Returns `false` if no such directory was
+    /// left.
     ///
     /// # Errors
     /// The cluster is unavailable or full. A problem with a single path is recorded in [`Self::restored`] instead.
@@ -181,7 +192,7 @@ impl TreeCopy {
         Ok(true)
     }
 
-    /// Restores further entries. Directories are still empty; [`Self::step`] fills them.
+    /// Copies the given entries. Directories are created empty, and [`Self::step`] fills them.
     pub(crate) async fn add(&mut self, entries: &[RestoreEntry]) -> Result<(), ClientError> {
         for page in entries.chunks(PAGE as usize) {
             let lins: Vec<_> = page.iter().map(|entry| entry.source).collect();
@@ -228,7 +239,8 @@ impl TreeCopy {
         }
     }
 
-    /// Applies removals and renames. An entry that is gone already is no failure.
+    /// Applies removals and renames, and records each rejected one as a failure of its path. An entry that no longer
+    /// exists is not a failure.
     pub(crate) async fn apply(&mut self, changes: Vec<(FilePath, Change)>) -> Result<(), ClientError> {
         let (paths, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
         for (path, result) in paths.iter().zip(self.session.execute(changes).await?) {
@@ -245,7 +257,7 @@ impl TreeCopy {
 
         let changes = simple.iter().map(|item| Change::Create(item.create.clone())).collect();
         for (item, result) in simple.into_iter().zip(self.session.execute(changes).await?) {
-            let result = self.or_earlier(&item, created(result)).await;
+            let result = self.or_earlier_copy(&item, created(result)).await;
             self.record(item, result)?;
         }
         let clones: Vec<_> = cloned.iter().map(|item| self.create(item)).collect();
@@ -259,7 +271,8 @@ impl TreeCopy {
         Ok(())
     }
 
-    /// Removes the temporary files that an interrupted restore has left in a directory.
+    /// Removes the temporary files that an interrupted copy has left in a directory. A file with such a name stays if
+    /// the snapshot has it too.
     async fn remove_unfinished_files(&self, directory: &Directory) -> Result<(), ClientError> {
         let client = self.session.client();
         let prefix = Name::new(TEMPORARY_PREFIX).expect("the prefix is a valid name");
@@ -274,7 +287,8 @@ impl TreeCopy {
         Ok(())
     }
 
-    /// Creates an entry, unless an interrupted restore has done so.
+    /// Creates the copy of an item and returns its inode, or returns the copy that an interrupted restore has already
+    /// made.
     fn create<'a>(&'a self, item: &'a Item) -> BoxFuture<'a, Result<Lin, ClientError>> {
         Box::pin(async move {
             if let Some(copy) = self.earlier_copy(item).await? {
@@ -288,15 +302,17 @@ impl TreeCopy {
         })
     }
 
-    /// If the entry could not be created because an interrupted restore has done so, returns that one.
-    async fn or_earlier(&self, item: &Item, result: Result<Lin, ClientError>) -> Result<Lin, ClientError> {
+    /// Passes on the `result` of creating an item, except that "already exists" becomes a success if the existing entry
+    /// is the copy that an interrupted restore has made.
+    async fn or_earlier_copy(&self, item: &Item, result: Result<Lin, ClientError>) -> Result<Lin, ClientError> {
         if !result.as_ref().is_err_and(|error| error.kind() == ErrorKind::AlreadyExists) {
             return result;
         }
         self.earlier_copy(item).await?.map_or(result, Ok)
     }
 
-    /// Returns the entry that an interrupted restore has created. Anyone else may have used the name meanwhile.
+    /// When resuming, returns the copy of `item` that the interrupted restore has made. The attributes must match,
+    /// because another client may have created a file of that name meanwhile.
     async fn earlier_copy(&self, item: &Item) -> Result<Option<Lin>, ClientError> {
         if !self.resume {
             return Ok(None);
@@ -305,7 +321,8 @@ impl TreeCopy {
         let is_copy = |found: &Attributes| {
             found.kind == source.kind
                 && found.uid == source.uid
-                // A new directory may inherit the set-group-ID bit.
+                // Compare only the permission bits, because a new directory may inherit the set-group-ID bit from its
+                // parent.
                 && found.mode & 0o777 == source.mode & 0o777
                 && (found.kind == FileKind::Directory || (found.size == source.size && found.mtime == source.mtime))
         };
@@ -313,7 +330,7 @@ impl TreeCopy {
         Ok(found.filter(is_copy).map(|found| found.lin))
     }
 
-    /// Restores one of several names of a file.
+    /// Restores one name of a hard-linked file. The first name creates the copy, and the later ones link to it.
     async fn link(&mut self, item: Item) -> Result<(), ClientError> {
         let source = item.source.lin;
         let Some((lin, left)) = self.links.remove(&source) else {
@@ -334,14 +351,14 @@ impl TreeCopy {
             self.session.execute_one(RESTORE, Change::Link { lin, parent, name }).await
         };
         let result = result.map(|_| lin);
-        match self.or_earlier(&item, result).await {
+        match self.or_earlier_copy(&item, result).await {
             Ok(_) => self.restored.counts.hard_links += 1,
             Err(error) => self.fail(&item.path, error)?,
         }
         Ok(())
     }
 
-    /// Creating the entries has changed the directory's times.
+    /// Gives a filled directory the times that it has in the snapshot, because creating its entries has changed them.
     async fn restore_times(&mut self, Directory { source, copy, path, .. }: Directory) -> Result<(), ClientError> {
         let changes =
             AttributeChanges { atime: Some(source.atime), mtime: Some(source.mtime), ..AttributeChanges::default() };
@@ -349,6 +366,7 @@ impl TreeCopy {
         result.map(drop).or_else(|error| self.fail(&path, error))
     }
 
+    /// Counts the result of creating an item, and queues a new directory to be filled.
     fn record(&mut self, Item { source, path, .. }: Item, result: Result<Lin, ClientError>) -> Result<(), ClientError> {
         let copy = match result {
             Ok(copy) => copy,
@@ -369,7 +387,8 @@ impl TreeCopy {
         Ok(())
     }
 
-    /// Records the failure of one path, or returns the error if the others would fail too.
+    /// Records that one path has failed, so that the copy can go on. Returns the error instead if it would affect every
+    /// path, such as an outage or a full cluster.
     pub(crate) fn fail(&mut self, path: &FilePath, error: ClientError) -> Result<(), ClientError> {
         let is_general = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::NoSpace);
         if is_general || matches!(error, ClientError::SessionExpired { .. }) {
@@ -390,8 +409,9 @@ fn created(result: ChangeResult) -> Result<Lin, ClientError> {
     }
 }
 
-/// Like `mkdir -p` for `names`, the directory of `path`, which it returns. A missing directory gets the owner, mode and
-/// extended attributes of the one at the same path in the snapshot, if there is one.
+/// Creates the missing parent directories of `path`, whose components are `names`, like `mkdir -p`, and returns the
+/// innermost. A new directory gets the owner, mode and extended attributes of the one at the same path in the snapshot,
+/// if there is one. Symbolic links are not followed.
 async fn create_parents(
     session: &Session,
     path: &FilePath,

@@ -1,4 +1,8 @@
-//! Moves the directories that were renamed since a snapshot back, so that they keep their quotas, exports and placement rules.
+//! Moves directories that have been renamed since a snapshot back to their former paths, as the first step of a
+//! rollback.
+//!
+//! Quotas, exports and placement rules belong to a directory's inode, so they would be lost if the rollback recreated
+//! the directory.
 
 use std::collections::BTreeMap;
 
@@ -11,40 +15,45 @@ use wire::Failure;
 
 const MOVE: &str = "move the directory back";
 
-/// The directories to move, by their LIN, with their paths in the snapshot.
+/// The renamed directories to move back: the inode number of each, and its path in the snapshot.
 pub type Moves = BTreeMap<Lin, FilePath>;
 
-/// Returns a name that no other attempt uses, because each reads a later revision.
+/// Returns a temporary file name. `number` tells apart the names of one attempt of the job. `revision` is that of the
+/// state which the attempt has read, and tells attempts apart, because each reads a later one.
 pub fn temporary_name(revision: Revision, number: u64) -> Name {
     Name::new(format!("{TEMPORARY_PREFIX}{revision}-{number}")).expect("digits make a valid name")
 }
 
-/// Returns a rename from one directory entry to another.
+/// Returns the change that renames one directory entry to another. Each is given as its parent directory and its name.
 pub fn rename((from_parent, from_name): (Lin, Name), (to_parent, to_name): (Lin, Name), mode: RenameMode) -> Change {
     Change::Rename(Rename { from_parent, from_name, to_parent, to_name, mode })
 }
 
-/// Puts directories where a snapshot has them. Nothing is removed: what is in the way gets another name.
+/// Moves directories to the paths that they have in a snapshot. It removes nothing: an entry that is in the way gets
+/// another name.
 pub struct Mover<'a> {
     pub session: &'a Session,
     pub state: &'a ReplicatedState,
+    /// The file system as the snapshot has it.
     pub saved: &'a View,
     pub moves: &'a Moves,
 }
 
-/// One component of a path.
+/// One directory on the path that is being restored, and what the live file system has in its place.
 struct Component {
-    /// The directory in the snapshot.
+    /// The inode of this directory in the snapshot.
     source: Lin,
-    /// Where that is now, if it is to be moved.
+    /// The present parent and name of `source`, if it is one of the directories to move back.
     link: Option<(Lin, Name)>,
-    /// What has the name now.
+    /// The live inode that has the name which `source` has in the snapshot, and its type.
     occupant: Option<(Lin, FileKind)>,
+    /// An unused name, under which the directory is staged if its own name is occupied.
     temporary: Name,
 }
 
 impl Mover<'_> {
-    /// Moves a directory back to `path`, after doing the same for those above it, or creating them.
+    /// Moves the directory that the snapshot has at `path` back there. Its ancestors are moved back first, or created
+    /// if they are gone.
     pub async fn move_back(&self, path: &FilePath) -> Result<(), ClientError> {
         let mut source = Lin::ROOT;
         let mut parent = Lin::ROOT;
@@ -56,6 +65,7 @@ impl Mover<'_> {
         Ok(())
     }
 
+    /// Looks up `name` in the snapshot's directory `saved_parent` and in the live directory `parent`.
     async fn read(&self, saved_parent: Lin, parent: Lin, name: &Name) -> Result<Component, ClusterError> {
         let saved = self.saved.clone();
         let name = name.clone();
@@ -70,7 +80,8 @@ impl Mover<'_> {
         Ok(Component { link: component.link.filter(|_| self.moves.contains_key(&component.source)), ..component })
     }
 
-    /// Returns the directory that has the name `to` afterwards.
+    /// Makes sure that the entry `to` is a directory, and returns that directory. It is the snapshot's directory moved
+    /// back, one that is already there, or a new one.
     async fn place(&self, component: Component, to: (Lin, Name)) -> Result<Lin, ClientError> {
         let Component { source, link, occupant, temporary } = component;
         let first = match occupant {
@@ -80,29 +91,31 @@ impl Mover<'_> {
             None => to.clone(),
         };
         let Some(from) = link else {
-            // It stays private until the rollback restores its metadata.
+            // Only the owner may access the new directory, until the rollback restores its owner and mode.
             let create = Create::new(first.0, first.1.clone(), NewInode::new(FileKind::Directory, 0o700));
-            return match self.arrive(Change::Create(create), first, to).await? {
+            return match self.add_and_swap(Change::Create(create), first, to).await? {
                 Outcome::Inode(created) => Ok(created.lin),
                 _ => Err(ClientError::missing(MOVE, "inode")),
             };
         };
-        // This leaves the occupant visible, but fails if that contains the directory or cannot leave its quota.
+        // Prefer to swap with the occupant, which then keeps a visible name. That fails if the occupant contains the
+        // directory or cannot leave its quota; it then gets the temporary name instead.
         if occupant.is_none()
             || self.execute(vec![rename(from.clone(), to.clone(), RenameMode::Exchange)]).await.is_err()
         {
-            self.arrive(rename(from, first.clone(), RenameMode::NoReplace), first, to).await?;
+            self.add_and_swap(rename(from, first.clone(), RenameMode::NoReplace), first, to).await?;
         }
         Ok(source)
     }
 
-    /// Applies a change that adds the entry `first`, and swaps that with `to` unless they are the same.
-    async fn arrive(&self, change: Change, first: (Lin, Name), to: (Lin, Name)) -> Result<Outcome, ClientError> {
+    /// Applies `change`, which must add the directory entry `first`, and then swaps that entry with `to` unless they
+    /// are the same. Returns the outcome of `change`.
+    async fn add_and_swap(&self, change: Change, first: (Lin, Name), to: (Lin, Name)) -> Result<Outcome, ClientError> {
         let swap = (first != to).then(|| rename(first, to, RenameMode::Exchange));
         self.execute([change].into_iter().chain(swap).collect()).await
     }
 
-    /// Returns the outcome of the first change, if all succeed.
+    /// Applies the changes in order, and returns the outcome of the first. Fails if any of them is rejected.
     async fn execute(&self, changes: Vec<Change>) -> Result<Outcome, ClientError> {
         let outcomes: Result<Vec<_>, _> = self.session.execute(changes).await?.into_iter().collect();
         outcomes.map_err(rejected)?.into_iter().next().ok_or_else(|| ClientError::missing(MOVE, "result"))

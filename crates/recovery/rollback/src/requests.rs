@@ -65,11 +65,13 @@ impl SnapshotRestorer {
             dry_run,
             changed_by,
         };
-        // The job flushes too, but cannot warn the caller.
+        // Make mounts commit their buffered changes under the path. The job does so too, but only here can the caller
+        // be warned of a mount that does not answer.
         self.state.flush_holders(rollback.holders()).await?;
         self.jobs.start(principal, &rollback).await
     }
 
+    /// Fails on a standby or a demoted cluster, whose files are read-only.
     async fn check_primary(&self) -> Result<(), Failure> {
         match self.state.read(|view| view.role()).await? {
             None => Ok(()),
@@ -77,6 +79,7 @@ impl SnapshotRestorer {
         }
     }
 
+    /// Validates a request and returns the parameters of its job.
     async fn snapshot_restore(&self, request: v1::StartFromSnapshotRequest) -> Result<SnapshotRestore, Failure> {
         let v1::StartFromSnapshotRequest { snapshot, path, destination } = request;
         if path.len().max(destination.len()) > PATH_LENGTH_MAX {
@@ -93,8 +96,10 @@ impl SnapshotRestorer {
     }
 }
 
-/// Returns whose changes a rollback undoes, or `None` for everyone's. An unknown user is an error, so that a typing error does not
-/// pass for a user without changes. Blocks.
+/// Resolves the `--changed-by` user and `--changed-from` network of a rollback. Returns `None` if both are empty, which
+/// rolls back everyone's changes. Performs blocking I/O.
+///
+/// An unknown user is an error, because a mistyped name would otherwise look like a user who has changed nothing.
 fn select_changes(
     view: &View,
     snapshot: SnapshotId,

@@ -1,5 +1,7 @@
-//! The jobs that restore a file or tree from a snapshot, to a new path or in place. Each is a client of its own node, like
-//! the gateway.
+//! The job that restores a file or tree from a snapshot to a new path.
+//!
+//! The job connects to its own node as a client and works in a session, which pins the snapshot. If its node is lost,
+//! another node runs a new attempt. The rollback job opens its session in the same way.
 
 use client::{Client, ClientError, FilePath, Session};
 use cluster::{ClusterError, ReplicatedState};
@@ -16,24 +18,30 @@ use crate::SnapshotRestorer;
 use crate::copy::{Restored, TreeCopy};
 use crate::settings::reattach;
 
-/// Directory entries or sessions that are read at once.
+/// How many directory entries or sessions are read from the state at a time.
 const PAGE: usize = 1024;
 
-/// Another attempt continues in what the earlier ones have created.
+/// The stored parameters of a job that restores a path of a snapshot. A repeated attempt keeps the files that earlier
+/// attempts have restored, and adds the rest.
 #[derive(Serialize, Deserialize)]
 pub struct SnapshotRestore {
     pub(crate) snapshot: SnapshotId,
     pub(crate) snapshot_name: String,
+    /// The file or directory to restore, as an absolute path in the snapshot.
     pub(crate) path: Vec<u8>,
+    /// The absolute path that the restored copy gets.
     pub(crate) destination: Vec<u8>,
-    /// Unique to the job, so that an attempt finds the sessions of the earlier ones.
+    /// The label of the job's client sessions. It is unique to the job, so that an attempt can find and close the
+    /// sessions of earlier attempts.
     pub(crate) session_label: String,
 }
 
-/// Closes the session of an attempt that is dropped, which would otherwise keep the snapshot until it expires.
+/// Closes the client session if the attempt is cancelled. An open session would keep the snapshot pinned until it
+/// expires.
 pub struct CloseOnDrop<'a>(Option<Session>, &'a Tasks);
 
 impl CloseOnDrop<'_> {
+    /// Closes the session now. If that fails, dropping the guard tries again in the background.
     pub async fn close(mut self) {
         if let Some(session) = self.0.clone()
             && session.close().await.is_ok()
@@ -91,6 +99,7 @@ impl JobKind for SnapshotRestore {
 }
 
 impl SnapshotRestore {
+    /// Opens the client session of this attempt, after closing those of earlier attempts.
     pub(crate) async fn open_session<'a>(
         &self,
         restorer: &'a SnapshotRestorer,
@@ -104,7 +113,9 @@ impl SnapshotRestore {
         Ok((session.clone(), CloseOnDrop(Some(session), &restorer.client.tasks)))
     }
 
-    /// The session of a lost node would keep the snapshot until it expires. Closing it also fences a node that is only cut off.
+    /// Closes the sessions that earlier attempts of this job have left open, which would keep the snapshot pinned until
+    /// they expire. This also stops an earlier attempt that still runs on a partitioned node from making further
+    /// changes.
     async fn close_earlier_sessions(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
         let mut after = None;
         loop {
@@ -120,7 +131,8 @@ impl SnapshotRestore {
         }
     }
 
-    /// Also returns what came back with the directories.
+    /// Copies the tree. Returns the counts and failures, and a message for each export, quota or placement rule that
+    /// was reattached to a directory restored at its original path.
     async fn restore(
         &self,
         session: &Session,
@@ -137,7 +149,7 @@ impl SnapshotRestore {
         progress.begin("scanning");
         let root = session.client().find_in_snapshot(&source, snapshot).await.map_err(job_error)?;
         let view = state.read(move |head| head.at(snapshot)).await.map_err(Failure::from)?;
-        progress.begin_transfer("cloning", measure(view.clone(), root).await.map_err(Failure::from)?);
+        progress.begin_transfer("cloning", total_file_size(view.clone(), root).await.map_err(Failure::from)?);
         while Box::pin(restore.step()).await.map_err(job_error)? {
             progress.set_bytes(restore.restored().counts.bytes);
         }
@@ -149,8 +161,9 @@ impl SnapshotRestore {
     }
 }
 
-/// Returns the total length of the files below `root`. Reads a page at a time, so that it can be cancelled.
-async fn measure(view: View, root: Lin) -> Result<u64, ClusterError> {
+/// Returns the total size in bytes of the files below `root`, for the job's progress. Reads one page of entries at a
+/// time, so that the job can be cancelled in between.
+async fn total_file_size(view: View, root: Lin) -> Result<u64, ClusterError> {
     let mut bytes = 0_u64;
     let mut directories = vec![(root, None)];
     while let Some((directory, after)) = directories.pop() {
@@ -179,6 +192,8 @@ async fn measure(view: View, root: Lin) -> Result<u64, ClusterError> {
     Ok(bytes)
 }
 
+/// Converts a client error. An outage or an expired session only interrupts the job, which is then attempted again; any
+/// other error fails it.
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
 pub fn job_error(error: ClientError) -> JobError {
     if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::NotLeader)

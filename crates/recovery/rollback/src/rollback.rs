@@ -1,10 +1,11 @@
 //! The job that makes a path equal to its version in a snapshot.
 //!
-//! It checks the quotas and takes the snapshot that undoes it. Then it moves renamed directories back, restores what is missing or
-//! differs, and only then removes what the snapshot lacks. Each name is replaced atomically, so an interrupted attempt leaves a mix
-//! of both versions without a gap. The next one compares again.
+//! The job checks the quotas, and takes an *undo snapshot* of the present state, with which the rollback itself can be
+//! reverted. Then it moves renamed directories back, restores what is missing or differs, and only then removes what
+//! the snapshot lacks. Each name is replaced atomically, so an interrupted attempt leaves a mix of both versions in
+//! which no file is missing. The next attempt compares both versions again.
 //!
-//! A rollback of only one user's changes continues in [`Undo`].
+//! If the rollback is limited to one user's changes, [`Undo`] plans and applies it instead.
 
 use client::{FilePath, Session};
 use cluster::leases::Holders;
@@ -26,15 +27,17 @@ use crate::restore::{SnapshotRestore, job_error};
 use crate::settings::reattach;
 use crate::undo::{ChangedBy, Undo};
 
-/// The job that rolls a path back to a snapshot, in place.
+/// The stored parameters of a job that rolls a path back to a snapshot, in place.
 #[derive(Serialize, Deserialize)]
 pub struct Rollback {
-    /// Its destination is its path.
+    /// The snapshot and the path to roll back. A rollback works in place, so `destination` equals `path`.
     pub(crate) restore: SnapshotRestore,
-    /// The name of the snapshot to take first. Unique to the job, so that all attempts share one.
+    /// The name of the undo snapshot, which the job takes before it changes anything. The name is fixed when the job
+    /// starts, so that all attempts share one snapshot.
     pub(crate) undo_snapshot: String,
+    /// Whether to only report what would change.
     pub(crate) dry_run: bool,
-    /// Limits it to the changes of a user.
+    /// If set, only the changes of this user or network are undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) changed_by: Option<ChangedBy>,
 }
@@ -68,24 +71,27 @@ impl JobKind for Rollback {
     }
 }
 
-/// Both versions of the path.
+/// The path to roll back, and the two views of the file system in which it is compared: the snapshot's and the live
+/// one.
 #[derive(Clone)]
 struct Versions {
     saved: View,
     live: View,
     path: FilePath,
-    /// The inode at the path in the snapshot.
+    /// The inode that the snapshot has at `path`.
     source: Lin,
 }
 
 impl Versions {
+    /// Starts a comparison of both versions.
     async fn compare(&self, matching: Matching) -> Result<Comparison, Failure> {
         let Self { saved, live, path, source } = self.clone();
         Ok(blocking(move || Comparison::start(saved, live, &path, source, matching)).await?)
     }
 
-    /// Runs a comparison to its end, and discards the steps.
-    async fn survey(&self, matching: Matching) -> Result<Comparison, Failure> {
+    /// Runs a whole comparison and discards its steps, for callers that need only its summary, such as the differences
+    /// and the renamed directories.
+    async fn compare_all(&self, matching: Matching) -> Result<Comparison, Failure> {
         let mut comparison = self.compare(matching).await?;
         loop {
             let (rest, steps) = advance(comparison).await?;
@@ -97,13 +103,15 @@ impl Versions {
     }
 }
 
-/// Advances a comparison on a blocking thread.
+/// Compares the next part of the tree on a blocking thread. Returns the comparison, and the steps for that part or
+/// `None` at the end.
 async fn advance(mut comparison: Comparison) -> Result<(Comparison, Option<Steps>), Failure> {
     Ok(blocking(move || comparison.advance().map(|steps| (comparison, steps))).await?)
 }
 
 impl Rollback {
-    /// Returns the lease holders whose changes the rollback would replace.
+    /// Selects the mounts that may have buffered changes under the path. They must commit those before the rollback
+    /// reads the live files.
     pub(crate) fn holders(&self) -> Holders {
         Holders::OnPaths(vec![self.restore.path.clone()])
     }
@@ -128,10 +136,11 @@ impl Rollback {
         let live = state.read(Ok::<_, ClusterError>).await.map_err(Failure::from)?;
         let saved = live.at(snapshot).map_err(ClusterError::from).map_err(Failure::from)?;
         let versions = Versions { saved: saved.clone(), live, path, source };
-        let mut plan = Box::pin(versions.survey(Matching::FollowRenames)).await?;
+        let mut plan = Box::pin(versions.compare_all(Matching::FollowRenames)).await?;
         let checked = blocking(move || plan.check_quotas().map(|()| (plan.differences, plan.moves))).await;
         let (differences, moves) = checked.map_err(Failure::from)?;
-        // An earlier attempt may have done all the work, and its snapshot must still be reported.
+        // A repeated attempt may find no differences because an earlier one did all the work. It must still report the
+        // undo snapshot.
         let is_idle = self.dry_run || (differences.is_empty() && !progress.is_repeated());
         let undo_snapshot = if is_idle { String::new() } else { self.undo_snapshot.clone() };
         let report = RollbackJob {
@@ -149,15 +158,17 @@ impl Rollback {
             let applied = Box::pin(self.apply(versions, &moves, session, state, progress)).await;
             restored = applied.map_err(|error| self.with_undo_snapshot(error))?;
         }
-        // Also if nothing differs, because a cancelled job may have done everything else.
+        // Reattach exports, quotas and placement rules even if no file differs: an earlier job may have been cancelled
+        // just before this step.
         let reattached =
             Box::pin(reattach(state, Provenance::Snapshot(saved), &self.restore.path)).await.map_err(Failure::from)?;
         Ok(RollbackJob { failed: restored.failed, failures: restored.failures, reattached, ..report })
     }
 
-    /// Exempts the session from quotas, and takes the undo snapshot unless an earlier attempt has.
+    /// Prepares for the first change: exempts the session from quotas, since it adds files before it removes others,
+    /// and takes the undo snapshot unless an earlier attempt has.
     pub(crate) async fn prepare(&self, session: &Session, state: &ReplicatedState) -> Result<(), JobError> {
-        // The comparison may have taken long enough for mounts to buffer more.
+        // Mounts may have buffered more changes during the comparison, and the undo snapshot must include them.
         state.flush_holders(self.holders()).await.map_err(Failure::from)?;
         state
             .propose(Operation::Quota(QuotaOperation::Exempt { session: session.id() }))
@@ -170,13 +181,15 @@ impl Rollback {
         }
     }
 
-    /// Names the undo snapshot in an error that ends the job half-way.
+    /// Adds the name of the undo snapshot to a fatal error, so that the user can revert a half-finished rollback.
     pub(crate) fn with_undo_snapshot(&self, error: JobError) -> JobError {
         let JobError::Failed(failure) = error else { return error };
         let message = format!("{failure}; the state before the rollback is in snapshot {}", self.undo_snapshot);
         JobError::Failed(Failure { message, ..failure })
     }
 
+    /// Changes the live tree: moves directories back, restores entries, and then removes the extra ones. Returns the
+    /// paths that failed.
     async fn apply(
         &self,
         mut versions: Versions,
@@ -192,9 +205,9 @@ impl Rollback {
             unmoved.extend(Box::pin(mover.move_back(path)).await.err().map(|error| (path, error)));
         }
 
-        // What was written while the first comparison ran is rolled back too.
+        // Read the live files again, so that what clients wrote during the first comparison is rolled back too.
         versions.live = state.read(Ok::<_, ClusterError>).await.map_err(Failure::from)?;
-        let Comparison { kept, lacks_parent, .. } = Box::pin(versions.survey(Matching::ByName)).await?;
+        let Comparison { kept, lacks_parent, .. } = Box::pin(versions.compare_all(Matching::ByName)).await?;
         progress.begin("cloning");
         let path = &versions.path;
         let mut restore = match lacks_parent {
@@ -204,7 +217,8 @@ impl Rollback {
         for (path, error) in unmoved {
             restore.fail(path, error).map_err(job_error)?;
         }
-        // The views do not change, so each comparison yields the same steps.
+        // Both views are immutable, so this pass and the one for removals below see the same steps. Neither has to keep
+        // them in memory.
         let mut comparison = versions.compare(Matching::ByName).await?;
         let mut exchanges = Vec::new();
         loop {

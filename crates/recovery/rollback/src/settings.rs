@@ -1,4 +1,5 @@
-//! The exports, quotas and placement rules of removed directories.
+//! Handles the exports, quotas and placement rules whose directory has been removed: reattaches them when the directory
+//! is restored, and raises an alert for such exports until then.
 
 use cluster::leases::Holders;
 use cluster::{ClusterError, ReplicatedState};
@@ -8,8 +9,10 @@ use namespace::View;
 use types::{Export, Stored};
 use wire::{AlertCode, v1};
 
-/// Gives the restored directories at and beneath `path` the settings that they had when they were removed. Returns a message for
-/// each. It may be repeated.
+/// Gives the restored directories at and beneath `path` the exports, quotas and placement rules that the originals had
+/// when they were removed. `provenance` says which restored directory stands for which original.
+///
+/// Returns a message for the user about each setting. It is safe to call again.
 pub async fn reattach(
     state: &ReplicatedState,
     provenance: Provenance,
@@ -24,7 +27,7 @@ pub async fn reattach(
     Ok(messages)
 }
 
-/// Returns an alert for each export whose directory has been removed. Blocks.
+/// Returns an alert for each export whose directory has been removed. Performs blocking I/O.
 pub fn missing_export_alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
     let alert = |Stored { name, value, .. }: Stored<Export>| {
         AlertCode::ExportMissing

@@ -1,7 +1,9 @@
-//! Carries out a plan, a batch at a time.
+//! Applies the plan of an undo, one batch of steps at a time.
 //!
-//! New inodes and links are made under temporary names, through the job's session, which is exempt from quotas. Everything else is a
-//! [`Guarded`] change, which is exempt too. A crash leaves temporary entries, which the next plan removes.
+//! New inodes and hard links are first created under temporary names, through the job's client session. Renames,
+//! removals and changes of attributes are proposed as [`Guarded`] changes, which the state machine rejects if a client
+//! has changed the file meanwhile. Both are exempt from quotas. A crash leaves temporary entries, which the next plan
+//! removes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,15 +26,19 @@ use crate::Rollback;
 use crate::copy::{RestoreEntry, TreeCopy};
 use crate::restore::job_error;
 
+/// How many steps are applied together.
 const BATCH: usize = 128;
-/// An inode takes a round for each extended attribute that it loses or gains.
+/// The most rounds of proposals for one batch. A round makes one change to each inode, and an inode may need one for
+/// every extended attribute that it loses or gains.
 const ROUNDS_MAX: usize = 2 * types::XATTRS_MAX + 8;
-/// Rounds in a row in which every change meets a concurrent one.
+/// After this many consecutive rounds in which every proposal was rejected, the remaining edits are skipped as
+/// conflicting with clients.
 const STALLS_MAX: usize = 3;
-/// A session can pin only 64 snapshots. Those beyond this number are pinned for one batch at a time.
+/// How many snapshots stay pinned for the whole job. A session can pin only 64, so any further one is pinned just while
+/// a batch copies from it.
 const PINNED_MAX: usize = 32;
 
-/// An edit, and the step that it belongs to.
+/// An edit to make, with the file and the path of the step that it comes from.
 struct Task {
     file: Lin,
     path: FilePath,
@@ -45,26 +51,32 @@ impl Task {
     }
 }
 
-/// The tasks of a batch, in the order in which they run.
+/// The tasks of one batch. All preparations run before the edits.
 #[derive(Default)]
 struct Tasks {
+    /// Set the attributes of new inodes while those still have their temporary names.
     preparations: Vec<Task>,
     edits: Vec<Task>,
-    /// The new inode of each file.
+    /// The files that this batch replaces or recreates, each with its new inode.
     created: Vec<(Lin, Lin)>,
 }
 
+/// The state of a plan that is being applied.
 pub struct Applier<'a> {
     session: &'a Session,
     state: &'a ReplicatedState,
-    /// Makes temporary names unique and unpredictable.
+    /// The suffix of this attempt's temporary names. It is unique and partly random, so that no user can take such a
+    /// name beforehand.
     attempt: String,
     guard: Guard,
-    /// The new inode of each file that has got one.
+    /// Maps each file that has been replaced or recreated so far to its new inode.
     created: BTreeMap<Lin, Lin>,
+    /// The files whose remaining steps are skipped, because an earlier one has failed or met a conflict.
     abandoned: BTreeSet<Lin>,
     pinned: BTreeSet<SnapshotId>,
+    /// The paths that are not restored in full: those that the plan lists, and those that clients have changed since.
     pub left: Listing,
+    /// The paths at which a step was rejected, each with the error.
     pub failed: Listing,
 }
 
@@ -103,9 +115,9 @@ impl<'a> Applier<'a> {
                 self.failed.add(&step.path, "its temporary copy was removed");
             }
         }
-        Box::pin(self.converge(tasks.preparations)).await?;
+        Box::pin(self.apply_edits(tasks.preparations)).await?;
         tasks.edits.retain(|task| !self.abandoned.contains(&task.file));
-        Box::pin(self.converge(tasks.edits)).await?;
+        Box::pin(self.apply_edits(tasks.edits)).await?;
         tasks.created.retain(|(file, _)| !self.abandoned.contains(file));
         self.created.extend(tasks.created);
 
@@ -114,9 +126,10 @@ impl<'a> Applier<'a> {
             let unused = self.staged(step, index).filter(|_| self.abandoned.contains(&step.file));
             discards.extend(unused.map(|entry| Task::new(step, Edit::Discard(entry))));
         }
-        Box::pin(self.converge(discards)).await
+        Box::pin(self.apply_edits(discards)).await
     }
 
+    /// Returns the inode that has replaced `lin` in this attempt, or else `lin`.
     fn resolve(&self, lin: Lin) -> Lin {
         self.created.get(&lin).copied().unwrap_or(lin)
     }
@@ -128,7 +141,8 @@ impl<'a> Applier<'a> {
         }
     }
 
-    /// Returns the temporary name that a step needs, if any. `index` is its position in the batch.
+    /// Returns the directory and temporary name under which a step creates its inode or link, or `None` if it creates
+    /// neither. `index` is the step's position in its batch.
     fn temporary_slot(&self, step: &Step, index: usize) -> Option<Slot> {
         let copy = |version: Revision| Copied { file: step.file, version }.temporary_name(&self.attempt);
         let (to, name) = match &step.action {
@@ -140,11 +154,13 @@ impl<'a> Applier<'a> {
         Some(self.target(to).slot.beside(name))
     }
 
+    /// Returns the temporary entry of a step, if it has been created and still exists.
     fn staged(&self, step: &Step, index: usize) -> Option<Entry> {
         self.guard.temporaries.0.get(&self.temporary_slot(step, index)?).cloned()
     }
 
-    /// Makes the temporary entries of a batch. Returns whether any has failed, which is then listed.
+    /// Creates the new inodes and links of a batch under their temporary names. Returns whether any could not be
+    /// created; those are added to `failed`.
     async fn stage(&mut self, steps: &[Step]) -> Result<bool, JobError> {
         let failed = self.failed.count;
         let mut copies = BTreeMap::<SnapshotId, Vec<RestoreEntry>>::new();
@@ -177,21 +193,24 @@ impl<'a> Applier<'a> {
                 self.failed.add(path, failure);
             }
         }
-        self.examine(Vec::new()).await?;
+        self.next_requests(Vec::new()).await?;
         Ok(self.failed.count > failed)
     }
 
+    /// Pins a snapshot and copies entries from it.
     async fn copy(&mut self, snapshot: SnapshotId, entries: &[RestoreEntry]) -> Result<(), JobError> {
         if self.pinned.insert(snapshot) {
             match self.session.pin_snapshot(snapshot, "rollback").await {
-                // The next plan chooses another one.
+                // The snapshot has been deleted since the plan was made. The next attempt plans with the remaining
+                // ones.
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     return Err(JobError::Interrupted(error.to_string()));
                 }
                 result => result.map_err(job_error)?,
             }
         }
-        // Directories stay empty, because the restore is never stepped.
+        // A directory is copied without its entries, since `TreeCopy::step` is never called. The plan has separate
+        // steps for them.
         let mut restore = TreeCopy::empty(self.session, snapshot, BTreeMap::new());
         Box::pin(restore.add(entries)).await.map_err(job_error)?;
         let restored = restore.restored();
@@ -204,7 +223,8 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// Returns `None` if the step's temporary entry is missing.
+    /// Adds the tasks of a step to `tasks`. Returns `None`, and adds none, if the step needs a temporary entry that
+    /// does not exist.
     fn add_tasks(&self, tasks: &mut Tasks, step: &Step, index: usize) -> Option<()> {
         let set = |lin: Lin, metadata: Metadata| Edit::SetMetadata { lin, metadata };
         let edit = match &step.action {
@@ -224,14 +244,15 @@ impl<'a> Applier<'a> {
         Some(())
     }
 
-    /// Proposes the next change of each task until all are done or abandoned.
-    async fn converge(&mut self, mut tasks: Vec<Task>) -> Result<(), JobError> {
+    /// Makes the edits in rounds, each of which proposes the next change of every unfinished task. A task that
+    /// conflicts with a client or is rejected is reported, and its file is abandoned.
+    async fn apply_edits(&mut self, mut tasks: Vec<Task>) -> Result<(), JobError> {
         let mut stalls = 0;
         for _ in 0..ROUNDS_MAX {
             if tasks.is_empty() || stalls == STALLS_MAX {
                 break;
             }
-            let (proposed, requests) = self.examine(std::mem::take(&mut tasks)).await?;
+            let (proposed, requests) = self.next_requests(std::mem::take(&mut tasks)).await?;
             if requests.is_empty() {
                 break;
             }
@@ -240,9 +261,10 @@ impl<'a> Applier<'a> {
             for (task, result) in proposed.into_iter().zip(results) {
                 match result {
                     Ok(_) if !matches!(task.edit, Edit::SetMetadata { .. }) => {}
-                    // A change that was proposed twice fails its own conditions. The next view tells.
+                    // Check these again in the next round. Attributes may need further changes. A failed condition may
+                    // only mean that a retried proposal had already been applied.
                     Ok(_) | Err(OperationError::RangeChanged { .. }) => tasks.push(task),
-                    Err(OperationError::NotEmpty { .. }) => self.leave(&task),
+                    Err(OperationError::NotEmpty { .. }) => self.skip_conflicting(&task),
                     Err(error) => {
                         self.abandoned.insert(task.file);
                         self.failed.add(&task.path, error);
@@ -250,12 +272,13 @@ impl<'a> Applier<'a> {
                 }
             }
         }
-        tasks.iter().for_each(|task| self.leave(task));
+        tasks.iter().for_each(|task| self.skip_conflicting(task));
         Ok(())
     }
 
-    /// Reads the newest events and files. Returns the tasks that need a change, and the request of each.
-    async fn examine(&mut self, tasks: Vec<Task>) -> Result<(Vec<Task>, Vec<Request>), JobError> {
+    /// Reads the new events of the file audit, and checks each task against the live files. Returns the tasks that
+    /// still need a change, and in the same order the request for each. Conflicting tasks are reported and dropped.
+    async fn next_requests(&mut self, tasks: Vec<Task>) -> Result<(Vec<Task>, Vec<Request>), JobError> {
         let mut guard = std::mem::take(&mut self.guard);
         let read = move |head: View| {
             guard.catch_up(&head)?;
@@ -269,7 +292,7 @@ impl<'a> Applier<'a> {
         for (task, next) in tasks.into_iter().zip(next) {
             match next {
                 Next::Done => {}
-                Next::Conflict => self.leave(&task),
+                Next::Conflict => self.skip_conflicting(&task),
                 Next::Propose(guarded) => {
                     proposed.push(task);
                     requests.push(self.request(guarded));
@@ -286,7 +309,8 @@ impl<'a> Applier<'a> {
         Request { key: None, author: Some(author), operation: Operation::Guarded(guarded) }
     }
 
-    fn leave(&mut self, task: &Task) {
+    /// Skips the remaining steps of a file that a client has changed since the plan was made, and reports it.
+    fn skip_conflicting(&mut self, task: &Task) {
         if self.abandoned.insert(task.file) {
             self.left.add(&task.path, CHANGED);
         }

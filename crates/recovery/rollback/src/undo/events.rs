@@ -1,4 +1,5 @@
-//! Reads file events as changes of directory entries, and recognizes those that an undo has made. All functions block.
+//! Interprets the events of the file audit as changes of directory entries, and recognizes the events that undo jobs
+//! have caused themselves. Functions that take a [`View`] perform blocking I/O.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +8,12 @@ use cluster::ClusterError;
 use namespace::View;
 use types::{EventPlace, FileAction, FileEvent, FileKind, Lin, Name, Protocol, Revision};
 
-/// Events that are read at once.
+/// How many events are read from the file audit at a time.
 const PAGE: usize = 4096;
+/// Follows [`TEMPORARY_PREFIX`] in the temporary name of a copy that an undo makes.
 const COPY: &str = "undo-";
 
-/// A name in a directory, used or not.
+/// A place for a directory entry: a directory and a name in it, whether or not such an entry exists.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot {
     pub parent: Lin,
@@ -23,13 +25,13 @@ impl Slot {
         Some(Self { parent: place.parent, name: place.name()? })
     }
 
-    /// Returns another slot of the same directory. `name` must be a valid name.
+    /// Returns the slot with another name in the same directory. Panics unless `name` is a valid file name.
     pub fn beside(&self, name: String) -> Self {
         Self { parent: self.parent, name: Name::new(name).expect("generated names are short and have no slash") }
     }
 }
 
-/// A directory entry.
+/// An existing directory entry: its slot, and the inode that it refers to.
 #[derive(Clone, Debug)]
 pub struct Entry {
     pub slot: Slot,
@@ -37,14 +39,15 @@ pub struct Entry {
     pub kind: FileKind,
 }
 
-/// What an event does to the names of one inode.
+/// What one event does to the names of one inode: the name that the inode loses, and the one that it gains.
 pub struct Effect {
     pub lin: Lin,
     pub lost: Option<Slot>,
     pub gained: Option<Slot>,
 }
 
-/// Returns the effect on the displaced inode, if any, and then that on the event's own.
+/// Returns how an event changes names: first for the inode that it replaces or swaps with, if any, and then for the
+/// inode that it acts on.
 pub fn effects(event: &FileEvent) -> impl Iterator<Item = Effect> {
     let place = Slot::of(&event.place);
     let to = event.to.as_ref().and_then(Slot::of);
@@ -64,7 +67,8 @@ pub fn effects(event: &FileEvent) -> impl Iterator<Item = Effect> {
     displaced.into_iter().chain([Effect { lin: event.lin, lost, gained }])
 }
 
-/// Visits the changes after a revision that the view includes, oldest first.
+/// Calls `visit` for each event after the revision `after`, up to the revision of the view, oldest first. Reads and
+/// denied accesses are skipped, since they change nothing.
 pub fn for_each_change(
     view: &View,
     mut after: Revision,
@@ -84,26 +88,31 @@ pub fn for_each_change(
     Ok(())
 }
 
+/// Returns whether an undo job, this one or another, has caused the event.
 pub fn is_by_undo(event: &FileEvent) -> bool {
     event.actor.origin.protocol == Protocol::Undo
 }
 
-/// What an undo has copied. The temporary name of the copy says so, and thus the event that renames it into place does too.
+/// Identifies the file version that an undo has copied from a snapshot.
+///
+/// It is encoded in the copy's temporary name. The event that renames the copy into place records that name, so later
+/// plans can tell from the file audit which file the new inode stands for.
 #[derive(Clone, Copy)]
 pub struct Copied {
-    /// The file that the copy stands for.
+    /// The inode number of the original file, which the copy replaces.
     pub file: Lin,
-    /// The revision of the inode that was copied.
+    /// The revision at which the copied version was last changed.
     pub version: Revision,
 }
 
 impl Copied {
+    /// Returns the temporary name of the copy. `attempt` makes it unique to one attempt of one job.
     pub fn temporary_name(self, attempt: &str) -> String {
         format!("{TEMPORARY_PREFIX}{COPY}{}-{}-{attempt}", self.file, self.version)
     }
 
-    /// Returns what was copied, if the event puts a copy into place.
-    pub fn by(event: &FileEvent) -> Option<Self> {
+    /// If the event is an undo renaming a copy into place, decodes the copy's temporary name.
+    pub fn from_event(event: &FileEvent) -> Option<Self> {
         if event.action != FileAction::Rename || !is_by_undo(event) {
             return None;
         }
@@ -119,18 +128,21 @@ impl Copied {
 pub struct Temporaries(pub BTreeMap<Slot, Entry>);
 
 impl Temporaries {
-    /// Returns whether the event, which it has not observed yet, concerns one of them.
+    /// Returns whether an event acts on one of these temporary entries. Call it before [`Self::observe`] of that event,
+    /// which may remove the entry.
     pub fn has_entry_of(&self, event: &FileEvent) -> bool {
         Slot::of(&event.place).is_some_and(|slot| self.0.contains_key(&slot))
     }
 
+    /// Updates the set with the next event of the file audit.
     pub fn observe(&mut self, event: &FileEvent) {
         let is_temporary = |slot: &Slot| slot.name.as_bytes().starts_with(TEMPORARY_PREFIX.as_bytes());
         for Effect { lin, lost, gained } in effects(event) {
-            // A user's file may have such a name too, and an undo may move it back there.
+            // The name alone proves nothing: a user's file may have the temporary prefix too, and an undo may rename
+            // that file back to it. Track only entries that an undo has created, or has renamed from a tracked entry.
             let was_temporary = lost.is_none_or(|slot| self.0.remove(&slot).is_some());
             if let Some(slot) = gained.filter(|slot| was_temporary && is_by_undo(event) && is_temporary(slot))
-                && Copied::by(event).is_none()
+                && Copied::from_event(event).is_none()
             {
                 self.0.insert(slot.clone(), Entry { slot, lin, kind: event.kind });
             }

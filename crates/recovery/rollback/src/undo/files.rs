@@ -1,7 +1,9 @@
-//! The versions of files that an undo chooses from. All functions block.
+//! Looks up the versions of a file, in the snapshots and live, from which an undo chooses. Lookups perform blocking
+//! I/O.
 //!
-//! An undo replaces a file by a copy, which has a new LIN. A *file* is here an inode together with such copies, and is known by the
-//! LIN of the first. A later undo therefore sees what an earlier one has done.
+//! An undo replaces a file by a copy, which has a new inode number (LIN). In the undo's planner, a *file* therefore
+//! means an inode together with all such copies, and is identified by the LIN of the original. This lets a later undo
+//! recognize what an earlier one has done.
 
 use std::collections::BTreeMap;
 
@@ -12,58 +14,66 @@ use types::{Attributes, FileEvent, FileKind, Lin, Revision, SnapshotId, Snapshot
 
 use super::events::{Copied, Slot, Temporaries, for_each_change};
 
-/// An inode in a snapshot.
+/// One version of a file: its inode in a particular snapshot.
 #[derive(Clone, Copy, Debug)]
 pub struct Version {
     pub snapshot: SnapshotId,
-    /// The revision of the snapshot.
+    /// The revision at which the snapshot was taken. The version includes all changes up to it.
     pub taken: Revision,
     pub lin: Lin,
-    /// The revision of the inode.
+    /// The revision at which the inode was last changed before the snapshot.
     pub revision: Revision,
 }
 
-pub struct Saved {
+/// A snapshot, with a view of the file system as it has it.
+pub struct SnapshotView {
     pub id: SnapshotId,
     pub view: View,
 }
 
-impl Saved {
+impl SnapshotView {
     pub fn version(&self, inode: &Attributes) -> Version {
         Version { snapshot: self.id, taken: self.view.revision(), lin: inode.lin, revision: inode.revision }
     }
 }
 
-/// Unless a function says otherwise, the parent of each [`Slot`] is a file, not an inode.
+/// The live file system, the snapshots that an undo may restore from, and the copies that earlier undo jobs have made.
+///
+/// Unless a function says otherwise, the parent of each [`Slot`] identifies a file in the module's sense: it is the LIN
+/// of the original directory, not that of a copy.
 pub struct Files {
     pub live: View,
     /// The snapshot that the undo goes back to.
-    pub base: Saved,
-    /// The snapshots since, newest first.
-    later: Vec<Saved>,
+    pub base: SnapshotView,
+    /// The snapshots that were taken after `base`, newest first.
+    later: Vec<SnapshotView>,
+    /// Maps each copy that an undo has made to the LIN of the original.
     originals: BTreeMap<Lin, Lin>,
+    /// Maps the LIN of an original to its copies, oldest first.
     copies: BTreeMap<Lin, Vec<Lin>>,
-    /// Their parents are inodes.
+    /// The temporary entries that undo jobs have left. The parents in their slots are actual inodes, which may be
+    /// copies.
     pub temporaries: Temporaries,
 }
 
 impl Files {
     pub fn new(live: View, snapshot: SnapshotId) -> Result<Self, ClusterError> {
-        let base = Saved { id: snapshot, view: live.at(snapshot)? };
+        let base = SnapshotView { id: snapshot, view: live.at(snapshot)? };
         let mut later = Vec::new();
         for found in live.snapshots()?.into_iter().rev() {
             if found.state == SnapshotState::Live && found.revision > base.view.revision() {
-                later.push(Saved { id: found.id, view: live.at(found.id)? });
+                later.push(SnapshotView { id: found.id, view: live.at(found.id)? });
             }
         }
         let temporaries = Temporaries::default();
         Ok(Self { live, base, later, originals: BTreeMap::new(), copies: BTreeMap::new(), temporaries })
     }
 
-    /// Learns what undo jobs have done. It must see the events in order.
+    /// Updates the known copies and temporary entries with an event. Call it for the events since `base`, oldest first.
     pub fn observe(&mut self, event: &FileEvent) {
-        // A user can give any file the name of a copy, and an undo then renames it back.
-        let copied = Copied::by(event).filter(|_| self.temporaries.has_entry_of(event));
+        // Believe the name only if an undo has created the entry. A user can give any file a name that looks like a
+        // copy's, which an undo then renames back.
+        let copied = Copied::from_event(event).filter(|_| self.temporaries.has_entry_of(event));
         self.temporaries.observe(event);
         if let Some(copied) = copied {
             let file = self.file(copied.file);
@@ -72,17 +82,17 @@ impl Files {
         }
     }
 
-    /// Returns the file that an inode belongs to.
+    /// Returns the LIN of the original if `lin` is a copy made by an undo, and otherwise `lin` itself.
     pub fn file(&self, lin: Lin) -> Lin {
         self.originals.get(&lin).copied().unwrap_or(lin)
     }
 
-    /// Converts a slot whose parent is an inode.
+    /// Replaces the parent of a slot, which may be a copy of a directory, by the LIN of the original.
     pub fn slot(&self, Slot { parent, name }: Slot) -> Slot {
         Slot { parent: self.file(parent), name }
     }
 
-    /// Returns the inodes of a file that have a name in the view, newest first.
+    /// Returns those of a file's original and copies that have at least one name in `view`, newest first.
     fn inodes(&self, view: &View, file: Lin) -> Result<Vec<Attributes>, ClusterError> {
         let mut inodes = Vec::new();
         for lin in self.copies.get(&file).into_iter().flatten().rev().copied().chain([file]) {
@@ -91,12 +101,14 @@ impl Files {
         Ok(inodes)
     }
 
-    /// Returns the newest inode of a file that has a name in the view.
+    /// Returns the newest of a file's original and copies that has a name in `view`, or `None` if the file does not
+    /// exist there.
     pub fn inode(&self, view: &View, file: Lin) -> Result<Option<Attributes>, ClusterError> {
         Ok(self.inodes(view, file)?.into_iter().next())
     }
 
-    /// Returns the names of a file, each with its inode.
+    /// Returns the names that a file has in `view`, each with the inode (the original or a copy) that it refers to.
+    /// Temporary entries of undo jobs are left out.
     pub fn names(&self, view: &View, file: Lin) -> Result<BTreeMap<Slot, Lin>, ClusterError> {
         let mut names = BTreeMap::new();
         for inode in self.inodes(view, file)? {
@@ -107,12 +119,14 @@ impl Files {
         Ok(names)
     }
 
+    /// Returns the entry that `view` has in a slot, if any.
     pub fn lookup(&self, view: &View, slot: &Slot) -> Result<Option<DirectoryEntry>, ClusterError> {
         let Some(parent) = self.inode(view, slot.parent)? else { return Ok(None) };
         Ok(optional(view.lookup(parent.lin, &slot.name))?)
     }
 
-    /// Returns the newest version of a file from before a revision.
+    /// Returns the version of a file in the newest snapshot that has it and was taken before the revision `before`.
+    /// Snapshots older than `base` are not considered.
     pub fn newest(&self, file: Lin, before: Revision) -> Result<Option<Version>, ClusterError> {
         for saved in self.later.iter().chain([&self.base]).filter(|saved| saved.view.revision() < before) {
             if let Some(inode) = self.inode(&saved.view, file)? {
@@ -123,7 +137,8 @@ impl Files {
     }
 }
 
-/// Maps each directory that an undo has recreated since the snapshot to its newest copy.
+/// Maps the LIN of each removed directory that an undo has recreated since the snapshot to the LIN of its newest copy.
+/// Performs blocking I/O.
 pub fn recreated_directories(live: &View, snapshot: SnapshotId) -> Result<BTreeMap<Lin, Lin>, ClusterError> {
     let mut files = Files::new(live.clone(), snapshot)?;
     let since = files.base.view.revision();

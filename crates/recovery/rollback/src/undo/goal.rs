@@ -1,5 +1,8 @@
-//! Decides what one file should become, regardless of the others. Its names, data and attributes are judged separately.
-//! All functions block.
+//! Decides what an undo should make of one file, without regard to other files. The file's names, data and attributes
+//! are decided separately. Functions that take [`Files`] perform blocking I/O.
+//!
+//! "The user" is the one whose changes are being undone. The changes of others must be kept, so a version is restored
+//! only if that loses none of their work, or if the file has been removed. A [`Slot`] is a name in a directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +12,7 @@ use types::{FileKind, Lin, Revision};
 
 use super::events::Slot;
 use super::files::{Files, Version};
-use super::history::{Aspect, History};
+use super::history::{AspectHistory, History};
 
 pub const CHANGED: &str = "someone else has changed it since";
 const ATTRIBUTES_SHARED: &str = "its attributes stay, because no snapshot has them as others had set them";
@@ -19,48 +22,55 @@ const NO_VERSION: &str = "no snapshot has an earlier version";
 const OLDER_VERSION: &str = "restored, but without someone else's changes, which are in no snapshot";
 const PRIVATE: &str = "recreated for its owner alone, because no snapshot has its permissions";
 
-/// What a new inode is made from.
+/// The source of an inode that the undo creates.
 #[derive(Clone, Copy, Debug)]
 pub enum Content {
+    /// A copy of a version in a snapshot.
     Copy(Version),
-    /// A directory that no snapshot has.
-    Directory {
-        owner: u32,
-    },
+    /// An empty directory for the UID `owner`, in place of a removed one that no snapshot has.
+    Directory { owner: u32 },
 }
 
-/// Where an inode gets its owner, mode and extended attributes from.
+/// Where a restored inode gets its owner, mode and extended attributes from.
 #[derive(Clone, Copy, Debug)]
 pub enum Metadata {
+    /// From a version in a snapshot. With `has_mtime`, its modification time is restored too.
     Saved { version: Version, has_mtime: bool },
+    /// From this live inode, so that a copy keeps the attributes that others have set.
     Live(Lin),
 }
 
+/// The state that one file should have after the undo.
 pub struct Goal {
     pub kind: FileKind,
-    /// Its newest live inode.
+    /// The file's live inode, or `None` if it has been removed. If an earlier undo has left both the original and a
+    /// copy, this is the newest.
     pub current: Option<Lin>,
-    /// Its live names, each with its inode. These differ only after an interrupted undo.
-    pub present: BTreeMap<Slot, Lin>,
-    /// Its names afterwards.
+    /// The file's live names, each with the inode that it refers to. The inodes differ only if an earlier undo was
+    /// interrupted while it replaced the names of a hard-linked file.
+    pub live_names: BTreeMap<Slot, Lin>,
+    /// The names that the file should have after the undo. If there are none, it is removed.
     pub wanted: BTreeSet<Slot>,
-    /// The names that it should get back, but cannot for lack of a version.
-    pub lost: BTreeSet<Slot>,
-    /// Set if it gets a new inode.
+    /// The former names of a removed file that cannot be restored, because no snapshot has it.
+    pub unrestorable: BTreeSet<Slot>,
+    /// The source of the new inode, if the file is replaced or recreated.
     pub content: Option<Content>,
+    /// The source of the file's attributes, if they must be set.
     pub metadata: Option<Metadata>,
-    /// Whether it has data of someone else that the undo must keep. None of its inodes may be replaced then.
+    /// Whether the file has data that someone else has written and that the undo must keep. None of its inodes may then
+    /// be replaced.
     pub is_contested: bool,
-    /// The user's last change of a name.
+    /// The revision at which the user last changed one of the file's names. If two files want the same name, the one
+    /// with the later revision gets it.
     pub renamed: Revision,
-    /// Why it is not restored in full.
+    /// Why the file cannot be restored in full, for the report.
     pub reason: Option<&'static str>,
-    /// A path that it has had.
+    /// A former path of the file, which the report shows if the file ends up without a name.
     pub path: Bytes,
 }
 
 impl Goal {
-    /// Returns the goal for a removed directory that another file needs as its parent.
+    /// Returns the goal of recreating a removed directory at `slot`, because a restored file needs it as its parent.
     pub fn parent(version: Version, slot: Slot) -> Self {
         let content = Some(Content::Copy(version));
         Self { wanted: BTreeSet::from([slot]), content, ..Self::absent(FileKind::Directory) }
@@ -70,9 +80,9 @@ impl Goal {
         Self {
             kind,
             current: None,
-            present: BTreeMap::new(),
+            live_names: BTreeMap::new(),
             wanted: BTreeSet::new(),
-            lost: BTreeSet::new(),
+            unrestorable: BTreeSet::new(),
             content: None,
             metadata: None,
             is_contested: false,
@@ -82,14 +92,15 @@ impl Goal {
         }
     }
 
+    /// Derives the goal of a file from what the user and others have done to it.
     pub fn of(files: &Files, file: Lin, history: &History) -> Result<Self, ClusterError> {
-        let present = files.names(&files.live, file)?;
-        let inode = files.inode(&files.live, file)?.filter(|_| !present.is_empty() || file == Lin::ROOT);
+        let live_names = files.names(&files.live, file)?;
+        let inode = files.inode(&files.live, file)?.filter(|_| !live_names.is_empty() || file == Lin::ROOT);
         let kind = inode.as_ref().map(|inode| inode.kind).or(history.kind).unwrap_or(FileKind::File);
         let mut goal = Self {
             current: inode.map(|inode| inode.lin),
-            wanted: wanted_names(kind, &present, history),
-            present,
+            wanted: wanted_names(kind, &live_names, history),
+            live_names,
             is_contested: history.data.is_contested(),
             renamed: history.renamed,
             path: history.path.clone().unwrap_or_default(),
@@ -99,28 +110,31 @@ impl Goal {
             goal.reason = history.is_superseded.then_some(CHANGED);
             goal.choose_metadata(files, file, history)?;
             goal.choose_content(files, file, history)?;
-            // An earlier undo has made a copy but kept the original, and either may have the other user's data.
-            if goal.is_contested && goal.present.values().any(|lin| Some(*lin) != goal.current) {
-                goal.stay();
+            // An earlier undo has left both the original and a copy. Either may have what the other user wrote, so all
+            // names stay.
+            if goal.is_contested && goal.live_names.values().any(|lin| Some(*lin) != goal.current) {
+                goal.keep_live_names();
             }
-        } else if !history.is_own && files.inode(&files.base.view, file)?.is_some() {
-            // Someone else has removed or replaced it.
+        } else if !history.is_created_by_user && files.inode(&files.base.view, file)?.is_some() {
+            // The snapshot has the file, but someone else has removed or replaced it, so it is only reported.
             goal.reason = Some(CHANGED);
         }
         Ok(goal)
     }
 
-    /// Keeps all names that it has.
-    pub fn stay(&mut self) {
-        self.wanted.extend(self.present.keys().cloned());
+    /// Makes the file keep all its live names, in addition to those that it gets back.
+    pub fn keep_live_names(&mut self) {
+        self.wanted.extend(self.live_names.keys().cloned());
     }
 
-    /// The present attributes still include what others have set, so an older version would destroy that.
+    /// Chooses the version whose attributes are restored, if the user has changed them. A version that lacks a change
+    /// by someone else is not used for a live file, because restoring it would revert that change too.
     fn choose_metadata(&mut self, files: &Files, file: Lin, history: &History) -> Result<(), ClusterError> {
-        let Some(before) = history.attributes.own else { return Ok(()) };
+        let Some(before) = history.attributes.first_by_user else { return Ok(()) };
         match version(files, file, history.attributes, before)? {
             Some(version) if self.current.is_none() || !history.attributes.has_other_change_after(version.taken) => {
-                let is_unwritten = history.data.own.is_none() && !history.data.has_other_change_after(version.taken);
+                let is_unwritten =
+                    history.data.first_by_user.is_none() && !history.data.has_other_change_after(version.taken);
                 let has_mtime = is_unwritten && self.kind != FileKind::Directory;
                 self.metadata = Some(Metadata::Saved { version, has_mtime });
                 self.reason = history.attributes.is_interleaved.then_some(INTERLEAVED).or(self.reason);
@@ -131,48 +145,51 @@ impl Goal {
         Ok(())
     }
 
+    /// Chooses the version whose data is restored, if the user has written to the file or removed it.
     fn choose_content(&mut self, files: &Files, file: Lin, history: &History) -> Result<(), ClusterError> {
         let mut data = history.data;
         if self.current.is_none() {
-            // The removal is the user's last change of the data.
-            data.record_own(history.renamed);
+            // Treat the removal as the user's last change of the data, so that a version from before it is chosen.
+            data.record_user_change(history.renamed);
         } else if self.is_contested {
             self.reason = Some(CHANGED);
             return Ok(());
         }
-        let Some(before) = data.own else { return Ok(()) };
-        // A later snapshot with the same data may have permissions that others have tightened.
-        let own = match history.attributes.other {
+        let Some(before) = data.first_by_user else { return Ok(()) };
+        // If others have changed the attributes, take the newest version. It may have the same data as the oldest, but
+        // stricter permissions.
+        let earlier = match history.attributes.last_by_others {
             Some(_) => files.newest(file, before)?,
             None => version(files, file, data, before)?,
         };
         if data.is_interleaved {
-            self.is_contested = self.current.is_some() && !has_work_of_others(files, file, data, own)?;
+            self.is_contested = self.current.is_some() && !has_writes_of_others(files, file, data, earlier)?;
             if self.is_contested {
                 self.reason = Some(DATA_SHARED);
                 return Ok(());
             }
             self.reason = Some(INTERLEAVED);
         }
-        let found = if own.is_some() { own } else { self.predecessor(files)? };
+        let found = if earlier.is_some() { earlier } else { self.predecessor(files)? };
         let Some(found) = found else {
-            self.lack_version(history);
+            self.handle_missing_version(history);
             return Ok(());
         };
         let loses_attributes = self.current.is_none() && history.attributes.has_other_change_after(found.taken);
-        if own.is_none() || loses_attributes || history.data.has_other_change_after(found.taken) {
+        if earlier.is_none() || loses_attributes || history.data.has_other_change_after(found.taken) {
             self.reason = Some(OLDER_VERSION);
         }
         if self.current.is_none() || history.copied != Some(found.revision) {
             self.kind = files.live.at(found.snapshot)?.attributes(found.lin)?.kind;
             self.content = Some(Content::Copy(found));
-            let live = self.current.filter(|_| history.attributes.other.is_some()).map(Metadata::Live);
+            let live = self.current.filter(|_| history.attributes.last_by_others.is_some()).map(Metadata::Live);
             self.metadata = self.metadata.or(live);
         }
         Ok(())
     }
 
-    /// Many programs save a document by replacing it. The snapshot then has the earlier version as another inode.
+    /// Returns the file of the same type that the base snapshot has under one of the wanted names. Many programs save a
+    /// document by replacing it with a new inode, so this is the earlier version of a file that no snapshot has.
     fn predecessor(&self, files: &Files) -> Result<Option<Version>, ClusterError> {
         let base = &files.base;
         for slot in &self.wanted {
@@ -183,7 +200,9 @@ impl Goal {
         Ok(None)
     }
 
-    fn lack_version(&mut self, history: &History) {
+    /// Handles a file that no snapshot has. A directory is recreated for its owner alone, and any other file is only
+    /// reported.
+    fn handle_missing_version(&mut self, history: &History) {
         if self.kind == FileKind::Directory {
             self.content = Some(Content::Directory { owner: history.creator.unwrap_or(0) });
             self.reason = Some(PRIVATE);
@@ -191,34 +210,43 @@ impl Goal {
         }
         self.reason = Some(NO_VERSION);
         if self.current.is_none() {
-            self.lost = std::mem::take(&mut self.wanted);
+            self.unrestorable = std::mem::take(&mut self.wanted);
         }
     }
 }
 
-/// Reverses the user's changes on the present names, so that those of others stay.
-fn wanted_names(kind: FileKind, present: &BTreeMap<Slot, Lin>, history: &History) -> BTreeSet<Slot> {
-    if history.is_own {
+/// Returns the names that a file should have: its live names, without those that the user has added, and with those
+/// that the user has removed. The names that others have given it stay.
+fn wanted_names(kind: FileKind, live_names: &BTreeMap<Slot, Lin>, history: &History) -> BTreeSet<Slot> {
+    if history.is_created_by_user {
         return BTreeSet::new();
     }
-    let kept = present.keys().filter(|slot| !history.added.contains(*slot));
+    let kept = live_names.keys().filter(|slot| !history.added.contains(*slot));
     let limit = if kind == FileKind::Directory { 1 } else { usize::MAX };
     let wanted: BTreeSet<_> = history.removed.iter().chain(kept).take(limit).cloned().collect();
-    // Only the user's own files may lose their last name.
-    if wanted.is_empty() { present.keys().cloned().collect() } else { wanted }
+    // Only a file that the user created may be left without a name, which deletes it.
+    if wanted.is_empty() { live_names.keys().cloned().collect() } else { wanted }
 }
 
-/// Returns whether there is a version, and it has all that others have written.
-fn has_work_of_others(files: &Files, file: Lin, data: Aspect, version: Option<Version>) -> Result<bool, ClusterError> {
+/// Returns whether `version` exists and includes everything that others have written to the file.
+fn has_writes_of_others(
+    files: &Files,
+    file: Lin,
+    data: AspectHistory,
+    version: Option<Version>,
+) -> Result<bool, ClusterError> {
     let Some(version) = version.filter(|version| !data.has_other_change_after(version.taken)) else { return Ok(false) };
-    // If an earlier undo has left two inodes, they may have written to the other one.
+    // If the snapshot has both the original and an earlier undo's copy, others may have written to the inode that is
+    // not this version.
     Ok(files.names(&files.live.at(version.snapshot)?, file)?.values().all(|lin| *lin == version.lin))
 }
 
-/// Returns the version from before the user's change that has the most of the work of others.
-fn version(files: &Files, file: Lin, aspect: Aspect, before: Revision) -> Result<Option<Version>, ClusterError> {
+/// Returns the version to restore for one aspect (data or attributes) of a file. That is the base snapshot's if nobody
+/// else has changed the aspect. Otherwise it is the newest from before the revision `before`, which has the most of
+/// their changes.
+fn version(files: &Files, file: Lin, aspect: AspectHistory, before: Revision) -> Result<Option<Version>, ClusterError> {
     match files.inode(&files.base.view, file)? {
-        Some(inode) if aspect.other.is_none() => Ok(Some(files.base.version(&inode))),
+        Some(inode) if aspect.last_by_others.is_none() => Ok(Some(files.base.version(&inode))),
         _ => files.newest(file, before),
     }
 }

@@ -1,4 +1,6 @@
-//! Turns steps into changes that apply only while nobody else has touched their files. All functions block.
+//! Turns the steps of an undo into conditional changes, so that the undo never overwrites what a client changes while
+//! it runs. Each change names the directory entries and inode revisions that it expects, and the state machine rejects
+//! it if they differ. Functions that take a [`View`] perform blocking I/O.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +15,15 @@ use super::goal::Metadata;
 use super::plan::{Target, metadata_change};
 use crate::moves::rename;
 
-/// A step on entries and inodes that exist.
+/// A step of the undo whose entries and inodes all exist, so that it can be turned into a change.
 pub enum Edit {
     Move {
         from: Entry,
         to: Target,
     },
     Remove(Entry),
-    /// Removes a temporary entry, whoever has changed its inode.
+    /// Removes a temporary entry of an undo job. Unlike `Remove`, it does so even if someone else has changed the
+    /// inode.
     Discard(Entry),
     SetMetadata {
         lin: Lin,
@@ -28,21 +31,26 @@ pub enum Edit {
     },
 }
 
-/// What an edit needs next.
+/// The result of checking an [`Edit`] against the live file system.
 pub enum Next {
+    /// The edit has already taken effect.
     Done,
-    /// Someone else has changed the file or taken the name.
+    /// The edit must be skipped, because someone else has changed the file or taken the name since the plan was made.
     Conflict,
+    /// This conditional change must be proposed.
     Propose(Box<Guarded>),
 }
 
-/// Follows the events since a plan was made.
+/// Follows the file audit while a plan is applied, to learn which of the plan's inodes clients have changed meanwhile.
 #[derive(Default)]
 pub struct Guard {
+    /// The revision up to which the events have been read.
     seen: Revision,
-    /// The plan's inodes that nobody else has changed.
+    /// The inodes that the undo may still replace, remove or change: those of the plan and those that it has created,
+    /// unless a client has changed them since.
     untouched: BTreeSet<Lin>,
-    /// They come from the events, because a user could put another inode under such a name.
+    /// The temporary entries that the undo has created. They are taken from the events instead of being looked up by
+    /// name, because a user could put another inode under such a name.
     pub temporaries: Temporaries,
 }
 
@@ -51,6 +59,8 @@ impl Guard {
         Self { seen, untouched, temporaries: Temporaries::default() }
     }
 
+    /// Reads the events up to the revision of `head`. Fails with `AuditGap` if the file audit has already dropped some
+    /// of them.
     pub fn catch_up(&mut self, head: &View) -> Result<(), ClusterError> {
         if head.file_audit()?.complete_after > self.seen {
             let message = "the file audit has lost events during the undo, so the changes of others are not known";
@@ -59,7 +69,7 @@ impl Guard {
         let seen = std::mem::replace(&mut self.seen, head.revision());
         for_each_change(head, seen, |event| {
             self.temporaries.observe(event);
-            // A defragmentation is no work that must be kept.
+            // A rewrite only defragments the file, so it does not count as a change that must be kept.
             if !is_by_undo(event) && event.action != FileAction::Rewrite {
                 for lin in event.displaced.into_iter().chain([event.lin]) {
                     self.untouched.remove(&lin);
@@ -71,7 +81,7 @@ impl Guard {
         })
     }
 
-    /// `head` must be the view that it has last caught up with.
+    /// Returns what remains to be done for an edit. `head` must be the view that was last passed to [`Self::catch_up`].
     pub fn next(&self, head: &View, edit: &Edit) -> Result<Next, ClusterError> {
         match edit {
             Edit::Move { from, to } => self.next_move(head, from, to),
@@ -82,18 +92,22 @@ impl Guard {
                 }
                 let expect = if entry.kind == FileKind::Directory { Removal::Directory } else { Removal::NotDirectory };
                 let change = Change::Remove { parent: entry.slot.parent, name: entry.slot.name.clone(), expect };
-                Ok(propose(vec![holds(&entry.slot, Some(entry.lin)), unchanged(head, entry.lin)?], change))
+                Ok(propose(
+                    vec![expect_entry(&entry.slot, Some(entry.lin)), expect_unchanged(head, entry.lin)?],
+                    change,
+                ))
             }
             Edit::SetMetadata { lin, .. } if !self.untouched.contains(lin) => Ok(Next::Conflict),
             Edit::SetMetadata { lin, metadata } => Ok(match optional(metadata_change(head, *lin, *metadata))? {
-                Some(Some(change)) => propose(vec![unchanged(head, *lin)?], change),
+                Some(Some(change)) => propose(vec![expect_unchanged(head, *lin)?], change),
                 Some(None) => Next::Done,
                 None => Next::Conflict,
             }),
         }
     }
 
-    /// A move destroys nothing but what it replaces, so others may go on writing to the moved file.
+    /// Like [`Self::next`], for a rename. Only the inode that it replaces must be unchanged. Clients may go on writing
+    /// to the renamed file, because the rename loses none of its data.
     fn next_move(&self, head: &View, from: &Entry, to: &Target) -> Result<Next, ClusterError> {
         let occupant = lookup(head, &to.slot)?;
         if lookup(head, &from.slot)? != Some(from.lin) {
@@ -102,8 +116,8 @@ impl Guard {
         if occupant != to.replaced || occupant.is_some_and(|lin| !self.untouched.contains(&lin)) {
             return Ok(Next::Conflict);
         }
-        let mut expected = vec![holds(&from.slot, Some(from.lin)), holds(&to.slot, occupant)];
-        expected.extend(occupant.map(|lin| unchanged(head, lin)).transpose()?);
+        let mut expected = vec![expect_entry(&from.slot, Some(from.lin)), expect_entry(&to.slot, occupant)];
+        expected.extend(occupant.map(|lin| expect_unchanged(head, lin)).transpose()?);
         let pair = |slot: &Slot| (slot.parent, slot.name.clone());
         Ok(propose(expected, rename(pair(&from.slot), pair(&to.slot), RenameMode::Replace)))
     }
@@ -113,11 +127,13 @@ fn lookup(head: &View, slot: &Slot) -> Result<Option<Lin>, ClusterError> {
     Ok(optional(head.lookup(slot.parent, &slot.name))?.map(|entry| entry.lin))
 }
 
-fn holds(slot: &Slot, lin: Option<Lin>) -> Expected {
+/// Returns the condition that a directory entry refers to `lin`, or does not exist if that is `None`.
+fn expect_entry(slot: &Slot, lin: Option<Lin>) -> Expected {
     Expected::Entry { parent: slot.parent, name: slot.name.clone(), lin }
 }
 
-fn unchanged(head: &View, lin: Lin) -> Result<Expected, ClusterError> {
+/// Returns the condition that an inode is still as `head` has it.
+fn expect_unchanged(head: &View, lin: Lin) -> Result<Expected, ClusterError> {
     Ok(Expected::Revision { lin, revision: head.attributes(lin)?.revision })
 }
 

@@ -1,4 +1,8 @@
-//! Sums up the events of each file that the user has changed below the path. All functions block.
+//! Summarizes the file audit's events for each file that the selected user has changed at or below the selected path.
+//! Functions that take [`Files`] or a [`View`] perform blocking I/O.
+//!
+//! "The user" is the one whose changes are being undone, and "others" are everyone else, whose changes must be kept. A
+//! [`Slot`] is a name in a directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,75 +17,85 @@ use super::Selection;
 use super::events::{Copied, Effect, Slot, effects, for_each_change, is_by_undo};
 use super::files::Files;
 
-/// Bounds the memory of a job.
+/// The most files that one undo handles, because it keeps a [`History`] of each in memory.
 const FILES_MAX: usize = 2_000_000;
 const CACHED_DIRECTORIES_MAX: usize = 65_536;
 
-/// Who has changed the data of a file, or its attributes.
+/// When the user and others have changed one aspect of a file: either its data or its attributes.
 #[derive(Clone, Copy, Default)]
-pub struct Aspect {
-    /// The first of the user's last run of changes.
-    pub own: Option<Revision>,
-    /// The last change by anyone else.
-    pub other: Option<Revision>,
-    /// Whether the user has also changed it before that run, and someone else in between.
+pub struct AspectHistory {
+    /// The revision of the user's first change in their latest series of changes that nobody else has interrupted. The
+    /// undo looks for a version from before it.
+    pub first_by_user: Option<Revision>,
+    /// The revision of the last change by anyone but the user.
+    pub last_by_others: Option<Revision>,
+    /// Whether the changes alternate: the user's, someone else's, and the user's again. Only the user's latest series
+    /// can then be undone.
     pub is_interleaved: bool,
 }
 
-impl Aspect {
-    pub fn record_own(&mut self, revision: Revision) {
+impl AspectHistory {
+    /// Records a change by the user.
+    pub fn record_user_change(&mut self, revision: Revision) {
         self.is_interleaved |= self.is_contested();
-        if self.own.is_none() || self.is_contested() {
-            self.own = Some(revision);
+        if self.first_by_user.is_none() || self.is_contested() {
+            self.first_by_user = Some(revision);
         }
     }
 
-    /// Returns whether someone else has changed it after the user did.
+    /// Returns whether someone else has changed this aspect after the user's last change of it.
     pub fn is_contested(self) -> bool {
-        self.own.is_some() && self.other > self.own
+        self.first_by_user.is_some() && self.last_by_others > self.first_by_user
     }
 
     pub fn has_other_change_after(self, revision: Revision) -> bool {
-        self.other > Some(revision)
+        self.last_by_others > Some(revision)
     }
 }
 
+/// What the user and others have done to one file since the snapshot.
 #[derive(Default)]
 pub struct History {
-    /// Unknown for a file that has only been replaced.
+    /// The file's type. It is `None` if the file appears in events only as the one that a rename replaced, for which
+    /// they record no type.
     pub kind: Option<FileKind>,
-    /// Its path when the user first changed it.
+    /// The file's path at the user's first change, for the report.
     pub path: Option<Bytes>,
+    /// The UID that created the file, if it was created after the snapshot.
     pub creator: Option<u32>,
-    /// Whether the user has created it, and nobody else has changed it.
-    pub is_own: bool,
-    /// The names that the user has added and removed since anyone else has changed one.
+    /// Whether the user has created the file and nobody else has changed it. The undo then removes it.
+    pub is_created_by_user: bool,
+    /// The names that the user has given the file, since anyone else last changed its names.
     pub added: BTreeSet<Slot>,
+    /// The names that the user has taken from the file, since anyone else last changed its names.
     pub removed: BTreeSet<Slot>,
-    /// The user's last change of a name.
+    /// The revision at which the user last created, linked, renamed or removed the file.
     pub renamed: Revision,
-    /// Whether someone else has built on the user's names, or has removed the file.
+    /// Whether some of the user's changes to the file's names stay, because someone else has since renamed, linked or
+    /// removed the file, or has changed a file that the user created.
     pub is_superseded: bool,
-    pub data: Aspect,
-    pub attributes: Aspect,
-    /// The version that an undo has copied, unless the user has written since.
+    pub data: AspectHistory,
+    pub attributes: AspectHistory,
+    /// The revision of the version that an earlier undo has restored, unless the user has written to the file since.
+    /// That version need not be copied again.
     pub copied: Option<Revision>,
 }
 
 impl History {
-    fn record_own(&mut self, action: FileAction, event: &FileEvent, effect: Effect) {
+    /// Records a change by the user. `effect` is what it does to this file's names.
+    fn record_user_change(&mut self, action: FileAction, event: &FileEvent, effect: Effect) {
         let place = event.to.as_ref().filter(|_| event.displaced == Some(effect.lin)).unwrap_or(&event.place);
-        // A slice would keep the whole block of events in memory.
+        // Copy the path, because it is a slice of a large buffer of events, which it would keep in memory.
         self.path.get_or_insert_with(|| Bytes::copy_from_slice(&place.path));
         match action {
-            // The user may have used a rewrite to change the data.
+            // A rewrite normally only defragments, but a malicious client can use one to change the data.
             FileAction::Write | FileAction::Rewrite => {
-                self.data.record_own(event.revision);
+                self.data.record_user_change(event.revision);
                 self.copied = None;
             }
-            FileAction::SetAttributes => self.attributes.record_own(event.revision),
+            FileAction::SetAttributes => self.attributes.record_user_change(event.revision),
             _ => {
-                self.is_own |= action == FileAction::Create;
+                self.is_created_by_user |= action == FileAction::Create;
                 self.renamed = event.revision;
             }
         }
@@ -93,31 +107,37 @@ impl History {
         }
     }
 
-    fn record_other(&mut self, action: FileAction, revision: Revision) {
-        if std::mem::take(&mut self.is_own) {
-            // The file is now shared as it is. Only the user's later changes can be undone.
-            self.data.own = (action == FileAction::Write).then_some(self.renamed);
-            self.attributes.own = None;
+    /// Records a change by anyone but the user.
+    fn record_other_change(&mut self, action: FileAction, revision: Revision) {
+        if std::mem::take(&mut self.is_created_by_user) {
+            // Someone else has changed a file that the user created, so the file stays as it is at this point. Only the
+            // user's later changes can be undone.
+            self.data.first_by_user = (action == FileAction::Write).then_some(self.renamed);
+            self.attributes.first_by_user = None;
             self.accept_names();
         }
         if matches!(action, FileAction::Create | FileAction::Write) {
-            self.data.other = Some(revision);
+            self.data.last_by_others = Some(revision);
         }
         if matches!(action, FileAction::Create | FileAction::SetAttributes) {
-            self.attributes.other = Some(revision);
+            self.attributes.last_by_others = Some(revision);
         }
         if !matches!(action, FileAction::Write | FileAction::SetAttributes) {
             self.accept_names();
         }
     }
 
+    /// Makes the file's present names final, so that the undo does not reverse the user's changes to them so far.
     fn accept_names(&mut self) {
         self.is_superseded |= self.has_changed_names();
         self.added.clear();
         self.removed.clear();
     }
 
-    /// An undo may move a file out of the way, or recreate a directory beside its name. Such a name is not final.
+    /// Records that an earlier undo has renamed the file to `gained`. If that only moved it out of the way, or
+    /// recreated a directory under a substitute name, the name counts as added by the user, so that this undo tries
+    /// again to restore the proper one. `is_in_place` means that a copy has replaced the same file, which changes no
+    /// name.
     fn record_undo(&mut self, gained: Option<Slot>, is_in_place: bool) {
         let is_provisional = |slot: &Slot| !is_in_place && self.has_changed_names() && !self.removed.contains(slot);
         let provisional = gained.filter(is_provisional);
@@ -129,17 +149,20 @@ impl History {
     }
 }
 
-/// Decides which files have, or had, a name at or below the path.
+/// Decides which files the undo covers: those that have or had a name at or below the selected path.
 pub struct Scope {
     path: Vec<u8>,
-    /// The inodes at the path, in the snapshot and live.
+    /// The inodes at the selected path, in the snapshot and in the live file system.
     roots: Vec<Lin>,
-    /// Whether nothing is at the path now.
+    /// Whether the selected path does not exist in the live file system.
     pub is_missing: bool,
+    /// Caches the results of [`Self::has_directory`].
     directories: BTreeMap<Lin, bool>,
-    /// The directories above the path, with their names in the snapshot.
+    /// The directories above the selected path that the user has not renamed, each with its parent and name in the
+    /// snapshot.
     ancestors: BTreeMap<Lin, Slot>,
-    /// Those that the user has renamed move here.
+    /// The directories above the selected path that the user has renamed, each with its parent and name in the
+    /// snapshot. The undo reports them, but does not move them back.
     pub renamed_ancestors: BTreeMap<Lin, Slot>,
 }
 
@@ -163,12 +186,14 @@ impl Scope {
         })
     }
 
+    /// Notes if an event of the user renames a directory above the selected path.
     fn note_ancestor(&mut self, file: Lin, event: &FileEvent) {
         if matches!(event.action, FileAction::Rename | FileAction::Exchange) {
             self.renamed_ancestors.extend(self.ancestors.remove_entry(&file));
         }
     }
 
+    /// Returns whether a file is at or below the selected path in the event, in the snapshot or live.
     fn has_file(&mut self, files: &Files, file: Lin, event: &FileEvent) -> Result<bool, ClusterError> {
         let mut places = event.to.iter().chain([&event.place]);
         if self.roots.contains(&file) || places.any(|place| place.is_within(&self.path)) {
@@ -186,6 +211,7 @@ impl Scope {
         Ok(false)
     }
 
+    /// Returns whether a directory is at or below the selected path, in the snapshot or live.
     pub fn has_directory(&mut self, files: &Files, directory: Lin) -> Result<bool, ClusterError> {
         if let Some(known) = self.directories.get(&directory) {
             return Ok(*known);
@@ -206,7 +232,7 @@ impl Scope {
     }
 }
 
-/// Returns the directories above a path, with their names.
+/// Returns the ancestors of `path` in `view` except the root, each with its parent and name.
 fn ancestors(view: &View, path: &[u8]) -> Result<BTreeMap<Lin, Slot>, ClusterError> {
     let mut names: Vec<_> = path_components(path).filter_map(|name| Name::new(name.to_vec()).ok()).collect();
     names.pop();
@@ -220,7 +246,7 @@ fn ancestors(view: &View, path: &[u8]) -> Result<BTreeMap<Lin, Slot>, ClusterErr
     Ok(ancestors)
 }
 
-/// Returns the history of each file in scope that the user has changed.
+/// Reads the file audit since the snapshot, and returns the history of each file in `scope` that the user has changed.
 pub fn read(
     files: &mut Files,
     scope: &mut Scope,
@@ -240,7 +266,8 @@ pub fn read(
     Ok(histories)
 }
 
-/// Returns an empty history for each file. What others did before the user counts too, so the events are read twice.
+/// Finds the files in `scope` that the user has changed, and returns an empty history for each. A second pass over the
+/// events fills those in, because they must include what others did before the user's first change.
 fn select(files: &mut Files, scope: &mut Scope, selection: &Selection) -> Result<BTreeMap<Lin, History>, ClusterError> {
     let mut histories = BTreeMap::new();
     let live = files.live.clone();
@@ -263,6 +290,7 @@ fn select(files: &mut Files, scope: &mut Scope, selection: &Selection) -> Result
     Ok(histories)
 }
 
+/// Adds an event to the history of a file that it affects. `effect` is what the event does to that file's names.
 pub fn record(history: &mut History, files: &Files, selection: &Selection, event: &FileEvent, effect: Effect) {
     let is_displaced = event.displaced == Some(effect.lin);
     let action = if is_displaced { FileAction::Rename } else { event.action };
@@ -271,7 +299,7 @@ pub fn record(history: &mut History, files: &Files, selection: &Selection, event
     }
     if is_by_undo(event) {
         if event.action == FileAction::Rename && !is_displaced {
-            history.copied = Copied::by(event).map(|copied| copied.version).or(history.copied);
+            history.copied = Copied::from_event(event).map(|copied| copied.version).or(history.copied);
             let is_in_place = event.displaced.map(|lin| files.file(lin)) == Some(files.file(event.lin));
             history.record_undo(effect.gained, is_in_place);
         }
@@ -281,9 +309,9 @@ pub fn record(history: &mut History, files: &Files, selection: &Selection, event
         history.creator = event.actor.origin.uid;
     }
     if selection.matches(event) {
-        history.record_own(action, event, effect);
+        history.record_user_change(action, event, effect);
     } else if action != FileAction::Rewrite {
-        // A defragmentation is no work that must be kept.
-        history.record_other(action, event.revision);
+        // A rewrite by someone else only defragments the file, so it does not count as a change that must be kept.
+        history.record_other_change(action, event.revision);
     }
 }

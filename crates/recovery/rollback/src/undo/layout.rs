@@ -1,6 +1,9 @@
-//! Makes the goals of all files fit into one tree. A name is never taken from a file that stays. All functions block.
+//! Adjusts the goals of an undo, which were decided for each file alone, until together they form a valid tree: each
+//! name has one file, and each file has a parent. A name is never taken from a file that keeps it. A [`Slot`] is a name
+//! in a directory. The methods of [`Layout`] perform blocking I/O.
 //!
-//! A removed directory is always recreated. Another one of the same name may have other permissions, and must not get its export.
+//! A removed directory is always recreated, and never merged into a live one of the same name. That one may have other
+//! permissions, and must not get the removed directory's export.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,40 +15,44 @@ use super::events::Slot;
 use super::files::Files;
 use super::goal::Goal;
 
-/// Directory entries that are read at once.
+/// How many directory entries are read at a time.
 const PAGE: usize = 256;
 
-const BESIDE: &str = "recreated under this name, because another file has its former one";
+const SUBSTITUTE_NAME: &str = "recreated under this name, because another file has its former one";
 const NAME_IN_USE: &str = "another file has its former name";
 const NO_DIRECTORY: &str = "its former directory cannot be restored";
 const NOT_EMPTY: &str = "it contains files that stay";
 
-/// Before the undo, or after it.
+/// Selects which tree a path is computed in: the live one before the undo, or the planned one after it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Time {
     Before,
     After,
 }
 
+/// The goals of all files that an undo changes, by the inode number of each file's original.
 pub struct Layout {
     pub files: Files,
     pub goals: BTreeMap<Lin, Goal>,
-    /// The live names of the directories that have no goal.
+    /// Caches the live parent and name of directories that have no goal, and so stay where they are.
     cached_names: BTreeMap<Lin, Option<Slot>>,
 }
 
 impl Layout {
-    pub fn settle(files: Files, goals: BTreeMap<Lin, Goal>) -> Result<Self, ClusterError> {
+    /// Adjusts the goals until none conflicts with another, or with a file that the undo does not change.
+    pub fn resolve(files: Files, goals: BTreeMap<Lin, Goal>) -> Result<Self, ClusterError> {
         let mut this = Self { files, goals, cached_names: BTreeMap::new() };
         this.provide_parents()?;
         this.keep_replacements()?;
         let order = this.newest_first();
-        // Each round adds to what stays or gives a directory its one other name, so the loop ends.
+        // This terminates: each round makes a file keep a live name or drop a wanted one, and a removed directory tries
+        // only one substitute name.
         while this.resolve_conflicts(&order)? {}
         Ok(this)
     }
 
-    /// Of two files that want one name, the one that had it last gets it. This order also resolves most chains in one round.
+    /// Orders the files by the user's last change of their names, newest first. Of two files that want the same name,
+    /// the one that had it last thus gets it. This order also resolves most chains of renames in one round.
     fn newest_first(&self) -> Vec<Lin> {
         let mut order: Vec<_> = self.goals.iter().map(|(file, goal)| (Reverse(goal.renamed), *file)).collect();
         order.sort_unstable();
@@ -58,7 +65,8 @@ impl Layout {
         }
     }
 
-    /// Plans to recreate the removed directories that other files need, whoever has removed them.
+    /// Adds a goal for each removed directory in which a file is to be restored, and for its removed ancestors. It does
+    /// not matter who removed them.
     fn provide_parents(&mut self) -> Result<(), ClusterError> {
         let mut pending: BTreeSet<_> =
             self.goals.values().flat_map(|goal| &goal.wanted).map(|slot| slot.parent).collect();
@@ -77,31 +85,33 @@ impl Layout {
         Ok(())
     }
 
-    /// If the user has replaced a file that no snapshot has, the replacement is all that is left of it.
+    /// Keeps each file with which the user has replaced one that no snapshot has. The undo would otherwise delete the
+    /// only remaining version of that document.
     fn keep_replacements(&mut self) -> Result<(), ClusterError> {
-        let lost: Vec<_> = self.goals.values().flat_map(|goal| goal.lost.iter().cloned()).collect();
+        let lost: Vec<_> = self.goals.values().flat_map(|goal| goal.unrestorable.iter().cloned()).collect();
         for slot in lost {
             if let Some(entry) = self.files.lookup(&self.files.live, &slot)?
                 && let Some(goal) = self.goals.get_mut(&self.files.file(entry.lin))
                 && goal.wanted.is_empty()
             {
-                goal.stay();
+                goal.keep_live_names();
             }
         }
         Ok(())
     }
 
-    /// Returns whether a goal had to be changed.
+    /// Runs one round: drops the wanted names that are not available, and keeps the directories that would not be empty
+    /// when removed. Returns whether any goal has changed, in which case another round is needed.
     fn resolve_conflicts(&mut self, order: &[Lin]) -> Result<bool, ClusterError> {
         let mut is_changed = false;
         let mut claims = BTreeSet::new();
         for &file in order {
             let Some(goal) = self.goals.get(&file) else { continue };
-            let new: Vec<_> = goal.wanted.iter().filter(|slot| !goal.present.contains_key(*slot)).cloned().collect();
+            let new: Vec<_> = goal.wanted.iter().filter(|slot| !goal.live_names.contains_key(*slot)).cloned().collect();
             for slot in new {
-                let Some(reason) = self.obstacle(&slot, &mut claims)? else { continue };
+                let Some(reason) = self.try_claim(&slot, &mut claims)? else { continue };
                 is_changed = true;
-                self.edit(file, |goal| give_up(goal, file, &slot, reason));
+                self.edit(file, |goal| give_up_name(goal, file, &slot, reason));
             }
         }
         let filled: BTreeSet<_> = claims.into_iter().map(|slot| slot.parent).collect();
@@ -112,7 +122,7 @@ impl Layout {
             if filled.contains(&file) || self.keeps_entries(lin)? {
                 is_changed = true;
                 self.edit(file, |goal| {
-                    goal.stay();
+                    goal.keep_live_names();
                     goal.reason = Some(NOT_EMPTY);
                 });
             }
@@ -120,19 +130,22 @@ impl Layout {
         Ok(is_changed)
     }
 
-    /// Claims a slot, or returns why that is not possible.
-    fn obstacle(&mut self, slot: &Slot, claims: &mut BTreeSet<Slot>) -> Result<Option<&'static str>, ClusterError> {
+    /// Reserves a slot for a file by adding it to `claims`, and returns `None`. If its directory cannot be restored or
+    /// another file has the name, returns that reason for the report.
+    fn try_claim(&mut self, slot: &Slot, claims: &mut BTreeSet<Slot>) -> Result<Option<&'static str>, ClusterError> {
         if self.ancestry(slot, Time::After)?.is_none() {
             return Ok(Some(NO_DIRECTORY));
         }
-        let is_free = self.files.lookup(&self.files.live, slot)?.is_none_or(|entry| self.leaves(entry.lin, slot));
+        let is_free = self.files.lookup(&self.files.live, slot)?.is_none_or(|entry| self.vacates(entry.lin, slot));
         Ok((!is_free || !claims.insert(slot.clone())).then_some(NAME_IN_USE))
     }
 
-    fn leaves(&self, lin: Lin, slot: &Slot) -> bool {
+    /// Returns whether the undo takes the name `slot` away from the inode `lin`.
+    fn vacates(&self, lin: Lin, slot: &Slot) -> bool {
         self.goals.get(&self.files.file(lin)).is_some_and(|goal| !goal.wanted.contains(slot))
     }
 
+    /// Returns whether any live entry of a directory is still there after the undo.
     fn keeps_entries(&self, parent: Lin) -> Result<bool, ClusterError> {
         let mut after = None;
         loop {
@@ -141,14 +154,15 @@ impl Layout {
             after = Some(last.name.clone());
             for entry in entries {
                 let slot = Slot { parent, name: entry.name };
-                if !self.files.temporaries.0.contains_key(&slot) && !self.leaves(entry.lin, &self.files.slot(slot)) {
+                if !self.files.temporaries.0.contains_key(&slot) && !self.vacates(entry.lin, &self.files.slot(slot)) {
                     return Ok(true);
                 }
             }
         }
     }
 
-    /// Returns a slot and those of the directories above it, or `None` if they do not lead to the root.
+    /// Returns `slot` followed by the slots of its ancestors, nearest first. Returns `None` if an ancestor is missing
+    /// or the ancestors form a cycle.
     pub fn ancestry(&mut self, slot: &Slot, time: Time) -> Result<Option<Vec<Slot>>, ClusterError> {
         let mut slots = vec![slot.clone()];
         let mut seen = BTreeSet::new();
@@ -163,10 +177,11 @@ impl Layout {
         Ok(Some(slots))
     }
 
+    /// Returns the parent and name of a directory, or `None` if it has none at that time.
     pub fn name_of(&mut self, directory: Lin, time: Time) -> Result<Option<Slot>, ClusterError> {
         if let Some(goal) = self.goals.get(&directory) {
             let wanted = goal.wanted.first().filter(|_| time == Time::After);
-            return Ok(wanted.or_else(|| goal.present.keys().next()).cloned());
+            return Ok(wanted.or_else(|| goal.live_names.keys().next()).cloned());
         }
         if let Some(slot) = self.cached_names.get(&directory) {
             return Ok(slot.clone());
@@ -177,12 +192,13 @@ impl Layout {
     }
 }
 
-/// Drops a wanted name. A removed directory tries one other name, so that its files still come back.
-fn give_up(goal: &mut Goal, file: Lin, slot: &Slot, reason: &'static str) {
+/// Gives up restoring the name `slot`, so that the file keeps its live names. A removed directory whose name is in use
+/// gets one substitute, `NAME.restored-LIN`, so that the files in it can still be restored.
+fn give_up_name(goal: &mut Goal, file: Lin, slot: &Slot, reason: &'static str) {
     goal.wanted.remove(slot);
-    goal.stay();
+    goal.keep_live_names();
     let is_removed = goal.kind == FileKind::Directory && goal.current.is_none();
-    if !is_removed || reason != NAME_IN_USE || goal.reason == Some(BESIDE) {
+    if !is_removed || reason != NAME_IN_USE || goal.reason == Some(SUBSTITUTE_NAME) {
         goal.reason = Some(reason);
         return;
     }
@@ -191,5 +207,5 @@ fn give_up(goal: &mut Goal, file: Lin, slot: &Slot, reason: &'static str) {
         Ok(name) => Slot { parent: slot.parent, name },
         Err(_) => slot.beside(suffix),
     });
-    goal.reason = Some(BESIDE);
+    goal.reason = Some(SUBSTITUTE_NAME);
 }

@@ -1,7 +1,13 @@
-//! Undoes the changes of one user since a snapshot (docs/protocols/storage-data.md#undoing-a-users-changes).
+//! Undoes the changes that one user has made since a snapshot, and keeps those of everyone else
+//! (docs/protocols/storage-data.md#undoing-a-users-changes).
 //!
-//! The job plans from the file audit, checks the quotas, takes the snapshot that undoes it, and applies the plan. Each attempt plans
-//! again from the live files, and the events show it what earlier attempts and jobs have done.
+//! The job plans from the file audit, which records who made each change. It checks the quotas, takes an *undo
+//! snapshot* of the present state, with which the job itself can be reverted, and applies the plan. Each attempt plans
+//! again from the live files, and learns from the audit what earlier attempts and jobs have done.
+//!
+//! Planning has four stages: `history` summarizes the events of each file, `goal` decides what each file should become,
+//! `layout` resolves conflicts between those goals, and `plan` orders the steps. `apply` and `guard` then make the
+//! changes.
 
 mod apply;
 mod events;
@@ -34,20 +40,22 @@ use self::plan::Plan;
 use crate::Rollback;
 use crate::settings::reattach;
 
-/// Paths that are listed; all are counted.
+/// How many paths a [`Listing`] names. Further ones are only counted.
 const LISTED_MAX: usize = 200;
-/// Paths can be long, and the lists must fit in a job's record.
+/// The size in bytes at which a [`Listing`] stops naming paths, because it must fit in the job's record.
 const LISTED_LENGTH_MAX: usize = LISTED_MAX * 120;
 
-/// Whose changes a rollback undoes.
+/// The user or network whose changes a rollback undoes.
 #[derive(Serialize, Deserialize)]
 pub struct ChangedBy {
+    /// Matches their events in the file audit.
     pub filter: ActorFilter,
-    /// The user and the network, as the admin has given them.
+    /// The user and the network as the administrator typed them, for the job's name and report.
     pub description: String,
 }
 
-/// The changes to undo.
+/// Selects the changes to undo: those that match `filter`, were made after `snapshot`, and concern files at or below
+/// `path`.
 #[derive(Clone)]
 struct Selection {
     snapshot: SnapshotId,
@@ -55,11 +63,13 @@ struct Selection {
     /// The inode at the path in the snapshot.
     root: Lin,
     filter: ActorFilter,
-    /// The revision of the undo snapshot. Later changes count as someone else's, because no snapshot would have them.
+    /// The revision of the undo snapshot, once it exists. The user's later changes are kept like those of other users,
+    /// because no snapshot could bring them back.
     until: Option<Revision>,
 }
 
 impl Selection {
+    /// Returns whether an event is a change by the selected user. The path is not checked here.
     fn matches(&self, event: &FileEvent) -> bool {
         self.until.is_none_or(|until| event.revision <= until)
             && !events::is_by_undo(event)
@@ -67,11 +77,12 @@ impl Selection {
     }
 }
 
-/// Counts paths, and keeps the first of them with their reasons.
+/// A list of paths for the job's report. It counts all of them, and keeps a line `path: reason` for the first ones.
 #[derive(Default)]
 struct Listing {
     count: u64,
     lines: Vec<String>,
+    /// The total size of `lines` in bytes.
     length: usize,
 }
 
@@ -89,10 +100,10 @@ impl Listing {
     }
 }
 
-/// Checks that the file audit has every change since a snapshot. Blocks.
+/// Checks that the file audit has recorded every change since a snapshot. Performs blocking I/O.
 ///
 /// # Errors
-/// `AuditGap` otherwise.
+/// `AuditGap` if events are missing. The message names the oldest snapshot that can be used, if there is one.
 pub fn check_audit(view: &View, snapshot: SnapshotId) -> Result<(), ClusterError> {
     let complete_after = view.file_audit()?.complete_after;
     let snapshot = view.snapshot(snapshot)?;
@@ -113,7 +124,7 @@ pub fn check_audit(view: &View, snapshot: SnapshotId) -> Result<(), ClusterError
 pub struct Undo<'a> {
     pub job: &'a Rollback,
     pub changed_by: &'a ChangedBy,
-    /// It has pinned the snapshot.
+    /// The job's client session, which has already pinned the snapshot to go back to.
     pub session: &'a Session,
     pub state: &'a ReplicatedState,
     /// The inode at the path in the snapshot.
@@ -124,7 +135,8 @@ impl Undo<'_> {
     pub async fn run(&self, progress: &Progress) -> Result<RollbackJob, JobError> {
         let report = match Box::pin(self.preview()).await? {
             Some(report) if self.job.dry_run => return Ok(report),
-            // A cancelled job may have done everything but bring back the settings.
+            // No file needs a change. Still go on to reattach exports, quotas and placement rules, because an earlier
+            // job may have been cancelled just before that.
             Some(report) => report,
             None => {
                 self.job.prepare(self.session, self.state).await?;
@@ -137,11 +149,12 @@ impl Undo<'_> {
         Ok(RollbackJob { reattached, ..report })
     }
 
-    /// Brings back the exports, quotas and rules of the directories that this job or an earlier one has recreated.
+    /// Reattaches the exports, quotas and placement rules of removed directories that this job or an earlier one has
+    /// recreated. Returns a message for each.
     async fn restore_settings(&self) -> Result<Vec<String>, ClusterError> {
         let snapshot = self.job.restore.snapshot;
         let copies = self.state.read(move |head: View| recreated_directories(&head, snapshot)).await?;
-        // They may be above or beside the path.
+        // Search from the root, because a recreated directory may lie outside the selected path.
         Box::pin(reattach(self.state, Provenance::Copies(Arc::new(copies)), b"/")).await
     }
 
@@ -151,7 +164,8 @@ impl Undo<'_> {
         Selection { snapshot: restore.snapshot, path: restore.path.clone(), root: self.root, filter, until: None }
     }
 
-    /// Checks the quotas, unless an earlier attempt has. Returns the report if there is nothing to apply.
+    /// Makes a plan and checks it against the quotas, unless an earlier attempt has already taken the undo snapshot.
+    /// Returns the final report for a dry run or an empty plan, and `None` if there are changes to apply.
     async fn preview(&self) -> Result<Option<RollbackJob>, JobError> {
         let selection = self.selection();
         let undo_snapshot = self.job.undo_snapshot.clone();
@@ -169,7 +183,8 @@ impl Undo<'_> {
 
     async fn apply(&self, progress: &Progress) -> Result<RollbackJob, JobError> {
         let undo_snapshot = self.job.undo_snapshot.as_str();
-        // The report also covers what earlier attempts have done.
+        // A repeated attempt reports the plan for the state in the undo snapshot, so that the report includes what
+        // earlier attempts have done.
         let mut report = None;
         if progress.is_repeated() {
             report = Some(self.report(&self.plan(true).await?, undo_snapshot));
@@ -187,7 +202,7 @@ impl Undo<'_> {
         })
     }
 
-    /// Plans for the live files, or for those in the undo snapshot.
+    /// Plans the undo of the live files or, with `is_from_start`, of the files as they were in the undo snapshot.
     async fn plan(&self, is_from_start: bool) -> Result<Plan, Failure> {
         let selection = self.selection();
         let undo_snapshot = self.job.undo_snapshot.clone();

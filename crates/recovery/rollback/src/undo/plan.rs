@@ -1,4 +1,8 @@
-//! Derives the steps of an undo from the snapshots, the live files and the events in between. All functions block.
+//! Derives the ordered steps that undo one user's changes, from the snapshots, the live files and the file audit.
+//! Planning performs blocking I/O, and changes nothing.
+//!
+//! Each file has a [`Goal`], the state that it should end in. A [`Slot`] is a name in a directory. A `file` is
+//! identified by the inode number of its original, also after an undo has replaced it by a copy.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,40 +21,53 @@ use super::history::{self, Scope};
 use super::layout::{Layout, Time};
 use super::{Listing, Selection, check_audit};
 
-/// The steps of a phase do not depend on each other.
+/// The phases of an undo, in the order in which they run. The steps within a phase do not depend on each other, so they
+/// can be batched.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
+    /// Removes the temporary entries that interrupted undo jobs have left.
     Leftovers,
+    /// Renames the files that occupy a name which another file gets back.
     MoveAside,
-    /// By depth, so that no directory moves below itself.
+    /// Recreates or moves the directories that end up at this depth. The shallowest come first, so that no directory is
+    /// moved below itself.
     Directories(usize),
+    /// Recreates or moves everything that is not a directory.
     Files,
+    /// Restores the further names of hard-linked files.
     Links,
+    /// Restores the attributes of inodes that are not replaced.
     Attributes,
+    /// Removes the unwanted names of everything that is not a directory.
     Removals,
+    /// Removes the unwanted directories at this depth, the deepest first.
     DirectoryRemovals(Reverse<usize>),
-    /// The other phases change the times of directories.
+    /// Restores the modification times of recreated directories. This comes last, because the other phases change them.
     Times,
 }
 
-/// The parent of each slot is a live inode, or a removed directory that an earlier step recreates.
+/// One step of an undo. The parent of each slot in its action is either a live inode, or a removed directory that an
+/// earlier step recreates.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// Once a step fails, the later ones for the same file are skipped.
+    /// The file that the step belongs to. Once a step fails, the later ones for the same file are skipped.
     pub file: Lin,
+    /// The path that the report shows if the step fails.
     pub path: FilePath,
     pub action: Action,
 }
 
+/// What a [`Step`] does.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Makes an inode under a temporary name, and moves it into place.
+    /// Creates an inode under a temporary name, and renames it to `to`.
     Create {
         content: Content,
         metadata: Option<Metadata>,
         to: Target,
     },
-    /// The same for another name of an inode, or of the copy that an earlier step has made of it.
+    /// Creates a hard link under a temporary name, and renames it to `to`. It links to `lin`, or to the copy of `lin`
+    /// if an earlier step has made one.
     Link {
         lin: Lin,
         to: Target,
@@ -60,7 +77,7 @@ pub enum Action {
         to: Target,
     },
     Remove(Entry),
-    /// Removes a temporary entry.
+    /// Removes a temporary entry that an interrupted undo job has left.
     Discard(Entry),
     SetMetadata {
         lin: Lin,
@@ -68,28 +85,36 @@ pub enum Action {
     },
 }
 
+/// The name that a step gives to an inode.
 #[derive(Clone, Debug)]
 pub struct Target {
     pub slot: Slot,
-    /// The inode that has the name, and loses it.
+    /// The inode that has this name now and is replaced, or `None` if the name must be free.
     pub replaced: Option<Lin>,
 }
 
+/// The steps of an undo, and the summary that the job reports.
 #[derive(Default)]
 pub struct Plan {
-    /// The revision that it is based on.
+    /// The revision of the live file system from which the plan was made. Later changes by clients may conflict with
+    /// it.
     pub revision: Revision,
     pub phases: BTreeMap<Phase, Vec<Step>>,
-    /// The live inodes of the files that it concerns.
+    /// The live inodes of the files that the plan covers. They are watched for concurrent changes while it is applied.
     pub inodes: BTreeSet<Lin>,
     pub differences: Differences,
+    /// The paths that cannot be restored in full, each with the reason.
     pub left: Listing,
+    /// How the steps change the usage of each quota.
     pub growth: Growth,
-    /// The deepest path that is at or above the selected one and all changes.
+    /// The deepest path that contains both the selected path and every change of the plan. A rollback of this path to
+    /// the snapshot taken before the undo reverts the whole undo.
     pub common_path: Vec<u8>,
 }
 
 impl Plan {
+    /// Plans the undo of the selected changes, starting from the file system in `live`.
+    ///
     /// # Errors
     /// `AuditGap` unless the file audit has every change since the snapshot.
     pub fn new(live: View, selection: &Selection) -> Result<Self, ClusterError> {
@@ -102,7 +127,7 @@ impl Plan {
         for (file, history) in history::read(&mut files, &mut scope, selection)? {
             goals.insert(file, Goal::of(&files, file, &history)?);
         }
-        let layout = Layout::settle(files, goals)?;
+        let layout = Layout::resolve(files, goals)?;
         let mut builder = Builder { layout, plan, replaced: BTreeSet::new(), moved_aside: BTreeMap::new() };
         builder.discard_leftovers(&mut scope)?;
         let order: Vec<_> = builder.layout.goals.keys().copied().collect();
@@ -118,10 +143,11 @@ impl Plan {
 
     fn record(&mut self, difference: Difference, path: &FilePath) {
         self.differences.record(difference, path);
-        self.include(path);
+        self.extend_common_path(path);
     }
 
-    fn include(&mut self, path: &FilePath) {
+    /// Shortens `common_path` until it contains `path`.
+    fn extend_common_path(&mut self, path: &FilePath) {
         let pairs = path_components(&self.common_path).zip(path_components(path.as_bytes()));
         let shared: Vec<_> = pairs.take_while(|(own, other)| own == other).map(|(own, _)| own).collect();
         let relative = shared.join(&b'/');
@@ -129,7 +155,8 @@ impl Plan {
     }
 }
 
-/// Returns the next change that brings an inode closer to `metadata`, or `None` if it is there.
+/// Returns the next change needed to give the live inode `lin` the attributes of `metadata`, or `None` if it has them
+/// all. Each change is conditional on the inode's revision, so they are made one at a time.
 pub fn metadata_change(live: &View, lin: Lin, metadata: Metadata) -> Result<Option<Change>, namespace::Failure> {
     let (view, source, has_mtime) = match metadata {
         Metadata::Saved { version, has_mtime } => (live.at(version.snapshot)?, version.lin, has_mtime),
@@ -152,24 +179,27 @@ pub fn metadata_change(live: &View, lin: Lin, metadata: Metadata) -> Result<Opti
     Ok(metadata_changes(&current, &wanted).into_iter().next().or(mtime))
 }
 
+/// Turns the goals of a [`Layout`] into the steps of a [`Plan`].
 struct Builder {
     layout: Layout,
     plan: Plan,
-    /// The entries that another file replaces, so that they need no removal.
+    /// The entries that a restored file replaces by its rename, so that they need no removal of their own.
     replaced: BTreeSet<Slot>,
-    /// The entries that first get another name.
+    /// Maps each entry that is renamed in [`Phase::MoveAside`] to its interim name.
     moved_aside: BTreeMap<Slot, Slot>,
 }
 
-/// What the steps need of a [`Goal`].
+/// The difference between a file's [`Goal`] and its live state.
 struct Changes {
     file: Lin,
     kind: FileKind,
     current: Option<Lin>,
     content: Option<Content>,
     metadata: Option<Metadata>,
-    /// The slots to fill, each with the file's own inode that is there.
+    /// The names that must be created or pointed at a new inode. If a name refers to an outdated inode of the same
+    /// file, that is the one replaced.
     arrivals: Vec<Target>,
+    /// The live names that the file loses.
     departures: Vec<Entry>,
 }
 
@@ -178,16 +208,17 @@ impl Changes {
         let Goal { kind, current, content, metadata, .. } = *goal;
         let is_right = |lin: Lin| content.is_none() && (Some(lin) == current || goal.is_contested);
         let targets =
-            goal.wanted.iter().map(|slot| Target { slot: slot.clone(), replaced: goal.present.get(slot).copied() });
+            goal.wanted.iter().map(|slot| Target { slot: slot.clone(), replaced: goal.live_names.get(slot).copied() });
         let arrivals = targets.filter(|target| !target.replaced.is_some_and(is_right)).collect();
-        let unwanted = goal.present.iter().filter(|(slot, _)| !goal.wanted.contains(*slot));
+        let unwanted = goal.live_names.iter().filter(|(slot, _)| !goal.wanted.contains(*slot));
         let departures = unwanted.map(|(slot, lin)| Entry { slot: slot.clone(), lin: *lin, kind }).collect();
         Self { file, kind, current, content, metadata, arrivals, departures }
     }
 }
 
 impl Builder {
-    /// Removes the temporary entries of interrupted jobs. Those elsewhere may belong to one that is running.
+    /// Plans to remove the temporary entries that interrupted jobs have left below the selected path, or in directories
+    /// where files are restored. Those elsewhere stay, because they may belong to a job that is still running.
     fn discard_leftovers(&mut self, scope: &mut Scope) -> Result<(), ClusterError> {
         let filled: BTreeSet<_> =
             self.layout.goals.values().flat_map(|goal| &goal.wanted).map(|slot| slot.parent).collect();
@@ -202,7 +233,8 @@ impl Builder {
         Ok(())
     }
 
-    /// Moving these back would also move files that the admin has not selected.
+    /// Reports the directories above the selected path that the user has renamed. They are not moved back, because that
+    /// would also move files that the administrator has not selected.
     fn list_renamed_ancestors(&mut self, scope: &Scope) -> Result<(), ClusterError> {
         for (&directory, former) in &scope.renamed_ancestors {
             let is_listed = self.layout.goals.get(&directory).is_some_and(|goal| goal.reason.is_some());
@@ -215,7 +247,8 @@ impl Builder {
         Ok(())
     }
 
-    /// Decides what happens to the other files that have the wanted names of this one.
+    /// Frees the names that `file` gets back. A non-directory that the undo removes anyway is simply replaced; any
+    /// other occupant is first renamed out of the way.
     fn make_room(&mut self, file: Lin) -> Result<(), ClusterError> {
         let Some(changes) = self.layout.goals.get(&file).map(|goal| Changes::of(file, goal)) else { return Ok(()) };
         for Target { slot, .. } in changes.arrivals.into_iter().filter(|target| target.replaced.is_none()) {
@@ -226,7 +259,8 @@ impl Builder {
                 self.replaced.insert(slot);
                 continue;
             }
-            // The name is visible, because the file keeps it if the job is cancelled.
+            // The interim name does not start with a dot, because users must be able to find the file if the job is
+            // cancelled.
             let aside = slot.beside(format!("holdfast-undo-{}-{}", self.plan.revision, self.moved_aside.len()));
             let from = Entry { slot: self.live_slot(&slot)?, lin: found.lin, kind: found.kind };
             let to = Target { slot: self.live_slot(&aside)?, replaced: None };
@@ -237,12 +271,13 @@ impl Builder {
         Ok(())
     }
 
+    /// Plans all steps of one file, and reports the file if it cannot be restored in full.
     fn add(&mut self, file: Lin) -> Result<(), ClusterError> {
         let Some(goal) = self.layout.goals.get(&file) else { return Ok(()) };
         let mut changes = Changes::of(file, goal);
         let reason = goal.reason;
         let former_path = goal.path.clone();
-        self.plan.inodes.extend(goal.present.values().copied());
+        self.plan.inodes.extend(goal.live_names.values().copied());
         let path = match goal.wanted.first().cloned() {
             Some(slot) => Some(self.path(&slot, Time::After)?),
             None => (file == Lin::ROOT).then(root),
@@ -260,6 +295,7 @@ impl Builder {
         changes.departures.into_iter().try_for_each(|entry| self.add_removal(file, entry))
     }
 
+    /// Plans to restore the times of a recreated directory, or the attributes of an inode that is not replaced.
     fn add_metadata(&mut self, changes: &Changes, path: FilePath) -> Result<(), ClusterError> {
         let file = changes.file;
         match (changes.content, changes.current.zip(changes.metadata)) {
@@ -276,6 +312,7 @@ impl Builder {
         Ok(())
     }
 
+    /// Plans the step that gives a file one of its wanted names.
     fn add_arrival(
         &mut self,
         changes: &mut Changes,
@@ -305,7 +342,8 @@ impl Builder {
         Ok(())
     }
 
-    /// The first name of a new inode creates it. An existing one moves from a name that it loses. All others are links.
+    /// Chooses how a file gets the name `slot`. If it needs a new inode, its first name creates that. An existing inode
+    /// is renamed from a name that it loses. Every other name is a hard link.
     fn arrival(&mut self, changes: &mut Changes, slot: &Slot, to: Target) -> Result<Action, ClusterError> {
         if let Some(content) = changes.content.take() {
             changes.current = None;
@@ -317,8 +355,8 @@ impl Builder {
         };
         let from = changes.departures.swap_remove(index);
         let former_path = self.path(&from.slot, Time::Before)?;
-        self.plan.include(&former_path);
-        self.transfer(&from, slot)?;
+        self.plan.extend_common_path(&former_path);
+        self.move_usage(&from, slot)?;
         Ok(Action::Move { from: self.departure(from)?, to })
     }
 
@@ -338,12 +376,14 @@ impl Builder {
         Ok(())
     }
 
-    /// Returns where an entry is when its turn comes.
+    /// Returns a live entry with the parent and name that it will have when its step runs, since it may have been moved
+    /// aside by then.
     fn departure(&self, entry: Entry) -> Result<Entry, ClusterError> {
         let slot = self.live_slot(self.moved_aside.get(&entry.slot).unwrap_or(&entry.slot))?;
         Ok(Entry { slot, ..entry })
     }
 
+    /// Replaces the parent of a slot by its live inode, which differs if an earlier undo has recreated the directory.
     fn live_slot(&self, slot: &Slot) -> Result<Slot, ClusterError> {
         let files = &self.layout.files;
         let parent = files.inode(&files.live, slot.parent)?.map_or(slot.parent, |inode| inode.lin);
@@ -355,6 +395,7 @@ impl Builder {
         Ok(slots.iter().rev().fold(root(), |path, slot| path.join(&slot.name)))
     }
 
+    /// Counts a copy that is created at `slot` against the quotas.
     fn charge(&mut self, content: Content, slot: &Slot) -> Result<(), ClusterError> {
         let Content::Copy(version) = content else { return Ok(()) };
         let inode = self.layout.files.live.at(version.snapshot)?.attributes(version.lin)?;
@@ -363,7 +404,8 @@ impl Builder {
         Ok(())
     }
 
-    fn transfer(&mut self, from: &Entry, to: &Slot) -> Result<(), ClusterError> {
+    /// Accounts for an inode that moves from one directory's quotas to another's.
+    fn move_usage(&mut self, from: &Entry, to: &Slot) -> Result<(), ClusterError> {
         let inode = self.layout.files.live.attributes(from.lin)?;
         let old = self.quotas(&from.slot)?;
         let new = self.quotas(to)?;
@@ -372,12 +414,14 @@ impl Builder {
         Ok(())
     }
 
+    /// Accounts for the quota usage that is freed when `lin` loses the name `slot`.
     fn credit(&mut self, lin: Lin, slot: &Slot) -> Result<(), ClusterError> {
         let quotas = self.quotas(slot)?;
         self.plan.growth.unlink(&self.layout.files.live.attributes(lin)?, &quotas);
         Ok(())
     }
 
+    /// Returns the directory quotas that cover a slot after the undo.
     fn quotas(&mut self, slot: &Slot) -> Result<Vec<Account>, ClusterError> {
         let mut quotas = Vec::new();
         for above in self.layout.ancestry(slot, Time::After)?.unwrap_or_default() {

@@ -1,4 +1,5 @@
-//! Plans on a bare store, whose steps are then made one by one.
+//! Tests the undo's planner on a state store without a cluster. The fixture applies the steps of each plan one by one,
+//! in place of the job. `bob` is the user whose changes are undone, and `ann` is someone else.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,7 @@ struct Fixture {
     index: u64,
     /// The path to undo, without its first slash.
     path: &'static str,
-    /// The new inode of each file, in the present plan.
+    /// Maps each file that the present plan has replaced or recreated to its new inode.
     created: BTreeMap<Lin, Lin>,
     guard: Guard,
     _dir: tempfile::TempDir,
@@ -112,7 +113,8 @@ impl Fixture {
         }
     }
 
-    /// Lists each path with its content, an unusual mode after `:`, and a `*` if it has other names.
+    /// Lists each path below a directory as `dir/` or `file=content`. A mode other than 644 follows after `:`, and `*`
+    /// marks a file with several hard links.
     fn list(&self, directory: Lin, prefix: &str) -> Vec<String> {
         let view = self.view();
         let mut lines = Vec::new();
@@ -149,7 +151,8 @@ impl Fixture {
         plan
     }
 
-    /// Makes the first `limit` steps of a new plan. Returns how many it has, and the paths that it leaves.
+    /// Makes a new plan and applies its first `limit` steps. Returns the number of steps in the plan, and the paths
+    /// that it cannot restore in full.
     fn undo(&mut self, snapshot: &str, limit: usize) -> (usize, Vec<String>) {
         let plan = self.plan(snapshot);
         let steps: Vec<_> = plan.phases.into_values().flatten().collect();
@@ -167,7 +170,8 @@ impl Fixture {
         Target { slot: Slot { parent: self.resolve(to.slot.parent), name: to.slot.name.clone() }, ..*to }
     }
 
-    /// Returns `false` after a conflict.
+    /// Applies one step. Returns `false` if it was skipped because someone has changed the file since the plan was
+    /// made.
     fn step(&mut self, step: &Step) -> bool {
         let edit = match step.action.clone() {
             Action::Create { content, metadata, to } => {
@@ -226,7 +230,9 @@ impl Fixture {
     }
 }
 
-/// Checks the result and the listed paths, and that a second undo has nothing to do. The first is cancelled after `limit` steps.
+/// Runs `script`, undoes bob's changes, and checks the resulting `tree`, the paths reported as `left`, and that a
+/// further undo has nothing to do. The undo is interrupted after `limit` steps and then repeated. Returns the number of
+/// steps of the first plan.
 fn check(script: &str, tree: &str, left: &[&str], limit: usize) -> usize {
     let mut fixture = Fixture::new();
     fixture.run(script);
@@ -398,7 +404,7 @@ fn only_the_users_own_rewrite_counts_as_a_write() {
         for event in &events {
             effects(event).for_each(|effect| record(&mut history, &files, &selection, event, effect));
         }
-        assert_eq!((history.data.own, history.data.other), (Some(events[0].revision), None));
+        assert_eq!((history.data.first_by_user, history.data.last_by_others), (Some(events[0].revision), None));
     }
 }
 
