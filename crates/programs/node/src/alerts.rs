@@ -82,7 +82,7 @@ impl Alerts {
             alerts.extend(rollback::missing_export_alerts(&view)?);
             alerts.extend(address::alerts(&view)?);
             alerts.extend(smb::alerts(&view)?);
-            alerts.extend(crate::audit::retention_alert(&view.file_audit()?, now));
+            alerts.extend(audit::retention_alert(&view.file_audit()?, now));
             alerts.extend(view.records::<User>()?.iter().filter_map(|user| of_certificate(&user.value, now)));
             notify::alerts(&view, &mut alerts)?;
             Ok::<_, ClusterError>(alerts)

@@ -18,7 +18,6 @@
 #![recursion_limit = "256"]
 
 mod alerts;
-mod audit;
 mod backups;
 mod cli;
 mod config;

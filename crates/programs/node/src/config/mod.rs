@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use audit::SyslogTarget;
 use runtime::Files;
 use runtime::telemetry::{LogFormat, TelemetryOptions};
 use serde::Deserialize;
@@ -25,7 +26,6 @@ pub use limits::LimitsConfig;
 pub use overrides::Overrides;
 pub use validate::is_address;
 
-use crate::audit::SyslogTarget;
 use crate::confinement::Confinement;
 
 /// The configuration of a node.

@@ -67,6 +67,8 @@ pub struct Member {
     pub accounts: Arc<accounts::AccountContext>,
     /// The handles of the gRPC services for exports and permissions.
     pub exports: Arc<exports::ExportContext>,
+    /// The handles of the gRPC services for the audits, and of actions that must be recorded there.
+    pub audit: Arc<audit::Context>,
 
     pub peers: Peers,
     pub survey: Survey,

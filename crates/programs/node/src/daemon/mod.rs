@@ -12,6 +12,7 @@ mod tokens;
 use std::sync::{Arc, OnceLock};
 
 use accounts::AccountContext;
+use audit::{Accesses, Observations};
 use blockstore::volumes::Opener;
 use blockstore::{BlockStoreMetrics, Context};
 use exports::ExportContext;
@@ -23,7 +24,6 @@ use wire::{ErrorCode, Failure};
 
 use self::limits::Limits;
 use self::repair::RepairState;
-use crate::audit::{Accesses, Observations};
 use crate::cli::Arguments;
 use crate::config::{Config, mebibytes};
 
@@ -207,6 +207,12 @@ impl Provider<FileContext> for Daemon {
 impl Provider<AccountContext> for Daemon {
     fn context(&self) -> Result<&Arc<AccountContext>, Failure> {
         Ok(&self.member()?.accounts)
+    }
+}
+
+impl Provider<audit::Context> for Daemon {
+    fn context(&self) -> Result<&Arc<audit::Context>, Failure> {
+        Ok(&self.member()?.audit)
     }
 }
 

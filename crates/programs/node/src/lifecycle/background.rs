@@ -131,6 +131,24 @@ pub fn spawn_addresses(
     runner.spawn("domain accounts", smb::DomainCopier(member.smb.clone()));
 }
 
+/// Starts the tasks that commit observed events to the audits, and those that forward the audits to syslog.
+pub fn spawn_audit(member: &Member, dir: &DataDir) {
+    let Member { config, platform, .. } = member;
+    let runner = TaskRunner { tasks: member.background.clone(), clock: platform.clock.clone() };
+    member.audit.spawn_recorders(&runner);
+    if let Some(target) = config.audit.syslog.clone() {
+        let syslog = audit::Syslog {
+            target,
+            state: member.state.clone(),
+            host: config.name.clone(),
+            files: platform.files.clone(),
+            position_file: dir.syslog_position(),
+            file_position_file: config.audit.syslog_files.then(|| dir.file_syslog_position()),
+        };
+        syslog.spawn(&runner, &platform.metrics);
+    }
+}
+
 fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {
     let Member { state, survey, identity, activity, .. } = member;
     let metrics = &member.platform.metrics;

@@ -155,6 +155,15 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         jobs: control::job::Jobs { node, state: Arc::new(state.clone()), clock: clock.clone() },
         smb: smb.clone(),
     });
+    let audit = Arc::new(audit::Context {
+        state: state.clone(),
+        peers: peers.clone(),
+        smb: smb.clone(),
+        accounts: Arc::clone(&accounts),
+        observations: Arc::clone(&daemon.observations),
+        accesses: Arc::clone(&daemon.accesses),
+        background: background.clone(),
+    });
     Ok(Arc::new(Member {
         files,
         reader,
@@ -176,6 +185,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         smb,
         accounts,
         exports,
+        audit,
         gateway,
         identity,
         platform: daemon.platform.clone(),
@@ -248,7 +258,7 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
     background::spawn(member, &daemon.dir, daemon.work.clone());
     let auditor = Arc::clone(&daemon.observations);
     background::spawn_addresses(member, daemon.serving.subscribe(), auditor, Arc::clone(&daemon.accesses) as _);
-    crate::audit::spawn(daemon, member);
+    background::spawn_audit(member, &daemon.dir);
     crate::metadata_scrub::spawn(daemon, member);
     let cluster = member.identity.cluster;
     let address = &member.config.network.advertise;

@@ -14,8 +14,7 @@ mod standard;
 
 use auth::Caller;
 use cluster::ClusterError;
-pub use service::invalid_setting;
-use service::{NAME_LENGTH_MAX, check_name, existing, is_from_node, principal, too_many};
+use service::{NAME_LENGTH_MAX, check_name, invalid_setting, is_from_node, principal, too_many};
 use tonic::Request;
 use types::{ErrorKind, OperationError};
 use wire::{ErrorCode, Failure, InvalidMessage, RequestId};

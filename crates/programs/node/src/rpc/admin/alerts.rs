@@ -50,7 +50,7 @@ impl Notifications for AdminService {
         let request = request.into_inner();
         // Messages are sent before the change is recorded.
         let work = Box::pin(async move { notifications.create(principal, request).await });
-        Ok(Response::new(self.detached("create notification", work).await??))
+        Ok(Response::new(self.daemon.member()?.audit.detached("create notification", work).await??))
     }
 
     async fn list(&self, _: Request<v1::ListNotificationsRequest>) -> RpcResult<v1::ListNotificationsResponse> {
@@ -67,7 +67,7 @@ impl Notifications for AdminService {
         check_name("notification", &name)?;
         let notifications = self.daemon.member()?.notifications();
         let work = Box::pin(async move { notifications.delete(principal, &name).await });
-        self.detached("delete notification", work).await?.map_err(Failure::from)?;
+        self.daemon.member()?.audit.detached("delete notification", work).await?.map_err(Failure::from)?;
         Ok(Response::new(v1::DeleteNotificationResponse {}))
     }
 

@@ -20,7 +20,7 @@ impl Smb for AdminService {
         let request = request.into_inner();
         // The domain has the machine account before the cluster records the join.
         let work = Box::pin(async move { member.smb.join(principal, request).await });
-        Ok(Response::new(self.detached("join domain", work).await??))
+        Ok(Response::new(self.daemon.member()?.audit.detached("join domain", work).await??))
     }
 
     async fn get_domain(&self, _: Request<v1::GetDomainRequest>) -> RpcResult<v1::SmbDomain> {

@@ -73,7 +73,7 @@ impl Repositories for AdminService {
         let name = member.state.read(move |view| view.site(site)).await?.name;
         let event = AuditEvent { action, resource: format!("{name}: backup {backup}") };
         let work = Box::pin(async move { maintainer.edit(site, backup, edit).await.map_err(Failure::from) });
-        self.recorded(principal, event, work).await?;
+        member.audit.recorded(principal, event, work).await?;
         Ok(Response::new(v1::EditBackupResponse {}))
     }
 }

@@ -50,7 +50,7 @@ impl Sites for AdminService {
         let objects = objects.into_iter().map(|object| (object.name, object.bytes)).collect();
         let add = Box::pin(async move { admin.add(record, &keys, credentials, objects).await });
         // It continues if the client is interrupted: a repository without a site would block its prefix for a retry.
-        let site = self.detached("add site", key.scope(add)).await??;
+        let site = self.daemon.member()?.audit.detached("add site", key.scope(add)).await??;
         Ok(Response::new(site.into()))
     }
 
@@ -76,7 +76,7 @@ impl Sites for AdminService {
             confinement.check_change(&current.settings, &update.settings, &update.credentials)?;
         }
         let work = Box::pin(async move { admin.update(id, update).await });
-        Ok(Response::new(self.detached("update site", work).await??.into()))
+        Ok(Response::new(self.daemon.member()?.audit.detached("update site", work).await??.into()))
     }
 
     async fn adopt(&self, request: Request<v1::AdoptSiteRequest>) -> RpcResult<v1::Site> {
@@ -102,7 +102,7 @@ impl Sites for AdminService {
         let principal = admin.principal.clone();
         let event = AuditEvent { action: Action::AdoptSite, resource: record.name.clone() };
         let work = Box::pin(async move { admin.adopt(record, &keys, credentials).await });
-        Ok(Response::new(self.recorded(principal, event, work).await?.into()))
+        Ok(Response::new(self.daemon.member()?.audit.recorded(principal, event, work).await?.into()))
     }
 
     async fn get(&self, request: Request<v1::GetSiteRequest>) -> RpcResult<v1::Site> {

@@ -10,13 +10,13 @@ use cluster::net::Traffic;
 use control::optional;
 use futures::future::join_all;
 use namespace::{OpenHandle, SessionState, View};
+use service::invalid_setting;
 use smb::SmbOpenFile;
 use types::{Actor, Directory, Export, FileKind, Lin, Name, Node, Origin, Principal, Protocol, SessionId};
 use wire::{actor_message, v1};
 
 use super::holders::{Holder, PEER_TIMEOUT, is_server, smb_servers};
-use crate::daemon::Member;
-use crate::rpc::invalid_setting;
+use crate::Context;
 
 const FILES_MAX: usize = 10_000;
 /// How many rows are read at a time.
@@ -26,8 +26,8 @@ const PAGE: usize = 1024;
 type Hold = (Lin, SessionId);
 
 /// Lists the open files at or beneath a normalized path, on all nodes.
-pub async fn list(member: &Member, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
-    let state = &member.state;
+pub async fn list(context: &Context, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
+    let state = &context.state;
     if !path.is_empty() {
         // The path may exist only in a change log so far.
         Box::pin(state.flush_holders(Holders::OnPaths(vec![path.to_vec()]))).await?;
@@ -43,7 +43,7 @@ pub async fn list(member: &Member, path: Bytes) -> Result<v1::ListOpenFilesRespo
     let nodes: BTreeMap<_, _> = servers.into_iter().map(|server| (server.node.id, server.node)).collect();
     let mut queries = Vec::new();
     for node in nodes.values() {
-        queries.push(query(member, node, path.clone()));
+        queries.push(query(context, node, path.clone()));
     }
     let answers = join_all(queries).await;
     let mut listing = v1::ListOpenFilesResponse { files, ..Default::default() };
@@ -62,20 +62,20 @@ pub async fn list(member: &Member, path: Bytes) -> Result<v1::ListOpenFilesRespo
     Ok(sorted_and_limited(listing))
 }
 
-async fn query(member: &Member, node: &Node, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
-    if node.id == member.node() {
-        return Box::pin(list_local(member, path)).await;
+async fn query(context: &Context, node: &Node, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
+    if node.id == context.state.node {
+        return Box::pin(list_local(context, path)).await;
     }
-    let mut client = member.peers.channel(node, Traffic::Bulk)?.file_audit();
+    let mut client = context.peers.channel(node, Traffic::Bulk)?.file_audit();
     let listing = client.list_open_files(v1::ListOpenFilesRequest { path, local: true });
-    Ok(Box::pin(member.peers.call(node.id, PEER_TIMEOUT, listing)).await?)
+    Ok(Box::pin(context.peers.call(node.id, PEER_TIMEOUT, listing)).await?)
 }
 
 /// Like [`list`], for the SMB clients of this node.
-pub async fn list_local(member: &Member, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
-    let smb = member.smb.clone();
+pub async fn list_local(context: &Context, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
+    let smb = context.smb.clone();
     let opened = Box::pin(smb.open_files()).await?;
-    let state = member.state.clone();
+    let state = context.state.clone();
     let read = move |view: View| -> Result<_, ClusterError> {
         let directory = state.directory(&view)?;
         let roots = share_roots(&view)?;
@@ -83,7 +83,7 @@ pub async fn list_local(member: &Member, path: Bytes) -> Result<v1::ListOpenFile
         let files = files.filter(|file| is_within(&file.path, &path)).collect();
         Ok(sorted_and_limited(v1::ListOpenFilesResponse { files, ..Default::default() }))
     };
-    member.state.read_local(read).await
+    context.state.read_local(read).await
 }
 
 fn is_within(path: &[u8], top: &[u8]) -> bool {

@@ -11,14 +11,12 @@ use cluster::ReplicatedState;
 use control::{Task, TaskRunner};
 use namespace::{StoreError, View};
 use runtime::metrics::{Counter, Gauge};
-use runtime::{Clock, Files, blocking, error_chain, net};
+use runtime::{Clock, Files, Metrics, blocking, error_chain, net};
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{UdpSocket, UnixDatagram};
 use types::{Directory, FileAction, FileEvent, Revision, Timestamp};
 use wire::v1;
-
-use crate::daemon::{DataDir, Member};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Few enough for a receiver's default UDP buffer.
@@ -93,11 +91,29 @@ impl Socket {
     }
 }
 
-/// Starts a forwarder for each log that the configuration sends to syslog.
-pub fn spawn(runner: &TaskRunner, target: SyslogTarget, member: &Member, dir: &DataDir) {
-    runner.spawn("syslog", Forwarder::new(Log::Admin, target.clone(), member, dir.syslog_position()));
-    if member.config.audit.syslog_files {
-        runner.spawn("syslog files", Forwarder::new(Log::Files, target, member, dir.file_syslog_position()));
+/// The settings and handles with which a node forwards the audits to syslog.
+pub struct Syslog {
+    /// Where the messages go.
+    pub target: SyslogTarget,
+    /// The replicated state, whose local replica is read.
+    pub state: ReplicatedState,
+    /// The node's name, for the `HOSTNAME` field of each message.
+    pub host: String,
+    /// The local file system, for the position files.
+    pub files: Files,
+    /// The file that stores the revision of the last record of the audit log that was sent.
+    pub position_file: PathBuf,
+    /// The file that stores the revision of the last file event that was sent, or `None` to send no file events.
+    pub file_position_file: Option<PathBuf>,
+}
+
+impl Syslog {
+    /// Starts a task that forwards the audit log and, if configured, one for the file audit. Registers their metrics.
+    pub fn spawn(&self, runner: &TaskRunner, metrics: &Metrics) {
+        runner.spawn("syslog", Forwarder::new(Log::Admin, self, self.position_file.clone(), metrics));
+        if let Some(position_file) = self.file_position_file.clone() {
+            runner.spawn("syslog files", Forwarder::new(Log::Files, self, position_file, metrics));
+        }
     }
 }
 
@@ -131,8 +147,7 @@ struct Forwarder {
 }
 
 impl Forwarder {
-    fn new(log: Log, target: SyslogTarget, member: &Member, position_file: PathBuf) -> Self {
-        let metrics = &member.platform.metrics;
+    fn new(log: Log, syslog: &Syslog, position_file: PathBuf, metrics: &Metrics) -> Self {
         let (sent, failing) = match log {
             Log::Admin => (
                 metrics.counter("audit_syslog_records", "Audit records sent to syslog"),
@@ -145,10 +160,10 @@ impl Forwarder {
         };
         Self {
             log,
-            target,
-            state: member.state.clone(),
-            host: member.config.name.clone(),
-            files: member.platform.files.clone(),
+            target: syslog.target.clone(),
+            state: syslog.state.clone(),
+            host: syslog.host.clone(),
+            files: syslog.files.clone(),
             position_file,
             position: None,
             socket: None,

@@ -134,6 +134,7 @@ impl Pending {
 }
 
 impl Accesses {
+    /// Creates an empty set of pending accesses.
     pub fn new(clock: Clock) -> Self {
         Self { pending: Mutex::default(), arrived: Notify::new(), committing: tokio::sync::Mutex::default(), clock }
     }

@@ -1,6 +1,6 @@
 //! Runs administrative actions that take effect outside Raft, so that a caller cannot hide one by hanging up.
 //!
-//! [`AdminService::recorded`] commits the audit record before the action starts. A crash can leave the record of an action
+//! [`Context::recorded`] commits the audit record before the action starts. A crash can leave the record of an action
 //! that did not happen, but no action without a record.
 
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use tokio::sync::oneshot;
 use types::{AuditEvent, Auditor as _, ErrorKind, Observation, Operation, Principal};
 use wire::{ErrorCode, Failure, RequestId};
 
-use super::AdminService;
+use crate::Context;
 
-impl AdminService {
+impl Context {
     /// Runs `work` to its end even if the caller hangs up. It keeps the ID of the request.
     ///
     /// # Errors
     /// `Unavailable` if the node shuts down first.
-    pub(super) async fn detached<T: Send + 'static>(
+    pub async fn detached<T: Send + 'static>(
         &self,
         name: &str,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Failure> {
-        let background = &self.daemon.member()?.background;
+        let background = &self.background;
         let shutdown = background.shutdown();
         let request = RequestId::current();
         let work = Box::pin(work);
@@ -45,14 +45,14 @@ impl AdminService {
     /// Records `event`, and then runs `work` like [`Self::detached`]. A failure adds a second record.
     ///
     /// `work` must not propose an operation with the same audit action, which would be taken for a retry.
-    pub(super) async fn recorded<T: Send + 'static>(
+    pub async fn recorded<T: Send + 'static>(
         &self,
         principal: Principal,
         event: AuditEvent,
         work: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<T, Failure> {
-        let state = self.daemon.member()?.state.clone();
-        let observations = Arc::clone(&self.daemon.observations);
+        let state = self.state.clone();
+        let observations = Arc::clone(&self.observations);
         let name = event.action.name();
         let work = Box::pin(work);
         let action = async move {

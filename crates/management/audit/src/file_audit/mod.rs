@@ -8,32 +8,36 @@ use std::sync::Arc;
 
 use accounts::Editor;
 use bytes::Bytes;
+use service::{Provider, invalid_setting, is_from_node, principal};
 use tonic::{Request, Response};
 use types::{FileAuditOperation, Operation, path_components};
 use wire::v1::file_audit_server::FileAudit;
 use wire::{Failure, RpcResult, v1};
 
-use crate::rpc::{AdminService, invalid_setting, is_from_node, principal};
+use crate::Context;
 
 /// The smallest size limit of a file audit that is on.
 const SIZE_MIN: u64 = 1 << 20;
 /// `PATH_MAX`.
 const PATH_LENGTH_MAX: usize = 4096;
 
+/// The handlers of the `FileAudit` gRPC service.
+pub struct FileAuditService(pub Arc<dyn Provider<Context>>);
+
 #[tonic::async_trait]
-impl FileAudit for AdminService {
+impl FileAudit for FileAuditService {
     async fn list(&self, request: Request<v1::ListFileEventsRequest>) -> RpcResult<v1::ListFileEventsResponse> {
-        let member = self.daemon.member()?;
+        let context = self.0.context()?;
         // Other roles could use this to commit a flood event by event.
         if request.extensions().get().is_some_and(|caller| auth::Access::Admin.admits(caller)) {
             // The audit must stay readable when it cannot grow.
-            let _pending = Box::pin(self.daemon.accesses.flush(&member.state)).await;
+            let _pending = Box::pin(context.accesses.flush(&context.state)).await;
         }
-        Ok(Response::new(Box::pin(events::list(member, request.into_inner())).await?))
+        Ok(Response::new(Box::pin(events::list(context, request.into_inner())).await?))
     }
 
     async fn resize(&self, request: Request<v1::ResizeFileAuditRequest>) -> RpcResult<v1::FileAuditStatus> {
-        let state = &self.daemon.member()?.state;
+        let state = &self.0.context()?.state;
         let principal = principal(&request)?;
         let bytes = request.into_inner().bytes;
         if (1..SIZE_MIN).contains(&bytes) {
@@ -47,12 +51,12 @@ impl FileAudit for AdminService {
         &self,
         request: Request<v1::ListOpenFilesRequest>,
     ) -> RpcResult<v1::ListOpenFilesResponse> {
-        let member = self.daemon.member()?;
+        let context = self.0.context()?;
         let is_local = request.get_ref().local || is_from_node(&request);
         let path = normalized(&request.get_ref().path)?;
         let listing = match is_local {
-            true => Box::pin(open_files::list_local(member, path)).await?,
-            false => Box::pin(open_files::list(member, path)).await?,
+            true => Box::pin(open_files::list_local(context, path)).await?,
+            false => Box::pin(open_files::list(context, path)).await?,
         };
         Ok(Response::new(listing))
     }
@@ -61,22 +65,22 @@ impl FileAudit for AdminService {
         &self,
         request: Request<v1::CloseOpenFileRequest>,
     ) -> RpcResult<v1::CloseOpenFileResponse> {
-        let member = Arc::clone(self.daemon.member()?);
+        let context = Arc::clone(self.0.context()?);
         let holder: holders::Holder = request.get_ref().id.parse()?;
         if is_from_node(&request) {
             // The node that received the request has recorded it.
-            Box::pin(holder.close_here(&member)).await?;
+            Box::pin(holder.close_here(&context)).await?;
         } else {
             let principal = principal(&request)?;
-            let event = member.state.read(move |view| holder.closing_event(&view)).await?;
-            let closing = Box::pin(async move { holder.close(&member).await.map_err(Failure::from) });
-            Box::pin(self.recorded(principal, event, closing)).await?;
+            let event = context.state.read(move |view| holder.closing_event(&view)).await?;
+            let closing = Box::pin(async move { holder.close(&context).await.map_err(Failure::from) });
+            Box::pin(self.0.context()?.recorded(principal, event, closing)).await?;
         }
         Ok(Response::new(v1::CloseOpenFileResponse {}))
     }
 
     async fn block_user(&self, request: Request<v1::BlockUserRequest>) -> RpcResult<v1::BlockUserResponse> {
-        let editor = Editor::new(&self.daemon.member()?.accounts, &request)?;
+        let editor = Editor::new(&self.0.context()?.accounts, &request)?;
         let v1::BlockUserRequest { name, blocked } = request.into_inner();
         let warnings = match blocked {
             true => Box::pin(editor.block(&name)).await?,
@@ -86,7 +90,7 @@ impl FileAudit for AdminService {
     }
 
     async fn get_incident(&self, _: Request<v1::GetIncidentRequest>) -> RpcResult<v1::GetIncidentResponse> {
-        let incident = self.daemon.member()?.state.read(|view| backup::ransomware_incident(&view)).await?;
+        let incident = self.0.context()?.state.read(|view| backup::ransomware_incident(&view)).await?;
         Ok(Response::new(v1::GetIncidentResponse { incident }))
     }
 }

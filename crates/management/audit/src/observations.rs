@@ -151,6 +151,7 @@ impl Drop for Taken<'_> {
 }
 
 impl Observations {
+    /// Creates an empty set of pending events, and registers the metric that counts them.
     pub fn new(clock: Clock, metrics: &Metrics) -> Self {
         Self {
             pending: Mutex::default(),

@@ -4,30 +4,30 @@ use cluster::ClusterError;
 use cluster::accounts::actor_filter;
 use cluster::leases::Holders;
 use namespace::{FileAuditStatus, FileEventPage, View};
+use service::{existing, invalid_setting};
 use types::{ActorFilter, Directory, FileAction, FileEventFilter, Revision, Timestamp, User};
 use wire::{Failure, Page, event_message, v1};
 
 use super::normalized;
-use crate::daemon::Member;
-use crate::rpc::{existing, invalid_setting};
+use crate::Context;
 
 /// Returns a page of events. The first page includes the changes that mounts have buffered.
 pub async fn list(
-    member: &Member,
+    context: &Context,
     request: v1::ListFileEventsRequest,
 ) -> Result<v1::ListFileEventsResponse, ClusterError> {
     let page = Page::<Revision>::new(request.page_size, &request.page_token)?;
     let before = page.after.or(request.before.map(Revision));
-    let state = member.state.clone();
-    let filter = member.state.read(move |view| read_filter(&view, &*state.directory(&view)?, &request)).await?;
+    let state = context.state.clone();
+    let filter = context.state.read(move |view| read_filter(&view, &*state.directory(&view)?, &request)).await?;
     if before.is_none() {
         let holders = filter.path.as_ref().map_or(Holders::ALL, |path| Holders::OnPaths(vec![path.to_vec()]));
         // The audit must stay readable when nothing can be committed, as on a full disk.
-        if let Err(error) = Box::pin(member.state.flush_holders(holders)).await {
+        if let Err(error) = Box::pin(context.state.flush_holders(holders)).await {
             wire::warning::add(&format!("left out the changes that mounts have not sent yet: {error}"));
         }
     }
-    let state = member.state.clone();
+    let state = context.state.clone();
     let read = move |view: View| -> Result<_, ClusterError> {
         let directory = state.directory(&view)?;
         // The store itself says whether another page follows, so it needs no extra item.
@@ -38,7 +38,7 @@ pub async fn list(
             status: Some(status_message(&view.file_audit()?)),
         })
     };
-    member.state.read(read).await
+    context.state.read(read).await
 }
 
 pub fn status_message(status: &FileAuditStatus) -> v1::FileAuditStatus {

@@ -8,11 +8,11 @@ use std::time::Duration;
 use cluster::ClusterError;
 use cluster::net::Traffic;
 use namespace::{SessionState, StoreError, View};
+use service::invalid_setting;
 use types::{Action, AuditEvent, ErrorKind, Node, Operation, Principal, SessionId};
 use wire::{ErrorCode, Failure, v1};
 
-use crate::daemon::Member;
-use crate::rpc::invalid_setting;
+use crate::Context;
 
 /// How long another node may take to ask its SMB servers.
 pub const PEER_TIMEOUT: Duration = Duration::from_secs(11);
@@ -72,24 +72,24 @@ impl Holder {
     }
 
     /// Ends it, on whichever node it is.
-    pub async fn close(self, member: &Member) -> Result<(), ClusterError> {
+    pub async fn close(self, context: &Context) -> Result<(), ClusterError> {
         if let Self::Session(session) = self {
-            return member.state.propose(Operation::CloseSession { session }).await.map(drop);
+            return context.state.propose(Operation::CloseSession { session }).await.map(drop);
         }
-        let node = member.state.read(move |view| self.smb_node(&view)).await?;
-        if node.id == member.node() {
-            return Box::pin(self.close_here(member)).await;
+        let node = context.state.read(move |view| self.smb_node(&view)).await?;
+        if node.id == context.state.node {
+            return Box::pin(self.close_here(context)).await;
         }
-        let mut client = member.peers.channel(&node, Traffic::Urgent)?.file_audit();
+        let mut client = context.peers.channel(&node, Traffic::Urgent)?.file_audit();
         let closing = client.close_open_file(v1::CloseOpenFileRequest { id: self.to_string() });
-        Box::pin(member.peers.call(node.id, PEER_TIMEOUT, closing)).await?;
+        Box::pin(context.peers.call(node.id, PEER_TIMEOUT, closing)).await?;
         Ok(())
     }
 
     /// Ends a connection to an SMB server of this node.
-    pub async fn close_here(self, member: &Member) -> Result<(), ClusterError> {
+    pub async fn close_here(self, context: &Context) -> Result<(), ClusterError> {
         let Self::Smb { process, server } = self else { return Err(self.missing().into()) };
-        let smb = member.smb.clone();
+        let smb = context.smb.clone();
         if Box::pin(smb.disconnect(server, process)).await? { Ok(()) } else { Err(self.missing().into()) }
     }
 
