@@ -6,7 +6,7 @@ use crate::Finding;
 use crate::tree::Tree;
 
 /// The crates that are checked.
-const CRATES: [&str; 2] = ["protection/backup", "programs/cli"];
+const CRATES: [&str; 3] = ["protection/backup", "programs/cli", "programs/node"];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     CRATES.iter().filter_map(|name| check_crate(tree, &format!("crates/{name}/src/"))).collect()
@@ -16,7 +16,8 @@ fn check_crate(tree: &Tree, dir: &str) -> Option<Finding> {
     let root = &tree.file(&format!("{dir}lib.rs"))?.text;
     // A name that the root re-exports stands for its module.
     let mut owners = BTreeMap::new();
-    for (module, items) in root.split("pub use ").skip(1).filter_map(|rest| rest.split(';').next()?.split_once("::")) {
+    let re_exports = root.split("pub use ").skip(1).filter_map(|rest| rest.split(';').next());
+    for (module, items) in re_exports.filter_map(|path| path.trim_start_matches("self::").split_once("::")) {
         owners.extend(words(items).map(|item| (item, module)));
     }
     let sources = || tree.files().filter_map(|file| Some((words(file.path.strip_prefix(dir)?).next()?, &file.text)));
@@ -48,7 +49,7 @@ mod tests {
     #[test]
     fn finds_a_cycle_through_a_re_export() {
         let findings = |text| {
-            let root = ("crates/protection/backup/src/lib.rs", "pub use run::{Other, Run};");
+            let root = ("crates/protection/backup/src/lib.rs", "pub use self::run::{Other, Run};");
             let run = ("crates/protection/backup/src/run/mod.rs", "use crate::sites::Site;");
             check(&Tree::of(&[root, run, ("crates/protection/backup/src/sites.rs", text)])).len()
         };

@@ -23,6 +23,7 @@ use wire::{AlertCode, Failure, JobName, v1};
 const AUTHORITY_NOTICE_SECONDS: u64 = 365 * 86_400;
 
 /// Computes the list of alerts on this node.
+#[derive(Clone)]
 pub struct Alerts {
     pub state: ReplicatedState,
     pub survey: Survey,

@@ -2,39 +2,26 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use backup::jobs::{Prune, Rebuild, Rebuilder, Verify};
+use backup::jobs::Rebuilder;
 use backup::sites::Secrets;
-use backup::{
-    BackupContext, BackupMetrics, BlockExcerpt, BlockReadError, BlockSource, Options, PeerError, Peers, Runner, Work,
-    WorkClient, WorkService,
-};
+use backup::{BlockExcerpt, BlockReadError, BlockSource, PeerError, Peers, Work, WorkClient};
 use bytes::Bytes;
 use cluster::data::BlockReader;
 use cluster::net::Traffic;
 use cluster::{ClusterError, ReplicatedState};
-use control::TaskRunner;
-use control::job::{self, JobKind};
 use control::secrets::SharedSecret;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use import::Restorer;
-use repo::ObjectOptions;
-use rollback::{Rollback, SnapshotRestore, SnapshotRestorer};
-use tiering::jobs::{Recall, Tier};
-use types::Registration;
-use types::{BlockLocation, BlockPart, BlockRange, ErrorKind, Extent, Incarnation, NodeId, Operation, Outcome};
-use wire::{Connection, ErrorCode, Failure, JobName, peer, v1};
-
-use crate::daemon::Platform;
+use runtime::{Clock, Files};
+use types::{BlockLocation, BlockPart, BlockRange, ErrorKind, Extent, NodeId};
+use wire::{Connection, ErrorCode, Failure, peer, v1};
 
 const LIST_KEYS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Long, because the peer probes the site, which may be a hung mount.
 const SITE_TEST_TIMEOUT: Duration = Duration::from_mins(2);
-const RANSOMWARE_INTERVAL: Duration = Duration::from_secs(3);
-const REGISTER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The parts of the node that backups use.
 pub struct BackupHost {
@@ -49,7 +36,8 @@ pub struct BackupHost {
 pub struct BackupServices {
     pub maintainer: backup::Maintainer,
     pub rebuilder: Rebuilder,
-    job_kinds: BTreeSet<&'static str>,
+    /// The names of all kinds of job that this node runs.
+    pub job_kinds: BTreeSet<&'static str>,
 }
 
 impl BackupServices {
@@ -64,112 +52,6 @@ impl BackupServices {
             ErrorCode::InvalidSetting,
             format!("unknown kind of job: use one of {kinds}"),
         ))
-    }
-}
-
-/// The job runner, and the names of all kinds of job.
-struct JobKinds {
-    runner: job::Runner,
-    names: BTreeSet<&'static str>,
-}
-
-impl JobKinds {
-    fn new(backups: &Runner, restorer: Restorer) -> Self {
-        Self {
-            runner: restorer.register(backups.job_runner()),
-            names: [JobName::BACKUP, JobName::RESTORE, Prune::NAME, Verify::NAME].into(),
-        }
-    }
-
-    fn register<K: JobKind>(mut self, context: K::Context) -> Self {
-        self.names.insert(K::NAME);
-        Self { runner: self.runner.register::<K>(context), ..self }
-    }
-}
-
-/// Registers this process's incarnation, name and address, then starts the backup runner and its `Work` service.
-pub struct BackupLauncher {
-    pub host: Arc<BackupHost>,
-    pub platform: Platform,
-    pub tasks: runtime::Tasks,
-    pub cluster: types::ClusterId,
-    pub name: String,
-    pub address: String,
-    pub scratch_dir: PathBuf,
-    pub object_bytes: usize,
-    pub service: WorkService,
-    /// Set once the runner exists.
-    pub services: Arc<OnceLock<BackupServices>>,
-    pub member: Arc<crate::daemon::Member>,
-    pub tiering: tiering::Tiering,
-    pub snapshot_restorer: SnapshotRestorer,
-}
-
-impl BackupLauncher {
-    /// Retries until Raft assigns an incarnation, which the names of upload objects contain.
-    pub async fn run(self) {
-        let shutdown = self.tasks.shutdown();
-        let state = &self.host.state;
-        let restorer = Restorer::new(self.member.imports(), self.scratch_dir.join("restore")).await;
-        let register = || {
-            state.propose(Operation::Register(Registration::StartNode {
-                node: state.node,
-                name: self.name.clone(),
-                address: self.address.clone(),
-            }))
-        };
-        while let Some(result) = shutdown.unless_cancelled(register()).await {
-            match result {
-                Ok(Outcome::Incarnation(incarnation)) => return self.start(incarnation, restorer),
-                Ok(other) => tracing::error!(?other, "unexpected outcome of registering the incarnation"),
-                Err(error) => tracing::info!(%error, "failed to register the incarnation; retrying"),
-            }
-            shutdown.unless_cancelled(self.platform.clock.sleep(REGISTER_RETRY_DELAY)).await;
-        }
-    }
-
-    fn start(&self, incarnation: Incarnation, restorer: Restorer) {
-        tracing::info!(%incarnation, "registered incarnation");
-        let host = &self.host;
-        let platform = self.platform.clone();
-        let context = BackupContext {
-            cluster: self.cluster,
-            node: host.state.node,
-            incarnation,
-            state: Arc::new(host.state.clone()),
-            peers: host.clone(),
-            blocks: host.clone(),
-            keys: host.secrets.clone(),
-            sites: host.secrets.clone(),
-            clock: platform.clock,
-            seed: platform.seed,
-            files: platform.files,
-            metrics: BackupMetrics::new(&platform.metrics),
-            dir: self.scratch_dir.clone(),
-        };
-        let objects = ObjectOptions { capacity: self.object_bytes, ..ObjectOptions::default() };
-        let ransomware_interval = Some(RANSOMWARE_INTERVAL);
-        let runner = Runner::new(context, Options { objects, ransomware_interval, ..Options::default() });
-        let rebuilder = runner.rebuilder();
-        self.service.start(runner.work());
-        let tasks = TaskRunner { tasks: self.tasks.clone(), clock: self.platform.clock.clone() };
-        runner.maintainer().schedule_verifications(&tasks, &platform.metrics);
-        let jobs = JobKinds::new(&runner, restorer)
-            .register::<Rebuild>(rebuilder.clone())
-            .register::<Tier>(self.tiering.clone())
-            .register::<Recall>(self.tiering.clone())
-            .register::<crate::rotation::Rotation>(Arc::clone(&self.member))
-            .register::<crate::scrub::Scrub>(Arc::clone(&self.member))
-            .register::<exports::EditTree>(Arc::clone(&self.member.exports))
-            .register::<Rollback>(self.snapshot_restorer.clone())
-            .register::<SnapshotRestore>(self.snapshot_restorer.clone());
-        self.services.get_or_init(|| BackupServices {
-            maintainer: runner.maintainer(),
-            rebuilder,
-            job_kinds: jobs.names,
-        });
-        jobs.runner.spawn(&self.tasks);
-        runner.spawn(self.tasks.child("backup"));
     }
 }
 
@@ -215,15 +97,15 @@ impl Peers for BackupHost {
 
 impl BackupHost {
     /// Returns the node's access to tiered blocks. The host's reader must not read those itself.
-    pub fn into_cloud_tier(self, platform: &Platform, dir: PathBuf, cache_bytes: u64) -> tiering::CloudTier {
+    pub fn into_cloud_tier(self, clock: Clock, files: Files, dir: PathBuf, cache_bytes: u64) -> tiering::CloudTier {
         let host = Arc::new(self);
         tiering::CloudTier::new(tiering::TierContext {
             state: Arc::new(host.state.clone()),
             blocks: host.clone(),
             keys: host.secrets.clone(),
             sites: host.secrets.clone(),
-            clock: platform.clock.clone(),
-            files: platform.files.clone(),
+            clock,
+            files,
             dir,
             cache_bytes,
         })

@@ -1,15 +1,25 @@
-//! `holdfastd`, the storage daemon: configuration, wiring and RPC. The distributed logic is in the `cluster` crate.
+//! `holdfastd`, the storage daemon: configuration, wiring and the listeners. The distributed logic is in the `cluster` crate,
+//! and each feature has a crate of its own.
+//!
+//! A module uses only those that are listed before it.
 //!
 //! | module | responsibility |
 //! | --- | --- |
+//! | `confinement` | which local paths and hosts a remote administrator may make the node access |
 //! | `config` | the configuration file, and the options that override it |
-//! | `daemon` | the state that handlers share |
+//! | `error`, `cli` | the errors of the lifecycle; the command line and exit codes |
+//! | `backups`, `imports` | the adapters for the `backup` and `import` crates |
+//! | `quota_alerts`, `alerts` | collecting the alerts of all crates, and exporting them |
+//! | `daemon` | the state that handlers share: the process, and the member once it has joined a cluster |
+//! | `metadata_scrub`, `scrub` | finding damaged metadata while the node runs; the job that scrubs a pool |
+//! | `rotation` | the job that replaces the CA |
+//! | `lost_files` | listing the files with lost blocks, and the backups that have them |
+//! | `diagnosis` | measuring and grading a node |
+//! | `sign_in` | the adapter between the console's login and the `accounts` crate |
+//! | `metrics` | the Prometheus endpoint and the health probes |
+//! | `rpc` | the listeners, and the gRPC services for administrators and peers |
 //! | `lifecycle` | startup, bootstrap, join, background tasks, shutdown |
 //! | `embedded` | running a node inside the simulator |
-//! | `rpc` | the listeners and gRPC services |
-//! | `metadata_scrub` | finding damaged metadata while the node runs |
-//! | `metrics` | the Prometheus endpoint |
-//! | `backups` | the adapter for the `backup` crate |
 //!
 //! A node without an identity serves only its Unix socket until it is told to bootstrap or join a cluster. It then
 //! continues as a member in the same process.

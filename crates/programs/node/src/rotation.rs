@@ -74,8 +74,8 @@ impl JobKind for Rotation {
 pub async fn report(member: &Member) -> Result<ListKeysResponse, NodeError> {
     let keystore = member.keystore.clone();
     let next_key = blocking(move || keystore.next_authority_key()).await?;
-    let trusted = member.roots.borrow().trusted_pem();
-    let is_certified = is_under_current_root(&member.credentials.borrow().chain_pem, &trusted);
+    let trusted = member.pki.roots.borrow().trusted_pem();
+    let is_certified = is_under_current_root(&member.pki.credentials.borrow().chain_pem, &trusted);
     Ok(ListKeysResponse {
         authority_pem: if is_certified { trusted } else { String::new() },
         next_authority_key: next_key.map(|key| key.fingerprint().to_string()).unwrap_or_default(),
@@ -85,7 +85,7 @@ pub async fn report(member: &Member) -> Result<ListKeysResponse, NodeError> {
 
 async fn replicated_roots(member: &Member) -> Result<Roots, Failure> {
     // Read first: the record exists before a node's own roots change.
-    let own = member.roots.borrow().clone();
+    let own = member.pki.roots.borrow().clone();
     let stored = member.shared_state().read(|view| view.record::<Roots>(Roots::NAME)).await?;
     Ok(stored.map_or(own, |stored| stored.value))
 }

@@ -7,27 +7,29 @@ use auth::{Credentials, Identity, Keystore, Roots, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::ReplicatedState;
 use cluster::data::{BlockReader, BlockWriter};
-use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
+use cluster::maintenance::{MetadataSpace, SpaceMeter};
 use cluster::membership::RevocationSync;
 use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
-use cluster::time::ClockTracker;
+use cluster::status::NodeReporter;
 use gateway::Gateway;
 use parking_lot::Mutex;
 use runtime::Tasks;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use types::{ErrorKind, NodeId};
 use wire::{ErrorCode, Failure};
 use zeroize::Zeroizing;
 
-use super::{DataDir, Platform};
+use super::Platform;
 use crate::NodeError;
+use crate::alerts::Alerts;
 use crate::backups::BackupServices;
 use crate::config::Config;
 use crate::imports::ImportHost;
 
-/// The components of a running member, for RPC handlers and the lifecycle. Background tasks never receive it; they
-/// get clones of the individual handles.
+/// The components of a node that belongs to a cluster, which the lifecycle assembles.
+///
+/// It never leaves this crate. Other crates receive only the handles that they need, which its methods select.
 pub struct Member {
     pub identity: Identity,
     pub platform: Platform,
@@ -50,7 +52,6 @@ pub struct Member {
     pub writer: BlockWriter,
     /// Access to tiered blocks.
     pub cloud: Arc<tiering::CloudTier>,
-    pub reads: Arc<tiering::Reads>,
     pub activity: cluster::repair::Activity,
 
     /// The handles of the gRPC services for file system clients.
@@ -72,26 +73,30 @@ pub struct Member {
 
     pub peers: Peers,
     pub survey: Survey,
-    pub clock_tracker: Arc<ClockTracker>,
-    pub state_samples: Arc<StateSamples>,
-    pub alert_history: notify::History,
-    pub backup_alert_cache: Arc<backup::AlertCache>,
+    /// The sources of this node's own status, which `survey` reports and some background tasks update.
+    pub reporter: Arc<NodeReporter>,
+    pub alerts: Alerts,
 
     pub keystore: Keystore,
     pub keyring: Keyring,
     pub secrets: Arc<backup::sites::Secrets>,
     pub revocations: RevocationSync,
-    /// This node's current TLS certificate and key.
-    pub credentials: tokio::sync::watch::Sender<Credentials>,
-    /// The roots of the CA, as in the keystore.
-    pub roots: tokio::sync::watch::Sender<Roots>,
-    /// See [`auth::introduce`].
-    pub introductions_pem: String,
-    /// The join tokens that this node has issued.
-    pub tokens: Mutex<TokenStore>,
+    pub pki: Pki,
 
     /// Set once this process has an incarnation and runs backups.
-    pub backups: Arc<OnceLock<BackupServices>>,
+    pub backups: OnceLock<BackupServices>,
+}
+
+/// What a member holds in memory of the cluster's public key infrastructure. It changes with renewals and rotations of the CA.
+pub struct Pki {
+    /// This node's current TLS certificate and key.
+    pub credentials: watch::Sender<Credentials>,
+    /// The roots of the CA, as in the keystore.
+    pub roots: watch::Sender<Roots>,
+    /// See [`auth::introduce`].
+    pub introductions_pem: String,
+    /// The join tokens that this node has issued. Each pins the current root.
+    pub tokens: Mutex<TokenStore>,
 }
 
 impl Member {
@@ -155,21 +160,6 @@ impl Member {
             distributor: Arc::new(self.keyring.clone()),
             clock: self.platform.clock.clone(),
             seed: self.platform.seed.clone(),
-        }
-    }
-
-    /// Returns the source of this node's list of alerts.
-    pub fn alerts(&self) -> crate::alerts::Alerts {
-        crate::alerts::Alerts {
-            state: self.state.clone(),
-            survey: self.survey.clone(),
-            identity: self.identity.clone(),
-            clock: self.platform.clock.clone(),
-            roots: self.roots.subscribe(),
-            history: self.alert_history.clone(),
-            backup_cache: Arc::clone(&self.backup_alert_cache),
-            name: self.config.name.clone(),
-            repair_report: DataDir::repair_report(&self.config.data_dir),
         }
     }
 

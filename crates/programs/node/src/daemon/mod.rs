@@ -15,6 +15,7 @@ use accounts::AccountContext;
 use audit::{Accesses, Observations};
 use blockstore::volumes::Opener;
 use blockstore::{BlockStoreMetrics, Context};
+use cluster::ClusterError;
 use exports::ExportContext;
 use runtime::Tasks;
 use service::{AuditContext, FileContext, Provider};
@@ -24,14 +25,16 @@ use wire::{ErrorCode, Failure};
 
 use self::limits::Limits;
 use self::repair::RepairState;
+use crate::NodeError;
 use crate::cli::Arguments;
 use crate::config::{Config, mebibytes};
 
 pub use self::command::{COMMAND_QUEUE, Command};
 pub use self::data_dir::DataDir;
-pub use self::member::{Member, client_identity};
+pub use self::member::{Member, Pki, client_identity};
 pub use self::platform::Platform;
 pub use self::requests::RequestTracker;
+pub use self::tokens::connect_to_issuer;
 
 /// The process, whether or not it has joined a cluster.
 pub struct Daemon {
@@ -152,6 +155,15 @@ impl Daemon {
     /// The node is starting, does not belong to a cluster yet, or has been removed.
     pub fn member(&self) -> Result<&Arc<Member>, Failure> {
         self.stage.member()
+    }
+
+    /// Fails if the node is already a member, or has been removed.
+    pub fn ensure_unjoined(&self) -> Result<(), NodeError> {
+        match self.member() {
+            Ok(member) => Err(NodeError::AlreadyMember { identity: member.identity.to_string() }),
+            Err(removed) if removed.code == ErrorCode::NodeRemoved => Err(ClusterError::from(removed).into()),
+            Err(_) => Ok(()),
+        }
     }
 
     /// Returns the member if one was started, even if the node has been removed since.

@@ -1,11 +1,12 @@
-//! Issues join tokens.
+//! Issues join tokens, and connects to the node that has issued one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{Expiry, Inviter, Token, token_fingerprint};
+use auth::{AuthorityCertificate, Expiry, Inviter, Token, cluster_name, token_fingerprint};
 use runtime::blocking;
 use types::{Action, AuditEvent, Operation, Principal};
+use wire::{ClientTls, Connection, Endpoint};
 
 use super::Member;
 use crate::NodeError;
@@ -38,7 +39,7 @@ impl Member {
         let address = &self.config.network.advertise;
         let (authority, _) = self.keystore.authority(cluster)?.ok_or(NodeError::NotAuthority { node: self.node() })?;
         let expiry = Expiry { now: self.platform.wall(), lifetime: TOKEN_LIFETIME };
-        let mut store = self.tokens.lock();
+        let mut store = self.pki.tokens.lock();
         // Otherwise a revoked admin could leave the store full.
         let is_gone =
             |admin: &Inviter| self.revocations.list.has_lost_access(&admin.name, admin.generation, expiry.now);
@@ -56,4 +57,14 @@ impl Member {
             })
             .collect()
     }
+}
+
+/// Connects to the node that issued a token, without a client certificate.
+pub async fn connect_to_issuer(token: &Token, authority: &AuthorityCertificate) -> Result<Connection, NodeError> {
+    let tls = ClientTls {
+        server_name: cluster_name(token.cluster),
+        authority: wire::Authority(authority.pem().to_owned()),
+        identity: None,
+    };
+    Ok(Endpoint::Tcp { address: token.address.clone(), tls }.connect().await?)
 }

@@ -18,7 +18,7 @@ const RESOLUTION: f64 = 1e-5;
 
 /// Measures the target over a new connection.
 pub async fn measure(member: &Member, target: MeasureRequest) -> Result<Measurement, ClusterError> {
-    let identity = client_identity(&member.credentials.borrow(), &member.introductions_pem);
+    let identity = client_identity(&member.pki.credentials.borrow(), &member.pki.introductions_pem);
     let tls = ClientTls {
         server_name: auth::node_name(member.identity.cluster, NodeId(target.node)),
         authority: wire::Authority(target.authority_pem),

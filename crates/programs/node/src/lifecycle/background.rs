@@ -23,10 +23,11 @@ use types::VolumeId;
 
 use super::certificate::CertificateRenewer;
 use super::force::SiteFencer;
+use super::jobs::JobLauncher;
 use super::previous::PreviousVolumes;
 use super::repair::HeldByReport;
 use crate::alerts::AlertMonitor;
-use crate::backups::{BackupHost, BackupLauncher, VerifiedBackups};
+use crate::backups::VerifiedBackups;
 use crate::config::mebibytes;
 use crate::daemon::{DataDir, Member};
 use crate::metrics::Collector;
@@ -49,7 +50,7 @@ pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
     runner.spawn("restore cleanup", import::Cleanup::new(member.imports()));
     let key_grace = tick_period(member.config.sessions.lease_seconds) * TIERING_KEY_GRACE_TICKS;
     let key_grace = key_grace.max(TIERING_KEY_GRACE_MIN);
-    let reads = Arc::clone(&member.reads);
+    let reads = Arc::clone(&member.files.reads);
     let survey = member.survey.clone();
     runner.spawn(
         "tiering",
@@ -87,14 +88,14 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("session closer", SessionCloser::new(state.clone()));
     runner.spawn("key sync", KeySync::new(member.keyring.clone()));
     runner.spawn("timekeeper", Timekeeper::new(state.clone(), survey.clone()));
-    runner.spawn("clock monitor", ClockMonitor { state: state.clone(), tracker: Arc::clone(&member.clock_tracker) });
+    runner.spawn("clock monitor", ClockMonitor { state: state.clone(), tracker: Arc::clone(&member.reporter.clock) });
     runner.spawn("balancer", Balancer::new(state.clone(), survey.clone()));
     runner.spawn("backfill", Backfiller { state: state.clone() });
     runner.spawn("recall watcher", RecallWatcher::new(state.clone(), &member.platform.metrics));
     runner.spawn("lease revoker", Revoker::new(state.clone()));
     runner.spawn("lease delay limiter", DelayLimiter::new(state.clone()));
     runner.spawn("housekeeping", Housekeeper { state: state.clone() });
-    let samples = Arc::clone(&member.state_samples);
+    let samples = Arc::clone(&member.reporter.samples);
     runner.spawn("consistency", ConsistencyChecker::new(state.clone(), survey.clone(), samples));
     runner.spawn("metadata space", member.metadata_space.clone());
     runner.spawn("space meter", member.space_meter.clone());
@@ -156,7 +157,7 @@ fn spawn_alerts(runner: &TaskRunner, member: &Member, dir: &DataDir) {
     runner.spawn("health", health.clone());
     let notifier = notify::Notifier::new(member.notifications(), runner, member.platform.files.clone(), dir.notified());
     let interval = Duration::from_secs(member.config.alerts.interval_seconds.into());
-    runner.spawn("alerts", AlertMonitor::new(member.alerts(), notifier, health, interval, metrics));
+    runner.spawn("alerts", AlertMonitor::new(member.alerts.clone(), notifier, health, interval, metrics));
 }
 
 fn spawn_storage(runner: &TaskRunner, member: &Member) {
@@ -233,28 +234,7 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
 
 fn spawn_backups(runner: &TaskRunner, member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkService) {
     let Member { state, config, platform, background, .. } = &**member;
-    let host = BackupHost {
-        state: state.clone(),
-        peers: member.peers.clone(),
-        reader: member.reader.clone(),
-        secrets: Arc::clone(&member.secrets),
-        keyring: member.keyring.clone(),
-    };
-    let launcher = BackupLauncher {
-        host: Arc::new(host),
-        platform: platform.clone(),
-        tasks: background.clone(),
-        cluster: member.identity.cluster,
-        name: config.name.clone(),
-        address: config.network.advertise.clone(),
-        scratch_dir,
-        object_bytes: (config.backup.object_mib as usize) << 20,
-        service: work,
-        services: Arc::clone(&member.backups),
-        member: Arc::clone(member),
-        tiering: member.tiering(),
-        snapshot_restorer: member.snapshot_restorer(),
-    };
+    let launcher = JobLauncher { member: Arc::clone(member), scratch_dir, service: work };
     background.spawn("incarnation", OnError::Exit, launcher.run());
     let scheduler = Scheduler {
         node: state.node,

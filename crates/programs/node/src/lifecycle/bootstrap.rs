@@ -46,7 +46,7 @@ pub async fn bootstrap(
     admin: &str,
     labels: &Labels,
 ) -> Result<v1::InitializeResponse, NodeError> {
-    join::ensure_unjoined(daemon)?;
+    daemon.ensure_unjoined()?;
     let bootstrap_expect = u16::try_from(bootstrap_expect)
         .ok()
         .filter(|nodes| matches!(nodes, 1 | 3 | 5))

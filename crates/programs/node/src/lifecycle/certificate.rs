@@ -61,8 +61,8 @@ impl CertificateRenewer {
     }
 
     fn is_under_current_root(&self) -> bool {
-        let trusted = self.member.roots.borrow().trusted_pem();
-        is_under_current_root(&self.member.credentials.borrow().chain_pem, &trusted)
+        let trusted = self.member.pki.roots.borrow().trusted_pem();
+        is_under_current_root(&self.member.pki.credentials.borrow().chain_pem, &trusted)
     }
 
     /// Adopts the replicated roots, and on a voter fetches the key of the next one.
@@ -73,7 +73,9 @@ impl CertificateRenewer {
         };
         let (roots, next) = member.state.read_local(read).await?;
         // A node that has just joined has newer roots than the log that it replays.
-        if let Some(roots) = roots.map(|stored| stored.value).filter(|roots| roots.supersedes(&member.roots.borrow())) {
+        if let Some(roots) =
+            roots.map(|stored| stored.value).filter(|roots| roots.supersedes(&member.pki.roots.borrow()))
+        {
             self.adopt(roots).await?;
         }
         if let Some(next) = next.filter(|_| member.keyring.is_voter(member.node()))
@@ -89,16 +91,16 @@ impl CertificateRenewer {
         let member = Arc::clone(&self.member);
         let rotations = roots.rotations();
         blocking(move || {
-            if rotations != member.roots.borrow().rotations() {
+            if rotations != member.pki.roots.borrow().rotations() {
                 // They pin the former root.
-                member.tokens.lock().withdraw(|_| true)?;
+                member.pki.tokens.lock().withdraw(|_| true)?;
             }
             member.keystore.put_roots(&roots)?;
-            member.roots.send_replace(roots);
+            member.pki.roots.send_replace(roots);
             Ok::<_, NodeError>(())
         })
         .await?;
-        let credentials = self.member.credentials.borrow().clone();
+        let credentials = self.member.pki.credentials.borrow().clone();
         self.present(credentials);
         tracing::info!(rotations, "adopted the roots of the CA");
         Ok(())
@@ -107,15 +109,15 @@ impl CertificateRenewer {
     /// Makes all later handshakes use these credentials and the member's roots.
     fn present(&self, credentials: Credentials) {
         let member = &self.member;
-        let identity = client_identity(&credentials, &member.introductions_pem);
-        identity.trust(&wire::Authority(member.roots.borrow().trusted_pem()));
+        let identity = client_identity(&credentials, &member.pki.introductions_pem);
+        identity.trust(&wire::Authority(member.pki.roots.borrow().trusted_pem()));
         member.peers.set_identity(&identity.with_known_servers(known_servers(&member.peers.registry)));
-        member.credentials.send_replace(credentials);
+        member.pki.credentials.send_replace(credentials);
     }
 
     async fn renew_if_due(&self, lifetime: Duration) -> Result<(), NodeError> {
         let member = &self.member;
-        let current = member.credentials.borrow().clone();
+        let current = member.pki.credentials.borrow().clone();
         if self.is_under_current_root() && !current.needs_renewal(lifetime, member.platform.wall())? {
             return Ok(());
         }
@@ -147,12 +149,12 @@ impl CertificateRenewer {
     async fn ask(&self, peer: Node, request: peer::RenewRequest) -> Result<String, Failure> {
         let tls = ClientTls {
             server_name: cluster_name(self.member.identity.cluster),
-            authority: wire::Authority(self.member.roots.borrow().trusted_pem()),
+            authority: wire::Authority(self.member.pki.roots.borrow().trusted_pem()),
             identity: None,
         };
         let mut client = Endpoint::Tcp { address: peer.address, tls }.connect_lazily()?.enrolment();
         let chain = self.member.peers.call(peer.id, PEER_TIMEOUT, client.renew(request)).await?.certificate_pem;
-        if is_under_current_root(&chain, &self.member.roots.borrow().trusted_pem()) {
+        if is_under_current_root(&chain, &self.member.pki.roots.borrow().trusted_pem()) {
             return Ok(chain);
         }
         Err(NodeError::NotAuthority { node: peer.id }.into())

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use auth::{
     Acquaintances, AuthorityCertificate, Credentials, Identity, Keystore, MembershipState, NodeKey, Roots, Secret,
-    Token, cluster_name, fetch_authority,
+    Token, fetch_authority,
 };
 use blockstore::volumes::{Claim, Claimed};
 use cluster::ClusterError;
@@ -22,11 +22,11 @@ use cluster::format_level::{FLOOR, Unfinished};
 use consensus::Status;
 use runtime::blocking;
 use types::{ClusterId, ErrorKind, Labels, NodeId, VolumeId};
-use wire::{ClientTls, Connection, Endpoint, ErrorCode, Failure, peer, v1};
+use wire::{Connection, ErrorCode, Failure, peer, v1};
 
 use super::{member, removal, shutdown};
 use crate::NodeError;
-use crate::daemon::{Daemon, Member};
+use crate::daemon::{Daemon, Member, connect_to_issuer};
 
 /// Allows for the transfer of a large Raft snapshot.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -40,7 +40,7 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v1::JoinClusterResponse, NodeError> {
     // A removed node may join again, unless it has run as a member in this process.
     if daemon.started_member().is_some() {
-        ensure_unjoined(daemon)?;
+        daemon.ensure_unjoined()?;
     }
     let token: Token = token.parse()?;
     let former = removal::former_identity(daemon).await?;
@@ -116,15 +116,6 @@ fn foreign_volume(error: &NodeError, claimed: &Claimed) -> Option<VolumeId> {
     (failure.code == ErrorCode::UnexplainedData && claimed.unlabelled.contains(&volume)).then_some(volume)
 }
 
-/// Fails if the node is already a member, or has been removed.
-pub fn ensure_unjoined(daemon: &Daemon) -> Result<(), NodeError> {
-    match daemon.member() {
-        Ok(member) => Err(NodeError::AlreadyMember { identity: member.identity.to_string() }),
-        Err(removed) if removed.code == ErrorCode::NodeRemoved => Err(ClusterError::from(removed).into()),
-        Err(_) => Ok(()),
-    }
-}
-
 /// What a retry reuses from an interrupted join.
 pub struct PreviousAttempt {
     cluster: ClusterId,
@@ -187,16 +178,6 @@ async fn prepare(
         Ok(key)
     })
     .await
-}
-
-/// Connects to the node that issued a token, without a client certificate.
-pub async fn connect_to_issuer(token: &Token, authority: &AuthorityCertificate) -> Result<Connection, NodeError> {
-    let tls = ClientTls {
-        server_name: cluster_name(token.cluster),
-        authority: wire::Authority(authority.pem().to_owned()),
-        identity: None,
-    };
-    Ok(Endpoint::Tcp { address: token.address.clone(), tls }.connect().await?)
 }
 
 /// Sends the enrolment request to the node that issued the token.

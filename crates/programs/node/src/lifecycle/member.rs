@@ -1,6 +1,6 @@
 //! Assembles a [`Member`] from the data directory and starts it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use accounts::{AccountContext, Passwords};
@@ -24,9 +24,10 @@ use types::NodeId;
 use wire::Failure;
 
 use super::{background, certificate, file_access, force};
+use crate::alerts::Alerts;
 use crate::backups::BackupHost;
 use crate::config::{Config, mebibytes};
-use crate::daemon::{Daemon, DataDir, Member, Platform, client_identity};
+use crate::daemon::{Daemon, DataDir, Member, Pki, Platform, client_identity};
 use crate::{NodeError, rpc};
 
 /// The contents of the keystore that a member needs at startup.
@@ -61,12 +62,11 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
     let secrets = Arc::new(backup::sites::Secrets::new(Arc::new(state.clone()), keys.keystore.clone(), clock.clone()));
     Box::pin(force::fence_sites(&state, &secrets, identity.cluster, clock)).await?;
     let keyring = Keyring::new(state.clone(), peers.clone(), keys.keystore.clone(), secrets.clone(), identity.cluster);
-    let state_samples = Arc::new(StateSamples::default());
     let activity = cluster::repair::Activity::new(clock.clone());
     let reserve = mebibytes(config.metadata.reserve_mib);
     let metadata_space = MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics);
     let credentials = tokio::sync::watch::Sender::new(keys.credentials);
-    let reporter = NodeReporter {
+    let reporter = Arc::new(NodeReporter {
         credentials: credentials.subscribe(),
         data_dir: config.data_dir.clone(),
         luks: cluster::luks::LuksCache::default(),
@@ -74,13 +74,13 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         activity: activity.clone(),
         volumes: Arc::clone(&volumes),
         keyring: keyring.clone(),
-        clock: Arc::clone(&clock_tracker),
-        samples: Arc::clone(&state_samples),
+        clock: clock_tracker,
+        samples: Arc::new(StateSamples::default()),
         tasks: background.clone(),
         nfs_address: config.nfs_address(),
         share_url: config.share_url(),
         format_level: crate::FORMAT_LEVEL,
-    };
+    });
     let gateway = Arc::new(file_access::new_gateway(daemon, state.clone()));
     let replicas = BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone());
     let cache_bytes = mebibytes(config.tiering.cache_mib);
@@ -91,13 +91,14 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         secrets: Arc::clone(&secrets),
         keyring: keyring.clone(),
     };
-    let cloud = Arc::new(host.into_cloud_tier(&daemon.platform, daemon.dir.scratch().join("tier"), cache_bytes));
+    let cache_dir = daemon.dir.scratch().join("tier");
+    let cloud = Arc::new(host.into_cloud_tier(clock.clone(), files.clone(), cache_dir, cache_bytes));
     let reader = replicas.with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud))));
     let reads =
         Arc::new(tiering::Reads::new(Arc::new(state.clone()), Arc::clone(&cloud), background.clone(), cache_bytes));
     let writer =
         BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone());
-    let survey = Survey::new(state.clone(), peers.clone(), Arc::new(reporter));
+    let survey = Survey::new(state.clone(), peers.clone(), Arc::clone(&reporter) as _);
     let revert_guard = cluster::gc::RevertGuard::new(state.clone(), Arc::clone(&volumes));
     let files = Arc::new(FileContext {
         state: state.clone(),
@@ -109,7 +110,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         revert_guard: revert_guard.clone(),
         reader: reader.clone(),
         writer: writer.clone(),
-        reads: Arc::clone(&reads),
+        reads,
         acknowledgements: Acknowledgements::default(),
         uploads: Uploads::new(mebibytes(config.sessions.unpublished_mib)),
         activity: activity.clone(),
@@ -164,14 +165,29 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         accesses: Arc::clone(&daemon.accesses),
         background: background.clone(),
     });
+    let pki = Pki {
+        credentials,
+        roots: tokio::sync::watch::Sender::new(keys.roots),
+        introductions_pem: keys.acquaintances.introductions_pem,
+        tokens: Mutex::new(keys.tokens),
+    };
+    let alerts = Alerts {
+        state: state.clone(),
+        survey: survey.clone(),
+        identity: identity.clone(),
+        clock: clock.clone(),
+        roots: pki.roots.subscribe(),
+        history: notify::History::default(),
+        backup_cache: Arc::default(),
+        name: config.name.clone(),
+        repair_report: DataDir::repair_report(&config.data_dir),
+    };
     Ok(Arc::new(Member {
         files,
         reader,
-        reads,
         metadata_space,
         space_meter: SpaceMeter::new(state.clone()),
-        backup_alert_cache: Arc::default(),
-        alert_history: notify::History::default(),
+        alerts,
         cloud,
         secrets,
         writer,
@@ -196,15 +212,11 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         volumes,
         volume_tasks: Mutex::default(),
         peers,
-        clock_tracker,
-        state_samples,
+        reporter,
         keystore: keys.keystore,
         keyring,
-        credentials,
-        roots: tokio::sync::watch::Sender::new(keys.roots),
-        introductions_pem: keys.acquaintances.introductions_pem,
-        tokens: Mutex::new(keys.tokens),
-        backups: Arc::default(),
+        pki,
+        backups: OnceLock::new(),
     }))
 }
 

@@ -2,12 +2,12 @@
 
 mod background;
 mod bootstrap;
-pub mod candidate;
 mod certificate;
 mod commands;
 mod file_access;
 mod first_start;
 mod force;
+mod jobs;
 mod join;
 mod member;
 mod polling;

@@ -40,7 +40,7 @@ impl FormerClusters for Recorded {
             let mut credentials = credentials.ok_or_else(|| io::Error::other("this node lacks the certificate"))?;
             let roots = credentials.authorities().map_err(io::Error::other)?;
             // The end of the chain tells a client that was connected to the former cluster that this is another.
-            credentials.chain_pem += member.roots.borrow().first_pem();
+            credentials.chain_pem += member.pki.roots.borrow().first_pem();
             Ok(Some(FormerCredentials { credentials, roots }))
         })
     }

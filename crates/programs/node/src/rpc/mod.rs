@@ -4,6 +4,7 @@
 //! and the state machine decides what an operation does.
 
 mod admin;
+mod candidate;
 mod data;
 mod former_clusters;
 mod limits;
@@ -21,7 +22,7 @@ use wire::{ErrorCode, Failure, InvalidMessage, RequestId};
 
 use self::admin::AdminService;
 pub use self::data::in_process;
-pub use self::server::{delegated, serve_local, serve_network, serve_probes};
+pub use self::server::{delegated, serve_local, serve_network};
 
 /// A DNS name and a port.
 const ADDRESS_LENGTH_MAX: usize = 300;

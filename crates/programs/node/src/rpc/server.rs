@@ -91,9 +91,9 @@ pub fn delegated(daemon: &Arc<Daemon>) -> wire::Handler {
 pub async fn serve_network(daemon: Arc<Daemon>, member: Arc<Member>, listener: TcpListener) -> Result<(), NodeError> {
     let (authenticated_tx, authenticated) = mpsc::channel(ACCEPT_QUEUE);
     let (unauthenticated_tx, unauthenticated) = mpsc::channel(ACCEPT_QUEUE);
-    let roots = || member.roots.borrow().all();
-    let authority = member.roots.borrow().current()?;
-    let mut renewals = member.credentials.subscribe();
+    let roots = || member.pki.roots.borrow().all();
+    let authority = member.pki.roots.borrow().current()?;
+    let mut renewals = member.pki.credentials.subscribe();
     let credentials = renewals.borrow_and_update().clone();
     let clock = member.platform.clock.clone();
     let acceptor =

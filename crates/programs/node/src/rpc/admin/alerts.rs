@@ -11,7 +11,7 @@ use crate::rpc::{AdminService, check_name, invalid_setting, principal};
 #[tonic::async_trait]
 impl Alerts for AdminService {
     async fn list(&self, _: Request<v1::ListAlertsRequest>) -> RpcResult<v1::ListAlertsResponse> {
-        let alerts = self.daemon.member()?.alerts().evaluate().await?.alerts;
+        let alerts = self.daemon.member()?.alerts.evaluate().await?.alerts;
         Ok(Response::new(v1::ListAlertsResponse { alerts }))
     }
 

@@ -89,7 +89,7 @@ impl Cluster for AdminService {
     async fn list_addresses(&self, _: Request<v1::ListAddressesRequest>) -> RpcResult<v1::ListAddressesResponse> {
         let member = self.daemon.member()?;
         let cluster = member.identity.cluster.to_string();
-        let authority_pem = member.roots.borrow().trusted_pem();
+        let authority_pem = member.pki.roots.borrow().trusted_pem();
         Ok(Response::new(v1::ListAddressesResponse {
             cluster,
             addresses: service::node_addresses(&member.peers, &member.config.network.advertise),
@@ -116,7 +116,7 @@ impl Cluster for AdminService {
         let scope = if is_from_node(&request) { Scope::ThisNode } else { Scope::AllNodes };
         let member = self.daemon.member()?;
         let status = cluster_status(&member.state, &member.survey, &member.identity, scope).await;
-        Ok(Response::new(status.or_else(|error| member.alerts().of_damage().ok_or(error))?))
+        Ok(Response::new(status.or_else(|error| member.alerts.of_damage().ok_or(error))?))
     }
 }
 

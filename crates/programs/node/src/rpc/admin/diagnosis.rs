@@ -6,7 +6,7 @@ use wire::v1::diagnosis_server::Diagnosis;
 use wire::{ErrorCode, Failure, RpcResult, peer, v1};
 
 use crate::diagnosis;
-use crate::rpc::AdminService;
+use crate::rpc::{AdminService, candidate};
 
 #[tonic::async_trait]
 impl Diagnosis for AdminService {
@@ -21,7 +21,7 @@ impl Diagnosis for AdminService {
         let target = peer::MeasureRequest {
             node: node.0,
             address: record.address,
-            authority_pem: member.roots.borrow().trusted_pem(),
+            authority_pem: member.pki.roots.borrow().trusted_pem(),
         };
         let report = diagnosis::diagnose(member, target, labels).await?;
         Ok(Response::new(v1::DiagnosisReport { name: record.name, ..report }))
@@ -33,7 +33,7 @@ impl Diagnosis for AdminService {
     ) -> RpcResult<v1::DiagnosisReport> {
         let v1::DiagnoseCandidateRequest { token, labels } = request.into_inner();
         let labels = labels.unwrap_or_default().applied_to(self.daemon.config.labels())?;
-        Ok(Response::new(Box::pin(crate::lifecycle::candidate::diagnose(&self.daemon, &token, labels)).await?))
+        Ok(Response::new(Box::pin(candidate::diagnose(&self.daemon, &token, labels)).await?))
     }
 }
 

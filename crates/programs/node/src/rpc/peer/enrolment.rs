@@ -62,16 +62,16 @@ impl Enrolment for EnrolmentService {
         member.state.propose(update).await?;
         let level = format_level::declare(&member.state, node.id, request.format_level).await.map_err(Failure::from)?;
         format_level::admit(level, request.format_level)?;
-        let own = member.credentials.borrow().clone();
+        let own = member.pki.credentials.borrow().clone();
         let cluster = member.identity.cluster;
         let introductions_pem =
-            auth::introduce(cluster, node.id, &request.certificate_request_pem, &own, &member.introductions_pem)
+            auth::introduce(cluster, node.id, &request.certificate_request_pem, &own, &member.pki.introductions_pem)
                 .map_err(NodeError::from)?;
         let certificate_pem =
             certify(member, node.id, request.certificate_request_pem, auth::CERTIFICATE_LIFETIME_MAX).await?;
         let mut members = member.state.read(|view| view.nodes()).await?;
         members.retain(|node| !member.peers.registry.is_fenced(node.id));
-        let roots_toml = member.roots.borrow().to_toml();
+        let roots_toml = member.pki.roots.borrow().to_toml();
         tracing::info!(node = %node.id, name = node.name, address = node.address, "node joined");
         Ok(Response::new(peer::JoinResponse {
             node: node.id.0,
@@ -138,7 +138,7 @@ async fn check_token(member: &Arc<Member>, secret: Bytes, check: TokenCheck) -> 
     let now = member.platform.wall();
     let issuer = Arc::clone(member);
     let inviter = blocking(move || {
-        let store = issuer.tokens.lock();
+        let store = issuer.pki.tokens.lock();
         check(&store, &secret, now).map(|()| store.inviter(&secret))
     });
     let Some(inviter) = inviter.await? else { return Ok(Vec::new()) };
@@ -177,7 +177,7 @@ async fn redeem(member: &Arc<Member>, request: &peer::JoinRequest) -> Result<Key
     let certificate_request = request.certificate_request_pem.clone();
     blocking(move || {
         let fingerprint = Authority::verify_request(&certificate_request)?;
-        let mut store = member.tokens.lock();
+        let mut store = member.pki.tokens.lock();
         store.redeem(&secret, &fingerprint, member.platform.wall())?;
         Ok(fingerprint)
     })

@@ -12,9 +12,9 @@ use runtime::{OnError, Shutdown, blocking};
 use types::{Labels, NodeId};
 use wire::{peer, v1};
 
-use super::join::{connect_to_issuer, ensure_unjoined};
-use crate::daemon::Daemon;
-use crate::{NodeError, rpc};
+use super::server::serve_probes;
+use crate::NodeError;
+use crate::daemon::{Daemon, connect_to_issuer};
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -32,7 +32,7 @@ impl Drop for StopOnDrop {
 /// # Errors
 /// The node is already a member, the token is rejected, or the nodes cannot reach each other.
 pub async fn diagnose(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v1::DiagnosisReport, NodeError> {
-    ensure_unjoined(daemon)?;
+    daemon.ensure_unjoined()?;
     let token: Token = token.parse()?;
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
     let authority = fetch_authority(token.cluster, &token.address, token.authority_pin).await?;
@@ -44,8 +44,7 @@ pub async fn diagnose(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Resu
     let (credentials, authority_pem) = temporary_credentials(daemon, &token)?;
     let tasks = daemon.listeners.child("diagnosis");
     let _stop = StopOnDrop(tasks.shutdown());
-    let serving =
-        rpc::serve_probes(Arc::clone(daemon), token.cluster, (credentials, authority), listener, tasks.clone());
+    let serving = serve_probes(Arc::clone(daemon), token.cluster, (credentials, authority), listener, tasks.clone());
     tasks.spawn("probes", OnError::Log, serving);
     let request = peer::CandidateRequest {
         secret: token.secret.expose().to_vec().into(),
