@@ -1,7 +1,9 @@
-//! Coalesces reads and denials, and commits them to the file audit (docs/audit.md).
+//! Coalesces reads of files and denied accesses in memory, and commits them to the file audit (docs/audit.md).
+//! Committing each one would cost a Raft entry for every read request.
 //!
-//! A new access is committed within about a second. For the next minute, repeated reads are left out, and repeated denials are
-//! counted. Accesses beyond the limits are counted on the root directory. A crash loses what is still pending.
+//! A new access is committed within about a second. For the next minute, repeats of the same read are dropped, and
+//! repeats of a denial are only counted. When memory is full, further accesses are counted as one event on the root
+//! directory. A crash loses what has not been committed.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -17,26 +19,30 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use types::{FileAccess, FileAuditOperation, FileAuditor, Lin, Operation, Principal, Request};
 
-/// The time between two commits.
+/// How long the [`Recorder`] waits between two commits.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The shortest time between two events for the same access.
+/// The shortest time between two events in the file audit for the same access.
 const PERIOD: Duration = Duration::from_mins(1);
-/// The room for the accesses of one [`Source`], and of all. An access takes one unit, and more for a long path.
-const ROOM_PER_SOURCE: usize = 8192;
-const ROOM: usize = 65_536;
+/// How many units of memory the pending accesses of one [`Source`] may use, so that one client cannot displace the
+/// others. An access takes one unit, and more if its path is long.
+const UNITS_PER_SOURCE_MAX: usize = 8192;
+/// How many units of memory all pending accesses may use together.
+const UNITS_MAX: usize = 65_536;
 const PATH_BYTES_PER_UNIT: usize = 256;
 const REQUESTS_PER_PROPOSAL: usize = 256;
 
-/// The reads and denials that this node has observed recently.
+/// The reads of files and the denied accesses that this node has seen in the last minute or so, including those that
+/// are not in the file audit yet.
 pub struct Accesses {
     pending: Mutex<Pending>,
     arrived: Notify,
-    /// Held during a commit, so that no count is committed twice.
+    /// Serializes commits, so that the recorder and a flush never commit the same count twice.
     committing: tokio::sync::Mutex<()>,
     clock: Clock,
 }
 
-/// Accesses that compete for the same room. A client may assert any number of UIDs, so only a verified one counts.
+/// The client whose accesses share one limit, [`UNITS_PER_SOURCE_MAX`]. Its reads and its denials are limited separately.
+/// The UID distinguishes clients only if it is verified, because a client can claim any number of UIDs.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Source {
     principal: Option<Principal>,
@@ -45,14 +51,17 @@ struct Source {
     is_denied: bool,
 }
 
+/// The state of one distinct access that has been seen recently.
 struct Tally {
-    /// The order of arrival.
+    /// A sequence number, so that accesses are committed in the order in which they were first seen.
     number: u64,
-    /// The occurrences that have not been committed.
+    /// How often the access has occurred since it was last committed.
     count: u32,
+    /// When the count may next be committed. If it is zero by then, the access is forgotten.
     due: Instant,
 }
 
+/// The recent accesses, and the units of memory that they use.
 #[derive(Default)]
 struct Pending {
     tallies: HashMap<FileAccess, Tally>,
@@ -74,6 +83,7 @@ impl Source {
     }
 }
 
+/// Returns the units of memory that an access is charged.
 fn units(access: &FileAccess) -> usize {
     1 + access.below.len() / PATH_BYTES_PER_UNIT
 }
@@ -82,7 +92,8 @@ impl Pending {
     fn add(&mut self, access: FileAccess, now: Instant) {
         let access = if self.tallies.contains_key(&access) { access } else { self.within_limits(access) };
         if let Some(tally) = self.tallies.get_mut(&access) {
-            // Reading a file takes many requests.
+            // Repeated reads are not counted, because reading one file takes many requests. Accesses to the root are,
+            // because it stands for those over the limits.
             let is_counted = access.is_denied || access.lin == Lin::ROOT;
             tally.count = tally.count.saturating_add(u32::from(is_counted));
             return;
@@ -90,26 +101,28 @@ impl Pending {
         self.used += units(&access);
         *self.used_by_source.entry(Source::of(&access)).or_default() += units(&access);
         self.arrivals += 1;
-        // The path may be a slice of a large message.
+        // Copy the path, because it may be a slice of a large request, which it would keep in memory.
         let access = FileAccess { below: Bytes::copy_from_slice(&access.below), ..access };
         self.tallies.insert(access, Tally { number: self.arrivals, count: 1, due: now });
     }
 
-    /// Returns a new access if there is room for it, or else the one that counts the excess.
+    /// Returns `access` unchanged if the limits leave room for it. Otherwise returns an access to the root directory by
+    /// the same client, under which all its excess accesses are counted.
     fn within_limits(&self, access: FileAccess) -> FileAccess {
         let source = Source::of(&access);
-        let is_full = self.used >= ROOM;
-        if !is_full && self.used_by_source.get(&source).is_none_or(|used| *used < ROOM_PER_SOURCE) {
+        let is_full = self.used >= UNITS_MAX;
+        if !is_full && self.used_by_source.get(&source).is_none_or(|used| *used < UNITS_PER_SOURCE_MAX) {
             return access;
         }
         let mut actor = access.actor;
         actor.origin.uid = source.uid;
-        // Users are few, but addresses are not.
+        // Once memory is full, drop the address too: the number of users is bounded, but that of addresses is not.
         actor.origin.address = source.address.filter(|_| !is_full);
         FileAccess { actor, is_denied: access.is_denied, lin: Lin::ROOT, below: Bytes::new() }
     }
 
-    /// Forgets the accesses whose period has ended, and returns the counts that are due within `ahead`, oldest first.
+    /// Forgets the accesses that have not recurred for a [`PERIOD`], and returns the counts that are due at most
+    /// `ahead` from now, in the order of their arrival.
     fn due(&mut self, now: Instant, ahead: Duration) -> Vec<Counted> {
         for (access, _) in self.tallies.extract_if(|_, tally| tally.count == 0 && tally.due <= now) {
             self.used -= units(&access);
@@ -122,8 +135,9 @@ impl Pending {
         due.into_iter().map(|(access, tally)| Counted { access: access.clone(), count: tally.count }).collect()
     }
 
-    /// Records that counts from [`Self::due`] have been committed.
-    fn settle(&mut self, committed: &[Counted], now: Instant) {
+    /// Subtracts counts that [`Self::due`] has returned and that are now committed, and starts a new [`PERIOD`] for
+    /// each.
+    fn mark_committed(&mut self, committed: &[Counted], now: Instant) {
         for Counted { access, count } in committed {
             if let Some(tally) = self.tallies.get_mut(access) {
                 tally.count -= count;
@@ -139,12 +153,17 @@ impl Accesses {
         Self { pending: Mutex::default(), arrived: Notify::new(), committing: tokio::sync::Mutex::default(), clock }
     }
 
-    /// Commits everything that has been observed so far.
+    /// Commits all pending accesses to the file audit without waiting until they are due, such as before a query or a
+    /// shutdown.
+    ///
+    /// # Errors
+    /// The cluster cannot commit, for example for lack of a quorum. The accesses then stay pending.
     pub async fn flush(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
         self.commit(state, PERIOD).await
     }
 
-    /// Commits the counts that are due within `ahead`. They stay pending if that fails or is cancelled.
+    /// Commits the counts that are due at most `ahead` from now, or discards them if the file audit is off. They stay
+    /// pending if the commit fails or is cancelled.
     async fn commit(&self, state: &ReplicatedState, ahead: Duration) -> Result<(), ClusterError> {
         let _committing = self.committing.lock().await;
         let due = self.pending.lock().due(self.clock.now(), ahead);
@@ -153,7 +172,7 @@ impl Accesses {
                 let requests = batch.iter().cloned().map(request).collect();
                 state.propose_all(requests).await?;
             }
-            self.pending.lock().settle(batch, self.clock.now());
+            self.pending.lock().mark_committed(batch, self.clock.now());
         }
         Ok(())
     }
@@ -175,7 +194,7 @@ impl FileAuditor for Accesses {
     }
 }
 
-/// Commits accesses as they become due.
+/// The background task that commits pending accesses to the file audit as they become due.
 pub struct Recorder {
     pub accesses: Arc<Accesses>,
     pub state: ReplicatedState,
@@ -210,7 +229,7 @@ mod tests {
 
     fn commit(pending: &mut Pending, now: Instant) -> Vec<u32> {
         let due = pending.due(now, Duration::ZERO);
-        pending.settle(&due, now);
+        pending.mark_committed(&due, now);
         due.iter().map(|counted| counted.count).collect()
     }
 
@@ -236,10 +255,10 @@ mod tests {
         let mut pending = Pending::default();
         (0..10_000).for_each(|number| pending.add(access(1, number, true), start));
         pending.add(access(2, 1, true), start);
-        assert_eq!(pending.tallies.len(), ROOM_PER_SOURCE + 2);
+        assert_eq!(pending.tallies.len(), UNITS_PER_SOURCE_MAX + 2);
         assert!(pending.tallies.contains_key(&access(2, 1, true)), "one host does not displace another");
         (3..60_003).for_each(|host| pending.add(access(host, 1, true), start));
-        assert_eq!(pending.tallies.len(), ROOM + 1);
+        assert_eq!(pending.tallies.len(), UNITS_MAX + 1);
         assert_eq!(commit(&mut pending, start).into_iter().sum::<u32>(), 70_001);
         assert!(commit(&mut pending, start + PERIOD).is_empty());
         assert!(pending.tallies.is_empty() && pending.used_by_source.is_empty() && pending.used == 0);

@@ -1,7 +1,8 @@
-//! Runs administrative actions that take effect outside Raft, so that a caller cannot hide one by hanging up.
+//! Runs administrative actions that take effect outside Raft, such as on a backup site. They run in a background task,
+//! so that a caller cannot keep one out of the audit log by disconnecting halfway.
 //!
 //! [`Context::recorded`] commits the audit record before the action starts. A crash can leave the record of an action
-//! that did not happen, but no action without a record.
+//! that did not happen, but never an action without a record.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use wire::{ErrorCode, Failure, RequestId};
 use crate::Context;
 
 impl Context {
-    /// Runs `work` to its end even if the caller hangs up. It keeps the ID of the request.
+    /// Runs `work` in a background task called `name`, which goes on even if the caller disconnects, and returns its
+    /// result. The task inherits the ID of the current request, by which retries are deduplicated.
     ///
     /// # Errors
     /// `Unavailable` if the node shuts down first.
@@ -42,9 +44,11 @@ impl Context {
         result.await.map_err(|_| Failure::new(ErrorKind::Unavailable, ErrorCode::Stopping, "node is shutting down"))
     }
 
-    /// Records `event`, and then runs `work` like [`Self::detached`]. A failure adds a second record.
+    /// Commits `event` to the audit log, and then runs `work` like [`Self::detached`]. If `work` fails, a second record
+    /// gives the error.
     ///
-    /// `work` must not propose an operation with the same audit action, which would be taken for a retry.
+    /// `work` must not propose an operation with the same audit action. That would have the same request ID too, and be
+    /// taken for a retry of the first record.
     pub async fn recorded<T: Send + 'static>(
         &self,
         principal: Principal,

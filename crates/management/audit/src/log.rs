@@ -1,4 +1,4 @@
-//! The `Audit` service: reads the audit log.
+//! The `Audit` gRPC service, which lists the audit log of administrative actions, logins and denied requests.
 
 use std::sync::Arc;
 
@@ -19,9 +19,10 @@ pub struct AuditService(pub Arc<dyn Provider<Context>>);
 impl Audit for AuditService {
     async fn list(&self, request: Request<v1::ListAuditRequest>) -> RpcResult<v1::ListAuditResponse> {
         let context = self.0.context()?;
-        // Other roles could use this to commit a flood event by event.
+        // Commit this node's pending events first, so that the list includes them. Only administrators may cause that:
+        // anyone else could defeat the coalescing of a flood by listing after each event.
         if request.extensions().get().is_some_and(|caller| auth::Access::Admin.admits(caller)) {
-            // The log must stay readable when it cannot grow, as on a full disk.
+            // Ignore a failure, because the log must stay readable when nothing can be committed, as on a full disk.
             let _pending = context.observations.flush(&context.state).await;
         }
         let v1::ListAuditRequest { before, since, page_size, page_token } = request.into_inner();
@@ -39,7 +40,8 @@ impl Audit for AuditService {
             Ok::<_, ClusterError>((records, view.pruned_audit_records()?))
         };
         let (records, pruned) = context.state.read(read).await?;
-        // Records are ordered newest first, and state time is monotonic.
+        // The records are ordered newest first and their times never go back, so all after the first old one are old
+        // too.
         let recent = records.into_iter().take_while(|(_, record)| since.is_none_or(|since| record.at >= since));
         let mut recent: Vec<_> = recent.collect();
         let next_page_token = page.truncate(&mut recent, |(revision, _)| *revision);
@@ -52,7 +54,8 @@ impl Audit for AuditService {
     }
 }
 
-/// Returns the resource of an event about a user's or group's quota, with the name in place of the recorded ID.
+/// For an event that sets or removes the quota of a user or group, returns its resource with the account's name in
+/// place of the recorded UID or GID. Returns `None` for any other event.
 fn named_quota(event: &AuditEvent, directory: &Directory) -> Option<String> {
     let subject =
         event.resource.split(':').next().filter(|_| matches!(event.action, Action::SetQuota | Action::RemoveQuota))?;

@@ -1,9 +1,11 @@
-//! Coalesces denials, logins and other events, and commits them to the audit log
+//! Coalesces denied requests, logins and other events that are not Raft operations, and commits them to the audit log
 //! (docs/protocols/storage-cluster.md#audit-retention).
 //!
-//! A new kind of event is committed within about a second. Its repetitions are counted, and committed at intervals that double up
-//! to a minute. Kinds beyond the limits are counted together, for their origin or else for the node. So a flood costs a bounded
-//! number of records a minute, and every event is in some count. A crash loses the counts that are still pending.
+//! Events are of the same [`Kind`] if they have the same sender, action and resource. A new kind is committed within
+//! about a second. Its repeats are counted, and the count is committed at intervals that double up to a minute. Once a
+//! sender or the node has too many kinds, further events are counted under one catch-all resource. A flood thus costs a
+//! bounded number of records a minute, and every event is included in some count. A crash loses the counts that have
+//! not been committed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,30 +21,35 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use types::{AuditEvent, Auditor, Author, Observation, Occurrences, Operation, Principal, Request};
 
-/// The shortest time between two commits.
+/// The pause between two commits, and the first interval after which the repeats of an event are committed.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// Also how long a kind of event is remembered.
+/// The longest interval after which repeats are committed. A kind of event that does not recur for this long is
+/// forgotten.
 const INTERVAL_MAX: Duration = Duration::from_mins(1);
-/// The kinds of one user or anonymous address: more than the API has methods.
-const KINDS_PER_ORIGIN_MAX: usize = 256;
-/// The kinds of each [`Group`].
+/// How many kinds of event are tracked for one [`Source`]. It exceeds the number of API methods, so that ordinary use
+/// stays below it.
+const KINDS_PER_SOURCE_MAX: usize = 256;
+/// How many kinds of event are tracked for each [`Group`]. It is also the most records in one proposal.
 const KINDS_MAX: usize = 1024;
-/// Peers choose parts of resources and reasons.
+/// The length in bytes to which an event's resource and reason are cut, because they can contain text that the client
+/// has chosen.
 const TEXT_LENGTH_MAX: usize = 255;
-/// The resource of the events that exceed the limits on kinds.
+/// The resource under which events are counted once the limits on kinds are reached.
 const OTHER: &str = "(others)";
 
-/// The events that this node has observed recently.
+/// The logins, denied requests and other events that this node has seen recently, including those that are not in the
+/// audit log yet.
 pub struct Observations {
     pending: Mutex<Pending>,
     arrived: Notify,
-    /// Held during a commit, so that a flush also waits for the events that another has taken.
+    /// Serializes commits, so that a flush returns only after a concurrent commit of earlier events has finished too.
     committing: tokio::sync::Mutex<()>,
     clock: Clock,
     observed: Counter,
 }
 
-/// Events that compete for the same room.
+/// A class of events with its own limit, [`KINDS_MAX`], so that a flood of anonymous or denied requests cannot crowd
+/// out the actions of administrators.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Group {
     Anonymous,
@@ -51,7 +58,8 @@ enum Group {
     AdminAllowed,
 }
 
-/// A user, or the address of an anonymous peer.
+/// The sender of events, for the limit [`KINDS_PER_SOURCE_MAX`]: an authenticated user, or the address of an anonymous
+/// client.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Source {
     group: Group,
@@ -59,6 +67,7 @@ struct Source {
     network: Option<PeerAddress>,
 }
 
+/// The key by which events are coalesced. Events with the same key share one record with a count.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Kind {
     source: Source,
@@ -66,11 +75,14 @@ struct Kind {
     event: AuditEvent,
 }
 
+/// The uncommitted occurrences of one [`Kind`] of event.
 struct Tally {
-    /// The latest event.
+    /// The latest occurrence, whose details the next record shows.
     sample: Observation,
     count: u64,
+    /// When `count` is next committed.
     due: Instant,
+    /// The time from the next commit to the one after it. It doubles with each commit.
     interval: Duration,
 }
 
@@ -100,9 +112,10 @@ impl Pending {
         let mut kind = Kind::of(&sample);
         if !self.tallies.contains_key(&kind) {
             let is_group_full = self.kinds_of_group.get(&kind.source.group) >= Some(&KINDS_MAX);
-            if is_group_full || self.kinds_of_source.get(&kind.source) >= Some(&KINDS_PER_ORIGIN_MAX) {
+            if is_group_full || self.kinds_of_source.get(&kind.source) >= Some(&KINDS_PER_SOURCE_MAX) {
                 OTHER.clone_into(&mut sample.event.resource);
-                // Users are few, but anonymous addresses are not.
+                // Keep the address only for an anonymous sender, and only while its group has room: the number of users
+                // is bounded, but that of addresses is not.
                 sample.address = sample.address.filter(|_| kind.source.network.is_some() && !is_group_full);
                 kind = Kind::of(&sample);
             }
@@ -117,7 +130,8 @@ impl Pending {
         self.tallies.insert(kind, Tally { sample, count, due: now, interval: INTERVAL_MIN });
     }
 
-    /// Takes the counts that are due by `horizon`, and forgets the kinds that have not recurred.
+    /// Returns the counts that are due by the time `horizon`, each with its latest event, and resets them. Also forgets
+    /// the kinds that have not recurred for [`INTERVAL_MAX`].
     fn take(&mut self, now: Instant, horizon: Instant) -> Vec<(Observation, u64)> {
         for (kind, _) in self.tallies.extract_if(|_, tally| tally.count == 0 && tally.due + INTERVAL_MAX <= now) {
             self.kinds_of_group.entry(kind.source.group).and_modify(|kinds| *kinds -= 1);
@@ -136,7 +150,8 @@ impl Pending {
     }
 }
 
-/// Counts that are being committed. They become pending again if that fails or is cancelled.
+/// The counts that a commit has taken from [`Pending`]. Dropping this puts the uncommitted ones back, so that none is
+/// lost if the commit fails or is cancelled.
 struct Taken<'a> {
     observations: &'a Observations,
     counts: Vec<(Observation, u64)>,
@@ -163,12 +178,16 @@ impl Observations {
         }
     }
 
-    /// Commits everything that has been observed so far.
+    /// Commits all pending events to the audit log without waiting until they are due, such as before a query or a
+    /// shutdown.
+    ///
+    /// # Errors
+    /// The cluster cannot commit, for example for lack of a quorum. The events then stay pending.
     pub async fn flush(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
         self.commit(state, INTERVAL_MAX).await
     }
 
-    /// Commits the counts that are due within `ahead`.
+    /// Commits the counts that are due at most `ahead` from now.
     async fn commit(&self, state: &ReplicatedState, ahead: Duration) -> Result<(), ClusterError> {
         let _committing = self.committing.lock().await;
         let now = self.clock.now();
@@ -203,7 +222,7 @@ impl Auditor for Observations {
     }
 }
 
-/// Commits observations as they become due.
+/// The background task that commits pending events to the audit log as they become due.
 pub struct Recorder {
     pub observations: Arc<Observations>,
     pub state: ReplicatedState,
@@ -227,7 +246,8 @@ mod tests {
 
     use super::*;
 
-    /// Adds a thousand events a second for ten minutes, and one by a viewer at the end. Returns the records.
+    /// Simulates a thousand events a second for ten minutes, and then one denial of another user, which must not get
+    /// lost in the flood. Returns the records that would be committed, with their counts.
     fn flood(event: impl Fn(u32) -> Observation) -> Vec<(Observation, u64)> {
         let start = Clock::real().now();
         let mut pending = Pending::default();
@@ -252,7 +272,7 @@ mod tests {
         let eve = || Principal::Client("eve".into());
         assert!(flood(|_| Observation::denial(eve(), None, "Sites/Add", "role")).len() < 20);
         let resources = flood(|number| Observation::denial(eve(), None, &number.to_string(), "role"));
-        assert!(resources.len() < 11 * KINDS_PER_ORIGIN_MAX);
+        assert!(resources.len() < 11 * KINDS_PER_SOURCE_MAX);
         let address = |number| Some(IpAddr::V4(Ipv4Addr::from_bits(number)));
         let addresses = flood(|number| Observation::denial(Principal::Anonymous, address(number), "NFS mount", "no"));
         assert!(addresses.len() < 11 * KINDS_MAX);

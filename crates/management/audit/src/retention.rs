@@ -1,10 +1,11 @@
-//! The alert for a file audit that is too small for the rate of changes.
+//! The alert for a file audit whose size limit is too small for the rate at which files change.
 
 use namespace::FileAuditStatus;
 use types::Timestamp;
 use wire::{AlertCode, v1};
 
-/// An undo usually goes back to a snapshot of the night before.
+/// How far back the file audit should reach. Undoing a user's changes needs all events since a snapshot, which is
+/// usually that of the night before.
 const RETENTION_MIN_SECONDS: u64 = 86_400;
 
 /// Returns an alert if the file audit is full, and has dropped changes that are less than a day old.

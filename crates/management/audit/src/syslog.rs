@@ -1,7 +1,9 @@
-//! Sends the audit log and the file audit to syslog (RFC 5424), over a Unix datagram socket, UDP (RFC 5426) or TCP (RFC 6587).
+//! Sends the audit log and the file audit to syslog (RFC 5424), over a Unix datagram socket, UDP (RFC 5426) or TCP (RFC
+//! 6587).
 //!
-//! The node follows its own replica of the log, and stores its position after each batch. A crash or a broken connection repeats
-//! that batch, and a receiver that was down gets what it has missed, unless UDP hides that it was down.
+//! Each node reads its own replica, and after each batch stores its *position*, the revision of the last record sent,
+//! in a local file. After a crash or a broken connection that batch is sent again. A receiver that was down gets what
+//! it has missed, except over UDP, where the node may not notice.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,25 +21,28 @@ use types::{Directory, FileAction, FileEvent, Revision, Timestamp};
 use wire::v1;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Few enough for a receiver's default UDP buffer.
+/// How many records are sent in one batch. It is small enough to fit in a receiver's default UDP buffer.
 const BATCH_RECORDS: usize = 64;
-/// For receivers that push back. Files change faster than small batches could be sent, with a sync after each.
+/// How many file events are sent in one batch over TCP or a Unix socket, which have flow control. Each batch ends with
+/// an fsync of the position, so small batches could not keep up with the changes of files.
 const BATCH_FILE_EVENTS: usize = 1024;
+/// The pause after a full batch, when more records are probably waiting.
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Facility 13, log audit, with the severities informational and warning.
+/// The syslog priority of an allowed action: facility 13 (log audit), severity informational.
 const PRIORITY_ALLOWED: u8 = 13 * 8 + 6;
+/// The syslog priority of a rejected action or a gap: facility 13 (log audit), severity warning.
 const PRIORITY_REJECTED: u8 = 13 * 8 + 4;
 
 /// A syslog receiver: `unix:///path`, `udp://host:port` or `tcp://host:port`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub enum SyslogTarget {
-    /// A datagram socket.
+    /// The path of a Unix datagram socket, such as `/dev/log`.
     Unix(PathBuf),
-    /// `host:port`.
+    /// The `host:port` of a UDP receiver.
     Udp(String),
-    /// `host:port`.
+    /// The `host:port` of a TCP receiver.
     Tcp(String),
 }
 
@@ -72,7 +77,8 @@ impl Socket {
         })
     }
 
-    /// A write to a connection that the receiver has closed would seem to succeed.
+    /// Returns whether the socket can still be used. It checks TCP by reading, because the first write to a connection
+    /// that the receiver has closed appears to succeed, and its message would be lost.
     fn is_open(&self) -> bool {
         match self {
             Self::Tcp(stream) => {
@@ -117,21 +123,23 @@ impl Syslog {
     }
 }
 
-/// What a forwarder sends.
+/// Which of the two audits a [`Forwarder`] sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Log {
+    /// The audit log of administrative actions.
     Admin,
+    /// The file audit.
     Files,
 }
 
-/// Messages that are sent together.
+/// Formatted syslog messages that are sent before the position is stored again.
 struct Batch {
     messages: Vec<String>,
-    /// The revision of the last one.
+    /// The revision of the batch's last record, which becomes the new position.
     last: Revision,
 }
 
-/// Sends the records that follow its position.
+/// The background task that sends the new records of one audit to syslog.
 struct Forwarder {
     log: Log,
     target: SyslogTarget,
@@ -139,7 +147,7 @@ struct Forwarder {
     host: String,
     files: Files,
     position_file: PathBuf,
-    /// The last revision that was sent; `None` until the file has been read.
+    /// The revision of the last record that was sent. It is `None` until `position_file` has been read.
     position: Option<Revision>,
     socket: Option<Socket>,
     sent: Counter,
@@ -177,7 +185,8 @@ impl Forwarder {
         if self.log == Log::Admin || is_udp { BATCH_RECORDS } else { BATCH_FILE_EVENTS }
     }
 
-    /// A missing or damaged file only repeats records.
+    /// Returns the revision of the last record that was sent, which the first call reads from the position file. If
+    /// that is missing or damaged, sending starts from the beginning, which repeats records but skips none.
     async fn position(&mut self) -> Revision {
         if let Some(position) = self.position {
             return position;
@@ -237,8 +246,8 @@ impl Task for Forwarder {
     }
 }
 
-/// Prefers the second copy, which has a checksum: a changed digit would skip records, whereas an older position repeats them.
-/// Blocks.
+/// Reads the position file, after restoring it from its checksummed second copy if they differ. That copy may be older,
+/// which only repeats records, whereas a corrupted digit could skip some. Performs blocking I/O.
 fn read_position(files: &Files, path: &Path) -> Option<u64> {
     files.heal_mirrored(path, |_, _| true).ok()?;
     String::from_utf8(files.read(path).ok()?).ok()?.parse().ok()
@@ -250,7 +259,8 @@ fn admin_batch(view: &View, host: &str, position: Revision, limit: usize) -> Res
     Ok(Some(Batch { messages: records.into_iter().map(|record| message(host, &record.into())).collect(), last }))
 }
 
-/// Returns the events after `position`, and a message about the gap if they reach beyond one.
+/// Formats up to `limit` file events after `position`, or returns `None` if there are none. If the file audit has
+/// dropped events that were never sent, a `file.gap` message says so. Performs blocking I/O.
 fn file_batch(
     view: &View,
     directory: &Directory,
@@ -276,7 +286,7 @@ fn header(priority: u8, at: Option<Timestamp>, host: &str, action: &str) -> Stri
     format!("<{priority}>1 {time} {host} holdfast - {action} -")
 }
 
-/// Like [`message`], for an event of the file audit.
+/// Formats an event of the file audit as a syslog message of `name="value"` pairs, escaped as in [`message`].
 fn file_message(host: &str, event: &FileEvent, directory: &Directory) -> String {
     let v1::Actor { user, uid, address, protocol, verified, .. } = wire::actor_message(&event.actor, directory);
     let action = format!("file.{}", event.action);
@@ -299,7 +309,8 @@ fn file_message(host: &str, event: &FileEvent, directory: &Directory) -> String 
     )
 }
 
-/// Formats a record as `name="value"` pairs in ASCII. Escaping keeps a peer's text from forging a field or a line.
+/// Formats a record of the audit log as a syslog message of `name="value"` pairs in ASCII. The values are escaped, so
+/// that text which a client has chosen cannot forge a field or a line.
 fn message(host: &str, record: &v1::AuditRecord) -> String {
     let v1::AuditRecord { revision, node, action, resource, error, count, .. } = record;
     let principal = record.principal_name(|uid| uid.to_string(), |node| node.to_string());

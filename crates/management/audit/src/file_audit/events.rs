@@ -1,4 +1,4 @@
-//! Queries of the file audit.
+//! Lists the events of the file audit, filtered by user, address, path, action and time.
 
 use cluster::ClusterError;
 use cluster::accounts::actor_filter;
@@ -11,7 +11,8 @@ use wire::{Failure, Page, event_message, v1};
 use super::normalized;
 use crate::Context;
 
-/// Returns a page of events. The first page includes the changes that mounts have buffered.
+/// Returns one page of the matching events, newest first. For the first page, mounts are asked to commit their buffered
+/// changes, so that it includes them.
 pub async fn list(
     context: &Context,
     request: v1::ListFileEventsRequest,
@@ -30,7 +31,8 @@ pub async fn list(
     let state = context.state.clone();
     let read = move |view: View| -> Result<_, ClusterError> {
         let directory = state.directory(&view)?;
-        // The store itself says whether another page follows, so it needs no extra item.
+        // `Page::limit` asks for one extra item, to detect a further page. The store reports that itself, so subtract
+        // it.
         let FileEventPage { events, next } = view.file_events(&filter, before, page.limit() - 1)?;
         Ok(v1::ListFileEventsResponse {
             events: events.into_iter().map(|event| event_message(event, &directory)).collect(),
@@ -63,7 +65,8 @@ fn read_filter(
     })
 }
 
-/// Resolves the user, who may have been deleted. An unknown name is an error, so that a typing error does not clear anyone.
+/// Resolves the user and address that a request names to a filter. The user may have been deleted since. An unknown
+/// name is an error, because a mistyped one would otherwise look like a user who has done nothing.
 fn actor(view: &View, directory: &Directory, request: &v1::ListFileEventsRequest) -> Result<ActorFilter, ClusterError> {
     let mut filter = actor_filter(directory, &request.user, &request.address)?;
     if let Some(name) = &filter.client

@@ -1,4 +1,5 @@
-//! The sessions and SMB connections that hold files open, and how they are ended.
+//! Identifies the client sessions and SMB connections that hold files open, and closes them at an administrator's
+//! request.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -14,19 +15,20 @@ use wire::{ErrorCode, Failure, v1};
 
 use crate::Context;
 
-/// How long another node may take to ask its SMB servers.
+/// The timeout of a request to another node that lists or closes the open files of its SMB servers.
 pub const PEER_TIMEOUT: Duration = Duration::from_secs(11);
 
-/// What an ID in a listing of open files stands for.
+/// A client that holds files open. Its text form, `session-N` or `smb-PID@ADDRESS`, is the ID that `holdfast fs open`
+/// shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// A mount, a command or an NFSv4 client.
+    /// The cluster session of a mount, a CLI command or an NFSv4 client.
     Session(SessionId),
-    /// A connection to the SMB server at a floating address.
+    /// An SMB client's connection: the ID of the Samba process that serves it, and the floating address of that server.
     Smb { process: u32, server: IpAddr },
 }
 
-/// A running SMB server.
+/// A running SMB server: the floating address that it serves, and the node that it runs on.
 pub struct SmbServer {
     pub ip: IpAddr,
     pub node: Node,
@@ -56,14 +58,15 @@ impl FromStr for Holder {
 }
 
 impl Holder {
-    /// Checks that it can be closed, and returns the audit event for that.
-    pub fn closing_event(self, view: &View) -> Result<AuditEvent, ClusterError> {
+    /// Returns the audit event for closing this holder. Fails if the session or SMB server no longer exists, or if the
+    /// session is a node's own, which all its NFS or SMB clients share. Performs blocking I/O.
+    pub fn audit_event(self, view: &View) -> Result<AuditEvent, ClusterError> {
         let Self::Session(id) = self else {
             self.smb_node(view)?;
             return Ok(AuditEvent { action: Action::CloseFile, resource: self.to_string() });
         };
         let session = view.session(id)?.ok_or_else(|| self.missing())?;
-        if is_server(&session) {
+        if is_server_session(&session) {
             let text = format!("{self} serves all NFS or SMB clients of a node: choose an ID from `holdfast fs open`");
             return Err(invalid_setting(text).into());
         }
@@ -71,7 +74,7 @@ impl Holder {
         Ok(AuditEvent { action: Action::CloseFile, resource: format!("{self}{owner}: {}", session.label) })
     }
 
-    /// Ends it, on whichever node it is.
+    /// Closes the session or the SMB connection. For a connection to another node, the request is forwarded there.
     pub async fn close(self, context: &Context) -> Result<(), ClusterError> {
         if let Self::Session(session) = self {
             return context.state.propose(Operation::CloseSession { session }).await.map(drop);
@@ -86,7 +89,7 @@ impl Holder {
         Ok(())
     }
 
-    /// Ends a connection to an SMB server of this node.
+    /// Closes an SMB connection to a server on this node. Fails for any other holder.
     pub async fn close_here(self, context: &Context) -> Result<(), ClusterError> {
         let Self::Smb { process, server } = self else { return Err(self.missing().into()) };
         let smb = context.smb.clone();
@@ -104,15 +107,18 @@ impl Holder {
     }
 }
 
-/// Returns whether a session is that of a node's gateway or SMB server. Clients choose their labels, but not their owners.
-pub fn is_server(session: &SessionState) -> bool {
+/// Returns whether a session belongs to a node's own NFS gateway or SMB server. The label alone does not prove that,
+/// since a client can choose any label, so the owner must also be a local user of the node.
+pub fn is_server_session(session: &SessionState) -> bool {
     matches!(session.owner, Some(Principal::User(_))) && gateway::is_session_label(&session.label)
 }
 
-/// Returns the SMB servers that have a session, in the order of their start.
+/// Returns the running SMB servers, oldest first, which it finds by the labels of their sessions. Performs blocking
+/// I/O.
 pub fn smb_servers(view: &View) -> Result<Vec<SmbServer>, StoreError> {
     let nodes = view.nodes()?;
-    let sessions = view.find_sessions(|session| is_server(session) && !session.has_expired && !session.is_fenced)?;
+    let sessions =
+        view.find_sessions(|session| is_server_session(session) && !session.has_expired && !session.is_fenced)?;
     let server = |session: &SessionState| {
         let ip: IpAddr = session.label.rsplit(' ').next()?.parse().ok()?;
         let node = nodes.iter().find(|node| gateway::address_session_label(node.id, ip) == session.label)?;

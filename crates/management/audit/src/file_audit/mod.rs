@@ -1,4 +1,5 @@
-//! The `FileAudit` service: file events, open files, blocked users and incidents.
+//! The `FileAudit` gRPC service, for investigating and stopping what users do to files: it lists file events and open
+//! files, closes open files, blocks users, and reports a suspected ransomware incident.
 
 mod events;
 mod holders;
@@ -16,9 +17,9 @@ use wire::{Failure, RpcResult, v1};
 
 use crate::Context;
 
-/// The smallest size limit of a file audit that is on.
+/// The smallest size in bytes to which the file audit can be limited. The size 0 is also allowed, and turns it off.
 const SIZE_MIN: u64 = 1 << 20;
-/// `PATH_MAX`.
+/// The longest path in bytes that a query may name, which is Linux's `PATH_MAX`.
 const PATH_LENGTH_MAX: usize = 4096;
 
 /// The handlers of the `FileAudit` gRPC service.
@@ -28,9 +29,10 @@ pub struct FileAuditService(pub Arc<dyn Provider<Context>>);
 impl FileAudit for FileAuditService {
     async fn list(&self, request: Request<v1::ListFileEventsRequest>) -> RpcResult<v1::ListFileEventsResponse> {
         let context = self.0.context()?;
-        // Other roles could use this to commit a flood event by event.
+        // Commit this node's pending reads and denials first, so that the list includes them. Only administrators may
+        // cause that: anyone else could defeat the coalescing of a flood by listing after each access.
         if request.extensions().get().is_some_and(|caller| auth::Access::Admin.admits(caller)) {
-            // The audit must stay readable when it cannot grow.
+            // Ignore a failure, because the audit must stay readable when nothing can be committed, as on a full disk.
             let _pending = Box::pin(context.accesses.flush(&context.state)).await;
         }
         Ok(Response::new(Box::pin(events::list(context, request.into_inner())).await?))
@@ -68,11 +70,11 @@ impl FileAudit for FileAuditService {
         let context = Arc::clone(self.0.context()?);
         let holder: holders::Holder = request.get_ref().id.parse()?;
         if is_from_node(&request) {
-            // The node that received the request has recorded it.
+            // Another node has forwarded this request, and has already recorded it in the audit log.
             Box::pin(holder.close_here(&context)).await?;
         } else {
             let principal = principal(&request)?;
-            let event = context.state.read(move |view| holder.closing_event(&view)).await?;
+            let event = context.state.read(move |view| holder.audit_event(&view)).await?;
             let closing = Box::pin(async move { holder.close(&context).await.map_err(Failure::from) });
             Box::pin(self.0.context()?.recorded(principal, event, closing)).await?;
         }
@@ -95,7 +97,8 @@ impl FileAudit for FileAuditService {
     }
 }
 
-/// Returns a path with one slash before each name, which is empty for the root.
+/// Normalizes a path to the form `/a/b`, without `.` or repeated slashes. The root becomes the empty path. Fails if the
+/// path contains `..` or is too long.
 fn normalized(path: &[u8]) -> Result<Bytes, Failure> {
     if path.len() > PATH_LENGTH_MAX {
         return Err(invalid_setting(format!("a path has at most {PATH_LENGTH_MAX} bytes")));

@@ -1,4 +1,5 @@
-//! Lists open files. The replicated state has those of mounts and NFSv4 clients, and each SMB server knows its own.
+//! Lists the files that clients have open. Those of mounts and NFSv4 clients are read from the replicated state. Those
+//! of SMB clients are known only to each SMB server, so the nodes that run one are asked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,21 +16,22 @@ use smb::SmbOpenFile;
 use types::{Actor, Directory, Export, FileKind, Lin, Name, Node, Origin, Principal, Protocol, SessionId};
 use wire::{actor_message, v1};
 
-use super::holders::{Holder, PEER_TIMEOUT, is_server, smb_servers};
+use super::holders::{Holder, PEER_TIMEOUT, is_server_session, smb_servers};
 use crate::Context;
 
+/// The most files in one listing. Beyond that, the response is marked as truncated.
 const FILES_MAX: usize = 10_000;
-/// How many rows are read at a time.
+/// How many open handles or directory leases are read from the state at a time.
 const PAGE: usize = 1024;
 
-/// A session's hold on an inode.
+/// An inode, and a session that has it open, locked or leased.
 type Hold = (Lin, SessionId);
 
 /// Lists the open files at or beneath a normalized path, on all nodes.
 pub async fn list(context: &Context, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
     let state = &context.state;
     if !path.is_empty() {
-        // The path may exist only in a change log so far.
+        // A mount may have created the path without committing it yet, so make mounts commit their changes there first.
         Box::pin(state.flush_holders(Holders::OnPaths(vec![path.to_vec()]))).await?;
     }
     let read = || {
@@ -71,7 +73,7 @@ async fn query(context: &Context, node: &Node, path: Bytes) -> Result<v1::ListOp
     Ok(Box::pin(context.peers.call(node.id, PEER_TIMEOUT, listing)).await?)
 }
 
-/// Like [`list`], for the SMB clients of this node.
+/// Lists the files at or beneath a normalized path that clients of this node's SMB servers have open.
 pub async fn list_local(context: &Context, path: Bytes) -> Result<v1::ListOpenFilesResponse, ClusterError> {
     let smb = context.smb.clone();
     let opened = Box::pin(smb.open_files()).await?;
@@ -90,7 +92,8 @@ fn is_within(path: &[u8], top: &[u8]) -> bool {
     path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
 }
 
-/// Sorts by path. Leases come last, so that they never displace an open file.
+/// Sorts a listing by path and cuts it to [`FILES_MAX`] entries. Directory leases sort last, so that they are cut
+/// before any open file is.
 fn sorted_and_limited(mut listing: v1::ListOpenFilesResponse) -> v1::ListOpenFilesResponse {
     listing.files.sort_by_cached_key(|file| (file.mode == "lease", file.path.clone(), file.id.clone()));
     listing.truncated |= listing.files.len() > FILES_MAX;
@@ -98,7 +101,8 @@ fn sorted_and_limited(mut listing: v1::ListOpenFilesResponse) -> v1::ListOpenFil
     listing
 }
 
-/// Returns the current path of each export, by its name.
+/// Returns the current path of each export's directory, by the export's name. Samba reports open files relative to
+/// these.
 fn share_roots(view: &View) -> Result<BTreeMap<String, Bytes>, ClusterError> {
     let mut roots = BTreeMap::new();
     for export in view.records::<Export>()? {
@@ -120,7 +124,7 @@ fn smb_file(file: SmbOpenFile, roots: &BTreeMap<String, Bytes>, directory: &Dire
     })
 }
 
-/// Appends a relative path, which is empty or `.` for the directory itself.
+/// Joins a directory's path and a relative path. If the latter is empty or `.`, returns the directory's path.
 fn joined(directory: &[u8], below: &[u8]) -> Bytes {
     match below {
         b"" | b"." => Bytes::copy_from_slice(directory),
@@ -128,10 +132,11 @@ fn joined(directory: &[u8], below: &[u8]) -> Bytes {
     }
 }
 
-/// Resolves a path without following symbolic links.
+/// Resolves a path to its inode, without following symbolic links.
 ///
 /// # Errors
-/// `Leased` for a file that a mount may have opened without a handle. The recall makes it commit one.
+/// `Leased` for a file in a directory that a mount has leased. The mount may have opened it without telling the
+/// cluster, so the caller recalls the lease, which makes the mount commit its open handles, and tries again.
 fn resolve_unleased(view: &View, path: &[u8]) -> Result<Lin, ClusterError> {
     let mut lin = Lin::ROOT;
     for name in types::path_components(path) {
@@ -143,21 +148,25 @@ fn resolve_unleased(view: &View, path: &[u8]) -> Result<Lin, ClusterError> {
     Ok(lin)
 }
 
-/// The live sessions of clients, and the part of the file system that is listed.
+/// Collects what the live sessions of mounts and NFSv4 clients have open at or beneath one inode. Its methods perform
+/// blocking I/O.
 struct Sessions<'a> {
     view: &'a View,
+    /// The users and groups, for showing names in place of UIDs.
     directory: Arc<Directory>,
+    /// The file or directory to which the listing is limited.
     top: Lin,
     live: BTreeMap<SessionId, SessionState>,
 }
 
 impl<'a> Sessions<'a> {
     fn read(view: &'a View, directory: Arc<Directory>, top: Lin) -> Result<Self, ClusterError> {
-        let live = view.find_sessions(|session| !session.has_expired && !is_server(session))?;
+        let live = view.find_sessions(|session| !session.has_expired && !is_server_session(session))?;
         Ok(Self { view, directory, top, live: live.into_iter().map(|session| (session.id, session)).collect() })
     }
 
-    /// Returns more than [`FILES_MAX`] files if some are left out.
+    /// Returns the open and the locked files, followed by the leased directories. It stops early only after it has more
+    /// than [`FILES_MAX`], so the caller can tell that the list is incomplete.
     fn files(&self) -> Result<Vec<v1::OpenFile>, ClusterError> {
         let mut held: BTreeMap<Hold, Option<Actor>> = self.locked()?.into_iter().map(|hold| (hold, None)).collect();
         let mut page = self.view.open_handles(None, PAGE)?;
@@ -178,7 +187,7 @@ impl<'a> Sessions<'a> {
         if !self.live.contains_key(&session) {
             return Ok(false);
         }
-        // A deleted file is beneath no directory.
+        // A deleted file that is still open is beneath no directory, so it appears only in a listing of the root.
         Ok(self.top == Lin::ROOT || lin == self.top || optional(self.view.is_beneath(lin, self.top))? == Some(true))
     }
 
@@ -187,7 +196,8 @@ impl<'a> Sessions<'a> {
         Ok(locks.iter().any(|lock| lock.held.session == session))
     }
 
-    /// Returns the locked files. Their holders need no handle while they have a lease.
+    /// Returns the files on which a session holds a lock. They are looked up separately, because a session with a
+    /// directory lease can lock a file without committing an open handle.
     fn locked(&self) -> Result<BTreeSet<Hold>, ClusterError> {
         let mut locked = BTreeSet::new();
         for session in self.live.values().filter(|session| session.locks > 0) {
@@ -201,7 +211,8 @@ impl<'a> Sessions<'a> {
         Ok(locked)
     }
 
-    /// Returns the topmost directories in which a session may have files open without a handle.
+    /// Returns the directories that sessions have leased, except those whose parent the same session has leased too. A
+    /// session may have files open there that the cluster does not know of.
     fn leased(&self) -> Result<Vec<Hold>, ClusterError> {
         let mut leased = BTreeSet::new();
         let mut page = self.view.leases(Lin(0), PAGE)?;
@@ -248,9 +259,9 @@ impl<'a> Sessions<'a> {
     }
 }
 
-/// Returns what is known about the user of a session as a whole.
+/// Returns the owner and address of a session, for an entry that does not record which user opened the file.
 fn owner(session: &SessionState) -> Actor {
-    // Only the sessions of NFSv4 clients have that owner.
+    // Only the sessions of NFSv4 clients have an anonymous owner, because those clients present no certificate.
     let is_nfs = session.owner == Some(Principal::Anonymous);
     let protocol = if is_nfs { Protocol::Nfs } else { Protocol::Native };
     let address = session.address.as_ref().and_then(|address| address.parse().ok());
