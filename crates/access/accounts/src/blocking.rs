@@ -1,4 +1,5 @@
-//! Plans changes of the blocklist.
+//! Plans changes of the blocklist: the record of the users who are denied all access to files, for example during a
+//! ransomware attack.
 
 use cluster::ClusterError;
 use cluster::accounts::actor_filter;
@@ -8,17 +9,19 @@ use types::{Action, BlockedUser, Blocklist, Credentials, Principal, RecordUpdate
 
 use super::catalog::{Catalog, unknown};
 
-/// Returns whether a session is that of a mount which needs no export.
+/// Returns whether a session belongs to a mount with an admin's rights. Such a mount needs no export, and without one
+/// it ignores the blocklist.
 pub fn is_admin_mount(session: &SessionState) -> bool {
     matches!(session.owner, Some(Principal::Admin(_) | Principal::User(_)))
         && session.label.starts_with(vfs::MOUNT_LABEL)
 }
 
 impl Catalog {
-    /// Returns the entry that blocks an account, a client certificate or a UID.
+    /// Returns the blocklist entry for `name`, which may be that of an account or a client certificate, or a UID.
     pub fn blocked_user(&self, name: &str) -> Result<BlockedUser, ClusterError> {
         let filter = actor_filter(&self.directory, name, "")?;
-        // Mounts and SMB servers make their own requests as these, so a block would stop them for all their users.
+        // Root and nobody cannot be blocked: mounts and SMB servers make their own requests as these UIDs, so a block
+        // would stop them for all their users.
         let Some(uid) = filter.uid.filter(|uid| ![0, Credentials::NOBODY.uid].contains(uid)) else {
             return match self.roles.get(name).map(|user| user.value.role) {
                 Some(UserRole::Client) => Ok(BlockedUser { name: name.to_owned(), uid: None, since: self.now }),
@@ -34,14 +37,15 @@ impl Catalog {
                 None => Err(self.directory.require_uid(name).err().unwrap_or_else(|| unknown("user", name)).into()),
             };
         };
-        // The entry also blocks the certificate of its name, which may be the bare name of a domain user.
+        // An entry also blocks the client certificate of the same name. So prefer the certificate's name, which for a
+        // domain user lacks the domain prefix.
         let certificate = filter.client.filter(|client| self.roles.contains_key(client));
         let account = self.directory.credentials(uid).and_then(|_| self.directory.user_name(uid));
         let name = certificate.or(account).unwrap_or_else(|| uid.to_string());
         Ok(BlockedUser { name, uid: Some(uid), since: self.now })
     }
 
-    /// Plans a block. Repeating one keeps its time.
+    /// Returns the writes that block a user. If the user is blocked already, the entry keeps its original time.
     pub fn blocking(&self, name: &str) -> Result<RecordUpdate, ClusterError> {
         let user = self.blocked_user(name)?;
         let mut list = self.blocklist.clone();
@@ -69,7 +73,8 @@ impl Catalog {
         Ok(list)
     }
 
-    /// Frees the name of an account that is being deleted. Its UID stays blocked, since hosts and pinned clients may still use it.
+    /// Adds to `update` the write that takes a deleted account's name off the blocklist, so that a new account can use
+    /// it. The UID stays blocked, since hosts and client certificates may still act as it.
     pub fn free_blocked_name(&self, update: RecordUpdate, name: &str) -> RecordUpdate {
         if self.blocklist.find(None, Some(name)).is_none() {
             return update;
@@ -85,7 +90,7 @@ impl Catalog {
         update.put(Blocklist::NAME, list, self.blocklist_version)
     }
 
-    /// Returns the ways in which a blocked user can still reach files.
+    /// Returns a warning for each way in which a blocked user may still reach files, with the command that closes it.
     pub fn limits_of_block(&self, user: &BlockedUser, has_nfs: bool, admin_mounts: &[SessionState]) -> Vec<String> {
         let name = &user.name;
         let mut warnings = Vec::new();

@@ -1,4 +1,8 @@
-//! The records of the local accounts and groups, as of one view.
+//! A consistent copy of the records of all local accounts and groups, from which changes are planned and listings are
+//! made.
+//!
+//! An account has an *identity* (a UID and groups in the file system), a *role* (rights in the API, with certificates),
+//! or both under one name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,28 +18,29 @@ use types::{
 
 use super::ids::NextUid;
 
-/// An existing account.
+/// Identifies an account that exists.
 pub enum Who {
-    /// By the name of its records.
+    /// An account of the cluster itself, by the name under which its identity and role are stored.
     Local(String),
-    /// By its UID.
+    /// An account of the Active Directory domain, by its UID.
     Domain(u32),
 }
 
-/// What changes and listings of accounts are based on.
+/// The records of all accounts and groups, read from one view of the replicated state.
 pub struct Catalog {
     pub now: Timestamp,
     pub directory: Arc<Directory>,
     pub blocklist: Blocklist,
-    /// The condition under which `blocklist` is current. An automatic block changes no account.
+    /// The condition that fails a write if `blocklist` has changed since it was read. It is separate from `version`,
+    /// because ransomware detection blocks users without changing any account.
     pub blocklist_version: Condition,
     pub identities: BTreeMap<String, Stored<LocalUser>>,
-    /// Includes the revoked ones.
+    /// The role of each user by name, including users who have been revoked.
     pub roles: BTreeMap<String, Stored<User>>,
     pub groups: BTreeMap<String, Stored<LocalGroup>>,
     pub former_ids: Vec<Stored<FormerId>>,
     pub next_uid: Option<Stored<NextUid>>,
-    /// See [`FirstId`].
+    /// The lowest UID or GID that may be allocated; see [`FirstId`].
     pub first_id: u32,
     version: Condition,
 }
@@ -58,7 +63,9 @@ impl Catalog {
         })
     }
 
-    /// Like [`cluster::accounts::changed`], but the update fails if any account or group has changed since this was read.
+    /// Adds to `update` a write of the accounts' version record, which tells the nodes that accounts have changed.
+    /// Unlike [`cluster::accounts::changed`], it fails the update if any account or group has changed since this
+    /// catalog was read.
     pub fn guard(&self, update: RecordUpdate) -> RecordUpdate {
         update.put(AccountsVersion::NAME, &AccountsVersion, self.version)
     }
@@ -73,7 +80,7 @@ impl Catalog {
         self.roles.get(name).map(|user| &user.value).filter(|user| user.is_active(self.now))
     }
 
-    /// Returns the valid clients whose requests all run as a UID.
+    /// Returns the valid users with the client role whose certificate makes all their requests run as `uid`.
     pub fn pinned_to(&self, uid: u32) -> Vec<&Stored<User>> {
         let is_pinned =
             |user: &User| user.is_active(self.now) && user.run_as.as_ref().is_some_and(|ids| ids.uid == uid);
@@ -100,7 +107,8 @@ impl Catalog {
         }
     }
 
-    /// Returns the name of the records of an account that the cluster may change.
+    /// Resolves a name or UID to the name under which a local account is stored. Fails for an account of the domain,
+    /// which cannot be changed here.
     pub fn local_name(&self, name: &str) -> Result<String, ClusterError> {
         match self.find(name)? {
             Who::Local(name) => Ok(name),
@@ -119,7 +127,8 @@ impl Catalog {
     }
 }
 
-/// Returns the error for a number or a built-in name that has no record.
+/// Returns the error for a user or group (`kind`) that has no record, as when `name` is an unused ID or a built-in
+/// name.
 pub fn unknown(kind: &'static str, name: &str) -> UnknownAccount {
     UnknownAccount::Name { kind, name: name.chars().take(service::NAME_LENGTH_MAX).collect(), in_domain: false }
 }

@@ -1,4 +1,7 @@
-//! Commits changes of accounts and groups, and waits for their effect.
+//! Commits changes of accounts and groups, and waits until this node and the SMB servers have applied them.
+//!
+//! An account has an *identity* (a UID and groups in the file system), a *role* (rights in the API and the console), or
+//! both under one name.
 
 use auth::Caller;
 use cluster::ClusterError;
@@ -19,7 +22,8 @@ use crate::AccountContext;
 use crate::passwords::{self, PasswordChange};
 use crate::users::{Creation, caller, console_role, password_owner};
 
-/// The attempts of `transact`, each of which has a request ID of its own.
+/// The most attempts that `State::transact` makes to commit one change. Each has a request ID of its own, so a search
+/// for a request's audit record must try that many.
 const ATTEMPTS_MAX: u32 = 64;
 
 /// Changes accounts and groups for the caller of one request.
@@ -33,9 +37,9 @@ pub struct Editor<'a> {
 #[derive(Default)]
 struct NewPassword {
     smb_secret: Option<u64>,
-    /// The writes for the console.
+    /// The writes that store or remove the console password.
     update: RecordUpdate,
-    /// The role that they were made for.
+    /// The role for which `update` was prepared. The change is rejected if that role has been modified since.
     owner: Option<Stored<User>>,
 }
 
@@ -45,7 +49,8 @@ impl<'a> Editor<'a> {
         Ok(Self { member, principal: principal(request)?, caller: caller(request) })
     }
 
-    /// Creates an identity, and perhaps a role. The password never applies to a role that already exists.
+    /// Creates an account with an identity, and with a role if the request names one. If a role of that name already
+    /// exists, it keeps its own password, because it may belong to another person.
     pub async fn create(&self, request: v1::CreateAccountRequest) -> Result<(), ClusterError> {
         let name = request.name.clone();
         let result = Box::pin(self.try_create(request)).await;
@@ -143,10 +148,12 @@ impl<'a> Editor<'a> {
         self.settle().await
     }
 
-    /// Blocks a user from accessing files, and ends the user's connections. Returns what the block does not prevent.
+    /// Blocks a user from accessing files, and ends the user's connections. Returns warnings about the access that the
+    /// block does not prevent.
     pub async fn block(&self, name: &str) -> Result<Vec<String>, ClusterError> {
         self.commit(|catalog| catalog.blocking(name)).await?;
-        // First, because these sessions can no longer answer the requests that follow.
+        // The blocked user's sessions are closed first. They can no longer answer, so the next step would wait for them
+        // in vain.
         close_sessions_without_owner(&self.member.state, self.member.now()).await?;
         self.spread_blocklist().await?;
         let catalog = self.read().await?;
@@ -165,7 +172,8 @@ impl<'a> Editor<'a> {
         Ok(Vec::from_iter((!was_blocked).then(|| format!("user {name} was not blocked"))))
     }
 
-    /// Waits until the SMB servers, and the mounts that serve their users from leases, follow the blocklist.
+    /// Waits until the new blocklist is enforced by the SMB servers, and by the mounts that answer their users from
+    /// cached data.
     async fn spread_blocklist(&self) -> Result<(), ClusterError> {
         Box::pin(self.member.state.refresh_holders(Updated::Export(Lin::ROOT))).await?;
         self.settle().await
@@ -249,7 +257,8 @@ impl<'a> Editor<'a> {
         self.member.state.read(move |view| Catalog::read(&state, &view, now)).await
     }
 
-    /// Commits the writes of `plan`, which runs again if an account has changed meanwhile.
+    /// Commits the writes that `plan` derives from the current accounts. If an account changes in between, `plan` runs
+    /// again.
     async fn commit(
         &self,
         plan: impl Fn(&Catalog) -> Result<RecordUpdate, ClusterError> + Send + Sync,
@@ -259,11 +268,13 @@ impl<'a> Editor<'a> {
         let guarded = |catalog: Catalog| plan(&catalog).map(|update| (catalog.guard(update), ()));
         let state: &dyn State = &self.member.state;
         Box::pin(state.transact(By::principal(self.principal.clone()), read, guarded)).await?;
-        // Sign-ins and certificates are checked against this node's copy of the state.
+        // Wait until this node has applied the change, because it checks sign-ins and certificates against its own copy
+        // of the state.
         self.member.revocations.catch_up().await
     }
 
-    /// Accepts that `name` exists, or no longer does, if that is the work of an earlier attempt of this request.
+    /// Makes creations and deletions safe to retry. Turns an "already exists" or "not found" error about `name` into
+    /// success if the audit log shows that an earlier attempt of the same request has performed one of `actions`.
     async fn unless_repeated(
         &self,
         result: Result<(), ClusterError>,
@@ -306,7 +317,7 @@ impl NewPassword {
     }
 }
 
-/// Returns the names of the clients that run as a local account.
+/// Returns the names of the client certificates whose requests all run as the local account `name`.
 fn pinned_clients(catalog: &Catalog, name: &str) -> Vec<String> {
     let clients = catalog.identities.get(name).map(|user| catalog.pinned_to(user.value.run_as.uid));
     clients.into_iter().flatten().map(|client| client.name.clone()).collect()
@@ -318,7 +329,8 @@ fn attempts(view: &View, request: &RequestId) -> Result<Vec<AuditRecord>, StoreE
     ids.filter_map(|id| view.audit_record_of_request(id.as_str()).transpose()).collect()
 }
 
-/// Warns if a new local account takes the bare name of one of the domain. `former` is the account that the name stood for.
+/// Warns the caller if `name`, which a new local user or group has taken, used to resolve to one of the domain.
+/// `former` is the full name that it resolved to, such as `OFFICE\carol`.
 fn warn_if_shadowed(kind: &str, name: &str, former: Option<&str>) {
     if let Some(former) = former.filter(|former| former.contains('\\')) {
         wire::warning::add(&format!(

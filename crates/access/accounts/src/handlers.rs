@@ -20,7 +20,7 @@ const RESOLVED_MAX: usize = 1000;
 pub struct AccountsService(pub Arc<dyn Provider<AccountContext>>);
 
 impl AccountsService {
-    /// Answers a query from a linearizable view.
+    /// Runs `query` on the current accounts, which are read linearizably, and returns its result as the response.
     async fn query_accounts<T: Send + 'static>(
         &self,
         query: impl FnOnce(&View, &Catalog) -> Result<T, ClusterError> + Send + 'static,
@@ -119,7 +119,7 @@ impl Accounts for AccountsService {
         let event = if requires_code { "one-time codes are required" } else { "one-time codes are optional" };
         let update = RecordUpdate::default().put(SignInPolicy::NAME, &SignInPolicy { requires_code }, Condition::Any);
         member.state.propose_for(principal, update.audited(Action::SetSignInPolicy, event).into()).await?;
-        // A sign-in reads this node's copy of the state.
+        // Wait until this node has applied the policy, because a sign-in reads its own copy of the state.
         member.revocations.catch_up().await?;
         Ok(Response::new(v1::SignInPolicy { requires_code }))
     }

@@ -10,12 +10,14 @@ use wire::{ErrorCode, Failure};
 
 use super::catalog::Catalog;
 
-/// The start of the range that Samba and the built-in groups use.
+/// The lowest ID of the range that is reserved for Samba and the built-in groups. Allocated IDs stay below it.
 const FIRST_RESERVED_ID: u32 = 99_999_000;
-/// The RID of a larger one would overflow.
+/// The largest GID that a group may have. The relative ID in its Windows SID is computed from the GID, and would
+/// overflow for a larger one.
 const GID_MAX: u32 = 2_000_000_000;
 
-/// The lowest UID that has never been allocated. A user that was deleted at format level 1 has left no other trace.
+/// The record of the lowest UID that has never been allocated. It keeps a new user from inheriting the files of one
+/// that release 0.2.0 has deleted, which left no other record of its UID.
 #[derive(Serialize, Deserialize)]
 pub struct NextUid(u32);
 
@@ -31,11 +33,12 @@ impl NextUid {
 /// The ID of a new user or group.
 pub struct Allocation {
     pub id: u32,
-    /// The writes that claim it.
+    /// The writes that reserve the ID, to be committed together with the user or group.
     pub update: RecordUpdate,
 }
 
-/// What a request says about the ID of a new user or group.
+/// What a request asks of the ID of a new user or group: a specific number, the ID of a deleted namesake, or an unused
+/// one.
 pub struct Wish<'a> {
     pub name: &'a str,
     pub id: Option<u32>,
@@ -43,7 +46,8 @@ pub struct Wish<'a> {
 }
 
 impl Catalog {
-    /// Chooses a UID. The caller checks that it is not reserved.
+    /// Chooses the UID of a new user. The caller must check that a UID which the request has named is not a reserved
+    /// one.
     pub fn allocate_uid(&self, wish: &Wish<'_>) -> Result<Allocation, Failure> {
         let former = self.former(FormerId::uid);
         let used = self.used_credentials().map(|ids| ids.uid).chain(former.iter().map(|(id, _)| *id));
@@ -58,7 +62,8 @@ impl Catalog {
         Ok(Allocation { id, update: update.delete::<FormerId>(&FormerId::user_key(id), Condition::Any) })
     }
 
-    /// Chooses a GID. One that users have as a bare number is taken only on request.
+    /// Chooses the GID of a new group. A GID that has no group, but which users already have among their credentials,
+    /// is chosen only if the request names it: those users would become members.
     pub fn allocate_gid(&self, wish: &Wish<'_>) -> Result<Allocation, Failure> {
         let former = self.former(FormerId::gid);
         let mut used: BTreeSet<u32> = self.groups.values().map(|group| group.value.gid).collect();
@@ -75,12 +80,13 @@ impl Catalog {
         Ok(Allocation { id, update })
     }
 
-    /// Returns the IDs and names of the deleted users, or those of the deleted groups.
+    /// Returns the IDs and names of the deleted users if `parse` is `FormerId::uid`, or of the deleted groups if it is
+    /// `FormerId::gid`.
     fn former(&self, parse: fn(&str) -> Option<u32>) -> Vec<(u32, &str)> {
         self.former_ids.iter().filter_map(|former| Some((parse(&former.name)?, former.value.name.as_str()))).collect()
     }
 
-    /// Returns the IDs of the local users, and those that clients have been pinned to.
+    /// Returns the credentials of all local users, and those that client certificates run as.
     fn used_credentials(&self) -> impl Iterator<Item = &Credentials> {
         let pinned = self.roles.values().filter_map(|user| user.value.run_as.as_ref());
         self.identities.values().map(|user| &user.value.run_as).chain(pinned)
@@ -88,7 +94,8 @@ impl Catalog {
 }
 
 impl Wish<'_> {
-    /// Returns the ID that is asked for, or `None` for a new one. Of several former IDs, the highest is reused.
+    /// Returns the ID that the request asks for, or `None` if an unused one is to be allocated. `former` lists the
+    /// deleted users or groups; if several had this name, the highest of their IDs is the one to reuse.
     fn choose(&self, kind: &str, former: &[(u32, &str)]) -> Result<Option<u32>, Failure> {
         let name = self.name;
         let last = former.iter().filter(|(_, former)| *former == name).map(|(id, _)| *id).max();

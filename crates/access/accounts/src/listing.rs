@@ -1,4 +1,4 @@
-//! Describes accounts and groups.
+//! Builds the messages that describe and list accounts and groups, both local ones and those of the domain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +54,8 @@ fn domain_account(directory: &Directory, uid: u32) -> v1::UserAccount {
     }
 }
 
-/// Returns the groups that were chosen for a user, starting with the primary one.
+/// Returns a user's groups for display, starting with the primary one. It leaves out the group that all users are in,
+/// and the administrators, whose membership is shown as the flag `file_admin`.
 fn memberships(directory: &Directory, ids: &Credentials) -> Vec<v1::NamedId> {
     let others =
         ids.groups.iter().copied().filter(|gid| ![ids.gid, AUTHENTICATED_GID, ADMINISTRATORS_GID].contains(gid));
@@ -113,7 +114,7 @@ pub fn groups(
     Ok(v1::ListGroupsResponse { groups, next_page_token })
 }
 
-/// Returns for each of the groups those of the users that are in it.
+/// Maps each of `gids` to those of `uids` that are members of that group.
 fn members_of(
     directory: &Directory,
     gids: impl Iterator<Item = u32>,
@@ -130,7 +131,8 @@ fn members_of(
     members
 }
 
-/// Reduces named items to a page of those that match a filter, and returns the token of the next page.
+/// Keeps the requested page of the items whose name contains `filter`, ignoring case. Returns the token of the next
+/// page.
 fn select<T>(items: &mut Vec<(String, T)>, page: &Page<String>, filter: &str) -> String {
     let filter = filter.to_lowercase();
     items.retain(|(name, _)| name.to_lowercase().contains(&filter));

@@ -1,4 +1,8 @@
-//! Checks changes of accounts and groups, and turns them into writes.
+//! Validates changes of accounts and groups against a [`Catalog`], and turns them into writes of records. It performs
+//! no I/O.
+//!
+//! An *identity* is the record with an account's UID and groups. A client is *pinned* to an account if its certificate
+//! makes all its requests run as that account's UID.
 
 use cluster::ClusterError;
 use service::invalid_setting;
@@ -12,19 +16,22 @@ use super::catalog::{Catalog, unknown};
 use super::ids::{Allocation, Wish};
 use crate::users::revocation;
 
-/// Each is a file in every keystore, and a line that Samba searches at every login.
+/// The most local users. Each one's password is a file in every node's keystore, and a line that Samba searches at
+/// every login.
 const USERS_MAX: usize = 1000;
-/// Each has a SID mapping in every SMB server.
+/// The most local groups. Each needs a mapping to a Windows SID in every SMB server.
 const GROUPS_MAX: usize = 1000;
-/// Leaves room for the primary group and the built-in ones.
+/// The most groups that a user can be added to. Credentials must also have room for the primary group and the built-in
+/// ones.
 const MEMBERSHIPS_MAX: usize = Credentials::GROUPS_MAX - 3;
-/// In bytes, as in `groupadd(8)`.
+/// The longest name of a group, in bytes, as in `groupadd(8)`.
 const GROUP_NAME_LENGTH_MAX: usize = 32;
 /// The most members that an error lists.
 const QUOTED_MEMBERS_MAX: usize = 10;
 
 impl Catalog {
-    /// Plans the identity of a new account.
+    /// Returns the writes that create the identity of a new account. `secret` is the ID of its SMB password's hash, if
+    /// it has one.
     pub fn creation(
         &self,
         request: &v1::CreateAccountRequest,
@@ -96,7 +103,8 @@ impl Catalog {
         Ok(update.audited(Action::UpdateAccount, summary))
     }
 
-    /// Returns the GIDs of groups that a user of the domain can join or leave here.
+    /// Resolves the names of groups that a domain user is to join or leave, and adds the administrators if
+    /// `with_administrators` is set. Fails for a group of the domain, whose members only the domain can change.
     fn local_gids(&self, groups: &[String], with_administrators: bool) -> Result<Vec<u32>, ClusterError> {
         let mut gids = Vec::from_iter(with_administrators.then_some(ADMINISTRATORS_GID));
         for group in groups {
@@ -170,7 +178,8 @@ impl Catalog {
         self.former_ids.iter().any(|former| FormerId::gid(&former.name) == Some(gid))
     }
 
-    /// Returns the GID of a group whose members an admin chooses.
+    /// Resolves the name of a group that users can join and leave. Fails for the built-in groups whose membership is
+    /// automatic.
     fn joinable(&self, group: &str) -> Result<u32, ClusterError> {
         match self.directory.require_gid(group)? {
             AUTHENTICATED_GID | SYSTEM_GID => Err(invalid(format!("the members of group {group:?} cannot be changed"))),
@@ -178,7 +187,7 @@ impl Catalog {
         }
     }
 
-    /// Adds a user to groups, and checks all its IDs.
+    /// Adds a user to groups, and then checks that Samba accepts the user's UID and GIDs.
     fn join(&self, user: &mut LocalUser, groups: &[String]) -> Result<(), ClusterError> {
         for group in groups {
             match self.joinable(group)? {
@@ -193,7 +202,7 @@ impl Catalog {
         smb::check_ids(&user.run_as).map_err(invalid)
     }
 
-    /// Removes a user from groups. `users` replaces the primary one.
+    /// Removes a user from groups. If one is the primary group, the built-in group `users` takes its place.
     fn leave(&self, user: &mut LocalUser, groups: &[String]) -> Result<(), ClusterError> {
         for group in groups {
             let gid = self.joinable(group)?;
@@ -210,7 +219,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Takes the groups that an account has left from the clients that are pinned to it.
+    /// Returns the writes that remove the groups which an account has left from the clients that are pinned to it.
+    /// Their records may list those groups too, and would keep the access.
     fn repin(&self, before: &Credentials, after: &Credentials) -> RecordUpdate {
         let has_left = |gid: u32| before.is_in_group(gid) && !after.is_in_group(gid);
         let mut update = RecordUpdate::default();

@@ -1,7 +1,10 @@
-//! The `Users` service: creates and updates users, and signs and revokes their certificates.
+//! The `Users` service: creates and updates the users of the API, and signs and revokes their certificates.
 //!
-//! The record, with the key, is committed before a certificate is signed
-//! (docs/protocols/storage-cluster.md#registered-keys).
+//! A user's record, with the fingerprint of its public key, is committed before the certificate is signed, so every
+//! valid certificate can be revoked (docs/protocols/storage-cluster.md#registered-keys).
+//!
+//! An admin who obtains a certificate or sets a password for another user may have kept a copy. The record lists such
+//! admins as the user's *certifiers*, so that revoking an admin can *cascade* to those users.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,17 +29,19 @@ use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, v1};
 
 use crate::{AccountContext, passwords};
 
-/// Bounds [`User::certified_by`].
+/// The most admins in [`User::certified_by`], which bounds the size of the record.
 const CERTIFIERS_MAX: usize = 256;
-/// Bounds a cascade whose users keep creating others. Those that remain are listed.
+/// The most rounds of a cascading revocation. It ends even if the affected users keep creating others; the response
+/// lists those that remain.
 const CASCADE_ROUNDS_MAX: usize = 8;
 
-/// How a node has joined. The record has the node's ID as its name, and outlives the node.
+/// Records with whose invitation a node has joined, so that the revocation of an admin can name the nodes that the
+/// admin has let in. The record is named after the node's ID, and is kept after the node is removed.
 #[derive(Serialize, Deserialize)]
 pub struct Invitation {
-    /// The [`auth::token_fingerprint`] of its token.
+    /// The [`auth::token_fingerprint`] of the join token that the node has used.
     pub token: String,
-    /// The fingerprint of its key.
+    /// The fingerprint of the node's public key.
     pub key: String,
     /// The admin who created the token, and those who had certified that admin.
     pub invited_by: Vec<String>,
@@ -65,7 +70,8 @@ impl Users for UsersService {
         let Creation { update, replaces, .. } =
             member.state.read(move |view| creation(&view, &creator, user, now)).await?;
         if replaces {
-            // Sessions name only their owner, so the new user would inherit them.
+            // A session records only its owner's name, so the new user would inherit the sessions of the former user of
+            // that name.
             close_sessions_without_owner(&member.state, now).await?;
         }
         member.state.propose_for(principal, update.into()).await?;
@@ -144,7 +150,8 @@ impl Users for UsersService {
         for _ in 0..CASCADE_ROUNDS_MAX {
             for stored in wanted {
                 let (update, user) = revocation(stored);
-                // With the same ID, the later proposals would count as repetitions of the first.
+                // Each revocation after the first needs a request ID of its own, or the state machine would take it for
+                // a retry of the first.
                 let first = RequestId::current().filter(|_| response.revoked.is_empty());
                 let id = first.unwrap_or_else(|| RequestId::new(member.seed.u64(), 1));
                 id.scope(member.state.propose_for(principal.clone(), update.into())).await?;
@@ -196,15 +203,16 @@ fn user_name(caller: &Caller) -> Option<&str> {
 }
 
 pub(super) fn revocation(stored: Stored<User>) -> (RecordUpdate, User) {
-    // A condition would let a valid user fend off its revocation by renewing continuously. A revoked one must not
-    // overwrite its successor.
+    // The write is unconditional for a valid user, who could otherwise defeat it by renewing continuously. It is
+    // conditional for a user that is already revoked, so that it cannot overwrite a new user of the same name.
     let condition = if stored.value.revoked { Condition::Unchanged(stored.modified) } else { Condition::Any };
     let user = User { revoked: true, ..stored.value };
     let update = RecordUpdate::default().put(&user.name, &user, condition);
     (passwords::removal(update, &user.name).audited(Action::RevokeUser, &user.name), user)
 }
 
-/// Returns the user whose password `caller` asks to set, with the caller among those who may hold its credentials.
+/// Returns the user whose console password `caller` asks to set. The caller is added to that user's certifiers, because
+/// it will know the password. Fails if the user cannot sign in to the console.
 pub(super) fn password_owner(
     view: &View,
     caller: &Caller,
@@ -225,7 +233,8 @@ pub(super) fn password_owner(
     Ok(stored)
 }
 
-/// Returns the valid users whose keys an admin may hold, and the names of the nodes that it has invited.
+/// Returns the valid users that have `admin` among their certifiers, and the names of the nodes that `admin` has
+/// invited.
 fn admitted_by(view: &View, admin: &String, now: Timestamp) -> Result<(Vec<Stored<User>>, Vec<String>), ClusterError> {
     let mut users = view.records::<User>()?;
     users.retain(|user| user.value.is_active(now) && user.value.certified_by.contains(admin));
@@ -239,7 +248,8 @@ fn admitted_by(view: &View, admin: &String, now: Timestamp) -> Result<(Vec<Store
     Ok((users, nodes))
 }
 
-/// Returns an admin and those who may hold its key.
+/// Returns the name of an admin together with those of its certifiers: everyone who may be acting with that admin's
+/// certificate.
 ///
 /// # Errors
 /// `Denied` if the admin has lost its access.
@@ -252,7 +262,8 @@ pub fn certifiers(view: &View, name: &str, generation: u64, now: Timestamp) -> R
     Ok(admin.certified_by)
 }
 
-/// Records that `caller` gets a key of another user.
+/// Adds `caller` and its own certifiers to the certifiers of `user`, for whom it obtains a certificate or sets a
+/// password.
 fn add_certifier(view: &View, caller: &Caller, user: &mut User, now: Timestamp) -> Result<(), ClusterError> {
     let Caller::User { name, generation, .. } = caller else { return Ok(()) };
     check_end(view, caller, user)?;
@@ -267,7 +278,8 @@ fn add_certifier(view: &View, caller: &Caller, user: &mut User, now: Timestamp) 
     Ok(())
 }
 
-/// Keeps an admin from outlasting its own end date, in its own account or in that of another admin.
+/// Checks that an admin whose account has an end date does not give itself or another admin a later one, by which it
+/// could keep its access.
 fn check_end(view: &View, caller: &Caller, user: &User) -> Result<(), ClusterError> {
     let Some(name) = user_name(caller).filter(|_| user.role == UserRole::Admin) else { return Ok(()) };
     match existing::<User>(view, name)?.value.ends {
@@ -299,7 +311,7 @@ impl Signer {
         let cluster = member.cluster;
         let node = member.state.node;
         let authority = blocking(move || keystore.authority(cluster)).await.map_err(ClusterError::from)?;
-        // Reported as transient, so that the client tries the next node.
+        // Only voters have the CA's key. The error is a retryable one, so that the client tries the next node.
         let missing = || {
             let message =
                 format!("node {node} does not have the certificate authority's key: send the request to a voter");
@@ -316,11 +328,13 @@ impl Signer {
         })
     }
 
-    /// Signs for the committed record, which after a retry is the one that the first attempt wrote.
+    /// Signs the certificate of the user `name` from its committed record. The record is read again, because after a
+    /// retry it is the one that the first attempt wrote.
     async fn sign(self, member: &AccountContext, caller: Caller, name: String) -> RpcResult<v1::UserCertificate> {
         let now = member.now();
         let read = move |view: View| {
-            // The revocation of the caller has listed its users, and may have come just before this one.
+            // Check the caller again. If it was revoked just before this user was committed, the cascade has missed
+            // this user, which must then get no certificate.
             if let Caller::User { name, generation, .. } = &caller {
                 current_user(&view, name, *generation)?;
             }
@@ -395,11 +409,11 @@ fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Fai
 pub(super) struct Creation {
     pub user: User,
     pub update: RecordUpdate,
-    /// Whether it replaces one that is revoked or has ended.
+    /// Whether the new user replaces one of the same name that has been revoked, or whose account has ended.
     pub replaces: bool,
 }
 
-/// Plans a user who signs in to the console, and has no certificate.
+/// Plans the creation of a user who signs in to the console with a password, and has no certificate.
 pub(super) fn console_role(
     view: &View,
     caller: &Caller,
@@ -412,7 +426,8 @@ pub(super) fn console_role(
     creation(view, caller, User { expires: User::NEVER_CERTIFIED, ..new_user(request, now)? }, now)
 }
 
-/// Plans a user. A client with the name of an account runs as that account, unless it is given other IDs.
+/// Plans the creation of a user. A client with the same name as a file system account runs as that account's UID,
+/// unless it is given other IDs.
 fn creation(view: &View, caller: &Caller, mut user: User, now: Timestamp) -> Result<Creation, ClusterError> {
     check_exports(view, &user)?;
     if user.role == UserRole::Client && user.run_as.is_none() {
@@ -436,7 +451,8 @@ fn summary(user: &User) -> String {
     format!("{}: {} {}", user.name, user.role, user.exports.join(",")).trim_end().to_owned() + &ends
 }
 
-/// Returns the user whose certificate `caller` asks to renew, if it may.
+/// Returns the user whose certificate `caller` asks to renew. Anyone may renew their own, and an admin that of any
+/// valid user.
 fn renewable(view: &View, caller: &Caller, name: &str, now: Timestamp) -> Result<Stored<User>, ClusterError> {
     if let Caller::User { name: own, generation, .. } = caller
         && (name.is_empty() || name == own)

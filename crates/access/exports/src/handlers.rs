@@ -22,10 +22,10 @@ use crate::ExportContext;
 use crate::acl::export::Inherited;
 use crate::acl::{self, Acls, Edit, Walk};
 
-/// `MNTPATHLEN` in RFC 1813, section 5.1.4.
+/// The longest path of an export, in bytes: `MNTPATHLEN` in RFC 1813, section 5.1.4, the limit of an NFS mount request.
 const PATH_LENGTH_MAX: usize = 1024;
 const NETWORKS_MAX: usize = 256;
-/// The root of a request that names its directory only by its path.
+/// The value of `root` in a request that gives its directory by path instead of by inode number.
 const NO_ROOT: Lin = Lin(0);
 
 /// The handlers of the `Exports` gRPC service.
@@ -45,7 +45,8 @@ impl Exports for ExportsService {
             creation.check_name_is_free(&export)?;
             return Ok(Response::new(v1::Export { name: export.name, path: export.path, ..Default::default() }));
         }
-        // The directory comes first, so that the export never admits anyone whom `allow` leaves out.
+        // The directory gets its ACL before the export is committed, so that the export never admits anyone whom
+        // `allow` leaves out.
         let acl_job = Box::pin(creation.prepare_root(member, principal.clone(), &mut export)).await?;
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Absent);
         member.state.propose_for(principal, update.audited(Action::CreateExport, summary(&export)).into()).await?;
@@ -70,7 +71,8 @@ impl Exports for ExportsService {
             return show(member, export.name, None).await;
         }
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
-        // The record comes first, so that a request whose condition fails leaves the ACL alone.
+        // The export's record is committed before the ACL is changed, so that a request with an outdated etag leaves
+        // the ACL alone.
         let update = update.audited(Action::UpdateExport, summary(&export));
         member.state.propose_for(principal.clone(), update.into()).await?;
         let acl_job = match allow {
@@ -158,7 +160,8 @@ impl Exports for ExportsService {
 /// A request to create an export, which has been checked against the cluster's state.
 struct Creation {
     allow: Vec<Grant>,
-    /// The export's path, unless the request names its directory by LIN.
+    /// The export's path, resolved as far as it exists. It is `None` if the request gives the directory by inode
+    /// number.
     walk: Option<Walk>,
     is_name_in_use: bool,
 }
@@ -192,14 +195,16 @@ impl Creation {
         Err(OperationError::ConditionFailed { kind, name, fault: ConditionFault::Exists }.into())
     }
 
-    /// Gives the export its directory, with the requested ACL. Returns the job that changes the existing files.
+    /// Creates the export's directory if it is missing, gives it the requested ACL, and sets `export.root`. Returns the
+    /// number of the job that applies the ACL to the existing files, if one is needed.
     async fn prepare_root(
         self,
         member: &ExportContext,
         principal: Principal,
         export: &mut Export,
     ) -> Result<Option<u64>, ClusterError> {
-        // The state machine rejects the export, unless the request is a retry.
+        // Change nothing if the name is taken. The proposal that follows is then rejected or, if this request is a
+        // retry, returns its first result.
         if self.is_name_in_use {
             return Ok(None);
         }
@@ -221,7 +226,7 @@ impl Creation {
 /// A request to update an export, which has been checked against the cluster's state.
 struct Update {
     export: Export,
-    /// The new entries of the root, if they differ.
+    /// The new ACL entries of the export's root directory, or `None` if the request does not change them.
     allow: Option<Vec<Grant>>,
     former_address: Option<IpAddr>,
     modified: Revision,
@@ -233,7 +238,8 @@ impl Update {
         let stored = existing::<Export>(view, &update.name)?;
         let current = message(view, directory, stored.clone())?;
         let modified = wire::etag_revision(&update.etag, stored.modified)?;
-        // A client that does not know the field must not lock everyone out by replacing all fields.
+        // An older client does not know `allow`, and sends it empty when it replaces all fields. That must not lock
+        // everyone out, so an empty list counts only if the mask names it.
         let names_allow = request.update_mask.iter().flat_map(|mask| &mask.paths).any(|path| path == "allow");
         let update = wire::apply_mask(&current, update, request.update_mask)?;
         let changes_allow = update.allow != current.allow && (names_allow || !update.allow.is_empty());
@@ -249,7 +255,8 @@ fn new_export(request: &v1::Export, id: u64) -> Result<Export, Failure> {
     Ok(Export { id, ..parse_settings(request)? })
 }
 
-/// Like other names, but as on Windows it may have inner blanks, and a final `$` that hides the share.
+/// Checks the name of an export. Unlike other names it may, as on Windows, have inner blanks, and a final `$` that
+/// hides the SMB share.
 fn check_export_name(name: &str) -> Result<(), Failure> {
     let stem = name.strip_suffix('$').map_or_else(|| name.to_owned(), |stem| format!("{stem}_"));
     match check_name("export", &stem.replace(' ', "_")) {
@@ -260,7 +267,8 @@ fn check_export_name(name: &str) -> Result<(), Failure> {
     }
 }
 
-/// Returns the credentials of a pinned client with its account's groups, by which it predicts the cluster's checks.
+/// Returns, as text, the credentials of a client whose certificate fixes its UID, including the groups of the account
+/// with that UID. The mount needs them to check permissions locally as the cluster would.
 ///
 /// # Errors
 /// `Denied` if the client may not enter the export.

@@ -66,7 +66,8 @@ struct Plan {
     current: Acls,
     edit: Edit,
     summary: String,
-    /// Whether the ACL decides who sees an SMB share.
+    /// Whether the file is the root of an SMB share. Its ACL then decides who sees the share, so the SMB servers must
+    /// apply the change.
     is_share: bool,
 }
 

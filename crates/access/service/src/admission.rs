@@ -1,10 +1,15 @@
-//! The first step of authorizing a file request: admitting the caller to an export
-//! (docs/protocols/storage-cluster.md#authorization). The `namespace` crate does the second, for the resulting
-//! [`Subject`].
+//! Admits the caller of a file request to an export, which is the first of two steps of authorization
+//! (docs/protocols/storage-cluster.md#authorization). The result has a [`Subject`]: the export's root and the caller's
+//! UID and groups. In the second step, the `namespace` crate checks the files' permissions for that subject.
 //!
-//! A client is confined to its exports, its own sessions and the blocks of files that it may read. An admin or a node is
-//! confined to an export only if it asks to be, and may then still use any session and read any block. Only nodes are
-//! trusted with the blocks that they write (docs/protocols/storage-data.md#untrusted-blocks).
+//! A user with the client role is *confined*: it may use only its exports, its own sessions and the blocks of files
+//! that it may read. An admin or a node is confined to an export only if its request names one, and may then still use
+//! any session and read any block. Only nodes are trusted to send correct blocks
+//! (docs/protocols/storage-data.md#untrusted-blocks).
+//!
+//! A mount that holds an exclusive lease on a directory buffers its changes in a *change log*, and commits them later.
+//! It does so within an *allowance*: reserved room in the quotas, together with the *terms* (the settings of its export
+//! and user) at the time of the reservation.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -24,7 +29,9 @@ use wire::{CREDENTIALS_HEADER, EXPORT_HEADER, ErrorCode, Failure};
 use super::attribution::Attribution;
 use crate::{FileContext, existing, is_from_node, principal};
 
-/// How long after a block a shared mount may still commit the user's logged changes. It learns of the block within seconds.
+/// How long after a user has been blocked a mount that serves several users may still commit the changes that it has
+/// buffered for that user. The mount learns of the block within seconds, and has reported those changes as successful
+/// until then.
 const BLOCK_GRACE: Duration = Duration::from_secs(30);
 
 /// What a request may access. The default is unrestricted.
@@ -32,23 +39,27 @@ const BLOCK_GRACE: Duration = Duration::from_secs(30);
 pub struct Admission {
     /// The export that confines the request.
     pub export: Option<Export>,
-    /// Set together with `export`, or in its place if `has_former_terms`.
+    /// The root directory and the credentials for which permissions are checked. It is set whenever `export` is, and
+    /// also without `export` if `has_former_terms` is true.
     pub subject: Option<Subject>,
     /// The caller's record, if it has the client role.
     pub client: Option<User>,
-    /// The session whose own leases a read does not recall.
+    /// The caller's session, if the request names it. A read recalls the conflicting leases of other sessions, but not
+    /// those of this one.
     pub reading_session: Option<SessionId>,
-    /// Whether the caller's blocks, and its claims about them, must be verified.
+    /// Whether the blocks that the caller uploads, and what it says about their digests and replicas, must be verified.
+    /// Only nodes are exempt.
     pub is_untrusted: bool,
-    /// Whether the caller was admitted under the settings that its allowance was granted with, which have changed since.
+    /// Whether the settings of the export or user have changed since the caller's allowance was granted, and the caller
+    /// was admitted under the earlier ones. That lets a mount commit the changes that it has already accepted.
     pub has_former_terms: bool,
     /// The address that a user has connected from.
     pub address: Option<IpAddr>,
-    /// Who the request is attributed to.
+    /// The user, protocol and address that the file audit records for the request.
     pub attribution: Attribution,
 }
 
-/// What a request asks for, and who sent it.
+/// The caller of a request, with the export and credentials that its headers ask for. They have not been checked yet.
 #[derive(Clone)]
 struct Claim {
     caller: Caller,
@@ -58,7 +69,11 @@ struct Claim {
     attribution: Attribution,
 }
 
-/// Admits a request to the export in its metadata, unless its certificate, user or address is blocked.
+/// Admits a request to the export that its gRPC metadata names, or else to the only export of its client.
+///
+/// # Errors
+/// `Denied` if the caller may not use the export, or its certificate, user or address is blocked; `NotFound` if there
+/// is no such export.
 pub fn admit<'a, T>(
     member: &'a FileContext,
     request: &Request<T>,
@@ -66,8 +81,9 @@ pub fn admit<'a, T>(
     admit_with(member, request, None, Admission::check_user)
 }
 
-/// Like [`admit`], for a request that commits the change log of `holder`. While that session has an allowance, a change of
-/// its export or of the user's settings does not apply to it. A revocation of the user's certificate does.
+/// Like [`admit`], for a request that may commit the change log of the session `holder`. While that session has an
+/// allowance, it is admitted under the allowance's terms even if its export or user has been changed since, so that no
+/// accepted change is lost. A revoked certificate is refused regardless.
 ///
 /// A blocked user of a session that others share is admitted, so that the session can release what that user held. The caller
 /// must refuse that user's changes with [`Admission::check_user`].
@@ -117,13 +133,15 @@ fn admit_with<'a, T>(
     }
 }
 
-/// The node's own gateway calls it through the Unix socket, or directly with the same credentials.
+/// Returns whether the request comes from this node's own gateway, which serves NFS and share links. The gateway's
+/// requests carry the ID of this process, whether they arrive on the Unix socket or by a direct call.
 fn is_from_this_process<T>(request: &Request<T>) -> bool {
     let peer = request.extensions().get::<Option<PeerCredentials>>().copied().flatten();
     peer.is_some_and(|peer| peer.pid == Some(std::process::id()))
 }
 
-/// Runs a check on the local state. A failure may only mean that this node lags, so it is confirmed by a linearizable read.
+/// Runs `test` on this node's copy of the state, on a blocking thread. A failure may only mean that this node lags, so
+/// the test is then repeated on a linearizable read, whose result counts.
 pub async fn check<T: Send + 'static>(
     member: &FileContext,
     test: impl Fn(&View) -> Result<T, ClusterError> + Clone + Send + 'static,
@@ -135,7 +153,8 @@ pub async fn check<T: Send + 'static>(
     member.state.read(move |view| test(&view)).await
 }
 
-/// Like [`check`], for a test that looks up only a few rows.
+/// Like [`check`], but runs the first attempt on the current thread. That is faster for a test that looks up only a few
+/// rows, which are usually cached.
 pub async fn check_cached<T: Send + 'static>(
     member: &FileContext,
     test: impl Fn(&View) -> Result<T, ClusterError> + Send + 'static,
@@ -148,7 +167,8 @@ pub async fn check_cached<T: Send + 'static>(
 }
 
 impl Claim {
-    /// Returns `None` for an unrestricted request.
+    /// Reads the claim from a request. Returns `None` if the caller is an admin or node that names no export, and is
+    /// therefore unrestricted.
     fn of<T>(request: &Request<T>, attribution: &Attribution) -> Result<Option<Self>, Failure> {
         let header = |key| request.metadata().get(key).map(|value| String::from_utf8_lossy(value.as_encoded_bytes()));
         let caller = request.extensions().get::<Caller>().unwrap_or(&Caller::Anonymous);
@@ -209,8 +229,8 @@ impl Claim {
         Err(blocked(format!("export {:?} blocks {address}: see `holdfast export update --unblock`", export.name)))
     }
 
-    /// Returns the principal whose open handles grant access. A node has none, because its sessions serve the clients
-    /// of all exports.
+    /// Returns the principal whose open files stay accessible after their permissions have changed. It is `None` for a
+    /// node, because a node's sessions hold the open files of the clients of all exports.
     fn handle_owner(&self) -> Option<Principal> {
         Some(self.principal.clone()).filter(|principal| !matches!(principal, Principal::Node(_)))
     }
@@ -255,32 +275,35 @@ impl Admission {
         list.find(None, self.attribution.actor.client()).map_or(Ok(()), |user| Err(blocked_user(&user.name)))
     }
 
-    /// Fails if the request is confined, and its user is blocked.
+    /// Fails with `Denied` if the request is confined to an export and runs as a UID that is on the blocklist.
     pub fn check_user(&self, list: &Blocklist) -> Result<(), ClusterError> {
         self.check_user_unless(list, |_| false)
     }
 
-    /// Like [`Self::check_user`], for changes that a mount has accepted already. The mount must rescue those that are refused.
+    /// Like [`Self::check_user`], but ignores a block that is only seconds old. It is for buffered changes, which a
+    /// mount has already reported as successful, and must save to its rescue directory if they are refused.
     pub fn check_logged_user(&self, list: &Blocklist, now: Timestamp) -> Result<(), ClusterError> {
         self.check_user_unless(list, |since| now < since.plus(BLOCK_GRACE))
     }
 
     fn check_user_unless(&self, list: &Blocklist, is_recent: impl Fn(Timestamp) -> bool) -> Result<(), ClusterError> {
         let Some(subject) = &self.subject else { return Ok(()) };
-        // They differ while Samba acts as root for a user.
+        // Both UIDs are checked, because Samba sometimes acts as root on behalf of a user.
         let uids = [self.attribution.actor.origin.uid, Some(subject.credentials.uid)];
         let user = uids.into_iter().filter_map(|uid| list.find(uid, None)).find(|user| !is_recent(user.since));
         user.map_or(Ok(()), |user| Err(blocked_user(&user.name)))
     }
 
-    /// Returns the settings that decide the caller's changes, if it is confined to a writable export.
+    /// Returns the settings of the export and user that decide whether the caller's changes are permitted. An allowance
+    /// stores them. Returns `None` unless the caller is confined to a writable export.
     pub fn terms(&self) -> Option<ExportTerms> {
         let export = self.export.as_ref().filter(|export| !export.read_only)?;
         let run_as = self.client.as_ref().and_then(|user| user.run_as.clone());
         Some(ExportTerms { export: export.name.clone(), root: export.root, root_squash: export.root_squash, run_as })
     }
 
-    /// Checks an access to an inode, if the request is confined.
+    /// Checks that the inode `lin` is inside the export, and that its permissions grant `need`. An unrestricted request
+    /// always passes.
     pub fn authorize(&self, view: &View, lin: Lin, need: Need) -> Result<(), ClusterError> {
         Ok(self.subject.as_ref().map_or(Ok(()), |subject| view.authorize(subject, lin, need))?)
     }
@@ -291,13 +314,14 @@ impl Admission {
         Ok(view.check_leases(Accessor { session: self.reading_session, root }, lins)?)
     }
 
-    /// Checks the leases on an inode that is to be read, and then the access, which buffered changes may grant or deny.
+    /// Checks that an inode may be read, and audits a denial. The leases are checked first, because another session's
+    /// buffered changes may grant or deny the access.
     pub fn authorize_read(&self, view: &View, lin: Lin, need: Need) -> Result<(), ClusterError> {
         self.check_leases(view, [lin])?;
         self.audit_refusal(lin, self.authorize(view, lin, need))
     }
 
-    /// Checks that a client opened the session that it names.
+    /// Checks that a caller with the client role is the owner of `session`. Admins and nodes may use any session.
     pub async fn check_session(&self, member: &FileContext, session: SessionId) -> Result<(), ClusterError> {
         if self.client.is_none() {
             return Ok(());

@@ -1,5 +1,8 @@
-//! The node's part in allowances: granting them, and exempting the changes that they cover from the node's checks
-//! (docs/protocols/access.md#allowances).
+//! Grants allowances, and checks that buffered changes stay within them (docs/protocols/access.md#allowances).
+//!
+//! An *allowance* is room in the quotas that is reserved for one session. A mount buffers changes only within it, so
+//! the cluster never has to reject a change that the mount has reported as successful. Changes that it covers are
+//! therefore accepted even if metadata space is low, or the settings of the export have changed.
 
 use cluster::ClusterError;
 use namespace::{Coverage, Need, View};
@@ -13,7 +16,8 @@ use super::admission::{Admission, check, check_cached, denied};
 use super::namespace::{check_space, client_changes};
 use crate::FileContext;
 
-/// Answers a request for an allowance for an owner at `lin`.
+/// Opens, extends or releases a session's allowance. A reservation is made in the quotas that apply to a file of
+/// `owner` at the inode `lin`.
 pub async fn grant(
     member: &FileContext,
     admission: Admission,
@@ -47,13 +51,16 @@ pub async fn grant(
     })
 }
 
-/// Returns whether the caller could itself use the room that it asks for. A share delays the other users of its quota.
+/// Returns whether the caller could itself write files of `owner` at `lin`. Otherwise it must not reserve room in their
+/// quotas, because the other users of a quota have to wait while a reservation is taken back.
 fn may_reserve(view: &View, admission: &Admission, lin: Lin, owner: FileOwner) -> Result<bool, ClusterError> {
     admission.authorize(view, lin, Need::Attributes)?;
     let Some(mut terms) = admission.terms() else { return Ok(true) };
-    // The subject also has the groups of the pinned account.
+    // If the certificate fixes the credentials, use those of the subject, which also has the groups of the account with
+    // that UID.
     terms.run_as = terms.run_as.and(admission.subject.as_ref().map(|subject| subject.credentials.clone()));
-    // The quotas of directories apply too. A client that chooses its credentials could claim to be the owner anyway.
+    // A reservation also takes room in the directory's quota, so it requires write permission. That is not checked for
+    // a client that chooses its own credentials, because it could claim to be the directory's owner anyway.
     if terms.run_as.is_some() && admission.authorize(view, lin, Need::Write).is_err() {
         return Ok(false);
     }
@@ -66,7 +73,8 @@ fn may_reserve(view: &View, admission: &Admission, lin: Lin, owner: FileOwner) -
     Ok(file.kind == FileKind::File && file.owner() == owner && admission.authorize(view, lin, Need::Write).is_ok())
 }
 
-/// Returns whether any credentials that a client can have under these terms include a user or a group.
+/// Returns whether a client with these export settings can act as the user, or as a member of the group, that `account`
+/// names.
 fn may_act_as(terms: &ExportTerms, account: Account) -> bool {
     let (Account::User(id) | Account::Group(id)) = account else { return true };
     let asserted = terms.run_as.clone().unwrap_or_else(|| Credentials::new(id, id));
@@ -100,7 +108,8 @@ pub fn withhold_exclusive_leases(requests: &mut [types::Request]) {
     }
 }
 
-/// Checks that requests continue a session's log, and that its allowance has enough left for those that are new.
+/// Checks that `requests` continue the session's log of buffered changes without a gap, and that its allowance has
+/// enough changes and bytes left for those that have not been applied yet.
 pub async fn check_covered(
     member: &FileContext,
     session: SessionId,
@@ -116,7 +125,8 @@ pub async fn check_covered(
         let allowance = view.allowance(session)?.ok_or_else(exceeded)?;
         let next = allowance.next.index;
         let new = || costs.iter().filter(move |cost| cost.index >= next);
-        // Requests that ran ahead of the log would all be compared with the same remainder.
+        // A gap is refused, because several requests that are ahead of the log would each be compared with the same
+        // remaining allowance.
         let is_covered = costs.first().is_none_or(|first| first.index <= next)
             && new().count() as u64 <= allowance.changes
             && new().map(|cost| cost.bytes).sum::<u64>() <= allowance.bytes;
@@ -125,7 +135,7 @@ pub async fn check_covered(
     check(member, test).await
 }
 
-/// What the change at a position of the log takes from an allowance.
+/// The bytes that one buffered change takes from an allowance, with the change's index in its session's log.
 #[derive(Clone, Copy)]
 struct Cost {
     index: u64,

@@ -1,6 +1,8 @@
-//! Decides who a file request is attributed to, and reports its reads and denials to the file audit (docs/audit.md).
+//! Decides which user the file audit names for a request, and reports the request's reads and denials to that audit
+//! (docs/audit.md).
 //!
-//! The node attributes, never the client. Only a server on the node itself may speak for a client of its own.
+//! The node derives the user from the connection, so a client cannot name someone else. The exception is a *relayed*
+//! request: an NFS or SMB server on the node itself may name the client for which it acts.
 
 use std::sync::Arc;
 
@@ -37,7 +39,8 @@ impl Attribution {
         let caller = request.extensions().get::<Caller>().unwrap_or(&Caller::Anonymous);
         let relayed = matches!(caller, Caller::Local { .. }).then(|| Relay::actor_in(request.metadata())).flatten();
         let is_relayed = relayed.is_some();
-        // A mount without an export asserts its caller's UID in this way. Admission to an export replaces it.
+        // A mount without an export names the UID of the calling process in the origin header. Admission to an export
+        // replaces that UID.
         let uid = Relay::origin_in(request.metadata()).and_then(|origin| origin.uid);
         let native = |address| Actor {
             principal: Some(caller.principal()),
@@ -57,7 +60,9 @@ impl Attribution {
         Self { actor, is_relayed, auditor: Some(Arc::clone(member.gateway.auditor())) }
     }
 
-    /// Adds the UID that a direct caller has in its export.
+    /// Returns a copy with the UID as which the caller acts in its export. `is_pinned` says that the caller's
+    /// certificate fixes that UID, so that it counts as verified. A relayed request keeps the UID that its server has
+    /// named.
     pub fn admitted_as(&self, uid: u32, is_pinned: bool) -> Self {
         let mut admitted = self.clone();
         if !self.is_relayed && self.actor.origin.protocol == Protocol::Native {
@@ -66,7 +71,8 @@ impl Attribution {
         admitted
     }
 
-    /// Returns whether the request's session may also serve other users.
+    /// Returns whether the request's session may also serve other users, as that of an NFS or SMB server does, or that
+    /// of a mount which asserts UIDs itself.
     pub const fn is_shared(&self) -> bool {
         self.is_relayed || !self.actor.origin.is_verified
     }
@@ -80,14 +86,16 @@ impl Attribution {
 }
 
 impl Admission {
-    /// Audits a read of a file, if the export asks for that. A server audits its own clients' reads, which it also caches.
+    /// Records a read of a file in the file audit, if the export audits reads. Relayed reads are left to their server,
+    /// which also sees the reads that it answers from its cache.
     pub fn audit_read(&self, lin: Lin) {
         if !self.attribution.is_relayed && self.export.as_ref().is_some_and(|export| export.audit_reads) {
             self.attribution.observe(false, lin, None);
         }
     }
 
-    /// Audits the result of authorizing a read if it is a denial, and returns it.
+    /// Returns `result`, the outcome of authorizing a read of `lin`, after recording it in the file audit if it is a
+    /// denial.
     pub fn audit_refusal(&self, lin: Lin, result: Result<(), ClusterError>) -> Result<(), ClusterError> {
         let is_denied = matches!(&result, Err(ClusterError::Operation(error)) if error.kind() == ErrorKind::Denied);
         if is_denied && !self.attribution.is_relayed {
@@ -96,7 +104,8 @@ impl Admission {
         result
     }
 
-    /// Proposes changes, and audits those that are denied. Samba reports its own denials, which include these.
+    /// Proposes changes to Raft, and records those that are denied in the file audit. Denials over SMB are left out,
+    /// because Samba reports them itself.
     pub async fn propose_all(
         &self,
         member: &FileContext,
@@ -128,7 +137,8 @@ struct Entry {
     name: Name,
 }
 
-/// Returns the name that a change creates, removes or moves away.
+/// Returns the directory entry that a change creates, removes or renames, so that a denial can be recorded under its
+/// path.
 fn entry_of(change: &Change) -> Option<Entry> {
     let (parent, name) = match change {
         Change::Create(create) => (create.parent, &create.name),
@@ -139,7 +149,7 @@ fn entry_of(change: &Change) -> Option<Entry> {
     Some(Entry { parent, name: name.clone() })
 }
 
-/// Names the author of the changes that modify or open files.
+/// Sets the author of each request that modifies or opens a file. The state machine copies it into the file audit.
 pub fn set_authors(member: &FileContext, attribution: &Attribution, requests: &mut [Request]) {
     let Actor { principal, origin } = &attribution.actor;
     let node = member.state.node;

@@ -17,9 +17,9 @@ use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
 use super::admission::{Admission, admit, admit_holder, check, check_cached, denied};
 use crate::{FileContext, IoKind, Provider, budget, principal, too_many};
 
-/// Blocks per request. The message size limit bounds their bytes.
+/// The most blocks in one request. The limit on the size of a message bounds their bytes.
 const BLOCKS_MAX: usize = 4096;
-/// A response takes no further blocks once it has this many bytes.
+/// The size in bytes at which a read response is full. The client requests the remaining blocks again.
 const RESPONSE_BYTES: usize = 8 << 20;
 /// Concurrent reads per request, to hide disk and network latency.
 const READS_IN_FLIGHT: usize = 4;
@@ -89,7 +89,8 @@ impl Blocks for BlocksService {
         if let Some(file) = file {
             member.reads.observe(Lin(file.lin), file.snapshot.map(SnapshotId), &file.offsets);
         }
-        // A single block becomes the response at once, and is charged as that.
+        // Blocks count against the user's memory limit while they are collected. A single block need not, because it
+        // becomes the response at once, which is charged anyway.
         let charges = (parts.len() > 1).then(parking_lot::Mutex::<Vec<_>>::default);
         let charges = charges.as_ref();
         let allowance = allowance.as_deref();
@@ -127,7 +128,8 @@ fn check_writable(
         {
             return Err(denied(format!("block {block} holds file data, and cannot be written again")));
         }
-        // A mount opens a new session only on this error, so it must also cover a session that is not closed yet.
+        // A mount opens a new session only after `NoSession`, so a session that has expired but is not closed yet must
+        // give that error too.
         let live = view.session(session)?.filter(|state| !state.has_expired);
         if live.ok_or(OperationError::NoSession { session })?.owner.as_ref() != Some(writer) {
             return Err(denied(format!("session {session} does not belong to {writer}")));
@@ -178,7 +180,8 @@ pub struct Page {
     pub remaining: u32,
 }
 
-/// Reads blocks in order until the response is full. Absent blocks are omitted.
+/// Calls `read` for each of `parts`, several at a time, until the response is full. Blocks for which it returns `None`
+/// are omitted.
 pub async fn read_until_full<F>(parts: Vec<BlockPart>, read: impl Fn(BlockPart) -> F) -> Result<Page, ClusterError>
 where
     F: Future<Output = Result<Option<v1::StoredBlock>, ClusterError>>,
@@ -211,8 +214,11 @@ pub fn block_parts(ids: Vec<v1::BlockId>, ranges: Vec<v1::BlockRange>) -> Result
     Ok(ids.into_iter().map(|id| BlockPart { id: id.into(), range: ranges.next().and_then(Into::into) }).collect())
 }
 
-/// Returns the placement group if its version matches the request (docs/protocols/storage-data.md#group-versions). A
-/// newer version in the request means that this node lags, so it catches up first.
+/// Returns the placement group `id` if it has the version `given` (docs/protocols/storage-data.md#group-versions). If
+/// the request has a newer version, this node lags, so it catches up before comparing.
+///
+/// # Errors
+/// `StalePlacement` if the versions differ, after which the sender must fetch the group again.
 pub async fn placement_group(member: &FileContext, id: PgId, given: PgVersion) -> Result<PlacementGroup, ClusterError> {
     let known = member.state.peek(|view| Ok::<_, ClusterError>(view.placement_group(id).ok()))?;
     let group = match known.filter(|group| group.version >= given) {

@@ -1,4 +1,6 @@
-//! Charges the memory of requests and responses to their user (docs/protocols/base.md#fair-shares).
+//! Limits the memory that one user's requests and responses may occupy on this node
+//! (docs/protocols/base.md#fair-shares). To *charge* bytes is to count them against that limit until the returned guard
+//! is dropped.
 //!
 //! A message is charged by its length prefix, before it is buffered. A request that does not fit is refused, and its client
 //! repeats it later. Waiting instead would leave its bytes in the HTTP/2 window that the admitted requests need.
@@ -21,21 +23,27 @@ use tower::Service;
 use types::ErrorKind;
 use wire::{BULK_LENGTH_MAX, DecodeBudget, ErrorCode, Failure};
 
-/// The cost of any call. It covers small messages, and bounds the number of idle streams and watches.
+/// The bytes that are charged for every call. They cover small messages, and bound the number of idle streams that a
+/// user can keep open.
 const CALL_BYTES: usize = 64 << 10;
-/// The cost of a call whose handler buffers between messages.
+/// The bytes that are charged instead for the streaming methods in `BUFFERING`, whose handlers keep data between
+/// messages.
 const BUFFERING_CALL_BYTES: usize = 8 << 20;
 const BUFFERING: [&str; 4] =
     ["/holdfast.v1.Files/Read", "/holdfast.v1.Files/Write", "/holdfast.v1.Namespace/DiskUsage", "/grpc.reflection."];
-/// The compression flag and the length of a gRPC message.
+/// The length of the prefix of a gRPC message: one byte for the compression flag, and four for the message's length.
 const PREFIX_LENGTH: usize = 5;
 
-/// Returns the accounts of a request's user. Nodes and local admins have none.
+/// Returns the resource limits of the user who has presented `certificate`. Nodes and admins on the Unix socket have
+/// none.
 pub fn allowance(certificate: Option<&PeerCertificate>) -> Option<Arc<Allowance>> {
     certificate?.allowance.clone()
 }
 
-/// Charges memory.
+/// Counts `bytes` against a user's memory limit until the result is dropped.
+///
+/// # Errors
+/// A retryable `OverLimit` if they do not fit.
 pub fn charge(allowance: &Allowance, bytes: usize) -> Result<Charge, Failure> {
     allowance.memory.charge(bytes).map_err(|exceeded| {
         let message = format!(
@@ -47,7 +55,8 @@ pub fn charge(allowance: &Allowance, bytes: usize) -> Result<Charge, Failure> {
     })
 }
 
-/// Returns the budget for the repeated fields of one call's request. They stay charged until it is dropped.
+/// Returns a callback that charges the memory which the repeated fields of one request take once decoded. That can be
+/// far more than their encoded size. They stay charged until the callback is dropped.
 pub fn decode_budget(allowance: Arc<Allowance>) -> DecodeBudget {
     let held = Mutex::new(None::<Charge>);
     Arc::new(move |bytes: usize| -> Result<(), Failure> {
@@ -58,7 +67,7 @@ pub fn decode_budget(allowance: Arc<Allowance>) -> DecodeBudget {
     })
 }
 
-/// A service whose calls are charged.
+/// Wraps a gRPC service, and charges each call's request and response to the calling user.
 #[derive(Clone)]
 pub struct Budgeted<S>(pub S);
 
@@ -96,9 +105,10 @@ where
 struct Call {
     allowance: Arc<Allowance>,
     _base: Charge,
-    /// A streaming response may keep its request.
+    /// Keeps the request's repeated fields charged, because a streaming response may hold on to its request.
     _lists: DecodeBudget,
-    /// For the longest message of the request, because the decoder's buffer does not shrink.
+    /// The charge for the longest message that the request has had so far. It is kept because the decoder's buffer does
+    /// not shrink.
     message: Mutex<Option<Charge>>,
 }
 
@@ -161,12 +171,13 @@ struct Prefixes {
     remaining: usize,
     /// How many bytes of the next prefix have arrived.
     received: usize,
-    /// The last four of them.
+    /// The last four bytes of that prefix to have arrived. They are the message's length once the prefix is complete.
     length: u32,
 }
 
 impl Prefixes {
-    /// Returns the greatest length that the next bytes of the stream announce.
+    /// Consumes the next bytes of the stream, and returns the greatest message length among the prefixes that end in
+    /// them.
     fn longest(&mut self, mut data: &[u8]) -> usize {
         let mut longest = 0;
         while let Some((&byte, rest)) = data.get(self.remaining..).and_then(<[u8]>::split_first) {

@@ -1,4 +1,5 @@
-//! Sums the trees below the entries of a directory. The walk advances only while its client reads the results.
+//! Computes the size of each entry of a directory, including everything below it, like `du`. The walk advances only
+//! while its client reads the results, so an abandoned request costs nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,28 +15,31 @@ use super::admission::Admission;
 
 /// Directory entries that are read at once.
 const PAGE: usize = 256;
-/// Entries and directories after which a step ends.
+/// The number of entries and directories that one step of the walk visits. It bounds how long a step occupies a
+/// blocking thread.
 const STEP_COST: usize = 4096;
-/// Hard-linked files with names still to come that a walk remembers, at about 25 bytes each.
+/// The most hard-linked files that a walk remembers in order to count each only once, at about 25 bytes each. A file is
+/// forgotten once all its names have been seen.
 const OPEN_LINKS_MAX: usize = 4_000_000;
 
-/// A depth-first walk on one view.
+/// A depth-first walk of a directory tree, on one consistent view of the namespace.
 pub struct Walk {
     view: View,
     subject: Option<Subject>,
     root: Lin,
-    /// The entries of the root that have been read, but not started.
+    /// The entries of the root directory that have been listed, but whose summing has not begun.
     children: VecDeque<DirectoryEntry>,
     /// The entry of the root that is being summed.
     current: Option<(Name, v1::EntryUsage)>,
-    /// The directories below it that are left, each with the last entry that has been counted.
+    /// The directories below `current` that remain to be summed, each with the name of its last entry that has been
+    /// counted.
     pending: Vec<(Lin, Option<Name>)>,
-    /// For each counted file with further names, the number of those.
+    /// For each hard-linked file that has been counted, the number of its names that the walk has not reached yet.
     links: BTreeMap<Lin, u32>,
 }
 
 impl Walk {
-    /// Fails unless the caller may list and search the directory `root`.
+    /// Starts a walk of the directory `root`. Fails unless the caller may list and search it.
     pub fn start(view: View, admission: Admission, root: Lin) -> Result<Self, ClusterError> {
         admission.authorize_read(&view, root, Need::List)?;
         admission.authorize(&view, root, Need::Search)?;
@@ -44,7 +48,7 @@ impl Walk {
         Ok(Self { view, subject, root, children, current: None, pending: Vec::new(), links: BTreeMap::new() })
     }
 
-    /// Yields one response for each step.
+    /// Runs the walk in steps on a blocking thread, and yields the entries that each step has completed.
     pub fn into_stream(self) -> BoxStream<'static, Result<v1::DiskUsageResponse, Status>> {
         let steps = stream::try_unfold(self, |mut walk| {
             blocking(move || {
@@ -58,7 +62,7 @@ impl Walk {
         steps.boxed()
     }
 
-    /// Returns the entries of the root that this step has finished.
+    /// Advances the walk by a bounded amount of work. Returns the totals of the root's entries that are now complete.
     fn step(&mut self) -> Result<Vec<v1::EntryUsage>, ClusterError> {
         let mut finished = Vec::new();
         let mut cost = 0;

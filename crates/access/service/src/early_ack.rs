@@ -18,7 +18,7 @@ fn is_enabled() -> bool {
     std::env::var_os("HOLDFAST_TEST_EARLY_ACK").is_some()
 }
 
-/// If enabled, claims that all replicas have stored the blocks.
+/// If the bug is enabled, reports that all replicas have stored the blocks, and only writes them later.
 pub fn replicate(member: &FileContext, put: &Put) -> Option<ReplicaSet> {
     if !is_enabled() {
         return None;
@@ -30,7 +30,7 @@ pub fn replicate(member: &FileContext, put: &Put) -> Option<ReplicaSet> {
     Some(all)
 }
 
-/// If enabled, claims that a change of an extended attribute is committed.
+/// If the bug is enabled, reports that a change of an extended attribute is committed, and only proposes it later.
 pub fn execute(member: &FileContext, requests: &[Request]) -> Option<v1::ExecuteResponse> {
     let sets_xattr = matches!(requests, [Request { operation: Operation::Change(Change::SetXattr { .. }), .. }]);
     if !(sets_xattr && is_enabled()) {

@@ -1,4 +1,5 @@
-//! The `Files` service: plain file access by path, through the gateway.
+//! The `Files` service, which reads and writes files by path for callers without a client library. It works through the
+//! gateway, the node's own file system client.
 
 use std::sync::Arc;
 
@@ -53,7 +54,7 @@ impl FilesService {
                 Err(Error::File(error)) => status(&path, error),
                 Err(Error::Stream(status)) => status,
             };
-            // The client may have gone.
+            // The send fails if the client has disconnected, and then nobody needs the error.
             let _ = sender.send(Err(status)).await;
         });
         Ok(ReceiverStream::new(receiver))
@@ -184,7 +185,8 @@ async fn resolve_parent(access: &Access, path: &str) -> vfs::Result<(Node, Bytes
     Ok((access.resolve(&components.join(&b'/')).await?.node, Bytes::copy_from_slice(name)))
 }
 
-/// Without a mode, the directory's default ACL decides, or else the usual umask.
+/// Describes a new file or directory that belongs to the caller. If `mode` is `None`, the permissions come from the
+/// parent's default ACL, or else from the umask 022.
 fn new_file(access: &Access, kind: FileKind, mode: Option<u32>) -> NewFile {
     let caller = access.credentials();
     let widest = if kind == FileKind::Directory { 0o777 } else { 0o666 };
@@ -192,7 +194,8 @@ fn new_file(access: &Access, kind: FileKind, mode: Option<u32>) -> NewFile {
     NewFile { umask: if mode.is_some() { 0 } else { 0o022 }, ..new }
 }
 
-/// The sender of a request. It can keep a stream open indefinitely, so it is authorized again for every chunk of data.
+/// The sender of a request. It can keep a stream open indefinitely, so it is authorized again for every chunk of data,
+/// and loses access as soon as it is revoked.
 struct Caller {
     member: Arc<FileContext>,
     request: Request<()>,
@@ -214,7 +217,7 @@ impl Caller {
     }
 }
 
-/// The responses to one request.
+/// The channel on which a handler sends the responses to its request.
 struct Sink<T>(mpsc::Sender<Result<T, Status>>);
 
 impl<T> Sink<T> {

@@ -10,7 +10,8 @@ use tonic::Request;
 use types::{ConditionFault, ErrorKind, OperationError, Principal, Record, Stored};
 use wire::{ErrorCode, Failure, InvalidMessage};
 
-/// The limit of a certificate's common name (RFC 5280, appendix A.1).
+/// The longest name of a user or export, in bytes. It is the limit of a certificate's common name (RFC 5280, appendix
+/// A.1).
 pub const NAME_LENGTH_MAX: usize = 64;
 
 /// Gives a gRPC service the handles `C` that its handlers use.
@@ -24,7 +25,8 @@ pub trait Provider<C>: Send + Sync {
     fn context(&self) -> Result<&Arc<C>, Failure>;
 }
 
-/// Returns the authenticated client, for the audit log.
+/// Returns the authenticated sender of a request, as the audit log names it. Fails with `Denied` if the sender is
+/// anonymous.
 pub fn principal<T>(request: &Request<T>) -> Result<Principal, Failure> {
     match request.extensions().get::<Caller>() {
         Some(Caller::Anonymous) | None => {
@@ -34,12 +36,14 @@ pub fn principal<T>(request: &Request<T>) -> Result<Principal, Failure> {
     }
 }
 
-/// Returns whether the client is a node, in which case a cluster-wide query must not fan out again.
+/// Returns whether another node has sent the request. A cluster-wide query must then be answered locally, and not be
+/// passed on again.
 pub fn is_from_node<T>(request: &Request<T>) -> bool {
     matches!(request.extensions().get::<Caller>(), Some(Caller::Node { .. }))
 }
 
-/// Returns a record, or the error that an update of a missing one would get.
+/// Returns the record of type `R` with this name. If there is none, fails with the same `NotFound` error as an update
+/// of it would.
 pub fn existing<R: Record + Clone + Send + 'static>(view: &View, name: &str) -> Result<Stored<R>, ClusterError> {
     let found = if name.contains('\0') { None } else { view.cached_record(name)? };
     found.ok_or_else(|| {
@@ -49,7 +53,8 @@ pub fn existing<R: Record + Clone + Send + 'static>(view: &View, name: &str) -> 
     })
 }
 
-/// Checks the name of an export or user, which must suit gRPC metadata, certificates and directory names.
+/// Checks that `name` can be used in gRPC metadata, certificates and directory names. `what` is the kind of resource,
+/// for the error message.
 pub fn check_name(what: &str, name: &str) -> Result<(), Failure> {
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-@".contains(letter);
     if name.len() <= NAME_LENGTH_MAX && name.starts_with(char::is_alphanumeric) && name.chars().all(is_allowed) {
@@ -59,12 +64,12 @@ pub fn check_name(what: &str, name: &str) -> Result<(), Failure> {
     Err(invalid_setting(format!("invalid {what} name: use 1 to {NAME_LENGTH_MAX} {rule}")))
 }
 
-/// Rejects an invalid setting of a policy, schedule, export or user.
+/// Returns the `InvalidRequest` error for an invalid setting of a resource, such as a policy, export or user.
 pub fn invalid_setting(reason: impl ToString) -> Failure {
     Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.to_string())
 }
 
-/// Returns the error for a count that is out of range.
+/// Returns the error for a request whose list `field` has `value` items, which is outside the permitted range.
 pub fn too_many(field: &'static str, value: usize) -> InvalidMessage {
     InvalidMessage::Range { field, value: value as u64 }
 }

@@ -12,21 +12,22 @@ const INTERVAL_SECONDS: i64 = 5;
 /// The number of complete intervals that are kept.
 const INTERVALS: i64 = 120;
 
-/// What a request does.
+/// The kinds of client requests that are counted separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum IoKind {
-    /// It reads blocks.
+    /// A request that reads blocks.
     Read,
-    /// It writes blocks.
+    /// A request that writes blocks.
     Write,
-    /// It changes the namespace.
+    /// A request that commits changes to the namespace.
     Commit,
 }
 
-/// Totals for each interval. Intervals follow the wall clock, so that those of all nodes coincide.
+/// The number, bytes and duration of client requests in each interval of five seconds. Intervals follow the wall clock,
+/// so that those of all nodes coincide and can be added up.
 pub struct IoHistory {
     clock: Clock,
-    /// By the number of the interval since the Unix epoch.
+    /// The totals, keyed by the number of their interval since the Unix epoch and by the kind of request.
     totals: Mutex<BTreeMap<(i64, IoKind), v1::IoTotals>>,
 }
 
@@ -36,7 +37,7 @@ impl IoHistory {
         Self { clock, totals: Mutex::default() }
     }
 
-    /// Counts a request that has just succeeded.
+    /// Counts a request that began at `started`, transferred `bytes` of blocks, and has just succeeded.
     pub fn record(&self, kind: IoKind, started: Instant, bytes: usize) {
         let elapsed = self.clock.now().duration_since(started);
         let mut all = self.totals.lock();
@@ -50,7 +51,8 @@ impl IoHistory {
         totals.microseconds += elapsed.as_micros() as u64;
     }
 
-    /// Returns the complete intervals, in a report without clients.
+    /// Returns the totals of the intervals that have ended, oldest first. The report's list of clients is left empty
+    /// for the caller to fill.
     pub fn report(&self) -> v1::ActivityReport {
         let all = self.totals.lock();
         let current = self.current_interval();

@@ -1,4 +1,7 @@
-//! The `Leases` service: the change logs and recalls of the clients that hold directory leases.
+//! The `Leases` service, for clients that hold leases on directories.
+//!
+//! A lease lets a client cache a directory. An exclusive one also lets it buffer its changes in an ordered *change
+//! log*, which it commits through this service. It polls here for *recalls*, which ask it to give a lease back.
 
 use std::mem;
 use std::sync::Arc;
@@ -20,7 +23,8 @@ use super::namespace::{CHANGES_MAX, check_changes, check_space};
 use crate::mount_losses::{self, Loss};
 use crate::{FileContext, IoKind, Origin, Provider, principal, too_many};
 
-/// Directories per response. Each can have 256 holders and a path of 4 KiB.
+/// The most directories in one page of a list of leases. It is small because each can have 256 holders and a path of 4
+/// KiB.
 const LISTED_MAX: usize = 32;
 
 /// The handlers of the `Leases` gRPC service.
@@ -41,7 +45,7 @@ impl Leases for LeasesService {
             for part in split_by_requester(request)? {
                 requests.extend(Box::pin(admit_log(member, part)).await?.1);
             }
-            // A server reports its own denials to the file audit.
+            // Only an SMB or NFS server names requesters, and it reports denials to the file audit itself.
             member.state.propose_all(requests).await?
         };
         if let Some(rejected) = results.iter().position(Result::is_err) {
@@ -104,7 +108,8 @@ impl Leases for LeasesService {
         if request.get_ref().mount.is_empty() {
             return Err(InvalidMessage::Missing { field: "mount" }.into());
         }
-        // The client may have lost the changes because it has lost its export.
+        // A failed admission does not reject the report, because losing access to the export may be why the client has
+        // lost its changes.
         let export = admit(member, &request).await.ok().and_then(|admission| Some(admission.export?.name));
         let loss = Loss::new(request.get_ref(), export, control::wall_time(&member.clock));
         mount_losses::record(&member.state, &user, loss).await.map_err(Failure::from)?;
@@ -120,7 +125,8 @@ impl Leases for LeasesService {
     }
 }
 
-/// Admits the changes of one requester, and returns them ready to be proposed.
+/// Authorizes a part of a change log that one user has made, and converts it into requests that are ready to be
+/// proposed.
 async fn admit_log(
     member: &FileContext,
     request: Request<v1::ApplyLogRequest>,
@@ -140,7 +146,8 @@ async fn admit_log(
     Ok((admission, requests))
 }
 
-/// Returns the requests that a server would have sent for each of its requesters.
+/// Splits a request in which a server on this node has batched the changes of several of its users, the *requesters*.
+/// Returns one request for each, with that user's headers, so that each is authorized separately.
 fn split_by_requester(request: Request<v1::ApplyLogRequest>) -> Result<Vec<Request<v1::ApplyLogRequest>>, Status> {
     let (_, extensions, mut rest) = request.into_parts();
     if !matches!(extensions.get::<Caller>(), Some(Caller::Local { .. })) {

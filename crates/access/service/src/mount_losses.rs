@@ -1,4 +1,6 @@
-//! The changes that mounts have rescued, or committed as conflict copies. Each report is an alert until an administrator dismisses it.
+//! Stores the reports of mounts that could not commit buffered changes as they were made. Such a mount has saved them
+//! in a local rescue directory, or committed them as conflict copies. Each report is an alert until an administrator
+//! dismisses it.
 
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
@@ -6,12 +8,13 @@ use serde::{Deserialize, Serialize};
 use types::{Action, Condition, Principal, Record, RecordUpdate, Stored, Timestamp};
 use wire::{AlertCode, v1};
 
-/// Further mounts of the same user are only logged, so that a client can neither flood the alerts nor displace one.
+/// The most mounts whose reports are stored for one user. Further reports are only logged, so that a client can neither
+/// flood the alerts nor displace one.
 const MOUNTS_PER_USER_MAX: usize = 16;
 const PATHS_MAX: usize = 8;
 const TEXT_CHARACTERS_MAX: usize = 256;
 
-/// The reports of one user, after whom the record is named.
+/// The reports from the mounts of one user. The record has that user's name.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Losses {
     mounts: Vec<Loss>,
@@ -21,18 +24,19 @@ impl Record for Losses {
     const KIND: &'static str = "mount losses";
 }
 
-/// The latest report of a mount.
+/// The latest report of one mount about changes that it could not commit.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Loss {
     mount: String,
-    /// The export at whose root the paths start.
+    /// The export that is mounted. The paths in the report are relative to its root.
     export: Option<String>,
     cause: String,
     paths: Vec<String>,
     path_count: u64,
     /// When the mount's first report arrived.
     time: Timestamp,
-    /// Empty if the mount's release has no rescue directory. The changes are lost in that case.
+    /// The directory on the mount's host in which the changes were saved. It is empty if the mount runs an old release
+    /// without that feature, and the changes are then lost.
     #[serde(default)]
     rescue_directory: String,
     #[serde(default)]
@@ -42,7 +46,8 @@ pub struct Loss {
 }
 
 impl Loss {
-    /// Makes a client's report safe to store and to print.
+    /// Converts a client's report, shortening its lists and texts and replacing control characters, so that it is safe
+    /// to store and to print.
     pub fn new(report: &v1::ReportLossRequest, export: Option<String>, time: Timestamp) -> Self {
         Self {
             mount: printable(&report.mount),
@@ -76,7 +81,7 @@ impl Loss {
     }
 }
 
-/// Lists the first of `count` paths.
+/// Joins `paths` for a message. They are the first of `count` paths, and the number of the others is appended.
 fn list(paths: &[String], count: u64) -> String {
     match count.saturating_sub(paths.len() as u64) {
         0 => paths.join(", "),
@@ -111,7 +116,7 @@ pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, StoreError> {
     Ok(users.iter().flat_map(|user| user.value.mounts.iter().map(|loss| loss.alert(&user.name))).collect())
 }
 
-/// Deletes all reports.
+/// Deletes all reports, which ends their alerts. The audit log records that `principal` has dismissed them.
 pub async fn dismiss(state: &(dyn State + 'static), principal: Principal) -> Result<(), StateError> {
     let delete_all = |users: Vec<Stored<Losses>>| {
         let mut update = RecordUpdate::default();

@@ -20,11 +20,11 @@ use super::results::named_results;
 use super::{allowances, attribution, disk_usage, reads, sessions};
 use crate::{FileContext, IoKind, Origin, Provider, budget, principal, too_many};
 
-/// Changes per request; together they fit in one log entry.
+/// The most changes in one request, chosen so that they fit in one entry of the Raft log.
 pub const CHANGES_MAX: usize = 1024;
-/// LINs or names per request.
+/// The most inode numbers (LINs) or names in one request.
 const LINS_MAX: usize = 1024;
-/// Directory entries or extents per response.
+/// The most directory entries or extents in one response.
 const PAGE_MAX: u32 = 4096;
 
 /// The handlers of the `Namespace` gRPC service.
@@ -39,8 +39,8 @@ impl NamespaceService {
         Ok(admit(self.member()?, request).await?)
     }
 
-    /// Like [`Self::read_at`], but relies on the leader's lease for the head. For names and attributes, which clients
-    /// cache anyway.
+    /// Like [`Self::read_at`], but a read of the current state trusts the Raft leader's lease instead of contacting a
+    /// quorum. That is faster, and suffices for names and attributes, which clients cache anyway.
     async fn read_attributes_at<T: Send + 'static>(
         &self,
         snapshot: Option<u64>,
@@ -53,8 +53,9 @@ impl NamespaceService {
         }
     }
 
-    /// Reads a snapshot, or the head linearizably after recalling the leases that `read` reports. Snapshots are immutable,
-    /// so the local state suffices if it has the snapshot; otherwise this node catches up first.
+    /// Runs `read` on a snapshot or, if `snapshot` is `None`, on the current state. The current state is read
+    /// linearizably. If `read` reports another client's lease, that lease is recalled and `read` runs again. Snapshots
+    /// are immutable, so this node's copy suffices if it has the snapshot; otherwise the node catches up first.
     async fn read_at<T: Send + 'static>(
         &self,
         snapshot: Option<u64>,
@@ -84,7 +85,8 @@ impl NamespaceService {
     }
 }
 
-/// Makes a read of the head see what a standby serves.
+/// Adapts a read of the current state for a standby cluster, whose clients must see the last completely applied backup
+/// instead of one that is partly applied. It changes nothing on other clusters.
 fn served<T>(read: impl FnOnce(View) -> Result<T, ClusterError>) -> impl FnOnce(View) -> Result<T, ClusterError> {
     move |view| read(view.served()?)
 }
@@ -115,7 +117,7 @@ impl Namespace for NamespaceService {
         let admission = self.admit(&request).await?;
         let session = SessionId(request.into_inner().session);
         match self.propose_for_session(&admission, session, Operation::CloseSession { session }).await {
-            // Closing is idempotent.
+            // A session that no longer exists counts as closed, so that the request can be repeated.
             Err(status) if Failure::from(status.clone()).code != ErrorCode::NoSession => Err(status),
             _ => {
                 member.sessions.release(session);
@@ -149,7 +151,8 @@ impl Namespace for NamespaceService {
         let count = request.changes.len();
         let mut requests = keyed_requests(request, admission.subject.as_ref())?;
         match admission.check_session(member, session).await {
-            // Reported for each change, as the state machine would.
+            // The session has expired. That is reported as the result of each change, as the state machine would report
+            // it.
             Err(ClusterError::Operation(expired)) => {
                 let results = std::iter::repeat_n(Err::<Outcome, _>(expired), count).map(Into::into).collect();
                 return Ok(Response::new(v1::ExecuteResponse { results }));
@@ -259,7 +262,7 @@ impl Namespace for NamespaceService {
             Ok::<_, ClusterError>(view.locks(lin)?)
         };
         let locks = self.read_at(None, read).await?;
-        // Labels name the hosts and processes of other clients.
+        // A lock's label names the host and process that hold it, which one client must not learn about another.
         let named = |NamedLock { held, label }| v1::HeldLock {
             label: if hides_labels { String::new() } else { label },
             ..held.into()
@@ -293,7 +296,7 @@ impl Namespace for NamespaceService {
         let usage = member.state.read(|view| Ok::<_, ClusterError>(view.usage())).await?;
         let capacity_bytes = space.capacity_bytes;
         let available_bytes = space.free_bytes;
-        // The size and number of the files in other exports are not a client's business.
+        // A client that is confined to an export must not learn the size and number of the files in other exports.
         let (used_bytes, inodes) = match root {
             Some(_) => (capacity_bytes.saturating_sub(available_bytes), 0),
             None => (usage.bytes, usage.inodes),
@@ -317,7 +320,8 @@ impl Namespace for NamespaceService {
         member.require_formed().await?;
         let read = |view: View| Ok::<_, ClusterError>((view.pools()?, view.placement_groups()?));
         let (mut pools, mut groups) = member.state.read(read).await?;
-        // Clients write only replicas, and any node serves a coded block.
+        // Erasure-coded pools are left out: clients write only to replicated pools, and any node can serve a read of a
+        // coded block.
         pools.retain(|pool| pool.shards.is_none());
         groups.retain(|group| group.scheme.is_none());
         Ok(Response::new(v1::PlacementGroupsResponse {
@@ -337,8 +341,9 @@ fn online_nodes(member: &FileContext) -> Vec<v1::NodeAddress> {
     registered.map(|node| v1::NodeAddress { node: node.id.0, address: node.address }).collect()
 }
 
-/// Checks that there is space for changes. This node's own lack of it does not count while a majority of the voters has
-/// some: their clients' changes reach its log anyway, and its own clients may have no other node to turn to.
+/// Decides whether there is metadata space for changes, given `local`, the result of checking this node's own disk. A
+/// full local disk is ignored while a majority of the voters has space: the changes made through them reach this node's
+/// log anyway, and its own clients may have no other node to turn to.
 pub fn check_space(member: &FileContext, local: Result<(), ClusterError>) -> Result<(), ClusterError> {
     local.or_else(|full| {
         let raft = member.state.consensus.status();
@@ -347,8 +352,8 @@ pub fn check_space(member: &FileContext, local: Result<(), ClusterError>) -> Res
     })
 }
 
-/// Attaches to each change the session key that makes a retry return the first result
-/// (docs/protocols/storage-cluster.md#idempotent-retries).
+/// Converts the changes of an `Execute` call into requests for the state machine. Each gets a key of its session and
+/// sequence number, which makes a retry return the first result (docs/protocols/storage-cluster.md#idempotent-retries).
 fn keyed_requests(
     request: v1::ExecuteRequest,
     subject: Option<&Subject>,
@@ -368,8 +373,13 @@ fn keyed_requests(
     request.changes.into_iter().map(keyed).collect()
 }
 
-/// Makes the checks that precede the proposal of a session's changes: refuses those of a blocked user, names their author, corrects
-/// what an untrusted caller claims about blocks, and refuses growth beyond the allowances while metadata space is low.
+/// Checks and completes a session's changes before they are proposed:
+///
+/// - It refuses reserved names, and the changes of a blocked user.
+/// - It sets their author, for the file audit.
+/// - It verifies and corrects what an untrusted caller says about its blocks.
+/// - It withholds leases from a client that has been slow to return others.
+/// - It refuses growth while metadata space is low, unless the session has reserved room for these changes in advance.
 pub async fn check_changes(
     member: &FileContext,
     admission: &Admission,
@@ -389,7 +399,7 @@ pub async fn check_changes(
             if is_client {
                 check_mapped(new)?;
             }
-            // The state machine rejects a client's blocks of other sessions.
+            // A client's blocks from other sessions need no verification, because the state machine rejects them.
             extents.extend(new.iter_mut().filter(|new| !is_client || new.extent.block.session == session));
         }
         Box::pin(member.acknowledgements.verify(extents, &member.state, &member.reader)).await?;
@@ -402,7 +412,8 @@ pub async fn check_changes(
     if is_covered { Ok(()) } else { space }
 }
 
-/// Refuses an entry named `.snapshot`, which older clients would take for the real snapshots.
+/// Refuses to create an entry named `.snapshot`, which older clients would mistake for the virtual directory that lists
+/// the snapshots.
 fn check_names(change: &Change) -> Result<(), Failure> {
     let is_reserved = |name: &Name| name.as_bytes() == vfs::SNAPSHOT_DIRECTORY;
     let is_refused = match change {
@@ -423,7 +434,8 @@ fn check_names(change: &Change) -> Result<(), Failure> {
     })
 }
 
-/// Refuses the changes and locks of a blocked user in a shared session, which [`admit_holder`] has let in.
+/// Refuses the changes and locks of a blocked user. [`admit_holder`] admits such a user if the session also serves
+/// others, so that the user's files can still be closed.
 async fn check_unblocked(
     member: &FileContext,
     admission: &Admission,
@@ -433,7 +445,8 @@ async fn check_unblocked(
     let Some(first) = requests.iter().find(|request| request.operation.change().is_some_and(needs_access)) else {
         return Ok(());
     };
-    // An SMB server can still report the refusal to its client.
+    // Buffered changes are accepted for a short time after a block, because their writer has been told that they
+    // succeeded. An SMB server needs no such grace, since it can still report the refusal to its client.
     let is_smb = admission.attribution.actor.origin.protocol == types::Protocol::Smb;
     let has_grace = matches!(first.operation, Operation::Logged(_)) && !is_smb;
     let now = control::wall_time(&member.clock);
@@ -445,7 +458,8 @@ async fn check_unblocked(
     check_cached(member, test).await
 }
 
-/// Withholds leases from a client that has been slow to return others.
+/// Empties the requests for leases of a client that has been slow to return others. The client treats the empty result
+/// as a refusal.
 async fn check_lease_requests(
     member: &FileContext,
     admission: &Admission,
@@ -465,7 +479,7 @@ async fn check_lease_requests(
     Ok(())
 }
 
-/// Returns the changes among requests.
+/// Returns the file system change inside each request that has one.
 pub fn client_changes(requests: &mut [types::Request]) -> impl Iterator<Item = &mut Change> {
     requests.iter_mut().filter_map(|request| match &mut request.operation {
         Operation::Change(change) | Operation::ChangeAs { change, .. } => Some(change),
@@ -474,7 +488,8 @@ pub fn client_changes(requests: &mut [types::Request]) -> impl Iterator<Item = &
     })
 }
 
-/// Rejects a block that is longer than the ranges that it is published for, since quotas count only those.
+/// Rejects a block that is longer than the ranges of the file that refer to it. Quotas count only those ranges, so a
+/// client could otherwise store data beyond its quota.
 fn check_mapped(extents: &[NewExtent]) -> Result<(), InvalidMessage> {
     for uses in extents.chunk_by(|new, next| new.extent.block == next.extent.block) {
         let mapped: u64 = uses.iter().map(|new| u64::from(new.extent.length)).sum();

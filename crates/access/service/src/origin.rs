@@ -1,4 +1,5 @@
-//! Decides what the audit log says about the result of an RPC, besides the records that the state machine writes.
+//! Reports the results of RPCs to the audit log: denials, exceeded limits, and administrative actions that change no
+//! replicated state. The state machine itself records the actions that do change it.
 
 use auth::{Delegation, PeerCertificate};
 use cluster::ReplicatedState;
@@ -7,7 +8,8 @@ use tonic::{Code, Status};
 use types::{Action, AuditEvent, Auditor, ErrorKind, Lin, Observation, OperationError, Principal};
 use wire::{ErrorCode, Failure};
 
-/// The administrative methods that change no replicated state, which would record them.
+/// The administrative methods whose calls are audited here, with their actions. They propose nothing, so the state
+/// machine cannot record them.
 const ACTIONS: [(&str, Action); 8] = [
     ("/holdfast.v1.Cluster/Fsck", Action::CheckMetadata),
     ("/holdfast.v1.Console/CreateLink", Action::CreateConsoleLink),
@@ -56,7 +58,8 @@ impl Origin {
         Self::of(extensions.get(), extensions.get(), extensions.get())
     }
 
-    /// Audits the result of a call to the method with the gRPC path `method`.
+    /// Audits a call to the method with the gRPC path `method`, if it was denied or is an administrative action.
+    /// `error` is `None` if it succeeded.
     pub fn audit_call(&self, audit: AuditContext<'_>, method: &str, error: Option<&Status>) {
         match error {
             None => self.audit_action(audit, method, None),
@@ -64,7 +67,7 @@ impl Origin {
                 self.observe(audit, Action::DenyAccess, method, Some(status.message().to_owned()));
             }
             Some(status) => {
-                // A call that fails may have had its effect.
+                // The action is recorded despite the error, because a call that fails may still have had its effect.
                 self.audit_action(audit, method, Some(status.message()));
                 self.audit_failure(audit, method, Failure::from(status.clone()));
             }
@@ -73,13 +76,14 @@ impl Origin {
 
     fn audit_action(&self, audit: AuditContext<'_>, method: &str, failure: Option<&str>) {
         let action = ACTIONS.iter().find(|(path, _)| *path == method).map(|(_, action)| *action);
-        // A node only passes on what has been recorded where it arrived.
+        // A call from another node is a forwarded one, which the node that first received it has recorded.
         if let Some(action) = action.filter(|_| !matches!(self.principal(), Principal::Node(_))) {
             self.observe(audit, action, method, failure.map(str::to_owned));
         }
     }
 
-    /// Audits the changes to files that were denied. They do not fail their call.
+    /// Audits the denials among the results of a batch of file changes. [`Self::audit_call`] does not see them, because
+    /// the call as a whole succeeds.
     pub fn audit_changes<T>(&self, audit: AuditContext<'_>, method: &str, results: &[Result<T, OperationError>]) {
         for error in results.iter().filter_map(|result| result.as_ref().err()) {
             if error.kind() == ErrorKind::Denied || matches!(error, OperationError::NoInode { .. }) {
@@ -113,14 +117,15 @@ impl Origin {
             Self::Network(certificate) => certificate.address,
             Self::Local(_) => None,
         };
-        // `Service/Method`.
+        // Strips the package from the path, which leaves `Service/Method`.
         let resource = method.rsplit('.').next().unwrap_or(method).to_owned();
         let event = AuditEvent { action, resource };
         audit.auditor.observe(Observation { principal: self.principal(), address, event, denial });
     }
 }
 
-/// A client is told that an inode outside its export does not exist. Returns the true reason, if it is that.
+/// Returns the true reason for a `NoInode` error if the inode exists. A client is told that an inode outside its export
+/// does not exist, but the audit log should show the attempt.
 fn outside_export(audit: AuditContext<'_>, failure: &Failure) -> Option<String> {
     let lin = Lin(failure.fields.get("lin")?.parse().ok()?);
     let inode = audit.state?.peek(|view| view.attributes(lin)).ok()?;

@@ -1,11 +1,13 @@
-//! Converts the results of changes. The state machine knows users and groups only by their IDs.
+//! Converts the state machine's results of changes into protocol messages. It knows users and groups only by their IDs,
+//! so their names are added to quota errors here.
 
 use types::{Account, Directory, OperationError, Outcome};
 use wire::{Failure, v1};
 
 use crate::FileContext;
 
-/// Converts results, and names the user or group of each exceeded quota. The number stays if the accounts cannot be read.
+/// Converts results into messages. In an error about an exceeded quota, the UID or GID is replaced by its name, unless
+/// the accounts cannot be read.
 pub async fn named_results(
     member: &FileContext,
     results: Vec<Result<Outcome, OperationError>>,

@@ -1,7 +1,9 @@
-//! Charges the sessions that users open through this node to their accounts (docs/protocols/base.md#fair-shares).
+//! Limits the number of sessions that each user may open through this node (docs/protocols/base.md#fair-shares). Each
+//! session holds a *charge*, which counts against its user's limit until it is dropped.
 //!
-//! A session may end on any node, so its charge is released when the local state no longer has it. The charges are in memory. After
-//! a restart, the reserve in the state machine still protects admins and nodes.
+//! A session may end on any node, so its charge is released once this node's copy of the state no longer has it. The
+//! charges are only in memory, and a restart forgets them. Even then users cannot take all sessions, because the state
+//! machine reserves some for admins and nodes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +20,8 @@ use wire::{ErrorCode, Failure};
 
 use crate::FileContext;
 
-/// Bounds the work that refused requests cause.
+/// The shortest time between two searches for ended sessions. It bounds the work that a user at the limit causes by
+/// retrying.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The charges of the sessions that may still exist.
@@ -64,7 +67,8 @@ impl SessionCharges {
     }
 }
 
-/// Opens a session, and charges it if its owner has an allowance.
+/// Opens a session for `owner`, and counts it against `allowance`, the owner's resource limits. Nodes and local admins
+/// have none.
 pub async fn open(
     member: &Arc<FileContext>,
     allowance: Option<Arc<Allowance>>,
@@ -78,7 +82,8 @@ pub async fn open(
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let owned = Arc::clone(member);
     let shutdown = member.network.shutdown();
-    // In a task, because a caller that cancels its request would otherwise leave a session that is not charged.
+    // The proposal runs in its own task, because a caller that cancels its request would otherwise leave a session that
+    // is not charged.
     member.network.spawn("open session", OnError::Log, async move {
         let Some(result) = shutdown.unless_cancelled(opening).await else { return };
         if let Ok(Outcome::Session(session)) = &result {

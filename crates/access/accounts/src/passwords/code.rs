@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use totp_rs::{Builder, Secret};
 use types::Timestamp;
 
-/// The most steps between two codes that are valid at the same time.
+/// The greatest distance, in time steps of 30 seconds, between two codes that are valid at the same moment.
 const STEPS_VALID: u64 = 2;
 
 /// The key that a user's authenticator app shares with the cluster.
@@ -14,14 +14,15 @@ const STEPS_VALID: u64 = 2;
 pub struct CodeKey(pub [u8; 20]);
 
 impl CodeKey {
-    /// Returns the form in which the key is entered in an app.
+    /// Returns the key in Base32, the form in which a user enters it in an authenticator app.
     pub fn to_base32(self) -> String {
         Secret::from(self.0).to_base32()
     }
 
-    /// Returns the time step of a code, if it is that of `now` or next to it, and later than `last_step`.
+    /// Checks a code, and returns the number of the 30-second time step to which it belongs. Returns `None` unless that
+    /// is the step of `now` or an adjacent one, and is later than `last_step`, the last one that the user has used.
     pub fn step_of(self, code: &str, now: Timestamp, last_step: u64) -> Option<u64> {
-        // Apps show a code in two groups.
+        // Apps show a code as two groups of digits, so users may type a blank.
         let code: String = code.split_whitespace().collect();
         // The defaults are SHA-1, six digits, steps of 30 seconds, and one step of tolerance.
         let totp = Builder::new().with_secret(self.0).build().ok()?;
@@ -29,12 +30,14 @@ impl CodeKey {
     }
 }
 
-/// The last step that this node has accepted for each login secret. It prevents a replay while nothing can be committed.
+/// The time step of the last code that this node has accepted for each user, keyed by the ID of the user's login
+/// secret. It keeps a code from being used twice while the cluster has no quorum to record its use.
 #[derive(Default)]
 pub struct UsedSteps(HashMap<u64, u64>);
 
 impl UsedSteps {
-    /// Records a step. Returns false if it, or a later one, has been used.
+    /// Records that a user's code for the time step `step` has been used. Returns false if that code, or a later one,
+    /// was used before.
     pub fn claim(&mut self, secret: u64, step: u64) -> bool {
         self.0.retain(|_, last| *last + STEPS_VALID >= step);
         let last = self.0.entry(secret).or_default();

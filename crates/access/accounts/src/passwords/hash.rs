@@ -1,20 +1,22 @@
-//! The stored form of a password.
+//! The salted Argon2 hash in which a console password is stored.
 
 use argon2::{Argon2, Params, Version};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-/// With two passes, the cost that OWASP's Password Storage Cheat Sheet recommends.
+/// The memory that Argon2 uses. With two passes, this is the cost that OWASP's Password Storage Cheat Sheet recommends.
 const MEMORY_KIB: u32 = 19 << 10;
 const PASSES: u32 = 2;
 const DIGEST_LENGTH: usize = 32;
 
-/// A hash function with its cost. Another one needs a new format level.
+/// The hash function of a stored password, which also implies its cost parameters. Older nodes could not decode a new
+/// variant, so adding one needs a new format level.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Algorithm {
     Argon2id,
-    /// The addition of the build that `scripts/upgrade` upgrades to. No release can decode it.
+    /// Exists only in the test build to which `scripts/upgrade` upgrades, as an example of a format that no release can
+    /// decode.
     #[cfg(feature = "next-format-level")]
     Argon2i,
 }
@@ -40,10 +42,12 @@ pub struct PasswordHash {
 }
 
 impl PasswordHash {
-    /// Takes as long to check as a real hash, and no password is known to match it.
+    /// The hash that is checked when a user does not exist, so that the duration of a sign-in does not reveal that. No
+    /// password is known to match it.
     pub const DECOY: Self = Self { algorithm: Algorithm::Argon2id, salt: [0; 16], digest: [0; DIGEST_LENGTH] };
 
-    /// Hashes a password. Blocks for tens of milliseconds.
+    /// Hashes a password. This occupies the thread for tens of milliseconds, so async code must call it on a blocking
+    /// thread.
     ///
     /// # Errors
     /// There is too little memory.
@@ -59,9 +63,9 @@ impl PasswordHash {
         Ok(Self { algorithm, salt, digest })
     }
 
-    /// Returns whether this is the hash of `password`. Blocks and fails like [`Self::new`].
+    /// Returns whether this is the hash of `password`. It takes as long as [`Self::new`], and fails in the same way.
     pub fn matches(&self, password: &Zeroizing<String>) -> Result<bool, argon2::Error> {
-        // The duration of the comparison tells nothing to someone who lacks the salt.
+        // The comparison need not take constant time: its duration tells nothing to someone who lacks the salt.
         Ok(Self::new(self.algorithm, self.salt, password)? == *self)
     }
 }

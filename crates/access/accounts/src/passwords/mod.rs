@@ -1,7 +1,9 @@
 //! The passwords of accounts, and sign-in to the console (docs/protocols/management.md#console-passwords).
 //!
-//! A password has an Argon2 hash if the account has a console role, and an NT hash if it has an identity in the file
-//! system. The two may belong to different people of the same name, so knowing one never gives control of the other.
+//! A password is stored as an Argon2 hash if the account has a *role*, with which it signs in to the console. It is
+//! stored as an NT hash, which SMB requires, if the account has an *identity* (a UID) in the file system. A role and an
+//! identity of the same name may belong to different people, so knowing the password of one never gives control of the
+//! other.
 
 mod code;
 mod hash;
@@ -32,18 +34,22 @@ pub use self::stored::{removal, status};
 use self::throttle::{Subject, Throttle};
 use crate::AccountContext;
 
-/// In characters.
+/// The shortest password, in characters.
 const LENGTH_MIN: usize = 12;
 const LENGTH_MAX: usize = 256;
-/// Most passwords would contain a shorter name by chance.
+/// A password must not contain the user's name if that has at least this many bytes. Most passwords would contain a
+/// shorter name by chance.
 const FORBIDDEN_NAME_LENGTH_MIN: usize = 3;
-/// In characters; more than any user's name has.
+/// The name in a sign-in is cut to this many characters. It is longer than any user's name, so a name that was cut
+/// matches nobody.
 const NAME_LENGTH_MAX: usize = 65;
-/// Leaves the other cores, and all but 38 MiB, to the file system.
+/// The most passwords that are hashed at once. Each takes a core and 19 MiB, so a flood of sign-ins leaves the rest to
+/// the file system.
 const CONCURRENT_HASHES: usize = 2;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A new password whose secrets the nodes have. It takes effect when the caller commits both parts.
+/// A new password whose hashes have been distributed to the nodes. It takes effect when the caller commits the records
+/// that refer to them, given by the two fields.
 pub struct PasswordChange {
     /// The new [`LocalUser::secret`], if the account has an identity.
     pub smb_secret: Option<u64>,
@@ -51,7 +57,8 @@ pub struct PasswordChange {
     pub update: RecordUpdate,
 }
 
-/// The parts of an account that a password has matched. At least one is present.
+/// The parts of an account whose password was given correctly: its console role, its identity in the file system, or
+/// both.
 struct Verified {
     account: Option<Account>,
     identity: Option<Stored<LocalUser>>,
@@ -64,7 +71,7 @@ struct Identity {
 }
 
 impl Identity {
-    /// Ignores case, like SMB. Blocks.
+    /// Looks up an identity and its NT hash, ignoring the case of `name` as SMB does. Performs blocking I/O.
     fn find(view: &View, secrets: &dyn SiteSecrets, name: &str) -> Result<Option<Self>, ClusterError> {
         let Some(stored) = view.record::<LocalUser>(&name.to_ascii_lowercase())? else { return Ok(None) };
         let Some(id) = stored.value.secret else { return Ok(None) };
@@ -72,7 +79,8 @@ impl Identity {
     }
 }
 
-/// Hashes and checks passwords, within this node's limits.
+/// Hashes and checks passwords. It limits how many are hashed at once on this node, and how many wrong ones a name or
+/// address may try.
 pub struct Passwords {
     throttle: Mutex<Throttle>,
     used_steps: Mutex<UsedSteps>,
@@ -87,7 +95,9 @@ impl Default for Passwords {
 }
 
 impl Passwords {
-    /// Prepares a password that an admin sets. `user` counts only if it can sign in. Its key for one-time codes is kept.
+    /// Hashes and distributes a password that an admin sets, without committing it. It becomes the SMB password if
+    /// `has_identity` is set, and the console password if `user` is a role that can sign in. That user's key for
+    /// one-time codes is kept.
     ///
     /// # Errors
     /// `InvalidRequest` if the password breaks a rule or would have no use; `Unavailable` if the node is busy with others.
@@ -153,7 +163,7 @@ impl Passwords {
         } else {
             member.state.propose_for(principal, update.into()).await?;
         }
-        // The user signs in next, which reads this node's copy of the state.
+        // Wait until this node has applied the change, because the user's next sign-in reads its copy of the state.
         Ok(member.revocations.catch_up().await?)
     }
 
@@ -177,7 +187,8 @@ impl Passwords {
         Ok(NewLogin::distribute(member, user, previous.as_ref(), &secret, last_step).await?.update)
     }
 
-    /// Returns what has this name and password. Reads the local state, so that it works without a quorum.
+    /// Checks a name and password against both the console role and the SMB identity of that name, and returns those
+    /// that match. Reads this node's copy of the state, so that it works without a quorum.
     ///
     /// # Errors
     /// `Denied`, with the same message and after the same work whether the name or the password is wrong. The field
@@ -189,7 +200,8 @@ impl Passwords {
         password: Zeroizing<String>,
         address: Option<IpAddr>,
     ) -> Result<Verified, Failure> {
-        // The key of a record cannot contain NUL, and no name contains a blank.
+        // A lookup of a name with NUL would fail, so it is replaced by a blank. No name contains one, so the sign-in
+        // fails like that of any unknown user.
         let name = name.chars().take(NAME_LENGTH_MAX).collect::<String>().replace('\0', " ");
         let subjects = self.charge(&member.clock, &name, address)?;
         let (secrets, key) = (Arc::clone(&member.secrets), name.clone());
@@ -211,7 +223,8 @@ impl Passwords {
         Ok(Verified { account, identity })
     }
 
-    /// Counts an attempt with a password or a code as failed. Returns what to refund if it succeeds.
+    /// Counts an attempt to give a password or a one-time code as a failure in advance, or refuses it if there were too
+    /// many. Returns the name and address that were counted, for the caller to refund if the attempt succeeds.
     fn charge(&self, clock: &Clock, name: &str, address: Option<IpAddr>) -> Result<Vec<Subject>, Failure> {
         let mut subjects = vec![Subject::Name(name.to_ascii_lowercase())];
         subjects.extend(address.map(|address| Subject::Address(address.into())));
@@ -223,7 +236,8 @@ impl Passwords {
         Err(Failure::new(ErrorKind::Denied, ErrorCode::OverLimit, message))
     }
 
-    /// Runs a hash function when it is its turn.
+    /// Runs `hash` on a blocking thread once fewer than [`CONCURRENT_HASHES`] others are running. Fails with
+    /// `Unavailable` if the wait is too long.
     async fn run<T: Send + 'static>(
         &self,
         clock: &Clock,
@@ -247,7 +261,8 @@ impl Passwords {
     }
 }
 
-/// Applies to new passwords only.
+/// Checks the length and content of a new password. A sign-in does not apply these rules, so older passwords keep
+/// working.
 fn check_rules(name: &str, password: &str) -> Result<(), Failure> {
     if !(LENGTH_MIN..=LENGTH_MAX).contains(&password.chars().count()) {
         return Err(invalid(format!("a password must have {LENGTH_MIN} to {LENGTH_MAX} characters")));
@@ -268,7 +283,7 @@ async fn distribute_nt_hash(member: &AccountContext, password: &str) -> Result<u
     Ok(id)
 }
 
-/// Commits `update` together with a new SMB password, and waits for the SMB servers.
+/// Commits `update` together with a new SMB password for `identity`, and waits until the SMB servers use it.
 async fn commit_with_nt_hash(
     member: &AccountContext,
     principal: Principal,

@@ -90,13 +90,14 @@ fn outdated() -> Failure {
     Failure::new(ErrorKind::Denied, ErrorCode::WrongPassword, "the account has changed in the meantime: sign in again")
 }
 
-/// A user who has given the right password, and owes a code.
+/// A sign-in whose password was correct, and which still needs a one-time code.
 pub struct PendingCode {
     user: User,
-    /// The ID of `secret`, which changes with the password.
+    /// The ID of `secret`. It changes with the password, so comparing it detects a change during the sign-in.
     version: u64,
     secret: LoginSecret,
-    /// The key in `secret`, or else a new one, which the first right code confirms.
+    /// The user's key for one-time codes. If `secret` has none, this is a new key, which is stored once the user gives
+    /// a correct code for it.
     key: CodeKey,
 }
 
@@ -132,7 +133,8 @@ impl PendingCode {
         Ok(delegation(member, self.user.clone(), version, address))
     }
 
-    /// Keeps a code from being accepted again: on every node if there is a quorum, and otherwise on this one.
+    /// Records that the code of the time step `step` has been used, so that it is not accepted again: on any node if
+    /// there is a quorum, and otherwise on this one.
     async fn use_step(&self, member: &AccountContext, login: &Stored<Login>, step: u64) -> Result<(), Failure> {
         if !member.passwords.used_steps.lock().claim(login.value.secret, step) {
             return Err(wrong_code());
@@ -141,7 +143,8 @@ impl PendingCode {
         let update = RecordUpdate::default().put(&login.name, &used, Condition::Unchanged(login.modified));
         let proposal = member.state.propose(update);
         let Ok(Err(error)) = member.clock.timeout(COMMIT_TIMEOUT, proposal).await else { return Ok(()) };
-        // An admin needs the console most when the cluster cannot commit.
+        // Only a rejection means that another sign-in has used the code. Other errors are ignored, because an admin
+        // needs the console most when the cluster cannot commit.
         let is_rejected = matches!(Failure::from(error).kind, ErrorKind::Conflict | ErrorKind::NotFound);
         if is_rejected { Err(wrong_code()) } else { Ok(()) }
     }
@@ -153,7 +156,8 @@ impl PendingCode {
             NewLogin::distribute(member, &self.user, Some(login), &secret, step).await?;
         let update = update.audited(Action::UpdateAccount, format!("{name}: enrolled for one-time codes"));
         member.state.propose_for(role.principal(name.clone()), update.into()).await?;
-        // The session is checked against this node's copy of the state.
+        // Wait until this node has applied the change, because the new session is checked against its copy of the
+        // state.
         member.revocations.catch_up().await?;
         Ok(version)
     }
@@ -164,7 +168,8 @@ fn wrong_code() -> Failure {
     Failure::new(ErrorKind::Denied, ErrorCode::CodeRequired, message)
 }
 
-/// A user who has given the right SMB password, which permits nothing but to change it.
+/// A sign-in with a correct SMB password, by an account without a console role. It permits nothing but changing that
+/// password.
 pub struct SmbPassword {
     identity: Stored<LocalUser>,
 }

@@ -48,7 +48,8 @@ pub struct Account {
 }
 
 impl Account {
-    /// Finds the account whether or not the user is active. Performs blocking I/O.
+    /// Looks up a user with a console password, even one who has been revoked or whose account has ended. Performs
+    /// blocking I/O.
     pub fn find(view: &View, secrets: &dyn SiteSecrets, name: &str) -> Result<Option<Self>, ClusterError> {
         let Some(user) = view.record::<User>(name)?.map(|stored| stored.value) else { return Ok(None) };
         let Some(login) = login_of(view, &user)? else { return Ok(None) };
@@ -56,7 +57,7 @@ impl Account {
     }
 }
 
-/// A [`Login`] whose secret the nodes have, and which is not yet committed.
+/// A new [`Login`] record that has not been committed yet, although its secret has been distributed to the nodes.
 pub struct NewLogin {
     /// The ID of the secret. It changes with the password and with the key for codes, but not with the use of a code.
     pub secret: u64,
@@ -64,7 +65,8 @@ pub struct NewLogin {
 }
 
 impl NewLogin {
-    /// Distributes a secret. The update is rejected if `previous` has changed.
+    /// Sends `secret` to the nodes, and returns the write of the [`Login`] that refers to it. That write is rejected if
+    /// `previous`, the user's current record, has changed by then.
     pub async fn distribute(
         member: &AccountContext,
         user: &User,
@@ -83,14 +85,14 @@ impl NewLogin {
     }
 }
 
-/// What a user can sign in to the console with.
+/// Which of the credentials for the console a user has.
 pub struct LoginStatus {
     pub has_password: bool,
     /// Whether the user has enrolled for one-time codes.
     pub has_code: bool,
 }
 
-/// Returns what a user can sign in to the console with.
+/// Returns whether a user has a console password, and a key for one-time codes.
 pub fn status(view: &View, user: &User) -> Result<LoginStatus, StoreError> {
     let login = login_of(view, user)?;
     Ok(LoginStatus { has_password: login.is_some(), has_code: login.is_some_and(|login| login.value.has_code) })

@@ -1,4 +1,4 @@
-//! Limits the wrong passwords from each address and for each user name.
+//! Limits the number of wrong passwords from each address and for each user name, in order to slow down guessing.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,18 +6,20 @@ use std::time::Duration;
 use runtime::limits::PeerAddress;
 use tokio::time::Instant;
 
-/// How long failures count, from the first one.
+/// How long the failures of an address or name are counted, starting with the first. The count then begins again at
+/// zero.
 pub const WINDOW: Duration = Duration::from_mins(15);
 const FAILURES_PER_ADDRESS: u32 = 10;
-/// More than one address may cause, so that it cannot lock a user out.
+/// The limit for one user name. It is higher than that for one address, so that a single attacker cannot lock a user
+/// out.
 const FAILURES_PER_NAME: u32 = 30;
 const ENTRIES_MAX: usize = 1 << 16;
 
-/// What failures are counted for.
+/// The address or user name against which a failed attempt is counted.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub enum Subject {
     Address(PeerAddress),
-    /// Whether or not a user has it, so that the limit does not reveal that.
+    /// A name is counted whether or not a user has it, so that the limit does not reveal which users exist.
     Name(String),
 }
 
@@ -26,7 +28,7 @@ struct Tally {
     ends: Instant,
 }
 
-/// The recent failures on this node.
+/// The number of recent failed sign-ins on this node, for each address and name.
 #[derive(Default)]
 pub struct Throttle(HashMap<Subject, Tally>);
 

@@ -21,7 +21,7 @@ const LEVELS: [(&str, Permissions); 3] =
 /// The most entries that one request names.
 const ENTRIES_MAX: usize = 500;
 
-/// Entries to set and to remove. The others keep their effective permissions.
+/// A change of an ACL: the entries to set and those to remove. All other entries keep their effective permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edit {
     set: Vec<Setting>,
@@ -31,7 +31,8 @@ pub struct Edit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Setting {
     grant: Grant,
-    /// Whether even a file that its owner cannot execute gets the execute permission: `x` rather than `X` in `chmod(1)`.
+    /// Whether the permissions apply exactly as given. If not, a file gets the execute permission only if its owner has
+    /// it, like `X` instead of `x` in `chmod(1)`.
     is_exact: bool,
 }
 
@@ -48,7 +49,8 @@ impl Setting {
 }
 
 impl Edit {
-    /// Resolves the names in a request. Of several entries for one trustee, the last counts.
+    /// Parses the entries to set and to remove, and resolves their user and group names. Of several entries for one
+    /// user or group, the last counts.
     pub fn parse(directory: &Directory, set: &[v1::AclEntry], remove: &[String]) -> Result<Self, ClusterError> {
         if set.len() + remove.len() > ENTRIES_MAX {
             return Err(invalid_setting(format!("name at most {ENTRIES_MAX} users and groups: use a group")).into());
@@ -59,7 +61,7 @@ impl Edit {
         })
     }
 
-    /// Returns the edit that turns one directory's entries into the other's.
+    /// Returns the edit that turns the ACL entries `before` into `after`.
     pub fn difference(before: &[Grant], after: &[Grant]) -> Self {
         let changed = after.iter().filter(|grant| !before.contains(grant));
         let is_gone = |trustee: &Trustee| after.iter().all(|grant| grant.trustee != *trustee);
@@ -119,7 +121,8 @@ pub(super) fn limited(permissions: Permissions, is_executable: bool) -> Permissi
     if is_executable { permissions } else { permissions & READ_WRITE }
 }
 
-/// Describes a grant by the level that would set it, or else by its letters.
+/// Converts an ACL entry into its message. The permissions are given as the level `none`, `read` or `write` if one
+/// matches, and otherwise as letters such as `r-x`.
 pub fn entry(directory: &Directory, Grant { trustee, permissions }: Grant, is_executable: bool) -> v1::AclEntry {
     let level = LEVELS.iter().find(|(_, level)| limited(*level, is_executable) == permissions);
     v1::AclEntry {
@@ -156,12 +159,14 @@ impl Acls {
         self.file.kind == FileKind::Directory
     }
 
-    /// Returns whether `read` and `write` include the execute permission.
+    /// Returns whether the levels `read` and `write` include the execute permission for this file. They do for a
+    /// directory, and for a file that its owner may execute.
     pub fn is_executable(&self) -> bool {
         self.is_directory() || self.file.mode & 0o100 != 0
     }
 
-    /// Returns the effective entries.
+    /// Returns the entries of the access ACL with its mask applied. For a file without an ACL, they are derived from
+    /// its mode.
     pub fn grants(&self) -> Vec<Grant> {
         self.access.clone().unwrap_or_else(|| Acl::of_mode(self.file.mode)).grants(self.file.mode)
     }
@@ -171,7 +176,8 @@ impl Acls {
         self.default.as_ref().map(|acl| acl.grants(acl.mode()))
     }
 
-    /// Returns the changes that apply an edit, to a directory's default ACL too.
+    /// Returns the changes that apply an edit to the file's access ACL and mode and, for a directory, to its default
+    /// ACL too.
     pub fn edited(&self, edit: &Edit) -> Vec<Change> {
         self.edited_separately(edit, edit)
     }
@@ -198,13 +204,15 @@ impl Acls {
         self.changes_to(access, default, self.file.mode & special_bits)
     }
 
-    /// Returns the changes that give a directory exactly this ACL, for its new files too. The sticky bit goes, because it would
-    /// keep those who may write from renaming and deleting each other's files.
+    /// Returns the changes that make `acl` both the access and the default ACL of a directory. They clear the sticky
+    /// bit, because it would keep those who may write from renaming and deleting each other's files.
     pub fn replaced(&self, acl: &Acl) -> Vec<Change> {
         self.changes_to(acl.clone(), Some(acl.clone()), self.file.mode & SET_ID)
     }
 
-    /// A default ACL overrides the umask, which has so far kept new files from being writable by all who may create one.
+    /// Returns the entries from which a directory's first default ACL starts: those of its access ACL, without write
+    /// permission for everyone. A default ACL overrides the umask, which until now has kept new files in a public
+    /// directory from being writable by all.
     fn first_inheritable(&self) -> Vec<Grant> {
         let is_sticky = self.file.mode & STICKY != 0;
         let narrow = |grant: Grant| {
@@ -222,7 +230,8 @@ impl Acls {
         let access = Some(access).filter(|acl| !acl.is_minimal());
         let set_access = (access != self.access).then(|| store(lin, Acl::ACCESS, access.as_ref()));
         let set_default = (default != self.default).then(|| store(lin, Acl::DEFAULT, default.as_ref()));
-        // Without an ACL, the owning group would get the mask's permissions.
+        // The group bits of the mode are the ACL's mask. So an ACL is added before the mode changes, and removed after
+        // it; otherwise the owning group would briefly get the mask's permissions.
         let (first, second) = if access.is_some() { (set_access, set_mode) } else { (set_mode, set_access) };
         let mut all: Vec<_> = [set_default, first, second].into_iter().flatten().collect();
         if self.has_windows_acl && !all.is_empty() {
@@ -332,7 +341,7 @@ pub(super) mod tests {
         let public = updated(&new(FileKind::Directory, 0o1777), "user:5=read");
         assert_eq!((public.file.mode, letters(&public.inheritable().unwrap()).as_str()), (0o1777, "rwx r-x r-x r-x"));
         assert_eq!(updated(&public, "everyone=none").file.mode, 0o770);
-        // Everyone may list this directory, but none below it.
+        // Everyone may list this directory, but its default ACL keeps new subdirectories private.
         let listed = Acls { default: Some(Acl::of_mode(0o700)), ..new(FileKind::Directory, 0o755) };
         assert_eq!(letters(&updated(&listed, "group:7=write").inheritable().unwrap()), "rwx --- rwx ---");
     }

@@ -1,4 +1,5 @@
-//! Who may use an export. That is stored only as the ACL of its root directory, so no second list can differ from it.
+//! Reads and changes an export's `allow` list, which says who may use it. The list is stored only as the ACL of the
+//! export's root directory, so the two can never disagree.
 
 use bytes::Bytes;
 use cluster::ClusterError;
@@ -18,7 +19,8 @@ const SET_GID: u32 = 0o2000;
 const OWNER: Grant = Grant { trustee: Trustee::Owner, permissions: Permissions::ALL };
 const NOBODY_ELSE: Grant = Grant { trustee: Trustee::Everyone, permissions: Permissions::NONE };
 
-/// Lists the entries of an export's root. Leaves out those that [`replace`] would give it anyway.
+/// Returns an export's `allow` list: the ACL entries of its root directory, without the default ones that [`replace`]
+/// adds to every list.
 pub fn allowed(view: &View, directory: &Directory, root: Lin) -> Result<Vec<v1::AclEntry>, ClusterError> {
     let acls = match Acls::read(view, root) {
         Err(namespace::Failure::Rejected(_)) => return Ok(Vec::new()),
@@ -29,21 +31,22 @@ pub fn allowed(view: &View, directory: &Directory, root: Lin) -> Result<Vec<v1::
     Ok(grants.into_iter().filter(|grant| !implied.contains(grant)).map(|grant| entry(directory, grant, true)).collect())
 }
 
-/// Returns the ACL of a root that belongs to the group `gid`.
+/// Returns the ACL that an `allow` list gives to a root directory whose owning group is `gid`.
 fn root_acl(allow: &[Grant], gid: u32) -> Acl {
     Acl::from_grants(&[&[OWNER, owning_group(allow, gid)], allow].concat())
 }
 
-/// Returns the owning group's entry for a list that has none. In a POSIX ACL, the members of that group never reach the entry
-/// for everyone, so they get the same permissions, unless the list gives less to the group by its name.
+/// Returns the owning group's entry for an `allow` list that has none. In a POSIX ACL, the entry for everyone does not
+/// apply to the members of that group. So they get the same permissions here, unless the list names their group and
+/// gives it less.
 fn owning_group(allow: &[Grant], gid: u32) -> Grant {
     let last = |trustee| allow.iter().rfind(|grant| grant.trustee == trustee).map(|grant| grant.permissions);
     let everyone = last(Trustee::Everyone).unwrap_or(Permissions::NONE);
     Grant { trustee: Trustee::OwningGroup, permissions: everyone & last(Trustee::Group(gid)).unwrap_or(everyone) }
 }
 
-/// Creates the missing directories of a path, and returns the last. Only that one gets the ACL, which by default lets every
-/// account write.
+/// Creates the missing directories of an export's path, and returns the last one, which becomes its root. Only that one
+/// gets the ACL for `allow`. An empty list lets every account write.
 pub async fn create_root(member: &ExportContext, walk: Walk, mut allow: Vec<Grant>) -> Result<Lin, ClusterError> {
     let mut parent = walk.last();
     let Some((name, above)) = walk.missing().split_last() else { return Ok(parent) };
@@ -57,7 +60,8 @@ pub async fn create_root(member: &ExportContext, walk: Walk, mut allow: Vec<Gran
     create(member, parent, name, root_inode(&allow)).await
 }
 
-/// The set-group-ID bit makes the quota of the first group that may write count all files.
+/// Describes a new root directory with the ACL for `allow`. It belongs to the first group that may write, and has the
+/// set-group-ID bit, so that all its files count against that group's quota.
 fn root_inode(allow: &[Grant]) -> NewInode {
     let writing_group = allow.iter().find_map(|grant| match grant.trustee {
         Trustee::Group(gid) if grant.permissions.contains(Permissions::WRITE) => Some(gid),
@@ -81,12 +85,13 @@ async fn create(member: &ExportContext, parent: Lin, name: &Name, inode: NewInod
     }
 }
 
-/// Which entries a directory passes on to new files once its own have been replaced.
+/// What becomes of a directory's default ACL, which new files inherit, when its access ACL is replaced.
 #[derive(Clone, Copy)]
 pub enum Inherited {
-    /// The same ones, as in a new export.
+    /// The default ACL becomes the same as the new access ACL, as in a new export.
     Same,
-    /// Its former ones, with the difference applied. It may have entries that new files must not get.
+    /// The default ACL gets only the difference between the old and the new access ACL. An admin may have made it
+    /// stricter on purpose, and that is kept.
     Edited,
 }
 
@@ -116,7 +121,8 @@ pub async fn replace(
     }
     let path = client::printable(&path.unwrap_or_default());
     let summary = format!("{path}: {}", edit.summary(&directory));
-    // The job comes first: once the root has changed, a repeated request would find no difference.
+    // The job is started before the root is changed. In the other order, a retry after a crash in between would find no
+    // difference, and start no job.
     let baseline = Some(Baseline::new(&current, revision));
     let job = EditTree { root, path, edit, baseline, skips_exports: true, repeats_root: false }
         .start(member, principal.clone())

@@ -1,5 +1,5 @@
-//! The job that applies an edit to everything below a directory. A later attempt starts again, and commits nothing for the
-//! files that have the new permissions already.
+//! The background job that applies an edit of an ACL to everything below a directory. It keeps no progress: after an
+//! interruption it walks the tree again, and commits nothing for the files that already have the new permissions.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,10 +15,12 @@ use super::baseline::{Baseline, Plan};
 use super::{Acls, Edit, commit, has_entries, read};
 use crate::ExportContext;
 
-/// The files of one commit. Each may have an ACL of 64 KiB.
+/// The most directory entries that are read and changed in one batch. It is small because each file may have an ACL of
+/// 64 KiB.
 const PAGE_ENTRIES: usize = 64;
 
-/// Applies an edit to the files and directories below a directory. The request changes that directory itself.
+/// The job that applies an edit to the files and directories below `root`. The request that starts it changes `root`
+/// itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EditTree {
     /// The directory at the top of the tree.
@@ -30,9 +32,11 @@ pub struct EditTree {
     /// For a change of an export's list, the entries by which closed files are recognized. Without it, every file gets the whole edit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Baseline>,
-    /// Whether the directories of other exports keep their permissions.
+    /// Whether to leave out the subdirectories that are the roots of other exports, so that they keep their own
+    /// permissions.
     pub skips_exports: bool,
-    /// Whether to edit the root again, because an earlier job may still change it. [`Self::start`] decides that.
+    /// Whether the job edits `root` too, because an unfinished job on a directory above it may overwrite what the
+    /// request has set. [`Self::start`] sets this.
     pub repeats_root: bool,
 }
 
@@ -47,10 +51,11 @@ struct Cursor {
 
 #[derive(Default)]
 struct Page {
-    /// The name of each file in `changes`. The root comes last, and has none.
+    /// The name of each file in `changes`, for error messages. If the root is edited too, its changes come last and
+    /// have no name here.
     names: Vec<Name>,
     changes: Vec<Vec<Change>>,
-    /// The rest of the directory, and then its subdirectories.
+    /// Where the walk continues: the rest of this directory, and the subdirectories in this page.
     next: Vec<Cursor>,
 }
 
@@ -74,7 +79,7 @@ impl EditTree {
     fn page(&self, view: &View, accounts: &Directory, cursor: &Cursor) -> Result<Page, ClusterError> {
         let Cursor { directory, after, .. } = cursor;
         let mut page = Page::default();
-        // It may have been removed, or moved out of the tree.
+        // Skip a directory that has been removed, or moved out of the tree, since it was listed.
         if !view.is_beneath(*directory, self.root)? {
             return Ok(page);
         }
@@ -106,7 +111,8 @@ impl EditTree {
         Ok(page)
     }
 
-    /// A rejected file does not stop the walk, which may be withdrawing someone's access.
+    /// Edits the whole tree. A file whose change is rejected does not stop the walk, because the edit may be
+    /// withdrawing someone's access; the first such file is reported at the end.
     async fn walk(&self, member: &ExportContext) -> Result<(), ClusterError> {
         let job = Arc::new(self.clone());
         let mut pending = vec![Cursor { directory: self.root, after: None, is_closed: false }];

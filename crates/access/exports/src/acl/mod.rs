@@ -24,7 +24,8 @@ pub use self::job::EditTree;
 pub use self::path::Walk;
 use crate::ExportContext;
 
-/// Performs a linearizable read, and recalls the leases that it reports.
+/// Runs `read` on a linearizable view. If it reports that a client holds a lease, and so may have buffered changes,
+/// that lease is recalled and `read` runs again.
 pub async fn read<T: Send + 'static>(
     member: &ExportContext,
     read: impl Fn(&View) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
@@ -33,7 +34,7 @@ pub async fn read<T: Send + 'static>(
     Box::pin(member.state.recalling(|| member.state.read(read.clone()))).await
 }
 
-/// Makes the changes to one file, and records `summary` in the audit log first.
+/// Records `summary` in the audit log, and then commits the changes to one file's ACLs and mode in order.
 pub async fn change_file(
     member: &ExportContext,
     principal: Principal,
@@ -46,13 +47,14 @@ pub async fn change_file(
 
 /// The reason why a file has not been changed completely.
 struct Rejection {
-    /// The file's position among those to change.
+    /// The index of the file in the list that was passed to `commit`.
     index: usize,
     error: OperationError,
 }
 
-/// Commits the changes of each file in order, and stops at its first rejection: a new mask must not apply to the old entries.
-/// Ignores files and attributes that have been removed meanwhile.
+/// Commits a list of changes for each of several files, and returns the rejections. A file's changes are committed in
+/// order, and end at the first rejection, because a new ACL mask must not apply to the old entries. Files and
+/// attributes that have been removed meanwhile are ignored.
 async fn commit(member: &ExportContext, files: Vec<Vec<Change>>) -> Result<Vec<Rejection>, ClusterError> {
     let mut files: Vec<_> = files.into_iter().map(VecDeque::from).collect();
     let mut rejections = Vec::new();
@@ -73,7 +75,8 @@ async fn commit(member: &ExportContext, files: Vec<Vec<Change>>) -> Result<Vec<R
     }
 }
 
-/// Proposes changes as the cluster's own. Their origin starts the file audit, so a new cluster's first export leaves no gap in it.
+/// Proposes changes with this node as their author. They name an origin, because the file audit begins with the first
+/// change that has one: without it, creating a new cluster's first export would leave a gap in that audit.
 async fn propose(
     member: &ExportContext,
     changes: Vec<Change>,

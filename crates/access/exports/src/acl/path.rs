@@ -1,4 +1,5 @@
-//! Resolves an admin's path. Symbolic links are refused, because any user could have made them.
+//! Resolves the path in an admin's request. Symbolic links are refused, because any user could have made one to
+//! redirect a change of permissions.
 
 use cluster::ClusterError;
 use namespace::{Accessor, View};
@@ -6,18 +7,19 @@ use service::invalid_setting;
 use types::{ErrorKind, FileKind, Lin, Name};
 use wire::{ErrorCode, Failure};
 
-/// `PATH_MAX`.
+/// The longest path, in bytes: Linux's `PATH_MAX`.
 const LENGTH_MAX: usize = 4096;
 
-/// An absolute path, as far as it exists.
+/// An absolute path, with the inodes of those leading components that exist.
 pub struct Walk {
     names: Vec<Name>,
-    /// The root directory, and then the inode of each name.
+    /// The inode of the root directory, followed by that of each component that exists.
     pub lins: Vec<Lin>,
 }
 
 impl Walk {
-    /// Fails with `Leased` if a mount may have buffered changes on the way.
+    /// Resolves as much of `path` as exists. Fails with `Leased` if a mount may have buffered changes to a directory on
+    /// the way; the caller must then recall the lease and try again.
     pub fn read(view: &View, path: &[u8]) -> Result<Self, ClusterError> {
         if !path.starts_with(b"/") || path.len() > LENGTH_MAX {
             return Err(invalid_setting(format!("the path must be absolute, and at most {LENGTH_MAX} bytes")).into());
@@ -58,7 +60,7 @@ impl Walk {
         self.lins.last().copied().unwrap_or(Lin::ROOT)
     }
 
-    /// Returns the names that do not exist.
+    /// Returns the trailing components of the path that do not exist.
     pub fn missing(&self) -> &[Name] {
         self.names.get(self.lins.len() - 1..).unwrap_or_default()
     }

@@ -32,19 +32,21 @@ struct Step {
     acls: Acls,
 }
 
-/// One user's way to a file.
+/// What is needed to decide what one user may do with a file: the user's credentials, the export, and the ACLs along
+/// the path.
 struct Inquiry<'a> {
     directory: &'a Directory,
     who: Credentials,
     export: Option<Export>,
-    /// From the export's root to the file's parent.
+    /// The directories from the export's root down to the file's parent.
     above: Vec<Step>,
     file: Step,
-    /// Whether the file's Windows ACL lets the user change it through the export.
+    /// Whether the file's Windows ACL lets the user change its permissions over SMB.
     has_control: bool,
 }
 
-/// Judges each action of a user who comes through the innermost export that contains the file, or from `/` if none does.
+/// Reports whether `user` may read, edit, create, rename, delete and change the permissions at `path`, and why. The
+/// user is assumed to come through the innermost export that contains the file, or from `/` if none does.
 pub fn check_access(
     view: &View,
     directory: &Directory,
@@ -105,7 +107,8 @@ impl Inquiry<'_> {
         verdicts.into_iter().map(conclude).collect()
     }
 
-    /// Returns what denies an action whatever the file's own permissions are.
+    /// Returns the denial that applies whatever the file's own permissions are: a directory above it that the user
+    /// cannot enter or, for a change, a read-only export.
     fn obstacle(&self, is_change: bool) -> Option<v1::AccessVerdict> {
         let search = |step| self.judge(step, Permissions::EXECUTE, "cannot enter this directory");
         self.above.iter().map(search).find(|verdict| !verdict.allowed).or_else(|| {
@@ -147,7 +150,7 @@ impl Inquiry<'_> {
     }
 }
 
-/// Returns a verdict that no entry decides.
+/// Returns a verdict that rests on a rule, such as ownership or the sticky bit, instead of on an ACL entry.
 fn ruling(step: &Step, allowed: bool, reason: &str) -> v1::AccessVerdict {
     v1::AccessVerdict { allowed, path: step.path.clone().into(), reason: reason.to_owned(), ..Default::default() }
 }

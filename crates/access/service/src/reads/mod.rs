@@ -1,4 +1,4 @@
-//! Builds read responses from a view of the state. All functions block.
+//! Builds the responses to metadata reads from a view of the namespace. All functions perform blocking I/O.
 
 use bytes::Bytes;
 use cluster::ClusterError;
@@ -9,9 +9,11 @@ use wire::{Failure, v1};
 
 use super::admission::Admission;
 
-/// Extents and tails included in a `Describe` result; enough for most files.
+/// The most extents that a `Describe` result includes for one file. That covers most files; the client lists the rest
+/// separately.
 const DESCRIBE_EXTENTS_MAX: usize = 256;
-/// A response takes no further inodes once it has this many bytes. One inode can have 64 MiB of extended attributes.
+/// The size in bytes at which a `Describe` response is full. A limit on the number of inodes would not do, because one
+/// inode can have 64 MiB of extended attributes.
 const RESPONSE_BYTES: usize = 4 << 20;
 
 /// Resolves `names` from `start` and returns the attributes at each step. Stops early at a non-directory.
@@ -42,12 +44,14 @@ pub fn walk(
     Ok(steps)
 }
 
-/// Returns whether leases on another directory than the one in which an inode was found may cover it.
+/// Returns whether an inode has hard links that another client's lease may cover. Checking the leases on the directory
+/// in which it was found is then not enough, because that client may have buffered changes through another link.
 fn has_other_leased_link(inode: &Attributes) -> bool {
     inode.kind != FileKind::Directory && (2..=LEASED_LINKS_MAX).contains(&inode.nlink)
 }
 
-/// Returns the links of an inode. A subject sees only those in directories that it may list.
+/// Returns the parent directory and name of each hard link to an inode. A caller that is confined to an export, given
+/// as `subject`, sees only those in directories that it may list.
 pub fn links(view: &View, subject: Option<&Subject>, lin: Lin) -> Result<Vec<(Lin, Name)>, ClusterError> {
     let Some(subject) = subject else { return Ok(view.links(lin)?) };
     view.authorize(subject, lin, Need::Attributes)?;
@@ -61,8 +65,9 @@ pub fn links(view: &View, subject: Option<&Subject>, lin: Lin) -> Result<Vec<(Li
     Ok(visible)
 }
 
-/// Presents the tightest quota on a directory, if any, as file system statistics. One that is set above an export appears to
-/// be set on its root.
+/// Returns the tightest quota that applies to a directory in the form of file system statistics, for `df`, or `None` if
+/// there is no quota. A quota on a directory above the caller's export is reported as one on the export's root, which
+/// hides that directory.
 pub fn quota(view: &View, admission: &Admission, directory: Lin) -> Result<Option<v1::StatFsResponse>, ClusterError> {
     admission.authorize(view, directory, Need::Attributes)?;
     let Some(mut quota) = view.tightest_quota(directory)? else { return Ok(None) };
@@ -88,7 +93,8 @@ fn quota_stats(quota: &Quota) -> v1::StatFsResponse {
     }
 }
 
-/// Describes inodes, each with its own result, until the response is full.
+/// Describes the requested inodes in order until the response is full. An inode that is missing or denied gets an error
+/// of its own, and does not fail the others.
 pub fn describe(
     view: &View,
     admission: &Admission,
@@ -125,9 +131,9 @@ pub fn describe(
 /// The page of extended attributes to return.
 #[derive(Clone, Copy)]
 struct Xattrs<'a> {
-    /// Start after this name.
+    /// The name of the last attribute of the previous page, if any.
     after: Option<&'a Bytes>,
-    /// At least one attribute is returned regardless.
+    /// The size in bytes at which the page ends. At least one attribute is returned even if it is larger.
     bytes_max: usize,
 }
 
