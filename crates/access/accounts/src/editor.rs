@@ -28,7 +28,7 @@ const ATTEMPTS_MAX: u32 = 64;
 
 /// Changes accounts and groups for the caller of one request.
 pub struct Editor<'a> {
-    member: &'a AccountContext,
+    context: &'a AccountContext,
     principal: Principal,
     caller: Caller,
 }
@@ -45,8 +45,8 @@ struct NewPassword {
 
 impl<'a> Editor<'a> {
     /// Creates an editor that acts for the sender of `request`. Fails with `Denied` if that is anonymous.
-    pub fn new<T>(member: &'a AccountContext, request: &Request<T>) -> Result<Self, Failure> {
-        Ok(Self { member, principal: principal(request)?, caller: caller(request) })
+    pub fn new<T>(context: &'a AccountContext, request: &Request<T>) -> Result<Self, Failure> {
+        Ok(Self { context, principal: principal(request)?, caller: caller(request) })
     }
 
     /// Creates an account with an identity, and with a role if the request names one. If a role of that name already
@@ -90,12 +90,12 @@ impl<'a> Editor<'a> {
         if request.role == 0 {
             return Ok(None);
         }
-        let now = self.member.now();
+        let now = self.context.now();
         let caller = self.caller.clone();
         let request = v1::CreateUserRequest { name: request.name.clone(), role: request.role, ..Default::default() };
-        let creation = self.member.state.read(move |view| console_role(&view, &caller, &request, now)).await?;
+        let creation = self.context.state.read(move |view| console_role(&view, &caller, &request, now)).await?;
         if creation.replaces {
-            close_sessions_without_owner(&self.member.state, now).await?;
+            close_sessions_without_owner(&self.context.state, now).await?;
         }
         Ok(Some(creation))
     }
@@ -112,7 +112,7 @@ impl<'a> Editor<'a> {
         let name = catalog.local_name(&request.name)?;
         catalog.change(&name, request)?;
         let reset = match request.reset_code {
-            true => Box::pin(self.member.passwords.reset_code(self.member, &name)).await?,
+            true => Box::pin(self.context.passwords.reset_code(self.context, &name)).await?,
             false => RecordUpdate::default(),
         };
         self.commit(|catalog| {
@@ -154,12 +154,12 @@ impl<'a> Editor<'a> {
         self.commit(|catalog| catalog.blocking(name)).await?;
         // The blocked user's sessions are closed first. They can no longer answer, so the next step would wait for them
         // in vain.
-        close_sessions_without_owner(&self.member.state, self.member.now()).await?;
+        close_sessions_without_owner(&self.context.state, self.context.now()).await?;
         self.spread_blocklist().await?;
         let catalog = self.read().await?;
-        let exports = self.member.state.read(|view| view.records::<Export>()).await?;
+        let exports = self.context.state.read(|view| view.records::<Export>()).await?;
         let has_nfs = exports.iter().any(|export| export.value.nfs);
-        let mounts = self.member.state.read(|view| view.find_sessions(is_admin_mount)).await?;
+        let mounts = self.context.state.read(|view| view.find_sessions(is_admin_mount)).await?;
         Ok(catalog.limits_of_block(&catalog.blocked_user(name)?, has_nfs, &mounts))
     }
 
@@ -175,7 +175,7 @@ impl<'a> Editor<'a> {
     /// Waits until the new blocklist is enforced by the SMB servers, and by the mounts that answer their users from
     /// cached data.
     async fn spread_blocklist(&self) -> Result<(), ClusterError> {
-        Box::pin(self.member.state.refresh_holders(Updated::Export(Lin::ROOT))).await?;
+        Box::pin(self.context.state.refresh_holders(Updated::Export(Lin::ROOT))).await?;
         self.settle().await
     }
 
@@ -207,10 +207,10 @@ impl<'a> Editor<'a> {
         has_role: bool,
         password: String,
     ) -> Result<NewPassword, ClusterError> {
-        let now = self.member.now();
+        let now = self.context.now();
         let (caller, key) = (self.caller.clone(), name.to_owned());
         let read = move |view: View| has_role.then(|| password_owner(&view, &caller, &key, now)).transpose();
-        let owner = self.member.state.read(read).await?;
+        let owner = self.context.state.read(read).await?;
         let new = self.prepare(name, has_identity, owner.as_ref().map(|owner| &owner.value), password).await?;
         Ok(NewPassword { owner, ..new })
     }
@@ -218,7 +218,7 @@ impl<'a> Editor<'a> {
     async fn removal(&self, name: &str, has_identity: bool) -> Result<NewPassword, ClusterError> {
         if !has_identity {
             let name = name.to_owned();
-            self.member.state.read(move |view| existing::<User>(&view, &name)).await?;
+            self.context.state.read(move |view| existing::<User>(&view, &name)).await?;
         }
         Ok(NewPassword { update: passwords::removal(RecordUpdate::default(), name), ..NewPassword::default() })
     }
@@ -230,7 +230,7 @@ impl<'a> Editor<'a> {
         user: Option<&User>,
         password: String,
     ) -> Result<NewPassword, ClusterError> {
-        let preparing = self.member.passwords.prepare(self.member, name, has_identity, user, password.into());
+        let preparing = self.context.passwords.prepare(self.context, name, has_identity, user, password.into());
         let PasswordChange { smb_secret, update } = Box::pin(preparing).await?;
         Ok(NewPassword { smb_secret, update, owner: None })
     }
@@ -253,8 +253,8 @@ impl<'a> Editor<'a> {
     }
 
     async fn read(&self) -> Result<Catalog, ClusterError> {
-        let (state, now) = (self.member.state.clone(), self.member.now());
-        self.member.state.read(move |view| Catalog::read(&state, &view, now)).await
+        let (state, now) = (self.context.state.clone(), self.context.now());
+        self.context.state.read(move |view| Catalog::read(&state, &view, now)).await
     }
 
     /// Commits the writes that `plan` derives from the current accounts. If an account changes in between, `plan` runs
@@ -263,14 +263,14 @@ impl<'a> Editor<'a> {
         &self,
         plan: impl Fn(&Catalog) -> Result<RecordUpdate, ClusterError> + Send + Sync,
     ) -> Result<(), ClusterError> {
-        let (replicated, now) = (self.member.state.clone(), self.member.now());
+        let (replicated, now) = (self.context.state.clone(), self.context.now());
         let read = move |view: &View| Catalog::read(&replicated, view, now);
         let guarded = |catalog: Catalog| plan(&catalog).map(|update| (catalog.guard(update), ()));
-        let state: &dyn State = &self.member.state;
+        let state: &dyn State = &self.context.state;
         Box::pin(state.transact(By::principal(self.principal.clone()), read, guarded)).await?;
         // Wait until this node has applied the change, because it checks sign-ins and certificates against its own copy
         // of the state.
-        self.member.revocations.catch_up().await
+        self.context.revocations.catch_up().await
     }
 
     /// Makes creations and deletions safe to retry. Turns an "already exists" or "not found" error about `name` into
@@ -284,7 +284,7 @@ impl<'a> Editor<'a> {
         let Err(error) = result else { return Ok(()) };
         let is_possible = matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotFound);
         let Some(request) = RequestId::current().filter(|_| is_possible) else { return Err(error) };
-        let records = self.member.state.read(move |view| attempts(&view, &request)).await?;
+        let records = self.context.state.read(move |view| attempts(&view, &request)).await?;
         let is_done = |record: &AuditRecord| {
             record.error.is_none()
                 && record.author.as_ref().is_some_and(|author| author.principal == self.principal)
@@ -295,7 +295,7 @@ impl<'a> Editor<'a> {
     }
 
     async fn settle(&self) -> Result<(), ClusterError> {
-        Box::pin(self.member.smb.settle()).await
+        Box::pin(self.context.smb.settle()).await
     }
 }
 

@@ -25,10 +25,10 @@ impl AccountsService {
         &self,
         query: impl FnOnce(&View, &Catalog) -> Result<T, ClusterError> + Send + 'static,
     ) -> RpcResult<T> {
-        let member = self.0.context()?;
-        let state = member.state.clone();
-        let now = member.now();
-        Ok(Response::new(member.state.read(move |view| query(&view, &Catalog::read(&state, &view, now)?)).await?))
+        let context = self.0.context()?;
+        let state = context.state.clone();
+        let now = context.now();
+        Ok(Response::new(context.state.read(move |view| query(&view, &Catalog::read(&state, &view, now)?)).await?))
     }
 
     async fn describe_account(&self, name: String) -> RpcResult<v1::UserAccount> {
@@ -101,9 +101,9 @@ impl Accounts for AccountsService {
         if let Some((field, length)) = lengths.into_iter().find(|(_, length)| *length > RESOLVED_MAX) {
             return Err(too_many(field, length).into());
         }
-        let member = self.0.context()?;
-        let state = member.state.clone();
-        let directory = member.state.read(move |view| state.directory(&view)).await?;
+        let context = self.0.context()?;
+        let state = context.state.clone();
+        let directory = context.state.read(move |view| state.directory(&view)).await?;
         Ok(Response::new(listing::resolve(&directory, request)))
     }
 
@@ -113,14 +113,14 @@ impl Accounts for AccountsService {
     }
 
     async fn set_sign_in_policy(&self, request: Request<v1::SignInPolicy>) -> RpcResult<v1::SignInPolicy> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let principal = principal(&request)?;
         let requires_code = request.into_inner().requires_code;
         let event = if requires_code { "one-time codes are required" } else { "one-time codes are optional" };
         let update = RecordUpdate::default().put(SignInPolicy::NAME, &SignInPolicy { requires_code }, Condition::Any);
-        member.state.propose_for(principal, update.audited(Action::SetSignInPolicy, event).into()).await?;
+        context.state.propose_for(principal, update.audited(Action::SetSignInPolicy, event).into()).await?;
         // Wait until this node has applied the policy, because a sign-in reads its own copy of the state.
-        member.revocations.catch_up().await?;
+        context.revocations.catch_up().await?;
         Ok(Response::new(v1::SignInPolicy { requires_code }))
     }
 }

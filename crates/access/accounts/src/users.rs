@@ -57,42 +57,42 @@ pub struct UsersService(pub Arc<dyn Provider<AccountContext>>);
 #[tonic::async_trait]
 impl Users for UsersService {
     async fn create(&self, request: Request<v1::CreateUserRequest>) -> RpcResult<v1::UserCertificate> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let principal = principal(&request)?;
         let caller = caller(&request);
         let request = request.into_inner();
-        let now = member.now();
+        let now = context.now();
         let mut user = new_user(&request, now)?;
-        let signer = Signer::new(member, request.certificate_request_pem).await?;
+        let signer = Signer::new(context, request.certificate_request_pem).await?;
         user.certify(signer.key.as_str(), now);
         let name = user.name.clone();
         let creator = caller.clone();
         let Creation { update, replaces, .. } =
-            member.state.read(move |view| creation(&view, &creator, user, now)).await?;
+            context.state.read(move |view| creation(&view, &creator, user, now)).await?;
         if replaces {
             // A session records only its owner's name, so the new user would inherit the sessions of the former user of
             // that name.
-            close_sessions_without_owner(&member.state, now).await?;
+            close_sessions_without_owner(&context.state, now).await?;
         }
-        member.state.propose_for(principal, update.into()).await?;
-        signer.sign(member, caller, name).await
+        context.state.propose_for(principal, update.into()).await?;
+        signer.sign(context, caller, name).await
     }
 
     async fn update(&self, request: Request<v1::UpdateUserRequest>) -> RpcResult<v1::User> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let principal = principal(&request)?;
         let caller = caller(&request);
         let v1::UpdateUserRequest { user, update_mask } = request.into_inner();
         let update = user.unwrap_or_default();
         let name = update.name.clone();
-        let stored = member.state.read(move |view| existing::<User>(&view, &name)).await?;
+        let stored = context.state.read(move |view| existing::<User>(&view, &name)).await?;
         let modified = wire::etag_revision(&update.etag, stored.modified)?;
         let v1::User { exports, run_as, lifetime, end_time, .. } =
             wire::apply_mask(&with_etag(stored.clone()), update, update_mask)?;
         let User { name, role, .. } = stored.value.clone();
         let settings =
             v1::CreateUserRequest { name, role: role.number(), exports, run_as, lifetime, ..Default::default() };
-        let User { name, exports, run_as, lifetime_seconds, .. } = new_user(&settings, member.now())?;
+        let User { name, exports, run_as, lifetime_seconds, .. } = new_user(&settings, context.now())?;
         let ends = end_time.map(|time| wire::time("end_time", Some(time))).transpose()?;
         let user = User { exports, run_as, lifetime_seconds, ends, ..stored.value };
         let update = RecordUpdate::default().put(&name, &user, Condition::Unchanged(modified));
@@ -103,26 +103,26 @@ impl Users for UsersService {
             }
             check_exports(&view, &user)
         };
-        member.state.read(check).await?;
-        member.state.propose_for(principal, update.into()).await?;
-        member.revocations.catch_up().await?;
-        Ok(Response::new(with_etag(member.state.read(move |view| existing::<User>(&view, &name)).await?)))
+        context.state.read(check).await?;
+        context.state.propose_for(principal, update.into()).await?;
+        context.revocations.catch_up().await?;
+        Ok(Response::new(with_etag(context.state.read(move |view| existing::<User>(&view, &name)).await?)))
     }
 
     async fn renew(&self, request: Request<v1::RenewUserRequest>) -> RpcResult<v1::UserCertificate> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let principal = principal(&request)?;
         let caller = caller(&request);
         let v1::RenewUserRequest { name, certificate_request_pem } = request.into_inner();
-        let now = member.now();
+        let now = context.now();
         let renewer = caller.clone();
-        let stored = member.state.read(move |view| renewable(&view, &renewer, &name, now)).await?;
-        let signer = Signer::new(member, certificate_request_pem).await?;
+        let stored = context.state.read(move |view| renewable(&view, &renewer, &name, now)).await?;
+        let signer = Signer::new(context, certificate_request_pem).await?;
         let mut user = stored.value;
         user.certify(signer.key.as_str(), now);
         let update = RecordUpdate::default().put(&user.name, &user, Condition::Unchanged(stored.modified));
-        member.state.propose_for(principal, update.audited(Action::RenewUser, &user.name).into()).await?;
-        signer.sign(member, caller, user.name).await
+        context.state.propose_for(principal, update.audited(Action::RenewUser, &user.name).into()).await?;
+        signer.sign(context, caller, user.name).await
     }
 
     async fn get(&self, request: Request<v1::GetUserRequest>) -> RpcResult<v1::User> {
@@ -140,12 +140,12 @@ impl Users for UsersService {
     }
 
     async fn revoke(&self, request: Request<v1::RevokeUserRequest>) -> RpcResult<v1::RevokeUserResponse> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let principal = principal(&request)?;
         let own_name = user_name(&caller(&request)).map(str::to_owned);
         let v1::RevokeUserRequest { name, cascade } = request.into_inner();
         let admin = name.clone();
-        let mut wanted = vec![member.state.read(move |view| existing::<User>(&view, &name)).await?];
+        let mut wanted = vec![context.state.read(move |view| existing::<User>(&view, &name)).await?];
         let mut response = v1::RevokeUserResponse::default();
         for _ in 0..CASCADE_ROUNDS_MAX {
             for stored in wanted {
@@ -153,21 +153,21 @@ impl Users for UsersService {
                 // Each revocation after the first needs a request ID of its own, or the state machine would take it for
                 // a retry of the first.
                 let first = RequestId::current().filter(|_| response.revoked.is_empty());
-                let id = first.unwrap_or_else(|| RequestId::new(member.seed.u64(), 1));
-                id.scope(member.state.propose_for(principal.clone(), update.into())).await?;
+                let id = first.unwrap_or_else(|| RequestId::new(context.seed.u64(), 1));
+                id.scope(context.state.propose_for(principal.clone(), update.into())).await?;
                 response.revoked.push(message(user));
             }
             let admin = admin.clone();
-            let now = member.now();
-            (wanted, response.invited_nodes) = member.state.read(move |view| admitted_by(&view, &admin, now)).await?;
+            let now = context.now();
+            (wanted, response.invited_nodes) = context.state.read(move |view| admitted_by(&view, &admin, now)).await?;
             response.certified_users = wanted.iter().map(|user| user.name.clone()).collect();
             wanted.retain(|user| cascade && Some(&user.name) != own_name.as_ref());
             if wanted.is_empty() {
                 break;
             }
         }
-        member.revocations.refresh().await?;
-        let identity = member.state.read_local(move |view| view.record::<LocalUser>(&admin)).await?;
+        context.revocations.refresh().await?;
+        let identity = context.state.read_local(move |view| view.record::<LocalUser>(&admin)).await?;
         if let Some(Stored { name, .. }) = identity.filter(|identity| identity.value.secret.is_some()) {
             wire::warning::add(&format!(
                 "user {name} can still log in over SMB: `holdfast user delete {name}` ends that"
@@ -180,13 +180,13 @@ impl Users for UsersService {
         &self,
         request: Request<v1::ChangeConsolePasswordRequest>,
     ) -> RpcResult<v1::ChangeConsolePasswordResponse> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let Caller::User { name, address, .. } = caller(&request) else {
             return Err(invalid_setting("the admin socket has no password: use `holdfast user passwd NAME`").into());
         };
         let v1::ChangeConsolePasswordRequest { current_password, new_password } = request.into_inner();
         let (current, new) = (current_password.into(), new_password.into());
-        Box::pin(member.passwords.change(member, &name, current, new, address)).await?;
+        Box::pin(context.passwords.change(context, &name, current, new, address)).await?;
         Ok(Response::new(v1::ChangeConsolePasswordResponse {}))
     }
 }
@@ -305,11 +305,11 @@ struct Signer {
 }
 
 impl Signer {
-    async fn new(member: &AccountContext, request: String) -> Result<Self, Status> {
+    async fn new(context: &AccountContext, request: String) -> Result<Self, Status> {
         let key = Authority::verify_request(&request).map_err(invalid_setting)?;
-        let keystore = member.keystore.clone();
-        let cluster = member.cluster;
-        let node = member.state.node;
+        let keystore = context.keystore.clone();
+        let cluster = context.cluster;
+        let node = context.state.node;
         let authority = blocking(move || keystore.authority(cluster)).await.map_err(ClusterError::from)?;
         // Only voters have the CA's key. The error is a retryable one, so that the client tries the next node.
         let missing = || {
@@ -318,7 +318,7 @@ impl Signer {
             Failure::new(ErrorKind::Unavailable, ErrorCode::NotAuthority, message)
         };
         let (authority, roots) = authority.ok_or_else(missing)?;
-        let former = member.state.read_local(|view| view.records::<FormerCluster>()).await?;
+        let former = context.state.read_local(|view| view.records::<FormerCluster>()).await?;
         Ok(Self {
             authority,
             roots,
@@ -330,8 +330,8 @@ impl Signer {
 
     /// Signs the certificate of the user `name` from its committed record. The record is read again, because after a
     /// retry it is the one that the first attempt wrote.
-    async fn sign(self, member: &AccountContext, caller: Caller, name: String) -> RpcResult<v1::UserCertificate> {
-        let now = member.now();
+    async fn sign(self, context: &AccountContext, caller: Caller, name: String) -> RpcResult<v1::UserCertificate> {
+        let now = context.now();
         let read = move |view: View| {
             // Check the caller again. If it was revoked just before this user was committed, the cascade has missed
             // this user, which must then get no certificate.
@@ -340,10 +340,10 @@ impl Signer {
             }
             existing::<User>(&view, &name)
         };
-        let stored = member.state.read(read).await?;
-        member.revocations.list.extend([stored.clone()]);
+        let stored = context.state.read(read).await?;
+        context.revocations.list.extend([stored.clone()]);
         let user = stored.value;
-        let serial = member.seed.bytes();
+        let serial = context.seed.bytes();
         let certificate = self
             .authority
             .sign_user(&self.request, &user, serial, now)
@@ -352,8 +352,8 @@ impl Signer {
             user: Some(message(user)),
             certificate_pem: certificate + &self.roots.chain_pem(),
             authority_pem: self.roots.trusted_pem(),
-            cluster: member.cluster.to_string(),
-            addresses: service::node_addresses(&member.peers, &member.address),
+            cluster: context.cluster.to_string(),
+            addresses: service::node_addresses(&context.peers, &context.address),
             former_clusters: self.former_clusters,
         }))
     }

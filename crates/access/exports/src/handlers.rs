@@ -34,61 +34,61 @@ pub struct ExportsService(pub Arc<dyn Provider<ExportContext>>);
 #[tonic::async_trait]
 impl Exports for ExportsService {
     async fn create(&self, request: Request<v1::CreateExportRequest>) -> RpcResult<v1::Export> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let principal = principal(&request)?;
         let validate_only = request.get_ref().validate_only;
         let request = v1::Export::from(request.into_inner());
-        let mut export = new_export(&request, member.seed.u64())?;
-        member.smb.check_share(&export).await?;
-        let creation = Box::pin(Creation::prepare(member, export.clone(), request.allow)).await?;
+        let mut export = new_export(&request, context.seed.u64())?;
+        context.smb.check_share(&export).await?;
+        let creation = Box::pin(Creation::prepare(context, export.clone(), request.allow)).await?;
         if validate_only {
             creation.check_name_is_free(&export)?;
             return Ok(Response::new(v1::Export { name: export.name, path: export.path, ..Default::default() }));
         }
         // The directory gets its ACL before the export is committed, so that the export never admits anyone whom
         // `allow` leaves out.
-        let acl_job = Box::pin(creation.prepare_root(member, principal.clone(), &mut export)).await?;
+        let acl_job = Box::pin(creation.prepare_root(context, principal.clone(), &mut export)).await?;
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Absent);
-        member.state.propose_for(principal, update.audited(Action::CreateExport, summary(&export)).into()).await?;
+        context.state.propose_for(principal, update.audited(Action::CreateExport, summary(&export)).into()).await?;
         if export.smb_address.is_some() {
-            member.smb.settle().await?;
+            context.smb.settle().await?;
         }
-        show(member, export.name, acl_job).await
+        show(context, export.name, acl_job).await
     }
 
     async fn update(&self, request: Request<v1::UpdateExportRequest>) -> RpcResult<v1::Export> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let principal = principal(&request)?;
         let request = request.into_inner();
         let validate_only = request.validate_only;
-        let state = member.state.clone();
+        let state = context.state.clone();
         let Update { export, allow, former_address, modified } =
-            member.state.read(move |view| Update::read(&view, &*state.directory(&view)?, request)).await?;
+            context.state.read(move |view| Update::read(&view, &*state.directory(&view)?, request)).await?;
         if export.smb_address != former_address {
-            member.smb.check_share(&export).await?;
+            context.smb.check_share(&export).await?;
         }
         if validate_only {
-            return show(member, export.name, None).await;
+            return show(context, export.name, None).await;
         }
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
         // The export's record is committed before the ACL is changed, so that a request with an outdated etag leaves
         // the ACL alone.
         let update = update.audited(Action::UpdateExport, summary(&export));
-        member.state.propose_for(principal.clone(), update.into()).await?;
+        context.state.propose_for(principal.clone(), update.into()).await?;
         let acl_job = match allow {
             Some(allow) => {
                 let job =
-                    Box::pin(acl::export::replace(member, principal, export.root, &allow, Inherited::Edited)).await;
+                    Box::pin(acl::export::replace(context, principal, export.root, &allow, Inherited::Edited)).await;
                 // A mount that has lost its access to the root must stop serving the directories below it from its leases.
-                Box::pin(member.state.refresh_holders(Updated::Export(export.root))).await?;
+                Box::pin(context.state.refresh_holders(Updated::Export(export.root))).await?;
                 job
             }
             None => Ok(None),
         };
         if export.smb_address.or(former_address).is_some() {
-            member.smb.settle().await?;
+            context.smb.settle().await?;
         }
-        show(member, export.name, acl_job?).await
+        show(context, export.name, acl_job?).await
     }
 
     async fn get(&self, request: Request<v1::GetExportRequest>) -> RpcResult<v1::Export> {
@@ -97,8 +97,8 @@ impl Exports for ExportsService {
 
     async fn list(&self, request: Request<v1::ListExportsRequest>) -> RpcResult<v1::ListExportsResponse> {
         let page = Page::new(request.get_ref().page_size, &request.get_ref().page_token)?;
-        let member = self.0.context()?;
-        let state = member.state.clone();
+        let context = self.0.context()?;
+        let state = context.state.clone();
         let read = move |view: View| -> Result<_, ClusterError> {
             let directory = state.directory(&view)?;
             let mut exports = view.records::<Export>()?;
@@ -107,7 +107,7 @@ impl Exports for ExportsService {
                 exports.into_iter().map(|export| message(&view, &directory, export)).collect::<Result<_, _>>()?;
             Ok(v1::ListExportsResponse { exports, next_page_token })
         };
-        Ok(Response::new(member.state.read(read).await?))
+        Ok(Response::new(context.state.read(read).await?))
     }
 
     async fn delete(&self, request: Request<v1::DeleteExportRequest>) -> RpcResult<v1::DeleteExportResponse> {
@@ -115,31 +115,31 @@ impl Exports for ExportsService {
         let name = request.into_inner().name;
         check_export_name(&name)?;
         let update = RecordUpdate::default().delete::<Export>(&name, Condition::Present);
-        let member = self.0.context()?;
-        member.state.propose_for(principal, update.audited(Action::DeleteExport, name).into()).await?;
-        member.smb.settle().await?;
+        let context = self.0.context()?;
+        context.state.propose_for(principal, update.audited(Action::DeleteExport, name).into()).await?;
+        context.smb.settle().await?;
         Ok(Response::new(v1::DeleteExportResponse {}))
     }
 
     async fn attach(&self, request: Request<v1::AttachRequest>) -> RpcResult<v1::AttachResponse> {
-        let member = self.0.context()?;
-        let Admission { export, client, subject, .. } = admit(&member.files, &request).await?;
+        let context = self.0.context()?;
+        let Admission { export, client, subject, .. } = admit(&context.files, &request).await?;
         let Export { name, root, read_only, root_squash, audit_reads, .. } =
             export.ok_or(InvalidMessage::Missing { field: EXPORT_HEADER })?;
         let pinned = subject.filter(|_| client.is_some_and(|user| user.run_as.is_some()));
-        let run_as = check(&member.files, move |view| {
+        let run_as = check(&context.files, move |view| {
             check_root(view, &name, root)?;
             pinned.as_ref().map(|subject| pinned_credentials(view, &name, subject)).transpose()
         })
         .await?;
-        let blocked = check(&member.files, |view| Ok::<_, ClusterError>(blocklist(view)?)).await?;
+        let blocked = check(&context.files, |view| Ok::<_, ClusterError>(blocklist(view)?)).await?;
         Ok(Response::new(v1::AttachResponse {
             root: root.0,
             read_only,
             root_squash,
             run_as,
-            cluster: member.cluster.to_string(),
-            addresses: service::node_addresses(&member.files.peers, &member.address),
+            cluster: context.cluster.to_string(),
+            addresses: service::node_addresses(&context.files.peers, &context.address),
             blocked_uids: blocked.users.iter().filter_map(|user| user.uid).collect(),
             audit_reads,
         }))
@@ -149,9 +149,9 @@ impl Exports for ExportsService {
         &self,
         request: Request<v1::VisibleSnapshotsRequest>,
     ) -> RpcResult<v1::ListSnapshotsResponse> {
-        let member = self.0.context()?;
-        admit(&member.files, &request).await?;
-        let snapshots = member.state.read(|view| view.snapshots()).await?;
+        let context = self.0.context()?;
+        admit(&context.files, &request).await?;
+        let snapshots = context.state.read(|view| view.snapshots()).await?;
         let snapshots = snapshots.into_iter().filter(Snapshot::is_visible).map(Into::into).collect();
         Ok(Response::new(v1::ListSnapshotsResponse { snapshots, next_page_token: String::new() }))
     }
@@ -167,14 +167,14 @@ struct Creation {
 }
 
 impl Creation {
-    async fn prepare(member: &ExportContext, export: Export, allow: Vec<v1::AclEntry>) -> Result<Self, ClusterError> {
+    async fn prepare(context: &ExportContext, export: Export, allow: Vec<v1::AclEntry>) -> Result<Self, ClusterError> {
         let holders = match export.root {
             NO_ROOT => Holders::OnPaths(vec![export.path.clone().into_bytes()]),
             root => Holders::Below(root),
         };
-        member.state.flush_holders(holders).await?;
-        let state = member.state.clone();
-        acl::read(member, move |view| Self::read(view, &*state.directory(view)?, &export, &allow)).await
+        context.state.flush_holders(holders).await?;
+        let state = context.state.clone();
+        acl::read(context, move |view| Self::read(view, &*state.directory(view)?, &export, &allow)).await
     }
 
     fn read(view: &View, directory: &Directory, new: &Export, allow: &[v1::AclEntry]) -> Result<Self, ClusterError> {
@@ -199,7 +199,7 @@ impl Creation {
     /// number of the job that applies the ACL to the existing files, if one is needed.
     async fn prepare_root(
         self,
-        member: &ExportContext,
+        context: &ExportContext,
         principal: Principal,
         export: &mut Export,
     ) -> Result<Option<u64>, ClusterError> {
@@ -210,7 +210,7 @@ impl Creation {
         }
         match self.walk {
             Some(walk) if !walk.missing().is_empty() => {
-                export.root = acl::export::create_root(member, walk, self.allow).await?;
+                export.root = acl::export::create_root(context, walk, self.allow).await?;
                 return Ok(None);
             }
             Some(walk) => export.root = walk.last(),
@@ -219,7 +219,7 @@ impl Creation {
         if self.allow.is_empty() {
             return Ok(None);
         }
-        acl::export::replace(member, principal, export.root, &self.allow, Inherited::Same).await
+        acl::export::replace(context, principal, export.root, &self.allow, Inherited::Same).await
     }
 }
 
@@ -283,10 +283,10 @@ fn pinned_credentials(view: &View, export: &str, subject: &Subject) -> Result<St
     Err(Failure { errno: Some(Errno::EACCES), ..Failure::new(ErrorKind::Denied, ErrorCode::Denied, text) }.into())
 }
 
-async fn show(member: &ExportContext, name: String, acl_job: Option<u64>) -> RpcResult<v1::Export> {
-    let state = member.state.clone();
+async fn show(context: &ExportContext, name: String, acl_job: Option<u64>) -> RpcResult<v1::Export> {
+    let state = context.state.clone();
     let read = move |view: View| message(&view, &*state.directory(&view)?, existing::<Export>(&view, &name)?);
-    Ok(Response::new(v1::Export { acl_job, ..member.state.read(read).await? }))
+    Ok(Response::new(v1::Export { acl_job, ..context.state.read(read).await? }))
 }
 
 fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result<v1::Export, ClusterError> {

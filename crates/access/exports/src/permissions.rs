@@ -24,15 +24,15 @@ impl Permissions for PermissionsService {
     }
 
     async fn set_acl(&self, request: Request<v1::SetAclRequest>) -> RpcResult<v1::SetAclResponse> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let principal = principal(&request)?;
         let request = request.into_inner();
         let (path, is_recursive) = (request.path.clone(), request.recursive);
-        let this = Arc::clone(member);
+        let this = Arc::clone(context);
         let Plan { current, edit, summary, is_share } =
-            acl::read(member, move |view| Plan::read(&this, view, &request)).await?;
+            acl::read(context, move |view| Plan::read(&this, view, &request)).await?;
         let text = client::printable(&path);
-        Box::pin(acl::change_file(member, principal.clone(), format!("{text}: {summary}"), current.edited(&edit)))
+        Box::pin(acl::change_file(context, principal.clone(), format!("{text}: {summary}"), current.edited(&edit)))
             .await?;
         let mut job = None;
         if is_recursive && current.is_directory() {
@@ -44,19 +44,19 @@ impl Permissions for PermissionsService {
                 skips_exports: false,
                 repeats_root: false,
             };
-            job = Box::pin(tree.start(member, principal)).await?;
+            job = Box::pin(tree.start(context, principal)).await?;
         }
         if is_share {
-            member.smb.settle().await?;
+            context.smb.settle().await?;
         }
-        Ok(Response::new(v1::SetAclResponse { acl: Some(show(member, path).await?), job }))
+        Ok(Response::new(v1::SetAclResponse { acl: Some(show(context, path).await?), job }))
     }
 
     async fn check_access(&self, request: Request<v1::CheckAccessRequest>) -> RpcResult<v1::AccessReport> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let v1::CheckAccessRequest { path, user } = request.into_inner();
-        let state = member.state.clone();
-        let report = acl::read(member, move |view| report::check_access(view, &*state.directory(view)?, &path, &user));
+        let state = context.state.clone();
+        let report = acl::read(context, move |view| report::check_access(view, &*state.directory(view)?, &path, &user));
         Ok(Response::new(report.await?))
     }
 }
@@ -72,8 +72,8 @@ struct Plan {
 }
 
 impl Plan {
-    fn read(member: &ExportContext, view: &View, request: &v1::SetAclRequest) -> Result<Self, ClusterError> {
-        let directory = member.state.directory(view)?;
+    fn read(context: &ExportContext, view: &View, request: &v1::SetAclRequest) -> Result<Self, ClusterError> {
+        let directory = context.state.directory(view)?;
         let edit = Edit::parse(&directory, &request.set, &request.remove)?;
         if edit.is_empty() {
             return Err(invalid_setting("name an entry to set or to remove").into());
@@ -85,9 +85,9 @@ impl Plan {
     }
 }
 
-async fn show(member: &ExportContext, path: Bytes) -> Result<v1::FileAcl, ClusterError> {
-    let state = member.state.clone();
-    acl::read(member, move |view| {
+async fn show(context: &ExportContext, path: Bytes) -> Result<v1::FileAcl, ClusterError> {
+    let state = context.state.clone();
+    acl::read(context, move |view| {
         let acls = Acls::read(view, Walk::existing(view, &path)?.last())?;
         Ok(report::describe(&*state.directory(view)?, &acls))
     })

@@ -75,10 +75,10 @@ struct Claim {
 /// `Denied` if the caller may not use the export, or its certificate, user or address is blocked; `NotFound` if there
 /// is no such export.
 pub fn admit<'a, T>(
-    member: &'a FileContext,
+    context: &'a FileContext,
     request: &Request<T>,
 ) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
-    admit_with(member, request, None, Admission::check_user)
+    admit_with(context, request, None, Admission::check_user)
 }
 
 /// Like [`admit`], for a request that may commit the change log of the session `holder`. While that session has an
@@ -88,23 +88,23 @@ pub fn admit<'a, T>(
 /// A blocked user of a session that others share is admitted, so that the session can release what that user held. The caller
 /// must refuse that user's changes with [`Admission::check_user`].
 pub fn admit_holder<'a, T>(
-    member: &'a FileContext,
+    context: &'a FileContext,
     request: &Request<T>,
     holder: Option<SessionId>,
 ) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
-    admit_with(member, request, holder, |admission, blocked| {
+    admit_with(context, request, holder, |admission, blocked| {
         if admission.attribution.is_shared() { Ok(()) } else { admission.check_user(blocked) }
     })
 }
 
 fn admit_with<'a, T>(
-    member: &'a FileContext,
+    context: &'a FileContext,
     request: &Request<T>,
     holder: Option<SessionId>,
     check_user: fn(&Admission, &Blocklist) -> Result<(), ClusterError>,
 ) -> impl Future<Output = Result<Admission, ClusterError>> + use<'a, T> {
     let is_gateway = is_from_this_process(request);
-    let attribution = Attribution::of(member, request, is_gateway);
+    let attribution = Attribution::of(context, request, is_gateway);
     let claim = Claim::of(request, &attribution);
     let reading_session = wire::reading_session(request.metadata());
     let is_untrusted = !is_from_node(request) && !is_gateway;
@@ -115,8 +115,8 @@ fn admit_with<'a, T>(
     async move {
         let admission = match claim? {
             Some(claim) => {
-                let state = member.state.clone();
-                check_cached(member, move |view| {
+                let state = context.state.clone();
+                check_cached(context, move |view| {
                     let mut admission = claim.admit_holder(view, holder)?;
                     let complete = |subject| state.complete_subject(view, subject, is_gateway);
                     admission.subject = admission.subject.take().map(complete).transpose()?;
@@ -143,27 +143,27 @@ fn is_from_this_process<T>(request: &Request<T>) -> bool {
 /// Runs `test` on this node's copy of the state, on a blocking thread. A failure may only mean that this node lags, so
 /// the test is then repeated on a linearizable read, whose result counts.
 pub async fn check<T: Send + 'static>(
-    member: &FileContext,
+    context: &FileContext,
     test: impl Fn(&View) -> Result<T, ClusterError> + Clone + Send + 'static,
 ) -> Result<T, ClusterError> {
     let first = test.clone();
-    if let Ok(passed) = member.state.read_local(move |view| first(&view)).await {
+    if let Ok(passed) = context.state.read_local(move |view| first(&view)).await {
         return Ok(passed);
     }
-    member.state.read(move |view| test(&view)).await
+    context.state.read(move |view| test(&view)).await
 }
 
 /// Like [`check`], but runs the first attempt on the current thread. That is faster for a test that looks up only a few
 /// rows, which are usually cached.
 pub async fn check_cached<T: Send + 'static>(
-    member: &FileContext,
+    context: &FileContext,
     test: impl Fn(&View) -> Result<T, ClusterError> + Send + 'static,
 ) -> Result<T, ClusterError> {
-    if let Ok(passed) = member.state.peek(|view| test(&view)) {
+    if let Ok(passed) = context.state.peek(|view| test(&view)) {
         return Ok(passed);
     }
     // Boxed to keep the futures of all requests small.
-    Box::pin(member.state.read(move |view| test(&view))).await
+    Box::pin(context.state.read(move |view| test(&view))).await
 }
 
 impl Claim {
@@ -322,12 +322,12 @@ impl Admission {
     }
 
     /// Checks that a caller with the client role is the owner of `session`. Admins and nodes may use any session.
-    pub async fn check_session(&self, member: &FileContext, session: SessionId) -> Result<(), ClusterError> {
+    pub async fn check_session(&self, context: &FileContext, session: SessionId) -> Result<(), ClusterError> {
         if self.client.is_none() {
             return Ok(());
         }
         let this = self.clone();
-        check_cached(member, move |view| this.check_session_in(view, session)).await
+        check_cached(context, move |view| this.check_session_in(view, session)).await
     }
 
     /// Like [`Self::check_session`], on a given view.

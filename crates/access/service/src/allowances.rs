@@ -19,7 +19,7 @@ use crate::FileContext;
 /// Opens, extends or releases a session's allowance. A reservation is made in the quotas that apply to a file of
 /// `owner` at the inode `lin`.
 pub async fn grant(
-    member: &FileContext,
+    context: &FileContext,
     admission: Admission,
     lin: Lin,
     owner: FileOwner,
@@ -27,25 +27,25 @@ pub async fn grant(
 ) -> Result<v1::HeadroomResponse, ClusterError> {
     let v1::AllowanceRequest { session, generation, release, reserve, wanted_bytes, wanted_inodes } = request;
     let session = SessionId(session);
-    admission.check_session(member, session).await?;
+    admission.check_session(context, session).await?;
     if release {
-        member.state.release_allowance(session, generation).await?;
+        context.state.release_allowance(session, generation).await?;
     }
     let is_read_only = admission.export.as_ref().is_some_and(|export| export.read_only);
-    if release || is_read_only || check_space(member, member.metadata_space.check_growth()).is_err() {
+    if release || is_read_only || check_space(context, context.metadata_space.check_growth()).is_err() {
         return Ok(response(Coverage::Outdated, 0));
     }
     let terms = admission.terms();
     let mut space = 0;
     let mut is_permitted = true;
     if reserve {
-        is_permitted = check_cached(member, move |view| may_reserve(view, &admission, lin, owner)).await?;
-        space = cluster::balance::pool_space(&member.state, &member.survey, lin).await?.free_bytes / 2;
+        is_permitted = check_cached(context, move |view| may_reserve(view, &admission, lin, owner)).await?;
+        space = cluster::balance::pool_space(&context.state, &context.survey, lin).await?.free_bytes / 2;
     }
     let is_grantable = is_permitted && wanted_bytes <= space;
     let wanted = Headroom { bytes: wanted_bytes, inodes: wanted_inodes };
     let place = (reserve && is_grantable).then_some(Place { lin, owner, wanted });
-    Ok(match member.state.grant_allowance(AllowanceRequest { session, generation, terms, place }).await? {
+    Ok(match context.state.grant_allowance(AllowanceRequest { session, generation, terms, place }).await? {
         Coverage::Granted(_) if !is_grantable => response(Coverage::Refused, space),
         coverage => response(coverage, space),
     })
@@ -111,7 +111,7 @@ pub fn withhold_exclusive_leases(requests: &mut [types::Request]) {
 /// Checks that `requests` continue the session's log of buffered changes without a gap, and that its allowance has
 /// enough changes and bytes left for those that have not been applied yet.
 pub async fn check_covered(
-    member: &FileContext,
+    context: &FileContext,
     session: SessionId,
     requests: &[types::Request],
 ) -> Result<(), ClusterError> {
@@ -132,7 +132,7 @@ pub async fn check_covered(
             && new().map(|cost| cost.bytes).sum::<u64>() <= allowance.bytes;
         if is_covered { Ok(()) } else { Err(exceeded()) }
     };
-    check(member, test).await
+    check(context, test).await
 }
 
 /// The bytes that one buffered change takes from an allowance, with the change's index in its session's log.

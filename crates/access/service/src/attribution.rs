@@ -35,7 +35,7 @@ impl Default for Attribution {
 
 impl Attribution {
     /// Attributes a request that has not been admitted to an export yet. `is_internal` says that this process has sent it.
-    pub fn of<T>(member: &FileContext, request: &tonic::Request<T>, is_internal: bool) -> Self {
+    pub fn of<T>(context: &FileContext, request: &tonic::Request<T>, is_internal: bool) -> Self {
         let caller = request.extensions().get::<Caller>().unwrap_or(&Caller::Anonymous);
         let relayed = matches!(caller, Caller::Local { .. }).then(|| Relay::actor_in(request.metadata())).flatten();
         let is_relayed = relayed.is_some();
@@ -57,7 +57,7 @@ impl Attribution {
             (None, Caller::Local { .. }) if !is_internal => native(None),
             (None, _) => return Self::default(),
         };
-        Self { actor, is_relayed, auditor: Some(Arc::clone(member.gateway.auditor())) }
+        Self { actor, is_relayed, auditor: Some(Arc::clone(context.gateway.auditor())) }
     }
 
     /// Returns a copy with the UID as which the caller acts in its export. `is_pinned` says that the caller's
@@ -108,15 +108,15 @@ impl Admission {
     /// because Samba reports them itself.
     pub async fn propose_all(
         &self,
-        member: &FileContext,
+        context: &FileContext,
         requests: Vec<Request>,
     ) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
         let Some(subject) = self.subject.as_ref().filter(|_| self.attribution.actor.origin.protocol != Protocol::Smb)
         else {
-            return member.state.propose_all(requests).await;
+            return context.state.propose_all(requests).await;
         };
         let entries: Vec<_> = requests.iter().map(|request| request.operation.change().and_then(entry_of)).collect();
-        let results = member.state.propose_all(requests).await?;
+        let results = context.state.propose_all(requests).await?;
         for (result, entry) in results.iter().zip(entries) {
             let lin = match result {
                 Err(OperationError::AccessDenied { lin } | OperationError::NotPermitted { lin }) => *lin,
@@ -150,9 +150,9 @@ fn entry_of(change: &Change) -> Option<Entry> {
 }
 
 /// Sets the author of each request that modifies or opens a file. The state machine copies it into the file audit.
-pub fn set_authors(member: &FileContext, attribution: &Attribution, requests: &mut [Request]) {
+pub fn set_authors(context: &FileContext, attribution: &Attribution, requests: &mut [Request]) {
     let Actor { principal, origin } = &attribution.actor;
-    let node = member.state.node;
+    let node = context.state.node;
     let principal = principal.clone().unwrap_or(Principal::Node(node));
     let author = Author { principal, node, request_id: None, origin: Some(*origin) };
     let needs_author = |change: &Change| modifies_files(change) || matches!(change, Change::OpenHandle { .. });

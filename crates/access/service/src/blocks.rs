@@ -30,28 +30,28 @@ pub struct BlocksService(pub Arc<dyn Provider<FileContext>>);
 #[tonic::async_trait]
 impl Blocks for BlocksService {
     async fn replicate(&self, request: Request<v1::ReplicateRequest>) -> RpcResult<v1::ReplicateResponse> {
-        let member = self.0.context()?;
-        let started = member.clock.now();
-        let admission = admit_holder(member, &request, wire::reading_session(request.metadata())).await?;
-        member.activity.record_client_io();
+        let context = self.0.context()?;
+        let started = context.clock.now();
+        let admission = admit_holder(context, &request, wire::reading_session(request.metadata())).await?;
+        context.activity.record_client_io();
         let writer = principal(&request)?;
         let allowance = budget::allowance(request.extensions().get());
         let v1::ReplicateRequest { pg, pg_version, blocks } = request.into_inner();
-        let group = placement_group(member, PgId(pg), PgVersion(pg_version)).await?;
+        let group = placement_group(context, PgId(pg), PgVersion(pg_version)).await?;
         let blocks = stored_blocks(blocks)?;
         let mut verified = Vec::new();
         if admission.is_untrusted {
             let ids: Arc<[BlockId]> = blocks.iter().map(|block| block.id).collect();
             let lengths: Arc<[_]> = blocks.iter().map(|block| (block.id, block.stored.len())).collect();
-            let uploads = member.uploads.clone();
+            let uploads = context.uploads.clone();
             let admit = move |view: &View| {
                 check_writable(view, &admission, &writer, &ids)?;
                 admission.client.as_ref().map_or(Ok(()), |user| uploads.reserve(view, &user.name, &lengths))
             };
             if blocks.len() == 1 {
-                check_cached(member, admit).await?
+                check_cached(context, admit).await?
             } else {
-                check(member, admit).await?
+                check(context, admit).await?
             }
             let charge = move |bytes: usize| allowance.map(|allowance| budget::charge(&allowance, bytes)).transpose();
             verified = verify_blocks(&blocks, charge).await?;
@@ -59,21 +59,21 @@ impl Blocks for BlocksService {
         let bytes = blocks.iter().map(|block| block.stored.len()).sum();
         let put = Put { group, blocks };
         #[cfg(debug_assertions)]
-        if let Some(claimed) = super::early_ack::replicate(member, &put) {
-            member.acknowledgements.record(&verified, PgId(pg), PgVersion(pg_version), claimed);
+        if let Some(claimed) = super::early_ack::replicate(context, &put) {
+            context.acknowledgements.record(&verified, PgId(pg), PgVersion(pg_version), claimed);
             return Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: claimed.0.into() }));
         }
-        let acknowledged = member.writer.replicate(put).await?;
-        member.acknowledgements.record(&verified, PgId(pg), PgVersion(pg_version), acknowledged);
-        member.io_history.record(IoKind::Write, started, bytes);
+        let acknowledged = context.writer.replicate(put).await?;
+        context.acknowledgements.record(&verified, PgId(pg), PgVersion(pg_version), acknowledged);
+        context.io_history.record(IoKind::Write, started, bytes);
         Ok(Response::new(v1::ReplicateResponse { pg_version, acknowledged: acknowledged.0.into() }))
     }
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> RpcResult<v1::FetchResponse> {
-        let member = self.0.context()?;
-        let started = member.clock.now();
-        let admission = admit(member, &request).await?;
-        member.activity.record_client_io();
+        let context = self.0.context()?;
+        let started = context.clock.now();
+        let admission = admit(context, &request).await?;
+        context.activity.record_client_io();
         let allowance = budget::allowance(request.extensions().get());
         let v1::FetchRequest { ids, pg, ranges, used_by } = request.into_inner();
         let parts = block_parts(ids, ranges)?;
@@ -84,10 +84,10 @@ impl Blocks for BlocksService {
                 Some(file) => check_used_by(view, &admission, file, &ids),
                 None => check_unpublished(view, &admission, &ids),
             };
-            if parts.len() == 1 { check_cached(member, test).await? } else { check(member, test).await? }
+            if parts.len() == 1 { check_cached(context, test).await? } else { check(context, test).await? }
         }
         if let Some(file) = file {
-            member.reads.observe(Lin(file.lin), file.snapshot.map(SnapshotId), &file.offsets);
+            context.reads.observe(Lin(file.lin), file.snapshot.map(SnapshotId), &file.offsets);
         }
         // Blocks count against the user's memory limit while they are collected. A single block need not, because it
         // becomes the response at once, which is charged anyway.
@@ -95,16 +95,16 @@ impl Blocks for BlocksService {
         let charges = charges.as_ref();
         let allowance = allowance.as_deref();
         let found = |part| async move {
-            let Some(allowance) = allowance else { return member.reader.read(PgId(pg), part).await.map(Some) };
+            let Some(allowance) = allowance else { return context.reader.read(PgId(pg), part).await.map(Some) };
             let _reading = allowance.reads.acquire().await;
-            let block = member.reader.read(PgId(pg), part).await?;
+            let block = context.reader.read(PgId(pg), part).await?;
             if let Some(charges) = charges {
                 charges.lock().push(budget::charge(allowance, block.stored.len())?);
             }
             Ok(Some(block))
         };
         let Page { blocks, remaining } = read_until_full(parts, found).await?;
-        member.io_history.record(IoKind::Read, started, blocks.iter().map(|block| block.stored.len()).sum());
+        context.io_history.record(IoKind::Read, started, blocks.iter().map(|block| block.stored.len()).sum());
         Ok(Response::new(v1::FetchResponse { blocks, remaining }))
     }
 }
@@ -219,11 +219,15 @@ pub fn block_parts(ids: Vec<v1::BlockId>, ranges: Vec<v1::BlockRange>) -> Result
 ///
 /// # Errors
 /// `StalePlacement` if the versions differ, after which the sender must fetch the group again.
-pub async fn placement_group(member: &FileContext, id: PgId, given: PgVersion) -> Result<PlacementGroup, ClusterError> {
-    let known = member.state.peek(|view| Ok::<_, ClusterError>(view.placement_group(id).ok()))?;
+pub async fn placement_group(
+    context: &FileContext,
+    id: PgId,
+    given: PgVersion,
+) -> Result<PlacementGroup, ClusterError> {
+    let known = context.state.peek(|view| Ok::<_, ClusterError>(view.placement_group(id).ok()))?;
     let group = match known.filter(|group| group.version >= given) {
         Some(group) => group,
-        None => member.state.read(move |view| view.placement_group(id)).await?,
+        None => context.state.read(move |view| view.placement_group(id)).await?,
     };
     if group.version == given {
         return Ok(group);

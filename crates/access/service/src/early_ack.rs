@@ -19,33 +19,33 @@ fn is_enabled() -> bool {
 }
 
 /// If the bug is enabled, reports that all replicas have stored the blocks, and only writes them later.
-pub fn replicate(member: &FileContext, put: &Put) -> Option<ReplicaSet> {
+pub fn replicate(context: &FileContext, put: &Put) -> Option<ReplicaSet> {
     if !is_enabled() {
         return None;
     }
     let all = (0..put.group.replicas.len()).fold(ReplicaSet::default(), ReplicaSet::with);
-    let writer = member.writer.clone();
+    let writer = context.writer.clone();
     let put = put.clone();
-    later(member, async move { drop(writer.replicate(put).await) });
+    later(context, async move { drop(writer.replicate(put).await) });
     Some(all)
 }
 
 /// If the bug is enabled, reports that a change of an extended attribute is committed, and only proposes it later.
-pub fn execute(member: &FileContext, requests: &[Request]) -> Option<v1::ExecuteResponse> {
+pub fn execute(context: &FileContext, requests: &[Request]) -> Option<v1::ExecuteResponse> {
     let sets_xattr = matches!(requests, [Request { operation: Operation::Change(Change::SetXattr { .. }), .. }]);
     if !(sets_xattr && is_enabled()) {
         return None;
     }
-    let state = member.state.clone();
+    let state = context.state.clone();
     let requests = requests.to_vec();
-    later(member, async move { drop(state.propose_all(requests).await) });
+    later(context, async move { drop(state.propose_all(requests).await) });
     Some(v1::ExecuteResponse { results: vec![Ok::<_, types::OperationError>(Outcome::Done).into()] })
 }
 
-fn later(member: &FileContext, write: impl Future<Output = ()> + Send + 'static) {
-    let clock = member.clock.clone();
+fn later(context: &FileContext, write: impl Future<Output = ()> + Send + 'static) {
+    let clock = context.clock.clone();
     let write = Box::pin(write);
-    member.background.spawn("early-ack", OnError::Log, async move {
+    context.background.spawn("early-ack", OnError::Log, async move {
         clock.sleep(DELAY).await;
         write.await;
     });

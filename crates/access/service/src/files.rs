@@ -32,7 +32,7 @@ impl FilesService {
     fn split<T>(&self, request: Request<T>) -> Result<(Caller, T), Status> {
         let (metadata, extensions, message) = request.into_parts();
         let request = Request::from_parts(metadata, extensions, ());
-        Ok((Caller { member: Arc::clone(self.0.context()?), request }, message))
+        Ok((Caller { context: Arc::clone(self.0.context()?), request }, message))
     }
 
     async fn access<T>(&self, request: Request<T>) -> Result<(Access, T), Status> {
@@ -197,21 +197,21 @@ fn new_file(access: &Access, kind: FileKind, mode: Option<u32>) -> NewFile {
 /// The sender of a request. It can keep a stream open indefinitely, so it is authorized again for every chunk of data,
 /// and loses access as soon as it is revoked.
 struct Caller {
-    member: Arc<FileContext>,
+    context: Arc<FileContext>,
     request: Request<()>,
 }
 
 impl Caller {
     async fn access(&self) -> Result<Access, Status> {
-        let Self { member, request } = self;
-        member.require_formed().await?;
+        let Self { context, request } = self;
+        context.require_formed().await?;
         // Permissions are checked on the local state, so it must be current.
-        member.state.read_leased(|_| Ok::<_, ClusterError>(())).await?;
-        let admission = admit(member, request).await?;
+        context.state.read_leased(|_| Ok::<_, ClusterError>(())).await?;
+        let admission = admit(context, request).await?;
         let actor = admission.attribution.actor;
         let access = match admission.export.zip(admission.subject) {
-            Some((export, subject)) => member.gateway.api_access(&export, subject.credentials, actor).await,
-            None => member.gateway.admin_access(actor).await,
+            Some((export, subject)) => context.gateway.api_access(&export, subject.credentials, actor).await,
+            None => context.gateway.admin_access(actor).await,
         };
         access.map_err(|error| status("/", error))
     }

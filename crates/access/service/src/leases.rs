@@ -33,47 +33,47 @@ pub struct LeasesService(pub Arc<dyn Provider<FileContext>>);
 #[tonic::async_trait]
 impl Leases for LeasesService {
     async fn apply_log(&self, request: Request<v1::ApplyLogRequest>) -> RpcResult<v1::ApplyLogResponse> {
-        let member = self.0.context()?;
-        let started = member.clock.now();
-        member.require_formed().await?;
+        let context = self.0.context()?;
+        let started = context.clock.now();
+        context.require_formed().await?;
         let origin = Origin::of_request(&request);
         let mut results = if request.get_ref().requesters.is_empty() {
-            let (admission, requests) = admit_log(member, request).await?;
-            admission.propose_all(member, requests).await?
+            let (admission, requests) = admit_log(context, request).await?;
+            admission.propose_all(context, requests).await?
         } else {
             let mut requests = Vec::new();
             for part in split_by_requester(request)? {
-                requests.extend(Box::pin(admit_log(member, part)).await?.1);
+                requests.extend(Box::pin(admit_log(context, part)).await?.1);
             }
             // Only an SMB or NFS server names requesters, and it reports denials to the file audit itself.
-            member.state.propose_all(requests).await?
+            context.state.propose_all(requests).await?
         };
         if let Some(rejected) = results.iter().position(Result::is_err) {
             results.truncate(rejected + 1);
         }
-        member.io_history.record(IoKind::Commit, started, 0);
-        origin.audit_changes(member.audit(), "Leases/ApplyLog", &results);
-        Ok(Response::new(v1::ApplyLogResponse { results: super::results::named_results(member, results).await }))
+        context.io_history.record(IoKind::Commit, started, 0);
+        origin.audit_changes(context.audit(), "Leases/ApplyLog", &results);
+        Ok(Response::new(v1::ApplyLogResponse { results: super::results::named_results(context, results).await }))
     }
 
     async fn poll_recalls(&self, request: Request<v1::PollRecallsRequest>) -> RpcResult<v1::PollRecallsResponse> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let session = SessionId(request.get_ref().session);
-        admit(member, &request).await?.check_session(member, session).await?;
-        let (epoch, recalls) = member.state.poll_recalls(session).await?;
+        admit(context, &request).await?.check_session(context, session).await?;
+        let (epoch, recalls) = context.state.poll_recalls(session).await?;
         Ok(Response::new(v1::PollRecallsResponse { epoch, recalls: recalls.into_iter().map(Into::into).collect() }))
     }
 
     async fn reset(&self, request: Request<v1::ResetLeasesRequest>) -> RpcResult<v1::ResetLeasesResponse> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let session = SessionId(request.get_ref().session);
-        admit(member, &request).await?.check_session(member, session).await?;
+        admit(context, &request).await?.check_session(context, session).await?;
         let v1::ResetLeasesRequest { epoch, previous_session, .. } = request.into_inner();
         let reset = match previous_session.map(SessionId) {
             Some(previous) => LeaseOperation::Resume { session, previous, epoch },
             None => LeaseOperation::Reset { session, epoch },
         };
-        match member.state.propose(Operation::Lease(reset)).await? {
+        match context.state.propose(Operation::Lease(reset)).await? {
             Outcome::LeaseEpoch(epoch) => Ok(Response::new(v1::ResetLeasesResponse { epoch, applied: None })),
             Outcome::ResumedLog(ResumedLog { epoch, applied }) => {
                 Ok(Response::new(v1::ResetLeasesResponse { epoch, applied }))
@@ -83,36 +83,36 @@ impl Leases for LeasesService {
     }
 
     async fn headroom(&self, request: Request<v1::HeadroomRequest>) -> RpcResult<v1::HeadroomResponse> {
-        let member = self.0.context()?;
-        let admission = admit(member, &request).await?;
+        let context = self.0.context()?;
+        let admission = admit(context, &request).await?;
         let v1::HeadroomRequest { lin, uid, gid, allowance } = request.into_inner();
         if let Some(request) = allowance {
-            let grant = allowances::grant(member, admission, Lin(lin), FileOwner { uid, gid }, request);
+            let grant = allowances::grant(context, admission, Lin(lin), FileOwner { uid, gid }, request);
             return Ok(Response::new(Box::pin(grant).await?));
         }
         let read = move |view: View| {
             admission.authorize(&view, Lin(lin), Need::Attributes)?;
             Ok::<_, ClusterError>(view.quota_headroom(Lin(lin), FileOwner { uid, gid })?)
         };
-        let Headroom { bytes, inodes } = member.state.read_leased(read).await?;
-        if check_space(member, member.metadata_space.check_growth()).is_err() {
+        let Headroom { bytes, inodes } = context.state.read_leased(read).await?;
+        if check_space(context, context.metadata_space.check_growth()).is_err() {
             return Ok(Response::new(v1::HeadroomResponse::default()));
         }
-        let space = cluster::balance::pool_space(&member.state, &member.survey, Lin(lin)).await?;
+        let space = cluster::balance::pool_space(&context.state, &context.survey, Lin(lin)).await?;
         Ok(Response::new(v1::HeadroomResponse { bytes: bytes.min(space.free_bytes), inodes, grant: None }))
     }
 
     async fn report_loss(&self, request: Request<v1::ReportLossRequest>) -> RpcResult<v1::ReportLossResponse> {
-        let member = self.0.context()?;
+        let context = self.0.context()?;
         let user = principal(&request)?;
         if request.get_ref().mount.is_empty() {
             return Err(InvalidMessage::Missing { field: "mount" }.into());
         }
         // A failed admission does not reject the report, because losing access to the export may be why the client has
         // lost its changes.
-        let export = admit(member, &request).await.ok().and_then(|admission| Some(admission.export?.name));
-        let loss = Loss::new(request.get_ref(), export, control::wall_time(&member.clock));
-        mount_losses::record(&member.state, &user, loss).await.map_err(Failure::from)?;
+        let export = admit(context, &request).await.ok().and_then(|admission| Some(admission.export?.name));
+        let loss = Loss::new(request.get_ref(), export, control::wall_time(&context.clock));
+        mount_losses::record(&context.state, &user, loss).await.map_err(Failure::from)?;
         Ok(Response::new(v1::ReportLossResponse {}))
     }
 
@@ -128,21 +128,21 @@ impl Leases for LeasesService {
 /// Authorizes a part of a change log that one user has made, and converts it into requests that are ready to be
 /// proposed.
 async fn admit_log(
-    member: &FileContext,
+    context: &FileContext,
     request: Request<v1::ApplyLogRequest>,
 ) -> Result<(Admission, Vec<types::Request>), Status> {
     let session = SessionId(request.get_ref().session);
-    let admission = admit_holder(member, &request, Some(session)).await?;
+    let admission = admit_holder(context, &request, Some(session)).await?;
     let uses_allowances = request.get_ref().uses_allowances;
     let mut requests = logged_requests(request.into_inner(), admission.subject.as_ref())?;
-    admission.check_session(member, session).await?;
+    admission.check_session(context, session).await?;
     if admission.has_former_terms {
-        Box::pin(allowances::check_covered(member, session, &requests)).await?;
+        Box::pin(allowances::check_covered(context, session, &requests)).await?;
     }
     if admission.has_former_terms || !uses_allowances {
         allowances::withhold_exclusive_leases(&mut requests);
     }
-    check_changes(member, &admission, session, &mut requests).await?;
+    check_changes(context, &admission, session, &mut requests).await?;
     Ok((admission, requests))
 }
 

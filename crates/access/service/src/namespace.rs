@@ -31,12 +31,12 @@ const PAGE_MAX: u32 = 4096;
 pub struct NamespaceService(pub Arc<dyn Provider<FileContext>>);
 
 impl NamespaceService {
-    fn member(&self) -> Result<&Arc<FileContext>, Status> {
+    fn context(&self) -> Result<&Arc<FileContext>, Status> {
         Ok(self.0.context()?)
     }
 
     async fn admit<T: Sync>(&self, request: &Request<T>) -> Result<Admission, Status> {
-        Ok(admit(self.member()?, request).await?)
+        Ok(admit(self.context()?, request).await?)
     }
 
     /// Like [`Self::read_at`], but a read of the current state trusts the Raft leader's lease instead of contacting a
@@ -46,7 +46,7 @@ impl NamespaceService {
         snapshot: Option<u64>,
         read: impl FnOnce(View) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
     ) -> Result<T, Status> {
-        let state = &self.member()?.state;
+        let state = &self.context()?.state;
         match snapshot {
             Some(snapshot) => self.read_at(Some(snapshot), read).await,
             None => Ok(state.recalling(|| state.read_leased(served(read.clone()))).await?),
@@ -61,7 +61,7 @@ impl NamespaceService {
         snapshot: Option<u64>,
         read: impl FnOnce(View) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
     ) -> Result<T, Status> {
-        let state = &self.member()?.state;
+        let state = &self.context()?.state;
         let Some(snapshot) = snapshot.map(SnapshotId) else {
             return Ok(state.recalling(|| state.read(served(read.clone()))).await?);
         };
@@ -79,9 +79,9 @@ impl NamespaceService {
         session: SessionId,
         operation: Operation,
     ) -> Result<Outcome, Status> {
-        let member = self.member()?;
-        admission.check_session(member, session).await?;
-        Ok(member.state.propose(operation).await?)
+        let context = self.context()?;
+        admission.check_session(context, session).await?;
+        Ok(context.state.propose(operation).await?)
     }
 }
 
@@ -96,16 +96,16 @@ impl Namespace for NamespaceService {
     type DiskUsageStream = BoxStream<'static, Result<v1::DiskUsageResponse, Status>>;
 
     async fn open_session(&self, request: Request<v1::OpenSessionRequest>) -> RpcResult<v1::OpenSessionResponse> {
-        let member = self.member()?;
-        member.require_formed().await?;
+        let context = self.context()?;
+        context.require_formed().await?;
         self.admit(&request).await?;
         let owner = principal(&request)?;
         let allowance = budget::allowance(request.extensions().get());
-        match sessions::open(member, allowance, owner, request.into_inner().label).await? {
+        match sessions::open(context, allowance, owner, request.into_inner().label).await? {
             Outcome::Session(session) => {
-                let lease = member.session_lease.try_into().ok();
+                let lease = context.session_lease.try_into().ok();
                 let session = session.0;
-                let gear_seed = member.gear_seed;
+                let gear_seed = context.gear_seed;
                 Ok(Response::new(v1::OpenSessionResponse { session, gear_seed, lease }))
             }
             other => Err(ClusterError::unexpected("OpenSession", &other).into()),
@@ -113,14 +113,14 @@ impl Namespace for NamespaceService {
     }
 
     async fn close_session(&self, request: Request<v1::CloseSessionRequest>) -> RpcResult<v1::CloseSessionResponse> {
-        let member = self.member()?;
+        let context = self.context()?;
         let admission = self.admit(&request).await?;
         let session = SessionId(request.into_inner().session);
         match self.propose_for_session(&admission, session, Operation::CloseSession { session }).await {
             // A session that no longer exists counts as closed, so that the request can be repeated.
             Err(status) if Failure::from(status.clone()).code != ErrorCode::NoSession => Err(status),
             _ => {
-                member.sessions.release(session);
+                context.sessions.release(session);
                 Ok(Response::new(v1::CloseSessionResponse {}))
             }
         }
@@ -130,7 +130,7 @@ impl Namespace for NamespaceService {
         &self,
         request: Request<v1::RaiseBlockMarkRequest>,
     ) -> RpcResult<v1::RaiseBlockMarkResponse> {
-        let admission = admit_holder(self.member()?, &request, Some(SessionId(request.get_ref().session))).await?;
+        let admission = admit_holder(self.context()?, &request, Some(SessionId(request.get_ref().session))).await?;
         let v1::RaiseBlockMarkRequest { session, mark } = request.into_inner();
         let session = SessionId(session);
         self.propose_for_session(&admission, session, Operation::RaiseBlockMark { session, mark }).await?;
@@ -138,10 +138,10 @@ impl Namespace for NamespaceService {
     }
 
     async fn execute(&self, request: Request<v1::ExecuteRequest>) -> RpcResult<v1::ExecuteResponse> {
-        let member = self.member()?;
-        let started = member.clock.now();
-        member.require_formed().await?;
-        let admission = admit_holder(member, &request, None).await?;
+        let context = self.context()?;
+        let started = context.clock.now();
+        context.require_formed().await?;
+        let admission = admit_holder(context, &request, None).await?;
         let origin = Origin::of_request(&request);
         let request = request.into_inner();
         if request.changes.len() > CHANGES_MAX {
@@ -150,7 +150,7 @@ impl Namespace for NamespaceService {
         let session = SessionId(request.session);
         let count = request.changes.len();
         let mut requests = keyed_requests(request, admission.subject.as_ref())?;
-        match admission.check_session(member, session).await {
+        match admission.check_session(context, session).await {
             // The session has expired. That is reported as the result of each change, as the state machine would report
             // it.
             Err(ClusterError::Operation(expired)) => {
@@ -159,15 +159,15 @@ impl Namespace for NamespaceService {
             }
             checked => checked?,
         }
-        check_changes(member, &admission, session, &mut requests).await?;
+        check_changes(context, &admission, session, &mut requests).await?;
         #[cfg(debug_assertions)]
-        if let Some(response) = super::early_ack::execute(member, &requests) {
+        if let Some(response) = super::early_ack::execute(context, &requests) {
             return Ok(Response::new(response));
         }
-        let results = admission.propose_all(member, requests).await?;
-        member.io_history.record(IoKind::Commit, started, 0);
-        origin.audit_changes(member.audit(), "Namespace/Execute", &results);
-        Ok(Response::new(v1::ExecuteResponse { results: named_results(member, results).await }))
+        let results = admission.propose_all(context, requests).await?;
+        context.io_history.record(IoKind::Commit, started, 0);
+        origin.audit_changes(context.audit(), "Namespace/Execute", &results);
+        Ok(Response::new(v1::ExecuteResponse { results: named_results(context, results).await }))
     }
 
     async fn lookup(&self, request: Request<v1::LookupRequest>) -> RpcResult<v1::LookupResponse> {
@@ -283,17 +283,18 @@ impl Namespace for NamespaceService {
     }
 
     async fn stat_fs(&self, request: Request<v1::StatFsRequest>) -> RpcResult<v1::StatFsResponse> {
-        let member = self.member()?;
+        let context = self.context()?;
         let admission = self.admit(&request).await?;
         let root = admission.subject.as_ref().map(|subject| subject.root);
         let directory = request.into_inner().directory.map(Lin).or(root);
         if let Some(directory) = directory
-            && let Some(stats) = member.state.read(move |view| reads::quota(&view, &admission, directory)).await?
+            && let Some(stats) = context.state.read(move |view| reads::quota(&view, &admission, directory)).await?
         {
             return Ok(Response::new(stats));
         }
-        let space = cluster::balance::pool_space(&member.state, &member.survey, directory.unwrap_or(Lin::ROOT)).await?;
-        let usage = member.state.read(|view| Ok::<_, ClusterError>(view.usage())).await?;
+        let space =
+            cluster::balance::pool_space(&context.state, &context.survey, directory.unwrap_or(Lin::ROOT)).await?;
+        let usage = context.state.read(|view| Ok::<_, ClusterError>(view.usage())).await?;
         let capacity_bytes = space.capacity_bytes;
         let available_bytes = space.free_bytes;
         // A client that is confined to an export must not learn the size and number of the files in other exports.
@@ -315,11 +316,11 @@ impl Namespace for NamespaceService {
         &self,
         request: Request<v1::PlacementGroupsRequest>,
     ) -> RpcResult<v1::PlacementGroupsResponse> {
-        let member = self.member()?;
-        admit_holder(member, &request, wire::reading_session(request.metadata())).await?;
-        member.require_formed().await?;
+        let context = self.context()?;
+        admit_holder(context, &request, wire::reading_session(request.metadata())).await?;
+        context.require_formed().await?;
         let read = |view: View| Ok::<_, ClusterError>((view.pools()?, view.placement_groups()?));
-        let (mut pools, mut groups) = member.state.read(read).await?;
+        let (mut pools, mut groups) = context.state.read(read).await?;
         // Erasure-coded pools are left out: clients write only to replicated pools, and any node can serve a read of a
         // coded block.
         pools.retain(|pool| pool.shards.is_none());
@@ -327,16 +328,16 @@ impl Namespace for NamespaceService {
         Ok(Response::new(v1::PlacementGroupsResponse {
             pools: pools.into_iter().map(Into::into).collect(),
             groups: groups.into_iter().map(Into::into).collect(),
-            nodes: online_nodes(member),
+            nodes: online_nodes(context),
         }))
     }
 }
 
 /// Returns the nodes that are online, nearest first.
-fn online_nodes(member: &FileContext) -> Vec<v1::NodeAddress> {
-    let peers = &member.peers;
+fn online_nodes(context: &FileContext) -> Vec<v1::NodeAddress> {
+    let peers = &context.peers;
     let others = peers.others().into_iter().map(|node| node.id).filter(|node| peers.is_online(*node));
-    let nodes = std::iter::once(member.state.node).chain(peers.by_nearness(others));
+    let nodes = std::iter::once(context.state.node).chain(peers.by_nearness(others));
     let registered = nodes.filter_map(|node| peers.registry.node(node));
     registered.map(|node| v1::NodeAddress { node: node.id.0, address: node.address }).collect()
 }
@@ -344,10 +345,10 @@ fn online_nodes(member: &FileContext) -> Vec<v1::NodeAddress> {
 /// Decides whether there is metadata space for changes, given `local`, the result of checking this node's own disk. A
 /// full local disk is ignored while a majority of the voters has space: the changes made through them reach this node's
 /// log anyway, and its own clients may have no other node to turn to.
-pub fn check_space(member: &FileContext, local: Result<(), ClusterError>) -> Result<(), ClusterError> {
+pub fn check_space(context: &FileContext, local: Result<(), ClusterError>) -> Result<(), ClusterError> {
     local.or_else(|full| {
-        let raft = member.state.consensus.status();
-        let with_space = raft.voters().filter(|voter| member.peers.liveness.has_metadata_space(*voter)).count();
+        let raft = context.state.consensus.status();
+        let with_space = raft.voters().filter(|voter| context.peers.liveness.has_metadata_space(*voter)).count();
         if 2 * with_space > raft.voters().count() { Ok(()) } else { Err(full) }
     })
 }
@@ -381,16 +382,16 @@ fn keyed_requests(
 /// - It withholds leases from a client that has been slow to return others.
 /// - It refuses growth while metadata space is low, unless the session has reserved room for these changes in advance.
 pub async fn check_changes(
-    member: &FileContext,
+    context: &FileContext,
     admission: &Admission,
     session: SessionId,
     requests: &mut [types::Request],
 ) -> Result<(), ClusterError> {
     if admission.subject.is_some() {
         client_changes(requests).try_for_each(|change| check_names(change))?;
-        check_unblocked(member, admission, requests).await?;
+        check_unblocked(context, admission, requests).await?;
     }
-    attribution::set_authors(member, &admission.attribution, requests);
+    attribution::set_authors(context, &admission.attribution, requests);
     if admission.is_untrusted {
         let is_client = admission.client.is_some();
         let mut extents = Vec::new();
@@ -402,13 +403,13 @@ pub async fn check_changes(
             // A client's blocks from other sessions need no verification, because the state machine rejects them.
             extents.extend(new.iter_mut().filter(|new| !is_client || new.extent.block.session == session));
         }
-        Box::pin(member.acknowledgements.verify(extents, &member.state, &member.reader)).await?;
+        Box::pin(context.acknowledgements.verify(extents, &context.state, &context.reader)).await?;
     }
-    check_lease_requests(member, admission, session, requests).await?;
-    let space = check_space(member, member.metadata_space.check(requests));
+    check_lease_requests(context, admission, session, requests).await?;
+    let space = check_space(context, context.metadata_space.check(requests));
     let is_covered = space.is_err()
-        && member.metadata_space.has_margin()
-        && Box::pin(allowances::check_covered(member, session, requests)).await.is_ok();
+        && context.metadata_space.has_margin()
+        && Box::pin(allowances::check_covered(context, session, requests)).await.is_ok();
     if is_covered { Ok(()) } else { space }
 }
 
@@ -437,7 +438,7 @@ fn check_names(change: &Change) -> Result<(), Failure> {
 /// Refuses the changes and locks of a blocked user. [`admit_holder`] admits such a user if the session also serves
 /// others, so that the user's files can still be closed.
 async fn check_unblocked(
-    member: &FileContext,
+    context: &FileContext,
     admission: &Admission,
     requests: &[types::Request],
 ) -> Result<(), ClusterError> {
@@ -449,19 +450,19 @@ async fn check_unblocked(
     // succeeded. An SMB server needs no such grace, since it can still report the refusal to its client.
     let is_smb = admission.attribution.actor.origin.protocol == types::Protocol::Smb;
     let has_grace = matches!(first.operation, Operation::Logged(_)) && !is_smb;
-    let now = control::wall_time(&member.clock);
+    let now = control::wall_time(&context.clock);
     let admission = Box::new(admission.clone());
     let test = move |view: &View| {
         let blocked = cluster::accounts::blocklist(view)?;
         if has_grace { admission.check_logged_user(&blocked, now) } else { admission.check_user(&blocked) }
     };
-    check_cached(member, test).await
+    check_cached(context, test).await
 }
 
 /// Empties the requests for leases of a client that has been slow to return others. The client treats the empty result
 /// as a refusal.
 async fn check_lease_requests(
-    member: &FileContext,
+    context: &FileContext,
     admission: &Admission,
     session: SessionId,
     requests: &mut [types::Request],
@@ -469,7 +470,7 @@ async fn check_lease_requests(
     let asks = client_changes(requests).any(|change| matches!(change, Change::AcquireLeases { .. }));
     let Some(address) = admission.address.filter(|_| asks) else { return Ok(()) };
     let client = admission.client.as_ref().map(|user| user.name.clone());
-    if !Box::pin(member.state.may_get_leases(session, client, address)).await? {
+    if !Box::pin(context.state.may_get_leases(session, client, address)).await? {
         for change in client_changes(requests) {
             if let Change::AcquireLeases { directories, .. } = change {
                 directories.clear();

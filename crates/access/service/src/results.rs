@@ -9,13 +9,13 @@ use crate::FileContext;
 /// Converts results into messages. In an error about an exceeded quota, the UID or GID is replaced by its name, unless
 /// the accounts cannot be read.
 pub async fn named_results(
-    member: &FileContext,
+    context: &FileContext,
     results: Vec<Result<Outcome, OperationError>>,
 ) -> Vec<v1::ChangeResult> {
     let mut directory = None;
     if results.iter().any(|result| result.as_ref().err().and_then(quota_owner).is_some()) {
-        let state = member.state.clone();
-        directory = member.state.read_local(move |view| state.directory(&view)).await.ok();
+        let state = context.state.clone();
+        directory = context.state.read_local(move |view| state.directory(&view)).await.ok();
     }
     results.into_iter().map(|result| named(result, directory.as_deref())).collect()
 }

@@ -37,9 +37,9 @@ impl SessionCharges {
         self.charges.lock().remove(&session);
     }
 
-    async fn release_ended(&self, member: &FileContext) -> Result<(), ClusterError> {
+    async fn release_ended(&self, context: &FileContext) -> Result<(), ClusterError> {
         let mut released = self.released.lock().await;
-        let now = member.clock.now();
+        let now = context.clock.now();
         if released.is_some_and(|released| now < released + RELEASE_INTERVAL) {
             return Ok(());
         }
@@ -50,16 +50,16 @@ impl SessionCharges {
             let applied = sessions.into_iter().filter(|session| session.0 <= view.revision().0);
             applied.filter(|session| matches!(view.session(*session), Ok(None))).collect::<Vec<_>>()
         };
-        let ended = member.state.read_local(move |view| Ok::<_, ClusterError>(find_ended(view))).await?;
+        let ended = context.state.read_local(move |view| Ok::<_, ClusterError>(find_ended(view))).await?;
         ended.into_iter().for_each(|session| self.release(session));
         Ok(())
     }
 
-    async fn charge(&self, member: &FileContext, allowance: &Allowance) -> Result<Charge, ClusterError> {
+    async fn charge(&self, context: &FileContext, allowance: &Allowance) -> Result<Charge, ClusterError> {
         if let Ok(charge) = allowance.sessions.charge(1) {
             return Ok(charge);
         }
-        self.release_ended(member).await?;
+        self.release_ended(context).await?;
         allowance.sessions.charge(1).map_err(|exceeded| {
             let message = format!("too many sessions: {exceeded}; close some, or raise limits.sessions");
             Failure::new(ErrorKind::Conflict, ErrorCode::TooManySessions, message).into()
@@ -70,21 +70,21 @@ impl SessionCharges {
 /// Opens a session for `owner`, and counts it against `allowance`, the owner's resource limits. Nodes and local admins
 /// have none.
 pub async fn open(
-    member: &Arc<FileContext>,
+    context: &Arc<FileContext>,
     allowance: Option<Arc<Allowance>>,
     owner: Principal,
     label: String,
 ) -> Result<Outcome, ClusterError> {
-    let state = member.state.clone();
+    let state = context.state.clone();
     let opening = Box::pin(async move { state.propose_for(owner, Operation::OpenSession { label }).await });
     let Some(allowance) = allowance else { return opening.await };
-    let charge = member.sessions.charge(member, &allowance).await?;
+    let charge = context.sessions.charge(context, &allowance).await?;
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    let owned = Arc::clone(member);
-    let shutdown = member.network.shutdown();
+    let owned = Arc::clone(context);
+    let shutdown = context.network.shutdown();
     // The proposal runs in its own task, because a caller that cancels its request would otherwise leave a session that
     // is not charged.
-    member.network.spawn("open session", OnError::Log, async move {
+    context.network.spawn("open session", OnError::Log, async move {
         let Some(result) = shutdown.unless_cancelled(opening).await else { return };
         if let Ok(Outcome::Session(session)) = &result {
             owned.sessions.charges.lock().insert(*session, charge);

@@ -103,25 +103,25 @@ impl Passwords {
     /// `InvalidRequest` if the password breaks a rule or would have no use; `Unavailable` if the node is busy with others.
     pub(crate) async fn prepare(
         &self,
-        member: &AccountContext,
+        context: &AccountContext,
         name: &str,
         has_identity: bool,
         user: Option<&User>,
         password: Zeroizing<String>,
     ) -> Result<PasswordChange, Failure> {
         check_rules(name, &password)?;
-        let user = user.filter(|user| user.role != UserRole::Client && user.is_active(member.now()));
+        let user = user.filter(|user| user.role != UserRole::Client && user.is_active(context.now()));
         if user.is_none() && !has_identity {
             return Err(invalid(format!("user {name:?} can use neither the console nor SMB, so it has no password")));
         }
         let mut change = PasswordChange { smb_secret: None, update: RecordUpdate::default() };
         if let Some(user) = user {
             let owner = user.clone();
-            let previous = member.state.read(move |view| login_of(&view, &owner)).await?;
-            change.update = Box::pin(self.console_update(member, user, previous, password.clone())).await?;
+            let previous = context.state.read(move |view| login_of(&view, &owner)).await?;
+            change.update = Box::pin(self.console_update(context, user, previous, password.clone())).await?;
         }
         if has_identity {
-            change.smb_secret = Some(distribute_nt_hash(member, &password).await?);
+            change.smb_secret = Some(distribute_nt_hash(context, &password).await?);
         }
         Ok(change)
     }
@@ -130,14 +130,14 @@ impl Passwords {
     ///
     /// # Errors
     /// `Unavailable` if this node has not received the user's secret.
-    pub(crate) async fn reset_code(&self, member: &AccountContext, name: &str) -> Result<RecordUpdate, Failure> {
-        let (secrets, name) = (Arc::clone(&member.secrets), name.to_owned());
-        let account = member.state.read(move |view| Account::find(&view, &*secrets, &name)).await?;
+    pub(crate) async fn reset_code(&self, context: &AccountContext, name: &str) -> Result<RecordUpdate, Failure> {
+        let (secrets, name) = (Arc::clone(&context.secrets), name.to_owned());
+        let account = context.state.read(move |view| Account::find(&view, &*secrets, &name)).await?;
         let Some(Account { user, login, secret }) = account.filter(|found| found.login.value.has_code) else {
             return Ok(RecordUpdate::default());
         };
         let secret = LoginSecret { code_key: None, ..secret };
-        Ok(NewLogin::distribute(member, &user, Some(&login), &secret, 0).await?.update)
+        Ok(NewLogin::distribute(context, &user, Some(&login), &secret, 0).await?.update)
     }
 
     /// Lets a user with a role replace their console password, and their SMB password if that is the same.
@@ -146,45 +146,45 @@ impl Passwords {
     /// `Denied` if `current` is wrong; `InvalidRequest` if `new` breaks a rule.
     pub(crate) async fn change(
         &self,
-        member: &AccountContext,
+        context: &AccountContext,
         name: &str,
         current: Zeroizing<String>,
         new: Zeroizing<String>,
         address: Option<IpAddr>,
     ) -> Result<(), Failure> {
         check_rules(name, &new)?;
-        let Verified { account, identity } = Box::pin(self.verify(member, name, current, address)).await?;
+        let Verified { account, identity } = Box::pin(self.verify(context, name, current, address)).await?;
         let Account { user, login, .. } = account.ok_or_else(wrong_password)?;
-        let update = Box::pin(self.console_update(member, &user, Some(login), new.clone())).await?;
+        let update = Box::pin(self.console_update(context, &user, Some(login), new.clone())).await?;
         let update = update.audited(Action::SetConsolePassword, name);
         let principal = user.role.principal(user.name);
         if let Some(identity) = identity {
-            Box::pin(commit_with_nt_hash(member, principal, update, identity, &new)).await?;
+            Box::pin(commit_with_nt_hash(context, principal, update, identity, &new)).await?;
         } else {
-            member.state.propose_for(principal, update.into()).await?;
+            context.state.propose_for(principal, update.into()).await?;
         }
         // Wait until this node has applied the change, because the user's next sign-in reads its copy of the state.
-        Ok(member.revocations.catch_up().await?)
+        Ok(context.revocations.catch_up().await?)
     }
 
     /// Returns the writes that replace `previous` with a new console password.
     async fn console_update(
         &self,
-        member: &AccountContext,
+        context: &AccountContext,
         user: &User,
         previous: Option<Stored<Login>>,
         password: Zeroizing<String>,
     ) -> Result<RecordUpdate, Failure> {
-        let level = member.state.read(|view| format_level::current(&view)).await?;
-        let (algorithm, salt) = (Algorithm::at(level), member.seed.bytes());
-        let hash = self.run(&member.clock, move || PasswordHash::new(algorithm, salt, &password)).await?;
+        let level = context.state.read(|view| format_level::current(&view)).await?;
+        let (algorithm, salt) = (Algorithm::at(level), context.seed.bytes());
+        let hash = self.run(&context.clock, move || PasswordHash::new(algorithm, salt, &password)).await?;
         let mut secret = LoginSecret { hash, code_key: None };
         if let Some(enrolled) = previous.clone().filter(|login| login.value.has_code) {
-            let secrets = Arc::clone(&member.secrets);
+            let secrets = Arc::clone(&context.secrets);
             secret.code_key = blocking(move || LoginSecret::read(&*secrets, &enrolled.value)).await?.code_key;
         }
         let last_step = previous.as_ref().map_or(0, |login| login.value.last_step);
-        Ok(NewLogin::distribute(member, user, previous.as_ref(), &secret, last_step).await?.update)
+        Ok(NewLogin::distribute(context, user, previous.as_ref(), &secret, last_step).await?.update)
     }
 
     /// Checks a name and password against both the console role and the SMB identity of that name, and returns those
@@ -195,7 +195,7 @@ impl Passwords {
     /// `user` is set if the account exists, and is only for the audit log.
     async fn verify(
         &self,
-        member: &AccountContext,
+        context: &AccountContext,
         name: &str,
         password: Zeroizing<String>,
         address: Option<IpAddr>,
@@ -203,18 +203,18 @@ impl Passwords {
         // A lookup of a name with NUL would fail, so it is replaced by a blank. No name contains one, so the sign-in
         // fails like that of any unknown user.
         let name = name.chars().take(NAME_LENGTH_MAX).collect::<String>().replace('\0', " ");
-        let subjects = self.charge(&member.clock, &name, address)?;
-        let (secrets, key) = (Arc::clone(&member.secrets), name.clone());
+        let subjects = self.charge(&context.clock, &name, address)?;
+        let (secrets, key) = (Arc::clone(&context.secrets), name.clone());
         let find = move |view: View| {
             Ok::<_, ClusterError>((Account::find(&view, &*secrets, &key)?, Identity::find(&view, &*secrets, &key)?))
         };
-        let (account, identity) = member.state.read_local(find).await?;
-        let account = account.filter(|account| account.user.is_active(member.now()));
+        let (account, identity) = context.state.read_local(find).await?;
+        let account = account.filter(|account| account.user.is_active(context.now()));
         let exists = account.is_some() || identity.is_some();
         let nt_hash = Zeroizing::new(smb::password_hash(&password));
         let identity = identity.filter(|found| found.nt_hash == nt_hash.as_bytes()).map(|found| found.stored);
         let hash = account.as_ref().map_or(PasswordHash::DECOY, |account| account.secret.hash.clone());
-        let is_match = self.run(&member.clock, move || hash.matches(&password)).await?;
+        let is_match = self.run(&context.clock, move || hash.matches(&password)).await?;
         let account = account.filter(|_| is_match);
         if account.is_none() && identity.is_none() {
             return Err(if exists { wrong_password().with("user", name) } else { wrong_password() });
@@ -277,24 +277,24 @@ fn check_rules(name: &str, password: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn distribute_nt_hash(member: &AccountContext, password: &str) -> Result<u64, Failure> {
-    let id = member.seed.u64();
-    Distributor::distribute(&member.keyring, SharedSecret::Smb(id), smb::password_hash(password).into_bytes()).await?;
+async fn distribute_nt_hash(context: &AccountContext, password: &str) -> Result<u64, Failure> {
+    let id = context.seed.u64();
+    Distributor::distribute(&context.keyring, SharedSecret::Smb(id), smb::password_hash(password).into_bytes()).await?;
     Ok(id)
 }
 
 /// Commits `update` together with a new SMB password for `identity`, and waits until the SMB servers use it.
 async fn commit_with_nt_hash(
-    member: &AccountContext,
+    context: &AccountContext,
     principal: Principal,
     update: RecordUpdate,
     identity: Stored<LocalUser>,
     password: &str,
 ) -> Result<(), Failure> {
-    let user = LocalUser { secret: Some(distribute_nt_hash(member, password).await?), ..identity.value };
+    let user = LocalUser { secret: Some(distribute_nt_hash(context, password).await?), ..identity.value };
     let update = changed(update.put(&identity.name, &user, Condition::Unchanged(identity.modified)));
-    member.state.propose_for(principal, update.into()).await?;
-    Ok(member.smb.settle().await?)
+    context.state.propose_for(principal, update.into()).await?;
+    Ok(context.smb.settle().await?)
 }
 
 fn wrong_password() -> Failure {

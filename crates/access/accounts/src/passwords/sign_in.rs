@@ -66,10 +66,10 @@ fn has_passwords(view: &View) -> Result<bool, StoreError> {
         || view.records::<LocalUser>()?.iter().any(|user| user.value.secret.is_some()))
 }
 
-fn delegation(member: &AccountContext, user: User, version: u64, address: IpAddr) -> Delegation {
+fn delegation(context: &AccountContext, user: User, version: u64, address: IpAddr) -> Delegation {
     let User { name, role, generation, .. } = user;
     let caller = Caller::User { name: name.clone(), role, generation, address: Some(address) };
-    let state = member.state.clone();
+    let state = context.state.clone();
     Delegation::by_password(caller, move |clock: &Clock| check_session(&state, &name, version, clock))
 }
 
@@ -116,49 +116,49 @@ impl PendingCode {
     ///
     /// # Errors
     /// `Denied` if the code is wrong or has been used, after too many failures, or if the account has changed.
-    pub async fn answer(&self, member: &AccountContext, code: String, address: IpAddr) -> Result<Delegation, Failure> {
-        let passwords = &member.passwords;
-        let subjects = passwords.charge(&member.clock, &self.user.name, Some(address))?;
-        let (name, version, now) = (self.user.name.clone(), self.version, member.now());
-        let login = member.state.read_local(move |view| unchanged(&view, &name, version, now)).await?;
+    pub async fn answer(&self, context: &AccountContext, code: String, address: IpAddr) -> Result<Delegation, Failure> {
+        let passwords = &context.passwords;
+        let subjects = passwords.charge(&context.clock, &self.user.name, Some(address))?;
+        let (name, version, now) = (self.user.name.clone(), self.version, context.now());
+        let login = context.state.read_local(move |view| unchanged(&view, &name, version, now)).await?;
         let login = login.ok_or_else(outdated)?;
         let step = self.key.step_of(&code, now, login.value.last_step).ok_or_else(wrong_code)?;
         let version = if login.value.has_code {
-            self.use_step(member, &login, step).await?;
+            self.use_step(context, &login, step).await?;
             version
         } else {
-            self.enrol(member, &login, step).await?
+            self.enrol(context, &login, step).await?
         };
         passwords.throttle.lock().refund(&subjects);
-        Ok(delegation(member, self.user.clone(), version, address))
+        Ok(delegation(context, self.user.clone(), version, address))
     }
 
     /// Records that the code of the time step `step` has been used, so that it is not accepted again: on any node if
     /// there is a quorum, and otherwise on this one.
-    async fn use_step(&self, member: &AccountContext, login: &Stored<Login>, step: u64) -> Result<(), Failure> {
-        if !member.passwords.used_steps.lock().claim(login.value.secret, step) {
+    async fn use_step(&self, context: &AccountContext, login: &Stored<Login>, step: u64) -> Result<(), Failure> {
+        if !context.passwords.used_steps.lock().claim(login.value.secret, step) {
             return Err(wrong_code());
         }
         let used = Login { last_step: step, ..login.value };
         let update = RecordUpdate::default().put(&login.name, &used, Condition::Unchanged(login.modified));
-        let proposal = member.state.propose(update);
-        let Ok(Err(error)) = member.clock.timeout(COMMIT_TIMEOUT, proposal).await else { return Ok(()) };
+        let proposal = context.state.propose(update);
+        let Ok(Err(error)) = context.clock.timeout(COMMIT_TIMEOUT, proposal).await else { return Ok(()) };
         // Only a rejection means that another sign-in has used the code. Other errors are ignored, because an admin
         // needs the console most when the cluster cannot commit.
         let is_rejected = matches!(Failure::from(error).kind, ErrorKind::Conflict | ErrorKind::NotFound);
         if is_rejected { Err(wrong_code()) } else { Ok(()) }
     }
 
-    async fn enrol(&self, member: &AccountContext, login: &Stored<Login>, step: u64) -> Result<u64, Failure> {
+    async fn enrol(&self, context: &AccountContext, login: &Stored<Login>, step: u64) -> Result<u64, Failure> {
         let User { name, role, .. } = &self.user;
         let secret = LoginSecret { hash: self.secret.hash.clone(), code_key: Some(self.key) };
         let NewLogin { secret: version, update } =
-            NewLogin::distribute(member, &self.user, Some(login), &secret, step).await?;
+            NewLogin::distribute(context, &self.user, Some(login), &secret, step).await?;
         let update = update.audited(Action::UpdateAccount, format!("{name}: enrolled for one-time codes"));
-        member.state.propose_for(role.principal(name.clone()), update.into()).await?;
+        context.state.propose_for(role.principal(name.clone()), update.into()).await?;
         // Wait until this node has applied the change, because the new session is checked against its copy of the
         // state.
-        member.revocations.catch_up().await?;
+        context.revocations.catch_up().await?;
         Ok(version)
     }
 }
@@ -189,13 +189,13 @@ impl SmbPassword {
     ///
     /// # Errors
     /// `InvalidRequest` if `new` breaks a rule; `Denied` if the password has changed since the sign-in.
-    pub async fn change(&self, member: &AccountContext, new: String) -> Result<(), Failure> {
+    pub async fn change(&self, context: &AccountContext, new: String) -> Result<(), Failure> {
         let new = Zeroizing::new(new);
         let name = self.identity.name.clone();
         check_rules(&name, &new)?;
         let update = RecordUpdate::default().audited(Action::SetSmbPassword, &name);
-        let current = member.state.read(move |view| view.record::<LocalUser>(&name)).await?;
+        let current = context.state.read(move |view| view.record::<LocalUser>(&name)).await?;
         let current = current.filter(|found| found.value.secret == self.identity.value.secret).ok_or_else(outdated)?;
-        commit_with_nt_hash(member, self.principal(), update, current, &new).await
+        commit_with_nt_hash(context, self.principal(), update, current, &new).await
     }
 }

@@ -68,16 +68,16 @@ impl NewLogin {
     /// Sends `secret` to the nodes, and returns the write of the [`Login`] that refers to it. That write is rejected if
     /// `previous`, the user's current record, has changed by then.
     pub async fn distribute(
-        member: &AccountContext,
+        context: &AccountContext,
         user: &User,
         previous: Option<&Stored<Login>>,
         secret: &LoginSecret,
         last_step: u64,
     ) -> Result<Self, Failure> {
-        let id = member.seed.u64();
+        let id = context.seed.u64();
         let json = serde_json::to_vec(secret)
             .map_err(|error| Failure::new(ErrorKind::Internal, ErrorCode::Node, error.to_string()))?;
-        Distributor::distribute(&member.keyring, SharedSecret::Login(id), json).await?;
+        Distributor::distribute(&context.keyring, SharedSecret::Login(id), json).await?;
         let has_code = secret.code_key.is_some();
         let login = Login { secret: id, generation: user.generation, role: user.role, has_code, last_step };
         let condition = previous.map_or(Condition::Any, |previous| Condition::Unchanged(previous.modified));

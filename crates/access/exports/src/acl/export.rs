@@ -47,17 +47,17 @@ fn owning_group(allow: &[Grant], gid: u32) -> Grant {
 
 /// Creates the missing directories of an export's path, and returns the last one, which becomes its root. Only that one
 /// gets the ACL for `allow`. An empty list lets every account write.
-pub async fn create_root(member: &ExportContext, walk: Walk, mut allow: Vec<Grant>) -> Result<Lin, ClusterError> {
+pub async fn create_root(context: &ExportContext, walk: Walk, mut allow: Vec<Grant>) -> Result<Lin, ClusterError> {
     let mut parent = walk.last();
     let Some((name, above)) = walk.missing().split_last() else { return Ok(parent) };
     for name in above {
-        parent = create(member, parent, name, NewInode::new(FileKind::Directory, 0o755)).await?;
+        parent = create(context, parent, name, NewInode::new(FileKind::Directory, 0o755)).await?;
     }
     if allow.is_empty() {
         let writer = |gid| Grant { trustee: Trustee::Group(gid), permissions: Permissions::ALL };
         allow = vec![writer(USERS_GID), writer(AUTHENTICATED_GID)];
     }
-    create(member, parent, name, root_inode(&allow)).await
+    create(context, parent, name, root_inode(&allow)).await
 }
 
 /// Describes a new root directory with the ACL for `allow`. It belongs to the first group that may write, and has the
@@ -77,9 +77,9 @@ fn root_inode(allow: &[Grant]) -> NewInode {
     }
 }
 
-async fn create(member: &ExportContext, parent: Lin, name: &Name, inode: NewInode) -> Result<Lin, ClusterError> {
+async fn create(context: &ExportContext, parent: Lin, name: &Name, inode: NewInode) -> Result<Lin, ClusterError> {
     let change = Change::Create(Create::new(parent, name.clone(), inode));
-    match propose(member, vec![change]).await?.pop().transpose()?.unwrap_or(Outcome::Done) {
+    match propose(context, vec![change]).await?.pop().transpose()?.unwrap_or(Outcome::Done) {
         Outcome::Inode(created) => Ok(created.lin),
         other => Err(ClusterError::unexpected("creating a directory", &other)),
     }
@@ -98,14 +98,14 @@ pub enum Inherited {
 /// Replaces the entries of an export's root. Returns the number of the job that applies the difference to its files,
 /// without opening those that are private or closed.
 pub async fn replace(
-    member: &ExportContext,
+    context: &ExportContext,
     principal: Principal,
     root: Lin,
     allow: &[Grant],
     inherited: Inherited,
 ) -> Result<Option<u64>, ClusterError> {
-    let state = member.state.clone();
-    let (current, path, directory, revision) = read(member, move |view| {
+    let state = context.state.clone();
+    let (current, path, directory, revision) = read(context, move |view| {
         view.check_leases(Accessor::default(), [root])?;
         Ok((Acls::read(view, root)?, view.directory_path(root)?, state.directory(view)?, view.revision()))
     })
@@ -125,9 +125,9 @@ pub async fn replace(
     // difference, and start no job.
     let baseline = Some(Baseline::new(&current, revision));
     let job = EditTree { root, path, edit, baseline, skips_exports: true, repeats_root: false }
-        .start(member, principal.clone())
+        .start(context, principal.clone())
         .await?;
-    change_file(member, principal, summary, changes).await?;
+    change_file(context, principal, summary, changes).await?;
     Ok(job)
 }
 

@@ -61,10 +61,11 @@ struct Page {
 
 impl EditTree {
     /// Starts the job and returns its number, unless it would have nothing to do.
-    pub async fn start(mut self, member: &ExportContext, principal: Principal) -> Result<Option<u64>, ClusterError> {
+    pub async fn start(mut self, context: &ExportContext, principal: Principal) -> Result<Option<u64>, ClusterError> {
         let root = self.root;
-        let now = member.jobs.now();
-        let (has_files, jobs) = read(member, move |view| Ok((has_entries(view, root)?, job::list(view, now)?))).await?;
+        let now = context.jobs.now();
+        let (has_files, jobs) =
+            read(context, move |view| Ok((has_entries(view, root)?, job::list(view, now)?))).await?;
         let path = Path::new(&self.path);
         let is_above = |other: &str| path != Path::new(other) && path.starts_with(other);
         self.repeats_root =
@@ -72,7 +73,7 @@ impl EditTree {
         if self.edit.is_empty() || !(has_files || self.repeats_root) {
             return Ok(None);
         }
-        let job = member.jobs.start(principal, &self).await?;
+        let job = context.jobs.start(principal, &self).await?;
         Ok(job.name.parse::<JobName>().ok().map(|name| name.number))
     }
 
@@ -113,24 +114,24 @@ impl EditTree {
 
     /// Edits the whole tree. A file whose change is rejected does not stop the walk, because the edit may be
     /// withdrawing someone's access; the first such file is reported at the end.
-    async fn walk(&self, member: &ExportContext) -> Result<(), ClusterError> {
+    async fn walk(&self, context: &ExportContext) -> Result<(), ClusterError> {
         let job = Arc::new(self.clone());
         let mut pending = vec![Cursor { directory: self.root, after: None, is_closed: false }];
         let mut failed = 0;
         let mut first_failure = None;
         while let Some(cursor) = pending.pop() {
             let directory = cursor.directory;
-            let (job, state) = (Arc::clone(&job), member.state.clone());
+            let (job, state) = (Arc::clone(&job), context.state.clone());
             let page = move |view: &View| job.page(view, &*state.directory(view)?, &cursor);
-            let Page { names, changes, next } = match read(member, page).await {
+            let Page { names, changes, next } = match read(context, page).await {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 page => page?,
             };
             pending.extend(next);
-            let rejections = commit(member, changes).await?;
+            let rejections = commit(context, changes).await?;
             failed += rejections.len();
             if let Some(first) = rejections.first().filter(|_| first_failure.is_none()) {
-                let parent = member.state.read_local(move |view| view.directory_path(directory)).await;
+                let parent = context.state.read_local(move |view| view.directory_path(directory)).await;
                 let parent = client::printable(&parent.ok().flatten().unwrap_or_default());
                 let name = client::printable(names.get(first.index).map(Name::as_bytes).unwrap_or_default());
                 first_failure = Some((first.error.kind(), format!("{parent}/{name}: {}", first.error)));
@@ -157,9 +158,9 @@ impl JobKind for EditTree {
         self.path.clone()
     }
 
-    async fn run(&self, member: &Arc<ExportContext>, progress: &Progress) -> Result<(), JobError> {
+    async fn run(&self, context: &Arc<ExportContext>, progress: &Progress) -> Result<(), JobError> {
         progress.begin("changing permissions");
-        Box::pin(self.walk(member)).await.map_err(|error| match Failure::from(error) {
+        Box::pin(self.walk(context)).await.map_err(|error| match Failure::from(error) {
             failure if failure.is_transient() => JobError::Interrupted(failure.message),
             failure => JobError::Failed(failure),
         })

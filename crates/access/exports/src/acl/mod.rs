@@ -27,22 +27,22 @@ use crate::ExportContext;
 /// Runs `read` on a linearizable view. If it reports that a client holds a lease, and so may have buffered changes,
 /// that lease is recalled and `read` runs again.
 pub async fn read<T: Send + 'static>(
-    member: &ExportContext,
+    context: &ExportContext,
     read: impl Fn(&View) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
 ) -> Result<T, ClusterError> {
     let read = move |view: View| read(&view);
-    Box::pin(member.state.recalling(|| member.state.read(read.clone()))).await
+    Box::pin(context.state.recalling(|| context.state.read(read.clone()))).await
 }
 
 /// Records `summary` in the audit log, and then commits the changes to one file's ACLs and mode in order.
 pub async fn change_file(
-    member: &ExportContext,
+    context: &ExportContext,
     principal: Principal,
     summary: String,
     changes: Vec<Change>,
 ) -> Result<(), ClusterError> {
-    member.state.propose_for(principal, RecordUpdate::default().audited(Action::SetAcl, summary).into()).await?;
-    commit(member, vec![changes]).await?.pop().map_or(Ok(()), |rejection| Err(rejection.error.into()))
+    context.state.propose_for(principal, RecordUpdate::default().audited(Action::SetAcl, summary).into()).await?;
+    commit(context, vec![changes]).await?.pop().map_or(Ok(()), |rejection| Err(rejection.error.into()))
 }
 
 /// The reason why a file has not been changed completely.
@@ -55,7 +55,7 @@ struct Rejection {
 /// Commits a list of changes for each of several files, and returns the rejections. A file's changes are committed in
 /// order, and end at the first rejection, because a new ACL mask must not apply to the old entries. Files and
 /// attributes that have been removed meanwhile are ignored.
-async fn commit(member: &ExportContext, files: Vec<Vec<Change>>) -> Result<Vec<Rejection>, ClusterError> {
+async fn commit(context: &ExportContext, files: Vec<Vec<Change>>) -> Result<Vec<Rejection>, ClusterError> {
     let mut files: Vec<_> = files.into_iter().map(VecDeque::from).collect();
     let mut rejections = Vec::new();
     loop {
@@ -64,7 +64,7 @@ async fn commit(member: &ExportContext, files: Vec<Vec<Change>>) -> Result<Vec<R
         if changes.is_empty() {
             return Ok(rejections);
         }
-        for (index, result) in indexes.into_iter().zip(propose(member, changes).await?) {
+        for (index, result) in indexes.into_iter().zip(propose(context, changes).await?) {
             if let Some(error) = result.err().filter(|error| error.kind() != ErrorKind::NotFound) {
                 rejections.push(Rejection { index, error });
                 if let Some(file) = files.get_mut(index) {
@@ -78,15 +78,15 @@ async fn commit(member: &ExportContext, files: Vec<Vec<Change>>) -> Result<Vec<R
 /// Proposes changes with this node as their author. They name an origin, because the file audit begins with the first
 /// change that has one: without it, creating a new cluster's first export would leave a gap in that audit.
 async fn propose(
-    member: &ExportContext,
+    context: &ExportContext,
     changes: Vec<Change>,
 ) -> Result<Vec<Result<Outcome, OperationError>>, ClusterError> {
-    let node = member.state.node;
+    let node = context.state.node;
     let author = Author { principal: Principal::Node(node), node, request_id: None, origin: Some(Origin::INTERNAL) };
     let request = |change| Request { key: None, author: Some(author.clone()), operation: Operation::Change(change) };
     let requests: Vec<_> = changes.into_iter().map(request).collect();
-    member.files.metadata_space.check(&requests)?;
-    member.state.propose_all(requests).await
+    context.files.metadata_space.check(&requests)?;
+    context.state.propose_all(requests).await
 }
 
 fn has_entries(view: &View, directory: Lin) -> Result<bool, ClusterError> {
