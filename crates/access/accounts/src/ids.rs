@@ -17,7 +17,7 @@ const FIRST_RESERVED_ID: u32 = 99_999_000;
 const GID_MAX: u32 = 2_000_000_000;
 
 /// The record of the lowest UID that has never been allocated. It keeps a new user from inheriting the files of one
-/// that release 0.2.0 has deleted, which left no other record of its UID.
+/// that was deleted at format level 1, which kept no record of deleted users.
 #[derive(Serialize, Deserialize)]
 pub struct NextUid(u32);
 
@@ -26,7 +26,7 @@ impl Record for NextUid {
 }
 
 impl NextUid {
-    /// The name of the only record.
+    /// The name under which the record is stored. A cluster has only one.
     pub const NAME: &'static str = "next";
 }
 

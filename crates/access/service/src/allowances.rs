@@ -99,7 +99,8 @@ fn response(coverage: Coverage, space: u64) -> v1::HeadroomResponse {
     v1::HeadroomResponse { bytes: space, inodes: 0, grant: Some(grant) }
 }
 
-/// Removes all directories from requests for exclusive leases. The clients treat the empty result as a refusal.
+/// Empties the requests for exclusive leases, which the client treats as a refusal. A client that has no valid
+/// allowance must not get one, because it would buffer changes that the cluster might reject.
 pub fn withhold_exclusive_leases(requests: &mut [types::Request]) {
     for change in client_changes(requests) {
         if let Change::AcquireLeases { directories, mode: LeaseMode::Exclusive } = change {

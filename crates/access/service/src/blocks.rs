@@ -109,7 +109,8 @@ impl Blocks for BlocksService {
     }
 }
 
-/// Checks that blocks belong to the writer's own sessions, and may still be published.
+/// Checks that the blocks of an upload belong to the writer's own sessions, and may still be *published*, that is, made
+/// part of a file. This keeps a client from overwriting the data of existing files.
 fn check_writable(
     view: &View,
     admission: &Admission,

@@ -250,7 +250,7 @@ impl Passwords {
                 "the node is busy with passwords: try again",
             ));
         };
-        // The thread keeps the permit, because it continues if the request is abandoned.
+        // The blocking thread owns the semaphore's permit, because it goes on hashing even if the request is abandoned.
         let hashing = blocking(move || {
             let _permit = permit;
             hash()

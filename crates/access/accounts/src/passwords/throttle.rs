@@ -69,7 +69,8 @@ impl Throttle {
         };
         match self.0.get(subject) {
             Some(tally) => tally.ends <= now || tally.failures < limit,
-            // Evicting an entry instead would let a flood reset the limit of its target.
+            // A full table refuses new names and addresses. Evicting an entry instead would let an attacker flood the
+            // table to reset the count of the name under attack.
             None => self.0.len() < ENTRIES_MAX,
         }
     }

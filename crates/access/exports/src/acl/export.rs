@@ -95,8 +95,9 @@ pub enum Inherited {
     Edited,
 }
 
-/// Replaces the entries of an export's root. Returns the number of the job that applies the difference to its files,
-/// without opening those that are private or closed.
+/// Replaces the ACL of an export's root with that for `allow`. Returns the number of the job that applies the
+/// difference to the files below it, if one is needed. That job grants nothing on files whose permissions were made
+/// stricter on purpose.
 pub async fn replace(
     context: &ExportContext,
     principal: Principal,

@@ -29,7 +29,9 @@ pub struct EditTree {
     pub path: String,
     /// The entries to set and to remove.
     pub edit: Edit,
-    /// For a change of an export's list, the entries by which closed files are recognized. Without it, every file gets the whole edit.
+    /// Set if the job applies a change of an export's `allow` list: the ACL entries that files inherited before that
+    /// change. A file with stricter permissions counts as *closed* on purpose, and gains none. If `None`, every file
+    /// gets the whole edit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Baseline>,
     /// Whether to leave out the subdirectories that are the roots of other exports, so that they keep their own
@@ -45,7 +47,8 @@ pub struct EditTree {
 struct Cursor {
     directory: Lin,
     after: Option<Name>,
-    /// Whether the directory or one above it is closed, so that its entries must not gain permissions.
+    /// Whether the directory, or one above it, has deliberately stricter permissions than the export's root. Its
+    /// entries must then not gain any.
     is_closed: bool,
 }
 
