@@ -10,7 +10,10 @@ const PRELUDE: &str = "
 
 #[test]
 fn standby_serves_takes_over_and_hands_back() {
-    let (Some(mut first), Some(second)) = (Fixture::new(1, &["a"]), Fixture::new(1, &["a"])) else { return };
+    let (Some(mut first), Some(second)) = (Fixture::new(1, &[]), Fixture::new(1, &["a"])) else { return };
+    // A former primary accepts none of its certificates while it follows.
+    let socket = first.cluster.path("n1/admin.sock").display().to_string();
+    first.mount("a", &["--socket", &socket]);
     fs::create_dir(first.cluster.path("bucket")).unwrap();
     first.cluster.cli(1).add_site("file://DIR/bucket");
     let directories = format!("FIRST={}; SECOND={}", first.cluster.dir().display(), second.cluster.dir().display());
@@ -48,10 +51,19 @@ fn standby_serves_takes_over_and_hands_back() {
     );
 
     first.cluster.node(1).start().unwrap();
-    on(&first, "holdfast cluster status --wait; holdfast cluster follow --kit kit; until_same expected a/data");
+    on(
+        &first,
+        "holdfast cluster status --wait
+        holdfast --socket n1/admin.sock cluster follow --kit kit
+        until_same expected a/data",
+    );
     on(&second, "for dir in $FIRST/expected a/data; do echo last > $dir/last; done; holdfast cluster demote");
     on(
         &first,
-        "holdfast cluster promote; until_same expected a/data; echo back > a/data/back; sync a/data/back; holdfast fsck",
+        "holdfast --socket n1/admin.sock cluster promote
+        until_same expected a/data
+        echo back > a/data/back
+        sync a/data/back
+        holdfast fsck",
     );
 }

@@ -79,7 +79,7 @@ impl ImportContext {
             None => {
                 check_exclusion(&job, &running)?;
                 if let Some(wanted) = &job.standby {
-                    job.standby = Some(Box::pin(standby::admit(self, &repository, &wanted.policy)).await?);
+                    job.standby = Some(Box::pin(standby::admit(self, &principal, &repository, &wanted.policy)).await?);
                     // The job replaces these settings, so its first record must have them.
                     job.warnings = Box::pin(standby::unsent_settings(self, &repository)).await?;
                 }

@@ -68,7 +68,12 @@ impl Purpose {
         }
         let now = apply_soft_delete(manifest, view, site.id)?;
         match self {
-            Self::ManualPrune | Self::AutomaticPrune => return Ok(retention::apply(manifest, policies, now)),
+            Self::ManualPrune => return Ok(retention::apply(manifest, policies, now)),
+            // The backups of a paused policy may be the only copies of its files, as after the promotion of a standby.
+            Self::AutomaticPrune => {
+                let active = Vec::from_iter(policies.iter().filter(|policy| !policy.spec.schedule.paused).cloned());
+                return Ok(retention::apply(manifest, &active, now));
+            }
             // An earlier attempt may have committed the deletion.
             Self::Deletion(epoch) if manifest.backups.iter().any(|backup| backup.epoch == epoch) => {
                 Edit::Delete.apply(manifest, policies, &site.name, epoch, now)?;

@@ -98,6 +98,16 @@ async fn evacuation_heals_all_backups_and_names_what_the_cluster_no_longer_has()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_prunes_sites_with_retention_rules() {
+    assert_eq!(Box::pin(backups_after_automatic_prune(false)).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn automatic_prune_keeps_the_backups_of_a_paused_policy() {
+    assert_eq!(Box::pin(backups_after_automatic_prune(true)).await, 3);
+}
+
+/// Makes three backups, gives their policy the rule to keep one, and returns how many the leader's prune leaves.
+async fn backups_after_automatic_prune(paused: bool) -> usize {
     let mut cluster = Cluster::new().await;
     let data = cluster.mkdir(Lin::ROOT, "data");
     let policy = cluster.policy("nightly", &[(data, "/data")]);
@@ -110,14 +120,15 @@ async fn leader_prunes_sites_with_retention_rules() {
         cluster.back_up(&policy).await;
     }
     assert_eq!(cluster.view().site(policy.spec.sites[0]).unwrap().state.head.unwrap().number, 3, "no rules, no prune");
-    cluster.update_policy(&policy, |spec| spec.retention.last = 1);
+    cluster.update_policy(&policy, |spec| (spec.retention.last, spec.schedule.paused) = (1, paused));
     let site = cluster.repository().await.site().clone();
     while site.list("commits/", None, 10).await.unwrap().len() > 1 {
         runtime::Clock::real().sleep(Duration::from_millis(20)).await;
     }
     cluster.wait_until_idle().await;
-    assert_eq!(cluster.repository().await.backups().len(), 1);
+    let left = cluster.repository().await.backups().len();
     cluster.stop().await;
+    left
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,6 +3,7 @@
 //! Each step skips what an earlier attempt has done.
 
 mod accounts;
+mod credentials;
 mod ids;
 mod mirror;
 mod placement;
@@ -22,6 +23,7 @@ use types::{
     QuotaOperation, RecordUpdate, Registration, ScheduleOperation, Site, SiteId, SiteSettings, SiteState, Target,
 };
 
+pub use self::credentials::UserCredentials;
 pub use self::ids::{FirstId, check_ids};
 pub use self::mirror::mirror;
 use crate::context::import;

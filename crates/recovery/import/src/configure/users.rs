@@ -9,9 +9,10 @@ use backup::Configuration;
 use control::secrets::{FormerCluster, SharedSecret};
 use control::{By, StateError};
 use namespace::View;
-use types::{ClusterId, Condition, Issuance, RecordUpdate, Stored, User};
+use types::{ClusterId, Condition, Issuance, RecordUpdate, User};
 
 use super::Configurer;
+use super::credentials::{UserCredentials, UserRecords, read_user};
 use super::records::saved_records;
 use crate::ImportError;
 use crate::prepare::{choose_sources, read_configuration};
@@ -23,12 +24,18 @@ impl Configurer<'_> {
         secrets: &BTreeMap<SharedSecret, String>,
         private: &repo::PrivateKey,
     ) -> Result<(), ImportError> {
+        let keeps_authority = !self.job.scope.has_new_authority();
+        let newest = self.newest_configuration().await?;
+        if !keeps_authority {
+            // This cluster may know them from before a switch of roles.
+            for configuration in std::iter::once(saved).chain(&newest) {
+                Box::pin(UserCredentials::of(configuration).withdraw(self.context)).await?;
+            }
+        }
         let Some(lost) = saved.cluster else {
             self.job.warn("users were not restored: the backup is of a release that did not save them".to_owned());
             return Ok(());
         };
-        let keeps_authority = !self.job.scope.has_new_authority();
-        let newest = self.newest_configuration().await?;
         let later = newest.as_ref().map(users).unwrap_or_default();
         for (name, mut user) in users(saved) {
             // A revocation or a new authority is final, even if the recovery returns to a time before it.
@@ -85,11 +92,13 @@ impl Configurer<'_> {
     async fn add_user(&mut self, saved: User) -> Result<(), ImportError> {
         let cluster = self.context.cluster;
         let name = saved.name.clone();
-        let read = move |view: &View| view.record::<User>(&name);
-        let plan = |stored: Option<Stored<User>>| {
+        let read = move |view: &View| read_user(view, &name);
+        let plan = |(stored, login): UserRecords| {
             let condition = Condition::as_read(stored.as_ref());
             let user = match stored.map(|stored| stored.value) {
                 None => saved.clone(),
+                // Nobody can act as this user, as on a former primary, so the saved one takes its place.
+                Some(existing) if !existing.revoked && existing.keys.is_empty() && login.is_none() => saved.clone(),
                 // A former primary has learned that the user was created again.
                 Some(existing) if existing.revoked && existing.generation < saved.generation => saved.clone(),
                 // An earlier attempt has written it.

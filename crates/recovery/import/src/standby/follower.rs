@@ -180,6 +180,7 @@ impl Follower<'_> {
         let is_copy = |copied: &Source| copied.is_exact && copied.epoch == info.epoch;
         let is_copied = self.standby.attempt == 0 && self.job.sources.iter().any(is_copy);
         let configuration = read_configuration(&self.repository, std::slice::from_ref(&source)).await?;
+        Box::pin(configure::UserCredentials::of(&configuration).withdraw(self.context)).await?;
         self.begin(None).await?;
         let mut fetched = 0;
         if !is_copied {

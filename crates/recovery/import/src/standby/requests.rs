@@ -13,6 +13,7 @@ use types::{
 use wire::{JobName, v1};
 
 use super::{Served, Standby, Step};
+use crate::configure::UserCredentials;
 use crate::grant::{Grant, connect};
 use crate::job::{Job, Scope, Stage, running};
 use crate::prepare::{self, choose_sources, read_configuration};
@@ -25,9 +26,11 @@ fn conflict(message: impl Into<String>) -> ImportError {
 /// Returns the state with which the cluster starts to follow a policy, which may be left empty if there is only one.
 ///
 /// # Errors
-/// The cluster is neither empty nor the former primary of the repository.
+/// The cluster is neither empty nor the former primary of the repository, or it is the former primary and `principal` would
+/// lose access to it.
 pub async fn admit(
     context: &ImportContext,
+    principal: &Principal,
     repository: &Repository<Listed>,
     policy: &str,
 ) -> Result<Standby, ImportError> {
@@ -48,7 +51,7 @@ pub async fn admit(
     let id = repository.id();
     let view = context.view().await?;
     let unsent = format!("before-follow-{}", policy::schedule::utc(Timestamp { nanoseconds: 0, ..view.state_time() }));
-    runtime::blocking(move || {
+    let standby = runtime::blocking(move || {
         let Some(site) = view.sites()?.into_iter().find(|site| site.repository == id) else {
             return prepare::check_empty(&view, "only a new cluster or the former primary can follow")
                 .map(|()| standby);
@@ -56,7 +59,17 @@ pub async fn admit(
         check_former_primary(&view, &site, owner, promotion, covers_all)
             .map(|()| Standby { unsent: Some(unsent), ..standby })
     })
-    .await
+    .await?;
+    if standby.unsent.is_some() {
+        let consequence = "a former primary stops accepting its certificates and console passwords when it follows";
+        if matches!(principal, Principal::Admin(_)) {
+            return Err(conflict(format!("{consequence}, including yours: run the command on a node with --socket")));
+        }
+        wire::warning::add(&format!(
+            "{consequence}: to reach it without --socket, run `holdfast user renew NAME --output NEW_DIR` with --socket"
+        ));
+    }
+    Ok(standby)
 }
 
 /// `owner` is the generation of the repository's head, and `promotion` that of its last promotion.
@@ -94,10 +107,12 @@ fn check_former_primary(
     Ok(())
 }
 
-/// The first stage on a former primary. It keeps the files in a snapshot, and deletes the site and its policies.
-/// A promotion brings those back from the repository.
+/// The first stage on a former primary. It keeps the files in a snapshot, and deletes the users' credentials, the site and
+/// its policies. A promotion brings those back from the repository.
 pub async fn step_down(context: &ImportContext, job: &mut Job, unsent: String) -> Result<(), ImportError> {
     let state = &context.state;
+    // The new primary accepts them too, and whoever steals one there must not be able to delete this cluster's history.
+    Box::pin(UserCredentials::All.withdraw(context)).await?;
     match state.propose(Operation::Change(Change::CreateSnapshot { name: unsent.clone() })).await {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error.into()),
         _ => {}
@@ -135,7 +150,15 @@ impl ImportContext {
         principal: Principal,
         request: v1::PromoteRequest,
     ) -> Result<v1::PromoteResponse, ImportError> {
-        let Some(mut job) = self.standby_job().await? else {
+        let job = self.standby_job().await?;
+        let can_reject_certificates = |job: &Job| job.stage == Stage::Follow || job.scope.has_new_authority();
+        if request.new_authority && !job.as_ref().is_some_and(can_reject_certificates) {
+            return Err(conflict(
+                "--new-authority applies only to a standby that is following: once this cluster is the primary, reject \
+                 certificates with `holdfast user revoke` and `holdfast cluster rotate-ca`",
+            ));
+        }
+        let Some(mut job) = job else {
             return Box::pin(self.resume(principal, &request)).await.map(|()| v1::PromoteResponse::default());
         };
         let standby = job.standby.clone().unwrap_or_default();
@@ -295,11 +318,12 @@ impl ImportContext {
     /// cluster is further already.
     ///
     /// # Errors
-    /// The cluster has no policy, is not the primary, or is restoring files.
+    /// The cluster has no policy that is not paused, is not the primary, or is restoring files.
     pub async fn demote(&self, principal: Principal, next: ClusterRole) -> Result<(), ImportError> {
         let read = |view: &View| {
             let role = view.record::<ClusterRole>(ClusterRole::NAME)?;
-            Ok::<_, Failure>((role, view.records::<ImportLock>()?.len(), view.policies()?.len()))
+            let policies = view.policies()?.iter().filter(|policy| !policy.spec.schedule.paused).count();
+            Ok::<_, Failure>((role, view.records::<ImportLock>()?.len(), policies))
         };
         let plan = |(role, locks, policies): (Option<Stored<ClusterRole>>, usize, usize)| {
             let update = match role.as_ref().map(|role| &role.value) {
@@ -312,7 +336,12 @@ impl ImportContext {
                 Some(_) => RecordUpdate::default(),
                 None if next == ClusterRole::Demoted => return Err(conflict("the cluster was promoted meanwhile")),
                 None if locks > 0 => return Err(conflict("a restore is running: see `holdfast job list`")),
-                None if policies == 0 => return Err(conflict("the cluster has no backup policy, and so no standby")),
+                None if policies == 0 => {
+                    return Err(conflict(
+                        "the cluster has no backup policy, or only paused ones, so no standby would get its last \
+                         changes: see `holdfast policy list`",
+                    ));
+                }
                 None => next.assume(Condition::Absent, Condition::Absent).audited(Action::DemoteCluster, String::new()),
             };
             Ok((update, ()))

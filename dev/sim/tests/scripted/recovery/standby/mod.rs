@@ -1,5 +1,6 @@
 //! A standby follows the primary through the bucket, takes over, and hands back.
 
+mod credentials;
 mod obstacles;
 mod random;
 

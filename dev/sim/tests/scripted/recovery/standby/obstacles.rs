@@ -123,7 +123,7 @@ fn journal_that_is_lost_after_it_was_served_does_not_take_clients_back() {
 #[test]
 fn user_that_was_created_again_loses_its_old_certificate_on_the_former_primary() {
     simulate(|| {
-        let (_first_site, first, _bucket) = start_primary();
+        let (first_site, first, _bucket) = start_primary();
         first.all_ok(&["user create guest --role viewer --output DIR/stolen", "backup run p"]);
         let second_site = Cluster::formed(1).unwrap();
         let second = second_site.cli(1).in_dir(first.dir());
@@ -132,6 +132,7 @@ fn user_that_was_created_again_loses_its_old_certificate_on_the_former_primary()
         first.ok(FOLLOW);
         assert_eq!(first.json("user show guest")["revoked"], true);
         first.ok("cluster promote");
+        first_site.cli_without_cluster().exits(5, "--config DIR/stolen/config.toml cluster status");
         let guest = first.json("user show guest");
         assert_eq!((&guest["revoked"], &guest["role"]), (&json!(false), &json!("operator")));
     });
@@ -150,6 +151,32 @@ fn promotion_after_a_compromise_drops_passwords_and_pauses_other_policies() {
         standby.run("cluster promote --dry-run").assert_stderr("lacks the files of policy \"other\"");
         standby.run("cluster promote --new-authority").assert_code(0).assert_stderr("policy \"other\" is paused");
         assert_eq!(standby.json("user show ann")["has_password"], false);
+    });
+}
+
+#[test]
+fn demotion_leaves_a_policy_that_the_promotion_has_paused_alone() {
+    simulate(|| {
+        let (_primary_site, primary, _bucket) = start_primary();
+        primary.all_ok(&[
+            "fs mkdir /outside",
+            "fs put DIR/note /outside/note",
+            "policy update p --exclude /outside",
+            "policy create all / --site cloud --keep-last 1",
+            "backup run all",
+            "backup run p",
+        ]);
+        let standby_site = Cluster::formed(1).unwrap();
+        let standby = standby_site.cli(1).in_dir(primary.dir());
+        standby.all_ok(&[&format!("{FOLLOW} --policy p"), "cluster promote"]);
+        let backups = standby.rows("backup list --policy all");
+        assert_eq!(backups.len(), 1);
+        let demoted = standby.exits(0, "cluster demote");
+        assert_eq!(standby.rows("backup list --policy all"), backups);
+        demoted.assert_stderr("policy all is paused");
+
+        standby.all_ok(&["cluster promote", "policy pause p"]);
+        standby.fails("cluster demote", "only paused ones");
     });
 }
 

@@ -110,7 +110,8 @@ fn recovery_notes(job: &RestoreJob) -> Vec<String> {
     }));
     if matches!(&job.scope, Some(restore_job::Scope::Cluster(cluster)) if cluster.new_authority) {
         notes.push(
-            "no earlier certificate is valid: issue new ones with `holdfast user renew NAME --output DIR`".to_owned(),
+            "no earlier certificate is valid: issue new ones with `holdfast user renew NAME --output NEW_DIR`"
+                .to_owned(),
         );
     }
     let left = text::bytes(job.tiered_bytes);

@@ -120,7 +120,13 @@ pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<(), CliE
     notify(invocation.output.format(), &advice);
     wait_for_journals(&client).await?;
     let sites = client.sites().await?;
-    let policies = client.policies().await?;
+    // A promotion pauses the policies whose files the cluster lacks. A backup of one could expire the last that has them.
+    let (paused, policies): (Vec<_>, Vec<_>) =
+        client.policies().await?.into_iter().partition(|policy| policy.spec.schedule.paused);
+    for name in paused.iter().map(|policy| &policy.spec.name) {
+        let warning = format!("policy {name} is paused, and gets no backup: do not promote a standby that follows it");
+        warn(invocation.output.format(), &warning);
+    }
     if policies.len() > 1 {
         let warning =
             "a standby has the files of only one policy: `holdfast cluster promote --dry-run` there names the others";
@@ -146,8 +152,10 @@ pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<(), CliE
             warn(invocation.output.format(), &warning);
         }
     }
-    let advice =
-        "all changes that have reached the cluster are backed up: run `holdfast cluster promote` on the standby";
+    let exception = if paused.is_empty() { "" } else { ", except by the paused policies" };
+    let advice = format!(
+        "all changes that have reached the cluster are backed up{exception}: run `holdfast cluster promote` on the standby"
+    );
     notify(invocation.output.format(), &advice);
     Ok(())
 }

@@ -1,0 +1,76 @@
+//! Withdraws the keys and console passwords that a cluster has from an earlier role
+//! (docs/protocols/protection-standby.md#credentials).
+//!
+//! The users' records stay, so that revocations do. Each user is changed in a transaction of its own, and an interrupted
+//! withdrawal can be repeated.
+
+use std::collections::BTreeSet;
+
+use backup::Configuration;
+use control::secrets::FormerCluster;
+use control::{By, StateError};
+use namespace::{StoreError, View};
+use types::{Condition, Login, RecordUpdate, Stored, User};
+
+use super::records::saved_records;
+use crate::{ImportContext, ImportError};
+
+/// A selection of the users' certified keys and console passwords.
+pub enum UserCredentials {
+    /// All that this cluster has.
+    All,
+    /// Those with these key fingerprints and [`Login::secret`] IDs.
+    Listed { keys: BTreeSet<String>, logins: BTreeSet<u64> },
+}
+
+impl UserCredentials {
+    /// Selects those that were valid in the cluster that saved a configuration.
+    pub fn of(saved: &Configuration) -> Self {
+        let keys = saved_records::<User>(saved).flat_map(|(_, user)| user.keys).map(|key| key.fingerprint).collect();
+        Self::Listed { keys, logins: saved_records::<Login>(saved).map(|(_, login)| login.secret).collect() }
+    }
+
+    /// Makes the cluster reject the selected credentials, and every certificate that another cluster has issued.
+    pub async fn withdraw(&self, context: &ImportContext) -> Result<(), ImportError> {
+        let state = &context.state;
+        for Stored { name, .. } in state.read(|view| view.records::<FormerCluster>()).await? {
+            state.propose(RecordUpdate::default().delete::<FormerCluster>(&name, Condition::Any)).await?;
+        }
+        for Stored { name, .. } in state.read(|view| view.records::<User>()).await? {
+            let read = move |view: &View| read_user(view, &name);
+            let plan = |(user, login): UserRecords| {
+                Ok::<_, StateError>((user.and_then(|user| self.withdrawal(user, login)).unwrap_or_default(), ()))
+            };
+            state.transact(By::NODE, read, plan).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the update that takes the selected credentials from one user, or `None` if the user is not affected.
+    fn withdrawal(&self, stored: Stored<User>, mut login: Option<Stored<Login>>) -> Option<RecordUpdate> {
+        let Stored { name, value: mut user, modified, .. } = stored;
+        match self {
+            Self::All => user.keys.clear(),
+            Self::Listed { keys, logins } => {
+                let count = user.keys.len();
+                user.keys.retain(|key| !keys.contains(&key.fingerprint));
+                login = login.filter(|login| logins.contains(&login.value.secret));
+                if user.keys.len() == count && login.is_none() {
+                    return None;
+                }
+            }
+        }
+        // A promotion takes a user with inherited certificates for one that it has restored already.
+        user.inherited.clear();
+        let update = RecordUpdate::default().put(&name, &user, Condition::Unchanged(modified));
+        Some(if login.is_some() { update.delete::<Login>(&name, Condition::Any) } else { update })
+    }
+}
+
+/// A user's record and console password, each if it exists.
+pub type UserRecords = (Option<Stored<User>>, Option<Stored<Login>>);
+
+/// Reads the records of the user `name`. Performs blocking I/O.
+pub fn read_user(view: &View, name: &str) -> Result<UserRecords, StoreError> {
+    Ok((view.record(name)?, view.record(name)?))
+}
