@@ -162,8 +162,7 @@ impl<S: Snapshot> Checker<S> {
 }
 
 fn has_same_metadata(saved: &InodeRecord, Inode { attributes: now, target, device, xattrs }: &Inode) -> bool {
-    (saved.kind, saved.mode, saved.uid, saved.gid, saved.mtime) == (now.kind, now.mode, now.uid, now.gid, now.mtime)
-        && (saved.kind != FileKind::File || saved.size == now.size)
+    now.is_like(&saved.attributes(now.lin))
         && (saved.kind != FileKind::Symlink || saved.target == *target)
         && saved.device() == *device
         && saved.xattrs == *xattrs

@@ -252,7 +252,9 @@ impl Comparison {
         let Some((source, copy)) = directory.saved.zip(directory.live) else { return Ok(()) };
         let saved = self.saved.attributes(source)?;
         let live = self.live.attributes(copy)?;
-        let differs = !self.has_same_metadata(&saved, &live)? || (saved.mtime != live.mtime && !directory.is_touched);
+        // Changed entries are reported themselves, so the directory's time that follows from them is no difference.
+        let mtime = if directory.is_touched { live.mtime } else { saved.mtime };
+        let differs = !self.has_same_metadata(&Attributes { mtime, ..saved }, &live)?;
         if differs {
             self.differences.record(Difference::Modified, &directory.path);
             self.growth.subtract(&live, &[]);
@@ -416,8 +418,8 @@ impl Comparison {
     }
 
     fn has_same_metadata(&self, saved: &Attributes, live: &Attributes) -> Result<bool, ClusterError> {
-        let fields = |inode: &Attributes| (inode.kind, inode.mode, inode.uid, inode.gid, inode.xattrs);
-        Ok(fields(saved) == fields(live)
+        Ok(saved.is_like(live)
+            && saved.xattrs == live.xattrs
             && (saved.xattrs == 0 || self.saved.xattrs(saved.lin)? == self.live.xattrs(live.lin)?))
     }
 
@@ -426,7 +428,7 @@ impl Comparison {
         if saved.lin == live.lin && saved.revision == live.revision {
             return Ok(true);
         }
-        if saved.size != live.size || saved.mtime != live.mtime || !self.has_same_metadata(saved, live)? {
+        if !self.has_same_metadata(saved, live)? {
             return Ok(false);
         }
         if saved.kind == FileKind::File && saved.size == 0 {

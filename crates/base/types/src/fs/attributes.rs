@@ -107,6 +107,21 @@ pub struct Attributes {
     pub xattrs: u32,
 }
 
+impl Attributes {
+    /// Returns whether two inodes agree in what a copy of a file preserves, except for the access time, which does not count as
+    /// a change. Callers compare the content and the extended attributes.
+    pub fn is_like(&self, other: &Self) -> bool {
+        // Every field is named, so that a new one must be classified here.
+        #[rustfmt::skip]
+        let Self {
+            kind, mode, uid, gid, size, mtime,
+            lin: _, nlink: _, allocated: _, atime: _, ctime: _, revision: _, xattrs: _,
+        } = *self;
+        (kind, mode, uid, gid, mtime) == (other.kind, other.mode, other.uid, other.gid, other.mtime)
+            && (kind == FileKind::Directory || size == other.size)
+    }
+}
+
 /// Attributes to set; `None` leaves an attribute unchanged.
 ///
 /// Like a write, a change of size or owner removes [`crate::XATTR_CAPABILITY`]. Unless `mode` is also given, a change of

@@ -46,6 +46,14 @@ impl Piece {
             Self::Block(extent) => extent.offset,
         }
     }
+
+    /// Returns what identifies its data in a repository: the length in bytes, the block's digest, and the offset in that block.
+    pub fn fingerprint(&self, keys: &repo::WriterKeys) -> (u64, repo::KeyedDigest, u32) {
+        match self {
+            Self::Inline { bytes, .. } => (bytes.len() as u64, keys.keyed(&block::digest(bytes)), 0),
+            Self::Block(extent) => (extent.length.into(), keys.keyed(&extent.digest), extent.block_offset),
+        }
+    }
 }
 
 /// The pieces that belong to an item, in offset order.

@@ -37,10 +37,7 @@ impl LocalBlocks for ClusterBlocks {
             let live = state.view().ok()?;
             let open = |snapshot: &SnapshotId| live.at(*snapshot).ok();
             let views = bases.iter().filter_map(open).chain([live.clone()]).chain(further.iter().filter_map(open));
-            views.filter_map(|view| piece_at(&view, lin, offset)).find(|piece| match piece {
-                Piece::Inline { bytes, .. } => keys.keyed(&block::digest(bytes)) == digest,
-                Piece::Block(extent) => keys.keyed(&extent.digest) == digest,
-            })
+            views.filter_map(|view| piece_at(&view, lin, offset)).find(|piece| piece.fingerprint(&keys).1 == digest)
         };
         Box::pin(async move {
             match runtime::blocking(find).await? {

@@ -5,17 +5,15 @@
 
 use std::collections::BTreeSet;
 
+use backup::{Item, Pieces};
 use cluster::ClusterError;
 use control::optional;
 use namespace::{StoredContent, View};
 use repo::{InodeRecord, KeyedDigest, WriterKeys};
 use serde::{Deserialize, Serialize};
-use types::{Account, Attributes, FileExtent, FileKind, FileOwner, Lin, Name};
+use types::{Account, Attributes, FileKind, FileOwner, Lin, Name};
 
 use crate::in_place::{Difference, Differences, Growth, quotas_in};
-
-/// Extents that are read at once.
-const PAGE: usize = 256;
 
 /// A path in the cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -145,8 +143,7 @@ impl Existing {
     }
 
     fn has_same_metadata(&self, found: &Attributes, saved: &InodeRecord) -> Result<bool, ClusterError> {
-        Ok((found.kind, found.mode, found.uid, found.gid, found.mtime)
-            == (saved.kind, saved.mode, saved.uid, saved.gid, saved.mtime)
+        Ok(found.is_like(&saved.attributes(found.lin))
             && ((found.xattrs == 0 && saved.xattrs.is_empty()) || self.view.xattrs(found.lin)? == saved.xattrs))
     }
 
@@ -156,37 +153,18 @@ impl Existing {
         saved: &InodeRecord,
         content: &ContentHash,
     ) -> Result<bool, ClusterError> {
-        let mut hash = ContentHash::default();
-        let add_bytes = |hash: &mut ContentHash, offset, bytes: &[u8]| {
-            if !bytes.is_empty() {
-                hash.add(offset, bytes.len() as u64, &self.keys.keyed(&block::digest(bytes)), 0);
-            }
-        };
-        let mut next = None;
-        match self.view.content(found.lin)? {
+        let mut pieces = match self.view.content(found.lin)? {
             StoredContent::Target(target) => return Ok(target == saved.target),
             StoredContent::Device(device) => return Ok(Some(device) == saved.device()),
             StoredContent::Nothing | StoredContent::Entries => return Ok(true),
-            _ if found.size != saved.size => return Ok(false),
-            StoredContent::Inline(bytes) => add_bytes(&mut hash, 0, &bytes),
-            StoredContent::Extents => next = Some(0),
-        }
-        while let Some(offset) = next {
-            let page = self.view.list_extents(found.lin, offset, PAGE)?;
-            for extent in page.extents {
-                match extent {
-                    FileExtent::Tail(tail) => add_bytes(&mut hash, tail.offset, &tail.bytes),
-                    FileExtent::Block(block) => {
-                        hash.add(
-                            block.offset,
-                            block.length.into(),
-                            &self.keys.keyed(&block.digest),
-                            block.block_offset,
-                        );
-                    }
-                }
+            data @ (StoredContent::Inline(_) | StoredContent::Extents) => {
+                Pieces::of_content(&self.view, Item::whole(found.lin), data)
             }
-            next = page.next;
+        };
+        let mut hash = ContentHash::default();
+        while let Some(piece) = pieces.take()? {
+            let (length, digest, block_offset) = piece.fingerprint(&self.keys);
+            hash.add(piece.offset(), length, &digest, block_offset);
         }
         Ok(hash.0.finalize() == content.0.finalize())
     }

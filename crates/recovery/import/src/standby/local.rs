@@ -77,9 +77,7 @@ impl<'a> LocalEntries<'a> {
 
 /// Returns whether an inode has the attributes of a row, apart from those that follow from entries and extended attributes.
 pub fn has_attributes(local: &Attributes, saved: &InodeRecord) -> bool {
-    (local.kind, local.mode, local.uid, local.gid) == (saved.kind, saved.mode, saved.uid, saved.gid)
-        && (local.atime, local.mtime, local.ctime) == (saved.atime, saved.mtime, saved.ctime)
-        && (local.kind == FileKind::Directory || local.size == saved.size)
+    local.is_like(&saved.attributes(local.lin)) && (local.atime, local.ctime) == (saved.atime, saved.ctime)
 }
 
 /// Returns the inode of an entry, if it and its directory exist. Blocks.
@@ -100,9 +98,5 @@ pub fn piece_at(view: &View, lin: Lin, offset: u64) -> Result<Option<Piece>, Fai
 
 /// Returns whether the digests prove that a piece has the data of an extent at the same offset.
 pub fn is_same(piece: &Piece, saved: &ExtentRecord, keys: &WriterKeys) -> bool {
-    let (length, block_offset, digest) = match piece {
-        Piece::Inline { bytes, .. } => (bytes.len(), 0, block::digest(bytes)),
-        Piece::Block(extent) => (extent.length as usize, extent.block_offset, extent.digest),
-    };
-    (length, block_offset, keys.keyed(&digest)) == (saved.length as usize, saved.block_offset, saved.digest)
+    piece.fingerprint(keys) == (saved.length.into(), saved.digest, saved.block_offset)
 }

@@ -55,9 +55,9 @@ impl InodeRecord {
 
     /// Returns the attributes that `stat` shows. Backups do not record revisions.
     pub fn attributes(&self, lin: Lin) -> Attributes {
-        let Self { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, .. } = *self;
+        let Self { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, ref xattrs, target: _ } = *self;
         let revision = Revision::default();
-        let xattrs = u32::try_from(self.xattrs.len()).unwrap_or(u32::MAX);
+        let xattrs = u32::try_from(xattrs.len()).unwrap_or(u32::MAX);
         Attributes { lin, kind, mode, uid, gid, nlink, size, allocated: size, atime, mtime, ctime, revision, xattrs }
     }
 
