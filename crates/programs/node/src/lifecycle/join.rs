@@ -215,7 +215,7 @@ async fn check_cluster_level(connection: &Connection, request: peer::JoinRequest
     let probe = peer::JoinRequest { format_level: FLOOR - 1, certificate_request_pem: String::new(), ..request };
     let Err(status) = connection.enrolment().join(probe).await else { return Ok(()) };
     let failure = Failure::from(status);
-    match (failure.kind, failure.code) {
+    match (failure.kind, &failure.code) {
         (_, ErrorCode::ReleaseTooOld) => Ok(()),
         (ErrorKind::InvalidRequest, ErrorCode::Node) => Err(Failure::from(Unfinished::Level).into()),
         _ => Err(failure.into()),
