@@ -77,14 +77,12 @@ impl Exports for ExportsService {
         context.state.propose_for(principal.clone(), update.into()).await?;
         let acl_job = match allow {
             Some(allow) => {
-                let job =
-                    Box::pin(acl::export::replace(context, principal, export.root, &allow, Inherited::Edited)).await;
-                // A mount that has lost its access to the root must stop serving the directories below it from its leases.
-                Box::pin(context.state.refresh_holders(Updated::Export(export.root))).await?;
-                job
+                Box::pin(acl::export::replace(context, principal, export.root, &allow, Inherited::Edited)).await
             }
             None => Ok(None),
         };
+        // This follows both steps, so that no mount goes on using the old settings or the old ACL from its leases.
+        Box::pin(context.state.refresh_holders(Updated::Export(export.root))).await?;
         if export.smb_address.or(former_address).is_some() {
             context.smb.settle().await?;
         }

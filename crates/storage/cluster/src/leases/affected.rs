@@ -19,8 +19,8 @@ pub(crate) enum Affected {
     Tree { root: Lin, flush_before: bool, flush_after: bool },
     /// The paths of a policy, whose backup starts.
     Policy(PolicyId),
-    /// The export with this name.
-    Export { name: String, is_deleted: bool },
+    /// The export with this name. An update may go on to replace the ACL, so its handler refreshes the holders, once, at the end.
+    Export(String),
     /// The settings of the user with this name.
     User(String),
     /// The groups of the local account with this name, which the clients that run as it have too.
@@ -72,9 +72,7 @@ impl Affected {
                 let root = Lin(name(PlacementRule::KIND)?.parse().ok()?);
                 Self::Tree { root, flush_before: action == Action::SetPlacement, flush_after: true }
             }
-            Action::UpdateExport | Action::DeleteExport => {
-                Self::Export { name: name(Export::KIND)?, is_deleted: action == Action::DeleteExport }
-            }
+            Action::UpdateExport | Action::DeleteExport => Self::Export(name(Export::KIND)?),
             Action::UpdateUser => Self::User(name(User::KIND)?),
             Action::UpdateAccount | Action::DeleteAccount => match name(LocalUser::KIND) {
                 Some(name) => Self::LocalAccount { name, is_deleted: action == Action::DeleteAccount },
@@ -100,12 +98,8 @@ impl Affected {
                     flushes.before.push(Holders::OnPaths(paths));
                 }
             }
-            Self::Export { name, is_deleted } => {
-                if let Some(export) = view.record::<Export>(&name)? {
-                    flushes.before.push(Holders::Below(export.value.root));
-                    // The clients of a deleted export cannot answer. Their polls fail, so they stop using their leases.
-                    flushes.after.refreshed.extend((!is_deleted).then_some(Updated::Export(export.value.root)));
-                }
+            Self::Export(name) => {
+                flushes.before.extend(view.record::<Export>(&name)?.map(|export| Holders::Below(export.value.root)));
             }
             Self::User(name) => {
                 users.extend(view.record::<User>(&name)?.map(|user| user.value.role.principal(user.name)));
