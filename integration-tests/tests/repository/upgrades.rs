@@ -3,7 +3,7 @@
 //! `scripts/make-fixture` writes two files for a release into `fixtures/`. The archive has a repository, a node that was
 //! killed, and the trees that were stored in them. The JSON file has commands, and what they must print or restore. Version 0.1.0
 //! promised only its repository. Later fixtures also have three nodes. Those of 0.2.0 are at format level 1, and must be refused.
-//! `0.2.0-raised.txz` has the same nodes after release 0.3.0 has raised them to level 2.
+//! To open them, the tests write the raise into their logs, as release 0.3.0 would.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,6 +12,9 @@ use std::process::Command;
 use serde_json::Value;
 use testkit::cluster::{Cli, Cluster, Programs, eventually};
 use testkit::compare::{CompareOptions, compare};
+use types::{Condition, RecordWrite};
+
+use super::offline_raft;
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name)
@@ -33,18 +36,25 @@ fn extract(archive: &Path, dir: &Path, arguments: &[&str]) {
     assert!(tar.current_dir(dir).status().unwrap().success());
 }
 
-/// Starts the three nodes of an archive, on other ports than they had. A fourth, empty one is not started.
-fn start_three(archive: &Path) -> Cluster {
+/// Extracts the three nodes of an archive, and gives them new ports. A fourth node is empty. None is started.
+fn prepare_three(archive: &Path) -> Cluster {
     let mut cluster = Cluster::prepare(4, &Programs::find().unwrap()).unwrap();
+    extract(archive, cluster.dir(), &["trees"]);
     let peers = cluster.nodes()[..3].iter().map(|node| format!("n{} = \"127.0.0.1:{}\"", node.number(), node.port()));
     let peers = format!("[network.peers]\n{}\n", peers.collect::<Vec<_>>().join("\n"));
     for number in 1..=3 {
         let node = cluster.node(number);
         extract(archive, node.dir(), &["--strip-components=2", &format!("cluster/n{number}")]);
         node.configure(&peers).unwrap();
-        node.start().unwrap();
     }
     cluster
+}
+
+fn start_three(cluster: &mut Cluster) {
+    for number in 1..=3 {
+        cluster.node(number).start().unwrap();
+    }
+    cluster.wait_until_ready().unwrap();
 }
 
 /// Extracts some directories of an archive and starts a node next to them.
@@ -100,34 +110,28 @@ fn nodes_of_earlier_releases_are_opened() {
         run_steps(&single.cli(1), &single.path("n1"), &steps["node"]);
         drop(single);
 
-        let three = start_three(&archive);
-        extract(&archive, three.dir(), &["trees"]);
-        three.wait_until_ready().unwrap();
+        let mut three = prepare_three(&archive);
+        start_three(&mut three);
         run_steps(&three.cli(1), three.dir(), &steps["cluster"]);
     }
 }
 
-#[test]
-fn node_at_format_level_1_is_refused_before_raft_starts() {
-    let mut cluster = Cluster::prepare(1, &Programs::find().unwrap()).unwrap();
+/// Starts the first node, which must exit with this advice.
+fn assert_refused(cluster: &mut Cluster, advice: &str) {
     let node = cluster.node(1);
-    extract(&fixture("0.2.0.txz"), node.dir(), &["data", "volume"]);
-    // The node is the only voter, so it would elect itself at once.
-    let vote = node.dir().join("data/raft/vote");
-    let before = fs::read(&vote).unwrap();
-    // The first start applies the log, and the second may find it applied.
-    for starts in 1..=2 {
-        node.launch().unwrap();
-        let mut status = None;
-        eventually("the node to exit", || {
-            status = node.exit_status().unwrap();
-            status.is_some()
-        });
-        let log = node.log();
-        assert!(!status.unwrap().success(), "{log}");
-        assert!(log.matches("run release 0.3.0 on every node").count() >= starts, "{log}");
-    }
-    assert_eq!(fs::read(&vote).unwrap(), before);
+    node.launch().unwrap();
+    let mut status = None;
+    eventually("the node to exit", || {
+        status = node.exit_status().unwrap();
+        status.is_some()
+    });
+    let log = node.log();
+    assert!(!status.unwrap().success() && log.contains(advice), "{log}");
+}
+
+fn raise_to_level_2() -> RecordWrite {
+    let value = Some(r#"{"level":2}"#.into());
+    RecordWrite { kind: "format level".into(), name: "cluster".into(), condition: Condition::Present, value }
 }
 
 /// Returns the steps of release 0.2.0 under `key`, without those that expect format level 1 or a removed command.
@@ -138,27 +142,38 @@ fn steps_after_raise(key: &str) -> Value {
 }
 
 #[test]
-fn node_that_was_raised_from_level_1_is_opened() {
-    let single = start(&fixture("0.2.0-raised.txz"), &["bucket", "data", "volume"]);
-    extract(&fixture("0.2.0.txz"), &single.path("n1"), &["kit", "passphrase", "trees"]);
-    single.wait_until_ready().unwrap();
-    let cli = single.cli(1);
-    run_steps(&cli, &single.path("n1"), &steps_after_raise("node"));
-    for name in ["test-only", "test-viewer"] {
-        assert_eq!(cli.json(&format!("user show {name}"))["has_password"], true, "{name}");
-    }
+fn node_of_release_0_2_0_is_refused_until_its_upgrade_is_finished() {
+    let mut cluster = Cluster::prepare(1, &Programs::find().unwrap()).unwrap();
+    let dir = cluster.path("n1");
+    extract(&fixture("0.2.0.txz"), &dir, &["bucket", "kit", "passphrase", "trees", "data", "volume"]);
+    cluster.node(1).work_in_own_dir();
+
+    let vote = || fs::read(dir.join("data/raft/vote")).unwrap();
+    let before = vote();
+    assert_refused(&mut cluster, "run release 0.3.0 on every node");
+    assert_eq!(vote(), before, "Raft has started, and the only voter has elected itself");
+
+    offline_raft::commit(cluster.dir(), 1, raise_to_level_2());
+    assert_refused(&mut cluster, "still has console passwords");
+
+    // Release 0.3.0 deletes the record when it converts the password.
+    let (kind, name) = ("console password".into(), "test-viewer".into());
+    offline_raft::commit(cluster.dir(), 1, RecordWrite { kind, name, condition: Condition::Present, value: None });
+    cluster.node(1).start().unwrap();
+    cluster.wait_until_ready().unwrap();
+    run_steps(&cluster.cli(1), &dir, &steps_after_raise("node"));
 }
 
 #[test]
 fn new_node_replays_a_log_that_began_at_level_1_to_the_same_digest() {
-    let mut cluster = start_three(&fixture("0.2.0-raised.txz"));
-    extract(&fixture("0.2.0.txz"), cluster.dir(), &["trees"]);
-    cluster.wait_until_ready().unwrap();
+    let mut cluster = prepare_three(&fixture("0.2.0.txz"));
+    offline_raft::commit(cluster.dir(), 3, raise_to_level_2());
+    start_three(&mut cluster);
     run_steps(&cluster.cli(1), cluster.dir(), &steps_after_raise("cluster"));
 
     cluster.node(4).start().unwrap();
     cluster.join(4, 1).unwrap();
-    // The first node has the state that the earlier releases computed.
+    // The first node's state continues the one that release 0.2.0 left.
     let [first, .., new] = cluster.nodes() else { panic!("the cluster has four nodes") };
     eventually("equal digests", || {
         let digest = first.metric("holdfast_raft_state_digest");
