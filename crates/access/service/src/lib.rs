@@ -15,6 +15,9 @@
 //! | `io_history` | the statistics of recent client I/O |
 //! | `handler`, `origin` | what the handlers of all crates share, and the auditing of their results |
 
+// Proving that the futures of the `Files` service are `Send` exceeds the default.
+#![recursion_limit = "256"]
+
 pub mod admission;
 mod allowances;
 mod attribution;
