@@ -62,15 +62,15 @@ impl Baseline {
             None if is_closed => Edit::default(),
             None => access_edit.clone(),
         };
-        let will_match = |entries: &Entries, edit: &Edit| entries.edited(edit).ceiling(&after) != Permissions::NONE;
-        if is_closed
-            && !is_below_closed
+        // The file keeps its restriction only if a later edit can still tell it from the new baseline.
+        let will_match = |entries: &Entries, edit: &Edit| !ceiling.contains(entries.edited(edit).ceiling(&after));
+        let needs_marker = !is_below_closed
             && will_match(&access, &access_edit)
-            && default.is_none_or(|default| will_match(&default, &default_edit))
-        {
+            && default.is_none_or(|default| will_match(&default, &default_edit));
+        if needs_marker {
             access_edit.grant(CLOSED_MARKER);
         }
-        Plan { changes: file.edited_separately(&access_edit, &default_edit), is_closed }
+        Plan { changes: file.edited_separately(&access_edit, &default_edit), is_closed: is_closed || needs_marker }
     }
 }
 
@@ -226,6 +226,7 @@ mod tests {
             (payroll, &["group:7", "group:7=read"], "user:5=r-x group:8=rwx"),
             ("user:5=read", &["group:7", "group:7=read"], "user:5=r-x group:system=---"),
             ("group:7=read user:5=read", &["user:6=write"], "user:5=r-x user:6=r-x group:7=r-x"),
+            ("group:7=read user:5=read", &["group:7=read", "group:7=write"], "user:5=r-x group:7=r-x group:system=---"),
             (locked_out, &["user:5=write"], "user:5=--- group:7=rwx"),
             (locked_out, &["user:5"], "user:5=--- group:7=rwx"),
         ] {

@@ -165,7 +165,11 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             return Ok(client.delete_export(v1::DeleteExportRequest { name }).await.map(drop)?);
         }
     };
-    acl::wait_for_job(exports.first().and_then(|export| export.acl_job), &client, &invocation.output).await?;
+    let acl_job = exports.first().and_then(|export| export.acl_job);
+    acl::wait_for_job(acl_job, &client, &invocation.output).await?;
+    if acl_job.is_some() && format != Format::Json {
+        notify(format, &"Private and closed files have gained no access: check them with `holdfast fs access`.");
+    }
     for export in exports.iter().filter(|export| !export.smb_problem.is_empty()) {
         warn(format, &format!("the SMB share {} is unavailable: {}", export.name, export.smb_problem));
     }
