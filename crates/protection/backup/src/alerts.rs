@@ -121,7 +121,7 @@ fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<
     let summary = if exposure.recovery_point.is_none() {
         format!("Waiting for the first backup of policy {policy} at site {site}.")
     } else if spec.paused {
-        format!("Policy {policy} is paused.")
+        format!("Policy {policy} is paused. If a promotion has paused it, restore its files before you run it.")
     } else if exposure.changed && !exposure.continuous && spec.expression.is_none() {
         // Such a policy is never overdue, however old its backup is.
         format!("Policy {policy} has changes that site {site} lacks, and no schedule.")

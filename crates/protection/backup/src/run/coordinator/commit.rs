@@ -183,7 +183,8 @@ impl Coordinator {
         crate::ransomware::hold_in_manifest(&view, self.context.cluster, job.site, &mut commit.manifest)
             .map_err(StateError::from)?;
         drop(view);
-        let expiring = &[policy];
+        // The backups of a paused policy may be the only copies of its files, as after the promotion of a standby.
+        let expiring = &Vec::from_iter(Some(policy).filter(|policy| !policy.spec.schedule.paused));
         let decisions = retention::apply(&mut commit.manifest, expiring, now);
         let before = head.as_ref().map(|head| &head.manifest);
         SiteHistory::note(&self.context, &self.record, Change { before, after: &commit.manifest, expiring }).await?;

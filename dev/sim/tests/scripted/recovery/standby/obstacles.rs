@@ -175,7 +175,8 @@ fn demotion_leaves_a_policy_that_the_promotion_has_paused_alone() {
         assert_eq!(standby.rows("backup list --policy all"), backups);
         demoted.assert_stderr("policy all is paused");
 
-        standby.all_ok(&["cluster promote", "policy pause p"]);
+        standby.all_ok(&["cluster promote", "backup run all", "policy pause p"]);
+        assert_eq!(standby.rows("backup list --policy all").len(), 2, "the only backup with the files has expired");
         standby.fails("cluster demote", "only paused ones");
     });
 }
