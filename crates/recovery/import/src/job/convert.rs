@@ -75,8 +75,9 @@ pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(),
         listed.problems.splice(1..1, failures);
         if let Some(advice) = listed.problems.last_mut().filter(|_| details.incomplete) {
             *advice = format!(
-                "the recovery is incomplete: see `holdfast job show {name}`, fetch what has become readable with \
-                 `{REFETCH_COMMAND}`, then run `holdfast job dismiss {name}`"
+                "the recovery is incomplete: see `holdfast job show {name}`, keep its backup with \
+                 `holdfast backup hold NUMBER --site SITE`, fetch what has become readable with `{REFETCH_COMMAND}` \
+                 (with `--at TIME` instead of `--backup` if the job says \"as of TIME\"), then run `holdfast job dismiss {name}`"
             );
         }
     }
