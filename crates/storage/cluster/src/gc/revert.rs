@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 use types::{Action, Condition, NodeId, Principal, Record, RecordUpdate, Revision, Stored, VolumeId};
 use wire::{AlertCode, v1};
 
-use crate::membership::skip_past;
+use crate::membership::{later_session, skip_past};
 use crate::{ClusterError, ReplicatedState};
 
 /// How often a volume's revision is brought up to date. A revert to a copy from the last such interval before a crash can go
@@ -73,9 +73,18 @@ impl RevertGuard {
     /// There is no leader.
     pub async fn check(&self) -> Result<(), ClusterError> {
         let _permit = self.checking.acquire().await.expect("the semaphore is never closed");
-        let unchecked = self.unchecked();
+        let mut unchecked = self.unchecked();
         if unchecked.is_empty() {
             return Ok(());
+        }
+        // Without a readable revision, as on the volumes of release 0.3.0, the session of a block still proves one. The
+        // listing precedes the view below, which therefore includes every session of this history that it finds.
+        for Unchecked { volume, recorded, .. } in &mut unchecked {
+            if *recorded == Some(Revision(0)) {
+                let revision = self.state.latest().await?.revision();
+                let session = later_session(&self.volumes, &[*volume], revision).await;
+                *recorded = Some(Revision(session.map_or(0, |session| session.0)));
+            }
         }
         // One view serves all volumes, because the doubt about one advances the revision.
         let view = self.state.latest().await?;

@@ -70,7 +70,7 @@ pub async fn skip_past_volumes(
 }
 
 /// Returns some session after `revision` that has a block on one of the volumes.
-async fn later_session(volumes: &Volumes, ids: &[VolumeId], revision: Revision) -> Option<SessionId> {
+pub(crate) async fn later_session(volumes: &Volumes, ids: &[VolumeId], revision: Revision) -> Option<SessionId> {
     let after = BlockId { session: SessionId(revision.0), sequence: u64::MAX };
     let listings = join_all(ids.iter().map(|volume| volumes.list(*volume, Some(after), 1))).await;
     listings.into_iter().flatten().flatten().map(|block| block.session).filter(|session| session.0 < SESSION_MAX).max()

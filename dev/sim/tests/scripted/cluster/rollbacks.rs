@@ -204,6 +204,24 @@ fn lone_node_on_an_older_data_directory_deletes_nothing_until_the_loss_is_accept
 }
 
 #[test]
+fn older_data_directory_is_noticed_on_a_volume_without_a_revision() {
+    simulate(|| {
+        let mut cluster = Cluster::formed_with(1, SHORT_LEASE).unwrap();
+        let cli = cluster.cli(1);
+        copy(&cluster, "n1/data", "old-data");
+        cli.ok(&format!("fs mkdir -p {}", "/directory".repeat(100)));
+        put(&cli, "late");
+        stop(&mut cluster, &[1]);
+        fs::remove_file(cluster.path("n1/volume/revision")).unwrap();
+        copy(&cluster, "old-data", "n1/data");
+        start(&mut cluster, &[1]);
+        sleep(COLLECTION_TIME);
+        assert_eq!(stored_files(&cli, 1), 1);
+        assert!(is_reported_as_reverted(&cli));
+    });
+}
+
+#[test]
 fn older_data_directories_on_all_nodes_stop_deletion_on_each() {
     simulate(|| {
         let mut cluster = Cluster::formed_with(3, SHORT_LEASE).unwrap();
