@@ -53,7 +53,8 @@ pub struct Admission {
     /// Whether the settings of the export or user have changed since the caller's allowance was granted, and the caller
     /// was admitted under the earlier ones. That lets a mount commit the changes that it has already accepted.
     pub has_former_terms: bool,
-    /// The address that a user has connected from.
+    /// The source address of a caller with a user's certificate. A client that has been slow to return its leases is
+    /// recognized by it, and refused new ones for a while.
     pub address: Option<IpAddr>,
     /// The user, protocol and address that the file audit records for the request.
     pub attribution: Attribution,

@@ -400,7 +400,8 @@ pub async fn check_changes(
             if is_client {
                 check_mapped(new)?;
             }
-            // A client's blocks from other sessions need no verification, because the state machine rejects them.
+            // A block's ID names the session that uploaded it. The state machine rejects the blocks of other sessions if the
+            // caller has the client role, so those need no verification.
             extents.extend(new.iter_mut().filter(|new| !is_client || new.extent.block.session == session));
         }
         Box::pin(context.acknowledgements.verify(extents, &context.state, &context.reader)).await?;

@@ -46,7 +46,8 @@ impl Baseline {
         let (access, default) = (entries(file.grants()), file.inheritable().map(entries));
         let ceiling_of = |entries: &Entries| match entries.ceiling(&before) {
             _ if is_below_closed => Permissions::NONE,
-            // An earlier attempt of the job may have edited the file, or it may have inherited the new entries.
+            // A file that has changed since the baseline was read may have the new entries already, by inheritance or from an
+            // interrupted run of this edit. That does not make it closed.
             Permissions::NONE if file.file.revision > self.revision => entries.ceiling(&after),
             ceiling => ceiling,
         };

@@ -49,8 +49,8 @@ pub struct Guard {
     /// The inodes that the undo may still replace, remove or change: those of the plan and those that it has created,
     /// unless a client has changed them since.
     untouched: BTreeSet<Lin>,
-    /// The temporary entries that the undo has created. They are taken from the events instead of being looked up by
-    /// name, because a user could put another inode under such a name.
+    /// The entries that the undo has created under temporary names, and must still rename or remove. They are taken from
+    /// the file audit instead of being looked up by name, because a user could put another inode under such a name.
     pub temporaries: Temporaries,
 }
 
