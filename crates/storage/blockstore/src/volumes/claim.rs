@@ -62,9 +62,14 @@ impl Opener {
         let id = store.volume();
         // From here on, the caller closes it after an error.
         claimed.volumes.add(Volume::new(id, dir.to_owned(), Ok(store.clone())));
-        match (content(store.clone()).await?, claim.cluster) {
+        let content = content(store.clone()).await?;
+        if content == Content::Nothing && store.recorded_revision().0 > 0 {
             // The revision may be another cluster's, and no block depends on it.
-            (Content::Nothing, _) if store.recorded_revision().0 > 0 => store.record_revision(Revision(0)).await?,
+            store.record_revision(Revision(0)).await?;
+        }
+        // Any handle keeps the index locked, which would prevent replacing the volume.
+        drop(store);
+        match (content, claim.cluster) {
             (Content::Nothing, _) => {}
             (Content::Of(owner), Some(cluster)) if owner == cluster => claimed.has_blocks = true,
             (_, None) if claim.reuses_others => self.replace(dir, id, &claimed.volumes).await?,
@@ -185,13 +190,14 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_volume_with_blocks_keeps_its_revision_when_claimed() {
-        let fixture = Fixture::new(testkit::tasks()).await;
+        let mut fixture = Fixture::new(testkit::tasks()).await;
         let ids = [fixture.first, fixture.second];
         fixture.put(fixture.first, 1).await.unwrap();
         for volume in ids {
             fixture.volumes.record_revision(volume, Revision(7)).await.unwrap();
         }
         fixture.volumes.close().await;
+        fixture.volumes = Volumes::empty(fixture.opener.clone());
         let claim = Claim { cluster: Some(OURS), reuses_others: false };
         let volumes = fixture.opener.claim(&fixture.dirs, claim).await.unwrap().volumes;
         assert_eq!(ids.map(|volume| volumes.recorded_revision(volume).unwrap()), [Revision(7), Revision(0)]);
