@@ -189,7 +189,6 @@ async fn send_request(
     claimed: &Claimed,
     labels: Labels,
 ) -> Result<peer::JoinResponse, NodeError> {
-    let connection = connect_to_issuer(token, authority).await?;
     let all: Vec<String> = claimed.volumes.ids().iter().map(VolumeId::to_string).collect();
     let (volumes, returning_volumes) = if claimed.has_blocks { (Vec::new(), all) } else { (all, Vec::new()) };
     let request = peer::JoinRequest {
@@ -203,7 +202,8 @@ async fn send_request(
         labels: Some(labels.into()),
         format_level: crate::FORMAT_LEVEL,
     };
-    Box::pin(check_cluster_level(&connection, request.clone())).await?;
+    Box::pin(check_cluster_level(connect_to_issuer(token, authority).await?, request.clone())).await?;
+    let connection = connect_to_issuer(token, authority).await?;
     Ok(connection.enrolment().join(request).await?.into_inner())
 }
 
@@ -211,7 +211,7 @@ async fn send_request(
 ///
 /// Earlier releases tell a candidate their level only by refusing it. So this asks to join at the level below the floor,
 /// and without a signing request, which a cluster at that level rejects before it registers anything.
-async fn check_cluster_level(connection: &Connection, request: peer::JoinRequest) -> Result<(), ClusterError> {
+async fn check_cluster_level(connection: Connection, request: peer::JoinRequest) -> Result<(), ClusterError> {
     let probe = peer::JoinRequest { format_level: FLOOR - 1, certificate_request_pem: String::new(), ..request };
     let Err(status) = connection.enrolment().join(probe).await else { return Ok(()) };
     let failure = Failure::from(status);

@@ -13,7 +13,8 @@ use wire::v1;
 
 use crate::harness::{Daemons, content, get, put, simulate};
 
-/// Starts a proxy that passes the first connection and drops the responses of later ones after the handshake.
+/// Starts a proxy that passes the first two connections, on which a candidate asks for the CA and checks the format level.
+/// It drops the responses of later ones after the handshake.
 async fn lossy_proxy(address: String) -> (String, tokio::task::JoinHandle<()>) {
     let listener = runtime::net::listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let here = listener.local_addr().unwrap().to_string();
@@ -25,7 +26,7 @@ async fn relay(listener: TcpListener, address: String) {
     while let Ok((client, _)) = listener.accept().await {
         let server = runtime::net::connect(&address).await.unwrap();
         // The first burst is the TLS hello; later ones carry the request.
-        let bursts_answered = if number == 0 { usize::MAX } else { 1 };
+        let bursts_answered = if number < 2 { usize::MAX } else { 1 };
         tokio::spawn(pass(client, server, bursts_answered));
         number += 1;
     }
