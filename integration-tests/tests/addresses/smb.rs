@@ -469,7 +469,7 @@ fn obstacles_are_reported_and_recovery_brings_shares_back() {
     let mut lost = single_node();
     let cli = with_password(&lost.cli(1), "a long password");
     cli.ok("user create ada --role admin --output DIR/ada");
-    let remote = with_password(lost.cli_without_cluster(), "a long password");
+    let remote = lost.cli_without_cluster().with_variables(&[("HOLDFAST_SMB_PASSWORD", "a long password".to_owned())]);
     remote.fails("--config DIR/ada/config.toml smb join example.org --user me", "may not join a domain");
     let webhook = Webhook::subscribe(&cli, "hook");
     let other_smbd = std::net::TcpListener::bind("0.0.0.0:445").unwrap();
