@@ -145,6 +145,10 @@ impl OrphanCollector {
         metrics: &Metrics,
         passes: TaskReporter,
     ) -> Self {
+        // The first step may be delayed. A write that fails meanwhile must still be told from the blocks that were there.
+        let existing =
+            |volume| Some((volume, Pending { blocks: volumes.take_unchecked(volume).ok()?, ..Pending::default() }));
+        let pending = volumes.ids().into_iter().filter_map(existing).collect();
         Self {
             state,
             survey,
@@ -156,7 +160,7 @@ impl OrphanCollector {
             full_pass: None,
             hosted: Hosted::default(),
             versions: GroupVersions::default(),
-            pending: BTreeMap::new(),
+            pending,
             unpublished: BTreeMap::new(),
             quarantine: Quarantine::default(),
             reliable: None,
