@@ -9,10 +9,10 @@ use fuser::{FileAttr, FileType, INodeNo, LockOwner, Owner, RenameFlags, TimeOrNo
 use rustix::fs::{FallocateFlags, XattrFlags};
 use rustix::io::Errno;
 use types::{
-    Attributes, Clearing, Device, FileKind, Lock, LockKind, LockMode, LockRange, Name, RenameMode, Seek, Timestamp,
-    XattrMode,
+    Attributes, Clearing, Device, FileKind, FileOwner, Lock, LockKind, LockMode, LockRange, Name, RenameMode, Seek,
+    Timestamp, XattrMode,
 };
-use vfs::{Creator, Fallocate, NewFile, Result};
+use vfs::{Fallocate, NewFile, Result};
 
 /// `st_blksize`: the I/O size that programs should prefer, in bytes.
 const PREFERRED_IO_BYTES: u32 = 1 << 20;
@@ -63,7 +63,7 @@ pub fn xattr_name(name: &OsStr) -> Result<Bytes> {
 }
 
 pub fn new_file(owner: Owner, kind: FileKind, mode: u32, umask: u32) -> NewFile {
-    NewFile { umask, ..NewFile::new(kind, mode & 0o7777, Creator { uid: owner.uid, gid: owner.gid }) }
+    NewFile { umask, ..NewFile::new(kind, mode & 0o7777, FileOwner { uid: owner.uid, gid: owner.gid }) }
 }
 
 /// Interprets the arguments of `mknod(2)`.

@@ -12,8 +12,8 @@ use rustix::io::Errno;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use types::{AttributeChanges, ErrorKind, FileKind, Permissions, Removal};
-use vfs::{Creator, NewFile, Node, Stat};
+use types::{AttributeChanges, ErrorKind, FileKind, FileOwner, Permissions, Removal};
+use vfs::{NewFile, Node, Stat};
 use wire::v1::files_server::Files;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, v1};
 
@@ -190,7 +190,7 @@ async fn resolve_parent(access: &Access, path: &str) -> vfs::Result<(Node, Bytes
 fn new_file(access: &Access, kind: FileKind, mode: Option<u32>) -> NewFile {
     let caller = access.credentials();
     let widest = if kind == FileKind::Directory { 0o777 } else { 0o666 };
-    let new = NewFile::new(kind, mode.unwrap_or(widest) & 0o7777, Creator { uid: caller.uid, gid: caller.gid });
+    let new = NewFile::new(kind, mode.unwrap_or(widest) & 0o7777, FileOwner { uid: caller.uid, gid: caller.gid });
     NewFile { umask: if mode.is_some() { 0 } else { 0o022 }, ..new }
 }
 

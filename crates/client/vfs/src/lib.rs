@@ -57,7 +57,7 @@ pub use error::{Error, Result};
 pub use fail_stop::check_rescue_directory;
 pub use file::{Fallocate, FileHandle, OpenMode, WriteMode};
 pub use front_end::FrontEnd;
-pub use namespace::{Creator, NewFile, Renamed};
+pub use namespace::{NewFile, Renamed};
 pub use node::{Node, SNAPSHOT_DIRECTORY, View};
 pub use session::MOUNT_LABEL;
 pub use unmount::Backlog;

@@ -21,15 +21,6 @@ use crate::{Node, Result, Stat, Vfs, View};
 /// The first lookup in a leased directory fetches this many entries, which saves requests for its other names.
 const LOOKUP_PAGE_ENTRIES: u32 = 256;
 
-/// The identity of the calling process.
-#[derive(Clone, Copy, Debug)]
-pub struct Creator {
-    /// Effective user id.
-    pub uid: u32,
-    /// Effective group id.
-    pub gid: u32,
-}
-
 /// A file of any type to be created.
 #[derive(Clone, Debug)]
 pub struct NewFile {
@@ -40,7 +31,7 @@ pub struct NewFile {
     /// The creator's umask. It is ignored if the directory has a default ACL (`acl(5)`).
     pub umask: u32,
     /// The owner. A set-group-ID directory overrides the group.
-    pub creator: Creator,
+    pub creator: FileOwner,
     /// The target of a symbolic link; otherwise empty.
     pub target: Bytes,
     /// The device number of a character or block device.
@@ -62,7 +53,7 @@ pub struct Renamed {
 
 impl NewFile {
     /// Describes a file without a umask, target or device number.
-    pub const fn new(kind: FileKind, mode: u32, creator: Creator) -> Self {
+    pub const fn new(kind: FileKind, mode: u32, creator: FileOwner) -> Self {
         Self { kind, mode, umask: 0, creator, target: Bytes::new(), device: None, atime: None, mtime: None }
     }
 

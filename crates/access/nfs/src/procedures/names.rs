@@ -8,8 +8,8 @@ use nfs3_types::nfs3::{
     devicedata3, mknoddata3, nfsstat3, sattr3,
 };
 use rustix::io::Errno;
-use types::{Acl, AttributeChanges, Device, FileKind, Removal, Timestamp};
-use vfs::{Creator, NewFile, Node, Stat};
+use types::{Acl, AttributeChanges, Device, FileKind, FileOwner, Removal, Timestamp};
+use vfs::{NewFile, Node, Stat};
 
 use super::Context;
 use crate::convert::{Result, Status, attribute_changes, option};
@@ -117,7 +117,7 @@ impl Context<'_> {
     pub fn new_file_with(&self, kind: FileKind, wanted: &AttributeChanges) -> NewFile {
         let caller = self.access.credentials();
         let id = |wanted: Option<u32>, own| wanted.filter(|_| caller.is_root()).unwrap_or(own);
-        let creator = Creator { uid: id(wanted.uid, caller.uid), gid: id(wanted.gid, caller.gid) };
+        let creator = FileOwner { uid: id(wanted.uid, caller.uid), gid: id(wanted.gid, caller.gid) };
         let masked = match kind {
             FileKind::Symlink => 0o777,
             FileKind::Directory => wanted.mode.unwrap_or(0o700),

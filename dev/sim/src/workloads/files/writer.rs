@@ -8,8 +8,8 @@ use std::time::Duration;
 use client::{Client, ClientError, Options};
 use futures::future::select;
 use runtime::{Clock, Seed, Tasks};
-use types::{FileKind, LeaseMode, Lin, Removal, RenameMode};
-use vfs::{Creator, FileHandle, FrontEnd, NewFile, Node, OpenMode, Vfs, WriteMode};
+use types::{FileKind, FileOwner, LeaseMode, Lin, Removal, RenameMode};
+use vfs::{FileHandle, FrontEnd, NewFile, Node, OpenMode, Vfs, WriteMode};
 
 use super::revocation::Revocation;
 use super::shared::SharedWrite;
@@ -32,7 +32,7 @@ const PAUSES_MS: [u64; 4] = [1, 5, 100, 500];
 const VISIT_MS_MAX: u64 = 12_000;
 /// A mount that has completed no operation for this long is probably paused or cut off.
 const SILENCE: Duration = Duration::from_secs(4);
-pub(super) const ROOT_USER: Creator = Creator { uid: 0, gid: 0 };
+pub(super) const ROOT_USER: FileOwner = FileOwner { uid: 0, gid: 0 };
 
 pub(super) struct Mount {
     pub(super) run: Run,

@@ -8,10 +8,10 @@ use client::{Client, ClientError, Session};
 use runtime::{Clock, Tasks};
 use rustix::io::Errno;
 use types::{
-    AttributeChanges, Change, Create, Credentials, FileKind, LeaseMode, Lin, LogPosition, Name, NewInode, Protocol,
-    Removal, Rename, RenameMode, Timestamp,
+    AttributeChanges, Change, Create, Credentials, FileKind, FileOwner, LeaseMode, Lin, LogPosition, Name, NewInode,
+    Protocol, Removal, Rename, RenameMode, Timestamp,
 };
-use vfs::{Creator, FileHandle, FrontEnd, NewFile, Node, Vfs, WriteMode};
+use vfs::{FileHandle, FrontEnd, NewFile, Node, Vfs, WriteMode};
 use wire::{Endpoint, ErrorCode, Identity, Relay, Requester, v1};
 use zeroize::Zeroizing;
 
@@ -195,7 +195,7 @@ async fn reads_and_denials_are_audited(office: &Office, bob: &Session) {
 /// Creates a file through a mount, and writes to it.
 async fn save(vfs: &Arc<Vfs>, uid: u32, text: &str) -> vfs::Result<FileHandle> {
     let saving = async {
-        let new = NewFile::new(FileKind::File, 0o666, Creator { uid, gid: uid });
+        let new = NewFile::new(FileKind::File, 0o666, FileOwner { uid, gid: uid });
         let node = vfs.create(Node::head(Lin::ROOT), name(text), new).await?.node;
         let (_, handle) = vfs.open(node, vfs::OpenMode::Write).await?;
         vfs.write(&handle, WriteMode::At(0), b"data").await?;
@@ -359,7 +359,7 @@ async fn log_changes_of_two_users(office: &Office, vfs: &Arc<Vfs>) {
     sync_as(vfs, 1000).await.unwrap();
     let late = (0..100).map(|number| (1002, format!("{number:0200}")));
     for (uid, text) in late.chain([(1000, "new".to_owned())]) {
-        let new = NewFile::new(FileKind::File, 0o666, Creator { uid, gid: uid });
+        let new = NewFile::new(FileKind::File, 0o666, FileOwner { uid, gid: uid });
         user(uid).scope(Box::pin(vfs.create(root, name(&text), new))).await.unwrap();
     }
     user(1000).scope(Box::pin(vfs.remove(root, name("old"), Removal::NotDirectory))).await.unwrap();
@@ -426,7 +426,7 @@ async fn real_entry_is_reached_by_its_alias(vfs: &Arc<Vfs>) {
     assert_eq!(vfs.list(root, Some(&alias), 1).await.unwrap().0[0].name, name("file"));
 
     // An entry that really has that name comes first.
-    let new = NewFile::new(FileKind::File, 0o644, Creator { uid: 0, gid: 0 });
+    let new = NewFile::new(FileKind::File, 0o644, FileOwner { uid: 0, gid: 0 });
     let namesake = Box::pin(vfs.create(root, alias.clone(), new)).await.unwrap().node;
     assert_eq!(vfs.list(root, None, 1).await.unwrap().0[0].node, namesake);
     Box::pin(vfs.remove(root, alias.clone(), Removal::NotDirectory)).await.unwrap();

@@ -2,8 +2,10 @@
 
 use runtime::{Clock, Tasks};
 use rustix::io::Errno;
-use types::{Account, Change, FileKind, LeaseMode, Limits, Lin, Name, Removal, Rename, RenameMode, Revision};
-use vfs::{Creator, FrontEnd, NewFile, Node, Stat, Vfs};
+use types::{
+    Account, Change, FileKind, FileOwner, LeaseMode, Limits, Lin, Name, Removal, Rename, RenameMode, Revision,
+};
+use vfs::{FrontEnd, NewFile, Node, Stat, Vfs};
 
 use crate::harness::{Daemons, simulate};
 
@@ -28,7 +30,7 @@ fn changes_are_still_logged_after_another_client_removes_the_origin() {
             .await
             .unwrap();
         let create = async |parent: Node, text: &str, kind| {
-            vfs.create(parent, name(text), NewFile::new(kind, 0o755, Creator { uid: 0, gid: 0 })).await.unwrap()
+            vfs.create(parent, name(text), NewFile::new(kind, 0o755, FileOwner { uid: 0, gid: 0 })).await.unwrap()
         };
         let other = daemons.client(0).await.open_session("other").await.unwrap();
         let directory = types::Create::new(Lin::ROOT, name("origin"), types::NewInode::new(FileKind::Directory, 0o755));
@@ -69,7 +71,7 @@ fn leased_directory_below_a_moved_one_gets_the_new_quota() {
         let client = daemons.client(0).await;
         let vfs = Vfs::new(client, "test".to_owned(), front_end, Clock::real(), Tasks::new("test")).await.unwrap();
         let mkdir = async |parent: Node, text: &str| {
-            let new = NewFile::new(FileKind::Directory, 0o755, Creator { uid: 0, gid: 0 });
+            let new = NewFile::new(FileKind::Directory, 0o755, FileOwner { uid: 0, gid: 0 });
             Box::pin(vfs.create(parent, name(text), new)).await.map(|stat| stat.node).map_err(|error| error.0)
         };
         let other = daemons.client(0).await.open_session("other").await.unwrap();

@@ -1,8 +1,8 @@
 //! A `vfs` whose leases have ended.
 
 use runtime::{Clock, Tasks};
-use types::{FileKind, LeaseMode, Lin, Name, RenameMode};
-use vfs::{Creator, FrontEnd, NewFile, Node, Vfs};
+use types::{FileKind, FileOwner, LeaseMode, Lin, Name, RenameMode};
+use vfs::{FrontEnd, NewFile, Node, Vfs};
 use wire::{Endpoint, v1};
 
 use crate::harness::{Daemons, simulate};
@@ -20,7 +20,7 @@ fn client_asks_for_a_new_allowance_before_it_logs_changes_again() {
         let vfs = Vfs::new(daemons.client(0).await, "test".to_owned(), front_end, Clock::real(), Tasks::new("test"))
             .await
             .unwrap();
-        let new = |kind| NewFile::new(kind, 0o755, Creator { uid: 0, gid: 0 });
+        let new = |kind| NewFile::new(kind, 0o755, FileOwner { uid: 0, gid: 0 });
         let directory =
             vfs.create(Node::head(Lin::ROOT), Name::new("d").unwrap(), new(FileKind::Directory)).await.unwrap().node;
         vfs.create(directory, Name::new("a").unwrap(), new(FileKind::File)).await.unwrap();

@@ -2,8 +2,8 @@
 
 use runtime::{Clock, Files, Tasks};
 use rustix::io::Errno;
-use types::{FileKind, LeaseMode, Lin, Name};
-use vfs::{Creator, FrontEnd, NewFile, Node, Vfs, WriteMode};
+use types::{FileKind, FileOwner, LeaseMode, Lin, Name};
+use vfs::{FrontEnd, NewFile, Node, Vfs, WriteMode};
 
 use crate::harness::{Daemons, simulate};
 
@@ -20,7 +20,7 @@ fn logged_and_buffered_changes_are_rescued_without_the_cluster() {
             .unwrap();
         vfs.stop_after_loss("test".to_owned(), rescue.clone());
         let name = |text: &'static str| Name::new(text).unwrap();
-        let new = |kind| NewFile::new(kind, 0o755, Creator { uid: 0, gid: 0 });
+        let new = |kind| NewFile::new(kind, 0o755, FileOwner { uid: 0, gid: 0 });
         let directory = vfs.create(Node::head(Lin::ROOT), name("d"), new(FileKind::Directory)).await.unwrap().node;
         let (_, open) = vfs.create_and_open(directory, name("open"), new(FileKind::File)).await.unwrap();
         vfs.write(&open, WriteMode::At(0), b"old").await.unwrap();

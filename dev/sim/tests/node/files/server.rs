@@ -6,8 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use runtime::{Clock, Tasks};
 use rustix::io::Errno;
-use types::{AttributeChanges, Credentials, FileKind, Lin, LogPosition, Protocol, Removal, Timestamp, XattrMode};
-use vfs::{Creator, DirectoryReader, FileHandle, FrontEnd, NewFile, Node, Vfs, WriteMode};
+use types::{
+    AttributeChanges, Credentials, FileKind, FileOwner, Lin, LogPosition, Protocol, Removal, Timestamp, XattrMode,
+};
+use vfs::{DirectoryReader, FileHandle, FrontEnd, NewFile, Node, Vfs, WriteMode};
 use wire::{Endpoint, ErrorCode, Relay, Requester, v1};
 
 use super::attribution::{Office, create_as, name, user};
@@ -35,7 +37,7 @@ fn client(uid: u32) -> Requester {
 
 /// Copies a file as Windows does, and leaves it open.
 async fn copy_in(vfs: &Arc<Vfs>, uid: u32, text: &str) -> FileHandle {
-    let new = NewFile::new(FileKind::File, 0o666, Creator { uid, gid: uid });
+    let new = NewFile::new(FileKind::File, 0o666, FileOwner { uid, gid: uid });
     let (_, file) = client(uid).scope(Box::pin(vfs.create_and_open(ROOT, name(text), new))).await.unwrap();
     let node = file.node();
     let who = Credentials::new(uid, uid);
@@ -183,7 +185,7 @@ fn reordered_writes_are_cut_into_the_same_blocks() {
         for (text, order) in
             [("ordered", [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]), ("reordered", [0, 1, 2, 3, 4, 5, 6, 8, 7, 9])]
         {
-            let new = NewFile::new(FileKind::File, 0o666, Creator { uid: 0, gid: 0 });
+            let new = NewFile::new(FileKind::File, 0o666, FileOwner { uid: 0, gid: 0 });
             let (stat, file) = Box::pin(vfs.create_and_open(ROOT, name(text), new)).await.unwrap();
             for start in order.map(|index| index * MIB) {
                 Box::pin(vfs.write(&file, WriteMode::At(start as u64), &data[start..start + MIB])).await.unwrap();
