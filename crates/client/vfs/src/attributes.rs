@@ -35,7 +35,7 @@ pub struct Stat {
 }
 
 /// Changes whenever an inode may have changed, other than by this client's writes under a lease, which keep its caches current.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Version {
     revision: Revision,
     /// How often a change that the client had cached has failed to commit, which leaves the revision as it was.

@@ -10,6 +10,7 @@ use vfs::{Node, Stat, Version};
 #[derive(Default)]
 pub struct KernelInodes(Mutex<HashMap<INodeNo, KernelInode>>);
 
+#[derive(Default)]
 struct KernelInode {
     /// The number of references that the kernel has yet to forget.
     lookups: u64,
@@ -57,17 +58,7 @@ impl KernelInode {
 impl KernelInodes {
     /// Records that the kernel has been given an entry for an inode.
     pub fn look_up(&self, ino: INodeNo, stat: &Stat) {
-        let new = || KernelInode {
-            lookups: 0,
-            attributes: stat.version,
-            size: 0,
-            pages: stat.version,
-            handles: 0,
-            writers: 0,
-            has_had_reader: false,
-            last_seen: None,
-            location: None,
-        };
+        let new = || KernelInode { pages: stat.version, ..KernelInode::default() };
         let mut inodes = self.0.lock();
         let inode = inodes.entry(ino).or_insert_with(new);
         inode.lookups += 1;

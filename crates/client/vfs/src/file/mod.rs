@@ -58,6 +58,7 @@ pub enum OpenMode {
 }
 
 /// The state that all handles of an inode share.
+#[derive(Default)]
 pub struct OpenFile {
     pub(crate) lin: Lin,
     /// The number of handles. Changes only while `Vfs::open_files` is locked.
@@ -355,23 +356,8 @@ impl Vfs {
 
     fn add_handle(&self, lin: Lin, needs_registration: bool) -> Arc<OpenFile> {
         let mut open_files = self.open_files.lock();
-        let file = open_files.entry(lin).or_insert_with(|| {
-            Arc::new(OpenFile {
-                lin,
-                handles: AtomicUsize::new(0),
-                needs_registration: AtomicBool::new(false),
-                registered_in: Mutex::default(),
-                writes: Mutex::default(),
-                batches_ended: watch::Sender::new(0),
-                lock_owners: Mutex::default(),
-                locking: tokio::sync::Mutex::default(),
-                copying: tokio::sync::Mutex::default(),
-                next_handle_id: AtomicU64::new(0),
-                unlinked_here: AtomicBool::new(false),
-                is_new: AtomicBool::new(false),
-                opener: Requester::current(),
-            })
-        });
+        let new = || Arc::new(OpenFile { lin, opener: Requester::current(), ..OpenFile::default() });
+        let file = open_files.entry(lin).or_insert_with(new);
         file.handles.fetch_add(1, Ordering::SeqCst);
         file.needs_registration.fetch_or(needs_registration, Ordering::Relaxed);
         Arc::clone(file)
