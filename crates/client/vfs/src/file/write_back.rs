@@ -242,20 +242,25 @@ impl Vfs {
         }
         let is_chunked = purpose == Purpose::MakeRoom && self.keep_unfinished_chunk(state, &mut update);
         let locked_in = if state.buffer.bytes() > 0 { state.locked_in } else { state.locked_in.take() };
+        let batch = Batch { is_chunked, ..self.new_batch(state, update, locked_in) };
+        self.start_batch(file, state, batch, None);
+    }
+
+    /// Numbers a file's next batch, and describes it as one of buffered writes.
+    fn new_batch(&self, state: &mut WriteState, update: FileUpdate, locked_in: Option<SessionId>) -> Batch {
         state.batches_started += 1;
         let follows = self.local.lock().log.appended();
-        let batch = Batch {
+        Batch {
             number: state.batches_started,
             follows,
             update,
             appending: state.appending,
-            is_chunked,
+            is_chunked: false,
             writer: state.writer.clone(),
             locked_in,
             failures: state.failures,
             write_through: None,
-        };
-        self.start_batch(file, state, batch, None);
+        }
     }
 
     /// Returns the last, unfinished chunk of a sequential write to the buffer, so that the file is cut into the same blocks as
@@ -337,26 +342,11 @@ impl Vfs {
             self.dirty_bytes.fetch_add(piece.bytes.len(), Ordering::SeqCst);
             state.mtime = self.now();
             state.changed = state.mtime;
-            state.batches_started += 1;
             let created_in = state.created_in.take();
-            let follows = self.local.lock().log.appended();
-            let batch = Batch {
-                number: state.batches_started,
-                follows,
-                update: FileUpdate {
-                    lin: file.lin,
-                    created_in,
-                    ranges: vec![piece],
-                    mtime: state.mtime,
-                    attributes: None,
-                },
-                appending,
-                is_chunked: false,
-                writer: Requester::current(),
-                locked_in,
-                failures: state.failures,
-                write_through,
-            };
+            let update =
+                FileUpdate { lin: file.lin, created_in, ranges: vec![piece], mtime: state.mtime, attributes: None };
+            let writer = Requester::current();
+            let batch = Batch { appending, writer, write_through, ..self.new_batch(&mut state, update, locked_in) };
             self.start_batch(file, &mut state, batch, Some(sender));
         }
         result.await.unwrap_or(Err(Errno::IO.into()))
