@@ -259,7 +259,10 @@ impl Vfs {
         let directory = Node::head(parent);
         let before = self.leased_attributes(directory).map(|leased| (stamp, leased));
         let before = before.or_else(|| self.attributes.get_stamped(directory));
-        let result = self.commit_inode("create the file", Change::Create(create)).await;
+        let change = &Change::Create(create);
+        let commit =
+            |session: client::Session| async move { session.execute_on_inode("create the file", change.clone()).await };
+        let result = self.after_log(commit).await;
         let entry = result.as_ref().map(|new| Entry::Present { lin: new.lin, kind: new.kind }).map_err(|error| *error);
         self.replace_entry(parent, &name, stamp, entry);
         // The kernel asks for the directory's attributes after every create.

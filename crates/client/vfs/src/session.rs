@@ -9,7 +9,7 @@ use client::{Client, ClientError, Session};
 use parking_lot::Mutex;
 use runtime::Clock;
 use rustix::io::Errno;
-use types::{Attributes, Change, LOCK_LEASE, Outcome, SessionId};
+use types::{Change, LOCK_LEASE, Outcome, SessionId};
 use wire::ErrorCode;
 
 use crate::{Result, Vfs};
@@ -121,16 +121,5 @@ impl Vfs {
     pub(crate) async fn commit(&self, action: &'static str, change: Change) -> Result<Outcome> {
         let change = &change;
         self.after_log(|session| async move { session.execute_one(action, change.clone()).await }).await
-    }
-
-    /// Commits a change that returns the attributes of an inode.
-    pub(crate) async fn commit_inode(&self, action: &'static str, change: Change) -> Result<Attributes> {
-        match self.commit(action, change).await? {
-            Outcome::Inode(attributes) => Ok(attributes),
-            outcome => {
-                tracing::error!(action, ?outcome, "unexpected response");
-                Err(Errno::IO.into())
-            }
-        }
     }
 }
