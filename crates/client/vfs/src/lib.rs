@@ -45,8 +45,10 @@ use std::sync::{Arc, OnceLock};
 
 use client::Client;
 use parking_lot::Mutex;
+use quick_cache::sync::Cache;
 use runtime::{Clock, OnError, Tasks};
 use rustix::io::Errno;
+use tokio::time::Instant;
 use types::{FileKind, Lin, Snapshot, Timestamp};
 
 pub use attributes::{Stat, Version};
@@ -84,8 +86,10 @@ pub struct Vfs {
     clock: Clock,
     tasks: Tasks,
     front_end: FrontEnd,
-    temporary: server::TemporaryDirectories,
-    recent_usage: server::RecentUsage,
+    /// A server's temporary directories, each with the count of losses from before its creation.
+    temporary: Cache<Lin, u64>,
+    /// A server's latest answers of [`Self::stat_fs`], each with the time at which it expires.
+    recent_usage: Cache<Node, (Instant, StatFs)>,
     local: Mutex<Local>,
     signals: Signals,
     allowance: Allowance,
@@ -127,8 +131,8 @@ impl Vfs {
         let vfs = Arc::new(Self {
             sessions,
             front_end,
-            temporary: server::TemporaryDirectories::default(),
-            recent_usage: server::RecentUsage::default(),
+            temporary: Cache::new(server::TEMPORARY_DIRECTORIES_MAX),
+            recent_usage: Cache::new(server::USAGES_MAX),
             local: Mutex::new(local),
             signals: Signals::new(),
             allowance: Allowance::default(),

@@ -7,35 +7,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quick_cache::sync::Cache;
-use tokio::time::Instant;
 use types::{Lin, Name};
 
 use crate::log::queue::{Body, Record};
 use crate::{CACHE_TTL, Error, FileHandle, FrontEnd, NewFile, Node, Requester, Result, Stat, StatFs, Vfs};
 
 /// Each of Samba's processes has at most one at a time.
-const TEMPORARY_DIRECTORIES_MAX: usize = 4096;
+pub const TEMPORARY_DIRECTORIES_MAX: usize = 4096;
 /// Samba asks mostly for the roots of its shares, of which a cluster has at most 256.
-const USAGES_MAX: usize = 1024;
-
-/// The temporary directories, each with the count of losses from before its creation.
-pub struct TemporaryDirectories(Cache<Lin, u64>);
-
-impl Default for TemporaryDirectories {
-    fn default() -> Self {
-        Self(Cache::new(TEMPORARY_DIRECTORIES_MAX))
-    }
-}
-
-/// The latest answers of [`Vfs::stat_fs`], each with the time at which it expires.
-pub struct RecentUsage(Cache<Node, (Instant, StatFs)>);
-
-impl Default for RecentUsage {
-    fn default() -> Self {
-        Self(Cache::new(USAGES_MAX))
-    }
-}
+pub const USAGES_MAX: usize = 1024;
 
 impl Vfs {
     pub(crate) fn is_smb_server(&self) -> bool {
@@ -45,11 +25,11 @@ impl Vfs {
     /// SMB clients ask for the free space with each listing. A current answer takes a commit and a request to every node.
     pub(crate) async fn recent_usage(&self, node: Node) -> Result<StatFs> {
         let now = self.clock.now();
-        if let Some((_, usage)) = self.recent_usage.0.get(&node).filter(|(expires, _)| now < *expires) {
+        if let Some((_, usage)) = self.recent_usage.get(&node).filter(|(expires, _)| now < *expires) {
             return Ok(usage);
         }
         let usage = Box::pin(self.fetch_usage(node)).await?;
-        self.recent_usage.0.insert(node, (now + CACHE_TTL, usage));
+        self.recent_usage.insert(node, (now + CACHE_TTL, usage));
         Ok(usage)
     }
 
@@ -69,7 +49,7 @@ impl Vfs {
         let before = self.local.lock().losses.count();
         let result = change.await?;
         let user = Requester::current().as_ref().and_then(Requester::user);
-        if target.is_some_and(|node| self.is_new_file(node, user) || self.temporary.0.contains_key(&node.lin)) {
+        if target.is_some_and(|node| self.is_new_file(node, user) || self.temporary.contains_key(&node.lin)) {
             return Ok(result);
         }
         self.drain_changes().await?;
@@ -83,7 +63,7 @@ impl Vfs {
     pub async fn create_temporary(self: &Arc<Self>, parent: Node, name: Name, new: NewFile) -> Result<Stat> {
         let losses = self.local.lock().losses.count();
         let stat = self.create(parent, name, new).await?;
-        self.temporary.0.insert(stat.node.lin, losses);
+        self.temporary.insert(stat.node.lin, losses);
         Ok(stat)
     }
 
@@ -92,7 +72,7 @@ impl Vfs {
     /// # Errors
     /// The one with which the cluster has refused a change of the same user since the directory was created.
     pub fn finish_temporary(&self, lin: Lin) -> Result<()> {
-        let Some((_, losses)) = self.temporary.0.remove(&lin) else { return Ok(()) };
+        let Some((_, losses)) = self.temporary.remove(&lin) else { return Ok(()) };
         let user = Requester::current().as_ref().and_then(Requester::user);
         self.local.lock().losses.of_user_since(user, losses).map_or(Ok(()), Err)
     }
