@@ -92,13 +92,15 @@ impl Vfs {
         }
     }
 
-    /// Returns the attributes that an entry had when it was listed.
-    pub fn listed_stat(&self, entry: &DirectoryEntry) -> Stat {
-        Stat {
-            node: entry.node,
-            attributes: entry.attributes.clone(),
-            device: None,
-            version: self.version(&entry.attributes),
+    /// Like [`Self::stat_entry`], but an inode that has been deleted since keeps the attributes that it was listed with. Omitting
+    /// it could yield an empty reply, which would end the listing early.
+    pub async fn stat_listed(&self, entry: &DirectoryEntry) -> Result<Stat> {
+        match self.stat_entry(entry).await {
+            Err(error) if error.0 == Errno::STALE => {
+                let version = self.version(&entry.attributes);
+                Ok(Stat { node: entry.node, attributes: entry.attributes.clone(), device: None, version })
+            }
+            result => result,
         }
     }
 

@@ -75,11 +75,7 @@ impl State {
         let Listing { directory, offset, entries: listed } = self.list(ino, handle, offset, limit).await?;
         let mut stats = Vec::with_capacity(listed.len());
         for (_, entry) in &listed {
-            stats.push(match self.vfs.stat_entry(entry).await {
-                // Deleted since it was listed. Omitting it could yield an empty reply, which would end the listing early.
-                Err(error) if error.0 == Errno::STALE => self.vfs.listed_stat(entry),
-                stat => stat?,
-            });
+            stats.push(self.vfs.stat_listed(entry).await?);
         }
         let mut attrs = Vec::with_capacity(stats.len());
         for stat in &stats {

@@ -72,13 +72,9 @@ impl Compound<'_> {
         let limit = count / (ENTRY_BYTES + ATTRIBUTE_BYTES * mask.numbers().count() as u32);
         let (listed, is_last) = context.entries_after(&directory, cookie, limit).await?;
         let exports = self.exports().await?;
-        let vfs = context.access.vfs();
         let mut entries = Vec::with_capacity(listed.len());
         for (entry, cookie) in listed {
-            let stat = match vfs.stat_entry(&entry).await.map_err(Status::from) {
-                Err(Status::STALE) => vfs.listed_stat(&entry),
-                result => result?,
-            };
+            let stat = context.access.vfs().stat_listed(&entry).await?;
             let export_id = export_at(&exports, stat.node).map_or(context.export_id, |inner| inner.id);
             let description = Description { usage, ..Description::new(context, export_id, &stat) };
             entries.push((cookie, entry.name.to_bytes(), description));
