@@ -6,7 +6,6 @@
 mod convert;
 mod filesystem;
 mod inode_numbers;
-mod lock_wait;
 mod repository;
 
 use std::io;

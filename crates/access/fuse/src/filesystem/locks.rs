@@ -1,17 +1,22 @@
 //! `fcntl` locks and `flock`.
+//!
+//! The cluster does not queue waiters, so a waiter polls with reads, which cost no Raft commit.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{FileHandle, INodeNo, ReplyEmpty, ReplyLock, Request};
 use runtime::{Clock, Shutdown};
+use rustix::io::Errno;
 use types::Lock;
 use vfs::Result;
 
 use super::inodes::Stale;
 use super::reply::serve;
 use super::{Filesystem, OpenFile, State};
-use crate::{convert, lock_wait};
+use crate::convert;
+
+const POLL_MIN: Duration = Duration::from_millis(2);
+const POLL_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
 pub(super) enum LockChange {
@@ -73,19 +78,16 @@ impl State {
         }
     }
 
-    /// Acquires a lock, waiting until `signal` if that is given.
-    async fn lock(
-        self: &Arc<Self>,
-        ino: INodeNo,
-        file: &OpenFile,
-        lock: Lock,
-        user: u32,
-        signal: Option<Shutdown>,
-    ) -> Result<()> {
+    /// Acquires a lock for a local user. With a `signal`, it waits for the lock, and fails with `EINTR` once that is cancelled.
+    async fn lock(&self, ino: INodeNo, file: &OpenFile, lock: Lock, user: u32, signal: Option<Shutdown>) -> Result<()> {
         self.wait_for_releases(ino).await;
-        match signal {
-            Some(signal) => lock_wait::acquire(&self.vfs, &file.handle, lock, user, &signal).await?,
-            None => self.vfs.try_lock(&file.handle, lock, user).await?,
+        let mut pause = POLL_MIN;
+        while let Err(error) = self.vfs.try_lock(&file.handle, lock, user).await {
+            let Some(signal) = signal.as_ref().filter(|_| error.0 == Errno::AGAIN) else { return Err(error) };
+            while self.vfs.conflicting_lock(&file.handle, lock).await?.is_some() {
+                signal.unless_cancelled(Clock::real().sleep(pause)).await.ok_or(Errno::INTR)?;
+                pause = (pause * 2).min(POLL_MAX);
+            }
         }
         match self.stat(ino).await {
             Ok(stat) if stat.attributes.nlink > 0 => self.revalidate(ino, &stat).await,
