@@ -19,10 +19,10 @@ use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::mount::UnmountFlags;
 use thiserror::Error;
 use tokio::sync::oneshot;
-use types::Export;
+use types::{Device, Export};
 use vfs::{Relay, Vfs};
 
-use crate::filesystem::{Filesystem, Served};
+use crate::filesystem::Filesystem;
 use crate::repository::Backups;
 
 /// How to mount.
@@ -83,18 +83,10 @@ pub struct Mount {
     ended: oneshot::Receiver<io::Result<()>>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Device {
-    major: u32,
-    minor: u32,
-}
-
-impl Device {
-    /// Sends no request to the file system, which may not be served yet, or may be waiting for the cluster.
-    fn of(path: &Path) -> Option<Self> {
-        let status = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()).ok()?;
-        Some(Self { major: status.stx_dev_major, minor: status.stx_dev_minor })
-    }
+/// Sends no request to the file system, which may not be served yet, or may be waiting for the cluster.
+fn device_of(path: &Path) -> Option<Device> {
+    let status = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()).ok()?;
+    Some(Device { major: status.stx_dev_major, minor: status.stx_dev_minor })
 }
 
 impl Mount {
@@ -116,7 +108,7 @@ impl Mount {
         options: &MountOptions,
         tasks: &Tasks,
     ) -> Result<Self, MountError> {
-        Self::start(Filesystem::new(vfs, Some(Served { export, clients }), tasks.clone()), path, options, tasks)
+        Self::start(Filesystem::new(vfs, Some((export, clients)), tasks.clone()), path, options, tasks)
     }
 
     /// Mounts `backups` read-only. Unless other users are allowed, file permissions do not restrict the caller, who
@@ -156,7 +148,7 @@ impl Mount {
 
     fn serve<F: fuser::Filesystem>(mut session: fuser::Session<F>, path: PathBuf, tasks: &Tasks) -> io::Result<Self> {
         let unmounter = session.unmount_callable();
-        let device = Device::of(&path);
+        let device = device_of(&path);
         let (sender, ended) = oneshot::channel();
         tasks.spawn_thread("fuse", OnError::Log, move || drop(sender.send(session.run())))?;
         Ok(Self { path, device, filesystem: None, unmounter, ended })
@@ -175,7 +167,7 @@ impl Mount {
     /// would drop that when this process exits. A long outage or `interruption` ends the wait for it. Not cancel-safe.
     pub async fn detach(&mut self, interruption: impl Future<Output = ()> + Send) {
         // After `umount -l`, the path may belong to the next mount.
-        if Device::of(&self.path) == self.device {
+        if device_of(&self.path) == self.device {
             self.unmount_lazily();
         }
         if let Some(filesystem) = &self.filesystem {
@@ -197,7 +189,7 @@ impl Mount {
 /// raise it.
 #[expect(clippy::disallowed_methods, reason = "this sets a kernel parameter, which no test simulates")]
 fn raise_read_ahead(mount_point: &Path) {
-    if let Some(Device { major, minor }) = Device::of(mount_point) {
+    if let Some(Device { major, minor }) = device_of(mount_point) {
         let parameter = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
         let _ = std::fs::write(parameter, "1024");
     }

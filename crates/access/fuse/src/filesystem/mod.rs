@@ -140,16 +140,10 @@ struct Found {
     location: Option<Location>,
 }
 
-/// What the mount of a file server shows, and to whom.
-pub struct Served<'a> {
-    pub export: &'a Export,
-    pub clients: Box<dyn ServerClients>,
-}
-
 impl Filesystem {
-    /// Without `served`, the mount shows what `vfs` is attached to.
-    pub fn new(vfs: Arc<Vfs>, served: Option<Served<'_>>, tasks: Tasks) -> Self {
-        let (served, clients) = served.map(|served| (served.export, served.clients)).unzip();
+    /// `served` is what the mount of a file server shows, and to whom. Without it, the mount shows what `vfs` is attached to.
+    pub fn new(vfs: Arc<Vfs>, served: Option<(&Export, Box<dyn ServerClients>)>, tasks: Tasks) -> Self {
+        let (served, clients) = served.unzip();
         Self(Arc::new(State {
             numbers: InodeNumbers::new(served.map_or_else(|| vfs.root(), |export| export.root)),
             export: served.map(|export| export.name.as_str()).or_else(|| vfs.export()).map(str::to_owned),
