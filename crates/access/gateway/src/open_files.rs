@@ -41,12 +41,7 @@ struct Table {
     /// Random for each session, and incremented whenever buffered writes are discarded.
     verifier: u64,
     /// Each file with the time of its last use.
-    files: HashMap<Node, (Arc<OpenFile>, Instant)>,
-}
-
-struct OpenFile {
-    node: Node,
-    handle: FileHandle,
+    files: HashMap<Node, (Arc<FileHandle>, Instant)>,
 }
 
 impl OpenFiles {
@@ -88,13 +83,13 @@ impl OpenFiles {
     /// Reads data that is at least as new as `stat`. A client would cache older data under those attributes indefinitely.
     pub async fn read(&self, stat: &Stat, offset: u64, length: u32) -> Result<Vec<Bytes>> {
         let (file, _) = self.open(stat.node, None).await;
-        self.vfs.read_version(&file.handle, stat, offset, length).await
+        self.vfs.read_version(&file, stat, offset, length).await
     }
 
     /// Buffers a write, and returns the verifier from before it.
     pub async fn write(&self, node: Node, offset: u64, data: &[u8], is_stable: bool) -> Result<u64> {
         let (file, verifier) = self.open(node, None).await;
-        let written = self.vfs.write(&file.handle, WriteMode::At(offset), data).await;
+        let written = self.vfs.write(&file, WriteMode::At(offset), data).await;
         if is_stable || written.is_err() {
             self.flush(&file).await?;
         }
@@ -113,22 +108,22 @@ impl OpenFiles {
         self.open(node, Some(directory)).await;
     }
 
-    async fn open(&self, node: Node, created_in: Option<Node>) -> (Arc<OpenFile>, u64) {
+    async fn open(&self, node: Node, created_in: Option<Node>) -> (Arc<FileHandle>, u64) {
         if self.table.lock().files.len() >= OPEN_FILES_MAX {
             Box::pin(self.close_idle(Duration::ZERO)).await;
         }
         let mut table = self.table.lock();
         let now = self.clock.now();
         let verifier = table.verifier;
-        let open = || Arc::new(OpenFile { node, handle: self.vfs.open_stateless(node, created_in) });
+        let open = || Arc::new(self.vfs.open_stateless(node, created_in));
         let (file, used) = table.files.entry(node).or_insert_with(|| (open(), now));
         *used = now;
         (Arc::clone(file), verifier)
     }
 
     /// Flushes a file. A handle's error is permanent, so the file is closed after one.
-    async fn flush(&self, file: &Arc<OpenFile>) -> Result<()> {
-        let result = self.vfs.flush(&file.handle).await;
+    async fn flush(&self, file: &Arc<FileHandle>) -> Result<()> {
+        let result = self.vfs.flush(file).await;
         if let Err(error) = result {
             // Nobody can miss the data of a deleted file.
             self.close_if(file, error.0 != Errno::STALE, |_| true).await;
@@ -137,21 +132,22 @@ impl OpenFiles {
     }
 
     /// Closes a file if it is still open and its time of last use satisfies `condition`.
-    async fn close_if(&self, file: &Arc<OpenFile>, lost_data: bool, condition: impl Fn(Instant) -> bool) {
+    async fn close_if(&self, file: &Arc<FileHandle>, lost_data: bool, condition: impl Fn(Instant) -> bool) {
         {
             let mut table = self.table.lock();
-            if !table.files.get(&file.node).is_some_and(|(open, used)| Arc::ptr_eq(open, file) && condition(*used)) {
+            if !table.files.get(&file.node()).is_some_and(|(open, used)| Arc::ptr_eq(open, file) && condition(*used)) {
                 return;
             }
-            table.files.remove(&file.node);
+            table.files.remove(&file.node());
             table.verifier = table.verifier.wrapping_add(lost_data.into());
         }
-        self.vfs.release(&file.handle).await;
+        self.vfs.release(file).await;
     }
 
     async fn close_idle(&self, timeout: Duration) {
         let now = self.clock.now();
-        let is_idle = |(file, used): &&(Arc<OpenFile>, Instant)| Arc::strong_count(file) == 1 && *used + timeout < now;
+        let is_idle =
+            |(file, used): &&(Arc<FileHandle>, Instant)| Arc::strong_count(file) == 1 && *used + timeout < now;
         let idle: Vec<_> = self.table.lock().files.values().filter(is_idle).cloned().collect();
         for (file, last_used) in idle {
             // The file stays in the table meanwhile, so that a commit cannot overlook a failure.
