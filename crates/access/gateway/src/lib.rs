@@ -154,7 +154,7 @@ impl Gateway {
         let files = self.files().await?;
         // In this order: the session is then one that a move of the caller's address fences.
         AddressLease::confirm_current().await?;
-        Ok(Access::new(self.state.clone(), files, Arc::clone(&self.auditor), caller))
+        Ok(Access { state: self.state.clone(), files, auditor: Arc::clone(&self.auditor), caller })
     }
 
     /// Returns the files of the current session. A new session has a new write verifier, so clients repeat the writes that the

@@ -60,7 +60,7 @@ impl Access {
 
     /// Returns the caller's identity, with which a handle can be opened after the request has ended.
     pub fn opener(&self) -> Opener {
-        Opener { subject: self.subject().cloned(), origin: self.origin() }
+        Opener { subject: self.subject().cloned(), origin: self.caller.actor.as_ref().map(|actor| actor.origin) }
     }
 
     /// Returns the current locks on a file that the caller may open. A snapshot has none.

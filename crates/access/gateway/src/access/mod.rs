@@ -29,10 +29,10 @@ use crate::open_files::OpenFiles;
 /// Besides the errors of [`Vfs`], every operation fails with `ESTALE` outside the export, `EACCES` or `EPERM` without
 /// permission, and `EROFS` if it would change a read-only export.
 pub struct Access {
-    state: ReplicatedState,
-    files: Arc<OpenFiles>,
-    auditor: Arc<dyn FileAuditor>,
-    caller: Box<Caller>,
+    pub(crate) state: ReplicatedState,
+    pub(crate) files: Arc<OpenFiles>,
+    pub(crate) auditor: Arc<dyn FileAuditor>,
+    pub(crate) caller: Box<Caller>,
 }
 
 /// Who makes a request. The default is the node itself.
@@ -47,15 +47,6 @@ pub(crate) struct Caller {
 }
 
 impl Access {
-    pub(crate) const fn new(
-        state: ReplicatedState,
-        files: Arc<OpenFiles>,
-        auditor: Arc<dyn FileAuditor>,
-        caller: Box<Caller>,
-    ) -> Self {
-        Self { state, files, auditor, caller }
-    }
-
     /// Fails with `EACCES` if the caller's user is blocked, and audits that for `node`.
     ///
     /// All operations check this, except those on attributes and holders, which a client needs to close and unlock its files.
@@ -318,10 +309,6 @@ impl Access {
 
     pub(crate) fn subject(&self) -> Option<&Subject> {
         self.caller.subject.as_ref()
-    }
-
-    pub(crate) fn origin(&self) -> Option<types::Origin> {
-        self.caller.actor.as_ref().map(|actor| actor.origin)
     }
 }
 
