@@ -37,158 +37,60 @@ pub struct Request {
     pub fingerprint: Bytes,
 }
 
+/// An operation with its arguments. One that is `Invalid` fails with the given status.
 #[derive(Debug)]
 pub enum Operation {
-    /// Fails with this status.
     Invalid(Status),
 
-    ExchangeId {
-        verifier: u64,
-        owner: Bytes,
-        is_update: bool,
-    },
-    CreateSession {
-        client: u64,
-        sequence: u32,
-        fore: Channel,
-        back: Channel,
-        callback: Option<Callback>,
-    },
-    BindConnection {
-        session: SessionKey,
-        direction: Direction,
-    },
-    DestroySession {
-        session: SessionKey,
-    },
-    DestroyClient {
-        client: u64,
-    },
+    ExchangeId { verifier: u64, owner: Bytes, is_update: bool },
+    CreateSession { client: u64, sequence: u32, fore: Channel, back: Channel, callback: Option<Callback> },
+    BindConnection { session: SessionKey, direction: Direction },
+    DestroySession { session: SessionKey },
+    DestroyClient { client: u64 },
     Sequence(Sequence),
-    ReclaimComplete {
-        is_one_file_system: bool,
-    },
+    ReclaimComplete { is_one_file_system: bool },
 
     PutRootHandle,
-    PutHandle {
-        handle: Bytes,
-    },
+    PutHandle { handle: Bytes },
     GetHandle,
     SaveHandle,
     RestoreHandle,
-    Lookup {
-        name: Bytes,
-    },
+    Lookup { name: Bytes },
     LookupParent,
-    SecurityInfo {
-        name: Bytes,
-    },
-    SecurityInfoNoName {
-        of_parent: bool,
-    },
+    SecurityInfo { name: Bytes },
+    SecurityInfoNoName { of_parent: bool },
 
-    Access {
-        requested: u32,
-    },
-    GetAttributes {
-        wanted: Bitmap,
-    },
-    SetAttributes {
-        state: StateId,
-        new: NewAttributes,
-    },
-    Verify {
-        mask: Bitmap,
-        values: Bytes,
-        expects_same: bool,
-    },
-    GetXattr {
-        name: Bytes,
-    },
-    SetXattr {
-        mode: XattrMode,
-        name: Bytes,
-        value: Bytes,
-    },
-    ListXattrs {
-        cookie: u64,
-        count: u32,
-    },
-    RemoveXattr {
-        name: Bytes,
-    },
+    Access { requested: u32 },
+    GetAttributes { wanted: Bitmap },
+    SetAttributes { state: StateId, new: NewAttributes },
+    Verify { mask: Bitmap, values: Bytes, expects_same: bool },
+    GetXattr { name: Bytes },
+    SetXattr { mode: XattrMode, name: Bytes, value: Bytes },
+    ListXattrs { cookie: u64, count: u32 },
+    RemoveXattr { name: Bytes },
 
     Create(Create),
-    Link {
-        name: Bytes,
-    },
-    Remove {
-        name: Bytes,
-    },
-    Rename {
-        from: Bytes,
-        to: Bytes,
-    },
-    ReadDirectory {
-        cookie: u64,
-        count: u32,
-        wanted: Bitmap,
-    },
+    Link { name: Bytes },
+    Remove { name: Bytes },
+    Rename { from: Bytes, to: Bytes },
+    ReadDirectory { cookie: u64, count: u32, wanted: Bitmap },
     ReadLink,
 
     Open(Open),
-    Downgrade {
-        state: StateId,
-        share: Share,
-    },
-    Close {
-        state: StateId,
-    },
+    Downgrade { state: StateId, share: Share },
+    Close { state: StateId },
     Lock(Lock),
-    TestLock {
-        mode: LockMode,
-        range: LockRange,
-        owner: Bytes,
-    },
-    Unlock {
-        state: StateId,
-        range: LockRange,
-    },
-    TestStateIds {
-        states: Vec<StateId>,
-    },
-    FreeStateId {
-        state: StateId,
-    },
+    TestLock { mode: LockMode, range: LockRange, owner: Bytes },
+    Unlock { state: StateId, range: LockRange },
+    TestStateIds { states: Vec<StateId> },
+    FreeStateId { state: StateId },
 
-    Read {
-        state: StateId,
-        offset: u64,
-        count: u32,
-    },
-    Write {
-        state: StateId,
-        offset: u64,
-        is_stable: bool,
-        data: Bytes,
-    },
+    Read { state: StateId, offset: u64, count: u32 },
+    Write { state: StateId, offset: u64, is_stable: bool, data: Bytes },
     Commit,
-    Fallocate {
-        state: StateId,
-        offset: u64,
-        length: u64,
-        mode: Fallocate,
-    },
-    Seek {
-        state: StateId,
-        offset: u64,
-        what: Seek,
-    },
-    Clone {
-        states: [StateId; 2],
-        offsets: [u64; 2],
-        length: u64,
-    },
+    Fallocate { state: StateId, offset: u64, length: u64, mode: Fallocate },
+    Seek { state: StateId, offset: u64, what: Seek },
+    Clone { states: [StateId; 2], offsets: [u64; 2], length: u64 },
 }
 
 #[derive(Clone, Copy, Debug)]
