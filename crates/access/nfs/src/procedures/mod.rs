@@ -15,7 +15,7 @@ use nfs3_types::nfs3::{
 };
 use nfs3_types::xdr_codec::{Pack, Void};
 use types::{FileKind, Timestamp};
-use vfs::{Node, Stat, View};
+use vfs::{NewFile, Node, Stat, View};
 
 pub use self::attributes::{FREE_INODES, LINKS_MAX};
 pub use self::data::write_error;
@@ -48,7 +48,8 @@ impl Context<'_> {
                 reply(self.make(node, name, self.new_file(FileKind::Directory, &attributes))).await
             }
             Procedure::Symlink { name, attributes, target } => {
-                reply(self.symlink(node, name, &attributes, target)).await
+                let new = NewFile { target, ..self.new_file(FileKind::Symlink, &attributes) };
+                reply(self.make(node, name, new)).await
             }
             Procedure::MkNod { name, what } => reply(self.make_node(node, name, what)).await,
             Procedure::Remove { name, expect } => reply(self.remove(node, name, expect)).await,

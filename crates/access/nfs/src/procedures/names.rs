@@ -48,16 +48,6 @@ impl Context<'_> {
         Ok(self.created(directory, &stat).await)
     }
 
-    pub(super) async fn symlink(
-        &self,
-        directory: Node,
-        name: Bytes,
-        attributes: &sattr3,
-        target: Bytes,
-    ) -> Result<CREATE3resok> {
-        self.make(directory, name, NewFile { target, ..self.new_file(FileKind::Symlink, attributes) }).await
-    }
-
     pub(super) async fn make_node(&self, directory: Node, name: Bytes, what: mknoddata3) -> Result<CREATE3resok> {
         let device = |kind, devicedata3 { dev_attributes, spec }| NewFile {
             device: Some(Device { major: spec.specdata1, minor: spec.specdata2 }),
