@@ -124,7 +124,7 @@ impl Admission {
                 _ => continue,
             };
             match entry {
-                Some(Entry { parent, name }) => self.attribution.observe(true, parent, Some(name)),
+                Some((parent, name)) => self.attribution.observe(true, parent, Some(name)),
                 None => self.attribution.observe(true, lin, None),
             }
         }
@@ -132,21 +132,16 @@ impl Admission {
     }
 }
 
-struct Entry {
-    parent: Lin,
-    name: Name,
-}
-
-/// Returns the directory entry that a change creates, removes or renames, so that a denial can be recorded under its
+/// Returns the directory and the name that a change creates, removes or renames, so that a denial can be recorded under its
 /// path.
-fn entry_of(change: &Change) -> Option<Entry> {
+fn entry_of(change: &Change) -> Option<(Lin, Name)> {
     let (parent, name) = match change {
         Change::Create(create) => (create.parent, &create.name),
         Change::Link { parent, name, .. } | Change::Remove { parent, name, .. } => (*parent, name),
         Change::Rename(rename) => (rename.from_parent, &rename.from_name),
         _ => return None,
     };
-    Some(Entry { parent, name: name.clone() })
+    Some((parent, name.clone()))
 }
 
 /// Sets the author of each request that modifies or opens a file. The state machine copies it into the file audit.

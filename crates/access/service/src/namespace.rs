@@ -31,12 +31,8 @@ const PAGE_MAX: u32 = 4096;
 pub struct NamespaceService(pub Arc<dyn Provider<FileContext>>);
 
 impl NamespaceService {
-    fn context(&self) -> Result<&Arc<FileContext>, Status> {
-        Ok(self.0.context()?)
-    }
-
     async fn admit<T: Sync>(&self, request: &Request<T>) -> Result<Admission, Status> {
-        Ok(admit(self.context()?, request).await?)
+        Ok(admit(self.0.context()?, request).await?)
     }
 
     /// Like [`Self::read_at`], but a read of the current state trusts the Raft leader's lease instead of contacting a
@@ -46,7 +42,7 @@ impl NamespaceService {
         snapshot: Option<u64>,
         read: impl FnOnce(View) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
     ) -> Result<T, Status> {
-        let state = &self.context()?.state;
+        let state = &self.0.context()?.state;
         match snapshot {
             Some(snapshot) => self.read_at(Some(snapshot), read).await,
             None => Ok(state.recalling(|| state.read_leased(served(read.clone()))).await?),
@@ -61,7 +57,7 @@ impl NamespaceService {
         snapshot: Option<u64>,
         read: impl FnOnce(View) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
     ) -> Result<T, Status> {
-        let state = &self.context()?.state;
+        let state = &self.0.context()?.state;
         let Some(snapshot) = snapshot.map(SnapshotId) else {
             return Ok(state.recalling(|| state.read(served(read.clone()))).await?);
         };
@@ -79,7 +75,7 @@ impl NamespaceService {
         session: SessionId,
         operation: Operation,
     ) -> Result<Outcome, Status> {
-        let context = self.context()?;
+        let context = self.0.context()?;
         admission.check_session(context, session).await?;
         Ok(context.state.propose(operation).await?)
     }
@@ -96,7 +92,7 @@ impl Namespace for NamespaceService {
     type DiskUsageStream = BoxStream<'static, Result<v1::DiskUsageResponse, Status>>;
 
     async fn open_session(&self, request: Request<v1::OpenSessionRequest>) -> RpcResult<v1::OpenSessionResponse> {
-        let context = self.context()?;
+        let context = self.0.context()?;
         context.require_formed().await?;
         self.admit(&request).await?;
         let owner = principal(&request)?;
@@ -113,7 +109,7 @@ impl Namespace for NamespaceService {
     }
 
     async fn close_session(&self, request: Request<v1::CloseSessionRequest>) -> RpcResult<v1::CloseSessionResponse> {
-        let context = self.context()?;
+        let context = self.0.context()?;
         let admission = self.admit(&request).await?;
         let session = SessionId(request.into_inner().session);
         match self.propose_for_session(&admission, session, Operation::CloseSession { session }).await {
@@ -130,7 +126,7 @@ impl Namespace for NamespaceService {
         &self,
         request: Request<v1::RaiseBlockMarkRequest>,
     ) -> RpcResult<v1::RaiseBlockMarkResponse> {
-        let admission = admit_holder(self.context()?, &request, Some(SessionId(request.get_ref().session))).await?;
+        let admission = admit_holder(self.0.context()?, &request, Some(SessionId(request.get_ref().session))).await?;
         let v1::RaiseBlockMarkRequest { session, mark } = request.into_inner();
         let session = SessionId(session);
         self.propose_for_session(&admission, session, Operation::RaiseBlockMark { session, mark }).await?;
@@ -138,7 +134,7 @@ impl Namespace for NamespaceService {
     }
 
     async fn execute(&self, request: Request<v1::ExecuteRequest>) -> RpcResult<v1::ExecuteResponse> {
-        let context = self.context()?;
+        let context = self.0.context()?;
         let started = context.clock.now();
         context.require_formed().await?;
         let admission = admit_holder(context, &request, None).await?;
@@ -283,7 +279,7 @@ impl Namespace for NamespaceService {
     }
 
     async fn stat_fs(&self, request: Request<v1::StatFsRequest>) -> RpcResult<v1::StatFsResponse> {
-        let context = self.context()?;
+        let context = self.0.context()?;
         let admission = self.admit(&request).await?;
         let root = admission.subject.as_ref().map(|subject| subject.root);
         let directory = request.into_inner().directory.map(Lin).or(root);
@@ -316,7 +312,7 @@ impl Namespace for NamespaceService {
         &self,
         request: Request<v1::PlacementGroupsRequest>,
     ) -> RpcResult<v1::PlacementGroupsResponse> {
-        let context = self.context()?;
+        let context = self.0.context()?;
         admit_holder(context, &request, wire::reading_session(request.metadata())).await?;
         context.require_formed().await?;
         let read = |view: View| Ok::<_, ClusterError>((view.pools()?, view.placement_groups()?));

@@ -108,8 +108,8 @@ pub fn describe(
         if is_full {
             break;
         }
-        let xattrs = Xattrs { after: after.take(), bytes_max: RESPONSE_BYTES.saturating_sub(length) };
-        let result = match inode(view, admission, Lin(lin), request, xattrs) {
+        let room = RESPONSE_BYTES.saturating_sub(length);
+        let result = match inode(view, admission, Lin(lin), request, after.take(), room) {
             Ok(inode) => {
                 is_full = inode.more_xattrs;
                 v1::describe_result::Result::Inode(inode)
@@ -128,21 +128,15 @@ pub fn describe(
     Ok(v1::DescribeResponse { results, remaining })
 }
 
-/// The page of extended attributes to return.
-#[derive(Clone, Copy)]
-struct Xattrs<'a> {
-    /// The name of the last attribute of the previous page, if any.
-    after: Option<&'a Bytes>,
-    /// The size in bytes at which the page ends. At least one attribute is returned even if it is larger.
-    bytes_max: usize,
-}
-
+/// Describes one inode. Its page of extended attributes follows the name `after`, and ends at a size of `bytes_max`. At least one
+/// attribute is returned even if it is larger.
 fn inode(
     view: &View,
     admission: &Admission,
     lin: Lin,
     request: &v1::DescribeRequest,
-    Xattrs { after, bytes_max }: Xattrs<'_>,
+    after: Option<&Bytes>,
+    bytes_max: usize,
 ) -> Result<v1::Inode, ClusterError> {
     let file = view.file(lin)?;
     let has_data = request.with_content && file.attributes.kind == FileKind::File;
