@@ -1,7 +1,6 @@
 //! From a Windows ACL to the POSIX ACLs that enforce it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use types::{AUTHENTICATED_GID, Permissions, Trustee};
 use vfs::FileAcls;
@@ -14,27 +13,16 @@ use super::rights::{
 use super::sid::{Identity, Sid, Sids};
 
 /// Why a Windows ACL cannot be enforced.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Refusal {
+    #[display("it is malformed, or has a conditional or object entry: remove that")]
     Unsupported,
+    #[display("{_0} is no account of the cluster or its domain: remove its entry")]
     UnknownSid(Sid),
+    #[display("it denies the group {_0} what it allows others: deny users, or allow a smaller group")]
     GroupDenied(Sid),
+    #[display("{_0} inherits rights to only some descendants: apply them to all subfolders and files")]
     PartlyInherited(Sid),
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unsupported => f.write_str("it is malformed, or has a conditional or object entry: remove that"),
-            Self::UnknownSid(sid) => write!(f, "{sid} is no account of the cluster or its domain: remove its entry"),
-            Self::GroupDenied(sid) => {
-                write!(f, "it denies the group {sid} what it allows others: deny users, or allow a smaller group")
-            }
-            Self::PartlyInherited(sid) => {
-                write!(f, "{sid} inherits rights to only some descendants: apply them to all subfolders and files")
-            }
-        }
-    }
 }
 
 /// The rights in both POSIX ACLs of an inode.
