@@ -116,14 +116,6 @@ where
     required(field, value)?.try_into()
 }
 
-/// Converts an optional timestamp.
-pub fn optional_time<T>(value: Option<T>) -> Result<Option<Timestamp>, InvalidMessage>
-where
-    T: TryInto<Timestamp, Error = InvalidMessage>,
-{
-    value.map(T::try_into).transpose()
-}
-
 /// Converts an optional duration. Fails if it is negative.
 pub fn duration(field: &'static str, value: Option<prost_types::Duration>) -> Result<Option<Duration>, InvalidMessage> {
     let convert = |value: prost_types::Duration| {

@@ -2,7 +2,7 @@
 //!
 //! Each entry gives a flag of `export create` and `export update`, a key of an `apply` file, a field of the JSON output
 //! and of the audit log, and the parser of a field of the console. To add a setting, give it a field of the same name in
-//! [`Export`] and in its message, a line in both conversions between these, an entry here, and a label in the console.
+//! [`Export`] and in its message, a place in their `message!` in `wire`, an entry here, and a label in the console.
 
 use std::net::IpAddr;
 

@@ -5,8 +5,8 @@ use crate::{InvalidMessage, v1};
 
 message!(Node: id, name, address, volumes, incarnation, key_fingerprint);
 // Clients are not told about coded groups.
-message!(Replica: node, volume, state; shard);
-message!(PlacementGroup: id, pool, version, replicas; scheme);
+message!(Replica: node, volume, state; unsent: shard);
+message!(PlacementGroup: id, pool, version, replicas; unsent: scheme);
 message!(Snapshot: id, name, revision, created, state, pins, locked_until);
 
 impl From<Pool> for v1::Pool {

@@ -1,60 +1,29 @@
 //! Exports and their settings.
 
+use std::net::IpAddr;
 use std::str::FromStr;
 
-use types::{Export, Lin, Network};
+use types::{Export, Network};
 
 use crate::{InvalidMessage, v1};
 
-/// Leaves the fields empty that the record of an export does not store: its status, its etag and `allow`.
-impl From<Export> for v1::Export {
-    fn from(export: Export) -> Self {
-        let texts = |networks: Vec<Network>| networks.into_iter().map(String::from).collect();
-        Self {
-            name: export.name,
-            id: export.id,
-            root: export.root.0,
-            path: export.path,
-            clients: texts(export.clients),
-            read_only: export.read_only,
-            root_squash: export.root_squash,
-            nfs: export.nfs,
-            insecure: export.insecure,
-            smb_address: export.smb_address.map(|ip| ip.to_string()).unwrap_or_default(),
-            smb_encrypt: export.smb_encrypt,
-            smb_no_caching: export.smb_no_caching,
-            audit_reads: export.audit_reads,
-            blocked: texts(export.blocked),
-            block_suspects: export.block_suspects,
-            ..Self::default()
-        }
-    }
-}
+// The record of an export does not store its status, its etag or `allow`.
+message!(
+    Export: name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt,
+    smb_no_caching, audit_reads, blocked, block_suspects;
+    blank: current_path, etag, smb_node, smb_problem, smb_warning, allow, acl_job
+);
+
+field!(Network as String, |network| network.to_string(), |field, text| address(field, &text));
+field!(Option<IpAddr> as String, |ip| ip.map(|ip| ip.to_string()).unwrap_or_default(), |field, text| {
+    (!text.is_empty()).then(|| address(field, &text)).transpose()
+});
 
 impl TryFrom<&v1::Export> for Export {
     type Error = InvalidMessage;
 
     fn try_from(export: &v1::Export) -> Result<Self, InvalidMessage> {
-        let networks =
-            |field, texts: &[String]| texts.iter().map(|text| address(field, text)).collect::<Result<_, _>>();
-        let smb_address = Some(&export.smb_address).filter(|text| !text.is_empty());
-        Ok(Self {
-            name: export.name.clone(),
-            id: export.id,
-            root: Lin(export.root),
-            path: export.path.clone(),
-            clients: networks("clients", &export.clients)?,
-            read_only: export.read_only,
-            root_squash: export.root_squash,
-            nfs: export.nfs,
-            insecure: export.insecure,
-            smb_address: smb_address.map(|text| address("smb_address", text)).transpose()?,
-            smb_encrypt: export.smb_encrypt,
-            smb_no_caching: export.smb_no_caching,
-            audit_reads: export.audit_reads,
-            blocked: networks("blocked", &export.blocked)?,
-            block_suspects: export.block_suspects,
-        })
+        Self::try_from(export.clone())
     }
 }
 
@@ -117,7 +86,7 @@ mod tests {
         let export = Export {
             name: "home".to_owned(),
             id: 1,
-            root: Lin(2),
+            root: types::Lin(2),
             path: "/home".to_owned(),
             clients: vec!["192.0.2.0/24".parse().unwrap()],
             read_only: true,

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use types::{
-    BlockId, Content, Digest, Incarnation, Lin, LockRange, Name, NodeId, PgId, PgVersion, PoolId, Recall, ReplicaSet,
-    Revision, SnapshotId, Tail, Timestamp, VolumeId,
+    BlockId, CommitReference, Device, Digest, Epoch, Fence, Incarnation, JobId, Limits, Lin, LockRange, Name, NodeId,
+    PgId, PgVersion, PolicyId, PoolId, Recall, ReplicaSet, Revision, SessionId, SetId, SiteId, SnapshotId, Tail,
+    Timestamp, VolumeId,
 };
 
 use crate::invalid::{bytes32, small, uuid};
@@ -44,21 +45,60 @@ macro_rules! nested {
     };
 }
 
-/// Converts both ways between a type and the message of that name, whose fields have the same names.
+/// Converts both ways between a struct and its message. `as` gives the name in the API where that differs.
+///
+/// An `unsent` field exists only in the struct, and a `blank` one only in the message. The conversion that has to supply
+/// such a field gives it its default.
 macro_rules! message {
-    // The field after the semicolon is not sent, and decodes as its default.
-    ($name:ident: $($field:ident),+ $(; $unsent:ident)?) => {
+    ($name:ident: $($fields:tt)+) => {
+        message!($name as $name: $($fields)+);
+    };
+    (
+        $name:ident as $wire:ident: $($field:ident $(as $renamed:ident)?),+
+        $(; unsent: $($unsent:ident),+)? $(; blank: $($blank:ident),+)?
+    ) => {
+        impl From<$name> for v1::$wire {
+            fn from($name { $($field,)+ $($($unsent: _,)+)? }: $name) -> Self {
+                $(let $field = $crate::convert::field::Field::encode($field);)+
+                Self { $($($renamed:)? $field,)+ $($($blank: Default::default(),)+)? }
+            }
+        }
+
+        impl TryFrom<v1::$wire> for $name {
+            type Error = $crate::InvalidMessage;
+
+            fn try_from(message: v1::$wire) -> Result<Self, Self::Error> {
+                let v1::$wire { $($($renamed:)? $field,)+ $($($blank: _,)+)? } = message;
+                Ok(Self { $($field: decode!($wire.$field)?,)+ $($($unsent: Default::default(),)+)? })
+            }
+        }
+
+        nested!($name as v1::$wire);
+    };
+}
+
+/// Converts both ways between an enum and the message of that name, whose only field is a `oneof` with the same variants.
+/// An `empty` variant has no value.
+macro_rules! oneof {
+    ($name:ident in $field:ident as $module:ident::$kind:ident: $($variant:ident),+ $(; empty: $($empty:ident),+)?) => {
         impl From<$name> for v1::$name {
-            fn from($name { $($field),+ $(, $unsent: _)? }: $name) -> Self {
-                Self { $($field: $crate::convert::field::Field::encode($field)),+ }
+            fn from(value: $name) -> Self {
+                let kind = match value {
+                    $($name::$variant(inner) => v1::$module::$kind::$variant($crate::convert::field::Field::encode(inner)),)+
+                    $($($name::$empty => v1::$module::$kind::$empty(v1::Empty {}),)+)?
+                };
+                Self { $field: Some(kind) }
             }
         }
 
         impl TryFrom<v1::$name> for $name {
             type Error = $crate::InvalidMessage;
 
-            fn try_from(v1::$name { $($field),+ }: v1::$name) -> Result<Self, Self::Error> {
-                Ok(Self { $($field: decode!($name.$field)?),+ $(, $unsent: Default::default())? })
+            fn try_from(message: v1::$name) -> Result<Self, Self::Error> {
+                Ok(match $crate::invalid::required(stringify!($field), message.$field)? {
+                    $(v1::$module::$kind::$variant($field) => Self::$variant(decode!($name.$field)?),)+
+                    $($(v1::$module::$kind::$empty(_) => Self::$empty,)+)?
+                })
             }
         }
 
@@ -103,7 +143,8 @@ macro_rules! numbers {
 }
 
 unchanged!(bool, u32, u64, String, Bytes);
-numbers!(u64: Incarnation, Lin, NodeId, PgVersion, Revision, SnapshotId);
+numbers!(u64: Epoch, Fence, Incarnation, JobId, Lin, NodeId, PgVersion, PolicyId, Revision);
+numbers!(u64: SessionId, SetId, SiteId, SnapshotId);
 numbers!(u32: PgId, PoolId);
 
 field!(Digest as Bytes, |digest| digest.0.to_vec().into(), |field, bytes| bytes32(field, &bytes).map(Digest));
@@ -113,7 +154,9 @@ field!(VolumeId as String, |id| id.to_string(), |field, text| uuid(field, &text)
 
 nested!((Bytes, Bytes) as v1::Xattr);
 nested!(BlockId as v1::BlockId);
-nested!(Content as v1::Content);
+nested!(CommitReference as v1::CommitReference);
+nested!(Device as v1::Device);
+nested!(Limits as v1::Limits);
 nested!(LockRange as v1::LockRange);
 nested!(Recall as v1::Recall);
 nested!(Tail as v1::Tail);
