@@ -159,6 +159,15 @@ impl SiteError {
         Self::Config(message.into())
     }
 
+    pub(crate) fn store(
+        site: &str,
+        name: &str,
+        operation: Operation,
+        cause: impl Error + Send + Sync + 'static,
+    ) -> Self {
+        Self::Store { site: site.to_owned(), name: name.to_owned(), operation, cause: Box::new(cause) }
+    }
+
     /// Returns whether the site refused a write for lack of space.
     pub const fn is_full(&self) -> bool {
         matches!(self, Self::Full { .. })

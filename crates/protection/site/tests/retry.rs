@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use runtime::Clock;
-use site::{Backend, Flaky, Memory, Put, Retry, Site};
+use site::{Backend, Faulty, Memory, Put, Retry, Site};
 
 /// Returns an in-memory site whose requests each fail three times.
-fn flaky_site(retries: u32) -> (Site, Arc<Flaky>) {
+fn flaky_site(retries: u32) -> (Site, Arc<Faulty>) {
     let memory = Memory::default();
     memory.replace("there", Some(Bytes::from_static(b"bytes")));
-    let flaky = Arc::new(Flaky::new(Arc::new(memory), 3));
+    let flaky = Arc::new(Faulty::flaky(Arc::new(memory), 3));
     let retry = Retry::new(&Clock::real(), retries, Duration::from_secs(1));
     (Site::over("flaky", Arc::clone(&flaky) as Arc<dyn Backend>).with_retries(Duration::from_mins(1), retry), flaky)
 }

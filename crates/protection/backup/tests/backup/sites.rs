@@ -8,7 +8,7 @@ use std::time::Duration;
 use backup::Options;
 use repo::{Commit, Writer};
 use runtime::{Clock, Files};
-use site::{Backend, Flaky, Retry, Site};
+use site::{Backend, Faulty, Retry, Site};
 use types::{Epoch, Fence, Generation, Incarnation, Job, JobPhase, NodeId, Policy};
 
 use crate::cluster::{Cluster, REPOSITORY};
@@ -296,7 +296,7 @@ async fn restore_survives_flaky_site() {
     let (mut cluster, data, policy) = with_policy().await;
     cluster.start_all(small());
     let done = cluster.back_up(&policy).await;
-    let flaky = Arc::new(Flaky::new(Site::open(&cluster.site_record.url).unwrap().backend(), 2));
+    let flaky = Arc::new(Faulty::flaky(Site::open(&cluster.site_record.url).unwrap().backend(), 2));
     let retry = Retry::new(&Clock::real(), 2, Duration::from_millis(1));
     let site = Site::over("flaky", Arc::clone(&flaky) as Arc<dyn Backend>).with_retries(Duration::from_mins(1), retry);
     cluster.decorate_site(|_| site.backend());

@@ -1,11 +1,12 @@
-//! A backend that injects random faults.
+//! A backend that injects transient faults.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::FutureExt;
+use parking_lot::Mutex;
 use runtime::Seed;
 
 use crate::{Backend, Listed, Operation, Put, Reply, SiteError};
@@ -19,83 +20,97 @@ pub struct FaultPlan {
     pub reply_lost_per_mille: u64,
 }
 
-/// Forwards requests, failing some according to a [`FaultPlan`]. The seed makes this deterministic.
+/// Forwards requests, and fails some of them deterministically.
 #[derive(Debug)]
 pub struct Faulty {
     inner: Arc<dyn Backend>,
     seed: Seed,
     plan: FaultPlan,
+    /// How many attempts of each distinct request fail, whatever the plan says.
+    first_failures: u64,
+    /// How many of those have failed, by operation, name and further arguments.
+    failed: Mutex<BTreeMap<String, u64>>,
 }
 
 impl Faulty {
-    /// Wraps a backend.
+    /// Wraps a backend whose requests then fail at random, according to `plan`.
     pub fn new(inner: Arc<dyn Backend>, seed: Seed, plan: FaultPlan) -> Self {
-        Self { inner, seed, plan }
+        Self { inner, seed, plan, first_failures: 0, failed: Mutex::default() }
     }
 
-    fn should_fail(&self, per_mille: u64) -> bool {
-        self.seed.below(1000) < per_mille
+    /// Wraps a backend so that each distinct request fails `failures` times before it succeeds.
+    pub fn flaky(inner: Arc<dyn Backend>, failures: u64) -> Self {
+        Self { first_failures: failures, ..Self::new(inner, Seed::fixed(0), FaultPlan::default()) }
+    }
+
+    /// Returns the number of failures that a [`Self::flaky`] backend has injected so far.
+    pub fn failed(&self) -> u64 {
+        self.failed.lock().values().sum()
     }
 
     /// Always draws a number, so that the same request sequence gets the same faults.
-    fn inject(&self, operation: Operation, name: &str) -> Result<(), SiteError> {
-        if self.should_fail(self.plan.rejected_per_mille) { Err(injected(operation, name)) } else { Ok(()) }
+    fn fail_at_random(&self, per_mille: u64, operation: Operation, name: &str) -> Result<(), SiteError> {
+        if self.seed.below(1000) < per_mille { Err(injected(operation, name)) } else { Ok(()) }
+    }
+
+    /// Fails if a request is to be rejected. `arguments` tells requests with the same name apart.
+    fn admit(&self, operation: Operation, name: &str, arguments: &str) -> Result<(), SiteError> {
+        let mut failed = self.failed.lock();
+        let count = failed.entry(format!("{operation:?} {name} {arguments}")).or_default();
+        if *count < self.first_failures {
+            *count += 1;
+            return Err(injected(operation, name));
+        }
+        self.fail_at_random(self.plan.rejected_per_mille, operation, name)
     }
 }
 
 /// Returns a transient error.
-pub(crate) fn injected(operation: Operation, name: &str) -> SiteError {
-    let cause = Box::new(io::Error::new(io::ErrorKind::ConnectionReset, "injected fault"));
-    SiteError::Store { site: "faulty".into(), name: name.to_owned(), operation, cause }
+fn injected(operation: Operation, name: &str) -> SiteError {
+    SiteError::store("faulty", name, operation, io::Error::new(io::ErrorKind::ConnectionReset, "injected fault"))
 }
 
 impl Backend for Faulty {
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
-        async move {
-            self.inject(Operation::Put, name)?;
+        Box::pin(async move {
+            self.admit(Operation::Put, name, "")?;
             let put = self.inner.put_new(name, bytes).await?;
-            if self.should_fail(self.plan.reply_lost_per_mille) { Err(injected(Operation::Put, name)) } else { Ok(put) }
-        }
-        .boxed()
+            self.fail_at_random(self.plan.reply_lost_per_mille, Operation::Put, name).map(|()| put)
+        })
     }
 
     fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
-        async move {
-            self.inject(Operation::Get, name)?;
+        Box::pin(async move {
+            self.admit(Operation::Get, name, "")?;
             self.inner.get(name).await
-        }
-        .boxed()
+        })
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
-        async move {
-            self.inject(Operation::GetRange, name)?;
+        Box::pin(async move {
+            self.admit(Operation::GetRange, name, &format!("{range:?}"))?;
             self.inner.get_range(name, range).await
-        }
-        .boxed()
+        })
     }
 
     fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {
-        async move {
-            self.inject(Operation::Size, name)?;
+        Box::pin(async move {
+            self.admit(Operation::Size, name, "")?;
             self.inner.size(name).await
-        }
-        .boxed()
+        })
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
-        async move {
-            self.inject(Operation::List, prefix)?;
+        Box::pin(async move {
+            self.admit(Operation::List, prefix, &format!("{after:?} {limit}"))?;
             self.inner.list(prefix, after, limit).await
-        }
-        .boxed()
+        })
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
-        async move {
-            self.inject(Operation::Delete, name)?;
+        Box::pin(async move {
+            self.admit(Operation::Delete, name, "")?;
             self.inner.delete(name).await
-        }
-        .boxed()
+        })
     }
 }

@@ -2,11 +2,9 @@
 
 pub mod conformance;
 mod faulty;
-mod flaky;
 mod memory;
 mod recording;
 
 pub use faulty::{FaultPlan, Faulty};
-pub use flaky::Flaky;
 pub use memory::Memory;
 pub use recording::{Recording, Requests};
