@@ -13,7 +13,7 @@ pub type Reply<'a, T> = BoxFuture<'a, Result<T, SiteError>>;
 
 /// An object store that can hold a repository.
 ///
-/// Implementations must provide these guarantees, which [`crate::conformance`] checks:
+/// Implementations must provide these guarantees, which `tests/conformance` checks:
 /// - Objects are created atomically, and are durable when [`Backend::put_new`] returns.
 /// - Of concurrent puts to one name, exactly one returns [`Put::Created`], if the store has conditional writes.
 /// - Reads and listings are strongly consistent.

@@ -4,7 +4,7 @@
 //! overwrite, append or rename, because repository objects are write-once.
 //!
 //! The backends are a directory (`file://`), S3 and compatible stores (`s3://`), Azure Blob Storage (`az://`) and
-//! Google Cloud Storage (`gs://`). Each implements [`Backend`] and passes the [`conformance`] suite. [`Environment`]
+//! Google Cloud Storage (`gs://`). Each implements [`Backend`] and passes `tests/conformance`. [`Environment`]
 //! finds credentials, and [`Site::with_retries`] adds timeouts and retries. [`Memory`] keeps objects in memory,
 //! [`Recording`] counts requests, and [`Faulty`] injects faults for tests.
 
@@ -33,5 +33,5 @@ pub use lock::{DefaultLock, Lock, LockMode};
 pub use probe::ProbeReport;
 pub use retry::Retry;
 pub use site::{Connector, DATA_PREFIX, LIST_LIMIT_MAX, Listed, Put, READ_LENGTH_MAX, Site};
-pub use testing::{FaultPlan, Faulty, Memory, Recording, Requests, conformance};
+pub use testing::{FaultPlan, Faulty, Memory, Recording, Requests};
 pub use types::{SiteCredentials as Credentials, SiteIdentity as Identity};

@@ -1,5 +1,7 @@
 //! Conformance of the local backends, and behaviour of the test decorators.
 
+mod conformance;
+
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::symlink;
@@ -7,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use runtime::{Files, Seed};
-use site::{Dir, FaultPlan, Faulty, Memory, Operation, Put, Recording, Site, SiteError, conformance};
+use site::{Dir, FaultPlan, Faulty, Memory, Operation, Put, Recording, Site, SiteError};
 use types::ErrorKind;
 
 #[tokio::test]

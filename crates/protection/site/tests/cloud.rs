@@ -2,12 +2,14 @@
 
 #![cfg(test)]
 
+mod conformance;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use runtime::{Clock, Files};
-use site::{Config, Credentials, Identity, ProbeReport, Put, Retry, Site, conformance};
+use site::{Config, Credentials, Identity, ProbeReport, Put, Retry, Site};
 use testkit::cloud::{Action, FaultProxy, ObjectStore, Response};
 use types::{ErrorKind, SiteSettings, Timestamp};
 

@@ -1,6 +1,5 @@
-//! Test support: an in-memory backend, fault injection, request counting and the conformance suite.
+//! An in-memory backend, request counting, and fault injection for tests.
 
-pub mod conformance;
 mod faulty;
 mod memory;
 mod recording;

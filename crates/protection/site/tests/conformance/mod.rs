@@ -1,12 +1,11 @@
-//! The conformance suite for [`Backend`] implementations. It is public so that backends in other crates can run it.
+//! The conformance suite for [`Backend`] implementations.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use site::{Backend, Put, Site};
 use types::ErrorKind;
-
-use crate::{Backend, Put, Site};
 
 /// Checks all guarantees of [`Backend`] against an empty backend.
 ///
