@@ -20,11 +20,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::{Error as StoreError, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
-use runtime::{DirHandle, FileError, Files, blocking, error_chain};
+use runtime::{DirHandle, Files, blocking, error_chain};
 use types::ErrorKind;
 use walkdir::WalkDir;
 
@@ -72,6 +71,19 @@ impl Dir {
         path.filter(|_| !name.is_empty()).ok_or_else(bad)
     }
 
+    /// Converts the error of a request, if it has failed.
+    async fn checked<T>(
+        &self,
+        operation: Operation,
+        name: &str,
+        result: Result<T, StoreError>,
+    ) -> Result<T, SiteError> {
+        match result {
+            Ok(value) => Ok(value),
+            Err(cause) => Err(self.map_error(operation, name, cause).await),
+        }
+    }
+
     async fn map_error(&self, operation: Operation, name: &str, cause: StoreError) -> SiteError {
         let site = self.site.clone();
         let name = name.to_owned();
@@ -103,12 +115,7 @@ impl Dir {
         let directory = self.path.join(name).parent().map_or_else(|| self.path.clone(), Path::to_owned);
         let files = self.files.clone();
         let synced = blocking(move || files.sync_dir(&directory)).await;
-        synced.map_err(|cause: FileError| SiteError::Store {
-            site: self.site.clone(),
-            name: name.to_owned(),
-            operation: Operation::Put,
-            cause: Box::new(cause),
-        })
+        synced.map_err(|cause| SiteError::store(&self.site, name, Operation::Put, cause))
     }
 
     async fn range(&self, name: &str, range: Range<u64>) -> Result<Bytes, SiteError> {
@@ -121,18 +128,10 @@ impl Dir {
         match self.store.get_range(&path, range.clone()).await {
             Ok(bytes) if bytes.len() as u64 == wanted => Ok(bytes),
             Ok(_) => Err(out_of_range(range)),
-            Err(cause) => match self.size_of(name).await {
+            Err(cause) => match self.size(name).await {
                 Ok(size) if size < range.end => Err(out_of_range(range)),
                 _ => Err(self.map_error(Operation::GetRange, name, cause).await),
             },
-        }
-    }
-
-    async fn size_of(&self, name: &str) -> Result<u64, SiteError> {
-        let path = self.object_path(name)?;
-        match self.store.head(&path).await {
-            Ok(meta) => Ok(meta.size),
-            Err(cause) => Err(self.map_error(Operation::Size, name, cause).await),
         }
     }
 
@@ -145,9 +144,7 @@ impl Dir {
         let wanted = move |found: &str| found.starts_with(&name) && Some(found) > after.as_deref();
         let entries = blocking(move || first_files(&root, &start, wanted, limit)).await;
         self.check_mount().await?;
-        let site = self.site.clone();
-        let name = prefix.to_owned();
-        entries.map_err(|cause| SiteError::Store { site, name, operation: Operation::List, cause: Box::new(cause) })
+        entries.map_err(|cause| SiteError::store(&self.site, prefix, Operation::List, cause))
     }
 }
 
@@ -187,59 +184,49 @@ impl Backend for Dir {
     }
 
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
-        self.put(name, bytes).boxed()
+        Box::pin(self.put(name, bytes))
     }
 
     fn overwrite<'a>(&'a self, name: &'a str, bytes: &'static [u8]) -> Reply<'a, ()> {
-        async move {
-            match self.store.put(&self.object_path(name)?, bytes.into()).await {
-                Ok(_) => Ok(()),
-                Err(cause) => Err(self.map_error(Operation::Put, name, cause).await),
-            }
-        }
-        .boxed()
+        Box::pin(async move {
+            let put = self.store.put(&self.object_path(name)?, bytes.into()).await;
+            self.checked(Operation::Put, name, put).await.map(drop)
+        })
     }
 
     fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
-        async move {
-            let path = self.object_path(name)?;
-            let found = match self.store.get(&path).await {
-                Ok(found) => found,
-                Err(cause) => return Err(self.map_error(Operation::Get, name, cause).await),
-            };
-            if found.meta.size > READ_LENGTH_MAX {
-                let site = self.site.clone();
-                let length = found.meta.size;
-                return Err(SiteError::TooLong { site, name: name.to_owned(), length });
+        Box::pin(async move {
+            let found = self.checked(Operation::Get, name, self.store.get(&self.object_path(name)?).await).await?;
+            let length = found.meta.size;
+            if length > READ_LENGTH_MAX {
+                return Err(SiteError::TooLong { site: self.site.clone(), name: name.to_owned(), length });
             }
-            match found.bytes().await {
-                Ok(bytes) => Ok(bytes),
-                Err(cause) => Err(self.map_error(Operation::Get, name, cause).await),
-            }
-        }
-        .boxed()
+            self.checked(Operation::Get, name, found.bytes().await).await
+        })
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
-        self.range(name, range).boxed()
+        Box::pin(self.range(name, range))
     }
 
     fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {
-        self.size_of(name).boxed()
+        Box::pin(async move {
+            let meta = self.store.head(&self.object_path(name)?).await;
+            Ok(self.checked(Operation::Size, name, meta).await?.size)
+        })
     }
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
-        self.list_page(prefix, after, limit).boxed()
+        Box::pin(self.list_page(prefix, after, limit))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
-        async move {
+        Box::pin(async move {
             match self.store.delete(&self.object_path(name)?).await {
-                Ok(()) | Err(StoreError::NotFound { .. }) => Ok(()),
-                Err(cause) => Err(self.map_error(Operation::Delete, name, cause).await),
+                Err(StoreError::NotFound { .. }) => Ok(()),
+                result => self.checked(Operation::Delete, name, result).await,
             }
-        }
-        .boxed()
+        })
     }
 }
 

@@ -49,8 +49,7 @@ impl Retrying {
 
     fn timeout_error(&self, operation: Operation, name: &str) -> SiteError {
         let reason = format!("timed out after {:?}", self.deadline);
-        let cause = Box::new(io::Error::new(io::ErrorKind::TimedOut, reason));
-        SiteError::Store { site: self.site.to_string(), name: name.to_owned(), operation, cause }
+        SiteError::store(&self.site, name, operation, io::Error::new(io::ErrorKind::TimedOut, reason))
     }
 }
 
