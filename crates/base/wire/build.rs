@@ -7,56 +7,19 @@ use std::path::Path;
 use protox::prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
-/// The files of each package: one per service, plus the shared messages.
-const PUBLIC: &[&str] = &[
-    "types",
-    "error",
-    "accounts",
-    "activity",
-    "addresses",
-    "alerts",
-    "audit",
-    "backups",
-    "billing",
-    "blocks",
-    "catalog",
-    "cluster",
-    "console",
-    "diagnosis",
-    "exports",
-    "file_audit",
-    "files",
-    "jobs",
-    "labels",
-    "leases",
-    "namespace",
-    "nodes",
-    "permissions",
-    "placement",
-    "policies",
-    "pools",
-    "quotas",
-    "repositories",
-    "restores",
-    "schedules",
-    "shares",
-    "sites",
-    "smb",
-    "snapshots",
-    "tiering",
-    "users",
-    "verification",
-];
-const PEER: &[&str] = &["enrolment", "keys", "liveness", "probes", "raft", "replicas", "work"];
-
 #[expect(clippy::disallowed_methods, reason = "a build script cannot use the runtime crate")]
 fn main() -> Result<(), Box<dyn Error>> {
     // Keep the path relative: checkouts share build directories, so an absolute path could point into another checkout.
     let root = Path::new("../../../proto");
     println!("cargo::rerun-if-changed={}", root.display());
-    let public = PUBLIC.iter().map(|name| root.join(format!("holdfast/v1/{name}.proto")));
-    let peer = PEER.iter().map(|name| root.join(format!("holdfast/peer/v1/{name}.proto")));
-    let descriptors = protox::compile(public.chain(peer), [root])?;
+    let mut files = Vec::new();
+    for package in ["holdfast/v1", "holdfast/peer/v1"] {
+        let entries = std::fs::read_dir(root.join(package))?.map(|entry| entry.map(|entry| entry.path()));
+        // Sorted, so that the generated code does not depend on the file system.
+        files.extend(entries.collect::<Result<BTreeSet<_>, _>>()?);
+    }
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));
+    let descriptors = protox::compile(files, [root])?;
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin"), descriptors.encode_to_vec())?;
     let requests = request_layouts(&DescriptorPool::from_file_descriptor_set(descriptors.clone())?);
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("request_layouts.rs"), requests)?;
