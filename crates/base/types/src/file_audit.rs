@@ -1,45 +1,12 @@
 //! The file audit: who created, changed, renamed, deleted, read or was denied which file. It needs format level 2.
 
-use std::fmt;
 use std::net::IpAddr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::named::named_enum;
 use crate::{Author, Change, Directory, FileKind, Lin, Name, Network, Principal, Revision, Timestamp, path_components};
-
-macro_rules! named_enum {
-    ($(#[$doc:meta])* $type:ident { $($(#[$variant_doc:meta])* $variant:ident = $name:literal,)+ }) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        pub enum $type {
-            $($(#[$variant_doc])* $variant,)+
-        }
-
-        impl $type {
-            /// All variants.
-            pub const ALL: &[Self] = &[$(Self::$variant),+];
-
-            /// Returns the stable name, in lower case.
-            pub const fn name(self) -> &'static str {
-                match self {
-                    $(Self::$variant => $name,)+
-                }
-            }
-
-            /// Returns the variant that has this name, if any.
-            pub fn from_name(name: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|variant| variant.name() == name)
-            }
-        }
-
-        impl fmt::Display for $type {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(self.name())
-            }
-        }
-    };
-}
 
 // Variants are stored by index: add new ones at the end.
 named_enum! {

@@ -14,6 +14,7 @@ mod error;
 mod file_audit;
 mod fs;
 mod id;
+mod named;
 mod operation;
 mod record;
 mod size;

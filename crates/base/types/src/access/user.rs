@@ -6,37 +6,25 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::named::named_enum;
 use crate::{ClusterId, Credentials, Principal, Record, Timestamp};
 
-/// What a user may do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
-#[serde(rename_all = "lowercase")]
-#[display("{}", self.name())]
-pub enum UserRole {
-    /// Everything.
-    Admin,
-    /// What a viewer may, and run backups, snapshots and checks.
-    Operator,
-    /// Read the cluster's configuration and status, but no files.
-    Viewer,
-    /// Access the files of named exports, and nothing else.
-    Client,
+named_enum! {
+    /// What a user may do. The name of the role appears on the command line and in certificates.
+    #[serde(rename_all = "lowercase")]
+    UserRole {
+        /// Everything.
+        Admin = "admin",
+        /// What a viewer may, and run backups, snapshots and checks.
+        Operator = "operator",
+        /// Read the cluster's configuration and status, but no files.
+        Viewer = "viewer",
+        /// Access the files of named exports, and nothing else.
+        Client = "client",
+    }
 }
 
 impl UserRole {
-    /// All roles.
-    pub const ALL: [Self; 4] = [Self::Admin, Self::Operator, Self::Viewer, Self::Client];
-
-    /// Returns the role's name on the command line and in certificates.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Admin => "admin",
-            Self::Operator => "operator",
-            Self::Viewer => "viewer",
-            Self::Client => "client",
-        }
-    }
-
     /// Returns the principal of a user in this role.
     pub const fn principal(self, name: String) -> Principal {
         match self {
@@ -52,7 +40,7 @@ impl FromStr for UserRole {
     type Err = ParseRoleError;
 
     fn from_str(text: &str) -> Result<Self, ParseRoleError> {
-        Self::ALL.into_iter().find(|role| role.name() == text).ok_or(ParseRoleError)
+        Self::from_name(text).ok_or(ParseRoleError)
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::named::named_enum;
 use crate::{JobId, NodeId, PolicyId, Revision, ScheduleId, SnapshotId, Timestamp};
 
 /// A policy or a snapshot schedule, as the scheduler sees it.
@@ -131,34 +132,21 @@ pub struct RunFailure {
     pub retry_pending: bool,
 }
 
-/// Whether a policy or snapshot schedule protects data as configured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Health {
-    /// Nothing needs attention.
-    Ok,
-    /// The last backup lacks files that could not be read.
-    Partial,
-    /// A slot has gone without a successful run for longer than its grace period.
-    Overdue,
-    /// The last run failed.
-    Failed,
-    /// No run can start until an administrator acts.
-    Blocked,
-    /// Too few sites are eligible for the copies that the policy requires.
-    Degraded,
-}
-
-impl Health {
-    /// Returns the stable name used in the API and metrics.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Partial => "partial",
-            Self::Overdue => "overdue",
-            Self::Failed => "failed",
-            Self::Blocked => "blocked",
-            Self::Degraded => "degraded",
-        }
+named_enum! {
+    /// Whether a policy or snapshot schedule protects data as configured.
+    Health {
+        /// Nothing needs attention.
+        Ok = "ok",
+        /// The last backup lacks files that could not be read.
+        Partial = "partial",
+        /// A slot has gone without a successful run for longer than its grace period.
+        Overdue = "overdue",
+        /// The last run failed.
+        Failed = "failed",
+        /// No run can start until an administrator acts.
+        Blocked = "blocked",
+        /// Too few sites are eligible for the copies that the policy requires.
+        Degraded = "degraded",
     }
 }
 
