@@ -5,8 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-macro_rules! number {
-    ($(#[$doc:meta])* $name:ident($inner:ty)) => {
+macro_rules! numbers {
+    ($($(#[$doc:meta])* $name:ident($inner:ty);)+) => {$(
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[derive(derive_more::Display, derive_more::FromStr)]
@@ -24,97 +24,62 @@ macro_rules! number {
                 Self(self.0.saturating_add(1))
             }
         }
-    };
+    )+};
 }
 
-macro_rules! uuid_number {
-    ($(#[$doc:meta])* $name:ident) => {
+macro_rules! uuids {
+    ($($(#[$doc:meta])* $name:ident;)+) => {$(
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[derive(derive_more::Display, derive_more::FromStr)]
         pub struct $name(pub Uuid);
-    };
+    )+};
 }
 
-number! {
+numbers! {
     /// A logical inode number; never reused. The top eight bits are the Raft group.
-    Lin(u64)
-}
-number! {
+    Lin(u64);
     /// The position of an operation in the Raft log's total order. One log entry holds many operations.
-    Revision(u64)
-}
-number! {
+    Revision(u64);
     /// A client session; never reused within a cluster.
-    SessionId(u64)
-}
-number! {
+    SessionId(u64);
     /// A cluster member, numbered from 1 and never reused. Zero means none.
-    NodeId(u64)
-}
-number! {
+    NodeId(u64);
     /// A placement group: a set of replicas that hold the same blocks.
-    PgId(u32)
-}
-number! {
+    PgId(u32);
     /// The version of a placement group's membership.
-    PgVersion(u64)
-}
-number! {
+    PgVersion(u64);
     /// A pool: placement groups with the same replica count and constraint.
-    PoolId(u32)
-}
-number! {
+    PoolId(u32);
     /// A snapshot of the file system.
-    SnapshotId(u64)
-}
-number! {
+    SnapshotId(u64);
     /// A backup destination.
-    SiteId(u64)
-}
-number! {
+    SiteId(u64);
     /// A backup policy.
-    PolicyId(u64)
-}
-number! {
+    PolicyId(u64);
     /// A snapshot schedule, or the schedule of the policy with the same ID.
-    ScheduleId(u64)
-}
-number! {
+    ScheduleId(u64);
     /// A backup set. Its ID survives changes to its definition.
-    SetId(u64)
-}
-number! {
+    SetId(u64);
     /// A backup job, numbered from 1 and never reused.
-    JobId(u64)
-}
-number! {
+    JobId(u64);
     /// The number of a backup within its repository, assigned when its job starts.
-    Epoch(u64)
-}
-number! {
+    Epoch(u64);
     /// A fencing token that distinguishes a job's coordinator from its predecessors.
-    Fence(u64)
-}
-number! {
+    Fence(u64);
     /// Distinguishes the successive clusters that own a repository.
-    Generation(u64)
-}
-number! {
+    Generation(u64);
     /// Distinguishes the successive processes of a node; assigned through Raft at each start.
-    Incarnation(u64)
+    Incarnation(u64);
 }
-uuid_number! {
+
+uuids! {
     /// A cluster, assigned by `cluster init`.
-    ClusterId
-}
-uuid_number! {
+    ClusterId;
     /// A repository at a site.
-    RepositoryId
-}
-uuid_number! {
+    RepositoryId;
     /// A volume: a disk or directory that stores blocks.
-    VolumeId
+    VolumeId;
 }
 
 impl Generation {

@@ -39,9 +39,7 @@ macro_rules! numbered {
 
             /// Returns the stable number used in storage.
             pub const fn number(self) -> u8 {
-                match self {
-                    $(Self::$variant => $number,)+
-                }
+                self as u8
             }
 
             /// Returns the stable name used in the API.
