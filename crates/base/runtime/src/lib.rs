@@ -22,8 +22,8 @@ pub use budget::{ByteBudget, BytePermit};
 pub use clock::{Clock, TimedOut, WallTime};
 pub use error_chain::error_chain;
 pub use files::{
-    DirHandle, DirectoryEntry, EntryKind, File, FileChange, FileError, FileHook, FileOperation, Files, LockError,
-    LockGuard, Space, raise_open_files_limit,
+    DirHandle, DirectoryEntry, File, FileChange, FileError, FileHook, FileOperation, Files, LockError, LockGuard,
+    Space, raise_open_files_limit,
 };
 pub use metrics::Metrics;
 pub use seed::Seed;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use runtime::{EntryKind, FileError, Files};
+use runtime::{FileError, Files};
 
 use crate::keystore::OWN_FILES;
 
@@ -69,7 +69,7 @@ pub fn heal_files_in(files: &Files, dir: &Path) -> Result<u64, FileError> {
         return Ok(0);
     }
     let entries = files.list(dir)?;
-    let names = entries.iter().filter(|entry| entry.kind == EntryKind::File).filter_map(|entry| entry.name.to_str());
+    let names = entries.iter().filter(|entry| entry.kind.is_file()).filter_map(|entry| entry.name.to_str());
     let names: BTreeSet<_> = names
         .filter(|name| !name.ends_with(".new"))
         .map(|name| name.trim_end_matches(".copy").trim_end_matches(SUPERSEDED))

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use consensus::BareState;
 use namespace::View;
-use runtime::{Clock, EntryKind, Files, Seed};
+use runtime::{Clock, Files, Seed};
 use types::{Lin, Name};
 
 use feed::{ENTRY_REQUESTS, Feed, file_name};
@@ -233,9 +233,10 @@ fn list(view: &View, directory: Lin) -> Result<u64> {
 fn dir_bytes(files: &Files, dir: &Path) -> Result<u64> {
     let mut bytes = 0;
     for entry in files.list(dir)? {
-        bytes += match entry.kind {
-            EntryKind::Directory => dir_bytes(files, &entry.path)?,
-            _ => files.open_read(&entry.path).and_then(|file| file.len()).unwrap_or_default(),
+        bytes += if entry.kind.is_dir() {
+            dir_bytes(files, &entry.path)?
+        } else {
+            files.open_read(&entry.path).and_then(|file| file.len()).unwrap_or_default()
         };
     }
     Ok(bytes)

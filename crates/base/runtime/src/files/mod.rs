@@ -7,14 +7,14 @@
 //! All methods block; call them through [`crate::blocking()`] from async code.
 
 mod dir_handle;
-mod entry;
 mod error;
 mod file;
 mod hook;
 mod limit;
 mod mirror;
 
-use std::fs::OpenOptions;
+use std::ffi::OsString;
+use std::fs::{FileType, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -23,7 +23,6 @@ use std::sync::Arc;
 use rustix::fs::statvfs;
 
 pub use self::dir_handle::DirHandle;
-pub use self::entry::{DirectoryEntry, EntryKind};
 use self::error::ErrorContext;
 pub use self::error::{FileError, FileOperation, LockError};
 pub use self::file::File;
@@ -52,6 +51,17 @@ impl Default for Files {
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
     _file: std::fs::File,
+}
+
+/// One entry of a directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DirectoryEntry {
+    /// The file name.
+    pub name: OsString,
+    /// The directory path joined with the name.
+    pub path: PathBuf,
+    /// The file type. A symbolic link is not followed.
+    pub kind: FileType,
 }
 
 /// File system capacity in bytes.
@@ -193,9 +203,9 @@ impl Files {
 
     /// Lists a directory, sorted by name.
     pub fn list(&self, path: &Path) -> Result<Vec<DirectoryEntry>, FileError> {
-        let mut entries: Vec<_> =
+        let mut entries: Vec<DirectoryEntry> =
             self.run(FileOperation::List, path, || std::fs::read_dir(path)?.map(entry).collect())?;
-        entries.sort_unstable();
+        entries.sort_unstable_by(|left, right| left.name.cmp(&right.name));
         Ok(entries)
     }
 
@@ -272,7 +282,7 @@ impl Files {
 
 fn entry(found: io::Result<std::fs::DirEntry>) -> io::Result<DirectoryEntry> {
     let found = found?;
-    Ok(DirectoryEntry { name: found.file_name(), path: found.path(), kind: found.file_type()?.into() })
+    Ok(DirectoryEntry { name: found.file_name(), path: found.path(), kind: found.file_type()? })
 }
 
 fn ignore_not_found(result: Result<(), FileError>) -> Result<(), FileError> {

@@ -134,9 +134,9 @@ fn list_is_sorted_and_reports_kinds() {
     files.create_dirs(&dir.path().join("b")).unwrap();
     drop(files.create(&dir.path().join("a")).unwrap());
     std::os::unix::fs::symlink("a", dir.path().join("c")).unwrap();
-    let kinds: Vec<_> = files.list(dir.path()).unwrap().into_iter().map(|entry| (entry.name, entry.kind)).collect();
-    let expected = [("a", EntryKind::File), ("b", EntryKind::Directory), ("c", EntryKind::Symlink)];
-    assert_eq!(kinds, expected.map(|(name, kind)| (name.into(), kind)));
+    let entries = files.list(dir.path()).unwrap();
+    assert_eq!(Vec::from_iter(entries.iter().map(|entry| entry.name.to_str().unwrap())), ["a", "b", "c"]);
+    assert!(entries[0].kind.is_file() && entries[1].kind.is_dir() && entries[2].kind.is_symlink());
 }
 
 #[test]

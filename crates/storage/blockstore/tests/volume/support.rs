@@ -7,7 +7,7 @@ use std::sync::Arc;
 use blockstore::{BlockStore, BlockStoreError, BlockStoreMetrics, Context, NewBlock, Options};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use runtime::{EntryKind, FileError, FileHook, FileOperation, Files, Metrics, Seed, Tasks};
+use runtime::{FileError, FileHook, FileOperation, Files, Metrics, Seed, Tasks};
 use tempfile::TempDir;
 use testkit::noise;
 use types::{BlockId, BlockPart, BlockRange, PgId, SessionId};
@@ -191,9 +191,10 @@ fn copy_tree(files: &Files, from: &Path, to: &Path) -> Result<(), FileError> {
     files.create_dirs(to)?;
     files.list(from)?.into_iter().try_for_each(|entry| {
         let target = to.join(&entry.name);
-        match entry.kind {
-            EntryKind::Directory => copy_tree(files, &entry.path, &target),
-            _ => files.create(&target)?.write_all_at(0, &files.read(&entry.path)?),
+        if entry.kind.is_dir() {
+            copy_tree(files, &entry.path, &target)
+        } else {
+            files.create(&target)?.write_all_at(0, &files.read(&entry.path)?)
         }
     })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use consensus::{Batching, ConsensusError, Context, Handle, Options, RequestResult, Retention, Stopped, Timing};
 use namespace::View;
-use runtime::{Clock, EntryKind, FileError, Files, Metrics, Tasks};
+use runtime::{Clock, FileError, Files, Metrics, Tasks};
 use tempfile::TempDir;
 use types::{
     Attributes, Change, Create, FileKind, Lin, Name, NewInode, NodeId, Operation, Outcome, Request, RequestKey,
@@ -311,9 +311,10 @@ pub fn copy(from: &Path, to: &Path) -> Result<(), FileError> {
     files.create_dirs(to)?;
     for entry in files.list(from)? {
         let target = to.join(&entry.name);
-        match entry.kind {
-            EntryKind::Directory => copy(&entry.path, &target)?,
-            _ => files.write_atomic(&target, &files.read(&entry.path)?, 0o600)?,
+        if entry.kind.is_dir() {
+            copy(&entry.path, &target)?
+        } else {
+            files.write_atomic(&target, &files.read(&entry.path)?, 0o600)?
         }
     }
     Ok(())
@@ -334,10 +335,7 @@ pub fn image(from: &Path) -> TempDir {
 pub fn names(dir: &Path) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
     for entry in Files::real().list(dir).unwrap() {
-        match entry.kind {
-            EntryKind::Directory => found.extend(names(&entry.path)),
-            _ => drop(found.insert(entry.path)),
-        }
+        if entry.kind.is_dir() { found.extend(names(&entry.path)) } else { drop(found.insert(entry.path)) }
     }
     found
 }

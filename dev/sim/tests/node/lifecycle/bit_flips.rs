@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use runtime::{EntryKind, Files};
+use runtime::Files;
 
 use crate::harness::{Daemons, content, get, put, simulate};
 
@@ -46,9 +46,7 @@ fn round_of(path: &str) -> Option<Round> {
 
 fn files_under(dir: &Path) -> Vec<PathBuf> {
     let entries = Files::real().list(dir).unwrap().into_iter();
-    entries
-        .flat_map(|entry| if entry.kind == EntryKind::Directory { files_under(&entry.path) } else { vec![entry.path] })
-        .collect()
+    entries.flat_map(|entry| if entry.kind.is_dir() { files_under(&entry.path) } else { vec![entry.path] }).collect()
 }
 
 /// A file's path and former content.

@@ -92,9 +92,10 @@ impl Daemons {
 /// Returns whether any file below `dir` contains `text`.
 pub fn contains_text(dir: &Path, text: &str) -> bool {
     let entries = Files::real().list(dir).expect("the directory can be read");
-    entries.iter().any(|entry| match entry.kind {
-        runtime::EntryKind::Directory => contains_text(&entry.path, text),
-        _ => {
+    entries.iter().any(|entry| {
+        if entry.kind.is_dir() {
+            contains_text(&entry.path, text)
+        } else {
             Files::real().read(&entry.path).is_ok_and(|bytes| bytes.windows(text.len()).any(|at| at == text.as_bytes()))
         }
     })
