@@ -36,21 +36,9 @@ impl ByteBudget {
         BytePermit { _permit: permit.ok() }
     }
 
-    /// Reserves `bytes` if they are available immediately.
-    pub fn try_acquire(&self, bytes: u64) -> Option<BytePermit> {
-        let wanted = permits_for(bytes).min(self.permits);
-        let permit = Arc::clone(&self.semaphore).try_acquire_many_owned(wanted).ok()?;
-        Some(BytePermit { _permit: Some(permit) })
-    }
-
     /// Returns the number of reserved bytes.
     pub fn used(&self) -> u64 {
-        (u64::from(self.permits) * PERMIT_BYTES).saturating_sub(self.free())
-    }
-
-    /// Returns the number of available bytes.
-    pub fn free(&self) -> u64 {
-        self.semaphore.available_permits() as u64 * PERMIT_BYTES
+        u64::from(self.permits).saturating_sub(self.semaphore.available_permits() as u64) * PERMIT_BYTES
     }
 }
 
@@ -60,24 +48,26 @@ fn permits_for(bytes: u64) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
 
     #[tokio::test]
     async fn drop_releases_bytes() {
         let budget = ByteBudget::new(4096);
         let first = budget.acquire(3000).await;
-        assert!(budget.try_acquire(2048).is_none());
+        assert!(budget.acquire(2048).now_or_never().is_none());
         drop(first);
-        assert!(budget.try_acquire(4096).is_some());
-        assert_eq!(budget.free(), 4096);
+        assert!(budget.acquire(4096).now_or_never().is_some());
+        assert_eq!(budget.used(), 0);
     }
 
     #[tokio::test]
     async fn oversized_request_reserves_entire_budget() {
         let budget = ByteBudget::new(4096);
         let all = budget.acquire(1 << 40).await;
-        assert_eq!((budget.free(), budget.used()), (0, 4096));
+        assert_eq!(budget.used(), 4096);
         drop(all);
-        assert_eq!(budget.free(), 4096);
+        assert_eq!(budget.used(), 0);
     }
 }

@@ -24,24 +24,10 @@ use crate::host::{self, Host};
 pub struct NetError {
     /// The address or path.
     pub address: String,
-    /// The operation that failed.
-    pub operation: NetOperation,
+    /// The operation that failed, such as `connect to`.
+    pub operation: &'static str,
     /// The OS error.
     pub source: io::Error,
-}
-
-/// A socket operation, as reported in errors.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
-pub enum NetOperation {
-    /// Listening.
-    #[display("listen on")]
-    Listen,
-    /// Connecting.
-    #[display("connect to")]
-    Connect,
-    /// Unlinking a Unix socket.
-    #[display("remove socket")]
-    Remove,
 }
 
 /// Connections that wait to be accepted; Linux's default maximum. Beyond tokio's 128, a burst would delay everybody's by a second.
@@ -53,7 +39,7 @@ pub async fn listen(address: SocketAddr) -> Result<TcpListener, NetError> {
         None => bind_tcp(address).await.map(Listener::Real),
         Some(host) => host.listen(address).map(Listener::Simulated),
     };
-    listener.map(TcpListener).map_err(|source| error(address, NetOperation::Listen, source))
+    listener.map(TcpListener).map_err(|source| error(address, "listen on", source))
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
@@ -70,8 +56,8 @@ pub async fn connect(address: &str) -> Result<TcpStream, NetError> {
         None => tokio::net::TcpStream::connect(address).await.map(Stream::Real),
         Some(host) => host.connect(address).await.map(Stream::Simulated),
     };
-    let stream = TcpStream(connected.map_err(|source| error(address, NetOperation::Connect, source))?);
-    stream.set_nodelay(true).map_err(|source| error(address, NetOperation::Connect, source))?;
+    let stream = TcpStream(connected.map_err(|source| error(address, "connect to", source))?);
+    stream.set_nodelay(true).map_err(|source| error(address, "connect to", source))?;
     Ok(stream)
 }
 
@@ -89,7 +75,7 @@ pub async fn listen_udp(address: SocketAddr) -> Result<UdpSocket, NetError> {
         require_real_host()?;
         UdpSocket::bind(address).await
     };
-    binding.await.map_err(|source| error(address, NetOperation::Listen, source))
+    binding.await.map_err(|source| error(address, "listen on", source))
 }
 
 /// Returns a UDP socket that sends to `host:port`.
@@ -101,14 +87,14 @@ pub async fn connect_udp(address: &str) -> Result<UdpSocket, NetError> {
         let socket = UdpSocket::bind((any, 0)).await?;
         socket.connect(peer).await.map(|()| socket)
     };
-    connecting.await.map_err(|source| error(address, NetOperation::Connect, source))
+    connecting.await.map_err(|source| error(address, "connect to", source))
 }
 
 /// Returns a Unix datagram socket that sends to `path`.
 pub fn connect_unix_datagram(path: &Path) -> Result<UnixDatagram, NetError> {
     let unbound = require_real_host().and_then(|()| UnixDatagram::unbound());
     let connected = unbound.and_then(|socket| socket.connect(path).map(|()| socket));
-    connected.map_err(|source| error(path.display(), NetOperation::Connect, source))
+    connected.map_err(|source| error(path.display(), "connect to", source))
 }
 
 /// The metadata services that are not link-local: Alibaba's, Azure's host, and AWS's and Google's for IPv6.
@@ -188,7 +174,7 @@ impl SocketPath {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
         };
-        removed.map_err(|source| error(self.path.display(), NetOperation::Remove, source))
+        removed.map_err(|source| error(self.path.display(), "remove socket", source))
     }
 }
 
@@ -202,7 +188,7 @@ pub fn listen_unix(path: &Path, mode: u32) -> Result<(UnixListener, SocketPath),
         None => bind_unix(path, mode),
         Some(host) => bind_simulated_unix(host.as_ref(), path, mode),
     };
-    bound.map_err(|source| error(path.display(), NetOperation::Listen, source))
+    bound.map_err(|source| error(path.display(), "listen on", source))
 }
 
 /// Connects to a Unix socket.
@@ -212,7 +198,7 @@ pub async fn connect_unix(path: &Path) -> Result<UnixStream, NetError> {
         None => tokio::net::UnixStream::connect(path).await.map(Stream::Real),
         Some(host) => host.connect_unix(path).map(Stream::Simulated),
     };
-    connected.map(UnixStream).map_err(|source| error(path.display(), NetOperation::Connect, source))
+    connected.map(UnixStream).map_err(|source| error(path.display(), "connect to", source))
 }
 
 /// Returns whether this process can connect to the Unix socket at `path`.
@@ -254,7 +240,7 @@ fn temporary_path(path: &Path) -> PathBuf {
     name.into()
 }
 
-fn error(address: impl ToString, operation: NetOperation, source: io::Error) -> NetError {
+fn error(address: impl ToString, operation: &'static str, source: io::Error) -> NetError {
     NetError { address: address.to_string(), operation, source }
 }
 
