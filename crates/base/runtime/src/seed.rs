@@ -1,6 +1,5 @@
 //! Random numbers from the operating system or from a reproducible seed.
 
-use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -8,14 +7,17 @@ use ring::rand::{SecureRandom, SystemRandom};
 use uuid::Uuid;
 
 /// A source of random numbers. Clones share one stream; [`Seed::child`] derives an independent one.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Seed({source:?})")]
 pub struct Seed {
     source: Source,
 }
 
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
 enum Source {
+    #[debug("system")]
     System(SystemRandom),
+    #[debug("fixed")]
     Fixed { key: [u8; 32], stream: Arc<Mutex<blake3::OutputReader>> },
 }
 
@@ -72,15 +74,6 @@ impl Seed {
     /// Returns a random (version 4) UUID.
     pub fn uuid(&self) -> Uuid {
         uuid::Builder::from_random_bytes(self.bytes()).into_uuid()
-    }
-}
-
-impl fmt::Debug for Seed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.source {
-            Source::System(_) => "Seed(system)",
-            Source::Fixed { .. } => "Seed(fixed)",
-        })
     }
 }
 

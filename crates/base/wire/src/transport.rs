@@ -1,6 +1,5 @@
 //! What carries RPCs: an HTTP/2 connection, or a function call within the process.
 
-use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -15,11 +14,12 @@ use tower::Service;
 pub type Handler = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// The service beneath the clients of a [`Connection`](crate::Connection).
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
 pub enum Transport {
     /// A socket.
     Channel(Channel),
     /// A function call.
+    #[debug("InProcess")]
     InProcess(Handler),
 }
 
@@ -39,15 +39,6 @@ impl Service<Request<Body>> for Transport {
         match self {
             Self::Channel(channel) => Either::Left(Service::call(channel, request)),
             Self::InProcess(handler) => Either::Right(handler(request).map(Ok::<_, Error>).boxed()),
-        }
-    }
-}
-
-impl fmt::Debug for Transport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Channel(channel) => channel.fmt(f),
-            Self::InProcess(_) => f.write_str("InProcess"),
         }
     }
 }

@@ -14,7 +14,6 @@ mod worker;
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -69,7 +68,8 @@ pub struct CloseTimeout {
 }
 
 /// A group of tasks. Clones share the group.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Tasks {{ path: {:?}, running: {:?} }}", group.path, self.running())]
 pub struct Tasks {
     group: Arc<Group>,
 }
@@ -217,12 +217,6 @@ impl Tasks {
     /// Waits until this group and its descendants have no running tasks, without cancelling them.
     pub async fn wait_idle(&self) {
         self.group.wait_idle().await;
-    }
-}
-
-impl fmt::Debug for Tasks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tasks").field("path", &self.group.path).field("running", &self.running()).finish()
     }
 }
 
