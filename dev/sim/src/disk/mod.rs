@@ -175,7 +175,7 @@ impl Drive {
     }
 
     fn inject(&self, operation: FileOperation, path: &Path) -> io::Result<()> {
-        use FileOperation::{Allocate, CreateDir, PunchHole, Read, Remove, Rename, SetLength, Sync, SyncDir, Write};
+        use FileOperation::{CreateDir, PunchHole, Read, Remove, Rename, SetLength, Sync, SyncDir, Write};
         let is_change =
             matches!(operation, Write | Sync | SyncDir | SetLength | PunchHole | CreateDir | Rename | Remove);
         let trouble = self.state.lock().trouble;
@@ -196,9 +196,7 @@ impl Drive {
                 self.state.lock().failed_at = Some(self.trace.now());
                 return Err(self.fail("disk-error", libc::EIO));
             }
-            Some(Trouble::Full { dir })
-                if path.starts_with(dir) && matches!(operation, Write | Allocate | CreateDir) =>
-            {
+            Some(Trouble::Full { dir }) if path.starts_with(dir) && matches!(operation, Write | CreateDir) => {
                 self.state.lock().full_at = Some(self.trace.now());
                 return Err(self.fail("full-disk", libc::ENOSPC));
             }

@@ -26,9 +26,6 @@ pub enum FileOperation {
     /// Setting the length.
     #[display("set the length of")]
     SetLength,
-    /// Preallocating space.
-    #[display("allocate space for")]
-    Allocate,
     /// Deallocating a range.
     #[display("punch a hole in")]
     PunchHole,

@@ -171,14 +171,6 @@ impl File {
         self.change(FileChange::Resized { path: self.path(), length }, |file| file.set_len(length))
     }
 
-    /// Preallocates the first `length` bytes without changing the file length.
-    ///
-    /// # Errors
-    /// Returns the OS error with the path and operation. See also [`FileError::is_no_space`].
-    pub fn allocate(&self, length: u64) -> Result<(), FileError> {
-        self.run(FileOperation::Allocate, |file| fallocate(file, FallocateFlags::KEEP_SIZE, 0, length))
-    }
-
     /// Deallocates a range, which then reads as zeros. The file length is unchanged.
     pub fn punch_hole(&self, offset: u64, length: u64) -> Result<(), FileError> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;

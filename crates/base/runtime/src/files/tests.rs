@@ -104,14 +104,6 @@ fn punched_hole_reads_as_zeros() {
 }
 
 #[test]
-fn allocate_keeps_length() {
-    let dir = dir();
-    let file = Files::real().create(&dir.path().join("a")).unwrap();
-    file.allocate(1 << 20).unwrap();
-    assert!(file.is_empty().unwrap());
-}
-
-#[test]
 fn create_is_exclusive_and_remove_is_idempotent() {
     let dir = dir();
     let files = Files::real();
