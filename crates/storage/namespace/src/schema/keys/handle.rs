@@ -2,7 +2,7 @@
 
 use types::{Lin, SessionId};
 
-use super::{Key, KeyReader, numbers};
+use super::{Field, KeyReader, composite_key};
 
 /// An open handle, indexed by inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,17 +18,7 @@ impl OpenKey {
     }
 }
 
-impl Key for OpenKey {
-    fn encode(&self) -> Vec<u8> {
-        numbers(&[self.lin.0, self.session.0])
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let key = Self { lin: Lin(reader.number()?), session: SessionId(reader.number()?) };
-        reader.end(key)
-    }
-}
+composite_key!(OpenKey { lin, session });
 
 /// An open handle, indexed by session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,21 +34,12 @@ impl SessionHandleKey {
     }
 }
 
-impl Key for SessionHandleKey {
-    fn encode(&self) -> Vec<u8> {
-        numbers(&[self.session.0, self.lin.0])
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let key = Self { session: SessionId(reader.number()?), lin: Lin(reader.number()?) };
-        reader.end(key)
-    }
-}
+composite_key!(SessionHandleKey { session, lin });
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::schema::keys::Key as _;
 
     #[test]
     fn handle_keys_round_trip() {

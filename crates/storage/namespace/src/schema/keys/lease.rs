@@ -2,7 +2,7 @@
 
 use types::{Lin, SessionId};
 
-use super::{Key, KeyReader, numbers};
+use super::{Field, Key, KeyReader, composite_key};
 
 /// A lease, indexed by session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -11,17 +11,7 @@ pub struct SessionLeaseKey {
     pub directory: Lin,
 }
 
-impl Key for SessionLeaseKey {
-    fn encode(&self) -> Vec<u8> {
-        numbers(&[self.session.0, self.directory.0])
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let key = Self { session: SessionId(reader.number()?), directory: Lin(reader.number()?) };
-        reader.end(key)
-    }
-}
+composite_key!(SessionLeaseKey { session, directory });
 
 /// A recall, or without a directory a flush request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,7 +2,7 @@
 
 use types::{Lin, LockKind, SessionId};
 
-use super::{Key, KeyReader};
+use super::{Field, Key, KeyReader, composite_key};
 
 /// The key prefix shared by one owner's locks of one kind on one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,14 +14,9 @@ pub struct LockOwner {
     pub owner: u64,
 }
 
-impl LockOwner {
-    /// Returns the encoded prefix.
-    pub fn prefix(self) -> Vec<u8> {
-        let mut key = self.locked().locks();
-        key.extend_from_slice(&self.owner.to_be_bytes());
-        key
-    }
+composite_key!(LockOwner { lin, kind, session, owner });
 
+impl LockOwner {
     /// Returns the key in the session index.
     pub const fn locked(self) -> LockedKey {
         LockedKey { session: self.session, lin: self.lin, kind: self.kind }
@@ -38,41 +33,28 @@ pub struct LockKey {
 /// Returns the key prefix of all locks of one kind on a file.
 pub fn locks_of_file(lin: Lin, kind: LockKind) -> Vec<u8> {
     let mut key = lin.encode();
-    key.push(letter(kind));
+    kind.put(&mut key);
     key
 }
 
-const fn letter(kind: LockKind) -> u8 {
-    match kind {
-        LockKind::Range => b'r',
-        LockKind::Whole => b'w',
+impl Field for LockKind {
+    fn put(&self, key: &mut Vec<u8>) {
+        key.push(match self {
+            Self::Range => b'r',
+            Self::Whole => b'w',
+        });
+    }
+
+    fn take(reader: &mut KeyReader<'_>) -> Option<Self> {
+        match reader.bytes()? {
+            [b'r'] => Some(Self::Range),
+            [b'w'] => Some(Self::Whole),
+            _ => None,
+        }
     }
 }
 
-fn kind(reader: &mut KeyReader<'_>) -> Option<LockKind> {
-    match reader.bytes()? {
-        [b'r'] => Some(LockKind::Range),
-        [b'w'] => Some(LockKind::Whole),
-        _ => None,
-    }
-}
-
-impl Key for LockKey {
-    fn encode(&self) -> Vec<u8> {
-        let mut key = self.owner.prefix();
-        key.extend_from_slice(&self.start.to_be_bytes());
-        key
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let lin = Lin(reader.number()?);
-        let kind = kind(&mut reader)?;
-        let owner = LockOwner { lin, kind, session: SessionId(reader.number()?), owner: reader.number()? };
-        let key = Self { owner, start: reader.number()? };
-        reader.end(key)
-    }
-}
+composite_key!(LockKey { owner, start });
 
 /// Indexes the files on which a session has locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,21 +73,7 @@ impl LockedKey {
     }
 }
 
-impl Key for LockedKey {
-    fn encode(&self) -> Vec<u8> {
-        let mut key = self.session.encode();
-        key.extend_from_slice(&locks_of_file(self.lin, self.kind));
-        key
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let session = SessionId(reader.number()?);
-        let lin = Lin(reader.number()?);
-        let key = Self { session, lin, kind: kind(&mut reader)? };
-        reader.end(key)
-    }
-}
+composite_key!(LockedKey { session, lin, kind });
 
 #[cfg(test)]
 mod tests {

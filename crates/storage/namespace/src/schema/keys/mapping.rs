@@ -2,7 +2,7 @@
 
 use types::{BLOCK_LENGTH_MAX, BlockId};
 
-use super::{ContentKey, ExtentKey, Key, KeyRange};
+use super::{ContentKey, ExtentKey, Field, Key, KeyRange, KeyReader, composite_key};
 use crate::schema::rows::BlockExtentRow;
 
 /// A mapping of a block into a file.
@@ -15,18 +15,7 @@ pub struct MappingKey {
     pub start: u64,
 }
 
-impl Key for MappingKey {
-    fn encode(&self) -> Vec<u8> {
-        let start = ExtentKey { content: self.content, offset: self.start };
-        [self.block.encode(), start.encode()].concat()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let (block, start) = bytes.split_first_chunk::<16>()?;
-        let ExtentKey { content, offset: start } = ExtentKey::decode(start)?;
-        Some(Self { block: BlockId::from_bytes(*block), content, start })
-    }
-}
+composite_key!(MappingKey { block, content, start });
 
 impl MappingKey {
     /// Returns the mapping that an extent uses.

@@ -4,6 +4,7 @@
 //! prefix of another and a history key can be the head key followed by the birth revision.
 
 mod account;
+mod field;
 mod file_audit;
 mod handle;
 mod lease;
@@ -16,11 +17,9 @@ mod record;
 mod repair;
 
 use bytes::Bytes;
-use types::{
-    BlockId, FreedReplica, JobId, Lin, Name, NodeId, PgId, PolicyId, PoolId, Revision, ScheduleId, SessionId, SiteId,
-    SnapshotId, TargetId,
-};
+use types::{BlockId, FreedReplica, JobId, Lin, Name, NodeId, PgId, Revision, SessionId, SnapshotId, TargetId};
 
+use self::field::{Field, KeyReader, composite_key};
 use crate::schema::family::Family;
 
 pub use file_audit::{EventBlockKey, FILE_AUDIT_START, SlotKey, Stream, SummaryKey};
@@ -41,65 +40,6 @@ pub trait Key: Sized {
     fn decode(bytes: &[u8]) -> Option<Self>;
 }
 
-struct KeyReader<'a>(&'a [u8]);
-
-impl<'a> KeyReader<'a> {
-    fn bytes<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (head, rest) = self.0.split_first_chunk::<N>()?;
-        self.0 = rest;
-        Some(*head)
-    }
-
-    fn number(&mut self) -> Option<u64> {
-        self.bytes().map(u64::from_be_bytes)
-    }
-
-    /// Consumes the remaining bytes as a NUL-terminated name.
-    fn last_name(self) -> Option<&'a [u8]> {
-        let (&zero, name) = self.0.split_last()?;
-        (zero == 0 && !name.contains(&0)).then_some(name)
-    }
-
-    fn end<T>(self, key: T) -> Option<T> {
-        self.0.is_empty().then_some(key)
-    }
-}
-
-fn numbers(parts: &[u64]) -> Vec<u8> {
-    parts.iter().flat_map(|part| part.to_be_bytes()).collect()
-}
-
-fn named(parts: &[u64], name: &[u8]) -> Vec<u8> {
-    [&numbers(parts)[..], name, &[0]].concat()
-}
-
-macro_rules! number_key {
-    ($inner:ty: $($name:ident)+) => {$(
-        impl Key for $name {
-            fn encode(&self) -> Vec<u8> {
-                self.0.to_be_bytes().to_vec()
-            }
-
-            fn decode(bytes: &[u8]) -> Option<Self> {
-                bytes.try_into().ok().map(|bytes| Self(<$inner>::from_be_bytes(bytes)))
-            }
-        }
-    )+};
-}
-
-number_key!(u64: Lin Revision SnapshotId SessionId NodeId SiteId PolicyId JobId ScheduleId);
-number_key!(u32: PgId PoolId);
-
-impl Key for BlockId {
-    fn encode(&self) -> Vec<u8> {
-        self.to_bytes().to_vec()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        bytes.try_into().ok().map(Self::from_bytes)
-    }
-}
-
 /// The key of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryKey {
@@ -107,18 +47,7 @@ pub struct EntryKey {
     pub name: Name,
 }
 
-impl Key for EntryKey {
-    fn encode(&self) -> Vec<u8> {
-        named(&[self.parent.0], self.name.as_bytes())
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let parent = Lin(reader.number()?);
-        let name = Name::new(Bytes::copy_from_slice(reader.last_name()?)).ok()?;
-        Some(Self { parent, name })
-    }
-}
+composite_key!(EntryKey { parent, name });
 
 /// The key of a link: the reverse of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,19 +57,7 @@ pub struct LinkKey {
     pub name: Name,
 }
 
-impl Key for LinkKey {
-    fn encode(&self) -> Vec<u8> {
-        named(&[self.lin.0, self.parent.0], self.name.as_bytes())
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let lin = Lin(reader.number()?);
-        let parent = Lin(reader.number()?);
-        let name = Name::new(Bytes::copy_from_slice(reader.last_name()?)).ok()?;
-        Some(Self { lin, parent, name })
-    }
-}
+composite_key!(LinkKey { lin, parent, name });
 
 /// One generation of a file's extents. Emptying a file starts a new generation and orphans the old one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,17 +67,7 @@ pub struct ContentKey {
     pub since: Revision,
 }
 
-impl Key for ContentKey {
-    fn encode(&self) -> Vec<u8> {
-        numbers(&[self.lin.0, self.since.0])
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let key = Self { lin: Lin(reader.number()?), since: Revision(reader.number()?) };
-        reader.end(key)
-    }
-}
+composite_key!(ContentKey { lin, since });
 
 /// The key of an extent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -170,18 +77,7 @@ pub struct ExtentKey {
     pub offset: u64,
 }
 
-impl Key for ExtentKey {
-    fn encode(&self) -> Vec<u8> {
-        numbers(&[self.content.lin.0, self.content.since.0, self.offset])
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let content = ContentKey { lin: Lin(reader.number()?), since: Revision(reader.number()?) };
-        let key = Self { content, offset: reader.number()? };
-        reader.end(key)
-    }
-}
+composite_key!(ExtentKey { content, offset });
 
 /// The key of a truncation whose extents await deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -191,18 +87,7 @@ pub struct OrphanKey {
     pub death: Revision,
 }
 
-impl Key for OrphanKey {
-    fn encode(&self) -> Vec<u8> {
-        numbers(&[self.content.lin.0, self.content.since.0, self.death.0])
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let content = ContentKey { lin: Lin(reader.number()?), since: Revision(reader.number()?) };
-        let key = Self { content, death: Revision(reader.number()?) };
-        reader.end(key)
-    }
-}
+composite_key!(OrphanKey { content, death });
 
 /// The key of an extended attribute.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -212,17 +97,7 @@ pub struct XattrKey {
     pub name: Bytes,
 }
 
-impl Key for XattrKey {
-    fn encode(&self) -> Vec<u8> {
-        named(&[self.lin.0], &self.name)
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let lin = Lin(reader.number()?);
-        Some(Self { lin, name: Bytes::copy_from_slice(reader.last_name()?) })
-    }
-}
+composite_key!(XattrKey { lin, name });
 
 /// The key of a change index row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -232,17 +107,7 @@ pub struct ChangedKey {
     pub lin: Lin,
 }
 
-impl Key for ChangedKey {
-    fn encode(&self) -> Vec<u8> {
-        numbers(&[self.revision.0, self.lin.0])
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let key = Self { revision: Revision(reader.number()?), lin: Lin(reader.number()?) };
-        reader.end(key)
-    }
-}
+composite_key!(ChangedKey { revision, lin });
 
 /// A deadlist entry: a row that is retained only for snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -259,7 +124,7 @@ pub struct DeadKey {
 
 impl Key for DeadKey {
     fn encode(&self) -> Vec<u8> {
-        let mut bytes = numbers(&[self.snapshot.0]);
+        let mut bytes = self.snapshot.encode();
         bytes.push(self.family.tag());
         bytes.extend_from_slice(&self.key);
         bytes.extend_from_slice(&self.birth.0.to_be_bytes());
@@ -283,17 +148,7 @@ pub struct CachedResultKey {
     pub sequence: u64,
 }
 
-impl Key for CachedResultKey {
-    fn encode(&self) -> Vec<u8> {
-        numbers(&[self.session.0, self.sequence])
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let key = Self { session: SessionId(reader.number()?), sequence: reader.number()? };
-        reader.end(key)
-    }
-}
+composite_key!(CachedResultKey { session, sequence });
 
 /// The key of a missing replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -303,27 +158,11 @@ pub struct UnderReplicatedKey {
     pub node: NodeId,
 }
 
-impl Key for UnderReplicatedKey {
-    fn encode(&self) -> Vec<u8> {
-        let mut key = under_replicated_prefix(self.pg, self.block);
-        key.extend_from_slice(&self.node.0.to_be_bytes());
-        key
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let pg = PgId(u32::from_be_bytes(reader.bytes()?));
-        let block = BlockId::from_bytes(reader.bytes()?);
-        let key = Self { pg, block, node: NodeId(reader.number()?) };
-        reader.end(key)
-    }
-}
+composite_key!(UnderReplicatedKey { pg, block, node });
 
 /// Returns the key prefix of a block's missing replicas.
 pub fn under_replicated_prefix(pg: PgId, block: BlockId) -> Vec<u8> {
-    let mut key = pg.0.to_be_bytes().to_vec();
-    key.extend_from_slice(&block.to_bytes());
-    key
+    GroupBlockKey { pg, block }.encode()
 }
 
 /// The key of a replica that a node must delete.
@@ -333,20 +172,7 @@ pub struct FreedKey {
     pub replica: FreedReplica,
 }
 
-impl Key for FreedKey {
-    fn encode(&self) -> Vec<u8> {
-        let mut key = numbers(&[self.node.0, self.replica.since]);
-        key.extend_from_slice(&self.replica.block.to_bytes());
-        key
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let node = NodeId(reader.number()?);
-        let replica = FreedReplica { since: reader.number()?, block: BlockId::from_bytes(reader.bytes()?) };
-        reader.end(Self { node, replica })
-    }
-}
+composite_key!(FreedKey { node, replica });
 
 /// The key of an upload object reported for a job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -356,17 +182,7 @@ pub struct JobObjectKey {
     pub name: String,
 }
 
-impl Key for JobObjectKey {
-    fn encode(&self) -> Vec<u8> {
-        named(&[self.job.0], self.name.as_bytes())
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let job = JobId(reader.number()?);
-        Some(Self { job, name: std::str::from_utf8(reader.last_name()?).ok()?.to_owned() })
-    }
-}
+composite_key!(JobObjectKey { job, name });
 
 /// Indexes jobs by policy and site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -378,22 +194,11 @@ pub struct PolicyJobKey {
 impl PolicyJobKey {
     /// Returns the keys of a target's jobs.
     pub fn of(target: TargetId) -> KeyRange {
-        KeyRange::prefix(numbers(&[target.policy.0, target.site.0]))
+        KeyRange::prefix(target.encode())
     }
 }
 
-impl Key for PolicyJobKey {
-    fn encode(&self) -> Vec<u8> {
-        numbers(&[self.target.policy.0, self.target.site.0, self.job.0])
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let target = TargetId { policy: PolicyId(reader.number()?), site: SiteId(reader.number()?) };
-        let key = Self { target, job: JobId(reader.number()?) };
-        reader.end(key)
-    }
-}
+composite_key!(PolicyJobKey { target, job });
 
 /// The kind of record that a name index row refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -409,6 +214,19 @@ pub enum Named {
     Request = b'r',
 }
 
+impl Field for Named {
+    fn put(&self, key: &mut Vec<u8>) {
+        key.push(*self as u8);
+    }
+
+    fn take(reader: &mut KeyReader<'_>) -> Option<Self> {
+        let [letter] = reader.bytes()?;
+        [Self::Snapshot, Self::Site, Self::Policy, Self::Fingerprint, Self::Request]
+            .into_iter()
+            .find(|named| *named as u8 == letter)
+    }
+}
+
 /// The key of the name index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NameKey {
@@ -416,30 +234,12 @@ pub struct NameKey {
     pub name: String,
 }
 
-impl Key for NameKey {
-    fn encode(&self) -> Vec<u8> {
-        let mut key = vec![self.named as u8];
-        key.extend_from_slice(self.name.as_bytes());
-        key.push(0);
-        key
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let named = match reader.bytes()? {
-            [b's'] => Named::Snapshot,
-            [b't'] => Named::Site,
-            [b'p'] => Named::Policy,
-            [b'n'] => Named::Fingerprint,
-            [b'r'] => Named::Request,
-            _ => return None,
-        };
-        Some(Self { named, name: std::str::from_utf8(reader.last_name()?).ok()?.to_owned() })
-    }
-}
+composite_key!(NameKey { named, name });
 
 #[cfg(test)]
 mod tests {
+    use types::{PolicyId, SiteId};
+
     use super::*;
 
     fn assert_round_trip<K: Key + PartialEq + std::fmt::Debug>(key: &K) {

@@ -2,7 +2,7 @@
 
 use types::{SessionId, SnapshotId};
 
-use super::{Key, KeyReader, numbers};
+use super::{Field, KeyReader, composite_key};
 
 /// A session's pin on a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -11,21 +11,12 @@ pub struct PinKey {
     pub session: SessionId,
 }
 
-impl Key for PinKey {
-    fn encode(&self) -> Vec<u8> {
-        numbers(&[self.snapshot.0, self.session.0])
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let key = Self { snapshot: SnapshotId(reader.number()?), session: SessionId(reader.number()?) };
-        reader.end(key)
-    }
-}
+composite_key!(PinKey { snapshot, session });
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::schema::keys::Key as _;
 
     #[test]
     fn pin_key_round_trips() {

@@ -2,7 +2,7 @@
 
 use types::Lin;
 
-use super::{Key, KeyReader};
+use super::{Field, KeyReader, composite_key};
 
 /// Records that a directory has a quota in the subtree of one child. Sorted by depth within the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,23 +14,12 @@ pub struct QuotaAncestorKey {
     pub child: Lin,
 }
 
-impl Key for QuotaAncestorKey {
-    fn encode(&self) -> Vec<u8> {
-        [&self.directory.0.to_be_bytes()[..], &[self.levels], &self.child.0.to_be_bytes()].concat()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let directory = Lin(reader.number()?);
-        let [levels] = reader.bytes()?;
-        let key = Self { directory, levels, child: Lin(reader.number()?) };
-        reader.end(key)
-    }
-}
+composite_key!(QuotaAncestorKey { directory, levels, child });
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::schema::keys::Key as _;
 
     #[test]
     fn keys_sort_by_depth_and_round_trip() {

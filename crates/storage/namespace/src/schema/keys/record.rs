@@ -1,6 +1,6 @@
 //! Replicated record keys.
 
-use super::{Key, KeyRange};
+use super::{Field, KeyRange, KeyReader, composite_key};
 
 /// A record's kind and name. Neither contains NUL.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,13 +16,4 @@ impl RecordKey {
     }
 }
 
-impl Key for RecordKey {
-    fn encode(&self) -> Vec<u8> {
-        format!("{}\0{}\0", self.kind, self.name).into_bytes()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let (kind, name) = std::str::from_utf8(bytes).ok()?.strip_suffix('\0')?.split_once('\0')?;
-        (!name.contains('\0')).then(|| Self { kind: kind.to_owned(), name: name.to_owned() })
-    }
-}
+composite_key!(RecordKey { kind, name });

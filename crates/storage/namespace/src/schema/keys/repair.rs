@@ -2,7 +2,7 @@
 
 use types::{BlockId, NodeId, PgId};
 
-use super::{Key, KeyRange, KeyReader, UnderReplicatedKey, under_replicated_prefix};
+use super::{Field, Key, KeyRange, KeyReader, UnderReplicatedKey, composite_key};
 
 /// A live block in the index of its placement group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,18 +19,7 @@ impl GroupBlockKey {
     }
 }
 
-impl Key for GroupBlockKey {
-    fn encode(&self) -> Vec<u8> {
-        under_replicated_prefix(self.pg, self.block)
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let pg = PgId(u32::from_be_bytes(reader.bytes()?));
-        let key = Self { pg, block: BlockId::from_bytes(reader.bytes()?) };
-        reader.end(key)
-    }
-}
+composite_key!(GroupBlockKey { pg, block });
 
 /// A missing replica in a node's repair queue, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,22 +43,7 @@ pub fn repair_prefix(node: NodeId, replicas_left: u8, pg: PgId) -> Vec<u8> {
     [&node.0.to_be_bytes()[..], &[replicas_left], &pg.0.to_be_bytes()].concat()
 }
 
-impl Key for RepairKey {
-    fn encode(&self) -> Vec<u8> {
-        let mut key = repair_prefix(self.node, self.replicas_left, self.pg);
-        key.extend_from_slice(&self.block.to_bytes());
-        key
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = KeyReader(bytes);
-        let node = NodeId(reader.number()?);
-        let [replicas_left] = reader.bytes()?;
-        let pg = PgId(u32::from_be_bytes(reader.bytes()?));
-        let key = Self { node, replicas_left, pg, block: BlockId::from_bytes(reader.bytes()?) };
-        reader.end(key)
-    }
-}
+composite_key!(RepairKey { node, replicas_left, pg, block });
 
 #[cfg(test)]
 mod tests {
