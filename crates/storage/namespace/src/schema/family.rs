@@ -1,254 +1,149 @@
 //! The column families of the state store.
 
-/// A column family. The discriminant is its tag in deadlist keys and in the state hash, and must never change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
-pub enum Family {
+/// Defines [`Family`] from the variant, the tag and the name of each family, in tag order.
+macro_rules! families {
+    ($($(#[$doc:meta])* $variant:ident = $tag:literal, $name:literal;)+) => {
+        /// A column family. The discriminant is its tag in deadlist keys and in the state hash, and must never change.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[repr(u8)]
+        pub enum Family {
+            $($(#[$doc])* $variant = $tag,)+
+        }
+
+        impl Family {
+            /// All families in tag order.
+            pub const ALL: [Self; [$($name),+].len()] = [$(Self::$variant),+];
+
+            /// Returns the RocksDB column family name.
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)+
+                }
+            }
+        }
+    };
+}
+
+families! {
     /// Store metadata.
-    Meta = 0,
+    Meta = 0, "meta";
     /// LIN → inode.
-    Inode = 1,
+    Inode = 1, "inode";
     /// Directory, name → LIN, kind.
-    Dentry = 2,
+    Dentry = 2, "dentry";
     /// LIN, directory, name: the reverse index of directory entries.
-    Link = 3,
+    Link = 3, "link";
     /// LIN, content, offset → extent.
-    Extent = 4,
+    Extent = 4, "extent";
     /// LIN, name → value.
-    Xattr = 5,
+    Xattr = 5, "xattr";
     /// Old versions of inodes.
-    InodeHistory = 6,
+    InodeHistory = 6, "inode_history";
     /// Old versions of directory entries.
-    DentryHistory = 7,
+    DentryHistory = 7, "dentry_history";
     /// Old versions of links.
-    LinkHistory = 8,
+    LinkHistory = 8, "link_history";
     /// Old versions of extents.
-    ExtentHistory = 9,
+    ExtentHistory = 9, "extent_history";
     /// Old versions of extended attributes.
-    XattrHistory = 10,
+    XattrHistory = 10, "xattr_history";
     /// Revision, LIN → change flags.
-    Changed = 11,
+    Changed = 11, "changed";
     /// Snapshot, family, history key: rows to release when the snapshot is deleted.
-    Deadlist = 12,
+    Deadlist = 12, "deadlist";
     /// Snapshots.
-    Snapshot = 13,
+    Snapshot = 13, "snapshot";
     /// Client sessions.
-    Session = 14,
+    Session = 14, "session";
     /// Session, sequence → cached result.
-    CachedResult = 15,
+    CachedResult = 15, "cached_result";
     /// PG, block, node: missing replicas.
-    UnderReplicated = 16,
+    UnderReplicated = 16, "under_replicated";
     /// Node, tick, block: replicas to delete.
-    Freed = 17,
+    Freed = 17, "freed";
     /// Cluster members.
-    Node = 18,
+    Node = 18, "node";
     /// Placement groups.
-    Pg = 19,
+    Pg = 19, "pg";
     /// Pools.
-    Pool = 20,
+    Pool = 20, "pool";
     /// Sites.
-    Site = 21,
+    Site = 21, "site";
     /// Policies.
-    Policy = 22,
+    Policy = 22, "policy";
     /// Backup jobs.
-    Job = 23,
+    Job = 23, "job";
     /// Job, name → upload object.
-    JobObject = 24,
+    JobObject = 24, "job_object";
     /// Policy, site, job: each policy's jobs.
-    PolicyJob = 25,
+    PolicyJob = 25, "policy_job";
     /// Kind, name → id.
-    Name = 26,
+    Name = 26, "name";
     /// LIN, content, revision → offset from which extents await deletion.
-    Orphan = 27,
+    Orphan = 27, "orphan";
     /// Live blocks on the volumes: those that an extent in the head or the history uses, directly or through `location`.
-    Block = 28,
+    Block = 28, "block";
     /// Block, content, start: the mappings of cloned and packed blocks.
-    Reference = 29,
+    Reference = 29, "reference";
     /// LIN, session: open handles.
-    Open = 30,
+    Open = 30, "open";
     /// LIN, kind, session, owner, offset → lock.
-    Lock = 31,
+    Lock = 31, "lock";
     /// Directory, group and user quotas.
-    Quota = 32,
+    Quota = 32, "quota";
     /// Usage per user, per directory quota, and per group while any group has a quota.
-    Usage = 33,
+    Usage = 33, "usage";
     /// LIN, content → the total length of its tails in the head, including orphans.
-    TailLength = 38,
+    TailLength = 38, "tail_length";
     /// LIN → nearest ancestor with a quota.
-    Scope = 40,
+    Scope = 40, "scope";
     /// Directories awaiting a quota recount, with their cursors.
-    Recount = 41,
+    Recount = 41, "recount";
     /// Session, LIN: open handles by session.
-    SessionHandle = 42,
+    SessionHandle = 42, "session_handle";
     /// Session, LIN, kind: locks by session.
-    Locked = 43,
+    Locked = 43, "locked";
     /// Snapshot, session: snapshot pins.
-    Pin = 44,
+    Pin = 44, "pin";
     /// Revision → audit record.
-    Audit = 45,
+    Audit = 45, "audit";
     /// Block, content, start → cursor of a pending search for uses of the block.
-    Search = 46,
+    Search = 46, "search";
     /// Node, replicas left, PG, block: each node's repair queue.
-    Repair = 47,
+    Repair = 47, "repair";
     /// Node → number of missing replicas.
-    Backlog = 48,
+    Backlog = 48, "backlog";
     /// PG → its size, and what its replicas lack.
-    GroupUsage = 49,
+    GroupUsage = 49, "group_usage";
     /// Directory, depth, child: paths down to directory quotas.
-    QuotaAncestor = 50,
+    QuotaAncestor = 50, "quota_ancestor";
     /// Settings of snapshot schedules.
-    SnapshotSchedule = 51,
+    SnapshotSchedule = 51, "snapshot_schedule";
     /// Progress of the schedules of policies and snapshots.
-    ScheduleState = 52,
+    ScheduleState = 52, "schedule_state";
     /// Kind, name → replicated record.
-    Record = 53,
+    Record = 53, "record";
     /// LIN → time of the last access.
-    Accessed = 54,
+    Accessed = 54, "accessed";
     /// Block → location, for blocks that have moved since their publication.
-    Location = 56,
+    Location = 56, "location";
     /// Site → the number and size of its tiered blocks.
-    Tiered = 57,
+    Tiered = 57, "tiered";
     /// PG, block → length: the live blocks by placement group.
-    GroupBlock = 60,
+    GroupBlock = 60, "group_block";
     /// Directory → the holders of leases on it.
-    Lease = 61,
+    Lease = 61, "lease";
     /// Session, directory: leases by session.
-    SessionLease = 62,
+    SessionLease = 62, "session_lease";
     /// Session, directory → outstanding recall.
-    Recall = 63,
+    Recall = 63, "recall";
     /// Directory → when it can be leased again after a recall.
-    Cooldown = 64,
+    Cooldown = 64, "cooldown";
     /// Class of audit records → their counters. The rows of the file audit follow them.
-    AuditClass = 72,
+    AuditClass = 72, "audit_class";
 }
 
 impl Family {
-    /// All families in tag order.
-    pub const ALL: [Self; 58] = [
-        Self::Meta,
-        Self::Inode,
-        Self::Dentry,
-        Self::Link,
-        Self::Extent,
-        Self::Xattr,
-        Self::InodeHistory,
-        Self::DentryHistory,
-        Self::LinkHistory,
-        Self::ExtentHistory,
-        Self::XattrHistory,
-        Self::Changed,
-        Self::Deadlist,
-        Self::Snapshot,
-        Self::Session,
-        Self::CachedResult,
-        Self::UnderReplicated,
-        Self::Freed,
-        Self::Node,
-        Self::Pg,
-        Self::Pool,
-        Self::Site,
-        Self::Policy,
-        Self::Job,
-        Self::JobObject,
-        Self::PolicyJob,
-        Self::Name,
-        Self::Orphan,
-        Self::Block,
-        Self::Reference,
-        Self::Open,
-        Self::Lock,
-        Self::Quota,
-        Self::Usage,
-        Self::TailLength,
-        Self::Scope,
-        Self::Recount,
-        Self::SessionHandle,
-        Self::Locked,
-        Self::Pin,
-        Self::Audit,
-        Self::Search,
-        Self::Repair,
-        Self::Backlog,
-        Self::GroupUsage,
-        Self::QuotaAncestor,
-        Self::SnapshotSchedule,
-        Self::ScheduleState,
-        Self::Record,
-        Self::Accessed,
-        Self::Location,
-        Self::Tiered,
-        Self::GroupBlock,
-        Self::Lease,
-        Self::SessionLease,
-        Self::Recall,
-        Self::Cooldown,
-        Self::AuditClass,
-    ];
-
-    /// Returns the RocksDB column family name.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Meta => "meta",
-            Self::Inode => "inode",
-            Self::Dentry => "dentry",
-            Self::Link => "link",
-            Self::Extent => "extent",
-            Self::Xattr => "xattr",
-            Self::InodeHistory => "inode_history",
-            Self::DentryHistory => "dentry_history",
-            Self::LinkHistory => "link_history",
-            Self::ExtentHistory => "extent_history",
-            Self::XattrHistory => "xattr_history",
-            Self::Changed => "changed",
-            Self::Deadlist => "deadlist",
-            Self::Snapshot => "snapshot",
-            Self::Session => "session",
-            Self::CachedResult => "cached_result",
-            Self::UnderReplicated => "under_replicated",
-            Self::Freed => "freed",
-            Self::Node => "node",
-            Self::Pg => "pg",
-            Self::Pool => "pool",
-            Self::Site => "site",
-            Self::Policy => "policy",
-            Self::Job => "job",
-            Self::JobObject => "job_object",
-            Self::PolicyJob => "policy_job",
-            Self::Name => "name",
-            Self::Orphan => "orphan",
-            Self::Block => "block",
-            Self::Reference => "reference",
-            Self::Open => "open",
-            Self::Lock => "lock",
-            Self::Quota => "quota",
-            Self::Usage => "usage",
-            Self::TailLength => "tail_length",
-            Self::Scope => "scope",
-            Self::Recount => "recount",
-            Self::SessionHandle => "session_handle",
-            Self::Locked => "locked",
-            Self::Pin => "pin",
-            Self::Audit => "audit",
-            Self::Search => "search",
-            Self::Repair => "repair",
-            Self::Backlog => "backlog",
-            Self::GroupUsage => "group_usage",
-            Self::GroupBlock => "group_block",
-            Self::QuotaAncestor => "quota_ancestor",
-            Self::SnapshotSchedule => "snapshot_schedule",
-            Self::ScheduleState => "schedule_state",
-            Self::Record => "record",
-            Self::Accessed => "accessed",
-            Self::Location => "location",
-            Self::Tiered => "tiered",
-            Self::Lease => "lease",
-            Self::SessionLease => "session_lease",
-            Self::Recall => "recall",
-            Self::Cooldown => "cooldown",
-            Self::AuditClass => "audit_class",
-        }
-    }
-
     /// Returns the tag used in keys and hashes.
     pub const fn tag(self) -> u8 {
         self as u8
