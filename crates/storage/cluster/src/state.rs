@@ -63,8 +63,7 @@ impl ReplicatedState {
         if !matches!(principal, Principal::Node(_)) && is_mirrored(&operation) {
             self.warn_if_standby()?;
         }
-        // Scheduled work must not wait for clients, and jobs flush at the points that they choose.
-        let follow_up = match Affected::by(&operation).filter(|_| !matches!(principal, Principal::Node(_))) {
+        let follow_up = match Affected::by(&principal, &operation) {
             Some(affected) => Some(Box::pin(self.flush_affected(affected)).await?),
             None => None,
         };
