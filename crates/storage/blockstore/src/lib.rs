@@ -51,6 +51,7 @@ mod writer;
 
 pub use compaction::{CompactionCursor, CompactionStep};
 pub use error::{BlockStoreError, Damage, FoundVolume};
+pub use index::ReconcileEvent;
 pub use metrics::BlockStoreMetrics;
 pub use options::{Context, Options};
 pub use read::ScrubDepth;

@@ -47,37 +47,11 @@ impl BlockStore {
         self.submit(|reply| Command::DetectLostSegments { reply }).await
     }
 
-    /// Marks the volume as needing reconciliation, invalidating any run in progress.
+    /// Durably records `event`.
     ///
     /// # Errors
     /// The index cannot be updated, or the volume is closed.
-    pub async fn require_reconciliation(&self) -> Result<(), BlockStoreError> {
-        self.submit(|reply| Command::Reconcile { event: ReconcileEvent::Required, reply }).await
-    }
-
-    /// Records the start of a reconciliation.
-    ///
-    /// # Errors
-    /// The index cannot be updated, or the volume is closed.
-    pub async fn begin_reconciliation(&self) -> Result<(), BlockStoreError> {
-        self.submit(|reply| Command::Reconcile { event: ReconcileEvent::Started, reply }).await
-    }
-
-    /// Records that a reconciliation has found a missing replica. After a routine start, the volume is then suspect until
-    /// the run ends.
-    ///
-    /// # Errors
-    /// The index cannot be updated, or the volume is closed.
-    pub async fn record_loss_found(&self) -> Result<(), BlockStoreError> {
-        self.submit(|reply| Command::Reconcile { event: ReconcileEvent::LossFound, reply }).await
-    }
-
-    /// Records that reconciliation completed at Unix time `now_seconds`, unless it was invalidated meanwhile.
-    ///
-    /// # Errors
-    /// The index cannot be updated, or the volume is closed.
-    pub async fn end_reconciliation(&self, now_seconds: i64) -> Result<(), BlockStoreError> {
-        self.submit(|reply| Command::Reconcile { event: ReconcileEvent::Completed { seconds: now_seconds }, reply })
-            .await
+    pub async fn record_reconciliation(&self, event: ReconcileEvent) -> Result<(), BlockStoreError> {
+        self.submit(|reply| Command::Reconcile { event, reply }).await
     }
 }

@@ -40,7 +40,7 @@ use types::{BlockId, PgId};
 pub(crate) use self::changes::Changes;
 pub(crate) use self::digests::{DigestEntry, DigestIndex};
 use self::entries::{Entries, successor};
-pub(crate) use self::reconciliation::ReconcileEvent;
+pub use self::reconciliation::ReconcileEvent;
 pub(crate) use self::row::{LogPosition, Reconciled, Row, RowState, SegmentUse, VERSION as ROW_VERSION};
 use crate::BlockStoreError;
 use crate::fault::FaultLatch;

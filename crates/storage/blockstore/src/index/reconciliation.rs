@@ -3,17 +3,17 @@
 use super::{Index, Reconciled};
 use crate::BlockStoreError;
 
+/// What changes whether a volume is reconciled.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum ReconcileEvent {
-    /// Blocks may have been lost.
+pub enum ReconcileEvent {
+    /// Blocks may have been lost. This invalidates any run in progress.
     Required,
+    /// A run has started.
     Started,
-    /// The running reconciliation has found that a replica is missing.
+    /// The run has found a missing replica. After a routine start, the volume is then suspect until the run ends.
     LossFound,
-    /// Completed at this Unix time.
-    Completed {
-        seconds: i64,
-    },
+    /// The run has completed at this Unix time, in seconds. This is ignored if the run has been invalidated.
+    Completed(i64),
 }
 
 impl Index {
@@ -27,7 +27,7 @@ impl Index {
             }
             (ReconcileEvent::Started | ReconcileEvent::LossFound, _) | (_, Reconciled::No) => return Ok(()),
             (ReconcileEvent::Required, _) => changes.reconcile(Reconciled::No),
-            (ReconcileEvent::Completed { seconds }, _) => {
+            (ReconcileEvent::Completed(seconds), _) => {
                 changes.reconcile(Reconciled::Yes);
                 changes.set_reconciled_seconds(seconds);
             }

@@ -3,6 +3,7 @@
 use types::{BlockId, VolumeId};
 
 use super::{VolumeError, Volumes, WRITE_TIMEOUT};
+use crate::ReconcileEvent;
 
 impl Volumes {
     /// Returns whether the volume has been reconciled since it last may have lost data.
@@ -22,28 +23,10 @@ impl Volumes {
         Ok(self.volume(volume)?.store()?.detect_lost_segments().await?)
     }
 
-    /// Durably marks the volume as possibly having unreported losses.
-    pub async fn require_reconciliation(&self, volume: VolumeId) -> Result<(), VolumeError> {
+    /// Durably records an event that changes whether the volume is reconciled.
+    pub async fn record_reconciliation(&self, volume: VolumeId, event: ReconcileEvent) -> Result<(), VolumeError> {
         let found = &self.volume(volume)?;
-        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.require_reconciliation()).await
-    }
-
-    /// Records the start of a reconciliation.
-    pub async fn begin_reconciliation(&self, volume: VolumeId) -> Result<(), VolumeError> {
-        let found = &self.volume(volume)?;
-        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.begin_reconciliation()).await
-    }
-
-    /// Records that the running reconciliation has found a missing replica.
-    pub async fn record_loss_found(&self, volume: VolumeId) -> Result<(), VolumeError> {
-        let found = &self.volume(volume)?;
-        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.record_loss_found()).await
-    }
-
-    /// Records the end of a reconciliation at Unix time `now_seconds`, unless data was lost since it started.
-    pub async fn end_reconciliation(&self, volume: VolumeId, now_seconds: i64) -> Result<(), VolumeError> {
-        let found = &self.volume(volume)?;
-        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.end_reconciliation(now_seconds)).await
+        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.record_reconciliation(event)).await
     }
 
     /// Returns those of `blocks` that have no intact replica on the volume.

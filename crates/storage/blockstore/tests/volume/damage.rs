@@ -3,7 +3,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use blockstore::{BlockStore, BlockStoreError, Damage, NewBlock, ScrubCursor, ScrubDepth, ScrubProgress};
+use blockstore::{
+    BlockStore, BlockStoreError, Damage, NewBlock, ReconcileEvent, ScrubCursor, ScrubDepth, ScrubProgress,
+};
 use runtime::{FileHook, FileOperation, Files};
 use testkit::noise;
 use types::{Digest, ErrorKind, PgId};
@@ -193,8 +195,8 @@ async fn truncated_closed_segment_is_reported_once() {
 #[tokio::test]
 async fn segment_loss_is_detected_while_open() {
     let (dir, store, all) = four_segments().await;
-    store.begin_reconciliation().await.unwrap();
-    store.end_reconciliation(7).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Started).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Completed(7)).await.unwrap();
     store.detect_lost_segments().await.unwrap();
     assert!(store.is_reconciled().await.unwrap() && store.quarantined(None, 99).await.unwrap().is_empty());
     truncate_segment(&dir, 0);

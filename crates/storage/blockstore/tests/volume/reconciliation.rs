@@ -1,6 +1,6 @@
 //! When a volume requires reconciliation.
 
-use blockstore::BlockStore;
+use blockstore::{BlockStore, ReconcileEvent};
 
 use crate::support::{Dir, close, noisy_block};
 
@@ -20,13 +20,13 @@ async fn rebuilt_index_requires_reconciliation() {
     dir.delete_index();
     let store = dir.open().await;
     assert!(!store.is_reconciled().await.unwrap() && !store.usage().await.unwrap().is_reconciled);
-    store.begin_reconciliation().await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Started).await.unwrap();
     close(store).await;
 
     let store = dir.open().await;
     assert!(!store.is_reconciled().await.unwrap(), "reconciliation did not complete");
-    store.begin_reconciliation().await.unwrap();
-    store.end_reconciliation(7).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Started).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Completed(7)).await.unwrap();
     assert!(store.usage().await.unwrap().is_reconciled);
     close(store).await;
 }
@@ -36,11 +36,11 @@ async fn loss_invalidates_running_reconciliation() {
     let dir = Dir::new();
     let store = dir.open().await;
     put(&store, 1).await;
-    store.begin_reconciliation().await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Started).await.unwrap();
     close(store).await;
     dir.delete_index();
     let store = dir.open().await;
-    store.end_reconciliation(7).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Completed(7)).await.unwrap();
     assert!(!store.is_reconciled().await.unwrap());
 }
 
@@ -90,18 +90,18 @@ async fn reopened_volume_is_suspect_only_from_a_loss_until_it_is_reconciled() {
     for _ in 0..2 {
         close(store).await;
         store = dir.open().await;
-        store.begin_reconciliation().await.unwrap();
+        store.record_reconciliation(ReconcileEvent::Started).await.unwrap();
         assert!(!is_suspect(&store).await);
     }
-    store.record_loss_found().await.unwrap();
+    store.record_reconciliation(ReconcileEvent::LossFound).await.unwrap();
     assert!(is_suspect(&store).await);
     close(store).await;
 
     let store = dir.open().await;
-    store.begin_reconciliation().await.unwrap();
-    store.record_loss_found().await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Started).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::LossFound).await.unwrap();
     assert!(is_suspect(&store).await);
-    store.end_reconciliation(7).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Completed(7)).await.unwrap();
     assert!(!is_suspect(&store).await && store.is_reconciled().await.unwrap());
 }
 
@@ -110,7 +110,7 @@ async fn reconciliation_time_survives_reopen() {
     let dir = Dir::new();
     let store = dir.open().await;
     assert_eq!(store.reconciled_seconds().await.unwrap(), None);
-    store.end_reconciliation(1_700_000_000).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Completed(1_700_000_000)).await.unwrap();
     assert!(store.is_reconciled().await.unwrap());
     close(store).await;
     assert_eq!(dir.open().await.reconciled_seconds().await.unwrap(), Some(1_700_000_000));
@@ -120,11 +120,11 @@ async fn reconciliation_time_survives_reopen() {
 async fn require_reconciliation_invalidates_running_one() {
     let dir = Dir::new();
     let store = dir.open().await;
-    store.begin_reconciliation().await.unwrap();
-    store.require_reconciliation().await.unwrap();
-    store.end_reconciliation(7).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Started).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Required).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Completed(7)).await.unwrap();
     assert_eq!((store.is_reconciled().await.unwrap(), store.reconciled_seconds().await.unwrap()), (false, None));
-    store.begin_reconciliation().await.unwrap();
-    store.end_reconciliation(8).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Started).await.unwrap();
+    store.record_reconciliation(ReconcileEvent::Completed(8)).await.unwrap();
     assert_eq!((store.is_reconciled().await.unwrap(), store.reconciled_seconds().await.unwrap()), (true, Some(8)));
 }

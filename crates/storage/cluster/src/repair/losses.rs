@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use blockstore::ReconcileEvent;
 use blockstore::volumes::Volumes;
 use types::{BlockId, Operation, ReplicaOperation, VolumeId};
 
@@ -50,7 +51,7 @@ impl LossReporter {
         let node = self.state.node;
         let missing = self.state.read_local(move |view| view.missing_replicas(node)).await?;
         if !self.throttle.admits(missing) {
-            self.volumes.require_reconciliation(volume).await?;
+            self.volumes.record_reconciliation(volume, ReconcileEvent::Required).await?;
             return Ok(Report::Deferred);
         }
         self.throttle.add_reported(blocks.len() as u64);

@@ -13,6 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blockstore::ReconcileEvent;
 use blockstore::volumes::Volumes;
 use control::Task;
 use namespace::{ReplicaCursor, View};
@@ -82,7 +83,7 @@ impl Reconciler {
         // The pass consults the index, which does not know about deleted segment files.
         volumes.detect_lost_segments(volume).await?;
         if !volumes.is_reconciled(volume).await? {
-            volumes.begin_reconciliation(volume).await?;
+            volumes.record_reconciliation(volume, ReconcileEvent::Started).await?;
         }
         Ok(Some(Pass::default()))
     }
@@ -93,7 +94,7 @@ impl Task for Reconciler {
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         if !self.has_recorded_rollback && self.state.consensus.rollback().is_some() {
-            self.volumes.require_reconciliation(self.volume).await?;
+            self.volumes.record_reconciliation(self.volume, ReconcileEvent::Required).await?;
             self.has_recorded_rollback = true;
             self.pass = None;
         }
@@ -108,7 +109,7 @@ impl Task for Reconciler {
         let (expected, next) = self.state.read_local(read).await?;
         let blocks = self.volumes.absent_from(volume, expected).await?;
         if pass.absent == 0 && !blocks.is_empty() {
-            self.volumes.record_loss_found(volume).await?;
+            self.volumes.record_reconciliation(volume, ReconcileEvent::LossFound).await?;
         }
         let absent = pass.absent + blocks.len();
         if self.losses.report(volume, blocks).await? == Report::Deferred {
@@ -119,7 +120,7 @@ impl Task for Reconciler {
             self.pass = Some(Pass { after: next, absent });
             return Ok(PAGE_PAUSE);
         }
-        self.volumes.end_reconciliation(volume, clock.wall().seconds).await?;
+        self.volumes.record_reconciliation(volume, ReconcileEvent::Completed(clock.wall().seconds)).await?;
         if absent > 0 {
             tracing::error!(%volume, absent, "queued absent replicas for repair");
         }
