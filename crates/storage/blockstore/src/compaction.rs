@@ -31,7 +31,7 @@ use crate::index::{Index, Row};
 use crate::read::{Reader, read_payload};
 use crate::segments::{STEP_RECORDS, ScanItem, Segment};
 use crate::store::BlockStore;
-use crate::writer::{Command, NewRecord, Relocation};
+use crate::writer::NewRecord;
 
 /// Position within a compaction pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,8 +109,7 @@ impl BlockStore {
         };
         let LiveRecords { blocks, tombstones, bytes, next, bad } = live;
         if !blocks.is_empty() || !tombstones.is_empty() {
-            self.submit(|reply| Command::Relocate(Relocation { from: segment, blocks, tombstones, permit, reply }))
-                .await?;
+            self.write(move |writer| writer.relocate(segment, blocks, &tombstones, permit)).await?;
         }
         let next = match (bad, next) {
             (Some(error), _) => {
@@ -147,10 +146,7 @@ impl BlockStore {
             })
             .await?;
         let permit = self.in_flight().acquire(0).await;
-        self.submit(|reply| {
-            Command::Relocate(Relocation { from: segment, blocks: Vec::new(), tombstones, permit, reply })
-        })
-        .await
+        self.write(move |writer| writer.relocate(segment, Vec::new(), &tombstones, permit)).await
     }
 
     async fn forget(&self, segment: SegmentNumber, offset: u64) -> Result<CompactionStep, BlockStoreError> {
@@ -158,11 +154,11 @@ impl BlockStore {
         let Some((ids, next)) = self.skip_unreadable(segment, read)? else {
             return Ok(CompactionStep::after_segment(segment));
         };
-        self.submit(|reply| Command::DropDeadRecords { segment, ids, reply }).await?;
+        self.write(move |writer| writer.index.drop_dead_records(segment, &ids)).await?;
         if let Some(offset) = next {
             return Ok(CompactionStep::next(Phase::Forget { segment, offset }));
         }
-        self.submit(|reply| Command::Forget { segment, reply }).await?;
+        self.write(move |writer| writer.forget(segment)).await?;
         self.read(move |reader| reader.segments.remove_retired(&reader.index, segment)).await?;
         tracing::debug!(volume = %self.volume(), segment = segment.0, "deleted compacted segment");
         Ok(CompactionStep { segments_removed: 1, ..CompactionStep::after_segment(segment) })

@@ -11,7 +11,7 @@ use types::BlockId;
 use crate::BlockStoreError;
 use crate::index::{ReconcileEvent, Reconciled};
 use crate::store::BlockStore;
-use crate::writer::Command;
+use crate::writer::Writer;
 
 impl BlockStore {
     /// Returns whether the volume has been reconciled since the last possible loss.
@@ -44,7 +44,7 @@ impl BlockStore {
     /// # Errors
     /// The segments cannot be listed, the index failed, or the volume is closed.
     pub async fn detect_lost_segments(&self) -> Result<(), BlockStoreError> {
-        self.submit(|reply| Command::DetectLostSegments { reply }).await
+        self.write(Writer::detect_lost_segments).await
     }
 
     /// Durably records `event`.
@@ -52,6 +52,6 @@ impl BlockStore {
     /// # Errors
     /// The index cannot be updated, or the volume is closed.
     pub async fn record_reconciliation(&self, event: ReconcileEvent) -> Result<(), BlockStoreError> {
-        self.submit(|reply| Command::Reconcile { event, reply }).await
+        self.write(move |writer| writer.index.record_reconciliation(event)).await
     }
 }

@@ -162,7 +162,7 @@ impl BlockStore {
     /// The disk is still failing or has lost synced data. The volume stays read-only.
     pub async fn reopen(&self) -> Result<(), BlockStoreError> {
         self.check_not_deleted()?;
-        self.submit(|reply| Command::Reopen { reply }).await
+        self.write(Writer::reopen).await
     }
 
     /// Stores blocks durably. Blocks that already exist are skipped, unless they are quarantined, suspect or in another
@@ -187,7 +187,7 @@ impl BlockStore {
 
     /// Fails if a put of `bytes` would not fit now.
     pub(crate) async fn check_room(&self, bytes: u64, priority: WritePriority) -> Result<(), BlockStoreError> {
-        self.submit(|reply| Command::CheckRoom { bytes, priority, reply }).await
+        self.write(move |writer| writer.check_space(bytes, priority)).await
     }
 
     /// Reads an encoded block, or only the frames that cover the requested range. Returns `None` if it does not exist.
@@ -265,7 +265,7 @@ impl BlockStore {
     /// # Errors
     /// I/O failed. Some blocks may have been removed.
     pub async fn remove(&self, ids: Vec<BlockId>) -> Result<(), BlockStoreError> {
-        self.submit(|reply| Command::Remove { ids, reply }).await
+        self.write(move |writer| writer.remove(&ids)).await
     }
 
     /// Returns the space usage, and updates the usage gauges. Fails the volume if its identity file is gone, because
@@ -319,11 +319,19 @@ impl BlockStore {
         &self.inner.in_flight
     }
 
-    pub(crate) async fn submit(&self, command: impl FnOnce(Reply) -> Command) -> Result<(), BlockStoreError> {
+    async fn submit(&self, command: impl FnOnce(Reply) -> Command) -> Result<(), BlockStoreError> {
         let closed = || BlockStoreError::Closed { volume: self.inner.volume };
         let (reply, response) = oneshot::channel();
         self.inner.writer.send(command(Reply(reply))).await.map_err(|_| closed())?;
         response.await.map_err(|_| closed())?
+    }
+
+    /// Runs `work` on the writer thread, after all earlier commands.
+    pub(crate) async fn write(
+        &self,
+        work: impl FnOnce(&mut Writer) -> Result<(), BlockStoreError> + Send + 'static,
+    ) -> Result<(), BlockStoreError> {
+        self.submit(|reply| Command::Run(Box::new(work), reply)).await
     }
 
     pub(crate) async fn read<T: Send + 'static>(

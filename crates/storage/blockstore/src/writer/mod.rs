@@ -16,7 +16,7 @@ use runtime::{Files, LockGuard, Shutdown, Worker};
 use tokio::sync::mpsc;
 use types::{BlockId, Digest, VolumeId, WritePriority};
 
-pub(crate) use self::command::{Command, NewRecord, Put, Relocation, Reply};
+pub(crate) use self::command::{Command, NewRecord, Put, Reply};
 pub(crate) use self::log::{Log, WriteFault};
 use crate::format::record::RecordHeader;
 use crate::index::{Changes, Index, Row, RowState};
@@ -66,15 +66,8 @@ impl Worker for Writer {
                 let puts = self.gather(first, queue, &mut next);
                 self.put(puts);
             }
-            Command::CheckRoom { bytes, priority, reply } => reply.send(self.check_space(bytes, priority)),
-            Command::Remove { ids, reply } => reply.send(self.remove(&ids)),
-            Command::Relocate(relocation) => self.relocate(relocation),
-            Command::DropDeadRecords { segment, ids, reply } => reply.send(self.index.drop_dead_records(segment, &ids)),
-            Command::Forget { segment, reply } => reply.send(self.forget(segment)),
+            Command::Run(work, reply) => reply.send(work(self)),
             Command::SetState { id, row, state } => self.set_state(id, &row, state),
-            Command::Reconcile { event, reply } => reply.send(self.index.record_reconciliation(event)),
-            Command::DetectLostSegments { reply } => reply.send(self.detect_lost_segments()),
-            Command::Reopen { reply } => reply.send(self.reopen()),
             Command::Close => return ControlFlow::Break(()),
         }
         ControlFlow::Continue(next)
@@ -182,7 +175,7 @@ impl Writer {
     }
 
     /// Writes tombstones for existing blocks, then punches out their records.
-    fn remove(&mut self, ids: &[BlockId]) -> Result<(), BlockStoreError> {
+    pub(crate) fn remove(&mut self, ids: &[BlockId]) -> Result<(), BlockStoreError> {
         let index = Arc::clone(&self.index);
         let mut batch = Batch::new(&index);
         let appended = ids.iter().try_for_each(|id| self.append_tombstone(*id, &mut batch));
@@ -258,7 +251,7 @@ impl Writer {
     }
 
     /// Runs on the writer thread, so that segment usage cannot change during the check.
-    fn detect_lost_segments(&mut self) -> Result<(), BlockStoreError> {
+    pub(crate) fn detect_lost_segments(&mut self) -> Result<(), BlockStoreError> {
         let numbers = SegmentFiles::list(&self.files, &self.options.dir.join("segments"))?;
         let end = self.log.covered();
         if !self.log.is_read_only() && lost::length_of(&self.segments, &numbers, end.segment)? < end.offset {
@@ -268,7 +261,7 @@ impl Writer {
     }
 
     /// Runs recovery online. The index is kept unless it has failed.
-    fn reopen(&mut self) -> Result<(), BlockStoreError> {
+    pub(crate) fn reopen(&mut self) -> Result<(), BlockStoreError> {
         if !self.log.is_read_only() && self.index.check().is_ok() {
             return Ok(());
         }
@@ -280,7 +273,7 @@ impl Writer {
         self.suspects.remove_dead(&self.index)
     }
 
-    fn check_space(&self, needed: u64, priority: WritePriority) -> Result<(), BlockStoreError> {
+    pub(crate) fn check_space(&self, needed: u64, priority: WritePriority) -> Result<(), BlockStoreError> {
         if needed == 0 {
             return Ok(());
         }

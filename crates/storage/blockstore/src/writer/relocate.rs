@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use runtime::BytePermit;
 use types::BlockId;
 
-use super::{Batch, NewRecord, Relocation, Writer};
+use super::{Batch, NewRecord, Writer};
 use crate::BlockStoreError;
 use crate::format::record::RecordHeader;
 use crate::format::segment::SegmentNumber;
@@ -12,18 +13,15 @@ use crate::index::Row;
 
 impl Writer {
     /// Rewrites live records at the end of the log and punches out the originals.
-    pub(super) fn relocate(&mut self, relocation: Relocation) {
-        let Relocation { from, blocks, tombstones, permit, reply } = relocation;
-        let result = self.try_relocate(from, blocks, &tombstones);
-        drop(permit);
-        reply.send(result);
-    }
-
-    fn try_relocate(
+    ///
+    /// Each block comes with the row that it was read from, and is skipped if that has changed. `tombstones` names the
+    /// blocks whose live tombstones are in the segment `from`. The permit accounts for the memory of `blocks`.
+    pub(crate) fn relocate(
         &mut self,
         from: SegmentNumber,
         blocks: Vec<(Row, NewRecord)>,
         tombstones: &[BlockId],
+        _permit: BytePermit,
     ) -> Result<(), BlockStoreError> {
         let lengths = blocks.iter().map(|(row, _)| row.record_length());
         self.check_compaction_space(lengths.sum())?;
@@ -65,7 +63,7 @@ impl Writer {
         Ok(())
     }
 
-    pub(super) fn forget(&self, segment: SegmentNumber) -> Result<(), BlockStoreError> {
+    pub(crate) fn forget(&self, segment: SegmentNumber) -> Result<(), BlockStoreError> {
         self.index.forget_segment(segment)?;
         self.metrics.segments_removed.inc();
         Ok(())
