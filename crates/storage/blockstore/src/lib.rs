@@ -54,7 +54,6 @@ pub use error::{BlockStoreError, Damage, FoundVolume};
 pub use index::ReconcileEvent;
 pub use metrics::BlockStoreMetrics;
 pub use options::{Context, Options};
-pub use read::ScrubDepth;
 pub use recovery::{DamagedRange, Recovery};
 pub use scrub::{BadBlock, ScrubCursor, ScrubProgress, ScrubReport};
 pub use store::{BlockStore, NewBlock, StoredBlock, Usage};

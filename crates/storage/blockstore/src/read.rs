@@ -25,15 +25,6 @@ const DIRECT_BYTES_MIN: usize = 256 << 10;
 /// Longer reads take too long to be polled.
 const POLLED_BYTES_MAX: u32 = 32 << 10;
 
-/// How thoroughly a block is verified.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScrubDepth {
-    /// Verifies record and frame CRC-32s, which detects media corruption.
-    Checksums,
-    /// Also decompresses the block and verifies its digest, which detects software errors.
-    Digests,
-}
-
 #[derive(Clone, Debug)]
 pub(crate) struct Reader {
     pub(crate) index: Arc<Index>,
@@ -164,7 +155,7 @@ impl Reader {
     ) -> Result<T, ReadFailure> {
         let segment = self.segments.get(row.segment)?;
         if !row.is_live() {
-            verify(row, &read_record(&segment, id, row, true)?, ScrubDepth::Digests)?;
+            verify(row, &read_record(&segment, id, row, true)?)?;
             tracing::info!(block = %id, segment = row.segment.0, offset = row.offset, "quarantined block is intact");
             self.set_state(id, *row, RowState::Live);
         }
@@ -239,13 +230,9 @@ impl From<BlockError> for ReadFailure {
     }
 }
 
-/// Verifies a block's stored bytes.
-pub(crate) fn verify(row: &Row, stored: &[u8], depth: ScrubDepth) -> Result<(), Damage> {
-    match depth {
-        ScrubDepth::Checksums => block::check(stored)?,
-        ScrubDepth::Digests => drop(block::decode(stored, &row.digest)?),
-    }
-    Ok(())
+/// Decompresses a block and verifies its checksums and its digest, which also detects software errors.
+pub(crate) fn verify(row: &Row, stored: &[u8]) -> Result<(), Damage> {
+    Ok(block::decode(stored, &row.digest).map(drop)?)
 }
 
 /// Reads a record's payload and verifies its CRC-32.

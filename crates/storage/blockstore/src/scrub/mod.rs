@@ -12,7 +12,7 @@ use types::{BlockId, PgId};
 pub use self::progress::ScrubProgress;
 use crate::BlockStoreError;
 use crate::format::segment::{SEGMENT_HEADER_LENGTH, SegmentNumber};
-use crate::read::{Reader, ScrubDepth, verify};
+use crate::read::{Reader, verify};
 use crate::segments::ScanItem;
 use crate::store::BlockStore;
 
@@ -52,13 +52,8 @@ pub struct BadBlock {
 impl BlockStore {
     /// Verifies the next `limit` blocks on the disk, or all the rest of a damaged segment. Damaged blocks are quarantined and
     /// unreadable ones become suspect; both are reported. Quarantined blocks that turn out to be intact are released.
-    pub async fn scrub(
-        &self,
-        after: Option<ScrubCursor>,
-        limit: usize,
-        depth: ScrubDepth,
-    ) -> Result<ScrubReport, BlockStoreError> {
-        let scrubbed = self.read(move |reader| reader.scrub(after, limit, depth)).await?;
+    pub async fn scrub(&self, after: Option<ScrubCursor>, limit: usize) -> Result<ScrubReport, BlockStoreError> {
+        let scrubbed = self.read(move |reader| reader.scrub(after, limit)).await?;
         self.metrics().scrubbed_blocks.inc_by(scrubbed.blocks);
         self.metrics().scrubbed_bytes.inc_by(scrubbed.bytes);
         Ok(scrubbed)
@@ -66,16 +61,11 @@ impl BlockStore {
 }
 
 impl Reader {
-    fn scrub(
-        &self,
-        after: Option<ScrubCursor>,
-        limit: usize,
-        depth: ScrubDepth,
-    ) -> Result<ScrubReport, BlockStoreError> {
+    fn scrub(&self, after: Option<ScrubCursor>, limit: usize) -> Result<ScrubReport, BlockStoreError> {
         let (ids, next) = self.blocks_on_disk(after.unwrap_or_default(), limit)?;
         let mut scrubbed = ScrubReport { blocks: 0, bytes: 0, bad: Vec::new(), next };
         for id in ids {
-            self.scrub_block(id, depth, &mut scrubbed)?;
+            self.scrub_block(id, &mut scrubbed)?;
         }
         Ok(scrubbed)
     }
@@ -129,9 +119,9 @@ impl Reader {
         Ok(reached)
     }
 
-    fn scrub_block(&self, id: BlockId, depth: ScrubDepth, scrubbed: &mut ScrubReport) -> Result<(), BlockStoreError> {
+    fn scrub_block(&self, id: BlockId, scrubbed: &mut ScrubReport) -> Result<(), BlockStoreError> {
         let pg = self.index.row(id)?.map(|row| row.pg);
-        match self.scrubbed_length(id, depth) {
+        match self.scrubbed_length(id) {
             Ok(None) => {}
             Ok(Some(length)) => {
                 scrubbed.blocks += 1;
@@ -147,9 +137,9 @@ impl Reader {
         Ok(())
     }
 
-    fn scrubbed_length(&self, id: BlockId, depth: ScrubDepth) -> Result<Option<u64>, BlockStoreError> {
+    fn scrubbed_length(&self, id: BlockId) -> Result<Option<u64>, BlockStoreError> {
         let Some((row, stored)) = self.payload_on_disk(id)? else { return Ok(None) };
-        match verify(&row, &stored, depth) {
+        match verify(&row, &stored) {
             Ok(()) => Ok(Some(stored.len() as u64)),
             Err(damage) => Err(self.damaged(id, row, damage)),
         }

@@ -35,8 +35,8 @@ use self::previous::PreviousVolumes;
 pub use self::remove::Removal;
 use self::volume::Volume;
 use crate::{
-    BlockRanges, BlockStoreError, CompactionCursor, CompactionStep, NewBlock, ScrubCursor, ScrubDepth, ScrubProgress,
-    ScrubReport, Selection, StoredBlock, Usage,
+    BlockRanges, BlockStoreError, CompactionCursor, CompactionStep, NewBlock, ScrubCursor, ScrubProgress, ScrubReport,
+    Selection, StoredBlock, Usage,
 };
 
 /// Timeout of a write to a volume.
@@ -319,7 +319,7 @@ impl Volumes {
         after: Option<ScrubCursor>,
         limit: usize,
     ) -> Result<ScrubReport, VolumeError> {
-        Ok(self.volume(volume)?.store()?.scrub(after, limit, ScrubDepth::Digests).await?)
+        Ok(self.volume(volume)?.store()?.scrub(after, limit).await?)
     }
 
     /// Returns the last saved scrub position.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use blockstore::{BlockStore, BlockStoreError, DamagedRange, NewBlock, ScrubDepth};
+use blockstore::{BlockStore, BlockStoreError, DamagedRange, NewBlock};
 use parking_lot::{Condvar, Mutex};
 use runtime::{FileHook, FileOperation};
 use types::{BlockId, PgId};
@@ -188,7 +188,7 @@ async fn damaged_block_pins_segment_until_rewritten() {
         assert_eq!(compact(&store).await, 0);
         assert!(first.exists());
         assert_contains(&store, &[noisy_block(4, LENGTH)]).await;
-        let listed = store.scrub(None, 100, ScrubDepth::Digests).await.unwrap().bad;
+        let listed = store.scrub(None, 100).await.unwrap().bad;
         assert_eq!(listed.iter().map(|bad| bad.id).collect::<Vec<_>>(), [id(2)]);
         // This put is queued after the quarantine request.
         store.put(vec![noisy_block(99, 10)]).await.unwrap();

@@ -3,9 +3,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use blockstore::{
-    BlockStore, BlockStoreError, Damage, NewBlock, ReconcileEvent, ScrubCursor, ScrubDepth, ScrubProgress,
-};
+use blockstore::{BlockStore, BlockStoreError, Damage, NewBlock, ReconcileEvent, ScrubCursor, ScrubProgress};
 use runtime::{FileHook, FileOperation, Files};
 use testkit::noise;
 use types::{Digest, ErrorKind, PgId};
@@ -101,7 +99,7 @@ async fn scrub_lists_damaged_blocks() {
     let mut blocks = 0;
     let mut bad = Vec::new();
     loop {
-        let step = store.scrub(after, 3, ScrubDepth::Checksums).await.unwrap();
+        let step = store.scrub(after, 3).await.unwrap();
         blocks += step.blocks;
         bad.extend(step.bad.into_iter().map(|bad| (bad.id, bad.pg)));
         after = step.next;
@@ -123,11 +121,11 @@ async fn scrub_reads_each_block_once_in_disk_order() {
     store.remove(vec![id(7)]).await.unwrap();
     store.put(vec![NewBlock { pg: PgId(2), ..blocks[0].clone() }]).await.unwrap();
 
-    let mut step = store.scrub(None, 1, ScrubDepth::Digests).await.unwrap();
+    let mut step = store.scrub(None, 1).await.unwrap();
     let mut lengths = Vec::new();
     while step.next.is_some() {
         lengths.push(step.bytes);
-        step = store.scrub(step.next, 1, ScrubDepth::Digests).await.unwrap();
+        step = store.scrub(step.next, 1).await.unwrap();
     }
     assert_eq!(lengths, [1, 3, 4, 5, 6, 7, 8, 0].map(|index| blocks[index].stored.len() as u64));
 }
@@ -138,18 +136,17 @@ async fn scrub_finds_a_block_whose_record_header_is_damaged() {
     let store = dir.open().await;
     store.put((1..=3).map(|sequence| noisy_block(sequence, 1000)).collect()).await.unwrap();
     flip(&dir.files, &dir.last_segment(), FIRST_PAYLOAD - 10);
-    let scrubbed = store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap();
+    let scrubbed = store.scrub(None, 9).await.unwrap();
     assert_eq!((scrubbed.blocks, Vec::from_iter(scrubbed.bad.iter().map(|bad| bad.id))), (2, vec![id(1)]));
 }
 
 #[tokio::test]
-async fn only_deep_scrub_detects_wrong_digest() {
+async fn scrub_detects_wrong_digest() {
     let dir = Dir::new();
     let store = dir.open().await;
     let wrong = NewBlock { digest: Digest([7; 32]), ..noisy_block(1, 1000) };
     store.put(vec![wrong, noisy_block(2, 1000)]).await.unwrap();
-    assert!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.is_empty());
-    let deep = store.scrub(None, 9, ScrubDepth::Digests).await.unwrap();
+    let deep = store.scrub(None, 9).await.unwrap();
     assert_eq!(deep.bad.iter().map(|bad| bad.id).collect::<Vec<_>>(), [id(1)]);
 }
 
@@ -225,7 +222,7 @@ async fn writes_move_off_lost_active_segment() {
 async fn blocks_of_lost_segment_are_repairable() {
     let (dir, all) = with_a_lost_segment(1).await;
     let store = dir.open().await;
-    let bad = store.scrub(None, 99, ScrubDepth::Checksums).await.unwrap().bad;
+    let bad = store.scrub(None, 99).await.unwrap().bad;
     assert!(bad.len() > 3 && bad.iter().all(|bad| bad.error.kind() == ErrorKind::Corrupt));
     store.put(all.clone()).await.unwrap();
     assert_contains(&store, &all).await;
@@ -359,7 +356,7 @@ async fn transient_read_error_does_not_quarantine() {
         assert!(matches!(&error, BlockStoreError::Unreadable { id: found, .. } if *found == id(1)), "{error}");
         assert_eq!(error.kind(), ErrorKind::Unavailable);
     }
-    let scrubbed = store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap();
+    let scrubbed = store.scrub(None, 9).await.unwrap();
     assert_eq!((scrubbed.blocks, scrubbed.bad.iter().map(|bad| bad.id).collect::<Vec<_>>()), (0, vec![id(1), id(2)]));
 
     errors.enabled.store(false, Ordering::Relaxed);
@@ -436,12 +433,12 @@ async fn intact_block_is_released_from_quarantine() {
     let offset = FIRST_PAYLOAD + 5_000;
 
     flip(&dir.files, &dir.last_segment(), offset);
-    assert_eq!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.len(), 1);
+    assert_eq!(store.scrub(None, 9).await.unwrap().bad.len(), 1);
     store.put(vec![noisy_block(3, 10)]).await.unwrap();
-    assert_eq!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.len(), 1, "still damaged");
+    assert_eq!(store.scrub(None, 9).await.unwrap().bad.len(), 1, "still damaged");
     assert_eq!(store.quarantined(None, 9).await.unwrap(), [id(1)]);
     flip(&dir.files, &dir.last_segment(), offset);
-    assert!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.is_empty());
+    assert!(store.scrub(None, 9).await.unwrap().bad.is_empty());
     store.put(vec![noisy_block(4, 10)]).await.unwrap();
     assert!(store.quarantined(None, 9).await.unwrap().is_empty());
     assert_eq!((store.contains(id(1)).await.unwrap(), store.usage().await.unwrap().blocks), (true, 4));
@@ -479,11 +476,11 @@ async fn block_with_wrong_digest_stays_quarantined() {
     let store = dir.open().await;
     let wrong = NewBlock { digest: Digest([7; 32]), ..noisy_block(1, 1000) };
     store.put(vec![wrong]).await.unwrap();
-    assert_eq!(store.scrub(None, 9, ScrubDepth::Digests).await.unwrap().bad.len(), 1);
+    assert_eq!(store.scrub(None, 9).await.unwrap().bad.len(), 1);
     store.put(vec![noisy_block(2, 10)]).await.unwrap();
     // The checksums are valid but the digest is not.
     assert!(matches!(store.get(id(1)).await, Err(BlockStoreError::Quarantined { .. })));
-    assert_eq!(store.scrub(None, 9, ScrubDepth::Checksums).await.unwrap().bad.len(), 1);
+    assert_eq!(store.scrub(None, 9).await.unwrap().bad.len(), 1);
 }
 
 /// A read that races with hole punching must not report damage.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use blockstore::{BlockStore, NewBlock, ScrubDepth};
+use blockstore::{BlockStore, NewBlock};
 use runtime::Seed;
 use testkit::noise;
 use types::{BlockId, PgId};
@@ -101,7 +101,7 @@ async fn compare(store: &BlockStore, model: &Model) {
         let expected: Vec<_> = blocks.iter().filter(|block| block.pg == PgId(pg)).map(|block| block.id).collect();
         assert_eq!(store.ids(PgId(pg), None, 1000).await.unwrap(), expected);
     }
-    let scrubbed = store.scrub(None, 1000, ScrubDepth::Digests).await.unwrap();
+    let scrubbed = store.scrub(None, 1000).await.unwrap();
     assert_eq!((scrubbed.blocks, scrubbed.bad.len()), (blocks.len() as u64, 0));
     assert_eq!(store.usage().await.unwrap().blocks, blocks.len() as u64);
 }
