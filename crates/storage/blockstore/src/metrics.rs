@@ -6,28 +6,12 @@ use types::VolumeId;
 
 /// Metric families shared by all volumes of a process.
 #[derive(Clone, Debug)]
-pub struct BlockStoreMetrics {
-    puts: Family<Labels, Counter>,
-    put_bytes: Family<Labels, Counter>,
-    get_bytes: Family<Labels, Counter>,
-    removals: Family<Labels, Counter>,
-    syncs: Family<Labels, Counter>,
-    quarantined: Family<Labels, Counter>,
-    dead_bytes: Family<Labels, Gauge>,
-    copied_bytes: Family<Labels, Counter>,
-    segments_removed: Family<Labels, Counter>,
-    reopened: Family<Labels, Counter>,
-    quarantined_blocks: Family<Labels, Gauge>,
-    listed_blocks: Family<Labels, Counter>,
-    scrubbed_blocks: Family<Labels, Counter>,
-    scrubbed_bytes: Family<Labels, Counter>,
-    scrub_completed: Family<Labels, Gauge>,
-}
+pub struct BlockStoreMetrics(VolumeMetrics<Family<Labels, Counter>, Family<Labels, Gauge>>);
 
 impl BlockStoreMetrics {
     /// Registers the metric families. Call it once per registry.
     pub fn new(metrics: &Metrics) -> Self {
-        Self {
+        Self(VolumeMetrics {
             puts: metrics.counters("volume_puts", "Blocks written"),
             put_bytes: metrics.counters("volume_put_bytes", "Stored bytes of the blocks written"),
             get_bytes: metrics.counters("volume_get_bytes", "Stored bytes read for clients, peers and backups"),
@@ -44,7 +28,7 @@ impl BlockStoreMetrics {
             scrubbed_bytes: metrics.counters("volume_scrubbed_bytes", "Stored bytes verified by scrub"),
             scrub_completed: metrics
                 .gauges("volume_scrub_completed_timestamp_seconds", "Unix time of the last completed scrub pass"),
-        }
+        })
     }
 
     pub(crate) fn of(&self, volume: VolumeId) -> VolumeMetrics {
@@ -52,41 +36,41 @@ impl BlockStoreMetrics {
         let counter = |family: &Family<Labels, Counter>| family.get_or_create(&labels).clone();
         let gauge = |family: &Family<Labels, Gauge>| family.get_or_create(&labels).clone();
         VolumeMetrics {
-            puts: counter(&self.puts),
-            put_bytes: counter(&self.put_bytes),
-            get_bytes: counter(&self.get_bytes),
-            removals: counter(&self.removals),
-            syncs: counter(&self.syncs),
-            quarantined: counter(&self.quarantined),
-            dead_bytes: gauge(&self.dead_bytes),
-            copied_bytes: counter(&self.copied_bytes),
-            segments_removed: counter(&self.segments_removed),
-            reopened: counter(&self.reopened),
-            quarantined_blocks: gauge(&self.quarantined_blocks),
-            listed_blocks: counter(&self.listed_blocks),
-            scrubbed_blocks: counter(&self.scrubbed_blocks),
-            scrubbed_bytes: counter(&self.scrubbed_bytes),
-            scrub_completed: gauge(&self.scrub_completed),
+            puts: counter(&self.0.puts),
+            put_bytes: counter(&self.0.put_bytes),
+            get_bytes: counter(&self.0.get_bytes),
+            removals: counter(&self.0.removals),
+            syncs: counter(&self.0.syncs),
+            quarantined: counter(&self.0.quarantined),
+            dead_bytes: gauge(&self.0.dead_bytes),
+            copied_bytes: counter(&self.0.copied_bytes),
+            segments_removed: counter(&self.0.segments_removed),
+            reopened: counter(&self.0.reopened),
+            quarantined_blocks: gauge(&self.0.quarantined_blocks),
+            listed_blocks: counter(&self.0.listed_blocks),
+            scrubbed_blocks: counter(&self.0.scrubbed_blocks),
+            scrubbed_bytes: counter(&self.0.scrubbed_bytes),
+            scrub_completed: gauge(&self.0.scrub_completed),
         }
     }
 }
 
-/// Metrics of one volume.
+/// The metrics of one volume or, with families as counters `C` and gauges `G`, of all.
 #[derive(Clone, Debug)]
-pub(crate) struct VolumeMetrics {
-    pub(crate) puts: Counter,
-    pub(crate) put_bytes: Counter,
-    pub(crate) get_bytes: Counter,
-    pub(crate) removals: Counter,
-    pub(crate) syncs: Counter,
-    pub(crate) quarantined: Counter,
-    pub(crate) dead_bytes: Gauge,
-    pub(crate) copied_bytes: Counter,
-    pub(crate) segments_removed: Counter,
-    pub(crate) reopened: Counter,
-    pub(crate) quarantined_blocks: Gauge,
-    pub(crate) listed_blocks: Counter,
-    pub(crate) scrubbed_blocks: Counter,
-    pub(crate) scrubbed_bytes: Counter,
-    pub(crate) scrub_completed: Gauge,
+pub(crate) struct VolumeMetrics<C = Counter, G = Gauge> {
+    pub(crate) puts: C,
+    pub(crate) put_bytes: C,
+    pub(crate) get_bytes: C,
+    pub(crate) removals: C,
+    pub(crate) syncs: C,
+    pub(crate) quarantined: C,
+    pub(crate) dead_bytes: G,
+    pub(crate) copied_bytes: C,
+    pub(crate) segments_removed: C,
+    pub(crate) reopened: C,
+    pub(crate) quarantined_blocks: G,
+    pub(crate) listed_blocks: C,
+    pub(crate) scrubbed_blocks: C,
+    pub(crate) scrubbed_bytes: C,
+    pub(crate) scrub_completed: G,
 }
