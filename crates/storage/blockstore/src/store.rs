@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use types::{BlockId, BlockPart, Digest, PgId, Revision, VolumeId, WritePriority};
 
 use crate::fault::FaultLatch;
-use crate::format::identity::{self, Expectation, HasSegments, identify};
+use crate::format::identity::{self, identify};
 use crate::format::record::{RecordHeader, RecordKind};
 use crate::format::revision;
 use crate::format::segment::SEGMENT_HEADER_LENGTH;
@@ -443,12 +443,11 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
 
 fn identify_volume(files: &Files, options: &Options, seed: &Seed) -> Result<VolumeId, BlockStoreError> {
     let has_segments = match SegmentFiles::list(files, &options.dir.join("segments")) {
-        Ok(segments) if segments.is_empty() => HasSegments::No,
-        Ok(_) => HasSegments::Yes,
-        Err(error) if error.is_not_found() => HasSegments::No,
+        Ok(segments) => !segments.is_empty(),
+        Err(error) if error.is_not_found() => false,
         Err(error) => return Err(error.into()),
     };
-    identify(files, &options.dir, &Expectation { expected: options.expected, has_segments }, seed)
+    identify(files, &options.dir, options.expected, has_segments, seed)
 }
 
 /// Starts the writer thread, and a task that stops it at shutdown.

@@ -18,18 +18,6 @@ const FILE_TYPE: FileType = FileType { magic: *b"HFVO", version: VERSION };
 const FILE_MODE: u32 = 0o600;
 const FILE_NAME: &str = "volume";
 
-/// Constraints on the volume in a directory.
-pub(crate) struct Expectation {
-    pub(crate) expected: Option<VolumeId>,
-    pub(crate) has_segments: HasSegments,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HasSegments {
-    Yes,
-    No,
-}
-
 pub(crate) fn exists(files: &Files, dir: &Path) -> Result<bool, FileError> {
     files.exists(&dir.join(FILE_NAME))
 }
@@ -43,21 +31,20 @@ pub(crate) fn is_in(files: &Files, dir: &Path, volume: VolumeId) -> bool {
 pub(crate) fn identify(
     files: &Files,
     dir: &Path,
-    wanted: &Expectation,
+    expected: Option<VolumeId>,
+    has_segments: bool,
     seed: &Seed,
 ) -> Result<VolumeId, BlockStoreError> {
     let path = dir.join(FILE_NAME);
     let found = match files.exists(&path)?.then(|| read(files, &path)).transpose() {
-        Err(error @ BlockStoreError::BadIdentity { .. }) => Some(restore(files, &path, wanted.expected)?.ok_or(error)?),
+        Err(error @ BlockStoreError::BadIdentity { .. }) => Some(restore(files, &path, expected)?.ok_or(error)?),
         other => other?,
     };
     let other = |expected, found| BlockStoreError::VolumeMismatch { dir: dir.to_owned(), expected, found };
-    match (found, wanted.expected) {
+    match (found, expected) {
         (Some(found), Some(expected)) if found != expected => Err(other(expected, FoundVolume::Volume(found))),
         (Some(found), _) => Ok(found),
-        (None, _) if wanted.has_segments == HasSegments::Yes => {
-            Err(BlockStoreError::NoIdentity { dir: dir.to_owned() })
-        }
+        (None, _) if has_segments => Err(BlockStoreError::NoIdentity { dir: dir.to_owned() }),
         (None, Some(expected)) => Err(other(expected, FoundVolume::Nothing)),
         (None, None) => write(files, &path, VolumeId(seed.uuid())),
     }
@@ -101,29 +88,25 @@ mod tests {
     use super::*;
     use crate::format::envelope::tests::assert_detects_corruption;
 
-    fn identify_dir(
-        dir: &Path,
-        expected: Option<VolumeId>,
-        has_segments: HasSegments,
-    ) -> Result<VolumeId, BlockStoreError> {
-        identify(&Files::real(), dir, &Expectation { expected, has_segments }, &Seed::from_os())
+    fn identify_dir(dir: &Path, expected: Option<VolumeId>, has_segments: bool) -> Result<VolumeId, BlockStoreError> {
+        identify(&Files::real(), dir, expected, has_segments, &Seed::from_os())
     }
 
     #[test]
     fn identity_is_stable() {
         let dir = tempfile::tempdir().unwrap();
-        let created = identify_dir(dir.path(), None, HasSegments::No).unwrap();
-        assert_eq!(identify_dir(dir.path(), Some(created), HasSegments::Yes).unwrap(), created);
+        let created = identify_dir(dir.path(), None, false).unwrap();
+        assert_eq!(identify_dir(dir.path(), Some(created), true).unwrap(), created);
     }
 
     #[test]
     fn rejects_unexpected_or_missing_volume() {
         let dir = tempfile::tempdir().unwrap();
         let expected = Some(VolumeId(Uuid::from_u128(7)));
-        let nothing = identify_dir(dir.path(), expected, HasSegments::No);
+        let nothing = identify_dir(dir.path(), expected, false);
         assert!(matches!(nothing, Err(BlockStoreError::VolumeMismatch { found: FoundVolume::Nothing, .. })));
-        let created = identify_dir(dir.path(), None, HasSegments::No).unwrap();
-        let other = identify_dir(dir.path(), expected, HasSegments::No);
+        let created = identify_dir(dir.path(), None, false).unwrap();
+        let other = identify_dir(dir.path(), expected, false);
         assert!(
             matches!(other, Err(BlockStoreError::VolumeMismatch { found, .. }) if found == FoundVolume::Volume(created))
         );
@@ -132,14 +115,14 @@ mod tests {
     #[test]
     fn rejects_segments_without_identity() {
         let dir = tempfile::tempdir().unwrap();
-        let rejected = identify_dir(dir.path(), None, HasSegments::Yes);
+        let rejected = identify_dir(dir.path(), None, true);
         assert!(matches!(rejected, Err(BlockStoreError::NoIdentity { .. })));
     }
 
     #[test]
     fn detects_bit_flips_and_truncation() {
         let dir = tempfile::tempdir().unwrap();
-        identify_dir(dir.path(), None, HasSegments::No).unwrap();
+        identify_dir(dir.path(), None, false).unwrap();
         let good = Files::real().read(&dir.path().join("volume")).unwrap();
         assert_detects_corruption(&good, |bytes| parse(bytes).ok());
     }

@@ -19,9 +19,9 @@ pub(crate) const VERSION: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordKind {
-    Block,
+    Block = 1,
     /// Marks the block as removed.
-    Tombstone,
+    Tombstone = 2,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl RecordHeader {
     pub(crate) fn to_bytes(self, location: RecordLocation) -> [u8; RECORD_HEADER_LENGTH] {
         let mut bytes = Vec::with_capacity(RECORD_HEADER_LENGTH);
         bytes.extend_from_slice(&RECORD_MAGIC);
-        bytes.extend_from_slice(&[VERSION, self.kind.to_byte(), 0, 0]);
+        bytes.extend_from_slice(&[VERSION, self.kind as u8, 0, 0]);
         bytes.extend_from_slice(&self.id.to_bytes());
         bytes.extend_from_slice(&self.pg.0.to_le_bytes());
         bytes.extend_from_slice(&self.plain_length.to_le_bytes());
@@ -112,13 +112,6 @@ pub(crate) const fn record_length(payload_length: u32) -> u64 {
 }
 
 impl RecordKind {
-    const fn to_byte(self) -> u8 {
-        match self {
-            Self::Block => 1,
-            Self::Tombstone => 2,
-        }
-    }
-
     const fn from_byte(byte: u8) -> Option<Self> {
         match byte {
             1 => Some(Self::Block),

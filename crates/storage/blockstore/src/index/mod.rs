@@ -118,7 +118,7 @@ impl Index {
     }
 
     pub(crate) fn row(&self, id: BlockId) -> Result<Option<Row>, BlockStoreError> {
-        self.get(&keys::block(id))?.map(|bytes| Row::parse(&bytes).ok_or_else(|| self.malformed_row())).transpose()
+        self.parsed(&keys::block(id), Row::parse)
     }
 
     /// Like [`Index::row`], for a block that is likely to be read again.
@@ -160,23 +160,20 @@ impl Index {
 
     /// Returns the log position up to which records are indexed.
     pub(crate) fn covered(&self) -> Result<Option<LogPosition>, BlockStoreError> {
-        self.log_position(keys::COVERED)
+        self.parsed(keys::COVERED, LogPosition::parse)
     }
 
     pub(crate) fn reconciled(&self) -> Result<Reconciled, BlockStoreError> {
-        let bytes = self.get(keys::RECONCILED)?;
-        bytes.map_or(Ok(Reconciled::No), |bytes| Reconciled::parse(&bytes).ok_or_else(|| self.malformed_row()))
+        Ok(self.parsed(keys::RECONCILED, Reconciled::parse)?.unwrap_or(Reconciled::No))
     }
 
     /// Returns the Unix time of the last completed reconciliation, in seconds.
     pub(crate) fn reconciled_seconds(&self) -> Result<Option<i64>, BlockStoreError> {
-        let bytes = self.get(keys::RECONCILED_AT)?;
-        bytes.map(|bytes| row::parse_timestamp(&bytes).ok_or_else(|| self.malformed_row())).transpose()
+        self.parsed(keys::RECONCILED_AT, row::parse_timestamp)
     }
 
     pub(crate) fn segment_use(&self, number: SegmentNumber) -> Result<SegmentUse, BlockStoreError> {
-        let bytes = self.get(&keys::segment(number))?;
-        bytes.map_or(Ok(SegmentUse::default()), |bytes| SegmentUse::parse(&bytes).ok_or_else(|| self.malformed_row()))
+        Ok(self.parsed(&keys::segment(number), SegmentUse::parse)?.unwrap_or_default())
     }
 
     /// Returns the number of segments and their combined usage.
@@ -202,8 +199,7 @@ impl Index {
 
     /// Returns the segment of a removed block's tombstone, if it still shadows dead records.
     pub(crate) fn tombstone(&self, id: BlockId) -> Result<Option<SegmentNumber>, BlockStoreError> {
-        let bytes = self.get(&keys::tombstone(id))?;
-        bytes.map(|bytes| row::parse_tombstone(&bytes).ok_or_else(|| self.malformed_row())).transpose()
+        self.parsed(&keys::tombstone(id), row::parse_tombstone)
     }
 
     /// Returns the segments that contain dead records of a block.
@@ -296,8 +292,8 @@ impl Index {
         self.with_db("write", |db| db.write_without_wal(batch))
     }
 
-    fn log_position(&self, key: &[u8]) -> Result<Option<LogPosition>, BlockStoreError> {
-        self.get(key)?.map(|bytes| LogPosition::parse(&bytes).ok_or_else(|| self.malformed_row())).transpose()
+    fn parsed<T>(&self, key: &[u8], parse: fn(&[u8]) -> Option<T>) -> Result<Option<T>, BlockStoreError> {
+        self.get(key)?.map(|bytes| parse(&bytes).ok_or_else(|| self.malformed_row())).transpose()
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, BlockStoreError> {
