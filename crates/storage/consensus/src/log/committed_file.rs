@@ -8,7 +8,7 @@ use std::path::Path;
 use runtime::{File, Files};
 
 use super::LogError;
-use super::fields::{put_u32, put_u64, take_u32, take_u64};
+use super::fields::{is_sealed, seal, take_u32, take_u64};
 use crate::raft::position::Position;
 
 const MAGIC: [u8; 4] = *b"HFLC";
@@ -41,20 +41,15 @@ impl CommittedFile {
 
 /// Encodes a slot; `written` is the sequence number of the write.
 pub(super) fn encode(written: u64, position: Position) -> Vec<u8> {
-    let mut out = MAGIC.to_vec();
-    put_u32(&mut out, 1);
-    for field in [written, position.index, position.term, position.leader] {
-        put_u64(&mut out, field);
-    }
-    out.resize(SLOT_LENGTH - 4, 0);
-    let crc = crc32fast::hash(&out);
-    put_u32(&mut out, crc);
-    out
+    seal(
+        &[MAGIC, 1_u32.to_le_bytes()].concat(),
+        &[written, position.index, position.term, position.leader],
+        SLOT_LENGTH,
+    )
 }
 
 pub(super) fn decode(slot: &[u8]) -> Option<(u64, Position)> {
-    let (checked, crc) = slot.split_at_checked(SLOT_LENGTH - 4)?;
-    if !slot.starts_with(&MAGIC) || take_u32(slot, 4)? != 1 || crc32fast::hash(checked) != take_u32(crc, 0)? {
+    if !slot.starts_with(&MAGIC) || take_u32(slot, 4)? != 1 || !is_sealed(slot, SLOT_LENGTH) {
         return None;
     }
     let position = Position { index: take_u64(slot, 16)?, term: take_u64(slot, 24)?, leader: take_u64(slot, 32)? };

@@ -3,10 +3,10 @@
 //! The header checksum also covers the node id, segment number and offset, which are not stored. A header is therefore
 //! valid only where it was written, and a copy of a log stored as inline file data cannot be mistaken for records.
 
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes};
 use types::NodeId;
 
-use super::fields::{put_u32, put_u64, take_u32, take_u64};
+use super::fields::{take_u32, take_u64};
 use crate::raft::position::Position;
 
 pub(crate) const HEADER_LENGTH: usize = 48;
@@ -28,11 +28,11 @@ pub(crate) struct Record {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// The empty entry that starts a leader's term.
-    Blank,
+    Blank = 0,
     /// An encoded batch.
-    Batch,
+    Batch = 1,
     /// An encoded membership.
-    Membership,
+    Membership = 2,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,15 +79,15 @@ impl Header {
     fn encode(&self, location: Location, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&[VERSION, self.kind.code(), 0, 0]);
-        put_u64(out, self.position.index);
-        put_u64(out, self.position.term);
-        put_u64(out, self.position.leader);
-        put_u32(out, self.body_length);
-        put_u32(out, self.body_crc);
-        put_u32(out, self.durable);
+        out.extend_from_slice(&[VERSION, self.kind as u8, 0, 0]);
+        out.put_u64_le(self.position.index);
+        out.put_u64_le(self.position.term);
+        out.put_u64_le(self.position.leader);
+        out.put_u32_le(self.body_length);
+        out.put_u32_le(self.body_crc);
+        out.put_u32_le(self.durable);
         let crc = location.checksum(out.get(start..).unwrap_or_default());
-        put_u32(out, crc);
+        out.put_u32_le(crc);
     }
 
     /// Decodes a header; returns `None` unless it is valid at `location`.
@@ -142,14 +142,6 @@ impl Location {
 }
 
 impl Kind {
-    const fn code(self) -> u8 {
-        match self {
-            Self::Blank => 0,
-            Self::Batch => 1,
-            Self::Membership => 2,
-        }
-    }
-
     const fn from_code(code: u8) -> Option<Self> {
         match code {
             0 => Some(Self::Blank),

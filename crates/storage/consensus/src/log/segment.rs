@@ -8,7 +8,7 @@ use tracing::warn;
 use types::NodeId;
 
 use super::LogError;
-use super::fields::{put_u32, put_u64, take_u32, take_u64};
+use super::fields::{is_sealed, seal, take_u64};
 use super::record::{HEADER_LENGTH, Header, Location, Record};
 use crate::raft::position::Position;
 
@@ -280,22 +280,14 @@ pub(super) fn number_of(name: &str) -> Option<u64> {
 
 pub(super) fn encode_header(node: NodeId, previous: Option<Position>, origin: Origin) -> Vec<u8> {
     let flags = u8::from(previous.is_some()) | u8::from(origin == Origin::Reset) << 1;
-    let mut out = MAGIC.to_vec();
-    out.extend_from_slice(&[VERSION, flags, 0, 0]);
     let position = previous.unwrap_or(Position { term: 0, leader: 0, index: 0 });
-    for field in [node.get(), position.index, position.term, position.leader] {
-        put_u64(&mut out, field);
-    }
-    out.resize(SEGMENT_HEADER_LENGTH - 4, 0);
-    let crc = crc32fast::hash(&out);
-    put_u32(&mut out, crc);
-    out
+    let fields = [node.get(), position.index, position.term, position.leader];
+    seal(&[MAGIC, [VERSION, flags, 0, 0]].concat(), &fields, SEGMENT_HEADER_LENGTH)
 }
 
 /// Returns the previous entry and the origin, if `bytes` begin with a valid header for `node`.
 pub(super) fn decode_header(bytes: &[u8], node: NodeId) -> Option<(Option<Position>, Origin)> {
-    let (checked, crc) = bytes.get(..SEGMENT_HEADER_LENGTH)?.split_at_checked(SEGMENT_HEADER_LENGTH - 4)?;
-    let intact = crc32fast::hash(checked) == take_u32(crc, 0)?;
+    let intact = is_sealed(bytes, SEGMENT_HEADER_LENGTH);
     let ours = bytes.get(..4)? == MAGIC && *bytes.get(4)? == VERSION && take_u64(bytes, 8)? == node.get();
     let position = Position { index: take_u64(bytes, 16)?, term: take_u64(bytes, 24)?, leader: take_u64(bytes, 32)? };
     let flags = *bytes.get(5)?;

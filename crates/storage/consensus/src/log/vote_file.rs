@@ -8,7 +8,7 @@ use runtime::Files;
 use types::NodeId;
 
 use super::LogError;
-use super::fields::{put_u32, put_u64, take_u32, take_u64};
+use super::fields::{is_sealed, seal, take_u64};
 use crate::raft::position::Position;
 
 const MAGIC: [u8; 4] = *b"HFLV";
@@ -58,15 +58,8 @@ impl VoteFile {
 
     pub fn encode(&self, vote: Option<VoteRecord>) -> Vec<u8> {
         let flags = vote.map_or(0, |vote| 1 | u8::from(vote.elected) << 1);
-        let mut out = MAGIC.to_vec();
-        out.extend_from_slice(&[VERSION, flags, 0, 0]);
-        for field in [self.node.get(), vote.map_or(0, |vote| vote.term), vote.map_or(0, |vote| vote.leader)] {
-            put_u64(&mut out, field);
-        }
-        out.resize(LENGTH - 4, 0);
-        let crc = crc32fast::hash(&out);
-        put_u32(&mut out, crc);
-        out
+        let fields = [self.node.get(), vote.map_or(0, |vote| vote.term), vote.map_or(0, |vote| vote.leader)];
+        seal(&[MAGIC, [VERSION, flags, 0, 0]].concat(), &fields, LENGTH)
     }
 
     /// Reads the vote and ensures it is durable, since the node may grant it again without another write.
@@ -77,8 +70,7 @@ impl VoteFile {
 
     #[expect(clippy::option_option, reason = "the outer None is an invalid file, the inner None is no vote")]
     pub fn decode(&self, bytes: &[u8]) -> Option<Option<VoteRecord>> {
-        let (checked, crc) = bytes.split_at_checked(LENGTH - 4)?;
-        let intact = bytes.len() == LENGTH && crc32fast::hash(checked) == take_u32(crc, 0)?;
+        let intact = bytes.len() == LENGTH && is_sealed(bytes, LENGTH);
         let ours = bytes.get(..4)? == MAGIC && *bytes.get(4)? == VERSION && take_u64(bytes, 8)? == self.node.get();
         let flags = *bytes.get(5)?;
         let vote = VoteRecord { term: take_u64(bytes, 16)?, leader: take_u64(bytes, 24)?, elected: flags & 2 != 0 };
