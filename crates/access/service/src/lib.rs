@@ -38,9 +38,12 @@ mod reads;
 mod results;
 mod sessions;
 
+use std::sync::Arc;
+
+use wire::v1;
+
 pub use self::blocks::BlocksService;
 pub use self::context::FileContext;
-pub use self::files::FilesService;
 pub use self::handler::{
     NAME_LENGTH_MAX, Provider, check_name, existing, invalid_setting, is_from_node, node_addresses, principal, too_many,
 };
@@ -49,3 +52,12 @@ pub use self::leases::LeasesService;
 pub use self::namespace::NamespaceService;
 pub use self::origin::{AuditContext, Origin};
 pub use self::sessions::SessionCharges;
+
+/// Returns the methods of the four services. Naming them here compiles their codecs with this crate, which is fully optimized.
+pub fn methods(context: Arc<dyn Provider<FileContext>>) -> Vec<wire::ServedMethod> {
+    let mut methods = v1::namespace_server::methods(NamespaceService(Arc::clone(&context)));
+    methods.extend(v1::leases_server::methods(LeasesService(Arc::clone(&context))));
+    methods.extend(v1::blocks_server::methods(BlocksService(Arc::clone(&context))));
+    methods.extend(v1::files_server::methods(files::FilesService(context)));
+    methods
+}

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::request_id::{RequestIdChannel, with_request_ids};
-use crate::{Endpoint, Handler, Transport, data, peer, v1};
+use crate::{Endpoint, Handler, Transport, data};
 
 /// The maximum message size in either direction, in bytes. Raft sends several log entries per message.
 pub const MESSAGE_LENGTH_MAX: usize = 64 << 20;
@@ -16,10 +15,10 @@ pub const BULK_LENGTH_MAX: usize = 16 << 20;
 /// The maximum size of any other request, in bytes. A lookup of 1024 names needs 256 KiB.
 pub const REQUEST_LENGTH_MAX: usize = 1 << 20;
 
-/// A channel to one peer; clones share it.
+/// A channel to one peer; clones share it. The build script adds a method for each service, which returns its client.
 #[derive(Clone, Debug)]
 pub struct Connection {
-    channel: RequestIdChannel,
+    pub(crate) transport: Transport,
     data: Option<DataPath>,
 }
 
@@ -31,75 +30,15 @@ enum DataPath {
     InProcess(data::Handler),
 }
 
-macro_rules! clients {
-    ($($name:ident: $package:ident::$module:ident::$client:ident),+ $(,)?) => {
-        impl Connection {
-            $(
-                #[doc = concat!("Returns a `", stringify!($client), "` on this channel.")]
-                pub fn $name(&self) -> $package::$module::$client<RequestIdChannel> {
-                    $package::$module::$client::new(self.channel.clone())
-                        .max_decoding_message_size(MESSAGE_LENGTH_MAX)
-                        .max_encoding_message_size(MESSAGE_LENGTH_MAX)
-                }
-            )+
-        }
-    };
-}
-
-clients! {
-    enrolment: peer::enrolment_client::EnrolmentClient,
-    cluster: v1::cluster_client::ClusterClient,
-    console: v1::console_client::ConsoleClient,
-    nodes: v1::nodes_client::NodesClient,
-    namespace: v1::namespace_client::NamespaceClient,
-    leases: v1::leases_client::LeasesClient,
-    blocks: v1::blocks_client::BlocksClient,
-    files: v1::files_client::FilesClient,
-    snapshots: v1::snapshots_client::SnapshotsClient,
-    exports: v1::exports_client::ExportsClient,
-    shares: v1::shares_client::SharesClient,
-    users: v1::users_client::UsersClient,
-    accounts: v1::accounts_client::AccountsClient,
-    permissions: v1::permissions_client::PermissionsClient,
-    sites: v1::sites_client::SitesClient,
-    restores: v1::restores_client::RestoresClient,
-    policies: v1::policies_client::PoliciesClient,
-    schedules: v1::schedules_client::SchedulesClient,
-    activity: v1::activity_client::ActivityClient,
-    addresses: v1::addresses_client::AddressesClient,
-    smb: v1::smb_client::SmbClient,
-    alerts: v1::alerts_client::AlertsClient,
-    notifications: v1::notifications_client::NotificationsClient,
-    pools: v1::pools_client::PoolsClient,
-    quotas: v1::quotas_client::QuotasClient,
-    backups: v1::backups_client::BackupsClient,
-    jobs: v1::jobs_client::JobsClient,
-    verification: v1::verification_client::VerificationClient,
-    repositories: v1::repositories_client::RepositoriesClient,
-    catalog: v1::catalog_client::CatalogClient,
-    placement: v1::placement_client::PlacementClient,
-    diagnosis: v1::diagnosis_client::DiagnosisClient,
-    probes: peer::probes_client::ProbesClient,
-    billing: v1::billing_client::BillingClient,
-    tiering: v1::tiering_client::TieringClient,
-    raft: peer::raft_client::RaftClient,
-    work: peer::work_client::WorkClient,
-    keys: peer::keys_client::KeysClient,
-    audit: v1::audit_client::AuditClient,
-    file_audit: v1::file_audit_client::FileAuditClient,
-    replicas: peer::replicas_client::ReplicasClient,
-    liveness: peer::liveness_client::LivenessClient,
-}
-
 impl Connection {
     pub(crate) fn new(channel: Channel, endpoint: &Endpoint) -> Self {
         let pool = Arc::new(data::Pool::new(endpoint.clone()));
-        Self { channel: with_request_ids(Transport::Channel(channel)), data: Some(DataPath::Pool(pool)) }
+        Self { transport: channel.into(), data: Some(DataPath::Pool(pool)) }
     }
 
     /// Returns a connection that passes each request to `handler`, without a socket.
     pub fn in_process(handler: Handler) -> Self {
-        Self { channel: with_request_ids(Transport::InProcess(handler)), data: None }
+        Self { transport: Transport::InProcess(handler), data: None }
     }
 
     /// Passes the calls of the data path to `handler`, which shares their blocks instead of copying them.

@@ -386,8 +386,9 @@ mod tests {
     #[tokio::test]
     async fn truncated_response_is_transient() {
         for body in ["", "\0\0\0\0\x05ab"] {
-            let answer = move |_| async move { Ok::<_, Status>(tonic::codegen::http::Response::new(body.to_owned())) };
-            let mut client = v1::cluster_client::ClusterClient::new(tower::service_fn(answer));
+            let answer = move || tonic::codegen::http::Response::new(tonic::body::Body::new(body.to_owned()));
+            let handler: crate::Handler = std::sync::Arc::new(move |_| Box::pin(std::future::ready(answer())));
+            let mut client = crate::Connection::in_process(handler).cluster();
             let failure = Failure::from(client.status(v1::ClusterStatusRequest::default()).await.unwrap_err());
             assert!(failure.is_transient(), "{failure:?}");
         }

@@ -8,7 +8,6 @@
 //! connections to peers that stop answering HTTP/2 pings are closed.
 
 mod alert;
-mod codec;
 mod connection;
 mod convert;
 pub mod data;
@@ -25,6 +24,7 @@ mod pool;
 mod reading_session;
 mod request_id;
 mod requester;
+mod rpc;
 mod status;
 mod transport;
 mod update;
@@ -46,8 +46,9 @@ pub use job::{JobDetails, JobName, JobNameError};
 pub use page::{PAGE_SIZE_MAX, Page};
 pub use pool::ChannelPool;
 pub use reading_session::{read_as, reading_session};
-pub use request_id::{HEADER as REQUEST_HEADER, RequestId, RequestIdChannel};
+pub use request_id::{HEADER as REQUEST_HEADER, RequestId};
 pub use requester::{CREDENTIALS_HEADER, EXPORT_HEADER, RELAY_HEADER, Relay, Requester};
+pub use rpc::{ServedMethod, routes};
 pub use transport::{Handler, Transport};
 pub use update::{apply_mask, etag_revision, mask};
 

@@ -8,10 +8,9 @@ use std::future::Future;
 use std::sync::Arc;
 
 use tonic::metadata::MetadataValue;
-use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
 
-use crate::{Requester, Transport};
+use crate::Requester;
 
 /// The gRPC metadata key that carries the request ID.
 pub const HEADER: &str = "holdfast-request";
@@ -72,13 +71,7 @@ impl RequestId {
     }
 }
 
-/// A channel that attaches the current request ID and [`Requester`] to every RPC.
-pub type RequestIdChannel = InterceptedService<Transport, fn(Request<()>) -> Result<Request<()>, Status>>;
-
-pub(crate) fn with_request_ids(transport: Transport) -> RequestIdChannel {
-    InterceptedService::new(transport, attach_metadata)
-}
-
+/// Attaches the current request ID, [`Requester`] and reading session to an outgoing RPC.
 pub(crate) fn attach_metadata(mut request: Request<()>) -> Result<Request<()>, Status> {
     let id = RequestId::current().and_then(|current| MetadataValue::try_from(current.as_str()).ok());
     if let Some(mut id) = id {

@@ -14,9 +14,10 @@ use tower::Service;
 pub type Handler = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
 /// The service beneath the clients of a [`Connection`](crate::Connection).
-#[derive(Clone, derive_more::Debug)]
+#[derive(Clone, derive_more::Debug, derive_more::From)]
 pub enum Transport {
     /// A socket.
+    #[from]
     Channel(Channel),
     /// A function call.
     #[debug("InProcess")]

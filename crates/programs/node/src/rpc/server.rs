@@ -14,22 +14,18 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use runtime::OnError;
 use runtime::net::{TcpListener, UnixListener};
 use service::budget::Budgeted;
-use service::{BlocksService, FilesService, LeasesService, NamespaceService};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tower::{Layer as _, ServiceExt as _};
-use wire::MESSAGE_LENGTH_MAX;
-use wire::peer::enrolment_server::EnrolmentServer;
+use wire::{peer, v1};
 
 use super::admin::AdminService;
 use super::data::DataServer;
-use super::limits::SizedByMethod;
+use super::limits::request_length_max;
 use super::middleware::TrackingLayer;
-use super::peer::{
-    EnrolmentService, KeysService, LivenessService, ProbesService, RaftService, ReplicasService, enrolment,
-};
+use super::peer::{EnrolmentService, KeysService, LivenessService, ProbesService, RaftService, ReplicasService};
 use crate::NodeError;
 use crate::daemon::{Daemon, Member};
 
@@ -147,10 +143,10 @@ pub async fn serve_probes(
     tasks.spawn("tls acceptor", OnError::Log, accepting);
     let membership = Arc::new(UnknownMembers);
     let listener = Listener::Network { cluster, membership, revocations: auth::Revocations::default() };
-    let probes = wire::peer::probes_server::ProbesServer::new(ProbesService::new(daemon));
+    let probes = peer::probes_server::methods(ProbesService::new(daemon));
     builder()
         .layer(AuthorizerLayer::new(RolePolicy::of_protocol(), listener, clock))
-        .add_routes(Routes::new(probes.max_decoding_message_size(wire::BULK_LENGTH_MAX)))
+        .add_routes(wire::routes(probes, request_length_max))
         .serve_with_incoming_shutdown(
             ReceiverStream::new(connections).map(Ok::<_, Infallible>),
             tasks.shutdown().cancelled_owned(),
@@ -219,66 +215,51 @@ fn unauthenticated_builder() -> Server {
         .timeout(UNAUTHENTICATED_TIMEOUT)
 }
 
-/// Builds routes with per-method message size limits.
-macro_rules! routes_of {
-    ($($package:ident::$server:ident::$Server:ident($service:expr)),+ $(,)?) => {
-        Routes::default()$(.add_service({
-            let service = Arc::new($service);
-            SizedByMethod::new(|limit| {
-                wire::$package::$server::$Server::from_arc(Arc::clone(&service))
-                    .max_decoding_message_size(limit)
-                    .max_encoding_message_size(MESSAGE_LENGTH_MAX)
-            })
-        }))+
-    };
-}
-
 fn routes(daemon: &Arc<Daemon>) -> Routes {
     let daemon = || Arc::clone(daemon);
-    let routes = routes_of! {
-        v1::cluster_server::ClusterServer(AdminService::new(daemon())),
-        v1::console_server::ConsoleServer(daemon().console.clone()),
-        v1::nodes_server::NodesServer(AdminService::new(daemon())),
-        v1::namespace_server::NamespaceServer(NamespaceService(daemon())),
-        v1::leases_server::LeasesServer(LeasesService(daemon())),
-        v1::blocks_server::BlocksServer(BlocksService(daemon())),
-        v1::exports_server::ExportsServer(exports::ExportsService(daemon())),
-        v1::shares_server::SharesServer(AdminService::new(daemon())),
-        v1::users_server::UsersServer(accounts::UsersService(daemon())),
-        v1::accounts_server::AccountsServer(accounts::AccountsService(daemon())),
-        v1::permissions_server::PermissionsServer(exports::PermissionsService(daemon())),
-        v1::files_server::FilesServer(FilesService(daemon())),
-        v1::snapshots_server::SnapshotsServer(AdminService::new(daemon())),
-        v1::sites_server::SitesServer(AdminService::new(daemon())),
-        v1::restores_server::RestoresServer(AdminService::new(daemon())),
-        v1::schedules_server::SchedulesServer(AdminService::new(daemon())),
-        v1::policies_server::PoliciesServer(AdminService::new(daemon())),
-        v1::activity_server::ActivityServer(AdminService::new(daemon())),
-        v1::addresses_server::AddressesServer(AdminService::new(daemon())),
-        v1::smb_server::SmbServer(AdminService::new(daemon())),
-        v1::alerts_server::AlertsServer(AdminService::new(daemon())),
-        v1::notifications_server::NotificationsServer(AdminService::new(daemon())),
-        v1::pools_server::PoolsServer(AdminService::new(daemon())),
-        v1::placement_server::PlacementServer(AdminService::new(daemon())),
-        v1::diagnosis_server::DiagnosisServer(AdminService::new(daemon())),
-        v1::quotas_server::QuotasServer(AdminService::new(daemon())),
-        v1::billing_server::BillingServer(AdminService::new(daemon())),
-        v1::backups_server::BackupsServer(AdminService::new(daemon())),
-        v1::jobs_server::JobsServer(AdminService::new(daemon())),
-        v1::verification_server::VerificationServer(AdminService::new(daemon())),
-        v1::tiering_server::TieringServer(AdminService::new(daemon())),
-        v1::repositories_server::RepositoriesServer(AdminService::new(daemon())),
-        v1::catalog_server::CatalogServer(catalog(daemon())),
-        v1::audit_server::AuditServer(audit::AuditService(daemon())),
-        v1::file_audit_server::FileAuditServer(audit::FileAuditService(daemon())),
-        peer::raft_server::RaftServer(RaftService::new(daemon())),
-        peer::work_server::WorkServer(daemon().work.clone()),
-        peer::replicas_server::ReplicasServer(ReplicasService::new(daemon())),
-        peer::liveness_server::LivenessServer(LivenessService::new(daemon())),
-        peer::probes_server::ProbesServer(ProbesService::new(daemon())),
-        peer::keys_server::KeysServer(KeysService::new(daemon())),
-    };
-    super::standard::add_services(routes.add_service(enrolment(daemon())), daemon())
+    let admin = || AdminService::new(daemon());
+    let services = [
+        service::methods(daemon()),
+        v1::cluster_server::methods(admin()),
+        v1::console_server::methods(daemon().console.clone()),
+        v1::nodes_server::methods(admin()),
+        v1::exports_server::methods(exports::ExportsService(daemon())),
+        v1::shares_server::methods(admin()),
+        v1::users_server::methods(accounts::UsersService(daemon())),
+        v1::accounts_server::methods(accounts::AccountsService(daemon())),
+        v1::permissions_server::methods(exports::PermissionsService(daemon())),
+        v1::snapshots_server::methods(admin()),
+        v1::sites_server::methods(admin()),
+        v1::restores_server::methods(admin()),
+        v1::schedules_server::methods(admin()),
+        v1::policies_server::methods(admin()),
+        v1::activity_server::methods(admin()),
+        v1::addresses_server::methods(admin()),
+        v1::smb_server::methods(admin()),
+        v1::alerts_server::methods(admin()),
+        v1::notifications_server::methods(admin()),
+        v1::pools_server::methods(admin()),
+        v1::placement_server::methods(admin()),
+        v1::diagnosis_server::methods(admin()),
+        v1::quotas_server::methods(admin()),
+        v1::billing_server::methods(admin()),
+        v1::backups_server::methods(admin()),
+        v1::jobs_server::methods(admin()),
+        v1::verification_server::methods(admin()),
+        v1::tiering_server::methods(admin()),
+        v1::repositories_server::methods(admin()),
+        v1::catalog_server::methods(catalog(daemon())),
+        v1::audit_server::methods(audit::AuditService(daemon())),
+        v1::file_audit_server::methods(audit::FileAuditService(daemon())),
+        peer::raft_server::methods(RaftService::new(daemon())),
+        peer::work_server::methods(daemon().work.clone()),
+        peer::replicas_server::methods(ReplicasService::new(daemon())),
+        peer::liveness_server::methods(LivenessService::new(daemon())),
+        peer::probes_server::methods(ProbesService::new(daemon())),
+        peer::keys_server::methods(KeysService::new(daemon())),
+        peer::enrolment_server::methods(EnrolmentService::new(daemon())),
+    ];
+    super::standard::add_services(wire::routes(services.into_iter().flatten().collect(), request_length_max), daemon())
 }
 
 fn catalog(daemon: Arc<Daemon>) -> backup::CatalogService {
@@ -286,9 +267,5 @@ fn catalog(daemon: Arc<Daemon>) -> backup::CatalogService {
 }
 
 fn unauthenticated_routes(daemon: &Arc<Daemon>) -> Routes {
-    Routes::new(enrolment(Arc::clone(daemon)))
-}
-
-fn enrolment(daemon: Arc<Daemon>) -> EnrolmentServer<EnrolmentService> {
-    EnrolmentServer::new(EnrolmentService::new(daemon)).max_decoding_message_size(enrolment::MESSAGE_LENGTH_MAX)
+    wire::routes(peer::enrolment_server::methods(EnrolmentService::new(Arc::clone(daemon))), request_length_max)
 }

@@ -14,8 +14,7 @@ use runtime::{Clock, OnError, Tasks};
 pub use testkit::noise as content;
 use tonic::transport::Server;
 use types::{Create, FileKind, Lin, Name, NewInode};
-use wire::v1::blocks_server::BlocksServer;
-use wire::v1::namespace_server::NamespaceServer;
+use wire::v1::{blocks_server, namespace_server};
 use wire::{Endpoint, MESSAGE_LENGTH_MAX};
 
 pub use state::{File, State};
@@ -44,9 +43,9 @@ impl Cluster {
         let (listener, _name) = runtime::net::listen_unix(&dir.path().join("socket"), 0o600).unwrap();
         let node = Node { state: Arc::default() };
         let tasks = Tasks::new("test");
-        let server = Server::builder()
-            .add_service(NamespaceServer::new(node.clone()).max_decoding_message_size(MESSAGE_LENGTH_MAX))
-            .add_service(BlocksServer::new(node.clone()).max_decoding_message_size(MESSAGE_LENGTH_MAX));
+        let mut methods = namespace_server::methods(node.clone());
+        methods.extend(blocks_server::methods(node.clone()));
+        let server = Server::builder().add_routes(wire::routes(methods, |_| MESSAGE_LENGTH_MAX));
         tasks.spawn("node", OnError::Log, async move {
             let served = server.serve_with_incoming(LocalConnection::incoming(listener)).await;
             served.map_err(|error| error.to_string())

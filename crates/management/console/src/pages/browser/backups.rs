@@ -4,8 +4,8 @@ use futures::future::join_all;
 use maud::{Markup, html};
 use types::{Epoch, Site};
 use web::format;
+use wire::v1;
 use wire::v1::catalog_client::CatalogClient;
-use wire::{MESSAGE_LENGTH_MAX, v1};
 
 use super::location::{Location, Source, number};
 use crate::ui::{self, Tone};
@@ -40,7 +40,7 @@ pub async fn list(page: Page) -> PageResult {
 pub async fn cards(page: &Page, sites: &[Site], filter: &Filter) -> Markup {
     let mut reads = Vec::new();
     for site in sites {
-        let mut catalog = CatalogClient::new(page.api()).max_decoding_message_size(MESSAGE_LENGTH_MAX);
+        let mut catalog = CatalogClient::new(page.api());
         let request = v1::ListRetainedRequest { site: site.id.0 };
         reads.push(async move { catalog.list_retained(request).await });
     }

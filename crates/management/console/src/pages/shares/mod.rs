@@ -14,7 +14,7 @@ use wire::v1;
 use wire::v1::shares_client::SharesClient;
 
 use crate::ui::{self, Tone};
-use crate::{App, Channel, Page, PageError, PageResult};
+use crate::{App, Page, PageError, PageResult};
 
 const TITLE: &str = "Share links";
 
@@ -30,8 +30,8 @@ pub fn routes() -> Router<App> {
         .route("/shares/slots/{id}/cancel/{booking}", post(slots::cancel))
 }
 
-fn client(page: &Page) -> SharesClient<Channel> {
-    SharesClient::new(page.api()).max_decoding_message_size(wire::MESSAGE_LENGTH_MAX)
+fn client(page: &Page) -> SharesClient {
+    SharesClient::new(page.api())
 }
 
 #[derive(Default, Deserialize)]
