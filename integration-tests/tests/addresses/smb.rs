@@ -17,7 +17,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, kill_process, pidfd_getfd, pidfd_open};
-use testkit::cluster::{Cli, Cluster, eventually, wait_for};
+use testkit::cluster::{Cli, Cluster, eventually, wait_for, wait_until_stopped};
 
 use super::lan::{Lan, NFS, ip, is_isolated_by, run};
 use super::{CREATE_V4, CREATE_V6, V6, restart, wait_for_connections};
@@ -400,6 +400,7 @@ fn logins_follow_users() {
     // A change that a hung server has not applied is not reported as done.
     let server = processes_in(&server_namespace()).into_iter().find(|pid| !copy_fuse_devices(*pid).is_empty()).unwrap();
     kill_process(server, Signal::STOP).unwrap();
+    wait_until_stopped(server).unwrap();
     let mut deletion = cli.command("user delete boss").spawn().unwrap();
     eventually("the node to report the delay", || {
         assert!(!deletion.try_wait().unwrap().is_some_and(|status| status.success()));

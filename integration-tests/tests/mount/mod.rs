@@ -48,7 +48,11 @@ def fsync(path):
 def shell(script):
     return subprocess.run(['bash', '-euo', 'pipefail', '-c', script], check=True, stdout=subprocess.PIPE).stdout
 def signal_mount(name, number):
-    os.kill(int(os.environ['PID_' + name]), number)
+    pid = int(os.environ['PID_' + name])
+    os.kill(pid, number)
+    # The other threads run on until the main one has been scheduled and has taken the signal.
+    while number == signal.SIGSTOP and b'State:\\tT' not in read(f'/proc/{pid}/status'):
+        time.sleep(0.005)
 def leave_unsent(mounts, first, rest):
     # The first changes occupy each log's only request, which waits at a FIFO, and the rest stay behind them.
     for name in mounts:

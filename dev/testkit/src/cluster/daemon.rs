@@ -13,7 +13,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal};
 
 use super::interface::{Node, configuration};
-use super::{ClusterError, free_ports, wait_for};
+use super::{ClusterError, free_ports, wait_for, wait_until_stopped};
 
 /// Time allowed for the admin socket to accept connections; generous for loaded machines.
 const START_DEADLINE: Duration = Duration::from_secs(60);
@@ -181,13 +181,14 @@ impl Daemon {
         Ok(Some(status))
     }
 
-    /// Sends a signal.
+    /// Sends a signal. After `SIGSTOP`, it also waits until the node has stopped.
     ///
     /// # Panics
     /// The node is not running.
     pub fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
         let pid = Pid::from_child(self.process.as_ref().expect("the node is running"));
-        rustix::process::kill_process(pid, signal).map_err(|errno| self.process_error("signal", errno.into()))
+        rustix::process::kill_process(pid, signal).map_err(|errno| self.process_error("signal", errno.into()))?;
+        if signal == Signal::STOP { wait_until_stopped(pid) } else { Ok(()) }
     }
 
     /// Returns the process ID while running.

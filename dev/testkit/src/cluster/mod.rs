@@ -23,4 +23,4 @@ pub use interface::{Arguments, Output, PASSPHRASE};
 pub use ports::free_ports;
 pub use processes::Cluster;
 pub use programs::Programs;
-pub use wait::{eventually, wait_for};
+pub use wait::{eventually, wait_for, wait_until_stopped};

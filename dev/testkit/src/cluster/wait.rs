@@ -1,7 +1,10 @@
 //! Waiting for a condition.
 
 use std::fmt::Display;
+use std::fs;
 use std::time::{Duration, Instant};
+
+use rustix::process::Pid;
 
 use super::ClusterError;
 
@@ -39,6 +42,16 @@ pub fn wait_for<T, E: Display>(
 #[track_caller]
 pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     wait_for(what, Duration::from_mins(2), || condition().then_some(()).ok_or("not yet")).expect("the condition holds");
+}
+
+/// Waits until a process has obeyed `SIGSTOP`. Its main thread takes the signal and then stops the others, so on a busy
+/// machine they can still serve requests well after `kill` has returned.
+pub fn wait_until_stopped(pid: Pid) -> Result<(), ClusterError> {
+    let path = format!("/proc/{}/status", pid.as_raw_nonzero());
+    wait_for("the process to stop", Duration::from_mins(1), || {
+        let status = fs::read_to_string(&path).map_err(|error| error.to_string())?;
+        if status.contains("State:\tT") { Ok(()) } else { Err(status) }
+    })
 }
 
 #[cfg(test)]
