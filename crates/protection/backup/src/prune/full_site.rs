@@ -101,7 +101,7 @@ impl Maintainer {
         grace: Duration,
         discarded: &mut BTreeSet<ObjectNumber>,
     ) -> Result<Amount, MaintenanceError> {
-        let ClaimedSite { record, site, keys, .. } = lock.session;
+        let record = &lock.session.record;
         let (head, policies) = lock.session.head().await?;
         let (state, jobs) = lock.state().await?;
         let own_ticket = state.maintenance.and_then(|lock| lock.ticket);
@@ -123,7 +123,7 @@ impl Maintainer {
         let removed = &retained - &epochs(&manifest);
         let mut heads = Vec::from_iter(head);
         if let Some(ticket) = job_ticket.or(own_ticket.as_ref()) {
-            let prepared = Box::pin(Head::prepared(site, ticket, record.repository, keys)).await?;
+            let prepared = Box::pin(Head::prepared(&lock.session.repository(), ticket)).await?;
             if job_ticket.is_some() {
                 // Its runs have all rows of the head's. The backups that it expires are needed until it is stored.
                 manifest.runs.clone_from(&prepared.manifest.runs);

@@ -55,7 +55,7 @@ impl<'a> SiteHead<'a> {
         commit: Option<&CommitReference>,
     ) -> Result<Option<Head>, E> {
         let Some(commit) = commit else { return Ok(None) };
-        match self.read_from_site(commit).await {
+        match Box::pin(Head::read(&self.repository, &commit.name)).await {
             Err(error) if error.is_damage() => {
                 let (head, _) = Box::pin(self.recover::<E>(commit, Corrupt::Keep)).await?.ok_or(error)?;
                 Ok(Some(head))
@@ -77,7 +77,7 @@ impl<'a> SiteHead<'a> {
 
     /// Returns whether the site has an intact copy of a commit and of its manifests.
     pub(crate) async fn is_intact(&self, commit: &CommitReference) -> Result<bool, RepoError> {
-        match self.read_from_site(commit).await {
+        match Box::pin(Head::read(&self.repository, &commit.name)).await {
             Err(error) if error.is_damage() => Ok(false),
             read => read.map(|_| true),
         }
@@ -109,11 +109,6 @@ impl<'a> SiteHead<'a> {
             tracing::warn!(site = %record.name, %error, "cannot rewrite a copy of the newest commit");
         }
         Ok(Some((head, true)))
-    }
-
-    async fn read_from_site(&self, commit: &CommitReference) -> Result<Head, RepoError> {
-        let Self { repository, .. } = self;
-        Box::pin(Head::read(repository.site(), &commit.name, repository.id(), repository.keys())).await
     }
 
     fn record_name(&self, commit: &CommitReference) -> String {

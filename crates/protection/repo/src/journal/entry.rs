@@ -9,6 +9,7 @@ use types::{Lin, RepositoryId, Revision, SetDefinition, encoding};
 
 use crate::format::metadata::sealed::Kind;
 use crate::names::{Interval, Name, Writer};
+use crate::repository::Shared;
 use crate::{RepoError, RootRecord, WriterKeys};
 
 /// Journal entry format version.
@@ -67,13 +68,8 @@ impl JournalEntry {
     }
 
     /// Decrypts an entry read from the site. Also returns the hash that its successor stores.
-    pub(crate) fn open(
-        name: &str,
-        repository: RepositoryId,
-        keys: &WriterKeys,
-        bytes: &[u8],
-    ) -> Result<(Self, [u8; 32]), RepoError> {
-        let entry = Self::decode(name, &KIND.open(name, repository, keys, bytes)?)?;
+    pub(crate) fn open(shared: &Shared, name: &str, bytes: &[u8]) -> Result<(Self, [u8; 32]), RepoError> {
+        let entry = Self::decode(name, &KIND.open(name, shared.id, &shared.keys, bytes)?)?;
         Ok((entry, *blake3::hash(bytes).as_bytes()))
     }
 

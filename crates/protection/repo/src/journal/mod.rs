@@ -196,9 +196,9 @@ impl Journals {
         interval: Interval,
         verifier: Option<Verifier<'_>>,
     ) -> Result<Result<(JournalEntry, [u8; 32]), String>, RepoError> {
-        let Shared { site, id, keys, damage, .. } = &*self.shared;
+        let shared @ Shared { site, damage, .. } = &*self.shared;
         let name = &Name::Journal(interval).to_string();
-        let read = |copy: String| async move { JournalEntry::open(name, *id, keys, &mirror::get(site, &copy).await?) };
+        let read = |copy: String| async move { JournalEntry::open(shared, name, &mirror::get(site, &copy).await?) };
         let read = match verifier {
             _ if self.incomplete.contains(&interval) => mirror::read_either(name, &DamageLog::default(), read).await,
             Some(verifier) => verifier.journal_entry(name.clone()).await,

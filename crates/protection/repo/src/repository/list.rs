@@ -9,11 +9,12 @@ use types::Epoch;
 
 use super::rebuild::LocalRuns;
 use super::{Opened, Repository, Shared};
+use crate::format::metadata::commit::OpenedCommit;
 use crate::journal::Overlay;
 use crate::mirror::{self, Sizes};
 use crate::names::{COMMITS_PREFIX, Name, Writer};
 use crate::requests::try_all;
-use crate::{BackupInfo, Commit, Head, Manifest, ParentReference, RepoError};
+use crate::{BackupInfo, Commit, Head, Manifest, RepoError};
 
 /// Commits fetched concurrently, so that skipping a stray or detecting a fork adds no round trip.
 const RECENT: usize = 4;
@@ -84,8 +85,8 @@ impl CommitName {
 
 impl Shared {
     /// Reads a commit. The outer error is a site failure; the inner one describes why no copy is usable.
-    async fn commit(&self, name: &CommitName) -> Result<Result<(Commit, ParentReference), String>, RepoError> {
-        match Commit::read_logged(self, &name.name).await {
+    async fn commit(&self, name: &CommitName) -> Result<Result<OpenedCommit, String>, RepoError> {
+        match Commit::read(self, &name.name).await {
             Err(error) if error.is_missing() => Ok(Err("missing".to_owned())),
             Err(error) if error.is_damage() => Ok(Err(error.reason())),
             read => read.map(Ok),
@@ -110,7 +111,7 @@ impl Shared {
                 match read {
                     _ if head.is_some() => {}
                     Err(reason) => unreadable.push((name, reason)),
-                    Ok((commit, reference)) => match Head::of_commit(self, commit, reference).await {
+                    Ok(opened) => match Head::of_commit(self, opened).await {
                         Ok(read) => (head, listed.head) = (Some(name), Some(Arc::new(read))),
                         Err(error) if error.is_damage() => listed.lost.push(name.lost(error.to_string())),
                         Err(error) => return Err(error),

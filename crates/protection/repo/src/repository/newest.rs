@@ -6,7 +6,7 @@ use types::{ErrorKind, RepositoryId};
 
 use super::list::CommitName;
 use crate::names::COMMITS_PREFIX;
-use crate::{Commit, RepoError, WriterKeys, mirror, requests};
+use crate::{Commit, RepoError, Repository, WriterKeys, mirror, requests};
 
 /// Names per listing request. The newest sort first, so one page nearly always suffices.
 const PAGE: usize = 16;
@@ -21,7 +21,8 @@ pub async fn newest_commit(
     repository: RepositoryId,
     keys: &WriterKeys,
 ) -> Result<Option<String>, RepoError> {
-    let [primary, mirror] = mirror::names(COMMITS_PREFIX).map(|prefix| newest_under(site, prefix, repository, keys));
+    let repository = Repository::with_keys(site, repository, keys);
+    let [primary, mirror] = mirror::names(COMMITS_PREFIX).map(|prefix| newest_under(&repository, prefix));
     let (mut newest, mirrored) = futures::try_join!(primary, mirror)?;
     newest.extend(mirrored);
     newest.sort_unstable();
@@ -31,20 +32,15 @@ pub async fn newest_commit(
 }
 
 /// Returns the authentic commits with the highest generation and number under one prefix.
-async fn newest_under(
-    site: &Site,
-    prefix: String,
-    repository: RepositoryId,
-    keys: &WriterKeys,
-) -> Result<Vec<CommitName>, RepoError> {
+async fn newest_under(repository: &Repository, prefix: String) -> Result<Vec<CommitName>, RepoError> {
     let mut newest: Vec<CommitName> = Vec::new();
-    let mut objects = requests::list_all(site, prefix, PAGE);
+    let mut objects = requests::list_all(repository.site(), prefix, PAGE);
     while let Some(object) = objects.try_next().await? {
         let Some(commit) = CommitName::parse(&object.name) else { continue };
         if newest.first().is_some_and(|found| !found.conflicts_with(&commit)) {
             break;
         }
-        match Commit::read(site, &commit.name, repository, keys).await {
+        match Commit::read(&repository.shared, &commit.name).await {
             Ok(_) => newest.push(commit),
             // The caller compares the result with the head that it knows, so skipping hides no loss.
             Err(error) if error.is_damage() || error.kind() == ErrorKind::Denied => {}

@@ -110,7 +110,7 @@ impl Repository<Opened> {
         Self::new(site, kit.repository, writer, Some(private))
     }
 
-    pub(super) fn new(site: &Site, id: RepositoryId, keys: WriterKeys, private: Option<PrivateKey>) -> Self {
+    fn new(site: &Site, id: RepositoryId, keys: WriterKeys, private: Option<PrivateKey>) -> Self {
         let shared =
             Shared { site: site.clone(), id, keys, private, damage: DamageLog::default(), groups: Arc::default() };
         Self { shared: Arc::new(shared), state: Opened }

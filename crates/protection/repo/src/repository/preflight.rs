@@ -7,8 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use site::Site;
-use types::{RepositoryId, SetId};
+use types::SetId;
 
 use super::verify::Verifier;
 use super::{Repository, Shared};
@@ -16,7 +15,7 @@ use crate::error::unless_damaged;
 use crate::mirror::{self, Damage};
 use crate::names::{COMMITS_PREFIX, Name};
 use crate::requests::try_all;
-use crate::{Head, Inventory, Manifest, ManifestReference, ObjectNumber, RepoError, RunReference, Table, WriterKeys};
+use crate::{Commit, Head, Inventory, Manifest, ManifestReference, ObjectNumber, RepoError, RunReference, Table};
 
 /// Maximum number of runs in the sample.
 const SAMPLE_RUNS: usize = 32;
@@ -39,14 +38,7 @@ pub struct Preflight {
 
 impl Preflight {
     /// Verifies the objects that a new backup of `set` would depend on. `head` is the newest confirmed commit.
-    pub async fn run(
-        site: &Site,
-        id: RepositoryId,
-        keys: &WriterKeys,
-        head: Option<Head>,
-        set: SetId,
-    ) -> Result<Self, RepoError> {
-        let repository = Repository::new(site, id, keys.clone(), None);
+    pub async fn run(repository: Repository, head: Option<Head>, set: SetId) -> Result<Self, RepoError> {
         let shared = &repository.shared;
         let history = async {
             match head {
@@ -93,7 +85,9 @@ async fn recent_commits(shared: &Shared, head: &Head) -> Result<(), RepoError> {
     for (name, [primary, mirror]) in mirror::list_first(&shared.site, COMMITS_PREFIX, COMMITS).await?.0 {
         let Ok(Name::Commit { number, .. }) = name.parse() else { continue };
         if number > head.commit.number {
-            verifier.unconfirmed_commit(&name).await;
+            // Reading records it if it does not authenticate. Its mirror may still be in flight, and nothing depends on
+            // it, so one intact copy suffices and errors are ignored.
+            let _ = Commit::read(shared, &name).await;
         } else if primary != mirror && Some(number) >= head.manifest.pruned {
             unless_damaged(verifier.commit(name).await)?;
         }

@@ -85,14 +85,8 @@ impl<'a> Verifier<'a> {
     }
 
     pub(crate) async fn journal_entry(self, name: String) -> Result<(JournalEntry, [u8; 32]), RepoError> {
-        let Shared { site, id, keys, .. } = self.shared;
-        self.verify(Copies::fetch(site, name).await, |name, bytes| JournalEntry::open(name, *id, keys, bytes)).await
-    }
-
-    /// Records a commit outside the chain if it does not authenticate. Its mirror may still be in flight, and nothing
-    /// depends on it, so one intact copy suffices and errors are not returned.
-    pub(crate) async fn unconfirmed_commit(self, name: &str) {
-        let _ = Commit::read_logged(self.shared, name).await;
+        let copies = Copies::fetch(&self.shared.site, name).await;
+        self.verify(copies, |name, bytes| JournalEntry::open(self.shared, name, bytes)).await
     }
 
     /// Verifies a run, a manifest or a state against its BLAKE3.

@@ -152,8 +152,8 @@ async fn preflight_finds_the_loss_of_an_object_beyond_the_first_page() {
     fixture.memory.replace(&reports[1001].name, None);
 
     let _ = fixture.recording.take();
-    let keys = &fixture.keys.keys.writer;
-    let found = repo::Preflight::run(&fixture.site, REPOSITORY, keys, head, SET).await.unwrap();
+    let repository = Repository::with_keys(&fixture.site, REPOSITORY, &fixture.keys.keys.writer);
+    let found = repo::Preflight::run(repository, head, SET).await.unwrap();
     assert_eq!(found.lost_objects.len(), 1);
     let requests = fixture.recording.take();
     assert!(requests.total() < 50, "{requests:?}");

@@ -1,7 +1,7 @@
 //! Verifies the repository before a job builds on it.
 
-use repo::Preflight;
 use repo::mirror::Damage;
+use repo::{Preflight, Repository};
 use types::{Job, JobPhase, TargetId};
 
 use super::{Coordinator, CoordinatorError};
@@ -47,11 +47,11 @@ impl Coordinator {
         // First, because the verification rewrites missing copies.
         repo::check_owner(&self.site, self.record.repository, self.record.generation).await?;
         let head = self.site_record().await?.state.head;
-        let repository = self.record.repository;
+        let repository = Repository::with_keys(&self.site, self.record.repository, &self.keys);
         let policy = &self.policy.spec.name;
         let preflight = Box::pin(async {
             let head = self.head(&self.site).read::<CoordinatorError>(head.as_ref()).await?;
-            Ok::<_, CoordinatorError>(Preflight::run(&self.site, repository, &self.keys, head, job.set).await?)
+            Ok::<_, CoordinatorError>(Preflight::run(repository, head, job.set).await?)
         });
         let (checked, found) = futures::join!(self.check_head(job, &self.site), preflight);
         checked?;

@@ -9,14 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
-use site::Site;
 use types::{RepositoryId, Timestamp, encoding};
 
 use crate::format::metadata::sealed::Kind;
 use crate::mirror::{self};
 use crate::names::{Name, Writer};
 use crate::repository::Shared;
-use crate::{ManifestReference, RepoError, Repository, WriterKeys};
+use crate::{ManifestReference, RepoError, WriterKeys};
 
 /// Commit format version.
 pub const COMMIT_VERSION: u8 = 4;
@@ -73,6 +72,9 @@ pub struct ParentReference {
     pub hash: [u8; 32],
 }
 
+/// A commit, and the reference that its child stores.
+pub(crate) type OpenedCommit = (Commit, ParentReference);
+
 impl ParentReference {
     /// Returns the commit's name.
     pub const fn name(&self) -> Name {
@@ -86,29 +88,15 @@ impl Commit {
         Name::Commit { number: self.number, writer: self.writer }
     }
 
-    /// Reads whichever copy of a commit is intact. Also returns the reference for its child.
-    pub async fn read(
-        site: &Site,
-        name: &str,
-        repository: RepositoryId,
-        keys: &WriterKeys,
-    ) -> Result<(Self, ParentReference), RepoError> {
-        Self::read_logged(&Repository::with_keys(site, repository, keys).shared, name).await
-    }
-
-    /// Like [`Self::read`], but records a damaged copy.
-    pub(crate) async fn read_logged(shared: &Shared, name: &str) -> Result<(Self, ParentReference), RepoError> {
+    /// Reads whichever copy of a commit is intact, and records a damaged one.
+    pub(crate) async fn read(shared: &Shared, name: &str) -> Result<OpenedCommit, RepoError> {
         let read =
             |copy: String| async move { Self::open_as_parent(shared, name, &mirror::get(&shared.site, &copy).await?) };
         mirror::read_either(name, &shared.damage, read).await
     }
 
     /// Like [`Self::open`], but also returns the reference for its child.
-    pub(crate) fn open_as_parent(
-        shared: &Shared,
-        name: &str,
-        bytes: &[u8],
-    ) -> Result<(Self, ParentReference), RepoError> {
+    pub(crate) fn open_as_parent(shared: &Shared, name: &str, bytes: &[u8]) -> Result<OpenedCommit, RepoError> {
         let commit = Self::open(name, shared.id, &shared.keys, bytes)?;
         let reference = commit.as_parent(bytes);
         Ok((commit, reference))

@@ -4,7 +4,8 @@ use runtime::Seed;
 use site::Site;
 use types::{CommitReference, CommitTicket, RepositoryId, Timestamp};
 
-use crate::format::metadata::manifest::StoredManifest;
+use super::commit::OpenedCommit;
+use super::manifest::StoredManifest;
 use crate::names::{Name, Writer};
 use crate::repository::Shared;
 use crate::{
@@ -44,39 +45,24 @@ pub struct NewCommit<'a> {
 
 impl Head {
     /// Reads the commit `name` and its manifest.
-    pub async fn read(site: &Site, name: &str, repository: RepositoryId, keys: &WriterKeys) -> Result<Self, RepoError> {
-        let shared = Repository::with_keys(site, repository, keys).shared;
-        let (commit, reference) = Commit::read_logged(&shared, name).await?;
-        Self::of_commit(&shared, commit, reference).await
+    pub async fn read(repository: &Repository, name: &str) -> Result<Self, RepoError> {
+        let opened = Commit::read(&repository.shared, name).await?;
+        Self::of_commit(&repository.shared, opened).await
     }
 
     /// Reads the manifest of a commit that is prepared, and may not be at the site yet.
-    pub async fn prepared(
-        site: &Site,
-        ticket: &CommitTicket,
-        repository: RepositoryId,
-        keys: &WriterKeys,
-    ) -> Result<Self, RepoError> {
-        let shared = Repository::with_keys(site, repository, keys).shared;
-        let (commit, reference) = Commit::open_as_parent(&shared, &ticket.commit.name, &ticket.bytes)?;
-        Self::of_commit(&shared, commit, reference).await
+    pub async fn prepared(repository: &Repository, ticket: &CommitTicket) -> Result<Self, RepoError> {
+        let opened = Commit::open_as_parent(&repository.shared, &ticket.commit.name, &ticket.bytes)?;
+        Self::of_commit(&repository.shared, opened).await
     }
 
-    pub(crate) async fn of_commit(
-        shared: &Shared,
-        commit: Commit,
-        reference: ParentReference,
-    ) -> Result<Self, RepoError> {
-        Self::with_copy(shared, commit, reference, &HeadCopy::default()).await
+    pub(crate) async fn of_commit(shared: &Shared, opened: OpenedCommit) -> Result<Self, RepoError> {
+        Self::with_copy(shared, opened, &HeadCopy::default()).await
     }
 
     /// Takes each manifest from `copy` if that has it, and else from the site.
-    pub(crate) async fn with_copy(
-        shared: &Shared,
-        commit: Commit,
-        reference: ParentReference,
-        copy: &HeadCopy,
-    ) -> Result<Self, RepoError> {
+    pub(crate) async fn with_copy(shared: &Shared, opened: OpenedCommit, copy: &HeadCopy) -> Result<Self, RepoError> {
+        let (commit, reference) = opened;
         let read = |manifest: ManifestReference| async move {
             match copy.get(&manifest.name().to_string()) {
                 Some(bytes) => StoredManifest::open(shared, manifest, &bytes),
@@ -184,6 +170,7 @@ impl<'a> NewCommit<'a> {
         {
             (checkpoint, manifest.backups) = (Some(parent.checkpoint), rest.to_vec());
         }
+        let target = Repository::with_keys(site, repository, keys);
         let commit = Commit {
             repository,
             number,
@@ -193,7 +180,7 @@ impl<'a> NewCommit<'a> {
             kind,
             time,
             soft_delete: manifest.soft_delete.longest_period(),
-            manifest: StoredManifest { checkpoint, manifest }.write(site, writer, repository, keys, seed).await?,
+            manifest: StoredManifest { checkpoint, manifest }.put(&target.shared, writer, seed).await?,
         };
         let reference = CommitReference { number, name: commit.name().to_string() };
         Ok(CommitTicket { commit: reference, bytes: commit.seal(keys, seed)?, expired: Vec::new() })

@@ -60,8 +60,8 @@ impl HeadCopy {
     pub async fn open(&self, repository: &Repository, name: &str) -> Result<Option<Head>, RepoError> {
         let shared = &repository.shared;
         let Some(bytes) = self.get(name) else { return Ok(None) };
-        let (commit, reference) = Commit::open_as_parent(shared, name, &bytes)?;
-        let head = Head::with_copy(shared, commit, reference, self).await?;
+        let opened = Commit::open_as_parent(shared, name, &bytes)?;
+        let head = Head::with_copy(shared, opened, self).await?;
         let listed = mirror::list(&shared.site, TABLES_PREFIX).await?;
         let has_runs = head.manifest.runs.iter().all(|run| listed.contains_key(&run.name().to_string()));
         Ok(has_runs.then(|| head.without_checkpoint()))

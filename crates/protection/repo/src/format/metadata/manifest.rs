@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
-use site::Site;
-use types::{ClusterId, Epoch, Lin, RepositoryId, SetDefinition, SetId, SnapshotId, Timestamp, encoding};
+use types::{ClusterId, Epoch, Lin, SetDefinition, SetId, SnapshotId, Timestamp, encoding};
 use uuid::Uuid;
 
 use crate::error::verify_hash;
@@ -17,7 +16,7 @@ use crate::format::metadata::sealed::Kind;
 use crate::mirror::{self};
 use crate::names::{Name, ObjectNumber, Writer};
 use crate::repository::Shared;
-use crate::{RepoError, RunReference, SoftDelete, WriterKeys};
+use crate::{RepoError, RunReference, SoftDelete};
 
 /// Manifest format version.
 pub const MANIFEST_VERSION: u8 = 3;
@@ -212,19 +211,12 @@ impl StoredManifest {
     }
 
     /// Uploads both copies.
-    pub(crate) async fn write(
-        &self,
-        site: &Site,
-        writer: Writer,
-        repository: RepositoryId,
-        keys: &WriterKeys,
-        seed: &Seed,
-    ) -> Result<ManifestReference, RepoError> {
+    pub(super) async fn put(&self, to: &Shared, writer: Writer, seed: &Seed) -> Result<ManifestReference, RepoError> {
         let name = Name::Manifest(writer).to_string();
         let plain = encoding::encode(self);
-        let bytes = KIND.seal(&name, repository, keys, seed, &plain)?;
+        let bytes = KIND.seal(&name, to.id, &to.keys, seed, &plain)?;
         let hash = *blake3::hash(&bytes).as_bytes();
-        mirror::put(site, &name, bytes).await?;
+        mirror::put(&to.site, &name, bytes).await?;
         Ok(ManifestReference { writer, hash })
     }
 }

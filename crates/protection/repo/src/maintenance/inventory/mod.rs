@@ -52,7 +52,7 @@ impl Inventory {
     /// Reads the commit `head` with a node's keys.
     pub async fn open(site: &Site, id: RepositoryId, keys: &WriterKeys, head: Option<&str>) -> Result<Self, RepoError> {
         let head = match head {
-            Some(name) => Some(Head::read(site, name, id, keys).await?),
+            Some(name) => Some(Head::read(&Repository::with_keys(site, id, keys), name).await?),
             None => None,
         };
         Ok(Self::at(Repository::with_keys(site, id, keys), head))

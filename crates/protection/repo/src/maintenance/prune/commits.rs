@@ -14,7 +14,7 @@ use crate::error::unless_damaged;
 use crate::names::{COMMITS_PREFIX, MANIFESTS_PREFIX, Name};
 use crate::repository::Shared;
 use crate::requests::{REQUESTS_MAX, list_all};
-use crate::{Commit, CommitKind, Head, Manifest, ParentReference, RepoError, mirror};
+use crate::{Commit, CommitKind, Head, Manifest, ParentReference, RepoError, Repository, mirror};
 
 /// The authentic commits, newest first.
 pub(super) struct Commits {
@@ -57,8 +57,10 @@ impl Commits {
         let Shared { site, id, keys, .. } = shared;
         let names = uploads(site, COMMITS_PREFIX).await?;
         let manifests = uploads(site, MANIFESTS_PREFIX).await?;
+        // This has a damage log of its own: a commit that an interrupted sweep left with one copy is not damage.
+        let unlogged = &Repository::with_keys(site, *id, keys);
         let read = |(name, upload): (String, Upload)| async move {
-            let result = Commit::read(site, &name, *id, keys).await;
+            let result = Commit::read(&unlogged.shared, &name).await;
             (name, upload, result)
         };
         let mut reads = stream::iter(names).map(read).buffered(REQUESTS_MAX).boxed();
@@ -153,7 +155,7 @@ impl Dated {
 
     /// Returns `None` if its manifest is damaged or gone.
     async fn head(&self, shared: &Shared) -> Result<Option<Head>, RepoError> {
-        unless_damaged(Box::pin(Head::of_commit(shared, self.commit.clone(), self.reference.clone())).await)
+        unless_damaged(Box::pin(Head::of_commit(shared, (self.commit.clone(), self.reference.clone()))).await)
     }
 }
 
