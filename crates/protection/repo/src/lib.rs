@@ -46,11 +46,11 @@ pub use format::metadata::owner::OwnerObject;
 pub use format::metadata::soft_delete::{Deletion, SoftDelete};
 pub use format::names::{Interval, JournalId, Writer};
 pub use format::object::{
-    BlockAddress, BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectWriter, OpenedSlot,
-    STRIPE_LENGTH, SealedObject, SealedSlot, SlotKey, StoredBlock, Trailer,
+    BlockAddress, BlockIdentity, OBJECT_VERSION, ObjectKey, ObjectOptions, ObjectReader, ObjectSummary, ObjectWriter,
+    OpenedSlot, STRIPE_LENGTH, SealedObject, SealedSlot, SlotKey, StoredBlock, Trailer,
 };
 pub use format::{mirror, names};
-pub use journal::{Chain, JournalCursor, JournalEntry, JournalObject, Journals};
+pub use journal::{Chain, JournalCursor, JournalEntry, Journals};
 pub use maintenance::check::{
     CheckDepth, CheckOptions, CheckReport, Finding, RowFinding, Uncommitted, check_without_key,
 };

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use namespace::View;
 use parking_lot::Mutex;
-use repo::{JournalId, JournalObject, MemberCodec, RootRecord};
+use repo::{JournalId, MemberCodec, ObjectSummary, RootRecord};
 use site::Retry;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -50,7 +50,7 @@ pub(super) struct Uploaded {
     pub point: Point,
     pub roots: Vec<RootRecord>,
     /// In packing order. Empty if the set is unchanged.
-    pub objects: Vec<JournalObject>,
+    pub objects: Vec<ObjectSummary>,
 }
 
 impl Packing<'_> {
@@ -136,7 +136,7 @@ impl Packing<'_> {
         Loaded { difference, content }
     }
 
-    async fn upload(&self, packed: mpsc::Receiver<Packed>) -> Result<Vec<JournalObject>, WorkerError> {
+    async fn upload(&self, packed: mpsc::Receiver<Packed>) -> Result<Vec<ObjectSummary>, WorkerError> {
         let OpenRepository { record, site, .. } = self.connection;
         let pacer = &Mutex::new(Pacer::default());
         let put = |packed: Packed| async move {
@@ -148,10 +148,10 @@ impl Packing<'_> {
             }
             site.put_same(&object.name, object.bytes.clone()).await?;
             self.context.metrics.journal_bytes.inc_by(size);
-            Ok(Some(JournalObject { writer: object.writer, size, hash: object.hash, bytes_plain: object.bytes_plain }))
+            Ok(Some(object.summary()))
         };
         let uploads = record.settings.upload_concurrency.unwrap_or(UPLOADS_DEFAULT) as usize;
-        let objects: Vec<Option<JournalObject>> =
+        let objects: Vec<Option<ObjectSummary>> =
             ReceiverStream::new(packed).map(put).buffered(uploads).try_collect().await?;
         Ok(objects.into_iter().flatten().collect())
     }
@@ -161,7 +161,8 @@ impl Packing<'_> {
     }
 }
 
-/// Sends the differences in batches, and returns the set in the snapshot `to` with its roots. Blocks.
+/// Sends the differences in batches, and returns the set in the snapshot `to` with its roots.
+/// Blocks the calling thread.
 fn compare(
     view: &View,
     from: &Point,

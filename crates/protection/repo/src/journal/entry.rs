@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use types::{Lin, RepositoryId, Revision, SetDefinition, encoding};
 
 use crate::format::metadata::sealed::Kind;
-use crate::names::{Interval, Name, Writer};
+use crate::names::{Interval, Name};
 use crate::repository::Shared;
-use crate::{RepoError, RootRecord, WriterKeys};
+use crate::{ObjectSummary, RepoError, RootRecord, WriterKeys};
 
 /// Journal entry format version.
 pub(crate) const VERSION: u8 = 2;
@@ -23,7 +23,7 @@ pub struct JournalEntry {
     /// BLAKE3 of the previous sealed entry; `None` for the first.
     pub parent: Option<[u8; 32]>,
     /// The upload objects with the interval's rows and blocks, in the order in which they were packed.
-    pub objects: Vec<JournalObject>,
+    pub objects: Vec<ObjectSummary>,
     /// The cluster's revision at the end of the interval, which is at least every LIN.
     pub revision: Revision,
     /// The policy's setting for the length of an interval.
@@ -36,19 +36,6 @@ pub struct JournalEntry {
     pub lins: u64,
     /// All extents of the set that the cluster could not read, by file and offset.
     pub unreadable: Vec<(Lin, u64)>,
-}
-
-/// An upload object of a journal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JournalObject {
-    /// The writer. The object is named `objects/<writer>`.
-    pub writer: Writer,
-    /// Size in bytes.
-    pub size: u64,
-    /// BLAKE3 of the entire object.
-    pub hash: [u8; 32],
-    /// Uncompressed size of its blocks, in bytes.
-    pub bytes_plain: u64,
 }
 
 impl JournalEntry {
@@ -75,12 +62,5 @@ impl JournalEntry {
 
     pub(crate) fn decode(name: &str, plain: &[u8]) -> Result<Self, RepoError> {
         encoding::decode(plain).map_err(|error| RepoError::undecodable(name, &error, "malformed journal entry"))
-    }
-}
-
-impl JournalObject {
-    /// Returns the object's name.
-    pub const fn name(&self) -> Name {
-        Name::Object(self.writer)
     }
 }

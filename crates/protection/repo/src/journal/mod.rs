@@ -9,8 +9,8 @@ mod entry;
 mod replay;
 mod tail;
 
+pub use entry::JournalEntry;
 pub(crate) use entry::VERSION;
-pub use entry::{JournalEntry, JournalObject};
 pub(crate) use replay::Overlay;
 pub use tail::JournalCursor;
 
@@ -24,7 +24,7 @@ use crate::names::{Interval, JOURNAL_PREFIX, JournalId, Name};
 use crate::repository::Shared;
 use crate::repository::verify::Verifier;
 use crate::requests::{REQUESTS_MAX, try_all};
-use crate::{BackupInfo, Listed, Manifest, RepoError, Repository};
+use crate::{BackupInfo, Listed, Manifest, ObjectSummary, RepoError, Repository};
 
 /// Entries that are read before they are added to a chain.
 const BATCH: usize = 8 * REQUESTS_MAX;
@@ -47,7 +47,7 @@ pub struct Chain {
     /// The newest entry, without its objects.
     pub last: JournalEntry,
     /// The objects of all entries in order, each with the number of its entry.
-    pub(crate) objects: Vec<(u64, JournalObject)>,
+    pub(crate) objects: Vec<(u64, ObjectSummary)>,
     /// The number of the newest entry that lists no unreadable extent, or 0.
     pub last_complete: u64,
     length: u64,

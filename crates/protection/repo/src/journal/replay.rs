@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use runtime::{Files, blocking};
 use site::Site;
-use types::{Epoch, Incarnation, NodeId, ObjectReport};
+use types::{Epoch, Incarnation, NodeId};
 
-use super::{Chain, JournalObject, Journals};
+use super::{Chain, Journals};
 use crate::names::{Interval, Writer};
 use crate::write::coalesce::{ObjectList, coalesce_list};
 use crate::{
-    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Listed, RebuildOptions, RepoError, Repository,
-    RunReference,
+    BackupInfo, CoalesceContext, CoalesceOptions, Coalesced, Listed, ObjectSummary, RebuildOptions, RepoError,
+    Repository, RunReference,
 };
 
 /// The epoch in the numbers of an overlay's objects. No backup has it, and its rows win over those of the anchor.
@@ -69,7 +69,7 @@ impl Journals {
         repository: &Repository<Listed>,
         interval: Interval,
         chain: &Chain,
-        earlier: &[JournalObject],
+        earlier: &[ObjectSummary],
         options: &RebuildOptions,
     ) -> Result<Overlay, RepoError> {
         let files = options.files.clone();
@@ -146,18 +146,11 @@ async fn merge(
     writer: Writer,
     numbers: Epoch,
     chain: &Chain,
-    earlier: &[JournalObject],
+    earlier: &[ObjectSummary],
 ) -> Result<Coalesced, RepoError> {
-    let objects: Vec<&JournalObject> = earlier.iter().chain(chain.objects.iter().map(|(_, object)| object)).collect();
-    let reports: Vec<ObjectReport> = objects.iter().copied().map(report).collect();
-    let mut listed = ObjectList::in_order(numbers, objects.iter().map(|object| object.writer).zip(&reports).collect())?;
+    let objects = earlier.iter().chain(chain.objects.iter().map(|(_, object)| object)).copied().collect();
+    let mut listed = ObjectList::in_order(numbers, objects)?;
     listed.referenced = earlier.iter().map(|object| object.writer).collect();
     // Not level 0, which promises that the runs can be rebuilt from the objects in name order.
     coalesce_list(context, to, writer, 1, listed, CoalesceOptions::default()).await
-}
-
-fn report(object: &JournalObject) -> ObjectReport {
-    let name = object.name().to_string();
-    let JournalObject { writer, size, hash, bytes_plain } = *object;
-    ObjectReport { name, size, hash, node: writer.node, bytes_plain, unreadable: Vec::new(), units: Vec::new() }
 }

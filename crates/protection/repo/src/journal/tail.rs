@@ -7,11 +7,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use types::{Generation, SetId, Timestamp};
 
-use super::{Chain, JournalObject, Journals};
+use super::{Chain, Journals};
 use crate::format::object::ObjectReader;
 use crate::names::{Interval, JOURNAL_PREFIX, JournalId, Name};
 use crate::requests::try_all;
-use crate::{Backup, BackupInfo, Listed, RebuildOptions, RepoError, Repository, mirror};
+use crate::{Backup, BackupInfo, Listed, ObjectSummary, RebuildOptions, RepoError, Repository, mirror};
 
 /// Bytes fetched along with an object's trailer; enough for the directory of its footer.
 const DIRECTORY_READ_AHEAD: u64 = 16 << 10;
@@ -92,7 +92,7 @@ impl Journals {
     }
 
     /// Returns the objects of earlier entries whose blocks the rows of `chain` use.
-    async fn earlier_objects(&self, chain: &Chain) -> Result<Vec<JournalObject>, RepoError> {
+    async fn earlier_objects(&self, chain: &Chain) -> Result<Vec<ObjectSummary>, RepoError> {
         let shared = &*self.shared;
         let references = chain.objects.iter().map(|&(_, object)| async move {
             let opening =
@@ -107,7 +107,7 @@ impl Journals {
             let size = shared.site.size(&Name::Object(writer).to_string()).await;
             let size = size.map_err(|error| RepoError::missing(error, "a journal"))?;
             // Only a verification needs the hash. Every block that is read is authenticated.
-            Ok::<_, RepoError>(JournalObject { writer, size, hash: [0; 32], bytes_plain: 0 })
+            Ok::<_, RepoError>(ObjectSummary { writer, size, hash: [0; 32], bytes_plain: 0 })
         });
         try_all(objects.collect()).await
     }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use runtime::{Files, Seed, blocking};
 use site::{LIST_LIMIT_MAX, Site};
-use types::{Epoch, ErrorKind, NodeId, ObjectReport};
+use types::{Epoch, ErrorKind};
 
 use super::backup::{Access, RunSet};
 use super::verify::Verifier;
@@ -26,7 +26,7 @@ use crate::tables::rows::{ObjectRow, Table};
 use crate::tables::run::RunReference;
 use crate::write::coalesce::{ObjectList, coalesce_list};
 use crate::write::resume;
-use crate::{CoalesceContext, CoalesceOptions, Head, RepoError, requests};
+use crate::{CoalesceContext, CoalesceOptions, Head, ObjectSummary, RepoError, requests};
 
 /// Options for [`Repository::rebuild`] and [`Journals::replay`](crate::Journals::replay).
 #[derive(Clone, Debug)]
@@ -148,7 +148,7 @@ impl Repository<Listed> {
         };
         self.verify_object_list(epoch, &objects, is_lost)?;
         let writer = writer.with_sequence(writer.sequence + 1);
-        let objects = ObjectList::new(writer.epoch, &objects)?;
+        let objects = ObjectList::new(writer.epoch, objects)?;
         let mut rebuilt = coalesce_list(context, to, writer, 0, objects, CoalesceOptions::default()).await?.runs;
         // The backup's rows of the other tables have been merged since.
         rebuilt.retain(|new| runs.iter().any(|run| run.table == new.table));
@@ -164,13 +164,13 @@ impl Repository<Listed> {
     }
 
     /// Returns a backup's objects according to its `objects` table.
-    async fn objects_from_table(&self, runs: &[RunReference], epoch: Epoch) -> Result<Vec<ObjectReport>, RepoError> {
+    async fn objects_from_table(&self, runs: &[RunReference], epoch: Epoch) -> Result<Vec<ObjectSummary>, RepoError> {
         let runs = RunSet::new(runs.to_vec(), None);
         let mut rows =
             runs.merge_filtered::<ObjectRow>(&self.shared, &[], Access::Scan, |run| lists_objects(run, epoch)).await?;
         let mut objects = Vec::new();
         while let Some(row) = rows.next().await? {
-            objects.extend((row.number.epoch() == epoch).then(|| report(row.writer, row.size, row.hash)));
+            objects.extend((row.number.epoch() == epoch).then(|| summary(row.writer, row.size, row.hash)));
         }
         Ok(objects)
     }
@@ -181,7 +181,7 @@ impl Repository<Listed> {
         &self,
         context: CoalesceContext<'_>,
         writer: Writer,
-    ) -> Result<Vec<ObjectReport>, RepoError> {
+    ) -> Result<Vec<ObjectSummary>, RepoError> {
         let prefix = format!("{OBJECTS_PREFIX}{:016x}-{:016x}-", writer.generation.0, writer.epoch.0);
         let mut objects = Vec::new();
         let mut listed = requests::list_all(&self.shared.site, prefix, LIST_LIMIT_MAX);
@@ -191,18 +191,18 @@ impl Repository<Listed> {
                 continue;
             }
             let reader = ObjectReader::open_sized(&self.shared.site, writer, self.shared.id, object.size, 0).await?;
-            objects.push(report(writer, object.size, reader.check().await?));
+            objects.push(summary(writer, object.size, reader.check().await?));
         }
         for writer in Box::pin(resume::references(context, &objects)).await? {
             let reader = ObjectReader::open(&self.shared.site, writer, self.shared.id).await?;
-            objects.push(report(writer, reader.trailer().length, reader.check().await?));
+            objects.push(summary(writer, reader.trailer().length, reader.check().await?));
         }
         Ok(objects)
     }
 
     /// Fails unless `objects` is provably the backup's exact object list. A coordinator failover can leave unreferenced
     /// objects at the site.
-    fn verify_object_list(&self, epoch: Epoch, objects: &[ObjectReport], is_listed: bool) -> Result<(), RepoError> {
+    fn verify_object_list(&self, epoch: Epoch, objects: &[ObjectSummary], is_listed: bool) -> Result<(), RepoError> {
         let count = objects.len() as u64;
         let bytes = objects.iter().map(|object| object.size).sum::<u64>();
         match self.backups().iter().find(|backup| backup.epoch == epoch) {
@@ -222,7 +222,7 @@ fn lists_objects(run: &RunReference, epoch: Epoch) -> bool {
     run.table == Table::Objects && (run.epochs.0..=run.epochs.1).contains(&epoch)
 }
 
-fn report(writer: Writer, size: u64, hash: [u8; 32]) -> ObjectReport {
-    let name = Name::Object(writer).to_string();
-    ObjectReport { name, size, hash, node: NodeId(0), bytes_plain: 0, unreadable: Vec::new(), units: Vec::new() }
+/// A rebuild does not recompute the uncompressed size, which only the commit records.
+const fn summary(writer: Writer, size: u64, hash: [u8; 32]) -> ObjectSummary {
+    ObjectSummary { writer, size, hash, bytes_plain: 0 }
 }

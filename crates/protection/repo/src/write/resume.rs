@@ -6,10 +6,10 @@ use futures::{StreamExt, stream};
 use types::{ErrorKind, Generation, ObjectReport};
 
 use crate::format::object::{Directory, FooterCursor, ObjectReader};
-use crate::names::{Name, Writer};
+use crate::names::Writer;
 use crate::requests::{REQUESTS_MAX, try_all};
 use crate::sort::{Sorted, Sorter, SpillDir};
-use crate::{BlockRow, CoalesceContext, Head, KeyedDigest, Location, ObjectNumber, RepoError};
+use crate::{BlockRow, CoalesceContext, Head, KeyedDigest, Location, ObjectNumber, ObjectSummary, RepoError};
 
 /// Bytes fetched along with a trailer; enough for the footer of an object of large files.
 const FOOTER_READ_AHEAD: u64 = 32 << 10;
@@ -27,9 +27,8 @@ impl Resumable {
     pub fn new(reports: Vec<ObjectReport>, generation: Generation, head: Option<&Head>) -> Self {
         let pruned = head.and_then(Head::last_prune).map(|prune| prune.writer);
         let select = |report: ObjectReport| {
-            let writer =
-                writer_of(&report).filter(|writer| writer.generation == generation && Some(*writer) > pruned)?;
-            Some((writer, report))
+            let writer = ObjectSummary::of(&report)?.writer;
+            (writer.generation == generation && Some(writer) > pruned).then_some((writer, report))
         };
         Self(reports.into_iter().filter_map(select).collect())
     }
@@ -68,7 +67,8 @@ impl Resumable {
         context: CoalesceContext<'_>,
         own: &[ObjectReport],
     ) -> Result<Vec<ObjectReport>, RepoError> {
-        let used = references(context, own).await?;
+        let own: Vec<_> = own.iter().filter_map(ObjectSummary::of).collect();
+        let used = references(context, &own).await?;
         Ok(self.0.into_iter().filter(|(writer, _)| used.contains(writer)).map(|(_, report)| report).collect())
     }
 }
@@ -76,14 +76,13 @@ impl Resumable {
 /// Returns the objects of earlier epochs that the footers of `objects` reference.
 pub(crate) async fn references(
     context: CoalesceContext<'_>,
-    objects: &[ObjectReport],
+    objects: &[ObjectSummary],
 ) -> Result<BTreeSet<Writer>, RepoError> {
     let mut references = BTreeSet::new();
     for batch in objects.chunks(REQUESTS_MAX) {
-        let writers: Vec<_> = batch.iter().filter_map(|report| Some((writer_of(report)?, report.size))).collect();
-        let footers = try_all(writers.iter().map(|&(writer, size)| footer(context, writer, size)).collect()).await?;
-        for ((writer, _), (_, directory)) in writers.into_iter().zip(footers) {
-            references.extend(directory.references.into_iter().filter(|other| other.epoch < writer.epoch));
+        let footers = try_all(batch.iter().map(|object| footer(context, object.writer, object.size)).collect()).await?;
+        for (object, (_, directory)) in batch.iter().zip(footers) {
+            references.extend(directory.references.into_iter().filter(|other| other.epoch < object.writer.epoch));
         }
     }
     Ok(references)
@@ -97,8 +96,4 @@ async fn footer(
     let reader = ObjectReader::open_sized(context.site, writer, context.repository, size, FOOTER_READ_AHEAD).await?;
     let directory = reader.directory(context.keys).await?;
     Ok((reader, directory))
-}
-
-fn writer_of(report: &ObjectReport) -> Option<Writer> {
-    if let Ok(Name::Object(writer)) = report.name.parse() { Some(writer) } else { None }
 }

@@ -28,7 +28,7 @@ pub use slot::OpenedSlot;
 pub use slot_key::SlotKey;
 pub use stored_block::{BlockIdentity, StoredBlock};
 pub use trailer::{STRIPE_LENGTH, Trailer};
-pub use writer::{ObjectOptions, ObjectWriter, SealedObject};
+pub use writer::{ObjectOptions, ObjectSummary, ObjectWriter, SealedObject};
 
 pub(crate) use copied_slot::CopiedSlot;
 pub(crate) use directory::Directory;

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use runtime::Seed;
-use types::{Digest, RepositoryId};
+use serde::{Deserialize, Serialize};
+use types::{Digest, ObjectReport, RepositoryId};
 
 use super::directory::{Directory, SlotPlace};
 use super::footer::{FooterKey, PageWriter};
@@ -114,6 +115,32 @@ pub struct SealedObject {
     repository: RepositoryId,
     key: Secret,
     slots: Vec<SlotPlace>,
+}
+
+/// What a merge needs to know of an upload object. Journal entries store it, so its fields are part of their format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectSummary {
+    /// The writer. The object is named `objects/<writer>`.
+    pub writer: Writer,
+    /// Size in bytes.
+    pub size: u64,
+    /// BLAKE3 of the entire object.
+    pub hash: [u8; 32],
+    /// Uncompressed size of its blocks, in bytes.
+    pub bytes_plain: u64,
+}
+
+impl ObjectSummary {
+    /// Returns `None` unless the report names an upload object.
+    pub(crate) fn of(report: &ObjectReport) -> Option<Self> {
+        let Ok(Name::Object(writer)) = report.name.parse() else { return None };
+        Some(Self { writer, size: report.size, hash: report.hash, bytes_plain: report.bytes_plain })
+    }
+
+    /// Returns the object's name.
+    pub const fn name(&self) -> Name {
+        Name::Object(self.writer)
+    }
 }
 
 impl ObjectWriter {
@@ -458,6 +485,11 @@ fn sorted<'a, R: Row>(rows: &'a mut [R], name: &str) -> Result<&'a [R], RepoErro
 }
 
 impl SealedObject {
+    /// Returns the object's summary.
+    pub fn summary(&self) -> ObjectSummary {
+        ObjectSummary { writer: self.writer, size: self.row.size, hash: self.hash, bytes_plain: self.bytes_plain }
+    }
+
     /// Wraps the object's key to a second recipient.
     pub fn wrap_key(&self, public: &[u8; 32], seed: &Seed) -> Result<SlotKey, RepoError> {
         SlotKey::of(&self.row).wrap(self.repository, &self.key, public, seed)

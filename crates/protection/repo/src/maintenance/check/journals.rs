@@ -4,7 +4,7 @@ use super::Check;
 use crate::format::object::ObjectReader;
 use crate::repository::verify::Verifier;
 use crate::requests::{REQUESTS_MAX, try_all};
-use crate::{JournalObject, RepoError};
+use crate::{ObjectSummary, RepoError};
 
 impl Check<'_> {
     pub(super) async fn journals(&mut self) -> Result<(), RepoError> {
@@ -22,10 +22,10 @@ impl Check<'_> {
         Ok(())
     }
 
-    async fn journal_objects(&mut self, objects: &[(u64, JournalObject)]) -> Result<(), RepoError> {
+    async fn journal_objects(&mut self, objects: &[(u64, ObjectSummary)]) -> Result<(), RepoError> {
         let site = self.repository.site();
         let id = self.repository.id();
-        let open = |object: JournalObject| async move {
+        let open = |object: ObjectSummary| async move {
             Ok::<_, RepoError>((object, ObjectReader::open_sized(site, object.writer, id, object.size, 0).await))
         };
         let opening: Vec<_> = objects.iter().map(|(_, object)| *object).map(open).collect();

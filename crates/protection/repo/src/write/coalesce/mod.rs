@@ -29,7 +29,7 @@ use crate::sort::SpillDir;
 use crate::tables::merge::{NumberedFooter, RowMerge, RowSource};
 use crate::tables::rows::{BlockRow, EntryRow, ExtentRow, InodeRow, ObjectNumber, ObjectRow, Row, Table};
 use crate::tables::run::{FinishedRun, RunOptions, RunReference, RunWriter};
-use crate::{CommitTotals, RepoError, WriterKeys, mirror};
+use crate::{CommitTotals, ObjectSummary, RepoError, WriterKeys, mirror};
 
 /// Bytes fetched along with an object's trailer; enough for the footer of a few thousand files.
 const FOOTER_READ_AHEAD: u64 = 512 << 10;
@@ -115,8 +115,8 @@ struct EpochMerge<'a> {
 }
 
 /// The objects to merge, in the order that determines their numbers. Rows of later objects win.
-pub(crate) struct ObjectList<'a> {
-    objects: Vec<(Writer, &'a ObjectReport)>,
+pub(crate) struct ObjectList {
+    objects: Vec<ObjectSummary>,
     numbers: BTreeMap<Writer, ObjectNumber>,
     /// Objects of earlier epochs are resumed. `None` for a journal, whose objects have the epoch of its anchor.
     resumed_before: Option<Epoch>,
@@ -150,7 +150,12 @@ pub async fn coalesce(
     objects: &[ObjectReport],
     options: CoalesceOptions,
 ) -> Result<Coalesced, RepoError> {
-    coalesce_list(context, context.site, writer, 0, ObjectList::new(writer.epoch, objects)?, options).await
+    let mut summaries = Vec::new();
+    for report in objects {
+        let misnamed = || RepoError::damaged(&report.name, "not an upload object name");
+        summaries.push(ObjectSummary::of(report).ok_or_else(misnamed)?);
+    }
+    coalesce_list(context, context.site, writer, 0, ObjectList::new(writer.epoch, summaries)?, options).await
 }
 
 /// Merges the footers of `listed` into runs of `level` at the site `to`.
@@ -159,14 +164,14 @@ pub(crate) async fn coalesce_list(
     to: &Site,
     writer: Writer,
     level: u8,
-    listed: ObjectList<'_>,
+    listed: ObjectList,
     options: CoalesceOptions,
 ) -> Result<Coalesced, RepoError> {
     let mut epoch =
         EpochMerge { context, to, options, writer, level, coalesced: Coalesced::default(), pending: Vec::new() };
     let totals = &mut epoch.coalesced.totals;
-    totals.bytes_plain = listed.objects.iter().map(|(_, report)| report.bytes_plain).sum();
-    totals.bytes_uploaded = listed.objects.iter().map(|(_, report)| report.size).sum();
+    totals.bytes_plain = listed.objects.iter().map(|object| object.bytes_plain).sum();
+    totals.bytes_uploaded = listed.objects.iter().map(|object| object.size).sum();
     totals.objects = listed.objects.len() as u64;
     let mut spool = Spool::new(SpillDir::cleared(context.files, context.dir).await?);
     for batch in listed.objects.chunks(options.inputs_max.max(FAN_IN_MIN)) {
@@ -194,52 +199,46 @@ pub(crate) async fn coalesce_list(
     }
 }
 
-impl<'a> ObjectList<'a> {
+impl ObjectList {
     /// Numbers the objects of a backup in name order.
-    pub(crate) fn new(epoch: Epoch, reports: &'a [ObjectReport]) -> Result<Self, RepoError> {
-        let mut by_writer = BTreeMap::new();
-        for report in reports {
-            let Ok(Name::Object(writer)) = report.name.parse() else {
-                return Err(RepoError::damaged(&report.name, "not an upload object name"));
-            };
-            by_writer.insert(writer, report);
-        }
-        Ok(Self { resumed_before: Some(epoch), ..Self::in_order(epoch, by_writer.into_iter().collect())? })
+    pub(crate) fn new(epoch: Epoch, objects: Vec<ObjectSummary>) -> Result<Self, RepoError> {
+        let by_writer: BTreeMap<_, _> = objects.into_iter().map(|object| (object.writer, object)).collect();
+        Ok(Self { resumed_before: Some(epoch), ..Self::in_order(epoch, by_writer.into_values().collect())? })
     }
 
-    pub(crate) fn in_order(epoch: Epoch, objects: Vec<(Writer, &'a ObjectReport)>) -> Result<Self, RepoError> {
+    pub(crate) fn in_order(epoch: Epoch, objects: Vec<ObjectSummary>) -> Result<Self, RepoError> {
         let mut numbers = BTreeMap::new();
-        for (ordinal, (writer, report)) in objects.iter().enumerate() {
-            let limit = || RepoError::Limit { name: report.name.clone(), limit: "at most 2^23 objects per backup" };
-            numbers.insert(*writer, ObjectNumber::new(epoch, ordinal).ok_or_else(limit)?);
+        for (ordinal, object) in objects.iter().enumerate() {
+            let limit =
+                || RepoError::Limit { name: object.name().to_string(), limit: "at most 2^23 objects per backup" };
+            numbers.insert(object.writer, ObjectNumber::new(epoch, ordinal).ok_or_else(limit)?);
         }
         Ok(Self { objects, numbers, resumed_before: None, referenced: BTreeSet::new() })
     }
 
-    fn number_of(&self, object: &Writer, needed_by: &ObjectReport) -> Result<ObjectNumber, RepoError> {
-        let unknown =
-            || RepoError::Missing { name: Name::Object(*object).to_string(), needed_by: needed_by.name.clone() };
-        self.numbers.get(object).copied().ok_or_else(unknown)
+    fn number_of(&self, object: Writer, needed_by: Writer) -> Result<ObjectNumber, RepoError> {
+        let name = |writer| Name::Object(writer).to_string();
+        let unknown = || RepoError::Missing { name: name(object), needed_by: name(needed_by) };
+        self.numbers.get(&object).copied().ok_or_else(unknown)
     }
 }
 
 /// Opens a batch of objects concurrently, preserving their order.
 async fn open(
     context: &CoalesceContext<'_>,
-    listed: &ObjectList<'_>,
-    part: &[(Writer, &ObjectReport)],
+    listed: &ObjectList,
+    part: &[ObjectSummary],
     read_ahead: u64,
 ) -> Result<Vec<OpenObject>, RepoError> {
-    let opened = part.iter().map(|(writer, report)| async move {
-        let reader =
-            ObjectReader::open_sized(context.site, *writer, context.repository, report.size, read_ahead).await?;
+    let opened = part.iter().map(|&ObjectSummary { writer, size, hash, .. }| async move {
+        let reader = ObjectReader::open_sized(context.site, writer, context.repository, size, read_ahead).await?;
         let mut directory = reader.directory(context.keys).await?;
-        if Some(writer.epoch) < listed.resumed_before || listed.referenced.contains(writer) {
+        if Some(writer.epoch) < listed.resumed_before || listed.referenced.contains(&writer) {
             directory.keep_only_blocks();
         }
-        let references = directory.references.iter().map(|object| listed.number_of(object, report));
+        let references = directory.references.iter().map(|object| listed.number_of(*object, writer));
         let references = references.collect::<Result<_, _>>()?;
-        let row = reader.row(listed.number_of(writer, report)?, report.hash);
+        let row = reader.row(listed.number_of(writer, writer)?, hash);
         Ok(OpenObject { reader, directory, row, references })
     });
     try_all(opened.collect()).await

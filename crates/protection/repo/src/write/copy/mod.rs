@@ -11,14 +11,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use runtime::blocking;
-use types::{ObjectReport, SetId};
+use types::SetId;
 
 use self::changes::{Changes, Target};
+use super::coalesce::{ObjectList, coalesce_list};
 use crate::tables::rows::BUNDLED_LENGTH_MAX;
 use crate::{
     Backup, BlockReader, BlockRow, CoalesceContext, CoalesceOptions, Coalesced, EntryRow, ExtentRecord, ExtentRow,
-    Fallback, InodeRow, Inventory, KeyedDigest, Location, ObjectNumber, ObjectOptions, ObjectWriter, ReadOptions,
-    RepoError, StoredBlock, Writer, coalesce,
+    Fallback, InodeRow, Inventory, KeyedDigest, Location, ObjectNumber, ObjectOptions, ObjectSummary, ObjectWriter,
+    ReadOptions, RepoError, StoredBlock, Writer,
 };
 
 /// Extents per pass over the target's `blocks` table: about 20 MiB of rows.
@@ -58,7 +59,7 @@ struct Upload<'a> {
     /// The name of the next object.
     writer: Writer,
     open: Option<ObjectWriter>,
-    reports: Vec<ObjectReport>,
+    uploaded: Vec<ObjectSummary>,
 }
 
 impl BackupCopier<'_> {
@@ -72,7 +73,7 @@ impl BackupCopier<'_> {
         writer: Writer,
     ) -> Result<Coalesced, RepoError> {
         let to = Target { set, epoch: writer.epoch, keys: self.context.keys };
-        let mut upload = Upload { copier: self, writer, open: None, reports: Vec::new() };
+        let mut upload = Upload { copier: self, writer, open: None, uploaded: Vec::new() };
         let mut inodes = Changes::<InodeRow>::open(previous, source, to).await?;
         while let Some(row) = Box::pin(inodes.next()).await? {
             upload.object().await?.add_inode(row);
@@ -96,7 +97,9 @@ impl BackupCopier<'_> {
         }
         Box::pin(upload.add_extents(source, waiting)).await?;
         upload.flush().await?;
-        Box::pin(coalesce(self.context, upload.writer, &upload.reports, CoalesceOptions::default())).await
+        let objects = ObjectList::new(writer.epoch, upload.uploaded)?;
+        let options = CoalesceOptions::default();
+        Box::pin(coalesce_list(self.context, self.context.site, upload.writer, 0, objects, options)).await
     }
 }
 
@@ -187,16 +190,8 @@ impl Upload<'_> {
         let object = blocking(move || open.finish()).await?;
         self.copier.context.site.put_same(&object.name, object.bytes.clone()).await?;
         self.writer.sequence += 1;
-        self.reports.push(ObjectReport {
-            size: object.bytes.len() as u64,
-            name: object.name,
-            hash: object.hash,
-            node: self.writer.node,
-            bytes_plain: object.bytes_plain,
-            units: Vec::new(),
-            unreadable: Vec::new(),
-        });
-        (self.copier.uploaded)(self.reports.iter().map(|report| report.size).sum());
+        self.uploaded.push(object.summary());
+        (self.copier.uploaded)(self.uploaded.iter().map(|object| object.size).sum());
         Ok(())
     }
 }
