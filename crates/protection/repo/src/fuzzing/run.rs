@@ -77,7 +77,7 @@ fn read<R: Row>(metadata: &[u8], chunks: &[&[u8]]) {
     let _ = range_of(group);
     let _: Vec<_> = group.columns().iter().map(bounds).collect();
     let chunk = |index: usize, _: &_| chunks.get(index).map(|chunk| Bytes::copy_from_slice(chunk)).ok_or("truncated");
-    if let Ok(rows) = decode_group::<R>(group, chunk) {
+    if let Ok(rows) = decode_group(group, R::from_columns, chunk) {
         let again = R::from_columns(&R::to_columns(&rows), rows.len());
         assert_eq!(again, Some(rows), "rows must round-trip");
     }
@@ -101,8 +101,8 @@ struct Parts;
 impl Encoding for Parts {
     fn encode<R: Row>(rows: &[R]) -> Vec<u8> {
         let key = Secret::new([5; 32]);
-        let mut parquet = open_parquet::<R>(key.expose().to_vec(), [6; 16]).expect("valid schema");
-        write_group(&mut parquet, rows).expect("rows match the schema");
+        let mut parquet = open_parquet(R::TABLE, key.expose().to_vec(), [6; 16]).expect("valid schema");
+        write_group(&mut parquet, R::to_columns(rows)).expect("rows match the schema");
         let file = parquet.into_inner().expect("in-memory write");
         let footer_end = file.len() - END_LENGTH;
         let footer_start = footer_end - footer_length(&file).expect("valid Parquet file");
@@ -200,6 +200,7 @@ fn objects() -> Vec<ObjectRow> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tables::rows::ColumnRow;
     use crate::tables::run::reader::TOO_LARGE;
     use crate::tables::run::thrift::take_page;
 
@@ -250,7 +251,7 @@ mod tests {
         let mut parts = &example[..];
         let metadata = decode_metadata(Table::Inodes, take_part(&mut parts).unwrap()).unwrap();
         let chunks: Vec<_> = std::iter::from_fn(|| take_part(&mut parts)).collect();
-        decode_group(metadata.row_group(0), |index, chunk| {
+        decode_group(metadata.row_group(0), InodeRow::from_columns, |index, chunk| {
             let pages = chunks[index];
             Ok(Bytes::from(if chunk.column_descr().name() == column { change(pages) } else { pages.to_vec() }))
         })
@@ -341,7 +342,7 @@ mod tests {
         let metadata = decode_metadata(Table::Inodes, take_part(&mut parts).unwrap()).unwrap();
         let group = metadata.row_group(0).clone().into_builder().set_num_rows(count.try_into().unwrap());
         let chunks: Vec<_> = std::iter::from_fn(|| take_part(&mut parts)).collect();
-        let rows = decode_group::<InodeRow>(&group.build().unwrap(), |index, chunk| {
+        let rows = decode_group(&group.build().unwrap(), InodeRow::from_columns, |index, chunk| {
             let start = chunk.dictionary_page_offset().map_or(0, |_| dictionary_length(chunks[index]));
             let (dictionary, data) = chunks[index].split_at(start);
             Ok([dictionary, &data.repeat(count)].concat().into())

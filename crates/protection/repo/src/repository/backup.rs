@@ -86,7 +86,7 @@ impl RunSet {
         key: &[u64],
         access: Access,
     ) -> Result<RowMerge<R>, RepoError> {
-        self.merge_filtered(shared, key, access, |_| true).await
+        self.merge_filtered(shared, key, access, &|_| true).await
     }
 
     /// Looks up an upload object's row.
@@ -100,24 +100,24 @@ impl RunSet {
         shared: &Shared,
         key: &[u64],
         access: Access,
-        may_contain: impl Fn(&RunReference) -> bool,
+        may_contain: &(dyn Fn(&RunReference) -> bool + Sync),
     ) -> Result<RowMerge<R>, RepoError> {
-        let cursors = self.cursors(shared, key, access, may_contain).await?;
-        let sources = cursors.into_iter().map(RowSource::Run).collect();
+        let readers = self.open_runs(shared, R::TABLE, key, may_contain).await?;
+        let cache = (access == Access::Lookup).then_some(&shared.groups);
+        let sources =
+            readers.into_iter().map(|reader| RowSource::Run(RunCursor::new(reader, key, cache.cloned()))).collect();
         RowMerge::new(sources).await
     }
 
-    async fn cursors<R: Row>(
+    async fn open_runs(
         &self,
         shared: &Shared,
+        table: Table,
         key: &[u64],
-        access: Access,
-        may_contain: impl Fn(&RunReference) -> bool,
-    ) -> Result<Vec<RunCursor<R>>, RepoError> {
-        let cache = matches!(access, Access::Lookup).then(|| Arc::clone(&shared.groups));
-        let runs = self.runs.iter().filter(|run| run.table == R::TABLE && run.may_contain(key) && may_contain(run));
-        let readers = try_all(runs.map(|run| self.reader(shared, run)).collect()).await?;
-        Ok(readers.into_iter().map(|reader| RunCursor::new(reader, key, cache.clone())).collect())
+        may_contain: &(dyn Fn(&RunReference) -> bool + Sync),
+    ) -> Result<Vec<Arc<RunReader>>, RepoError> {
+        let runs = self.runs.iter().filter(|run| run.table == table && run.may_contain(key) && may_contain(run));
+        try_all(runs.map(|run| self.reader(shared, run)).collect()).await
     }
 }
 
@@ -229,7 +229,7 @@ impl Backup {
     ) -> Result<(), RepoError> {
         let Visibility { set, epoch, .. } = self.visibility;
         let is_later = |run: &RunReference| run.epochs.1 > earlier && earlier < epoch;
-        let mut rows = self.runs.merge_filtered::<R>(&self.shared, &[set.0], Access::Scan, is_later).await?;
+        let mut rows = self.runs.merge_filtered::<R>(&self.shared, &[set.0], Access::Scan, &is_later).await?;
         while lins.len() <= limit
             && let Some(row) = rows.next().await?
         {
@@ -258,8 +258,12 @@ impl Backup {
     /// Lists a directory in name order, from the first name that is not below `from`. The earlier entries are not read.
     pub async fn directory_from(&self, directory: Lin, from: &[u8]) -> Result<RowStream<EntryRow>, RepoError> {
         let key = [self.visibility.set.0, directory.0];
-        let cursors = self.runs.cursors::<EntryRow>(&self.shared, &key, Access::Lookup, |_| true).await?;
-        let sources = cursors.into_iter().map(|cursor| RowSource::Run(cursor.starting_at(from))).collect();
+        let readers = self.runs.open_runs(&self.shared, Table::Entries, &key, &|_| true).await?;
+        let mut sources = Vec::new();
+        for reader in readers {
+            let cursor = RunCursor::<EntryRow>::new(reader, &key, Some(Arc::clone(&self.shared.groups)));
+            sources.push(RowSource::Run(cursor.starting_at(from)));
+        }
         Ok(RowStream::new(RowMerge::new(sources).await?, self.visibility.clone()))
     }
 

@@ -166,8 +166,8 @@ impl Repository<Listed> {
     /// Returns a backup's objects according to its `objects` table.
     async fn objects_from_table(&self, runs: &[RunReference], epoch: Epoch) -> Result<Vec<ObjectSummary>, RepoError> {
         let runs = RunSet::new(runs.to_vec(), None);
-        let mut rows =
-            runs.merge_filtered::<ObjectRow>(&self.shared, &[], Access::Scan, |run| lists_objects(run, epoch)).await?;
+        let is_wanted = |run: &RunReference| lists_objects(run, epoch);
+        let mut rows = runs.merge_filtered::<ObjectRow>(&self.shared, &[], Access::Scan, &is_wanted).await?;
         let mut objects = Vec::new();
         while let Some(row) = rows.next().await? {
             objects.extend((row.number.epoch() == epoch).then(|| summary(row.writer, row.size, row.hash)));

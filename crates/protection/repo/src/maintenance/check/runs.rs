@@ -44,7 +44,7 @@ impl<'a> Runs<'a> {
     /// Merges a table's rows from all runs that are not excluded.
     pub(super) async fn merge<R: Row>(&self) -> Result<RowMerge<R>, RepoError> {
         let is_intact = |run: &RunReference| !self.damaged.contains(run);
-        self.set.merge_filtered(&self.repository.shared, &[], Access::Scan, is_intact).await
+        self.set.merge_filtered(&self.repository.shared, &[], Access::Scan, &is_intact).await
     }
 
     /// Returns whether all runs that may contain a backup's inodes, entries or extents are readable.

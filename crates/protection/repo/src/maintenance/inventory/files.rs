@@ -126,7 +126,7 @@ impl Inventory {
         let backups = self.backups();
         let is_needed = |run: &RunReference| backups.iter().any(|backup| run.is_needed_by(backup.set, backup.epoch));
         let key = Vec::from_iter(set.map(|set| set.0));
-        Versions::new(Box::pin(self.runs.merge_filtered(&self.shared, &key, Access::Scan, is_needed)).await?, timeline)
+        Versions::new(Box::pin(self.runs.merge_filtered(&self.shared, &key, Access::Scan, &is_needed)).await?, timeline)
             .await
     }
 }

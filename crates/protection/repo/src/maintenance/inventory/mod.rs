@@ -106,7 +106,7 @@ impl Inventory {
         };
         let intact = try_all(runs.into_iter().map(open).collect()).await?;
         let is_intact = |run: &RunReference| intact.contains(&Some(*run));
-        Box::pin(self.runs.merge_filtered(&self.shared, &[], Access::Scan, is_intact)).await.map(TableScan)
+        Box::pin(self.runs.merge_filtered(&self.shared, &[], Access::Scan, &is_intact)).await.map(TableScan)
     }
 
     /// Returns all copies of some blocks, oldest first. Reads only the row groups of the `blocks` table that may list one.

@@ -185,7 +185,7 @@ impl Marked {
     /// Scans the table `objects`.
     pub(super) async fn objects(&self, input: &Input<'_>) -> Result<RowMerge<ObjectRow>, RepoError> {
         let is_included = |run: &RunReference| self.object_runs.contains(run);
-        input.runs.merge_filtered(&input.repository.shared, &[], Access::Scan, is_included).await
+        input.runs.merge_filtered(&input.repository.shared, &[], Access::Scan, &is_included).await
     }
 
     /// Selects the damaged objects, and the emptiest others until little enough space is unused.

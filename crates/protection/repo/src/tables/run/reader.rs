@@ -1,5 +1,6 @@
 //! Reading a run, a row group at a time.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -60,6 +61,18 @@ pub(crate) struct RunReader {
     /// The last range read from a large run: the copy, the end offset and the bytes.
     window: Mutex<(String, u64, Bytes)>,
     log: DamageLog,
+}
+
+/// Converts the columns of a row group, given its number of rows. Returns `None` if a value is invalid.
+pub(crate) type Convert<T = AnyRows> = fn(&[Column], usize) -> Option<T>;
+
+/// A `Vec` of the rows of any table. Its type is hidden, so that reading is compiled once for all tables.
+pub(crate) struct AnyRows(Box<dyn Any + Send>);
+
+impl AnyRows {
+    fn from_columns<R: Row>(columns: &[Column], rows: usize) -> Option<Self> {
+        Some(Self(Box::new(R::from_columns(columns, rows)?)))
+    }
 }
 
 impl RunReader {
@@ -152,19 +165,26 @@ impl RunReader {
 
     /// Reads and decodes a row group. The request may extend to the end of group `last`.
     pub(crate) async fn group<R: Row>(self: Arc<Self>, group: usize, last: usize) -> Result<Vec<R>, RepoError> {
-        mirror::read_either(&self.name, &self.log, |copy| Arc::clone(&self).group_of_copy(copy, group, last)).await
+        if R::TABLE != self.reference.table {
+            return Err(RepoError::damaged(&self.name, "run belongs to another table"));
+        }
+        let AnyRows(rows) = self.rows(group, last, AnyRows::from_columns::<R>).await?;
+        Ok(*rows.downcast::<Vec<R>>().expect("the columns were converted to this type"))
     }
 
-    async fn group_of_copy<R: Row>(
+    async fn rows(self: Arc<Self>, group: usize, last: usize, convert: Convert) -> Result<AnyRows, RepoError> {
+        let read = |copy| Arc::clone(&self).rows_of_copy(copy, group, last, convert);
+        mirror::read_either(&self.name, &self.log, read).await
+    }
+
+    async fn rows_of_copy(
         self: Arc<Self>,
         copy: String,
         group: usize,
         last: usize,
-    ) -> Result<Vec<R>, RepoError> {
+        convert: Convert,
+    ) -> Result<AnyRows, RepoError> {
         let damaged = |reason| RepoError::damaged(&self.name, reason);
-        if R::TABLE != self.reference.table {
-            return Err(damaged("run belongs to another table"));
-        }
         let metadata = self.metadata.row_groups().get(group).ok_or_else(|| damaged("row group is missing"))?;
         let range = range_of(metadata).ok_or_else(|| damaged("row group is out of bounds"))?;
         let bytes = match slice_of_tail(&self.contents, self.reference.size, &range) {
@@ -172,7 +192,7 @@ impl RunReader {
             None => self.fetch(copy, &range, last).await?,
         };
         let reader = Arc::clone(&self);
-        blocking(move || reader.decode(group, range.start, &bytes)).await.map_err(damaged)
+        blocking(move || reader.decode(group, range.start, &bytes, convert)).await.map_err(damaged)
     }
 
     /// Returns bytes that start with `range`.
@@ -189,9 +209,9 @@ impl RunReader {
         Ok(bytes)
     }
 
-    fn decode<R: Row>(&self, group: usize, start: u64, bytes: &Bytes) -> Result<Vec<R>, &'static str> {
+    fn decode(&self, group: usize, start: u64, bytes: &Bytes, convert: Convert) -> Result<AnyRows, &'static str> {
         let metadata = self.metadata.row_groups().get(group).ok_or("row group is missing")?;
-        decode_group(metadata, |index, chunk| {
+        decode_group(metadata, convert, |index, chunk| {
             let sealed = chunk_range(chunk).and_then(|range| slice_of_tail(bytes, start + bytes.len() as u64, &range));
             let sealed = sealed.ok_or("column extends beyond its row group")?;
             let has_dictionary = chunk.dictionary_page_offset().is_some();
@@ -201,10 +221,11 @@ impl RunReader {
 }
 
 /// Decodes a row group. `open_chunk` returns the decrypted pages of a column.
-pub(crate) fn decode_group<R: Row>(
+pub(crate) fn decode_group<T>(
     metadata: &RowGroupMetaData,
+    convert: Convert<T>,
     open_chunk: impl Fn(usize, &ColumnChunkMetaData) -> Result<Bytes, &'static str>,
-) -> Result<Vec<R>, &'static str> {
+) -> Result<T, &'static str> {
     let rows = usize::try_from(metadata.num_rows()).ok().filter(|rows| *rows <= GROUP_ROWS_MAX);
     let rows = rows.ok_or(TOO_LARGE)?;
     let mut columns = Vec::new();
@@ -222,7 +243,7 @@ pub(crate) fn decode_group<R: Row>(
     if columns.iter().map(Column::variable_length).sum::<usize>() > GROUP_LENGTH_MAX {
         return Err(TOO_LARGE);
     }
-    R::from_columns(&columns, rows).ok_or("columns do not match the table schema")
+    convert(&columns, rows).ok_or("columns do not match the table schema")
 }
 
 /// Decodes a run's metadata, substituting the table's known schema. `parquet` would allocate for however many columns

@@ -17,7 +17,7 @@ use super::RunReference;
 use crate::RepoError;
 use crate::format::keys::WriterKeys;
 use crate::names::{Name, Writer};
-use crate::tables::rows::{Column, ColumnRow, GROUP_LENGTH_MAX, Row};
+use crate::tables::rows::{Column, GROUP_LENGTH_MAX, Row, Table, schema_of};
 
 /// A row group is flushed at this many bytes regardless of its row count, because extended attributes can be large.
 const GROUP_LENGTH: usize = GROUP_LENGTH_MAX / 4;
@@ -113,7 +113,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
         };
         let name = file.reference.name();
         let written = blocking(move || {
-            write_group(&mut file.parquet, &rows)?;
+            write_group(&mut file.parquet, R::to_columns(&rows))?;
             rows.iter().for_each(|row| count(&mut file.reference, row));
             Ok::<_, ParquetError>(file)
         });
@@ -130,7 +130,7 @@ impl<'a, R: Row> RunWriter<'a, R> {
         let epochs = (Epoch(u64::MAX), Epoch(0));
         let reference = RunReference { table, level, writer, size: 0, hash: [0; 32], salt, rows: 0, keys, epochs };
         let key = reference.key(self.keys).expose().to_vec();
-        let parquet = open_parquet::<R>(key, salt).map_err(|_| encoding_error(reference.name()))?;
+        let parquet = open_parquet(table, key, salt).map_err(|_| encoding_error(reference.name()))?;
         Ok(OpenFile { parquet, reference })
     }
 
@@ -164,11 +164,12 @@ fn encoding_error(name: Name) -> RepoError {
     RepoError::Limit { name: name.to_string(), limit: "Parquet encoding failed" }
 }
 
-pub(crate) fn open_parquet<R: ColumnRow>(
+pub(crate) fn open_parquet(
+    table: Table,
     key: Vec<u8>,
     salt: [u8; 16],
 ) -> Result<SerializedFileWriter<Vec<u8>>, ParquetError> {
-    let schema = Arc::new(parse_message_type(R::SCHEMA)?);
+    let schema = Arc::new(parse_message_type(schema_of(table))?);
     // Storing the salt lets a holder of the metadata key derive the file key without the commit.
     let encryption = FileEncryptionProperties::builder(key).with_footer_key_metadata(salt.to_vec()).build()?;
     let properties = WriterProperties::builder()
@@ -188,12 +189,12 @@ pub(crate) fn open_parquet<R: ColumnRow>(
     SerializedFileWriter::new(Vec::new(), schema, Arc::new(properties))
 }
 
-pub(crate) fn write_group<R: ColumnRow>(
+pub(crate) fn write_group(
     parquet: &mut SerializedFileWriter<Vec<u8>>,
-    rows: &[R],
+    columns: Vec<Column>,
 ) -> Result<(), ParquetError> {
     let mut group = parquet.next_row_group()?;
-    for column in R::to_columns(rows) {
+    for column in columns {
         let missing = || ParquetError::General("more columns than the schema defines".into());
         let mut writer = group.next_column()?.ok_or_else(missing)?;
         write_column(&mut writer, &column)?;
