@@ -7,6 +7,7 @@
 mod fallback;
 mod ranges;
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -80,11 +81,11 @@ pub struct BlockReader {
 }
 
 /// Receives a block and its index.
-type Consumer<E> = dyn Fn(usize, &Block) -> Result<(), E> + Send + Sync;
+type Consumer = dyn Fn(usize, &Block) -> Result<(), Abort> + Send + Sync;
 
 /// The state of one read, which its threads share.
-struct Read<E> {
-    consume: Box<Consumer<E>>,
+struct Read {
+    consume: Box<Consumer>,
     /// The blocks that have not been consumed.
     pending: Mutex<Vec<bool>>,
     outcome: Mutex<ReadOutcome>,
@@ -92,10 +93,11 @@ struct Read<E> {
 
 /// Why reading from one repository ended early.
 #[derive(derive_more::From)]
-enum Abort<E> {
+enum Abort {
     #[from]
     Repository(RepoError),
-    Consumer(E),
+    /// The consumer's error. Its type is hidden, so that reading is compiled once for all consumers.
+    Consumer(Box<dyn Any + Send>),
 }
 
 impl BlockReader {
@@ -112,19 +114,24 @@ impl BlockReader {
         blocks: Vec<BlockRow>,
         consume: impl Fn(usize, &Block) -> Result<(), E> + Send + Sync + 'static,
     ) -> Result<ReadOutcome, E> {
+        let consume =
+            move |index: usize, block: &Block| consume(index, block).map_err(|error| Abort::Consumer(Box::new(error)));
         let pending = Mutex::new(vec![true; blocks.len()]);
         let read = Arc::new(Read { consume: Box::new(consume), pending, outcome: Mutex::default() });
-        match Box::pin(self.read_from(self.source.clone(), read.remaining(&blocks), &read, false)).await {
-            Ok(()) => {}
-            Err(Abort::Repository(error)) => return Err(error.into()),
-            Err(Abort::Consumer(error)) => return Err(error),
-        }
+        Box::pin(self.read_all(blocks, read)).await.map_err(|abort| match abort {
+            Abort::Repository(error) => E::from(error),
+            Abort::Consumer(error) => *error.downcast::<E>().expect("the consumer returns this type"),
+        })
+    }
+
+    async fn read_all(&self, blocks: Vec<BlockRow>, read: Arc<Read>) -> Result<ReadOutcome, Abort> {
+        Box::pin(self.read_from(self.source.clone(), read.remaining(&blocks), &read, false)).await?;
         let mut lost = std::mem::take(&mut read.outcome.lock().lost);
         let lost_by_source = read.remaining(&blocks).len();
         let mut fallback_error = None;
         for fallback in &self.fallbacks {
             match Box::pin(self.recover(fallback, read.remaining(&blocks), &read)).await {
-                Err(Abort::Consumer(error)) => return Err(error),
+                Err(abort @ Abort::Consumer(_)) => return Err(abort),
                 // A fallback whose tables are damaged is as good as one without the blocks.
                 Err(Abort::Repository(error)) if !error.is_damage() => fallback_error = Some(error),
                 _ => {}
@@ -168,12 +175,7 @@ impl BlockReader {
         outcome.fallback_error.take().map_or(Ok((results, outcome)), Err)
     }
 
-    async fn recover<E: Send + 'static>(
-        &self,
-        fallback: &Fallback,
-        lost: Vec<Wanted>,
-        read: &Arc<Read<E>>,
-    ) -> Result<(), Abort<E>> {
+    async fn recover(&self, fallback: &Fallback, lost: Vec<Wanted>, read: &Arc<Read>) -> Result<(), Abort> {
         if !lost.is_empty()
             && let Some((backup, copies)) = fallback.locate(self.source.keys(), lost).await?
         {
@@ -184,26 +186,26 @@ impl BlockReader {
 
     /// Reads blocks from one repository, and then once more those that seemed damaged or missing. A store or a proxy can
     /// answer wrongly once, and callers give up the files whose blocks are lost.
-    async fn read_from<E: Send + 'static>(
+    async fn read_from(
         &self,
         backup: Backup,
         mut wanted: Vec<Wanted>,
-        read: &Arc<Read<E>>,
+        read: &Arc<Read>,
         is_fallback: bool,
-    ) -> Result<(), Abort<E>> {
+    ) -> Result<(), Abort> {
         Box::pin(self.read_once(backup.clone(), wanted.clone(), read, is_fallback)).await?;
         let damaged = read.take_damaged();
         wanted.retain(|(index, _)| damaged.contains(index));
         Box::pin(self.read_once(backup, wanted, read, is_fallback)).await
     }
 
-    async fn read_once<E: Send + 'static>(
+    async fn read_once(
         &self,
         backup: Backup,
         wanted: Vec<Wanted>,
-        read: &Arc<Read<E>>,
+        read: &Arc<Read>,
         is_fallback: bool,
-    ) -> Result<(), Abort<E>> {
+    ) -> Result<(), Abort> {
         let (wanted, forged): (Vec<_>, Vec<_>) =
             wanted.into_iter().partition(|(_, row)| row.location.is_within_limits());
         let too_large = "a row references a block larger than the format allows";
@@ -233,12 +235,7 @@ impl BlockReader {
     }
 
     /// Reads one range. If the object is truncated, salvages its slots one by one.
-    async fn read_range<E: Send + 'static>(
-        &self,
-        backup: Backup,
-        range: Range,
-        read: Arc<Read<E>>,
-    ) -> Result<(), Abort<E>> {
+    async fn read_range(&self, backup: Backup, range: Range, read: Arc<Read>) -> Result<(), Abort> {
         let length = (range.bytes.end - range.bytes.start).min(self.options.read_bytes_max.into()) as u32;
         let _read = self.reads.acquire().await.expect("the semaphore is never closed");
         let _bytes = self.read_bytes.acquire_many(length).await.expect("the semaphore is never closed");
@@ -263,8 +260,8 @@ impl BlockReader {
     }
 }
 
-impl<E> Read<E> {
-    /// Consumes the blocks in the bytes that were fetched from offset `start`. Blocks.
+impl Read {
+    /// Consumes the blocks in the bytes that were fetched from offset `start`. Blocks the calling thread.
     fn decode(
         &self,
         backup: &Backup,
@@ -272,7 +269,7 @@ impl<E> Read<E> {
         start: u64,
         fetched: &[u8],
         slots: &[Slot],
-    ) -> Result<(), Abort<E>> {
+    ) -> Result<(), Abort> {
         let mut outcome = self.outcome.lock();
         outcome.requests += 1;
         outcome.bytes_fetched += fetched.len() as u64;
@@ -299,7 +296,7 @@ impl<E> Read<E> {
                 };
                 match block {
                     Ok(block) => {
-                        (self.consume)(*index, &block).map_err(Abort::Consumer)?;
+                        (self.consume)(*index, &block)?;
                         self.pending.lock().get_mut(*index).into_iter().for_each(|is_pending| *is_pending = false);
                         last = Some((*digest, block));
                     }
