@@ -283,7 +283,7 @@ async fn repository(dir: &Path, lost: &[&str]) -> v1::RepositoryGrant {
             entry,
         });
         let encoded = block::encode(&content(name)).unwrap();
-        let location = object.add_block(&StoredBlock::new(encoded.digest, LENGTH, &encoded.stored)).unwrap();
+        let location = object.add_block(&StoredBlock::new(encoded.digest, LENGTH, &encoded.stored), false).unwrap();
         let extent = ExtentRecord { length: LENGTH, digest: keys.keyed(&encoded.digest), block_offset: 0, location };
         object.add_extent(ExtentRow { set: SET, lin, offset: 0, from: EPOCH, seq, extent: Some(extent) });
         let sealed = object.finish().unwrap();

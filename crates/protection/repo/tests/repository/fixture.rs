@@ -290,11 +290,7 @@ impl Packer<'_> {
 
     fn add(&mut self, digest: &Digest, length: u32, stored: &[u8], file: usize) -> repo::Location {
         let block = StoredBlock::new(*digest, length, stored);
-        if file <= 128 << 10 {
-            self.object.add_small_block(&block).unwrap()
-        } else {
-            self.object.add_block(&block).unwrap()
-        }
+        self.object.add_block(&block, file <= 128 << 10).unwrap()
     }
 
     fn extent(&self, lin: Lin, offset: usize, extent: Option<ExtentRecord>) -> ExtentRow {

@@ -241,7 +241,8 @@ async fn moved_slot_fails_authentication() {
     let mut locations = vec![];
     for plain in &plain {
         let stored = block::encode(plain).unwrap().stored;
-        locations.push(object.add_block(&repo::StoredBlock::new(block::digest(plain), 200_000, &stored)).unwrap());
+        locations
+            .push(object.add_block(&repo::StoredBlock::new(block::digest(plain), 200_000, &stored), false).unwrap());
     }
     let object = object.finish().unwrap();
     let row = object.row(ObjectNumber::new(Epoch(1), 0).unwrap());

@@ -339,13 +339,14 @@ impl Tree {
     pub fn small(&mut self, plain: &[u8]) -> Location {
         let stored = block::encode(plain).unwrap().stored;
         let plain_length = u32::try_from(plain.len()).unwrap();
-        self.object.add_small_block(&StoredBlock::new(block::digest(plain), plain_length, &stored)).unwrap()
+        self.object.add_block(&StoredBlock::new(block::digest(plain), plain_length, &stored), true).unwrap()
     }
 
     pub fn block(&mut self, lin: u64, offset: u64, plain: &[u8], length: usize) {
         let stored = block::encode(plain).unwrap().stored;
         let plain_length = u32::try_from(plain.len()).unwrap();
-        let location = self.object.add_block(&StoredBlock::new(block::digest(plain), plain_length, &stored)).unwrap();
+        let location =
+            self.object.add_block(&StoredBlock::new(block::digest(plain), plain_length, &stored), false).unwrap();
         self.extent(lin, offset, length, plain, 0, location);
     }
 

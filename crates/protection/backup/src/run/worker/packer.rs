@@ -165,10 +165,7 @@ impl Packer {
 
     /// Returns the pending output, however small.
     pub fn take(&mut self) -> Result<Option<Packed>, RepoError> {
-        let object = match self.open.take() {
-            Some(open) => Some(open.finish()?),
-            None => None,
-        };
+        let object = self.open.take().map(ObjectWriter::finish).transpose()?;
         if let Some(object) = &object {
             self.cache_blocks(object);
         }
@@ -208,8 +205,7 @@ impl Packer {
             let open = self.open(writer)?;
             let location = match codec {
                 MemberCodec::Plain => open.add_plain(extent.digest, bytes)?,
-                MemberCodec::Frames if size <= BUNDLED_LENGTH_MAX => open.add_small_block(&packed)?,
-                MemberCodec::Frames => open.add_block(&packed)?,
+                MemberCodec::Frames => open.add_block(&packed, size <= BUNDLED_LENGTH_MAX)?,
             };
             self.placed.push((packed.identity(), location));
             location

@@ -194,39 +194,32 @@ impl ObjectWriter {
         self.length() >= self.options.capacity
     }
 
-    /// Adds a block of a large file in its own slot, unless the object already contains it.
+    /// Adds a block, unless the object already contains it. The block joins the open bundle if `is_bundled`, which suits
+    /// small files, and otherwise gets a slot of its own.
     ///
     /// The returned location is valid in this object's rows. For rows of another object, see [`SealedObject::locate`].
     ///
     /// # Errors
     /// [`RepoError::Limit`] if the block exceeds the maximum slot size.
-    pub fn add_block(&mut self, block: &StoredBlock<'_>) -> Result<Location, RepoError> {
+    pub fn add_block(&mut self, block: &StoredBlock<'_>, is_bundled: bool) -> Result<Location, RepoError> {
         let member = self.member_key(block.identity, MemberCodec::Frames);
         if let Some(location) = self.members.get(&member) {
             return Ok(*location);
         }
         let stored_length = self.slot_length(block.stored.len())?;
-        let number = self.reserve();
-        self.seal(number, SlotCodec::Plain, block.stored.to_vec(), stored_length);
-        Ok(self.record_member(member, number, 0, stored_length))
-    }
-
-    /// Adds a block of a small file to the open bundle.
-    pub fn add_small_block(&mut self, block: &StoredBlock<'_>) -> Result<Location, RepoError> {
-        let member = self.member_key(block.identity, MemberCodec::Frames);
-        if let Some(location) = self.members.get(&member) {
-            return Ok(*location);
-        }
-        let stored_length = self.slot_length(block.stored.len())?;
-        let (number, offset) = self.append_to_bundle(MemberCodec::Frames, block.stored);
+        let (number, offset) = if is_bundled {
+            self.append_to_bundle(MemberCodec::Frames, block.stored)
+        } else {
+            let number = self.reserve();
+            self.seal(number, SlotCodec::Plain, block.stored.to_vec(), stored_length);
+            (number, 0)
+        };
         Ok(self.record_member(member, number, offset, stored_length))
     }
 
     /// Like [`Self::add_plain`], for data whose digest is not known, such as inline file data or a tail.
     pub fn add_inline(&mut self, plain: &[u8]) -> Result<(KeyedDigest, Location), RepoError> {
-        let digest = block::digest(plain);
-        let member = self.plain_member(digest, plain)?;
-        Ok((member.digest, self.add_plain_member(member, plain)))
+        self.add_uncompressed(block::digest(plain), plain)
     }
 
     /// Adds uncompressed data, whose digest the caller must have verified. Small blocks are bundled and compressed together,
@@ -235,18 +228,14 @@ impl ObjectWriter {
     /// # Errors
     /// [`RepoError::Limit`] if the data exceeds the maximum slot size.
     pub fn add_plain(&mut self, digest: Digest, plain: &[u8]) -> Result<Location, RepoError> {
-        let member = self.plain_member(digest, plain)?;
-        Ok(self.add_plain_member(member, plain))
+        self.add_uncompressed(digest, plain).map(|(_, location)| location)
     }
 
-    fn plain_member(&self, digest: Digest, plain: &[u8]) -> Result<MemberKey, RepoError> {
+    fn add_uncompressed(&mut self, digest: Digest, plain: &[u8]) -> Result<(KeyedDigest, Location), RepoError> {
         let identity = BlockIdentity { digest, plain_length: self.slot_length(plain.len())? };
-        Ok(self.member_key(identity, MemberCodec::Plain))
-    }
-
-    fn add_plain_member(&mut self, member: MemberKey, plain: &[u8]) -> Location {
+        let member = self.member_key(identity, MemberCodec::Plain);
         if let Some(location) = self.members.get(&member) {
-            return *location;
+            return Ok((member.digest, *location));
         }
         let (number, offset) = if plain.len() <= BUNDLED_LENGTH_MAX {
             self.append_to_bundle(MemberCodec::Plain, plain)
@@ -255,7 +244,7 @@ impl ObjectWriter {
             self.seal_compressed(number, plain, member.plain_length);
             (number, 0)
         };
-        self.record_member(member, number, offset, member.plain_length)
+        Ok((member.digest, self.record_member(member, number, offset, member.plain_length)))
     }
 
     /// Adds a slot copied from another object. Returns the new location of each of its members.

@@ -76,8 +76,7 @@ impl Verified {
         let stored = StoredBlock::new(self.digest, plain_length, &self.bytes);
         match self.codec {
             MemberCodec::Plain => object.add_plain(self.digest, &self.bytes),
-            MemberCodec::Frames if self.bytes.len() <= BUNDLED_LENGTH_MAX => object.add_small_block(&stored),
-            MemberCodec::Frames => object.add_block(&stored),
+            MemberCodec::Frames => object.add_block(&stored, self.bytes.len() <= BUNDLED_LENGTH_MAX),
         }
     }
 }

@@ -208,8 +208,7 @@ impl Block {
             Self::Encoded(encoded) => encoded,
         };
         let stored = StoredBlock::new(encoded.digest, encoded.plain_length, &encoded.stored);
-        let is_bundled = encoded.plain_length as usize <= BUNDLED_LENGTH_MAX;
-        if is_bundled { object.add_small_block(&stored) } else { object.add_block(&stored) }
+        object.add_block(&stored, encoded.plain_length as usize <= BUNDLED_LENGTH_MAX)
     }
 }
 
