@@ -67,11 +67,8 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn u32(&mut self) -> Option<u32> {
-        if let Column::Int32(values) = self.columns.next()? {
-            Some(values.get(self.row)?.cast_unsigned())
-        } else {
-            None
-        }
+        let Column::Int32(values) = self.columns.next()? else { return None };
+        Some(values.get(self.row)?.cast_unsigned())
     }
 
     pub(super) fn i64(&mut self) -> Option<i64> {
@@ -88,11 +85,8 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn fixed<const N: usize>(&mut self) -> Option<[u8; N]> {
-        if let Column::Fixed(values) = self.columns.next()? {
-            values.get(self.row)?.data().try_into().ok()
-        } else {
-            None
-        }
+        let Column::Fixed(values) = self.columns.next()? else { return None };
+        values.get(self.row)?.data().try_into().ok()
     }
 }
 

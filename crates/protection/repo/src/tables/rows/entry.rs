@@ -66,10 +66,6 @@ impl Row for EntryRow {
 }
 
 impl Version for EntryRow {
-    fn set(&self) -> SetId {
-        self.set
-    }
-
     fn is_removal(&self) -> bool {
         self.entry.is_none()
     }

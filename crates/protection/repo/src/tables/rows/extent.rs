@@ -66,10 +66,6 @@ impl Row for ExtentRow {
 }
 
 impl Version for ExtentRow {
-    fn set(&self) -> SetId {
-        self.set
-    }
-
     fn is_removal(&self) -> bool {
         self.extent.is_none()
     }

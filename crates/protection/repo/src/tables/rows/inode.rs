@@ -104,10 +104,6 @@ impl Row for InodeRow {
 }
 
 impl Version for InodeRow {
-    fn set(&self) -> SetId {
-        self.set
-    }
-
     fn is_removal(&self) -> bool {
         self.inode.is_none()
     }

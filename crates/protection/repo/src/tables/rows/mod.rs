@@ -82,8 +82,10 @@ pub trait Row:
 
 /// A versioned row within a backup set.
 pub trait Version: Row {
-    /// Returns the backup set.
-    fn set(&self) -> SetId;
+    /// Returns the backup set, which is the first column of the key.
+    fn set(&self) -> SetId {
+        SetId(self.key_numbers()[0])
+    }
 
     /// Returns whether this version is a tombstone.
     fn is_removal(&self) -> bool;

@@ -92,7 +92,7 @@ fn finding_value(finding: &Finding) -> Value {
     let Finding::Rows(rows) = finding else { return value };
     let backups = json!({ "first": rows.first, "last": rows.last });
     let path = rows.path.as_deref().map(text::name);
-    text::merged(value, json!({ "backups": backups, "table": rows.table.name(), "lin": rows.lin, "path": path }))
+    text::merged(value, json!({ "backups": backups, "table": rows.table.to_string(), "lin": rows.lin, "path": path }))
 }
 
 fn show_report(report: &CheckReport, invocation: &mut Invocation) -> Result<(), CliError> {
