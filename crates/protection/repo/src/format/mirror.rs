@@ -171,10 +171,7 @@ pub(crate) type Sizes = BTreeMap<String, [Option<u64>; 2]>;
 
 /// Lists the objects under a prefix that have at least one copy. Foreign names are left out.
 pub(crate) async fn list(site: &Site, prefix: &str) -> Result<Sizes, SiteError> {
-    let [primary, mirror] =
-        names(prefix).map(|prefix| requests::list_all(site, prefix, site.page_max()).try_collect::<Vec<_>>());
-    let (primary, mirror) = futures::try_join!(primary, mirror)?;
-    Ok(sizes(primary.into_iter().chain(mirror)))
+    list_after(site, prefix, None).await
 }
 
 /// Like [`list`], with one request for up to `limit` names of each copy. Also returns whether those are all.
@@ -189,10 +186,10 @@ pub(crate) async fn list_first(site: &Site, prefix: &str, limit: usize) -> Resul
     Ok((sizes, end.is_none()))
 }
 
-/// Like [`list`], for the names that sort after `after`.
-pub(crate) async fn list_after(site: &Site, prefix: &str, after: &str) -> Result<Sizes, SiteError> {
+/// Like [`list`], for the names that sort after `after`, if it is given.
+pub(crate) async fn list_after(site: &Site, prefix: &str, after: Option<&str>) -> Result<Sizes, SiteError> {
     let [primary, mirror] = ["", MIRROR_PREFIX].map(|copy| {
-        let after = Some(format!("{copy}{after}"));
+        let after = after.map(|after| format!("{copy}{after}"));
         requests::list_after(site, format!("{copy}{prefix}"), after, site.page_max()).try_collect::<Vec<_>>()
     });
     let (primary, mirror) = futures::try_join!(primary, mirror)?;

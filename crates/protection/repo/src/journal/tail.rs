@@ -50,7 +50,7 @@ impl Repository<Listed> {
     /// Lists the intervals that sort after a position, which include those of all later journals. Costs two requests.
     pub async fn journals_after(&self, cursor: &JournalCursor) -> Result<Journals, RepoError> {
         let after = Name::Journal(cursor.interval).to_string();
-        let names = mirror::list_after(&self.shared.site, JOURNAL_PREFIX, &after).await?;
+        let names = mirror::list_after(&self.shared.site, JOURNAL_PREFIX, Some(&after)).await?;
         Ok(Journals::of(Arc::clone(&self.shared), self.manifest(), &names))
     }
 }

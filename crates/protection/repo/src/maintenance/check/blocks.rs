@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use super::Check;
 use crate::RepoError;
 use crate::format::object::{FooterCursor, ObjectKey, ObjectReader};
-use crate::names::Name;
-use crate::tables::rows::{BlockRow, Location, ObjectRow};
+use crate::tables::rows::{BlockRow, ObjectRow};
 
 impl Check<'_> {
     /// Decrypts every slot listed in the object's footer and verifies each block's digest.
@@ -21,11 +20,8 @@ impl Check<'_> {
             slots.entry(block.location.slot).or_default().push(block);
         }
         for (slot, blocks) in slots {
-            let Some(Location { slot_offset, slot_length, .. }) = blocks.first().map(|block| block.location) else {
-                continue;
-            };
-            let end = slot_offset.saturating_add(u64::from(slot_length));
-            let sealed = shared.site.get_range(&Name::Object(row.writer).to_string(), slot_offset..end).await;
+            let Some(range) = blocks.first().map(|block| block.location.slot_range()) else { continue };
+            let sealed = shared.site.get_range(reader.name(), range).await;
             let sealed = sealed.map_err(|error| RepoError::missing(error, "the objects table"))?;
             let opened = key.open(slot, &sealed)?;
             for block in blocks {

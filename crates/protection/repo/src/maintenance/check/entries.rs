@@ -79,14 +79,9 @@ impl CountDeltas {
         self.0.keys().copied()
     }
 
-    /// Returns the delta at a backup index.
-    pub(super) fn at(&self, index: u32) -> Counts {
-        self.0.get(&index).copied().unwrap_or_default()
-    }
-
     /// Applies the delta at `index` to the preceding counts.
     pub(super) fn count(&self, before: Counts, index: u32) -> Counts {
-        before.plus(self.at(index))
+        before.plus(self.0.get(&index).copied().unwrap_or_default())
     }
 
     fn into_changes(self, directory: InodeKey) -> impl Iterator<Item = CountChange> {
