@@ -12,7 +12,7 @@ use types::{ErrorKind, Fence, Job, JobId, JobOperation, JobTotals, NodeId, Objec
 
 use super::failover::SiteProblem;
 use crate::BackupContext;
-use crate::plan::{PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitSpool};
+use crate::plan::{PlanError, PlanTotals, SpoolReader, Unit, UnitName, UnitSpool};
 use crate::rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkerId};
 use crate::run::bandwidth::Pacer;
 use queues::{Next, QueuedUnit, Queues};
@@ -36,8 +36,9 @@ pub struct Dispatcher {
     planned: Notify,
 }
 
+#[derive(Default)]
 struct DispatcherState {
-    queues: Queues<SpoolPosition>,
+    queues: Queues,
     recorded: HashSet<String>,
     totals: JobTotals,
     /// Time of each worker's latest request.
@@ -63,16 +64,7 @@ impl Dispatcher {
         };
         reported.iter().for_each(|object| add_object(&mut totals, object));
         let recorded = reported.iter().map(|object| object.name.clone()).collect();
-        let state = Mutex::new(DispatcherState {
-            queues,
-            recorded,
-            totals,
-            last_seen: BTreeMap::new(),
-            failure: None,
-            failures: 0,
-            pacer: Pacer::default(),
-            rejections: BTreeMap::new(),
-        });
+        let state = Mutex::new(DispatcherState { queues, recorded, totals, ..DispatcherState::default() });
         Self { context, job: job.id, fence: job.fence, spool, state, changed: Notify::new(), planned: Notify::new() }
     }
 
@@ -127,7 +119,7 @@ impl Dispatcher {
         }
     }
 
-    async fn next(&self, pull: PullRequest) -> Next<SpoolPosition> {
+    async fn next(&self, pull: PullRequest) -> Next {
         let planned = self.planned.notified();
         let next = self.state.lock().queues.pull(pull.worker, pull.number);
         if !matches!(next, Next::Later) || self.context.clock.timeout(PULL_WAIT, planned).await.is_err() {

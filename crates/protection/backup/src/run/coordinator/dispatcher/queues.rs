@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use types::NodeId;
 
-use crate::plan::UnitName;
+use crate::plan::{SpoolPosition, UnitName};
 use crate::rpc::{PullResponse, WorkerId};
 
 /// A queued unit. Its items stay in the spool.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct QueuedUnit<P> {
+pub struct QueuedUnit {
     /// The unit's name.
     pub name: UnitName,
     /// Content size in bytes.
@@ -21,43 +21,37 @@ pub struct QueuedUnit<P> {
     /// The node that should pack it.
     pub preferred: Option<NodeId>,
     /// Location of its items.
-    pub position: P,
+    pub position: SpoolPosition,
 }
 
 /// The result of a pull.
-pub type Next<P> = PullResponse<QueuedUnit<P>>;
+pub type Next = PullResponse<QueuedUnit>;
 
 /// The units that prefer one node. Units without a preference are queued under node 0.
-#[derive(Debug)]
-struct Queue<P> {
-    units: VecDeque<QueuedUnit<P>>,
+#[derive(Debug, Default)]
+struct Queue {
+    units: VecDeque<QueuedUnit>,
     /// Remaining content bytes, plus one per unit.
     work: u128,
 }
 
 /// Sparse files can be 8 EiB long, so sums need more than 64 bits.
-fn work_of<P>(queued: &QueuedUnit<P>) -> u128 {
+fn work_of(queued: &QueuedUnit) -> u128 {
     u128::from(queued.bytes) + 1
 }
 
-impl<P> Default for Queue<P> {
-    fn default() -> Self {
-        Self { units: VecDeque::new(), work: 0 }
-    }
-}
-
-impl<P> Queue<P> {
-    fn push_back(&mut self, queued: QueuedUnit<P>) {
+impl Queue {
+    fn push_back(&mut self, queued: QueuedUnit) {
         self.work += work_of(&queued);
         self.units.push_back(queued);
     }
 
-    fn push_front(&mut self, queued: QueuedUnit<P>) {
+    fn push_front(&mut self, queued: QueuedUnit) {
         self.work += work_of(&queued);
         self.units.push_front(queued);
     }
 
-    fn pop(&mut self) -> Option<QueuedUnit<P>> {
+    fn pop(&mut self) -> Option<QueuedUnit> {
         let queued = self.units.pop_front()?;
         self.work -= work_of(&queued);
         Some(queued)
@@ -72,10 +66,10 @@ impl<P> Queue<P> {
 }
 
 /// All units of a job.
-#[derive(Debug)]
-pub struct Queues<P> {
-    waiting: BTreeMap<NodeId, Queue<P>>,
-    assigned: BTreeMap<UnitName, (WorkerId, QueuedUnit<P>)>,
+#[derive(Debug, Default)]
+pub struct Queues {
+    waiting: BTreeMap<NodeId, Queue>,
+    assigned: BTreeMap<UnitName, (WorkerId, QueuedUnit)>,
     reported_before: HashSet<UnitName>,
     /// Each worker's latest pull number, and the unit it received.
     last_pulls: BTreeMap<WorkerId, (u64, Option<UnitName>)>,
@@ -86,23 +80,14 @@ pub struct Queues<P> {
     plan_complete: bool,
 }
 
-impl<P: Clone> Queues<P> {
+impl Queues {
     /// Creates empty queues. Units in `reported_before` were finished under an earlier coordinator.
     pub fn new(reported_before: HashSet<UnitName>) -> Self {
-        Self {
-            waiting: BTreeMap::new(),
-            assigned: BTreeMap::new(),
-            reported_before,
-            last_pulls: BTreeMap::new(),
-            failures: BTreeMap::new(),
-            planned: 0,
-            done: 0,
-            plan_complete: false,
-        }
+        Self { reported_before, ..Self::default() }
     }
 
     /// Queues a planned unit, unless it is already done.
-    pub fn add(&mut self, queued: QueuedUnit<P>) {
+    pub fn add(&mut self, queued: QueuedUnit) {
         self.planned += 1;
         if self.reported_before.remove(&queued.name) {
             self.done += 1;
@@ -121,7 +106,7 @@ impl<P: Clone> Queues<P> {
     ///
     /// A retry with the same `number` receives the same unit if that is still assigned to the worker. A stale `number`
     /// receives nothing, since the worker no longer awaits that response.
-    pub fn pull(&mut self, worker: WorkerId, number: u64) -> Next<P> {
+    pub fn pull(&mut self, worker: WorkerId, number: u64) -> Next {
         self.requeue_superseded(worker);
         match self.last_pulls.get(&worker) {
             Some((newest, _)) if number < *newest => return Next::Later,
@@ -138,7 +123,7 @@ impl<P: Clone> Queues<P> {
     }
 
     /// Takes a unit from the worker's own queue, or else steals from the queue with the most work.
-    fn next(&mut self, worker: WorkerId) -> Next<P> {
+    fn next(&mut self, worker: WorkerId) -> Next {
         let longest = || self.waiting.iter().max_by_key(|(_, queue)| queue.work).map(|(node, _)| *node);
         let own = self.waiting.get(&worker.node).filter(|queue| queue.work > 0).map(|_| worker.node);
         let queued = own.or_else(longest).and_then(|node| self.waiting.get_mut(&node)?.pop());
@@ -234,20 +219,25 @@ mod tests {
         WorkerId { node: NodeId(node), incarnation: Incarnation(incarnation), start: 0 }
     }
 
-    fn queued(lin: u64, preferred: u64, bytes: u64) -> QueuedUnit<u64> {
+    fn queued(lin: u64, preferred: u64, bytes: u64) -> QueuedUnit {
         let unit = Unit::new(vec![Item::whole(Lin(lin))], bytes, Some(NodeId(preferred)));
-        QueuedUnit { name: unit.name, bytes, preferred: unit.preferred, position: lin }
+        QueuedUnit {
+            name: unit.name,
+            bytes,
+            preferred: unit.preferred,
+            position: SpoolPosition { offset: lin, length: 0 },
+        }
     }
 
     /// Pulls with a fresh number.
-    fn pull(queues: &mut Queues<u64>, by: WorkerId) -> Next<u64> {
+    fn pull(queues: &mut Queues, by: WorkerId) -> Next {
         let number = queues.last_pulls.get(&by).map_or(0, |(newest, _)| newest + 1);
         queues.pull(by, number)
     }
 
-    fn pulled(queues: &mut Queues<u64>, by: WorkerId) -> u64 {
+    fn pulled(queues: &mut Queues, by: WorkerId) -> u64 {
         match pull(queues, by) {
-            Next::Unit(queued) => queued.position,
+            Next::Unit(queued) => queued.position.offset,
             other => panic!("expected a unit, got {other:?}"),
         }
     }
