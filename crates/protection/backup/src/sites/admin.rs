@@ -17,8 +17,7 @@ use site::{Config, Credentials, Retry, Site, SiteError};
 use types::{ErrorKind, Operation, OperationError, Outcome, Principal, RecordKind, Registration, SiteId, SiteSettings};
 use wire::{ErrorCode, Failure, InvalidMessage, v1};
 
-use super::maintenance::session::ClaimedSite;
-use super::maintenance::{Maintainer, MaintenanceError};
+use super::maintenance::Maintainer;
 use super::{OpenError, Repositories, SiteHistory, site_credentials};
 use crate::BackupContext;
 
@@ -140,23 +139,15 @@ impl SiteAdmin {
         let types::Site { organization, location, settings, .. } = record;
         let update = Registration::UpdateSite { site: id, organization, location, settings, credentials, modified };
         let updated = self.register(update).await?;
+        // Every commit records the soft-delete setting in the repository, which starts the wait for a lower one.
         let has_new_period = updated.settings.soft_delete() != current.settings.soft_delete();
         if has_new_period
             && updated.state.head.is_some()
-            && let Err(error) = Box::pin(self.commit_soft_delete(id)).await
+            && let Err(error) = Box::pin(self.maintainer.commit_unchanged(id, CommitKind::Catalog)).await
         {
             tracing::warn!(site = %updated.name, %error, "the next commit will record the soft-delete period");
         }
         Ok(updated)
-    }
-
-    /// Records the soft-delete setting in the repository, which starts the wait for a lower one. Every commit does that.
-    async fn commit_soft_delete(&self, id: SiteId) -> Result<(), MaintenanceError> {
-        let session = Box::pin(ClaimedSite::open(&self.maintainer, id)).await?;
-        let lock = session.lock().await?;
-        let result = Box::pin(lock.commit(CommitKind::Catalog, |_, _| Ok(()))).await;
-        lock.release(false).await?;
-        result
     }
 
     /// Returns whether the site is known to have Object Lock, and records the store's answer if it gives one.

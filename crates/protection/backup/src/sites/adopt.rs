@@ -16,7 +16,6 @@ use types::{
 use wire::{ErrorCode, Failure};
 
 use super::SiteAdmin;
-use super::maintenance::{Maintainer, MaintenanceError};
 use crate::Sites;
 
 /// A site that the former members of a forced cluster can still write to
@@ -119,8 +118,9 @@ impl SiteAdmin {
         if needs_commit { self.commit_adoption(record.id).await } else { Ok(()) }
     }
 
+    /// Fixes the head of a repository that this cluster has just adopted, with a commit of the new generation.
     async fn commit_adoption(&self, site: SiteId) -> Result<(), Failure> {
-        let committed = Box::pin(self.maintainer.commit_adoption(site)).await;
+        let committed = Box::pin(self.maintainer.commit_unchanged(site, CommitKind::Adopt)).await;
         committed.map_err(|error| Failure::new(error.kind(), ErrorCode::Site, error.to_string()))
     }
 
@@ -169,13 +169,6 @@ impl SiteAdmin {
             && bases.all(|base| manifest.retained().any(|backup| backup.epoch == base));
         let last_set = manifest.backups.iter().map(|backup| backup.set).max().unwrap_or(types::SetId(0));
         Ok(MaintenanceStep::Readopt { generation, epoch, head, last_set: (!is_unchanged).then_some(last_set) })
-    }
-}
-
-impl Maintainer {
-    /// Fixes the head of a repository that this cluster has just adopted, with a commit of the new generation.
-    pub async fn commit_adoption(&self, site: SiteId) -> Result<(), MaintenanceError> {
-        self.commit_unchanged(site, CommitKind::Adopt).await
     }
 }
 

@@ -2,21 +2,11 @@
 
 use control::{By, StateError};
 use namespace::{StoreError, View};
-use repo::{RepoError, Repository, Unlock};
+use repo::{Repository, Unlock};
 use types::{Action, ClusterId, ClusterRole, Condition, RecordUpdate, SiteId, Stored};
 
-use crate::sites::OpenError;
+use super::maintenance::MaintenanceError;
 use crate::{BackupContext, Options};
-
-#[derive(Debug, thiserror::Error)]
-enum CheckError {
-    #[error(transparent)]
-    State(#[from] StateError),
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    #[error(transparent)]
-    Repository(#[from] RepoError),
-}
 
 /// Reacts to an owner object of the cluster `owner` at a site. Returns `false` if it is not known yet whether that is a promotion.
 pub(crate) async fn note_fencing(context: &BackupContext, options: &Options, site: SiteId, owner: ClusterId) -> bool {
@@ -27,7 +17,12 @@ pub(crate) async fn note_fencing(context: &BackupContext, options: &Options, sit
 }
 
 /// Anyone who may write to the bucket can add an owner object, so only an authenticated commit counts.
-async fn check(context: &BackupContext, options: &Options, site: SiteId, owner: ClusterId) -> Result<bool, CheckError> {
+async fn check(
+    context: &BackupContext,
+    options: &Options,
+    site: SiteId,
+    owner: ClusterId,
+) -> Result<bool, MaintenanceError> {
     let record = context.state.read(move |view| view.site(site)).await?;
     let open = context.repositories(&options.without_retries()).open(&record).await?;
     let repository = Box::pin(Repository::open_head(&open.site, Unlock::Writer(open.keys))).await?;

@@ -14,6 +14,7 @@ use site::Site;
 use types::{Epoch, Fence, Job, JobOperation, Maintenance, MaintenanceStep, Outcome, PolicyTarget, SiteId, SiteState};
 
 use super::{Maintainer, MaintenanceError};
+use crate::BackupContext;
 use crate::sites::history::{Change, apply_soft_delete};
 use crate::sites::{OpenRepository, SiteHead, SiteHistory, SiteSpace};
 
@@ -151,16 +152,9 @@ impl ClaimedSite {
     }
 
     pub fn resources(&self) -> CoalesceContext<'_> {
-        let context = &self.maintainer().context;
-        let Self { record, site, keys, .. } = self;
-        CoalesceContext {
-            site,
-            repository: record.repository,
-            keys,
-            seed: &context.seed,
-            files: &context.files,
-            dir: &self.dir,
-        }
+        let BackupContext { seed, files, .. } = &self.maintainer().context;
+        let Self { record, site, keys, dir, .. } = self;
+        CoalesceContext { site, repository: record.repository, keys, seed, files, dir }
     }
 
     /// Fails if another cluster has adopted the repository, or this one has not
