@@ -191,7 +191,7 @@ impl Maintainer {
             let now = commit.time();
             edit.apply(&mut commit.manifest, policies, name, backup, now)
         };
-        let mut result = Box::pin(lock.commit(CommitKind::Catalog, change)).await;
+        let mut result = Box::pin(lock.commit(CommitKind::Catalog, &change)).await;
         if edit == Edit::Delete && result.as_ref().is_err_and(MaintenanceError::is_site_full) {
             result = Box::pin(self.delete_from_full_site(&lock, backup)).await;
         }
@@ -279,7 +279,7 @@ impl Maintainer {
         let expiring =
             if matches!(purpose, Purpose::ManualPrune | Purpose::AutomaticPrune) { &policies[..] } else { &[] };
         SiteHistory::note(&self.context, record, Change { before: before.as_ref(), after: &pruned, expiring }).await?;
-        Box::pin(lock.commit(CommitKind::Prune, replace)).await?;
+        Box::pin(lock.commit(CommitKind::Prune, &replace)).await?;
         tiered::delete_keys(lock.session, &unused_keys).await;
         Ok(result)
     }

@@ -313,7 +313,7 @@ impl Copying<'_> {
             add_in_order(commit, copy.clone(), policies);
             Ok(())
         };
-        Box::pin(self.lock.commit(CommitKind::Backup, add)).await?;
+        Box::pin(self.lock.commit(CommitKind::Backup, &add)).await?;
         self.previous.insert(copy.policy.clone(), Previous { source: source.clone(), set, epoch });
         Ok(copy)
     }

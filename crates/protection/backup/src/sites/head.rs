@@ -103,7 +103,7 @@ impl<'a> SiteHead<'a> {
         Box::pin(repo::check_owner(site, record.repository, record.generation)).await?;
         tracing::warn!(site = %record.name, commit = %commit.name, "the site has lost its newest commit");
         let note = |known: &mut Verification| known.lost_head = Some(commit.name.clone());
-        Verification::update_by(*state, By::NODE, record, note).await?;
+        Verification::update_by(*state, By::NODE, record, &note).await?;
         for error in Box::pin(copy.upload(site, corrupt)).await {
             // The next commit does not need it.
             tracing::warn!(site = %record.name, %error, "cannot rewrite a copy of the newest commit");

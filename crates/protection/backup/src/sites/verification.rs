@@ -175,7 +175,7 @@ impl Verification {
         site: &types::Site,
         change: impl Fn(&mut Self) + Send + Sync,
     ) -> Result<Self, StateError> {
-        Self::update_by(&*context.state, By::NODE, site, change).await
+        Self::update_by(&*context.state, By::NODE, site, &change).await
     }
 
     /// Changes a site's record, and returns the result. `change` runs again if another node has changed it meanwhile.
@@ -183,7 +183,7 @@ impl Verification {
         state: &'a dyn State,
         by: By,
         site: &types::Site,
-        change: impl Fn(&mut Self) + Send + Sync + 'a,
+        change: &'a (dyn Fn(&mut Self) + Sync),
     ) -> BoxFuture<'a, Result<Self, StateError>> {
         let name = site.repository.to_string();
         let change = move |record: &mut Self| {

@@ -97,7 +97,7 @@ impl CloudTier {
         if !is_known && !site.is_read_only() {
             let failure = (control::wall_time(&self.context.clock), reason);
             let note = |record: &mut Verification| record.failed_read = Some(failure.clone());
-            Verification::update_by(&*self.context.state, By::NODE, &site, note).await?;
+            Verification::update_by(&*self.context.state, By::NODE, &site, &note).await?;
         }
         Ok(())
     }

@@ -25,6 +25,9 @@ const ROWS_PER_STEP: u32 = 1000;
 /// Sequence numbers reserved for the objects and runs of one prune.
 const NAMES_MAX: u64 = 1 << 24;
 
+/// Changes the manifest of a new commit, given the site's policies.
+pub type ManifestChange<'a> = dyn Fn(&mut NewCommit<'_>, &[PolicyTarget]) -> Result<(), MaintenanceError> + Sync + 'a;
+
 /// Marks a site as in use by this process. A lock that this node holds without a claim has been abandoned.
 pub struct Claim {
     maintainer: Maintainer,
@@ -98,7 +101,7 @@ impl Maintainer {
     pub(crate) async fn commit_unchanged(&self, site: SiteId, kind: CommitKind) -> Result<(), MaintenanceError> {
         let session = Box::pin(ClaimedSite::open(self, site)).await?;
         let lock = session.lock().await?;
-        let result = Box::pin(lock.commit(kind, |_, _| Ok(()))).await;
+        let result = Box::pin(lock.commit(kind, &|_, _| Ok(()))).await;
         lock.release(false).await?;
         result
     }
@@ -300,11 +303,7 @@ impl Lock<'_> {
     }
 
     /// Commits a change to the head's manifest. Starts over if a backup commits first.
-    pub async fn commit(
-        &self,
-        kind: CommitKind,
-        change: impl Fn(&mut NewCommit<'_>, &[PolicyTarget]) -> Result<(), MaintenanceError> + Send + Sync,
-    ) -> Result<(), MaintenanceError> {
+    pub async fn commit(&self, kind: CommitKind, change: &ManifestChange<'_>) -> Result<(), MaintenanceError> {
         let ClaimedSite { record, site, keys, .. } = self.session;
         let maintainer = self.session.maintainer();
         loop {

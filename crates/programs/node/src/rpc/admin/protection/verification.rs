@@ -54,7 +54,7 @@ impl Verification for AdminService {
             record.read_data = read.unwrap_or(record.read_data);
         };
         let by = By::user(principal, Action::ScheduleVerification, site.name.clone());
-        let record = verify::Verification::update_by(&member.state, by, &site, change).await;
+        let record = verify::Verification::update_by(&member.state, by, &site, &change).await;
         Ok(Response::new(record.map_err(|error| failed(error.kind(), &error))?.status(&site)))
     }
 
@@ -78,7 +78,7 @@ impl Verification for AdminService {
         let site = member.state.read(move |view| view.site(SiteId(site))).await?;
         let change = move |record: &mut verify::Verification| record.add_drill(drill.clone());
         let by = By::user(principal, Action::RecordDrill, site.name.clone());
-        let record = verify::Verification::update_by(&member.state, by, &site, change).await;
+        let record = verify::Verification::update_by(&member.state, by, &site, &change).await;
         Ok(Response::new(record.map_err(|error| failed(error.kind(), &error))?.status(&site)))
     }
 
