@@ -93,14 +93,7 @@ impl Pieces {
 
     /// Returns an empty sequence, for an inode that is absent or outside the set.
     pub fn none(view: &View, lin: Lin) -> Self {
-        Self {
-            view: view.clone(),
-            item: Item::whole(lin),
-            page: VecDeque::new(),
-            next: None,
-            page_length: PAGE,
-            rows_read: 0,
-        }
+        Self::of_content(view, Item::whole(lin), StoredContent::Nothing)
     }
 
     /// Returns the number of extents that it has read from the state so far.

@@ -22,13 +22,10 @@ impl ReplicaMap {
             nodes.sort_unstable();
             (group.id, nodes)
         });
-        Ok(Self::new(groups.collect()))
-    }
-
-    fn new(by_group: BTreeMap<PgId, Vec<NodeId>>) -> Self {
+        let by_group: BTreeMap<PgId, Vec<NodeId>> = groups.collect();
         let first = by_group.values().next().cloned();
         let uniform = first.filter(|first| by_group.values().all(|nodes| nodes == first));
-        Self { by_group, uniform }
+        Ok(Self { by_group, uniform })
     }
 
     /// Returns the replica nodes of a file's first block, or none if it has no blocks.

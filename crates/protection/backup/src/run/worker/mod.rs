@@ -27,7 +27,7 @@ use tokio::sync::{OnceCell, mpsc};
 use types::{Fence, Job, PolicyTarget};
 
 use crate::plan::{Membership, UnitName};
-use crate::rpc::{PullResponse, WorkerId};
+use crate::rpc::PullResponse;
 use crate::run::dedup::{Deduplicator, IndexCache, ResumedBlocks};
 use crate::sites::OpenRepository;
 use crate::{BackupContext, Options};
@@ -38,11 +38,9 @@ use uploader::Uploader;
 
 /// One node's worker for one job.
 pub struct Worker {
-    id: WorkerId,
     context: BackupContext,
     options: Options,
     job: Job,
-    uploads: Option<u32>,
     client: CoordinatorClient,
     differ: Arc<Mutex<Differ>>,
     packer: Arc<Mutex<Packer>>,
@@ -82,7 +80,7 @@ impl Worker {
         sequence: Arc<AtomicU64>,
         index: IndexCache,
     ) -> Result<Self, WorkerError> {
-        let CoordinatorClient { context, options, worker: id, .. } = client.clone();
+        let CoordinatorClient { context, options, .. } = client.clone();
         let level = policy.spec.compression_level;
         let objects = options.objects.with_compression_level(level);
         let packer = Packer::new(&repository, job.set, job.epoch, objects, context.seed.clone(), sequence);
@@ -95,10 +93,8 @@ impl Worker {
             && (!is_full || view.tiered_usage().map_err(crate::PlanError::from)?.contains_key(&job.site)))
         .then(|| Deduplicator::new(context.clone(), index, &job, site, keys).into());
         Ok(Self {
-            id,
             context,
             options,
-            uploads: site_record.settings.upload_concurrency,
             client,
             differ: Arc::new(Mutex::new(Differ::new(now, base, &policy.target.base_unreadable))),
             packer: Arc::new(Mutex::new(packer)),
@@ -123,7 +119,7 @@ impl Worker {
         let tiers_to = self.tiers.then_some(self.repository.record.repository);
         let uploader = Uploader { site: self.repository.site.clone(), client: self.client.clone(), tiers_to };
         let client = self.client.clone();
-        let uploads = self.uploads;
+        let uploads = self.repository.record.settings.upload_concurrency;
         let working = async { futures::try_join!(self.work(sender), uploader.run(receiver, uploads)) };
         tokio::select! {
             result = working => result.map(drop),
@@ -188,8 +184,8 @@ impl Worker {
             generation: self.repository.record.generation,
             epoch: self.job.epoch,
             fence,
-            node: self.id.node,
-            incarnation: self.id.incarnation,
+            node: self.client.worker.node,
+            incarnation: self.client.worker.incarnation,
             sequence: 0,
         }
     }

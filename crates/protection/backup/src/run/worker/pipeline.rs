@@ -41,16 +41,13 @@ impl Worker {
         let differ = Arc::clone(&self.differ);
         let context = self.context.clone();
         let job = self.job.clone();
-        let find = async {
-            let found = runtime::blocking(move || {
-                let mut differ = differ.lock();
-                differ.renew(&context.state.view()?, &job)?;
-                find(&mut differ, &unit, &found_sender)?;
-                context.metrics.compared_extents.inc_by(differ.take_extents_read());
-                Ok(())
-            });
-            found.await
-        };
+        let find = runtime::blocking(move || {
+            let mut differ = differ.lock();
+            differ.renew(&context.state.view()?, &job)?;
+            find(&mut differ, &unit, &found_sender)?;
+            context.metrics.compared_extents.inc_by(differ.take_extents_read());
+            Ok::<_, WorkerError>(())
+        });
         // A stage stops when the next one fails, so report the error of the last failed stage.
         let (found, loaded, sealed) =
             futures::join!(find, self.load(found, loaded_sender), self.seal(loaded, writer, sender));
@@ -147,7 +144,7 @@ impl Worker {
     }
 }
 
-/// Looks for the data that no backup has in the objects of failed jobs. Blocks.
+/// Looks for the data that no backup has in the objects of failed jobs. Blocks the calling thread.
 fn find_resumed(
     resumed: &ResumedBlocks,
     mut batch: Vec<(Difference, Option<Content>)>,
@@ -230,7 +227,7 @@ fn ignore_stopped(result: Result<(), WorkerError>) -> Result<(), WorkerError> {
     }
 }
 
-/// Discards the pieces that are not known to be tiered to `site`. Blocks.
+/// Discards the pieces that are not known to be tiered to `site`. Blocks the calling thread.
 fn only_tiered(state: &dyn control::State, site: types::SiteId, pieces: Vec<Option<Piece>>) -> Vec<Option<Piece>> {
     let view = state.view().ok();
     let site_of = |piece: &Piece| {
