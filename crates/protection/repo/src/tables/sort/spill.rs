@@ -137,30 +137,35 @@ pub(crate) fn encode(record: &impl Serialize, bytes: &mut Vec<u8>) -> u64 {
 }
 
 /// A buffered reader of one run.
-pub(crate) struct SpillReader<T> {
+pub(crate) struct SpillReader<T>(RunBytes, PhantomData<T>);
+
+/// The part of a [`SpillReader`] that does not depend on its records, and so is compiled once.
+struct RunBytes {
     file: File,
     unread: Range<u64>,
     read_ahead: u64,
     buffer: Bytes,
-    record: PhantomData<T>,
 }
 
 impl<T: DeserializeOwned> SpillReader<T> {
     pub(crate) fn new(file: File, range: Range<u64>, read_ahead: u64) -> Self {
-        Self { file, unread: range, read_ahead, buffer: Bytes::new(), record: PhantomData }
+        Self(RunBytes { file, unread: range, read_ahead, buffer: Bytes::new() }, PhantomData)
     }
 
     pub(crate) async fn next(&mut self) -> Result<Option<T>, FileError> {
-        if self.buffer.is_empty() && self.unread.is_empty() {
+        let Self(bytes, _) = self;
+        if bytes.buffer.is_empty() && bytes.unread.is_empty() {
             return Ok(None);
         }
-        let length = u64::from(self.take(4).await?.get_u32());
-        match postcard::take_from_bytes(&self.take(length).await?) {
+        let length = u64::from(bytes.take(4).await?.get_u32());
+        match postcard::take_from_bytes(&bytes.take(length).await?) {
             Ok((record, [])) => Ok(Some(record)),
-            _ => Err(self.corrupt()),
+            _ => Err(bytes.corrupt()),
         }
     }
+}
 
+impl RunBytes {
     /// Consumes `length` bytes, refilling the buffer if necessary.
     async fn take(&mut self, length: u64) -> Result<Bytes, FileError> {
         let buffered = self.buffer.len() as u64;
