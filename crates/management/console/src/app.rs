@@ -6,25 +6,16 @@ use auth::RolePolicy;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::routing::post;
-use runtime::{Clock, Tasks};
 
 use crate::sessions::Sessions;
-use crate::{PageError, guard, layout, login, pages};
+use crate::{Environment, PageError, guard, layout, login, pages};
 
 /// The state of the console's router. Clones share it.
 #[derive(Clone)]
 pub struct App {
-    pub(crate) api: wire::Handler,
-    pub(crate) auditor: Arc<dyn types::Auditor>,
-    pub(crate) passwords: Arc<dyn login::PasswordSignIn>,
-    pub(crate) has_billing: Arc<dyn Fn() -> bool + Send + Sync>,
+    pub(crate) environment: Arc<Environment>,
     pub(crate) policy: Arc<RolePolicy>,
     pub(crate) sessions: Arc<Sessions>,
-    pub(crate) clock: Clock,
-    /// The console's task group.
-    pub tasks: Tasks,
-    /// The name of this node.
-    pub(crate) node: Arc<str>,
     /// The host in login links.
     pub(crate) host: Arc<str>,
     /// The name of the session cookie.

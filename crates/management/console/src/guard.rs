@@ -57,9 +57,9 @@ pub async fn require_session(State(app): State<App>, request: Request, next: Nex
     };
     let address = request.extensions().get().map(|web::Peer(peer)| peer.ip());
     let principal = session.delegation.caller().principal();
-    let auditor = Arc::clone(&app.auditor);
+    let auditor = Arc::clone(&app.environment.auditor);
     let deny = |reason: &str| auditor.observe(Observation::denial(principal, address, "console", reason));
-    if let Err(status) = session.delegation.check(&app.clock) {
+    if let Err(status) = session.delegation.check(&app.environment.clock) {
         deny(status.message());
         return login::sign_in_page(&app, request.headers(), &format!("Your session has ended: {}.", status.message()));
     }

@@ -83,7 +83,7 @@ fn account(page: &Page) -> Markup {
     };
     html! {
         div.account {
-            p { a href="/account" { strong { (name) } } br; span.muted { (page.role().name()) " on " (&*page.app.node) } }
+            p { a href="/account" { strong { (name) } } br; span.muted { (page.role().name()) " on " (page.app.environment.node) } }
             (page.form("/logout", html! { button.small { "Sign out" } }))
         }
     }

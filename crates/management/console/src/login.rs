@@ -92,7 +92,7 @@ async fn with_password(
 ) -> Response {
     let result = match obstacle(&app, &headers) {
         Some(reason) => Err(Failure::new(ErrorKind::Denied, ErrorCode::Denied, reason)),
-        None => app.passwords.sign_in(user, password, peer.ip()).await,
+        None => app.environment.passwords.sign_in(user, password, peer.ip()).await,
     };
     match result {
         Ok(SignInStep::Done(delegation)) => start_session(&app, peer, &headers, delegation, "password"),
@@ -107,7 +107,7 @@ async fn with_password(
 
 /// Says why a request may not sign in with a password, if so.
 pub fn obstacle(app: &App, headers: &HeaderMap) -> Option<&'static str> {
-    if !app.passwords.is_enabled() {
+    if !app.environment.passwords.is_enabled() {
         return Some("no user has a password");
     }
     if !guard::is_confidential(app, headers) {
@@ -149,7 +149,8 @@ pub fn start_session(
 
 pub fn audit(app: &App, peer: SocketAddr, principal: Principal, resource: &str, denial: Option<&str>) {
     let event = AuditEvent { action: Action::LogIn, resource: resource.to_owned() };
-    app.auditor.observe(Observation { principal, address: Some(peer.ip()), event, denial: denial.map(str::to_owned) });
+    let observation = Observation { principal, address: Some(peer.ip()), event, denial: denial.map(str::to_owned) };
+    app.environment.auditor.observe(observation);
 }
 
 pub async fn log_out(State(app): State<App>, headers: HeaderMap) -> Response {
@@ -159,7 +160,7 @@ pub async fn log_out(State(app): State<App>, headers: HeaderMap) -> Response {
 
 /// Returns the page for a browser without a valid session. It asks for a password only if it would accept one.
 pub fn sign_in_page(app: &App, headers: &HeaderMap, reason: &str) -> Response {
-    let body = if app.passwords.is_enabled() && guard::is_confidential(app, headers) {
+    let body = if app.environment.passwords.is_enabled() && guard::is_confidential(app, headers) {
         let user = html! { input name="user" autocomplete="username" autocapitalize="none" required autofocus; };
         let password = html! { input type="password" name="password" autocomplete="current-password" required; };
         html! {

@@ -65,14 +65,14 @@ impl Page {
     /// Returns a client of this node that acts as the user.
     pub(crate) async fn client(&self) -> Result<Client, PageError> {
         let endpoints = vec![Endpoint::InProcess(Connection::in_process(self.handler()))];
-        let defaults = client::Options::new(endpoints, self.app.tasks.clone());
+        let defaults = client::Options::new(endpoints, self.app.environment.tasks.clone());
         Ok(Client::connect(client::Options { clock: self.clock().clone(), retry_timeout: RETRY_TIMEOUT, ..defaults })
             .await?)
     }
 
     /// Returns the node's services, called as the user.
     pub(crate) fn handler(&self) -> wire::Handler {
-        let api = Arc::clone(&self.app.api);
+        let api = Arc::clone(&self.app.environment.api);
         let delegation = self.session.delegation.clone();
         Arc::new(move |mut request: Request<tonic::body::Body>| {
             request.extensions_mut().insert(delegation.clone());
@@ -88,7 +88,7 @@ impl Page {
 
     /// Returns whether billing is enabled, without which invoices and sponsor slots are not offered.
     pub fn has_billing(&self) -> bool {
-        (self.app.has_billing)()
+        (self.app.environment.has_billing)()
     }
 
     /// Returns the user.
@@ -102,8 +102,8 @@ impl Page {
     }
 
     /// Returns the node's clock.
-    pub const fn clock(&self) -> &Clock {
-        &self.app.clock
+    pub fn clock(&self) -> &Clock {
+        &self.app.environment.clock
     }
 
     /// Returns the seconds since the Unix epoch.

@@ -90,25 +90,13 @@ impl Console {
 }
 
 async fn serve(config: &Config, environment: Environment) -> Result<Running, StartError> {
-    let Environment {
-        node,
-        advertise,
-        certificate_path,
-        api,
-        connections,
-        auditor,
-        passwords,
-        has_billing,
-        clock,
-        seed,
-        files,
-        tasks,
-    } = environment;
+    let environment = Arc::new(environment);
+    let Environment { advertise, connections, clock, seed, tasks, .. } = &*environment;
     let listener = listen(config).await?;
     let bound = listener.local_addr()?;
     let address = match &config.advertise {
         Some(address) => address.clone(),
-        None if bound.ip().is_unspecified() => format!("{}:{}", host_of(&advertise), bound.port()),
+        None if bound.ip().is_unspecified() => format!("{}:{}", host_of(advertise), bound.port()),
         None => bound.to_string(),
     };
     let host = Arc::<str>::from(host_of(&address));
@@ -116,6 +104,7 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
     let configured = config.certificate.clone().zip(config.key.clone());
     let subject = Arc::clone(&host);
     let is_self_signed = configured.is_none();
+    let (files, certificate_path) = (environment.files.clone(), environment.certificate_path.clone());
     let load = move || match configured {
         Some((certificate, key)) => Tls::load(&files, &certificate, &key).map(Some),
         None if is_loopback => Ok(None),
@@ -127,30 +116,18 @@ async fn serve(config: &Config, environment: Environment) -> Result<Running, Sta
         url: format!("{origin}{}?token=", login::PATH),
         role: v1::UserRole::Unspecified.into(),
         lifetime: Some(wire::duration_message(LINK_LIFETIME)),
-        node_host: host_of(&advertise).to_owned(),
+        node_host: host_of(advertise).to_owned(),
         loopback_address: is_loopback.then(|| bound.to_string()),
         certificate_sha256: tls.as_ref().filter(|_| is_self_signed).map(|tls| tls.fingerprint().to_owned()),
     };
     // Cookies are not scoped by port (RFC 6265, section 8.5), and one host may lead to several nodes.
     let cookie = format!("holdfast-{}", hex::encode(seed.bytes::<4>())).into();
-    let sessions = Arc::new(Sessions::new(clock.clone(), seed));
+    let sessions = Arc::new(Sessions::new(clock.clone(), seed.clone()));
     let policy = Arc::new(RolePolicy::of_protocol());
     let is_https = tls.is_some();
-    let app = App {
-        api,
-        auditor,
-        passwords,
-        has_billing,
-        policy,
-        sessions: Arc::clone(&sessions),
-        clock,
-        tasks: tasks.clone(),
-        node: node.into(),
-        host,
-        cookie,
-        is_https,
-    };
-    let server = web::Server { connections, tls };
+    let app =
+        App { environment: Arc::clone(&environment), policy, sessions: Arc::clone(&sessions), host, cookie, is_https };
+    let server = web::Server { connections: connections.clone(), tls };
     tasks.spawn("console", OnError::Exit, server.serve(listener, app.into_router(), tasks.clone()));
     tracing::info!(url = origin, "serving the console; sign in with `holdfast console`");
     Ok(Running { sessions, link })
