@@ -33,6 +33,13 @@ pub struct Frame<'a> {
     pub confirm: Option<&'a str>,
 }
 
+impl<'a> Frame<'a> {
+    /// Returns the frame of a form that asks for no confirmation.
+    pub const fn new(title: &'a str, action: &'a str, method: &'a str, button: &'a str) -> Self {
+        Self { title, action, method, button, confirm: None }
+    }
+}
+
 impl Fields {
     /// Returns a new form with initial values.
     pub fn of(values: &[(&str, &str)]) -> Self {

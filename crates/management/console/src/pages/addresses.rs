@@ -12,13 +12,7 @@ use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageResult};
 
-const ADD_ADDRESS: Frame<'static> = Frame {
-    title: "Add an address",
-    action: "/addresses",
-    method: "Addresses/Create",
-    button: "Add address",
-    confirm: None,
-};
+const ADD_ADDRESS: Frame<'static> = Frame::new("Add an address", "/addresses", "Addresses/Create", "Add address");
 
 pub fn routes() -> Router<App> {
     Router::new().route("/addresses", get(list).post(create)).route("/addresses/{ip}/delete", post(delete))

@@ -13,13 +13,8 @@ use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
 const KINDS: [(&str, &str); 3] = [("email", "E-mail"), ("webhook", "Webhook"), ("heartbeat", "Heartbeat")];
-const ADD_NOTIFICATION: Frame<'static> = Frame {
-    title: "Add a notification",
-    action: "/notifications",
-    method: "Notifications/Create",
-    button: "Test and add",
-    confirm: None,
-};
+const ADD_NOTIFICATION: Frame<'static> =
+    Frame::new("Add a notification", "/notifications", "Notifications/Create", "Test and add");
 
 pub fn routes() -> Router<App> {
     Router::new()

@@ -20,8 +20,7 @@ use crate::{App, Page, PageError, PageResult};
 const DIRECTORY: &str = "directory";
 const USER: &str = "user";
 const GROUP: &str = "group";
-const SET_QUOTA: Frame<'static> =
-    Frame { title: "Set a quota", action: "/quotas", method: "Quotas/Set", button: "Set quota", confirm: None };
+const SET_QUOTA: Frame<'static> = Frame::new("Set a quota", "/quotas", "Quotas/Set", "Set quota");
 
 pub fn routes() -> Router<App> {
     Router::new().route("/quotas", get(list).post(set)).route("/quotas/{kind}/{id}/delete", post(delete))

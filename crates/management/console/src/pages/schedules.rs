@@ -26,13 +26,7 @@ const RULES: [(&str, &str); 6] = [
     ("keep_monthly", "Monthly"),
     ("keep_yearly", "Yearly"),
 ];
-const NEW_SCHEDULE: Frame<'static> = Frame {
-    title: "New schedule",
-    action: "/schedules",
-    method: "Schedules/Create",
-    button: "Create schedule",
-    confirm: None,
-};
+const NEW_SCHEDULE: Frame<'static> = Frame::new("New schedule", "/schedules", "Schedules/Create", "Create schedule");
 
 pub fn routes() -> Router<App> {
     Router::new()
@@ -127,8 +121,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
 
 fn render_editor(page: &Page, name: &str, fields: &Fields) -> Response {
     let action = url(name);
-    let frame =
-        Frame { title: name, action: &action, method: "Schedules/Update", button: "Save schedule", confirm: None };
+    let frame = Frame::new(name, &action, "Schedules/Update", "Save schedule");
     let controls = html! {
         (controls(fields))
         label.check { input type="checkbox" name="paused" value=(CHECKED) checked[fields.is_checked("paused")]; "Paused" }

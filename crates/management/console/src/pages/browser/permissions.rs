@@ -42,13 +42,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let suggestions = access::suggestions(page).await?;
     let check = Box::pin(check_card(page, &location)).await?;
     let action = location.url(PATH);
-    let frame = Frame {
-        title: "Who has access",
-        action: &action,
-        method: "Permissions/SetAcl",
-        button: "Save permissions",
-        confirm: None,
-    };
+    let frame = Frame::new("Who has access", &action, "Permissions/SetAcl", "Save permissions");
     let controls = html! {
         (access::controls(fields, &acl.entries))
         (fields.checkbox("recursive", "Make the same change to everything inside"))

@@ -200,8 +200,7 @@ fn lock_card(page: &Page, snapshot: SnapshotId, fields: &Fields) -> Markup {
 
 fn rollback_card(page: &Page, snapshot: SnapshotId, fields: &Fields) -> Markup {
     let action = format!("/snapshots/{}/rollbacks", snapshot.0);
-    let frame =
-        Frame { title: "Roll back", action: &action, method: ROLLBACK, button: "Preview rollback", confirm: None };
+    let frame = Frame::new("Roll back", &action, ROLLBACK, "Preview rollback");
     let controls = html! {
         p { "A rollback makes a file or directory equal to its version in this snapshot, and removes what was added since." }
         (fields.required("path", "Path", "Such as `/projects/film`. The preview changes nothing."))

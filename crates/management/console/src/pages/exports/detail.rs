@@ -139,13 +139,7 @@ fn access_card(page: &Page, export: &v1::Export, submitted: &Fields) -> Markup {
     let initial = Fields::default();
     let fields = submitted.section_or(ACCESS, &initial);
     let action = super::url(&export.name);
-    let frame = Frame {
-        title: "Who has access",
-        action: &action,
-        method: "Exports/Update",
-        button: "Save access",
-        confirm: None,
-    };
+    let frame = Frame::new("Who has access", &action, "Exports/Update", "Save access");
     let controls = html! {
         (form::section(ACCESS))
         p.muted { "A change also applies to the existing files. To restrict a directory inside, open it under Files." }
@@ -187,8 +181,7 @@ fn settings_card(
     let initial = Fields::of(&Vec::from_iter(values.iter().map(|(key, text)| (*key, text.as_str()))));
     let fields = submitted.section_or(SETTINGS, &initial);
     let action = super::url(&export.name);
-    let frame =
-        Frame { title: "Clients", action: &action, method: "Exports/Update", button: "Save settings", confirm: None };
+    let frame = Frame::new("Clients", &action, "Exports/Update", "Save settings");
     let controls = html! {
         (form::section(SETTINGS))
         (fields.hidden("etag"))

@@ -18,8 +18,7 @@ use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
-const NEW_EXPORT: Frame<'static> =
-    Frame { title: "New export", action: "/exports", method: "Exports/Create", button: "Create export", confirm: None };
+const NEW_EXPORT: Frame<'static> = Frame::new("New export", "/exports", "Exports/Create", "Create export");
 
 /// The key in [`ExportPatch::SETTINGS`] and the label of each setting that is a checkbox.
 const CHECKBOXES: [(&str, &str); 8] = [

@@ -13,8 +13,7 @@ use super::kit;
 use crate::form::{self, Fields, Frame};
 use crate::{Page, PageError, PageResult};
 
-const ADD_SITE: Frame<'static> =
-    Frame { title: "Add a site", action: "/sites", method: "Sites/Add", button: "Add site", confirm: None };
+const ADD_SITE: Frame<'static> = Frame::new("Add a site", "/sites", "Sites/Add", "Add site");
 
 pub async fn add(page: Page, Form(fields): Form<Fields>) -> PageResult {
     // The API would refuse too, but only after the costly derivation of a key.

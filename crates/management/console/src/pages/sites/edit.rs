@@ -56,8 +56,7 @@ async fn submit(page: &Page, mut site: Site, fields: &Fields) -> Result<(), Page
 
 fn render(page: &Page, site: &Site, fields: &Fields) -> Response {
     let action = path(site);
-    let frame =
-        Frame { title: &site.name, action: &action, method: "Sites/Update", button: "Save site", confirm: None };
+    let frame = Frame::new(&site.name, &action, "Sites/Update", "Save site");
     let credentials = html! {
         (fields.input("key_id", "New access key ID", "Only for S3."))
         (form::secret("secret", "New secret", "If empty, the credentials stay as they are."))

@@ -96,7 +96,7 @@ pub fn offer(page: &Page, site: &Site, kit: &RecoveryKit) -> Response {
 
 fn render(page: &Page, site: &Site, passphrase: &Fields, upload: &Fields) -> Response {
     let action = path(site);
-    let frame = Frame { title: "Get the kit", action: &action, method: READ_KEYS, button: "Unlock kit", confirm: None };
+    let frame = Frame::new("Get the kit", &action, READ_KEYS, "Unlock kit");
     let hint =
         "This node sees the passphrase and the key while it handles the request, and neither stores nor logs them.";
     let controls = html! { div.fields { (form::secret("passphrase", "Passphrase of the site", hint)) } };

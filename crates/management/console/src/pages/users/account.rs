@@ -152,7 +152,7 @@ fn groups_card(page: &Page, account: &v1::UserAccount, submitted: &Fields, mut g
     }
     let fields = submitted.section_or(GROUPS, &initial);
     let action = url(&account.name);
-    let frame = Frame { title: "Membership", action: &action, method: UPDATE, button: "Save groups", confirm: None };
+    let frame = Frame::new("Membership", &action, UPDATE, "Save groups");
     let controls = html! {
         (form::section(GROUPS))
         @for name in fields.suffixes(MEMBER_PREFIX) { (fields.hidden(&format!("{MEMBER_PREFIX}{name}"))) }
@@ -165,13 +165,7 @@ fn groups_card(page: &Page, account: &v1::UserAccount, submitted: &Fields, mut g
 fn password_card(page: &Page, action: &str, submitted: &Fields) -> Markup {
     let initial = Fields::default();
     let fields = submitted.section_or(PASSWORD, &initial);
-    let frame = Frame {
-        title: "Reset the password",
-        action,
-        method: "Accounts/SetPassword",
-        button: "Set password",
-        confirm: None,
-    };
+    let frame = Frame::new("Reset the password", action, "Accounts/SetPassword", "Set password");
     let controls = html! {
         (form::section(PASSWORD))
         div.fields { (page.if_confidential(form::new_secret("password", "New password", PASSWORD_HINT))) }

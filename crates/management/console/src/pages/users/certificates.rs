@@ -27,13 +27,7 @@ const ROLES: [(&str, &str); 4] = [
     ("admin", "Admin: everything"),
 ];
 const HEADINGS: [&str; 7] = ["Name", "Role", "Exports", "Runs as", "State", "Certificate expires", ""];
-const NEW_CERTIFICATE: Frame<'static> = Frame {
-    title: "New certificate",
-    action: PATH,
-    method: "Users/Create",
-    button: "Create certificate",
-    confirm: None,
-};
+const NEW_CERTIFICATE: Frame<'static> = Frame::new("New certificate", PATH, "Users/Create", "Create certificate");
 
 pub fn routes() -> Router<App> {
     Router::new()
@@ -218,7 +212,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
 async fn render_user(page: &Page, user: &v1::User, fields: &Fields) -> PageResult {
     let exports = page.client().await?.exports().await?;
     let action = url(&user.name);
-    let frame = Frame { title: "Access", action: &action, method: "Users/Update", button: "Save", confirm: None };
+    let frame = Frame::new("Access", &action, "Users/Update", "Save");
     let body = html! {
         (ui::table(&HEADINGS, row(page, user)))
         @if user.role() == v1::UserRole::Client && !user.revoked {

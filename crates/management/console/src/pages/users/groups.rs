@@ -15,8 +15,7 @@ use crate::{App, Page, PageError, PageResult};
 
 pub const PATH: &str = "/users/groups";
 const UPDATE: &str = "Accounts/UpdateAccount";
-const NEW_GROUP: Frame<'static> =
-    Frame { title: "New group", action: PATH, method: "Accounts/CreateGroup", button: "Create group", confirm: None };
+const NEW_GROUP: Frame<'static> = Frame::new("New group", PATH, "Accounts/CreateGroup", "Create group");
 
 pub fn routes() -> Router<App> {
     Router::new()
@@ -122,7 +121,7 @@ async fn render_group(page: &Page, name: &str, fields: &Fields) -> PageResult {
     let group = groups.iter().find(|group| group.name == name);
     let group = group.ok_or_else(|| PageError::not_found(format!("There is no group `{name}`.")))?;
     let action = url(name);
-    let frame = Frame { title: "Add a member", action: &action, method: UPDATE, button: "Add member", confirm: None };
+    let frame = Frame::new("Add a member", &action, UPDATE, "Add member");
     let actions = html! {
         @if is_local(group) && group.members.is_empty() && page.may("Accounts/DeleteGroup") {
             (page.button(&format!("{action}/delete"), "Delete", Some("Delete this group?")))

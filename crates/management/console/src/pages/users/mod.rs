@@ -27,20 +27,8 @@ const ROLES: [(&str, &str); 4] = [
     ("operator", "Operator: also backups and snapshots"),
     ("admin", "Admin: everything"),
 ];
-const NEW_USER: Frame<'static> = Frame {
-    title: "New user",
-    action: "/users",
-    method: "Accounts/CreateAccount",
-    button: "Create user",
-    confirm: None,
-};
-const SIGN_IN: Frame<'static> = Frame {
-    title: "One-time codes",
-    action: "/users/sign-in",
-    method: "Accounts/SetSignInPolicy",
-    button: "Save",
-    confirm: None,
-};
+const NEW_USER: Frame<'static> = Frame::new("New user", "/users", "Accounts/CreateAccount", "Create user");
+const SIGN_IN: Frame<'static> = Frame::new("One-time codes", "/users/sign-in", "Accounts/SetSignInPolicy", "Save");
 /// The label, path and method of each tab.
 const TABS: [(&str, &str, &str); 5] = [
     ("Users", "/users", "Accounts/ListAccounts"),
