@@ -138,6 +138,17 @@ impl Page {
         Redirect::to(location).into_response()
     }
 
+    /// Returns the tabs that the user may open. Each is given as its label, its path and the method that it needs.
+    pub fn tabs(&self, tabs: &[(&str, &str, &str)], current_path: &str) -> Markup {
+        html! {
+            nav.tabs {
+                @for (label, path, _) in tabs.iter().filter(|(.., method)| self.may(method)) {
+                    a href=(path) aria-current=[(*path == current_path).then_some("page")] { (label) }
+                }
+            }
+        }
+    }
+
     /// Returns the hidden field that every form with the method POST needs.
     pub fn csrf(&self) -> Markup {
         html! { input type="hidden" name=(CSRF_FIELD) value=(self.session.csrf_token); }

@@ -60,15 +60,8 @@ async fn log(page: Page, Query(Position { before }): Query<Position>) -> PageRes
 
 /// The links to the two logs, if the user may read both.
 pub fn tabs(page: &Page) -> Markup {
-    let current = |path: &str| (page.uri.path() == path).then_some("page");
-    html! {
-        @if page.may("FileAudit/List") {
-            nav.tabs {
-                a href="/audit" aria-current=[current("/audit")] { "Administration" }
-                a href="/audit/files" aria-current=[current("/audit/files")] { "File activity" }
-            }
-        }
-    }
+    let tabs = [("Administration", "/audit", "Audit/List"), ("File activity", "/audit/files", "FileAudit/List")];
+    html! { @if page.may("FileAudit/List") { (page.tabs(&tabs, page.uri.path())) } }
 }
 
 fn uid(record: &v1::AuditRecord) -> Option<u32> {

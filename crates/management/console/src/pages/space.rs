@@ -39,17 +39,7 @@ pub fn routes() -> Router<App> {
 }
 
 fn render(page: &Page, body: &Markup) -> Response {
-    let content = html! {
-        nav.tabs {
-            @for (label, path, method) in TABS {
-                @if page.may(method) {
-                    a href=(path) aria-current=[(path == page.uri.path()).then_some("page")] { (label) }
-                }
-            }
-        }
-        (body)
-    };
-    page.render("Space", content)
+    page.render("Space", html! { (page.tabs(&TABS, page.uri.path())) (body) })
 }
 
 /// The result of a walk so far.

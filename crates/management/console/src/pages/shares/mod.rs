@@ -162,13 +162,7 @@ fn figures(heading: &str, table: &std::collections::BTreeMap<String, v1::AccessC
 }
 
 fn tabs(page: &Page, current: &str) -> Markup {
-    html! {
-        nav.tabs {
-            @for (label, path, method) in [("Links", "/shares", "Shares/List"), ("Sponsor slots", "/shares/slots", "Shares/ListSlots")] {
-                @if page.may(method) { a href=(path) aria-current=[(path == current).then_some("page")] { (label) } }
-            }
-        }
-    }
+    page.tabs(&[("Links", "/shares", "Shares/List"), ("Sponsor slots", "/shares/slots", "Shares/ListSlots")], current)
 }
 
 /// Renders a page, below the error of its form if there is one.

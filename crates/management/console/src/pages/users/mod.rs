@@ -199,15 +199,7 @@ fn pager(page: &Page, path: &str, next_page_token: &str) -> Markup {
 }
 
 fn with_tabs(page: &Page, current: &str, body: Markup) -> Response {
-    let body = html! {
-        nav.tabs {
-            @for (label, path, method) in TABS {
-                @if page.may(method) { a href=(path) aria-current=[(path == current).then_some("page")] { (label) } }
-            }
-        }
-        (body)
-    };
-    page.render("Users", body)
+    page.render("Users", html! { (page.tabs(&TABS, current)) (body) })
 }
 
 async fn show_sign_in(page: Page) -> PageResult {
