@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use axum::extract::Multipart;
 use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -45,6 +46,20 @@ impl Fields {
     pub fn of(values: &[(&str, &str)]) -> Self {
         let values = values.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         Self { values, error: None }
+    }
+
+    /// Reads the controls `names` of a form that uploads a file, and ignores its other fields. Of several controls with the same
+    /// name, the last one that is not blank counts.
+    pub async fn read_upload(mut upload: Multipart, names: &[&str]) -> Result<Self, PageError> {
+        let mut values = BTreeMap::new();
+        while let Some(field) = upload.next_field().await.map_err(PageError::invalid)? {
+            let Some(name) = field.name().filter(|name| names.contains(name)).map(str::to_owned) else { continue };
+            let text = field.text().await.map_err(PageError::invalid)?;
+            if !text.trim().is_empty() || !values.contains_key(&name) {
+                values.insert(name, text);
+            }
+        }
+        Ok(Self { values, error: None })
     }
 
     /// Returns the form with a checkbox checked, if `is_checked`.

@@ -16,6 +16,7 @@ use types::{NAME_LENGTH_MAX, Name};
 use wire::JobName;
 use wire::v1::{self, start_restore_request};
 
+use crate::form::Fields;
 use crate::pages::browser::listing::{self, Listing};
 use crate::pages::browser::location::{Location, Source, escape, unescape};
 use crate::pages::jobs::general;
@@ -27,14 +28,6 @@ const SUGGESTIONS_MAX: usize = 20;
 /// A restore that ends within this time is shown with its result at once.
 const BRIEF: Duration = Duration::from_secs(2);
 const NOT_EARLIER: &str = "Choose a snapshot or a backup to restore from.";
-
-/// What the user has entered.
-#[derive(Default)]
-struct Fields {
-    destination: String,
-    /// The text of the uploaded or pasted kit.
-    kit: Option<String>,
-}
 
 pub fn routes() -> Router<App> {
     Router::new().route("/restores", get(list)).route("/restores/new", get(show).post(submit))
@@ -63,42 +56,26 @@ async fn show(page: Page) -> PageResult {
 
 async fn submit(page: Page, form: Multipart) -> PageResult {
     let location = Location::of(&page)?;
-    let fields = Fields::read(form).await?;
-    if fields.kit.is_some() {
+    let fields = Fields::read_upload(form, &["destination", "kit"]).await?;
+    if fields.optional("kit").is_some() {
         page.require_confidential()?;
     }
     match Box::pin(start(&page, &location, &fields)).await {
         Ok(url) => Ok(page.redirect(&url, "")),
         Err(error) => {
             let alert = ui::alert(Tone::Bad, ui::message(&error.message));
-            Ok((error.status, render(&page, &location, &fields.destination, alert).await?).into_response())
+            Ok((error.status, render(&page, &location, fields.exact("destination"), alert).await?).into_response())
         }
-    }
-}
-
-impl Fields {
-    async fn read(mut form: Multipart) -> Result<Self, PageError> {
-        let mut fields = Self::default();
-        while let Some(field) = form.next_field().await.map_err(PageError::invalid)? {
-            let name = field.name().unwrap_or_default().to_owned();
-            let text = field.text().await.map_err(PageError::invalid)?;
-            match name.as_str() {
-                "destination" => fields.destination = text,
-                "kit" if !text.trim().is_empty() => fields.kit = Some(text),
-                _ => {}
-            }
-        }
-        Ok(fields)
     }
 }
 
 /// Returns the URL of the job.
 async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<String, PageError> {
-    if !fields.destination.starts_with('/') {
+    if !fields.exact("destination").starts_with('/') {
         return Err(PageError::invalid("The destination must be an absolute path."));
     }
     let client = page.client().await?;
-    let destination = Location::parse(Source::Live, &unescape(&fields.destination))?;
+    let destination = Location::parse(Source::Live, &unescape(fields.exact("destination")))?;
     if listing::find(&client, &destination.path, None).await?.is_some() {
         let message = "The destination exists and will not be overwritten. Choose another path.";
         return Err(PageError::new(StatusCode::CONFLICT, message));
@@ -109,7 +86,8 @@ async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<Stri
             client.start_snapshot_restore(snapshot, &location.file_path()?, &destination.file_path()?).await?
         }
         Source::Backup(site, backup) => {
-            let kit = fields.kit.as_deref().map(str::parse::<RecoveryKit>).transpose().map_err(PageError::invalid)?;
+            let kit = fields.optional("kit").map(|_| fields.exact("kit").parse::<RecoveryKit>());
+            let kit = kit.transpose().map_err(PageError::invalid)?;
             let path = v1::RestorePath {
                 backup: backup.0,
                 path: location.path().into(),

@@ -69,16 +69,14 @@ async fn from_passphrase(page: &Page, record: &Site, passphrase: String) -> Resu
     kit.filter(|kit| kit.opens(record)).ok_or_else(replaced)
 }
 
-async fn check_upload(site: &Site, mut upload: Multipart) -> Result<(), PageError> {
-    while let Some(field) = upload.next_field().await.map_err(PageError::invalid)? {
-        if field.name() == Some("kit") {
-            let text = field.text().await.map_err(PageError::invalid)?;
-            let kit: RecoveryKit = text.parse().map_err(PageError::invalid)?;
-            let foreign = || PageError::invalid(format!("This kit belongs to another site, at {}.", kit.url));
-            return kit.opens(site).then_some(()).ok_or_else(foreign);
-        }
+async fn check_upload(site: &Site, upload: Multipart) -> Result<(), PageError> {
+    let fields = Fields::read_upload(upload, &["kit"]).await?;
+    if !fields.is_checked("kit") {
+        return Err(PageError::invalid("Choose the file of the recovery kit."));
     }
-    Err(PageError::invalid("Choose the file of the recovery kit."))
+    let kit: RecoveryKit = fields.exact("kit").parse().map_err(PageError::invalid)?;
+    let foreign = || PageError::invalid(format!("This kit belongs to another site, at {}.", kit.url));
+    kit.opens(site).then_some(()).ok_or_else(foreign)
 }
 
 /// Responds with the kit, which is part of the page, so that the node need not keep it for a second request.

@@ -23,7 +23,7 @@ pub async fn show(page: Page) -> PageResult {
 pub async fn submit(page: Page, upload: Multipart) -> PageResult {
     require_admin(&page)?;
     page.require_confidential()?;
-    let fields = read(upload).await?;
+    let fields = Fields::read_upload(upload, &CONTROLS).await?;
     Ok(match Box::pin(start(&page, &fields)).await {
         Ok(job) => page.redirect(&format!("/jobs/{}", job.name), "The recovery has started."),
         Err(error) => render(&page, &fields.rejected(error)),
@@ -33,18 +33,6 @@ pub async fn submit(page: Page, upload: Multipart) -> PageResult {
 fn require_admin(page: &Page) -> Result<(), PageError> {
     let denied = || PageError::new(StatusCode::FORBIDDEN, "Only an admin can recover a cluster.");
     page.may("Restores/Start").then_some(()).ok_or_else(denied)
-}
-
-async fn read(mut upload: Multipart) -> Result<Fields, PageError> {
-    let mut texts = Vec::new();
-    while let Some(field) = upload.next_field().await.map_err(PageError::invalid)? {
-        let control = CONTROLS.into_iter().find(|name| field.name() == Some(*name));
-        if let Some(name) = control {
-            texts.push((name, field.text().await.map_err(PageError::invalid)?));
-        }
-    }
-    let values: Vec<(&str, &str)> = texts.iter().map(|(name, text)| (*name, text.as_str())).collect();
-    Ok(Fields::of(&values))
 }
 
 async fn start(page: &Page, fields: &Fields) -> Result<v1::Job, PageError> {
