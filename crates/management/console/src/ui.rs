@@ -88,6 +88,11 @@ pub fn table(headings: &[&str], rows: impl Render) -> Markup {
     }
 }
 
+/// Like [`table`], but shows `empty` if there are no rows.
+pub fn table_or(headings: &[&str], rows: Markup, empty: Markup) -> Markup {
+    if rows.0.is_empty() { empty } else { table(headings, rows) }
+}
+
 /// Stands in for an empty list, and says how to fill it.
 pub fn empty(title: impl Render, hint: impl Render) -> Markup {
     html! { div.empty { strong { (title) } (hint) } }

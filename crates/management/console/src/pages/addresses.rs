@@ -43,11 +43,9 @@ async fn delete(page: Page, Path(ip): Path<String>) -> PageResult {
 async fn render(page: &Page, fields: &Fields) -> PageResult {
     let addresses = page.client().await?.floating_addresses().await?;
     let rows = html! { @for address in &addresses { (row(page, address)) } };
-    let list = if addresses.is_empty() {
-        ui::empty("No floating addresses", "NFS and SMB clients that use one keep working when its node fails.")
-    } else {
-        ui::table(&["Address", "Interface", "Node", "Other nodes", "#Connections", ""], rows)
-    };
+    let empty =
+        ui::empty("No floating addresses", "NFS and SMB clients that use one keep working when its node fails.");
+    let list = ui::table_or(&["Address", "Interface", "Node", "Other nodes", "#Connections", ""], rows, empty);
     let controls = html! {
         div.fields {
             (fields.required("address", "Address", "An unused one in the nodes' subnet, such as `192.0.2.50/24`."))

@@ -38,13 +38,10 @@ async fn log(page: Page, Query(Position { before }): Query<Position>) -> PageRes
     let uids: BTreeSet<u32> = records.iter().filter_map(uid).collect();
     let names = Names::fetch(&page, uids, BTreeSet::new()).await?;
     let rows = html! { @for record in &records { (row(record, &nodes, &names)) } };
+    let empty = ui::empty("No events", "Administrative actions and their results are recorded here.");
     let body = html! {
         (tabs(&page))
-        @if records.is_empty() {
-            (ui::empty("No events", "Administrative actions and their results are recorded here."))
-        } @else {
-            (ui::table(&["Time", "Principal", "Action", "Resource", "Node", "Result"], rows))
-        }
+        (ui::table_or(&["Time", "Principal", "Action", "Resource", "Node", "Result"], rows, empty))
         nav.pager aria-label="Pages" {
             @if !has_more && truncated > 0 {
                 span.muted { (format::plural(truncated, "older event has", "older events have")) " been dropped." }

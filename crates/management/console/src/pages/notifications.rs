@@ -112,13 +112,10 @@ fn request(page: &Page, fields: &Fields) -> Result<v1::CreateNotificationRequest
 async fn render(page: &Page, test_form: &Fields, fields: &Fields) -> PageResult {
     let notifications = page.client().await?.notifications().await?;
     let rows = html! { @for notification in &notifications { (row(page, notification)) } };
+    let empty = ui::empty("No notifications", "Nobody is told when a node or a backup fails.");
     let body = html! {
         (test_form.error())
-        @if notifications.is_empty() {
-            (ui::empty("No notifications", "Nobody is told when a node or a backup fails."))
-        } @else {
-            (ui::table(&["Name", "Kind", "Server", "Recipients", "Status", ""], rows))
-        }
+        (ui::table_or(&["Name", "Kind", "Server", "Recipients", "Status", ""], rows, empty))
         (fields.card(page, &ADD_NOTIFICATION, html! { (fields.required("name", "Name", "")) (controls(page, fields)) }))
     };
     Ok(test_form.respond(fields.respond(page.render("Notifications", body))))

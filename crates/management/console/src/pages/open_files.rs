@@ -28,6 +28,7 @@ async fn list(page: Page) -> PageResult {
     let found = page.client().await?.open_files(request).await?;
     let rows = html! { @for file in found.files.iter().take(ROWS_MAX) { (row(&page, file)) } };
     let unreachable = format!("The SMB clients of these nodes are missing: {}.", found.unreachable_nodes.join(", "));
+    let empty = ui::empty("No open files", "Clients of NFS version 3 do not open files, so they never appear here.");
     let body = html! {
         div.toolbar {
             form.actions {
@@ -36,11 +37,7 @@ async fn list(page: Page) -> PageResult {
             }
         }
         @if !found.unreachable_nodes.is_empty() { (ui::alert(Tone::Warn, unreachable)) }
-        @if found.files.is_empty() {
-            (ui::empty("No open files", "Clients of NFS version 3 do not open files, so they never appear here."))
-        } @else {
-            (ui::table(&["Path", "User", "Client", "Mode", ""], rows))
-        }
+        (ui::table_or(&["Path", "User", "Client", "Mode", ""], rows, empty))
         @if found.truncated || found.files.len() > ROWS_MAX { p.muted { "There are more. Search for a directory." } }
     };
     Ok(page.render("Open files", body))

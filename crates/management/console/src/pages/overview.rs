@@ -216,9 +216,6 @@ fn unprotected(exposure: &v1::Exposure) -> Markup {
 }
 
 fn sites(sites: &[v1::SiteVerification], now: i64) -> Markup {
-    if sites.is_empty() {
-        return ui::empty("No sites", html! { "Add a bucket or directory under " a href="/sites" { "Sites" } "." });
-    }
     let rows = html! {
         @for site in sites {
             tr {
@@ -229,16 +226,11 @@ fn sites(sites: &[v1::SiteVerification], now: i64) -> Markup {
             }
         }
     };
-    ui::table(&["Site", "Status", "Last verified", "Last drill"], rows)
+    let hint = html! { "Add a bucket or directory under " a href="/sites" { "Sites" } "." };
+    ui::table_or(&["Site", "Status", "Last verified", "Last drill"], rows, ui::empty("No sites", hint))
 }
 
 fn snapshot_schedules(schedules: &[v1::ScheduleStatus], now: i64) -> Markup {
-    if schedules.is_empty() {
-        return ui::empty(
-            "No snapshot schedules",
-            html! { "Create one under " a href="/schedules" { "Schedules" } "." },
-        );
-    }
     let rows = html! {
         @for status in schedules {
             tr {
@@ -249,7 +241,8 @@ fn snapshot_schedules(schedules: &[v1::ScheduleStatus], now: i64) -> Markup {
             }
         }
     };
-    ui::table(&["Schedule", "Status", "Last snapshot", "Next run"], rows)
+    let hint = html! { "Create one under " a href="/schedules" { "Schedules" } "." };
+    ui::table_or(&["Schedule", "Status", "Last snapshot", "Next run"], rows, ui::empty("No snapshot schedules", hint))
 }
 
 #[cfg(test)]

@@ -117,14 +117,10 @@ async fn owner_names(page: &Page, quotas: &[NamedQuota]) -> Result<Names, PageEr
 async fn render(page: &Page, fields: &Fields) -> PageResult {
     let quotas = page.client().await?.quotas().await?;
     let names = Box::pin(owner_names(page, &quotas)).await?;
-    let list = if quotas.is_empty() {
-        ui::empty("No quotas", "A quota limits the size and number of the files of a directory, user or group.")
-    } else {
-        ui::table(
-            &["Applies to", "Size", "Files", "State", ""],
-            html! { @for quota in &quotas { (row(page, quota, &names)) } },
-        )
-    };
+    let rows = html! { @for quota in &quotas { (row(page, quota, &names)) } };
+    let empty =
+        ui::empty("No quotas", "A quota limits the size and number of the files of a directory, user or group.");
+    let list = ui::table_or(&["Applies to", "Size", "Files", "State", ""], rows, empty);
     let kinds = [(DIRECTORY, "Directory"), (USER, "User"), (GROUP, "Group")];
     let controls = html! {
         div.fields {

@@ -107,12 +107,10 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let schedules = client.snapshot_schedules().await?;
     let statuses = client.schedule_status().await?.snapshot_schedules;
     let status = |name: &str| statuses.iter().find(|status| status.name == name).cloned().unwrap_or_default();
-    let list = if schedules.is_empty() {
-        ui::empty("No snapshot schedules", "A schedule takes snapshots of all files, and deletes the old ones.")
-    } else {
-        let rows = html! { @for schedule in &schedules { (row(page, schedule, &status(&schedule.name))) } };
-        ui::table(&["Name", "Runs", "Keeps", "Status", "Last snapshot", "Next run", ""], rows)
-    };
+    let rows = html! { @for schedule in &schedules { (row(page, schedule, &status(&schedule.name))) } };
+    let empty =
+        ui::empty("No snapshot schedules", "A schedule takes snapshots of all files, and deletes the old ones.");
+    let list = ui::table_or(&["Name", "Runs", "Keeps", "Status", "Last snapshot", "Next run", ""], rows, empty);
     let name = fields.required("name", "Name", "The names of its snapshots start with it.");
     let body =
         html! { (ui::live("schedules", list)) (fields.card(page, &NEW_SCHEDULE, html! { (name) (controls(fields)) })) };

@@ -80,13 +80,10 @@ fn table(page: &Page, site: &Site, retained: v1::ListRetainedResponse, filter: &
     let last = matching.next().and(backups.last().copied());
     let rows = html! { @for backup in &backups { (row(page, site, backup, &filter.location)) } };
     let title = if filter.location.path.is_root() { "No backups" } else { "No backup covers this path" };
+    let empty = ui::empty(title, html! { "A " a href="/policies" { "policy" } " says what is backed up, and when." });
     html! {
         @for lost in &retained.lost { (ui::alert(Tone::Bad, ui::message(lost))) }
-        @if backups.is_empty() {
-            (ui::empty(title, html! { "A " a href="/policies" { "policy" } " says what is backed up, and when." }))
-        } @else {
-            (ui::table(&["Backup", "Taken", "Policy", "Paths", "#Uploaded", ""], rows))
-        }
+        (ui::table_or(&["Backup", "Taken", "Policy", "Paths", "#Uploaded", ""], rows, empty))
         @if filter.before.is_some() || last.is_some() {
             nav.pager aria-label="Pages" {
                 @if filter.before.is_some() { a.button href=(filter.url(site)) { "Newest" } }

@@ -43,12 +43,9 @@ async fn snapshots(page: &Page, client: &Client, location: &Location) -> Result<
             @if let Some(attributes) = attributes { (row(page, location, snapshot, attributes)) }
         }
     };
+    let empty = html! { p.muted { "This path was not found in a snapshot." } };
     let body = html! {
-        @if found.iter().any(Option::is_some) {
-            (ui::table(&["Snapshot", "Taken", "Modified", "#Size", ""], rows))
-        } @else {
-            p.muted { "This path was not found in a snapshot." }
-        }
+        (ui::table_or(&["Snapshot", "Taken", "Modified", "#Size", ""], rows, empty))
         @if has_more {
             p.muted { "Only the newest " (SNAPSHOTS_MAX) " of the " a href="/snapshots" { "snapshots" } " were searched." }
         }

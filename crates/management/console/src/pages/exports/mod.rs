@@ -120,12 +120,9 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let exports = page.client().await?.exports().await?;
     let addresses = smb_addresses(page).await?;
     let suggestions = access::suggestions(page).await?;
-    let list = if exports.is_empty() {
-        ui::empty("No exports", "An export shares a directory with clients, through SMB, NFS or FUSE.")
-    } else {
-        let rows = html! { @for export in &exports { (row(export)) } };
-        ui::table(&["Name", "Directory", "SMB share", "Who has access", ""], rows)
-    };
+    let rows = html! { @for export in &exports { (row(export)) } };
+    let empty = ui::empty("No exports", "An export shares a directory with clients, through SMB, NFS or FUSE.");
+    let list = ui::table_or(&["Name", "Directory", "SMB share", "Who has access", ""], rows, empty);
     let form = fields.card(page, &NEW_EXPORT, controls(fields, &addresses));
     Ok(fields.respond(page.render("Exports", html! { (ui::live("exports", list)) (form) (suggestions) })))
 }

@@ -81,10 +81,8 @@ async fn submit(page: &Page, form: &NewLink) -> Result<v1::CreateShareResponse, 
 async fn overview(page: &Page, form: &NewLink, error: Option<PageError>) -> PageResult {
     let shares = page.client().await?.shares().await?;
     let rows = html! { @for share in &shares { (row(page, share)) } };
-    let links = match shares.is_empty() {
-        true => ui::empty("No share links", "A link publishes a file or directory on a read-only page."),
-        false => ui::table(&["Path", "State", "Expires", "#Views", "#Downloads", "#Sent", ""], rows),
-    };
+    let empty = ui::empty("No share links", "A link publishes a file or directory on a read-only page.");
+    let links = ui::table_or(&["Path", "State", "Expires", "#Views", "#Downloads", "#Sent", ""], rows, empty);
     let body = html! {
         @if page.has_billing() { (tabs(page, "/shares")) }
         (ui::card("New link", page.form("/shares", fields(form))))
@@ -154,10 +152,8 @@ fn figures(heading: &str, table: &std::collections::BTreeMap<String, v1::AccessC
     let mut rows: Vec<_> = table.iter().collect();
     rows.sort_by_key(|(_, counts)| std::cmp::Reverse(counts.views.saturating_add(counts.downloads)));
     let rows = html! { @for (key, counts) in rows { tr { td { (ui::name(key.as_bytes())) } (count_cells(*counts)) } } };
-    let body = match table.is_empty() {
-        true => ui::empty("No accesses yet", ""),
-        false => ui::table(&[heading, "#Views", "#Downloads", "#Sent"], rows),
-    };
+    let empty = ui::empty("No accesses yet", "");
+    let body = ui::table_or(&[heading, "#Views", "#Downloads", "#Sent"], rows, empty);
     ui::card(format!("By {}", heading.to_lowercase()), body)
 }
 

@@ -32,10 +32,8 @@ pub async fn list(page: Page) -> PageResult {
             }
         }
     };
-    let table = match slots.is_empty() {
-        true => ui::empty("No sponsor slots", "The owner of a link can offer one on the link's page."),
-        false => ui::table(&["Title", "Now", "#Price of a day", "#Views", "#Downloads", "#Sent"], rows),
-    };
+    let empty = ui::empty("No sponsor slots", "The owner of a link can offer one on the link's page.");
+    let table = ui::table_or(&["Title", "Now", "#Price of a day", "#Views", "#Downloads", "#Sent"], rows, empty);
     Ok(page.render(TITLE, html! { (tabs(&page, "/shares/slots")) (ui::live("slots", table)) }))
 }
 
@@ -105,9 +103,6 @@ fn availability(page: &Page, slot: &v1::Slot) -> Markup {
 }
 
 fn bookings(page: &Page, slot: &v1::Slot) -> Markup {
-    if slot.bookings.is_empty() {
-        return ui::empty("No bookings", "");
-    }
     let time = |time: Option<v1::Timestamp>| ui::time(time.map_or(0, |time| time.seconds));
     let question = "Cancel this booking, and reverse the credit for the days that have not begun?";
     let rows = html! {
@@ -125,7 +120,7 @@ fn bookings(page: &Page, slot: &v1::Slot) -> Markup {
             }
         }
     };
-    ui::table(&["Sponsor", "From", "Until", "#Credit", ""], rows)
+    ui::table_or(&["Sponsor", "From", "Until", "#Credit", ""], rows, ui::empty("No bookings", ""))
 }
 
 fn fields(form: &NewBooking) -> Markup {

@@ -38,19 +38,14 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let status = |site: &Site| statuses.sites.iter().find(|status| status.site == site.name).cloned();
     let sites: Vec<_> = inventory.sites.iter().map(|site| (site, status(site).unwrap_or_default())).collect();
     let headings = ["Site", "State", "URL", "Policies", "Latest job", "Last verified", "Last drill", ""];
+    let rows = html! { @for (site, status) in &sites { (row(page, &inventory, site, status, &jobs)) } };
     let body = html! {
         @for (site, status) in &sites {
             @for problem in obstacle(site).map(|(_, advice)| advice).iter().chain(&status.problems) {
                 (ui::alert(Tone::Bad, html! { strong { (inventory.site_name(site.id)) } ": " (ui::message(problem)) }))
             }
         }
-        @if sites.is_empty() {
-            (ui::empty("No sites yet", "A site is a bucket or directory that stores backups."))
-        } @else {
-            (ui::table(&headings, html! {
-                @for (site, status) in &sites { (row(page, &inventory, site, status, &jobs)) }
-            }))
-        }
+        (ui::table_or(&headings, rows, ui::empty("No sites yet", "A site is a bucket or directory that stores backups.")))
     };
     Ok(fields.respond(page.render("Sites", html! { (ui::live("sites", body)) (add::card(page, fields)) })))
 }

@@ -199,12 +199,9 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let client = page.client().await?;
     let users = client.users().await?;
     let exports = client.exports().await?;
-    let list = if users.is_empty() {
-        ui::empty("No certificates", "With a certificate, a user mounts exports or runs commands.")
-    } else {
-        let rows = html! { @for user in &users { (row(page, user)) } };
-        ui::table(&HEADINGS, rows)
-    };
+    let rows = html! { @for user in &users { (row(page, user)) } };
+    let empty = ui::empty("No certificates", "With a certificate, a user mounts exports or runs commands.");
+    let list = ui::table_or(&HEADINGS, rows, empty);
     let form = fields.card(page, &NEW_CERTIFICATE, controls(fields, &exports));
     Ok(fields.respond(with_tabs(page, PATH, html! { (list) (form) })))
 }
