@@ -9,6 +9,31 @@ use prost_build::{Comments, Method, Service, ServiceGenerator};
 use protox::prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
+/// The messages that `holdfast --json` prints field by field, and that therefore implement `Serialize`.
+const SERIALIZED: &[&str] = &[
+    "AccessCounts",
+    "AclEntry",
+    "BillingTotals",
+    "Inconsistency",
+    "Invoice",
+    "InvoiceCredit",
+    "InvoiceLine",
+    "LendingQuote",
+    "Payout",
+    "PayoutLine",
+    "PoolVolume",
+    "PriceChange",
+    "RankPrice",
+];
+/// The fields of those messages that need a serde attribute.
+const SERDE_ATTRIBUTES: [(&str, &[&str]); 2] = [
+    ("#[serde(flatten)]", &["Invoice.totals", "Payout.totals"]),
+    (
+        "#[serde(serialize_with = \"crate::convert::serialize_rank\")]",
+        &["InvoiceLine.rank", "PayoutLine.rank", "PriceChange.rank", "RankPrice.rank"],
+    ),
+];
+
 #[expect(clippy::disallowed_methods, reason = "a build script cannot use the runtime crate")]
 fn main() -> Result<(), Box<dyn Error>> {
     // Keep the path relative: checkouts share build directories, so an absolute path could point into another checkout.
@@ -25,8 +50,17 @@ fn main() -> Result<(), Box<dyn Error>> {
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin"), descriptors.encode_to_vec())?;
     let requests = request_layouts(&DescriptorPool::from_file_descriptor_set(descriptors.clone())?);
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("request_layouts.rs"), requests)?;
+    let mut config = prost_build::Config::new();
+    for message in SERIALIZED {
+        config.message_attribute(format!(".holdfast.v1.{message}"), "#[derive(serde::Serialize)]");
+    }
+    for (attribute, fields) in SERDE_ATTRIBUTES {
+        for field in fields {
+            config.field_attribute(format!(".holdfast.v1.{field}"), attribute);
+        }
+    }
     // `Bytes` avoids copying blocks out of messages; `BTreeMap` makes errors print deterministically.
-    prost_build::Config::new()
+    config
         .bytes(["."])
         .btree_map(["."])
         .extern_path(".google.protobuf.Timestamp", "crate::v1::Timestamp")

@@ -1,5 +1,7 @@
 //! Enum conversions that reject zero and unknown values.
 
+use serde::{Serialize as _, Serializer};
+
 use crate::{InvalidMessage, v1};
 
 /// An enum of the `types` crate that has a protobuf representation.
@@ -12,6 +14,11 @@ pub trait Numbered: Sized {
 
     /// Returns the protobuf value.
     fn number(self) -> i32;
+}
+
+/// Serializes the protobuf value of a rank as its letter.
+pub(crate) fn serialize_rank<S: Serializer>(number: &i32, serializer: S) -> Result<S::Ok, S::Error> {
+    types::Rank::from_number("rank", *number).unwrap_or_default().serialize(serializer)
 }
 
 macro_rules! numbered {

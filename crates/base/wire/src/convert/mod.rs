@@ -23,3 +23,4 @@ mod tests;
 pub(crate) mod time;
 
 pub use enumeration::Numbered;
+pub(crate) use enumeration::serialize_rank;

@@ -12,9 +12,8 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let v1::FsckReport { node, revision, inodes, inconsistencies, total, complete } = client.fsck().await?;
     let name = NodeNames::fetch(&client).await.unwrap_or_default().name(node);
-    for v1::Inconsistency { family, key, message } in &inconsistencies {
-        let value = json!({ "family": family, "key": key, "message": message });
-        invocation.output.result(format!("{family} row {key}: {message}"), &value)?;
+    for found @ v1::Inconsistency { family, key, message } in &inconsistencies {
+        invocation.output.result(format!("{family} row {key}: {message}"), &json!(found))?;
     }
     let listed = inconsistencies.len() as u64;
     let errors = match total {

@@ -237,14 +237,6 @@ pub fn erasure_value(all: &v1::ListPoolsResponse) -> Value {
 }
 
 fn value(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> Value {
-    let volume = |volume: &v1::PoolVolume| {
-        json!({
-            "node": volume.node,
-            "volume": volume.volume,
-            "placement_groups": volume.placement_groups,
-            "data_bytes": volume.data_bytes,
-        })
-    };
     json!({
         "pool": pool.id,
         "name": pool.name,
@@ -268,6 +260,6 @@ fn value(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> Value {
         "capacity_bytes": pool.capacity_bytes,
         "available_bytes": pool.available_bytes,
         "problem": (!pool.problem.is_empty()).then_some(&pool.problem),
-        "volumes": pool.volumes.iter().map(volume).collect::<Vec<_>>(),
+        "volumes": pool.volumes,
     })
 }

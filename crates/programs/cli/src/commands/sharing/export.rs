@@ -379,7 +379,7 @@ fn value(export: &v1::Export) -> Result<Value, CliError> {
         "smb_problem": known(&export.smb_problem),
         "smb_warning": known(&export.smb_warning),
         "blocked": export.blocked,
-        "allow": Vec::from_iter(export.allow.iter().map(acl::entry_value)),
+        "allow": export.allow,
     });
     Ok(text::merged(fields.collect(), others))
 }

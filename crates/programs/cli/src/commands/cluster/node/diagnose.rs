@@ -85,19 +85,6 @@ fn quote(quote: &v1::LendingQuote) -> String {
     )
 }
 
-fn quote_value(quote: &v1::LendingQuote) -> Value {
-    json!({
-        "currency": quote.currency,
-        "factor": quote.factor,
-        "lent_rate": quote.lent_rate,
-        "used_rate": quote.used_rate,
-        "lent_gb": quote.lent_gb,
-        "monthly_empty": quote.monthly_empty,
-        "monthly_full": quote.monthly_full,
-        "unit_price": quote.unit_price,
-    })
-}
-
 fn value(report: &v1::DiagnosisReport) -> Value {
     let criterion = |found: &v1::Criterion| {
         (found.name.clone(), json!({ "value": found.value, "unit": found.unit, "rank": rank(found.rank) }))
@@ -107,7 +94,7 @@ fn value(report: &v1::DiagnosisReport) -> Value {
         "rank": rank(report.rank),
         "labels": labels::value(&labels::of(report.labels.as_ref())),
         "probers": report.probers,
-        "quote": report.quote.as_ref().map(quote_value),
+        "quote": report.quote,
         "criteria": report.criteria.iter().map(criterion).collect::<serde_json::Map<String, Value>>(),
     })
 }

@@ -7,7 +7,7 @@ use client::printable;
 use serde_json::{Value, json};
 use wire::v1;
 
-use super::acl::{cluster_path, entry_text, entry_value};
+use super::acl::{cluster_path, entry_text};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -41,7 +41,7 @@ fn row(v1::AccessVerdict { action, allowed, path, entry, reason }: &v1::AccessVe
         "action": action,
         "allowed": allowed,
         "path": text::name(path),
-        "entry": entry.as_ref().map(entry_value),
+        "entry": entry,
         "reason": reason,
     });
     (cells, value)

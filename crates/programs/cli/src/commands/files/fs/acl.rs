@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use client::{Client, printable};
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::{JobName, v1};
 
 use super::path;
@@ -104,10 +104,6 @@ pub fn entry_text(v1::AclEntry { who, level }: &v1::AclEntry) -> String {
     format!("{}={level}", printable(who.as_bytes()))
 }
 
-pub fn entry_value(v1::AclEntry { who, level }: &v1::AclEntry) -> Value {
-    json!({ "who": who, "level": level })
-}
-
 fn show(path: &[u8], acl: &v1::FileAcl, job: Option<JobName>, output: &mut Output) -> Result<(), CliError> {
     let owner = acl.owner.clone().unwrap_or_default();
     let group = acl.group.clone().unwrap_or_default();
@@ -130,8 +126,8 @@ fn show(path: &[u8], acl: &v1::FileAcl, job: Option<JobName>, output: &mut Outpu
         "uid": owner.id,
         "group": group.name,
         "gid": group.id,
-        "entries": Vec::from_iter(acl.entries.iter().map(entry_value)),
-        "inheritable": Vec::from_iter(acl.inheritable.iter().map(entry_value)),
+        "entries": acl.entries,
+        "inheritable": acl.inheritable,
         "has_windows_acl": acl.has_windows_acl,
         "job": job.map(|job| job.to_string()),
     });

@@ -18,7 +18,7 @@ const LEGEND: &str =
     "MONTHLY: a full month at the current capacity. AMOUNT: month to date. PROJECTED: at the month's end.";
 
 pub fn invoices(output: &mut Output, layout: Layout, list: &v1::InvoiceList) -> Result<(), CliError> {
-    let invoices = list.invoices.iter().map(invoice_value).collect();
+    let invoices = list.invoices.iter().map(|invoice| json!(invoice)).collect();
     let mut list = list.clone();
     // JSON and CSV are the same on every host.
     for invoice in list.invoices.iter_mut().filter(|invoice| layout == Layout::Table && invoice.name.is_empty()) {
@@ -31,7 +31,7 @@ pub fn invoices(output: &mut Output, layout: Layout, list: &v1::InvoiceList) -> 
 }
 
 pub fn payouts(output: &mut Output, layout: Layout, list: &v1::PayoutList) -> Result<(), CliError> {
-    let payouts = list.payouts.iter().map(payout_value).collect();
+    let payouts = list.payouts.iter().map(|payout| json!(payout)).collect();
     statement(output, layout, list.period.as_ref(), &Sheet::payouts(list), ("payouts", payouts))
 }
 
@@ -112,61 +112,18 @@ fn rank(number: i32) -> Rank {
     Rank::from_number("rank", number).unwrap_or_default()
 }
 
-fn invoice_value(invoice: &v1::Invoice) -> Value {
-    let line = |line: &v1::InvoiceLine| {
-        json!({
-            "rank": rank(line.rank), "gb": line.gb, "unit_price": line.unit_price, "monthly": line.monthly,
-            "gb_months": line.gb_months, "amount": line.amount,
-        })
-    };
-    let credit = |credit: &v1::InvoiceCredit| json!({ "description": credit.description, "amount": credit.amount });
-    let v1::BillingTotals { monthly, total, projected, due } = invoice.totals.clone().unwrap_or_default();
-    json!({
-        "owner": invoice.owner,
-        "name": invoice.name,
-        "lines": invoice.lines.iter().map(line).collect::<Vec<_>>(),
-        "credits": invoice.credits.iter().map(credit).collect::<Vec<_>>(),
-        "monthly": monthly, "total": total, "projected": projected, "due": due,
-    })
-}
-
-fn payout_value(payout: &v1::Payout) -> Value {
-    let line = |line: &v1::PayoutLine| {
-        json!({
-            "node": line.node, "rank": rank(line.rank), "factor": line.factor,
-            "lent_gb": line.lent_gb, "lent_rate": line.lent_rate, "lent_gb_months": line.lent_gb_months,
-            "used_gb": line.used_gb, "used_rate": line.used_rate, "used_gb_months": line.used_gb_months,
-            "monthly": line.monthly, "amount": line.amount,
-        })
-    };
-    let v1::BillingTotals { monthly, total, projected, due } = payout.totals.clone().unwrap_or_default();
-    json!({
-        "lender": payout.lender,
-        "lines": payout.lines.iter().map(line).collect::<Vec<_>>(),
-        "monthly": monthly, "total": total, "projected": projected, "due": due,
-    })
-}
-
 fn prices_value(list: &v1::PriceList) -> Value {
-    let price = |price: &v1::RankPrice| {
-        json!({
-            "rank": rank(price.rank), "unit_price": price.unit_price, "base_price": price.base_price,
-            "factor": price.factor, "capacity_gb": price.capacity_gb,
-        })
-    };
-    let change =
-        |change: &v1::PriceChange| json!({ "rank": rank(change.rank), "before": change.before, "after": change.after });
     let notice = |notice: &v1::PriceNotice| {
         json!({
             "effective": time(notice.effective.unwrap_or_default().seconds),
             "reason": notice.reason,
-            "prices": notice.prices.iter().map(change).collect::<Vec<_>>(),
+            "prices": notice.prices,
         })
     };
     json!({
         "enabled": list.enabled, "currency": list.currency, "decimals": list.decimals, "automatic": list.automatic,
         "interval_seconds": list.interval.map(wire::whole_seconds), "lent_rate": list.lent_rate, "used_rate": list.used_rate,
-        "prices": list.ranks.iter().map(price).collect::<Vec<_>>(),
+        "prices": list.ranks,
         "notices": list.notices.iter().map(notice).collect::<Vec<_>>(),
     })
 }

@@ -2,7 +2,6 @@
 
 mod slot;
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -148,7 +147,7 @@ fn show(share: &v1::Share, output: &mut Output) -> Result<(), CliError> {
     if let Some(slot) = share.slot.as_ref().filter(|slot| slot.offered) {
         lines.push(format!("slot:      {} a day, credited to user {}", slot.price, user_name(share.owner)));
     }
-    let tables = json!({ "contents": table_value(&share.contents), "regions": table_value(&share.regions) });
+    let tables = json!({ "contents": share.contents, "regions": share.regions });
     output.result(lines.join("\n"), &text::merged(value(share), tables))?;
     if output.format() == Format::Json {
         return Ok(());
@@ -188,15 +187,7 @@ fn value(share: &v1::Share) -> Value {
         "expires": time(share.expires),
         "slot": share.slot.as_ref().map(slot::value),
     });
-    text::merged(counts_value(share.total.unwrap_or_default()), link)
-}
-
-fn counts_value(v1::AccessCounts { views, downloads, bytes }: v1::AccessCounts) -> Value {
-    json!({ "views": views, "downloads": downloads, "bytes": bytes })
-}
-
-fn table_value(table: &BTreeMap<String, v1::AccessCounts>) -> Value {
-    Value::Object(table.iter().map(|(key, counts)| (key.clone(), counts_value(*counts))).collect())
+    text::merged(json!(share.total.unwrap_or_default()), link)
 }
 
 fn time(time: Option<v1::Timestamp>) -> Option<String> {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use types::Timestamp;
 use wire::v1;
 
-use super::{Link, counts_value, table_value, time};
+use super::{Link, time};
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -128,10 +128,10 @@ pub fn value(slot: &v1::Slot) -> Value {
         "price": slot.price,
         "offered": slot.offered,
         "expires": time(slot.expires),
-        "regions": table_value(&slot.regions),
+        "regions": slot.regions,
         "bookings": Value::Array(slot.bookings.iter().map(booking_value).collect()),
     });
-    text::merged(counts_value(slot.total.unwrap_or_default()), offer)
+    text::merged(json!(slot.total.unwrap_or_default()), offer)
 }
 
 const BOOKING_HEADINGS: [&str; 6] = ["BOOKING", "FROM", "UNTIL", "CREDIT", "TEXT", "URL"];
