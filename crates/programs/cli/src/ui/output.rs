@@ -86,6 +86,11 @@ impl Output {
         writeln!(self.out, "{}", format_table(headings, rows.iter().map(|(cells, _)| cells))).map_err(error)
     }
 
+    /// Writes aligned columns that exist only in text output.
+    pub fn text_table(&mut self, headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Result<(), CliError> {
+        self.line(format_table(headings, Vec::from_iter(rows).iter()))
+    }
+
     /// Writes raw bytes.
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         self.out.write_all(bytes).map_err(error)

@@ -301,8 +301,8 @@ fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Resul
         return invocation.output.result("", &value(status));
     }
     invocation.output.line(summary(status))?;
-    let rows: Vec<_> = status.nodes.iter().map(|node| (cells(node, status), Value::Null)).collect();
-    invocation.output.table(&["NODE", "ID", "ADDRESS", "ROLE", "STATE", "DATA", "DISK USED", "CAPACITY"], &rows)?;
+    let rows = status.nodes.iter().map(|node| cells(node, status));
+    invocation.output.text_table(&["NODE", "ID", "ADDRESS", "ROLE", "STATE", "DATA", "DISK USED", "CAPACITY"], rows)?;
     health::lines(&status.alerts, status)
         .into_iter()
         .chain(clock_jump_hint(status))

@@ -10,7 +10,7 @@ use crate::commands::examples;
 use crate::commands::files::placement::warn_of_unmet_rules;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Format, Output};
+use crate::ui::output::Output;
 use crate::ui::text;
 
 /// Pool commands.
@@ -135,20 +135,15 @@ fn list(all: &v1::ListPoolsResponse, output: &mut Output) -> Result<(), CliError
 fn show(all: &v1::ListPoolsResponse, name: &str, output: &mut Output) -> Result<(), CliError> {
     let pool = find(all, name)?;
     output.result(summary(all, pool), &value(all, pool))?;
-    if output.format() == Format::Json {
-        return Ok(());
-    }
     let [data, missing, available, capacity] =
         [pool.data_bytes, pool.under_replicated_bytes, pool.available_bytes, pool.capacity_bytes].map(text::bytes);
     let groups = text::count(pool.placement_groups.into(), "placement group", "placement groups");
     let usage = format!("{data} in {groups}, {missing} under-replicated; {available} of {capacity} available");
     output.line(usage)?;
-    let row = |volume: &v1::PoolVolume| {
-        let groups = volume.placement_groups.to_string();
-        let data = text::bytes(volume.data_bytes);
-        (vec![volume.node.clone(), volume.volume.clone(), groups, data], Value::Null)
+    let row = |v1::PoolVolume { node, volume, placement_groups, data_bytes }: &v1::PoolVolume| {
+        vec![node.clone(), volume.clone(), placement_groups.to_string(), text::bytes(*data_bytes)]
     };
-    output.table(&["NODE", "VOLUME", "GROUPS", "DATA"], &pool.volumes.iter().map(row).collect::<Vec<_>>())
+    output.text_table(&["NODE", "VOLUME", "GROUPS", "DATA"], pool.volumes.iter().map(row))
 }
 
 fn summary(all: &v1::ListPoolsResponse, pool: &v1::PoolStatus) -> String {

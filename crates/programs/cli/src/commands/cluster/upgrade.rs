@@ -1,6 +1,6 @@
 //! `holdfast cluster upgrade`: shows the cluster's format level, or raises it.
 
-use serde_json::{Value, json};
+use serde_json::json;
 use wire::v1;
 
 use crate::error::CliError;
@@ -25,8 +25,7 @@ fn show(status: &v1::ClusterStatus, output: &mut Output) -> Result<(), CliError>
         return output.result("", &json!({ "format_level": level, "supported_level": supported }));
     }
     output.line(format!("the cluster is at format level {level}"))?;
-    let rows: Vec<_> = status.nodes.iter().map(|node| (cells(node), Value::Null)).collect();
-    output.table(&["NODE", "RELEASE", "SUPPORTED LEVEL"], &rows)?;
+    output.text_table(&["NODE", "RELEASE", "SUPPORTED LEVEL"], status.nodes.iter().map(cells))?;
     output.line(match supported {
         None => "the level cannot be raised while a node is offline".to_owned(),
         Some(next) if next > level => {

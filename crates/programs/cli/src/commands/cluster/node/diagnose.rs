@@ -40,8 +40,7 @@ pub async fn run(Arguments { node, token, labels }: Arguments, invocation: &mut 
     if invocation.output.format() == Format::Json {
         return invocation.output.result("", &value(&report));
     }
-    let rows: Vec<_> = report.criteria.iter().map(|criterion| (cells(criterion), Value::Null)).collect();
-    invocation.output.table(&["CRITERION", "VALUE", "RANK"], &rows)?;
+    invocation.output.text_table(&["CRITERION", "VALUE", "RANK"], report.criteria.iter().map(cells))?;
     invocation.output.line(conclusion(&report, is_candidate))
 }
 

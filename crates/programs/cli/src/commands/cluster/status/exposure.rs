@@ -15,11 +15,10 @@ pub fn print(exposures: &[Exposure], output: &mut Output) -> Result<(), CliError
     let row = |of: &Exposure| {
         let mode = if of.continuous { "continuous" } else { "backups" };
         let point = recovery_point(of).map_or_else(|| "none".to_owned(), text::time);
-        (vec![of.policy.clone(), of.site.clone(), mode.to_owned(), point, summary(of)], Value::Null)
+        vec![of.policy.clone(), of.site.clone(), mode.to_owned(), point, summary(of)]
     };
     output.result("", &Value::Null)?;
-    let rows: Vec<_> = exposures.iter().map(row).collect();
-    output.table(&["EXPOSURE", "SITE", "PROTECTION", "RECOVERY POINT", "UNPROTECTED"], &rows)
+    output.text_table(&["EXPOSURE", "SITE", "PROTECTION", "RECOVERY POINT", "UNPROTECTED"], exposures.iter().map(row))
 }
 
 /// Describes the unprotected changes in a few words.

@@ -90,8 +90,7 @@ fn print_section(kind: &str, statuses: &[v1::ScheduleStatus], output: &mut Outpu
         return Ok(());
     }
     output.result("", &Value::Null)?;
-    let rows: Vec<_> = statuses.iter().map(|status| (cells(status), Value::Null)).collect();
-    output.table(&[&[kind.to_uppercase().as_str()][..], &COLUMNS].concat(), &rows)
+    output.text_table(&[&[kind.to_uppercase().as_str()][..], &COLUMNS].concat(), statuses.iter().map(cells))
 }
 
 /// Returns the name and [`COLUMNS`] of a schedule, with times in its time zone.

@@ -20,8 +20,8 @@ pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<(), 
         return Ok(());
     }
     output.result("", &Value::Null)?;
-    let rows: Vec<_> = sites.iter().map(|site| (cells(site), Value::Null)).collect();
-    output.table(&["SITE", "STATUS", "VERIFICATION", "LAST VERIFIED", "ALL DATA READ SINCE", "LAST DRILL"], &rows)?;
+    let headings = ["SITE", "STATUS", "VERIFICATION", "LAST VERIFIED", "ALL DATA READ SINCE", "LAST DRILL"];
+    output.text_table(&headings, sites.iter().map(cells))?;
     for site in sites {
         if let Some(note) = slow_pass(site) {
             output.result(note, &Value::Null)?;

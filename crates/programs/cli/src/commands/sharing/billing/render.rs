@@ -100,8 +100,7 @@ fn table(output: &mut Output, sheet: &Sheet) -> Result<(), CliError> {
     let heading = |column: &&str| column.replace("gb_months", "gb-months").replace('_', " ").to_uppercase();
     let headings: Vec<String> = sheet.columns.iter().map(heading).collect();
     let cells = |row: &Vec<String>| row.iter().map(|cell| printable(cell.as_bytes())).collect::<Vec<_>>();
-    let rows: Vec<_> = sheet.rows.iter().map(|row| (cells(row), Value::Null)).collect();
-    output.table(&headings.iter().map(String::as_str).collect::<Vec<_>>(), &rows)
+    output.text_table(&headings.iter().map(String::as_str).collect::<Vec<_>>(), sheet.rows.iter().map(cells))
 }
 
 fn time(seconds: i64) -> String {

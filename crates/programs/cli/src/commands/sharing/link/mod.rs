@@ -149,16 +149,11 @@ fn show(share: &v1::Share, output: &mut Output) -> Result<(), CliError> {
     }
     let tables = json!({ "contents": share.contents, "regions": share.regions });
     output.result(lines.join("\n"), &text::merged(value(share), tables))?;
-    if output.format() == Format::Json {
-        return Ok(());
-    }
     for (heading, table) in [("CONTENT", &share.contents), ("REGION", &share.regions)] {
-        let row = |(key, counts): (&String, &v1::AccessCounts)| {
-            ([vec![printable(key.as_bytes())], count_cells(*counts)].concat(), Value::Null)
-        };
+        let rows = table.iter().map(|(key, counts)| [vec![printable(key.as_bytes())], count_cells(*counts)].concat());
         if !table.is_empty() {
-            output.bytes(b"\n")?;
-            output.table(&[heading, "VIEWS", "DOWNLOADS", "SENT"], &table.iter().map(row).collect::<Vec<_>>())?;
+            output.line("")?;
+            output.text_table(&[heading, "VIEWS", "DOWNLOADS", "SENT"], rows)?;
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ use super::{Link, time};
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Format, Output};
+use crate::ui::output::Output;
 use crate::ui::text;
 
 /// The regions that a list names for each slot.
@@ -96,14 +96,14 @@ fn print_slots(slots: &[v1::Slot], output: &mut Output) -> Result<(), CliError> 
     output.table(&["ID", "TITLE", "PRICE/DAY", "VIEWS", "DOWNLOADS", "VIEWS BY REGION"], &rows)?;
     let mut bookings = Vec::new();
     for slot in slots {
-        let row = |booking| ([vec![slot.id.clone()], booking_cells(booking)].concat(), Value::Null);
+        let row = |booking| [vec![slot.id.clone()], booking_cells(booking)].concat();
         bookings.extend(slot.bookings.iter().map(row));
     }
-    if output.format() == Format::Json || bookings.is_empty() {
+    if bookings.is_empty() {
         return Ok(());
     }
-    output.bytes(b"\n")?;
-    output.table(&[["ID"].as_slice(), &BOOKING_HEADINGS].concat(), &bookings)
+    output.line("")?;
+    output.text_table(&[["ID"].as_slice(), &BOOKING_HEADINGS].concat(), bookings.into_iter())
 }
 
 fn cells(slot: &v1::Slot) -> Vec<String> {
