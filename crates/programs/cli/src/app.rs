@@ -15,7 +15,7 @@ use crate::error::CliError;
 use crate::exit::{Exit, Signal};
 use crate::invocation::Invocation;
 use crate::signals::Signals;
-use crate::ui::output::{Format, Output, Verbosity, print_stderr};
+use crate::ui::output::{Format, Output, print_stderr};
 use crate::ui::streams;
 
 /// Includes warnings from `site`, so that a waiting user sees that requests are being retried.
@@ -62,8 +62,7 @@ const fn format_of(arguments: &Arguments) -> Format {
 }
 
 fn prepare(arguments: Arguments) -> (Command, Invocation) {
-    let verbosity = if arguments.quiet { Verbosity::Quiet } else { Verbosity::Normal };
-    let output = Output::new(format_of(&arguments), verbosity);
+    let output = Output::new(format_of(&arguments), arguments.quiet);
     (arguments.command, Invocation::new(arguments.cluster, output))
 }
 

@@ -20,43 +20,33 @@ pub enum Format {
     Json,
 }
 
-/// Whether `--quiet` was given.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verbosity {
-    /// Includes progress and summaries.
-    Normal,
-    /// Only results, warnings and errors.
-    Quiet,
-}
-
 /// Buffered standard output.
 pub struct Output {
     format: Format,
-    verbosity: Verbosity,
+    /// Whether `--quiet` was given, which leaves only results, warnings and errors.
+    is_quiet: bool,
     is_terminal: bool,
     out: BufWriter<StandardOutput>,
 }
 
 impl Output {
-    pub fn new(format: Format, verbosity: Verbosity) -> Self {
+    pub fn new(format: Format, is_quiet: bool) -> Self {
         let is_terminal = streams::simulated().is_none() && io::stdout().is_terminal();
-        Self { format, verbosity, is_terminal, out: BufWriter::new(StandardOutput) }
+        Self { format, is_quiet, is_terminal, out: BufWriter::new(StandardOutput) }
     }
 
     pub const fn format(&self) -> Format {
         self.format
     }
 
-    pub const fn verbosity(&self) -> Verbosity {
-        self.verbosity
+    /// Returns whether progress and advice are wanted, which they are not with `--json` or `--quiet`.
+    pub fn is_verbose(&self) -> bool {
+        self.format == Format::Text && !self.is_quiet
     }
 
     /// Writes a summary of what a command did. `--quiet` suppresses it in text output.
     pub fn summary(&mut self, text: impl Display, value: &Value) -> Result<(), CliError> {
-        match (self.format, self.verbosity) {
-            (Format::Text, Verbosity::Quiet) => Ok(()),
-            _ => self.result(text, value),
-        }
+        if self.format == Format::Text && self.is_quiet { Ok(()) } else { self.result(text, value) }
     }
 
     /// Writes `text` or `value`, depending on the format.

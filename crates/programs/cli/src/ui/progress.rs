@@ -8,7 +8,7 @@ use std::time::Duration;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle, TermLike};
 use rustix::termios::tcgetwinsize;
 
-use crate::ui::output::{Format, Output, Verbosity, notify};
+use crate::ui::output::{Format, Output, notify};
 use crate::ui::streams;
 
 /// Refresh interval.
@@ -33,8 +33,7 @@ pub struct Progress {
 impl Progress {
     /// Creates the display. It is hidden with `--json` or `--quiet`, or if standard error is not a terminal.
     pub fn new(verb: &'static str, output: &Output) -> Self {
-        let wanted = output.format() == Format::Text && output.verbosity() == Verbosity::Normal;
-        let visible = wanted && streams::simulated().is_none() && io::stderr().is_terminal();
+        let visible = output.is_verbose() && streams::simulated().is_none() && io::stderr().is_terminal();
         let target = if visible {
             ProgressDrawTarget::term_like_with_hz(Box::new(NarrowTerminal), REFRESH_HZ)
         } else {

@@ -7,7 +7,7 @@ use types::UserRole;
 
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Format, Verbosity, print_stderr};
+use crate::ui::output::print_stderr;
 
 /// Arguments of `console`.
 #[derive(Debug, Args)]
@@ -28,7 +28,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     });
     let output = &mut invocation.output;
     output.result(&link.url, &value)?;
-    if output.format() == Format::Json || output.verbosity() == Verbosity::Quiet {
+    if !output.is_verbose() {
         return Ok(());
     }
     // Standard output holds only the link, so that it can be passed to a browser.

@@ -15,7 +15,7 @@ use crate::accounts::{prefetch, user_name};
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Format, Output, Verbosity, print_stderr, warn};
+use crate::ui::output::{Format, Output, print_stderr, warn};
 use crate::ui::text;
 
 /// Share link commands.
@@ -111,7 +111,7 @@ async fn create(Create { path, expires, export }: Create, invocation: &mut Invoc
     let v1::CreateShareResponse { share, url } = client.create_share(request).await?;
     let share = share.unwrap_or_default();
     let output = &mut invocation.output;
-    if output.format() == Format::Text && output.verbosity() == Verbosity::Normal {
+    if output.is_verbose() {
         match kind {
             Some(FileKind::File) => print_stderr(format_args!("{FILE_NOTE}")),
             Some(FileKind::Directory) if !is_confined => warn(Format::Text, &UNCONFINED_WARNING),
