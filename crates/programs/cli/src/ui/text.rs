@@ -25,6 +25,11 @@ pub fn time_of(field: Option<wire::v1::Timestamp>) -> Option<Timestamp> {
     field?.try_into().ok()
 }
 
+/// Formats the time in a field of a response like [`exact_time`], if it is set and valid.
+pub fn exact_time_of(field: Option<wire::v1::Timestamp>) -> Option<String> {
+    time_of(field).map(exact_time)
+}
+
 /// Formats the duration between two times, with tenths of a second below one minute.
 pub fn between(begin: Timestamp, end: Timestamp) -> String {
     let tenths = |time: Timestamp| i128::from(time.seconds) * 10 + i128::from(time.nanoseconds / 100_000_000);

@@ -114,7 +114,7 @@ fn value(record: &v1::AuditRecord) -> Value {
     let error = record.error.as_ref();
     json!({
         "revision": record.revision,
-        "time": text::time_of(record.at).map(text::exact_time),
+        "time": text::exact_time_of(record.at),
         "principal": principal_value(record.principal.as_ref()),
         "address": Some(&record.address).filter(|address| !address.is_empty()),
         "count": record.count,

@@ -125,7 +125,7 @@ fn status_value(status: &v1::FileAuditStatus) -> Value {
         "bytes": status.bytes,
         "bytes_max": status.bytes_max,
         "complete_after": status.complete_after,
-        "complete_since": text::time_of(status.complete_since).map(text::exact_time),
+        "complete_since": text::exact_time_of(status.complete_since),
     })
 }
 
@@ -176,7 +176,7 @@ fn cells(event: &v1::FileEvent) -> Vec<String> {
 fn value(event: &v1::FileEvent) -> Value {
     let fields = json!({
         "revision": event.revision,
-        "time": text::time_of(event.at).map(text::exact_time),
+        "time": text::exact_time_of(event.at),
         "action": event.action,
         "path": text::name(&event.path),
         "new_path": (!event.new_path.is_empty()).then(|| text::name(&event.new_path)),

@@ -23,7 +23,7 @@ pub fn survival_value(survival: &v1::Survival) -> Value {
         "nodes": survival.nodes,
         "locations": survival.locations,
         "single_parity_backup": survival.backup_name(),
-        "oldest_scrub": text::time_of(survival.scrub_time).map(text::exact_time),
+        "oldest_scrub": text::exact_time_of(survival.scrub_time),
     })
 }
 
@@ -40,7 +40,7 @@ pub fn alerts_value(alerts: &[v1::Alert]) -> Value {
             "code": alert.code,
             "subject": alert.subject,
             "severity": alert.severity().name(),
-            "since": text::time_of(alert.start_time).map(text::exact_time),
+            "since": text::exact_time_of(alert.start_time),
             "summary": alert.summary,
             "risk": alert.risk,
             "remedy": alert.remedy,

@@ -311,16 +311,12 @@ fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Resul
 
 /// Describes a clock jump, if any, and the command that accepts it.
 fn clock_jump_hint(status: &v1::ClusterStatus) -> Option<String> {
-    let state = format_time(status.state_time)?;
-    let shown = format_time(status.time_jump?.shown)?;
+    let state = text::exact_time_of(status.state_time)?;
+    let shown = text::exact_time_of(status.time_jump?.shown)?;
     Some(format!(
         "  cluster time is {state}, but the leader's clock shows {shown}; if the clock is correct, run:\n  holdfast \
          cluster accept-time {shown}"
     ))
-}
-
-fn format_time(time: Option<v1::Timestamp>) -> Option<String> {
-    Some(text::exact_time(time?.try_into().ok()?))
 }
 
 fn summary(status: &v1::ClusterStatus) -> String {
@@ -408,7 +404,7 @@ pub fn value(status: &v1::ClusterStatus) -> Value {
             "block_bytes": node.block_bytes,
             "missing_secrets": node.missing_secrets,
             "missing_replicas": node.missing_replicas,
-            "missing_since": format_time(node.missing_since),
+            "missing_since": text::exact_time_of(node.missing_since),
             "damaged_blocks": node.damaged_blocks,
             "backfilling_groups": node.backfilling_groups,
             "state_diverged": node.diverged,
@@ -429,9 +425,9 @@ pub fn value(status: &v1::ClusterStatus) -> Value {
         "recovery": health::recovery_value(status),
         "survival": status.survival.as_ref().map(health::survival_value),
         "placement_groups": status.placement_groups,
-        "state_time": format_time(status.state_time),
+        "state_time": text::exact_time_of(status.state_time),
         "time_jump": status.time_jump.map(|jump| {
-            json!({ "from": format_time(jump.from), "leader_clock": format_time(jump.shown) })
+            json!({ "from": text::exact_time_of(jump.from), "leader_clock": text::exact_time_of(jump.shown) })
         }),
         "nodes": status.nodes.iter().map(node).collect::<Vec<_>>(),
         "alerts": health::alerts_value(&status.alerts),

@@ -74,8 +74,8 @@ pub fn value(job: &v1::Job, sites: &[Site]) -> Value {
         "phase": job.progress.as_ref().map_or(job.state_name(), |progress| progress.phase.as_str()),
         "progress": progress,
         "node": job.node,
-        "started": text::time_of(job.start_time).map(text::exact_time),
-        "finished": text::time_of(job.end_time).map(text::exact_time),
+        "started": text::exact_time_of(job.start_time),
+        "finished": text::exact_time_of(job.end_time),
         "reason": job.error.as_ref().map(|error| &error.message),
         "problems": job.problems,
     });

@@ -14,7 +14,7 @@ pub fn print(exposures: &[Exposure], output: &mut Output) -> Result<(), CliError
     }
     let row = |of: &Exposure| {
         let mode = if of.continuous { "continuous" } else { "backups" };
-        let point = recovery_point(of).map_or_else(|| "none".to_owned(), text::time);
+        let point = text::time_of(of.recovery_point).map_or_else(|| "none".to_owned(), text::time);
         vec![of.policy.clone(), of.site.clone(), mode.to_owned(), point, summary(of)]
     };
     output.result("", &Value::Null)?;
@@ -40,7 +40,7 @@ pub fn value(exposure: &Exposure) -> Value {
         "policy": exposure.policy,
         "site": exposure.site,
         "continuous": exposure.continuous,
-        "recovery_point": recovery_point(exposure).map(text::exact_time),
+        "recovery_point": text::exact_time_of(exposure.recovery_point),
         "changed": exposure.changed,
         "unprotected_seconds": exposure.age.map_or(0, wire::whole_seconds),
         "unprotected_files": exposure.files,
@@ -48,8 +48,4 @@ pub fn value(exposure: &Exposure) -> Value {
         "truncated": exposure.truncated,
         "problem": exposure.problem,
     })
-}
-
-fn recovery_point(exposure: &Exposure) -> Option<types::Timestamp> {
-    exposure.recovery_point.and_then(|time| time.try_into().ok())
 }

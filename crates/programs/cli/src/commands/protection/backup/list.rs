@@ -89,7 +89,7 @@ fn value(site: &str, backup: &v1::RetainedBackup) -> Value {
         "partial": backup.files_unreadable > 0,
         "files_unreadable": backup.files_unreadable,
         "held": backup.held,
-        "purge_time": text::time_of(backup.purge_time).map(text::exact_time),
+        "purge_time": text::exact_time_of(backup.purge_time),
         "paths": backup.paths.iter().map(|path| text::name(path)).collect::<Vec<_>>(),
     })
 }

@@ -47,14 +47,10 @@ pub fn aftermath(job: &RestoreJob) -> Option<String> {
     ))
 }
 
-fn interval(source: &v1::RestoreSource) -> Option<String> {
-    text::time_of(source.interval).map(text::exact_time)
-}
-
 /// Describes the result of a job, if it has restored what it could.
 pub fn summary(job: &RestoreJob) -> Option<String> {
     let source = |source: &v1::RestoreSource| {
-        let time = interval(source).map(|time| format!(" as of {time}")).unwrap_or_default();
+        let time = text::exact_time_of(source.interval).map(|time| format!(" as of {time}")).unwrap_or_default();
         format!("backup {} of policy {}{time}", source.backup, source.policy)
     };
     let sources: Vec<_> = job.sources.iter().map(source).collect();
@@ -65,7 +61,7 @@ pub fn summary(job: &RestoreJob) -> Option<String> {
         return Some(rollback::describe(changes, &format!("restore {target}"), &format!("restored {target}")));
     }
     if let Some(standby) = &job.standby {
-        let time = text::time_of(standby.served_time).map(text::exact_time);
+        let time = text::exact_time_of(standby.served_time);
         if job.phase() == RestorePhase::Finished && job.generation == 0 {
             let age = time.map(|time| format!("; the files are as of {time}")).unwrap_or_default();
             return Some(format!("the cluster is writable, and has no site: nothing backs it up{age}"));
@@ -101,7 +97,7 @@ fn recovery_notes(job: &RestoreJob) -> Vec<String> {
         }
         number => format!("adopted the repository as generation {number}; the old cluster is fenced at {}", job.url),
     }];
-    let saved = text::time_of(job.configuration_time).map(text::exact_time);
+    let saved = text::exact_time_of(job.configuration_time);
     notes.extend(saved.map(|time| {
         format!(
             "the configuration is as of {time}, and later changes are lost: review `holdfast user list` (revocations), \
@@ -125,7 +121,10 @@ fn recovery_notes(job: &RestoreJob) -> Vec<String> {
 
 /// Returns the JSON fields that only restore jobs have.
 pub fn value(job: &RestoreJob) -> Value {
-    let source = |source: &v1::RestoreSource| json!({ "policy": source.policy, "backup": source.backup, "interval": interval(source) });
+    let source = |source: &v1::RestoreSource| {
+        let interval = text::exact_time_of(source.interval);
+        json!({ "policy": source.policy, "backup": source.backup, "interval": interval })
+    };
     let by_node = job.bytes_by_node.iter().map(|(node, bytes)| json!({ "node": node, "bytes": bytes }));
     let fields = json!({
         "url": job.url,
@@ -141,11 +140,11 @@ pub fn value(job: &RestoreJob) -> Value {
         "generation": Some(job.generation).filter(|generation| *generation > 0),
         "archived_objects": job.archived_objects,
         "tiered_bytes": job.tiered_bytes,
-        "configuration_time": text::time_of(job.configuration_time).map(text::exact_time),
+        "configuration_time": text::exact_time_of(job.configuration_time),
         "incomplete": job.incomplete,
         "standby": job.standby.as_ref().map(|standby| json!({
-            "recovery_point": text::time_of(standby.served_time).map(text::exact_time),
-            "caught_up": text::time_of(standby.caught_up_time).map(text::exact_time),
+            "recovery_point": text::exact_time_of(standby.served_time),
+            "caught_up": text::exact_time_of(standby.caught_up_time),
             "unsent_snapshot": Some(&standby.unsent_snapshot).filter(|name| !name.is_empty()),
         })),
     });
