@@ -1,7 +1,7 @@
 //! Jobs that restore from a repository or a snapshot into the cluster.
 
-use types::{ErrorKind, SnapshotId};
-use wire::{ErrorCode, Failure, v1};
+use types::SnapshotId;
+use wire::v1;
 
 use crate::file::restore_paths::check_destination;
 use crate::{Client, ClientError, FilePath};
@@ -33,38 +33,33 @@ impl Client {
         call!(self, "demote the cluster", restores.demote(request), Long).await.map(drop)
     }
 
-    /// Starts a job that makes `path` equal to its version in a snapshot, or with `dry_run` reports what differs.
+    /// Starts a job that makes `path` equal to its version in a snapshot, or with `dry_run` reports what differs. Unless both
+    /// are empty, it undoes only the changes of the user `changed_by` or the network `changed_from`.
     ///
     /// # Errors
-    /// `NotFound` if the snapshot lacks the path; `InvalidRequest` if it leads through a symbolic link or `..`.
+    /// `NotFound` if the snapshot lacks the path; `InvalidRequest` if it leads through a symbolic link or `..`; `Conflict` if
+    /// the file audit, which an undo needs, has a gap.
     pub async fn start_rollback(
         &self,
         snapshot: SnapshotId,
         path: &FilePath,
         dry_run: bool,
+        changed_by: &str,
+        changed_from: &str,
     ) -> Result<v1::Job, ClientError> {
         // A mistyped path should not leave a failed job behind.
         self.find_in_snapshot(path, snapshot).await?;
+        let (action, path) = match (changed_by, changed_from) {
+            ("", "") => ("start the rollback", path.clone()),
+            _ => ("start the undo", path.absolute()),
+        };
         let request = v1::StartRollbackRequest {
             snapshot: snapshot.0,
             path: path.as_bytes().to_vec().into(),
             dry_run,
-            ..Default::default()
+            changed_by: changed_by.to_owned(),
+            changed_from: changed_from.to_owned(),
         };
-        call!(self, "start the rollback", restores.start_rollback(request)).await
-    }
-
-    /// Starts a job that undoes the changes of one user or network since a snapshot.
-    ///
-    /// # Errors
-    /// `InvalidRequest` if the request names neither; `Conflict` if the file audit has a gap.
-    pub async fn start_undo(&self, request: v1::StartRollbackRequest) -> Result<v1::Job, ClientError> {
-        let action = "start the undo";
-        if request.changed_by.is_empty() && request.changed_from.is_empty() {
-            let message = "name the user or the address whose changes are to be undone";
-            let failure = Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message);
-            return Err(ClientError::Rejected { action, failure });
-        }
         call!(self, action, restores.start_rollback(request)).await
     }
 

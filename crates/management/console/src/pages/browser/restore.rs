@@ -1,9 +1,6 @@
 //! The list of restores, and the form that starts one from a snapshot or a backup. The recovery kit in it is parsed in
 //! memory, and never stored, logged or shown.
 
-use std::ops::ControlFlow;
-use std::time::Duration;
-
 use axum::Router;
 use axum::extract::Multipart;
 use axum::http::StatusCode;
@@ -25,8 +22,6 @@ use crate::{App, Page, PageError, PageResult};
 
 /// The alternative names that are tried if the original one is in use.
 const SUGGESTIONS_MAX: usize = 20;
-/// A restore that ends within this time is shown with its result at once.
-const BRIEF: Duration = Duration::from_secs(2);
 const NOT_EARLIER: &str = "Choose a snapshot or a backup to restore from.";
 
 pub fn routes() -> Router<App> {
@@ -103,8 +98,7 @@ async fn start(page: &Page, location: &Location, fields: &Fields) -> Result<Stri
             client.start_restore(request).await?
         }
     };
-    let name = started.name.parse().map_err(PageError::invalid)?;
-    let _still_running = page.clock().timeout(BRIEF, client.watch_job(&name, |_| ControlFlow::Continue(()))).await;
+    let name = general::wait_briefly(page, &client, &started).await?;
     Ok(format!("/jobs/{name}"))
 }
 

@@ -3,9 +3,6 @@
 //! A rollback starts as a dry run. Only the page of that dry run, which lists the changes, can start the real one.
 //! An undo is a rollback with a filter, which stays in the URL of that page.
 
-use std::ops::ControlFlow;
-use std::time::Duration;
-
 use axum::Router;
 use axum::extract::{Form, Path};
 use axum::http::StatusCode;
@@ -21,12 +18,10 @@ use wire::v1::{self, InPlaceChanges, RollbackJob};
 use super::location::unescape;
 use crate::form::{Fields, Frame};
 use crate::pages::incident;
-use crate::pages::jobs::general::rollback_notes;
+use crate::pages::jobs::general::{rollback_notes, wait_briefly};
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
-/// A job that ends within this time is shown with its result at once.
-const BRIEF: Duration = Duration::from_secs(2);
 const ROLLBACK: &str = "Restores/StartRollback";
 
 /// Whose changes are undone. Everyone's are if both fields are empty.
@@ -132,20 +127,8 @@ async fn start(
     dry_run: bool,
 ) -> PageResult {
     let path = FilePath::new(path).map_err(PageError::invalid)?;
-    let started = if filter.is_empty() {
-        client.start_rollback(snapshot, &path, dry_run).await?
-    } else {
-        let request = v1::StartRollbackRequest {
-            snapshot: snapshot.0,
-            path: path.as_bytes().to_vec().into(),
-            dry_run,
-            changed_by: filter.user.clone(),
-            changed_from: filter.network.clone(),
-        };
-        Box::pin(client.start_undo(request)).await?
-    };
-    let name: JobName = started.name.parse().map_err(PageError::invalid)?;
-    let _still_running = page.clock().timeout(BRIEF, client.watch_job(&name, |_| ControlFlow::Continue(()))).await;
+    let started = Box::pin(client.start_rollback(snapshot, &path, dry_run, &filter.user, &filter.network)).await?;
+    let name = wait_briefly(page, client, &started).await?;
     Ok(page.redirect(&format!("/snapshots/{}/rollbacks/{name}{}", snapshot.0, filter.query()), ""))
 }
 

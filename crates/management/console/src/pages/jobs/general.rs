@@ -1,5 +1,9 @@
 //! The list and the page of jobs other than backups.
 
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use client::Client;
 use maud::{Markup, html};
 use web::format;
 use wire::JobName;
@@ -8,6 +12,15 @@ use wire::v1::{self, JobState, RestoreJob, RollbackJob, restore_job};
 use crate::pages::browser::location::{Location, Source};
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
+
+const BRIEF: Duration = Duration::from_secs(2);
+
+/// Returns the name of a job that has just started, after a short wait, so that a brief job is shown with its result at once.
+pub async fn wait_briefly(page: &Page, client: &Client, job: &v1::Job) -> Result<JobName, PageError> {
+    let name: JobName = job.name.parse().map_err(PageError::invalid)?;
+    let _still_running = page.clock().timeout(BRIEF, client.watch_job(&name, |_| ControlFlow::Continue(()))).await;
+    Ok(name)
+}
 
 /// Returns the jobs, newest first. Each kind bounds its history.
 pub async fn fetch(page: &Page) -> Result<Vec<v1::Job>, PageError> {

@@ -5,10 +5,10 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use client::{Client, ClientError, FilePath, PathError, printable};
+use client::{ClientError, FilePath, PathError, printable};
 use serde_json::{Value, json};
-use types::{SnapshotId, path_components};
-use wire::v1::{InPlaceChanges, Job, RollbackJob, StartRollbackRequest};
+use types::path_components;
+use wire::v1::{InPlaceChanges, Job, RollbackJob};
 
 use crate::commands::cluster::job;
 use crate::error::CliError;
@@ -41,34 +41,15 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let path = FilePath::new(arguments.path.as_bytes().to_vec())?;
     let client = invocation.connect().await?;
     let snapshot = client.get_snapshot(&arguments.name).await?.id;
-    let started = Box::pin(start(&arguments, &client, snapshot, &path)).await.map_err(|error| match error {
+    let [user, network] = [arguments.changed_by, arguments.changed_from].map(Option::unwrap_or_default);
+    let started = Box::pin(client.start_rollback(snapshot, &path, arguments.dry_run, &user, &network)).await;
+    let started = started.map_err(|error| match error {
         ClientError::Path(PathError::NotFound { path, .. }) => {
             CliError::NoMatch { what: format!("{path} in snapshot {}: see `holdfast snapshot list`", arguments.name) }
         }
         error => error.into(),
     })?;
     Box::pin(job::follow(&started, arguments.detach, &client, &mut invocation.output)).await
-}
-
-async fn start(
-    arguments: &Arguments,
-    client: &Client,
-    snapshot: SnapshotId,
-    path: &FilePath,
-) -> Result<Job, ClientError> {
-    if arguments.changed_by.is_none() && arguments.changed_from.is_none() {
-        return Box::pin(client.start_rollback(snapshot, path, arguments.dry_run)).await;
-    }
-    // A mistyped path should not leave a failed job behind.
-    Box::pin(client.find_in_snapshot(path, snapshot)).await?;
-    let request = StartRollbackRequest {
-        snapshot: snapshot.0,
-        path: path.absolute().as_bytes().to_vec().into(),
-        dry_run: arguments.dry_run,
-        changed_by: arguments.changed_by.clone().unwrap_or_default(),
-        changed_from: arguments.changed_from.clone().unwrap_or_default(),
-    };
-    Box::pin(client.start_undo(request)).await
 }
 
 /// Prints the result of a job, and fails if it had to leave a path out.
