@@ -9,14 +9,13 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use client::{Client, ClientError, Entry, Inode, Parts, Pending};
-use restore::{LocalTarget, Metadata, RelativePath, TargetError, Warnings};
-use runtime::{Shutdown, Tasks, blocking};
+use restore::{Counts, LocalTarget, Metadata, RelativePath, TargetError, Warnings};
+use runtime::{Tasks, blocking};
 use types::{FileKind, Lin, Name, SnapshotId};
 use wire::Failure;
 
 use crate::error::CliError;
 use crate::ui::progress::Progress;
-use restore::Counts;
 
 /// Files read concurrently.
 const IN_FLIGHT: usize = 8;
@@ -24,6 +23,7 @@ const IN_FLIGHT: usize = 8;
 const LIST_PREFETCH: usize = 8;
 /// Inodes per describe request, which also returns their first extents.
 const DESCRIBE_BATCH: usize = 256;
+const ALL_PARTS: Parts = Parts { xattrs: true, content: true };
 
 /// The result of a download.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,13 +42,18 @@ impl DownloadReport {
     }
 }
 
+/// Where a download reads from and writes to. Its concurrent copies of files share this.
+pub struct Endpoints {
+    pub client: Client,
+    pub snapshot: Option<SnapshotId>,
+    pub target: LocalTarget,
+    pub progress: Arc<Progress>,
+}
+
 /// A download in progress.
 pub struct Download {
-    client: Client,
+    ends: Arc<Endpoints>,
     tasks: Tasks,
-    snapshot: Option<SnapshotId>,
-    target: Arc<LocalTarget>,
-    progress: Arc<Progress>,
     /// The first path of each hard-linked file.
     first_paths: HashMap<Lin, RelativePath>,
     links: Vec<(RelativePath, RelativePath)>,
@@ -58,19 +63,10 @@ pub struct Download {
 }
 
 impl Download {
-    pub fn new(
-        client: Client,
-        tasks: Tasks,
-        snapshot: Option<SnapshotId>,
-        target: LocalTarget,
-        progress: Arc<Progress>,
-    ) -> Self {
+    pub fn new(ends: Endpoints, tasks: Tasks) -> Self {
         Self {
-            client,
+            ends: Arc::new(ends),
             tasks,
-            snapshot,
-            target: Arc::new(target),
-            progress,
             first_paths: HashMap::new(),
             links: Vec::new(),
             directories: Vec::new(),
@@ -81,8 +77,7 @@ impl Download {
 
     /// Copies a file or directory tree to `path`, relative to the target.
     pub async fn run(mut self, lin: Lin, path: RelativePath) -> Result<DownloadReport, CliError> {
-        let parts = Parts { xattrs: true, content: true };
-        let inode = self.client.describe(lin, parts, self.snapshot).await?;
+        let inode = self.ends.client.describe(lin, ALL_PARTS, self.ends.snapshot).await?;
         let mut stack = Vec::new();
         stack.extend(self.copy_inode(path, inode).await?);
         let mut listings = VecDeque::new();
@@ -105,9 +100,7 @@ impl Download {
 
     /// Starts fetching the page of entries that follows `after`.
     fn list(&self, directory: Lin, after: Option<Name>) -> Listing {
-        let client = self.client.clone();
-        let snapshot = self.snapshot;
-        Pending::start(&self.tasks, "list a directory", page(client, snapshot, directory, after))
+        Pending::start(&self.tasks, "list a directory", Arc::clone(&self.ends).page(directory, after))
     }
 
     /// Copies the entries of a directory and returns its subdirectories.
@@ -152,23 +145,18 @@ impl Download {
         }
         match inode.attributes.kind {
             FileKind::Directory => {
-                let target = Arc::clone(&self.target);
-                let at = path.clone();
-                blocking(move || target.create_directory(&at)).await?;
+                self.write(&path, LocalTarget::create_directory).await?;
                 self.directories.push((path.clone(), metadata));
                 return Ok(Some((path, lin)));
             }
             FileKind::Symlink => {
-                let target = Arc::clone(&self.target);
-                let at = path.clone();
-                let result = blocking(move || target.create_symlink(&at, &inode.target, &metadata)).await;
+                let result =
+                    self.write(&path, move |target, at| target.create_symlink(at, &inode.target, &metadata)).await;
                 self.record(&path, result, |copied| copied.symlinks += 1)?;
             }
             FileKind::Pipe | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => {
-                let target = Arc::clone(&self.target);
-                let at = path.clone();
                 let device = inode.device.unwrap_or_default();
-                let result = blocking(move || target.create_special(&at, device, &metadata)).await;
+                let result = self.write(&path, move |target, at| target.create_special(at, device, &metadata)).await;
                 self.record(&path, result, |copied| copied.special_files += 1)?;
             }
             FileKind::File => self.file(path, inode, metadata).await?,
@@ -176,7 +164,17 @@ impl Download {
         Ok(None)
     }
 
-    /// Records the result of creating a symbolic link or special file.
+    /// Changes the local `path` on a blocking thread.
+    async fn write<T: Send + 'static>(
+        &self,
+        path: &RelativePath,
+        change: impl FnOnce(&LocalTarget, &RelativePath) -> T + Send + 'static,
+    ) -> T {
+        let (ends, path) = (Arc::clone(&self.ends), path.clone());
+        blocking(move || change(&ends.target, &path)).await
+    }
+
+    /// Records the result of creating a link or a special file.
     fn record(
         &mut self,
         path: &RelativePath,
@@ -187,7 +185,7 @@ impl Download {
             Ok(warnings) => {
                 self.report.warnings.add(warnings);
                 count(&mut self.report.copied);
-                self.progress.add_file();
+                self.ends.progress.add_file();
                 Ok(())
             }
             Err(error) => self.handle_error(path, error.into()),
@@ -198,17 +196,15 @@ impl Download {
         while self.in_flight.len() >= IN_FLIGHT {
             self.wait_for_oldest().await?;
         }
-        let copy = FileCopy {
-            client: self.client.clone(),
-            snapshot: self.snapshot,
-            target: Arc::clone(&self.target),
-            progress: Arc::clone(&self.progress),
-            path: path.clone(),
-            inode,
-            metadata,
+        let (ends, at, shutdown) = (Arc::clone(&self.ends), path.clone(), self.tasks.shutdown());
+        // On shutdown, dropping the copy discards the partial file.
+        let copy = async move {
+            shutdown
+                .unless_cancelled(ends.copy_file(at, inode, metadata))
+                .await
+                .unwrap_or_else(|| Err(ClientError::Interrupted.into()))
         };
-        self.in_flight
-            .push_back((path, Pending::start(&self.tasks, "download a file", copy.run(self.tasks.shutdown()))));
+        self.in_flight.push_back((path, Pending::start(&self.tasks, "download a file", copy)));
         Ok(())
     }
 
@@ -219,7 +215,7 @@ impl Download {
                 self.report.warnings.add(warnings);
                 self.report.copied.files += 1;
                 self.report.copied.bytes += bytes;
-                self.progress.add_file();
+                self.ends.progress.add_file();
             }
             Err(error) => self.handle_error(&path, error)?,
         }
@@ -228,24 +224,15 @@ impl Download {
 
     async fn create_links(&mut self) -> Result<(), CliError> {
         for (first, path) in std::mem::take(&mut self.links) {
-            let target = Arc::clone(&self.target);
-            let at = path.clone();
-            match blocking(move || target.link(&first, &at)).await {
-                Ok(()) => {
-                    self.report.copied.hard_links += 1;
-                    self.progress.add_file();
-                }
-                Err(error) => self.handle_error(&path, error.into())?,
-            }
+            let result = self.write(&path, move |target, at| target.link(&first, at)).await;
+            self.record(&path, result.map(|()| Warnings::default()), |copied| copied.hard_links += 1)?;
         }
         Ok(())
     }
 
     async fn finish_directories(&mut self) -> Result<(), CliError> {
         while let Some((path, metadata)) = self.directories.pop() {
-            let target = Arc::clone(&self.target);
-            let at = path.clone();
-            match blocking(move || target.finish_directory(&at, &metadata)).await {
+            match self.write(&path, move |target, at| target.finish_directory(at, &metadata)).await {
                 Ok(warnings) => {
                     self.report.warnings.add(warnings);
                     self.report.copied.directories += 1;
@@ -273,7 +260,7 @@ impl Download {
     }
 
     fn count_failed(&mut self, text: &impl std::fmt::Display) {
-        self.progress.warn(text);
+        self.ends.progress.warn(text);
         self.report.failed += 1;
     }
 }
@@ -291,54 +278,38 @@ type PendingCopy = Pending<Result<(Warnings, u64), CliError>>;
 
 type Listing = Pending<Result<Page, ClientError>>;
 
-async fn page(
-    client: Client,
-    snapshot: Option<SnapshotId>,
-    directory: Lin,
-    after: Option<Name>,
-) -> Result<Page, ClientError> {
-    let (entries, more) = client.read_directory(directory, after.as_ref(), snapshot).await?;
-    let parts = Parts { xattrs: true, content: true };
-    let mut inodes = Vec::with_capacity(entries.len());
-    for part in entries.chunks(DESCRIBE_BATCH) {
-        let lins: Vec<_> = part.iter().map(|entry| entry.lin).collect();
-        inodes.extend(client.describe_all(&lins, parts, snapshot).await?);
-    }
-    let next = entries.last().filter(|_| more).map(|entry| entry.name.clone());
-    Ok(Page { directory, entries: entries.into_iter().zip(inodes).collect(), next })
-}
-
-struct FileCopy {
-    client: Client,
-    snapshot: Option<SnapshotId>,
-    target: Arc<LocalTarget>,
-    progress: Arc<Progress>,
-    path: RelativePath,
-    inode: Inode,
-    metadata: Metadata,
-}
-
-impl FileCopy {
-    /// Copies the file. On shutdown, the partial file is discarded.
-    async fn run(self, shutdown: Shutdown) -> Result<(Warnings, u64), CliError> {
-        shutdown.unless_cancelled(self.copy()).await.unwrap_or_else(|| Err(ClientError::Interrupted.into()))
+impl Endpoints {
+    async fn page(self: Arc<Self>, directory: Lin, after: Option<Name>) -> Result<Page, ClientError> {
+        let (entries, more) = self.client.read_directory(directory, after.as_ref(), self.snapshot).await?;
+        let mut inodes = Vec::with_capacity(entries.len());
+        for part in entries.chunks(DESCRIBE_BATCH) {
+            let lins: Vec<_> = part.iter().map(|entry| entry.lin).collect();
+            inodes.extend(self.client.describe_all(&lins, ALL_PARTS, self.snapshot).await?);
+        }
+        let next = entries.last().filter(|_| more).map(|entry| entry.name.clone());
+        Ok(Page { directory, entries: entries.into_iter().zip(inodes).collect(), next })
     }
 
-    async fn copy(self) -> Result<(Warnings, u64), CliError> {
-        let Self { client, snapshot, target, progress, path, inode, metadata } = self;
-        let mut reader = client.read_inode(inode, snapshot)?;
+    /// Copies a file, and returns its metadata warnings and its size.
+    async fn copy_file(
+        self: Arc<Self>,
+        path: RelativePath,
+        inode: Inode,
+        metadata: Metadata,
+    ) -> Result<(Warnings, u64), CliError> {
+        let mut reader = self.client.read_inode(inode, self.snapshot)?;
         let size = reader.size();
-        let creator = Arc::clone(&target);
-        let new = blocking(move || creator.new_file(&path)).await?;
+        let creator = Arc::clone(&self);
+        let new = blocking(move || creator.target.new_file(&path)).await?;
         while let Some(piece) = reader.next().await? {
             let length = piece.bytes.len() as u64;
             let file = new.file();
             blocking(move || file.write_at(&piece.bytes, piece.offset)).await?;
-            progress.add_bytes(length);
+            self.progress.add_bytes(length);
         }
         let finish = move || {
             new.set_length(size)?;
-            target.finish_file(new, &metadata)
+            self.target.finish_file(new, &metadata)
         };
         Ok((blocking(finish).await?, size))
     }

@@ -9,7 +9,7 @@ mod remove;
 mod settings;
 mod upload;
 
-pub use download::{Download, DownloadReport};
+pub use download::{Download, DownloadReport, Endpoints};
 pub use inheritance::Inheritance;
 pub use local::source::read_stream;
 pub use remove::Remover;

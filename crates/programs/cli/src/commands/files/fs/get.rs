@@ -14,7 +14,7 @@ use types::{FileKind, Name, SnapshotId};
 use super::{At, path, try_each_path};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::transfer::{Download, DownloadReport};
+use crate::transfer::{Download, DownloadReport, Endpoints};
 use crate::ui::output::Output;
 use crate::ui::progress::Progress;
 use crate::ui::summary;
@@ -79,10 +79,9 @@ impl Get<'_> {
         }
         let (dir, relative) = local_destination(self.to, &source, is_directory)?;
         let target = LocalTarget::open(&dir, Existing::Overwrite)?;
-        let client = self.client.clone();
-        let tasks = self.tasks.clone();
-        let download = Download::new(client, tasks, self.snapshot, target, Arc::clone(&self.progress));
-        download.run(found.lin, relative).await
+        let progress = Arc::clone(&self.progress);
+        let ends = Endpoints { client: self.client.clone(), snapshot: self.snapshot, target, progress };
+        Download::new(ends, self.tasks.clone()).run(found.lin, relative).await
     }
 }
 
