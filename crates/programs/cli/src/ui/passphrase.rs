@@ -68,12 +68,8 @@ impl PassphraseSource {
 
 /// Reads a passphrase to add to a repository. Fails if it is empty.
 pub async fn read_new(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
-    read(file, NEW_VARIABLE, "New passphrase: ", Prompt::Confirm).await.map_err(|error| match error {
-        CliError::Passphrase { reason: NO_TERMINAL } => CliError::Passphrase {
-            reason: "no terminal to prompt on; use --new-passphrase-file or $HOLDFAST_NEW_PASSPHRASE",
-        },
-        error => error,
-    })
+    let reason = "no terminal to prompt on; use --new-passphrase-file or $HOLDFAST_NEW_PASSPHRASE";
+    read(file, NEW_VARIABLE, "New passphrase: ", Prompt::Confirm).await.map_err(|error| without_terminal(error, reason))
 }
 
 /// Reads the password of a mail server's user.

@@ -135,7 +135,7 @@ pub fn read_large(tasks: &Tasks, path: PathBuf, size: u64) -> Pieces {
 }
 
 /// Streams standard input.
-pub fn read_stream(tasks: &Tasks, name: PathBuf) -> Pieces {
+pub fn read_stream(tasks: &Tasks) -> Pieces {
     let (sender, receiver) = producer_channel(QUEUE_CAPACITY);
     tasks.spawn_blocking("read standard input", OnError::Log, move || {
         let mut offset = 0;
@@ -149,7 +149,7 @@ pub fn read_stream(tasks: &Tasks, name: PathBuf) -> Pieces {
                     offset += read as u64;
                     Ok(Piece { offset: begin, bytes: buffer.into() })
                 }
-                Err(error) => Err(CliError::local("read", &name, error)),
+                Err(error) => Err(CliError::local("read", Path::new("standard input"), error)),
             };
             let failed = piece.is_err();
             if send_blocking(&sender, piece).is_err() || failed {

@@ -1,5 +1,4 @@
 use std::ffi::OsString;
-use std::path::PathBuf;
 
 use clap::Args;
 use client::{ClientError, FilePath, LastLink, Session};
@@ -24,7 +23,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let session = invocation.open_session().await?;
     let path = path(&arguments.file)?;
     let lin = find_or_create(&session, &path).await.map_err(CliError::at(&path))?;
-    let mut pieces = read_stream(&invocation.tasks, PathBuf::from("standard input"));
+    let mut pieces = read_stream(&invocation.tasks);
     let mut bytes = 0;
     while let Some(piece) = pieces.recv().await {
         let piece = piece?.bytes;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use client::{Client, ClientError, FilePath, LastLink};
-use types::{Attributes, ErrorKind, FileKind, Lin, Name};
+use types::{ErrorKind, FileKind, Lin, Name};
 
 use crate::error::CliError;
 
@@ -72,12 +72,6 @@ impl Location {
     pub async fn find(client: &Client, path: &FilePath) -> Result<Self, ClientError> {
         let (parent, name) = client.resolve_parent(path).await?;
         Ok(Self { parent: parent.lin, name })
-    }
-
-    /// Resolves an existing entry to its location and attributes.
-    pub async fn existing(client: &Client, path: &FilePath) -> Result<(Self, Attributes), ClientError> {
-        let (parent, name, found) = client.resolve_entry(path).await?;
-        Ok((Self { parent, name }, found))
     }
 }
 

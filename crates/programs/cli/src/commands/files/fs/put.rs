@@ -1,6 +1,6 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use clap::Args;
@@ -110,7 +110,7 @@ impl Put {
         let inode = new_inode_in(self.session.client(), parent, FileKind::File, 0o644).await?;
         let mut writer = self.session.write_file(Create { replace: true, ..Create::new(parent, name, inode) });
         let tasks = &self.tasks;
-        let mut pieces = read_stream(tasks, PathBuf::from("standard input"));
+        let mut pieces = read_stream(tasks);
         match write_all(&mut writer, &mut pieces, &tasks.shutdown(), &self.progress).await {
             Ok(()) => Ok(writer.finish().await?.size),
             Err(error) => {

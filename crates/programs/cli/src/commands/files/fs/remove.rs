@@ -59,8 +59,8 @@ struct Target {
 impl Target {
     async fn find(client: &Client, text: &OsString) -> Result<Self, CliError> {
         let path = path(text)?;
-        let (location, found) = Location::existing(client, &path).await?;
-        Ok(Self { path, location, found })
+        let (parent, name, found) = client.resolve_entry(&path).await?;
+        Ok(Self { path, location: Location { parent, name }, found })
     }
 
     /// Asks whether to go on, if any of `settings` is on this directory or beneath it.

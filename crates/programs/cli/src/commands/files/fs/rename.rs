@@ -34,7 +34,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     destination.check_count(from.len())?;
     for_each_path(from, invocation.output.format(), async |text| {
         let from = path(text)?;
-        let (Location { parent: from_parent, name: from_name }, found) = Location::existing(client, &from).await?;
+        let (from_parent, from_name, found) = client.resolve_entry(&from).await?;
         let to = destination.locate(from.last().map(Name::as_bytes), found.kind)?;
         let Location { parent: to_parent, name: to_name } = to;
         let rename = Rename { from_parent, from_name, to_parent, to_name, mode };
@@ -51,8 +51,8 @@ async fn exchange(paths: &[OsString], invocation: &mut Invocation) -> Result<(),
     let session = invocation.open_session().await?;
     let one = path(one)?;
     let other = path(other)?;
-    let (Location { parent: from_parent, name: from_name }, _) = Location::existing(session.client(), &one).await?;
-    let (Location { parent: to_parent, name: to_name }, _) = Location::existing(session.client(), &other).await?;
+    let (from_parent, from_name, _) = session.client().resolve_entry(&one).await?;
+    let (to_parent, to_name, _) = session.client().resolve_entry(&other).await?;
     let rename = Rename { from_parent, from_name, to_parent, to_name, mode: RenameMode::Exchange };
     session.execute_one("exchange", Change::Rename(rename)).await.map_err(CliError::at(&one))?;
     Ok(session.close().await?)

@@ -218,11 +218,6 @@ impl SiteOptions {
         Ok(Credentials { identity, ..self.proxy_credentials() })
     }
 
-    /// Returns options that only select credentials.
-    pub fn with_credentials(credentials_file: Option<PathBuf>, profile: Option<String>) -> Self {
-        Self { credentials_file, profile, ..Self::default() }
-    }
-
     /// Returns credentials that contain only the login from `--proxy`.
     pub fn proxy_credentials(&self) -> Credentials {
         Credentials { identity: None, proxy_login: self.proxy.as_deref().map(|proxy| split_proxy(proxy).1) }

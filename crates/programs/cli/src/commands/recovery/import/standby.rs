@@ -106,7 +106,8 @@ pub async fn promote(arguments: Promote, invocation: &mut Invocation) -> Result<
 impl Promote {
     /// Returns `None` if neither an option nor the environment names credentials.
     fn credentials(&self, url: &str) -> Result<Option<v1::SiteCredentials>, CliError> {
-        let options = SiteOptions::with_credentials(self.credentials_file.clone(), self.profile.clone());
+        let (credentials_file, profile) = (self.credentials_file.clone(), self.profile.clone());
+        let options = SiteOptions { credentials_file, profile, ..SiteOptions::default() };
         let credentials = options.credentials(&url.parse()?)?;
         let is_found = !matches!(credentials.identity, None | Some(site::Identity::Ambient));
         Ok(is_found.then(|| credentials.into()))

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use clap::Args;
 use client::Client;
-use repo::{Backup, BackupInfo, Listed, RecoveryKit, Repository, Unlock};
+use repo::{Backup, BackupInfo, Listed, PrivateKey, RecoveryKit, Repository, Unlock};
 use runtime::{Clock, Files, Tasks, blocking};
 use site::settings::{from_kit_url, to_kit_url};
 use site::{Config, Retry, Site, SiteError};
-use types::{Epoch, Timestamp};
+use types::{Epoch, RepositoryId, Timestamp};
+use wire::v1::start_restore_request::Scope;
+use wire::v1::{RepositoryGrant, StartRestoreRequest};
 use zeroize::Zeroizing;
 
 use crate::commands::protection::site::{AccessOptions, SiteOptions, site_of_kit};
@@ -190,32 +192,20 @@ impl RepositoryOptions {
     /// private key, if it has been opened. With a kit, this machine needs no access to the site.
     pub async fn grant(
         &self,
-        key: Option<(types::RepositoryId, repo::PrivateKey)>,
-        scope: wire::v1::start_restore_request::Scope,
-    ) -> Result<wire::v1::StartRestoreRequest, CliError> {
-        let wire::v1::RepositoryGrant { url, settings, repository, private_key, credentials } =
-            self.access_to(key).await?;
+        key: Option<(RepositoryId, PrivateKey)>,
+        scope: Scope,
+    ) -> Result<StartRestoreRequest, CliError> {
+        let RepositoryGrant { url, settings, repository, private_key, credentials } = self.access_to(key).await?;
         let scope = Some(scope);
-        Ok(wire::v1::StartRestoreRequest {
-            url,
-            settings,
-            repository,
-            private_key,
-            credentials,
-            scope,
-            ..Default::default()
-        })
+        Ok(StartRestoreRequest { url, settings, repository, private_key, credentials, scope, ..Default::default() })
     }
 
     /// Lets the nodes read the blocks that a job's own repository has lost from this one.
-    pub async fn fallback(&self) -> Result<wire::v1::RepositoryGrant, CliError> {
+    pub async fn fallback(&self) -> Result<RepositoryGrant, CliError> {
         self.access_to(None).await
     }
 
-    async fn access_to(
-        &self,
-        key: Option<(types::RepositoryId, repo::PrivateKey)>,
-    ) -> Result<wire::v1::RepositoryGrant, CliError> {
+    async fn access_to(&self, key: Option<(RepositoryId, PrivateKey)>) -> Result<RepositoryGrant, CliError> {
         if self.at_commit.is_some() || self.access.version_at.is_some() {
             let message =
                 "--at-commit and --version-at apply only to restores into a local directory; see --at".to_owned();
@@ -233,12 +223,12 @@ impl RepositoryOptions {
                 (opened.id(), opened.private_key().ok_or_else(usage)?.clone())
             }
         };
-        Ok(wire::v1::RepositoryGrant {
+        Ok(RepositoryGrant {
             url: location.to_string(),
             settings: Some(settings.into()),
             repository: repository.to_string(),
             private_key: private.expose().to_vec().into(),
-            credentials: Some(SiteOptions::from((*self.access).clone()).credentials(&location)?.into()),
+            credentials: Some(self.access().credentials(&location)?.into()),
         })
     }
 
