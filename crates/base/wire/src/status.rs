@@ -118,6 +118,11 @@ impl v1::ShareState {
 }
 
 impl v1::AuditRecord {
+    /// Returns the UID of the principal, if that is a local user of a node.
+    pub fn uid(&self) -> Option<u32> {
+        if let Some(Principal::User(uid)) = self.principal.as_ref()?.principal { Some(uid) } else { None }
+    }
+
     /// Describes who acted, such as `admin ada`. `user_name` resolves a UID, and `node_name` the ID of a node.
     pub fn principal_name(
         &self,

@@ -91,6 +91,18 @@ pub struct Retention {
     pub yearly: u32,
 }
 
+impl Retention {
+    /// Lists the rules that are set, such as `last 24, daily 7`. Returns `all` if there is none.
+    pub fn summary(self) -> String {
+        let Self { last, hourly, daily, weekly, monthly, yearly } = self;
+        let names = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+        let rules = names.into_iter().zip([last, hourly, daily, weekly, monthly, yearly]);
+        let set: Vec<_> =
+            rules.filter(|(_, count)| *count > 0).map(|(name, count)| format!("{name} {count}")).collect();
+        if set.is_empty() { "all".to_owned() } else { set.join(", ") }
+    }
+}
+
 /// How a backup or snapshot came about, as far as retention is concerned
 /// (docs/protocols/protection-backups.md#retention).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

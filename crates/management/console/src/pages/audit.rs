@@ -11,7 +11,6 @@ use web::format;
 use wire::v1;
 use wire::v1::audit_client::AuditClient;
 use wire::v1::cluster_client::ClusterClient;
-use wire::v1::principal::Principal;
 
 use super::names::Names;
 use crate::ui::{self, Tone};
@@ -35,7 +34,7 @@ async fn log(page: Page, Query(Position { before }): Query<Position>) -> PageRes
         AuditClient::new(page.api()).list(request).await?.into_inner();
     let has_more = !next_page_token.is_empty();
     let nodes = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner().nodes;
-    let uids: BTreeSet<u32> = records.iter().filter_map(uid).collect();
+    let uids: BTreeSet<u32> = records.iter().filter_map(v1::AuditRecord::uid).collect();
     let names = Names::fetch(&page, uids, BTreeSet::new()).await?;
     let rows = html! { @for record in &records { (row(record, &nodes, &names)) } };
     let empty = ui::empty("No events", "Administrative actions and their results are recorded here.");
@@ -59,13 +58,6 @@ async fn log(page: Page, Query(Position { before }): Query<Position>) -> PageRes
 pub fn tabs(page: &Page) -> Markup {
     let tabs = [("Administration", "/audit", "Audit/List"), ("File activity", "/audit/files", "FileAudit/List")];
     html! { @if page.may("FileAudit/List") { (page.tabs(&tabs, page.uri.path())) } }
-}
-
-fn uid(record: &v1::AuditRecord) -> Option<u32> {
-    match record.principal.as_ref()?.principal {
-        Some(Principal::User(uid)) => Some(uid),
-        _ => None,
-    }
 }
 
 fn row(record: &v1::AuditRecord, nodes: &[v1::NodeStatus], names: &Names) -> Markup {

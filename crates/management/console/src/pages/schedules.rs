@@ -150,7 +150,7 @@ fn row(page: &Page, schedule: &SnapshotSchedule, status: &v1::ScheduleStatus) ->
                 @if let Some(zone) = &schedule.schedule.timezone { " " span.muted { (zone) } }
             }
             td {
-                (retention(schedule))
+                (schedule.retention.summary())
                 @if let Some(period) = schedule.lock_for { div.muted { "locked for " (policy::exact_duration(period)) } }
             }
             td { (ui::states(status)) @if let Some(problem) = &status.problem { div { (ui::message(problem)) } } }
@@ -162,14 +162,4 @@ fn row(page: &Page, schedule: &SnapshotSchedule, status: &v1::ScheduleStatus) ->
             } }
         }
     }
-}
-
-fn retention(schedule: &SnapshotSchedule) -> String {
-    let rule = |setting: &policy::Setting<SnapshotSchedule>| {
-        let period = setting.key.strip_prefix("keep_")?;
-        let count = (setting.text)(schedule);
-        (!count.is_empty()).then(|| format!("{period} {count}"))
-    };
-    let rules: Vec<_> = SchedulePatch::SETTINGS.iter().filter_map(rule).collect();
-    if rules.is_empty() { "all".to_owned() } else { rules.join(", ") }
 }

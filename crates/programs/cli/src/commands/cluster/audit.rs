@@ -51,7 +51,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let client = invocation.connect().await?;
     let log = client.audit_log(request).await?;
     let names = NodeNames::fetch(&client).await.unwrap_or_default();
-    prefetch(&client, &Vec::from_iter(log.records.iter().filter_map(uid)), &[]).await;
+    prefetch(&client, &Vec::from_iter(log.records.iter().filter_map(v1::AuditRecord::uid)), &[]).await;
     let rows: Vec<_> = log.records.iter().map(|record| (cells(record, &names), value(record))).collect();
     invocation.output.table(&["REVISION", "TIME", "PRINCIPAL", "NODE", "ACTION", "RESOURCE", "RESULT"], &rows)?;
     let is_last_page = log.next_page_token.is_empty();
@@ -69,13 +69,6 @@ fn since(input: &str) -> Result<Timestamp, String> {
     let ago = ago.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).map_err(|error| error.to_string())?;
     let now = Clock::real().wall();
     Ok(Timestamp { seconds: now.seconds.saturating_sub(ago.as_secs()), nanoseconds: now.nanoseconds })
-}
-
-fn uid(record: &v1::AuditRecord) -> Option<u32> {
-    match record.principal.as_ref()?.principal {
-        Some(Principal::User(uid)) => Some(uid),
-        _ => None,
-    }
 }
 
 fn cells(record: &v1::AuditRecord, names: &NodeNames) -> Vec<String> {

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use client::Client;
 use policy::{Name, SchedulePatch};
 use serde_json::{Value, json};
-use types::{Retention, SnapshotSchedule};
+use types::SnapshotSchedule;
 
 use crate::commands::cluster::status;
 use crate::commands::examples;
@@ -108,22 +108,7 @@ pub async fn run(command: Command, client: &Client, output: &mut Output) -> Resu
             settings::snapshot_schedule_fields(schedule),
             status::fields(status),
         ];
-        Some(([status::cells(status), vec![describe(schedule.retention)]].concat(), Value::from_iter(fields.concat())))
+        Some(([status::cells(status), vec![schedule.retention.summary()]].concat(), Value::from_iter(fields.concat())))
     });
     output.table(&[&["NAME"][..], &status::COLUMNS, &["KEEP"]].concat(), &rows.collect::<Vec<_>>())
-}
-
-fn describe(retention: Retention) -> String {
-    let Retention { last, hourly, daily, weekly, monthly, yearly } = retention;
-    let rules = [
-        ("last", last),
-        ("hourly", hourly),
-        ("daily", daily),
-        ("weekly", weekly),
-        ("monthly", monthly),
-        ("yearly", yearly),
-    ];
-    let rules: Vec<_> =
-        rules.iter().filter(|(_, count)| *count > 0).map(|(name, count)| format!("{name} {count}")).collect();
-    if rules.is_empty() { "all".to_owned() } else { rules.join(", ") }
 }
