@@ -98,6 +98,7 @@ impl Socket {
 }
 
 /// The settings and handles with which a node forwards the audits to syslog.
+#[derive(Clone)]
 pub struct Syslog {
     /// Where the messages go.
     pub target: SyslogTarget,
@@ -142,10 +143,7 @@ struct Batch {
 /// The background task that sends the new records of one audit to syslog.
 struct Forwarder {
     log: Log,
-    target: SyslogTarget,
-    state: ReplicatedState,
-    host: String,
-    files: Files,
+    syslog: Syslog,
     position_file: PathBuf,
     /// The revision of the last record that was sent. It is `None` until `position_file` has been read.
     position: Option<Revision>,
@@ -166,22 +164,11 @@ impl Forwarder {
                 metrics.gauge("file_audit_syslog_failing", "1 while file events cannot be sent to syslog"),
             ),
         };
-        Self {
-            log,
-            target: syslog.target.clone(),
-            state: syslog.state.clone(),
-            host: syslog.host.clone(),
-            files: syslog.files.clone(),
-            position_file,
-            position: None,
-            socket: None,
-            sent,
-            failing,
-        }
+        Self { log, syslog: syslog.clone(), position_file, position: None, socket: None, sent, failing }
     }
 
     fn batch_size(&self) -> usize {
-        let is_udp = matches!(self.target, SyslogTarget::Udp(_));
+        let is_udp = matches!(self.syslog.target, SyslogTarget::Udp(_));
         if self.log == Log::Admin || is_udp { BATCH_RECORDS } else { BATCH_FILE_EVENTS }
     }
 
@@ -191,7 +178,7 @@ impl Forwarder {
         if let Some(position) = self.position {
             return position;
         }
-        let files = self.files.clone();
+        let files = self.syslog.files.clone();
         let path = self.position_file.clone();
         let stored = blocking(move || read_position(&files, &path)).await;
         *self.position.insert(Revision(stored.unwrap_or(0)))
@@ -199,7 +186,7 @@ impl Forwarder {
 
     async fn store_position(&mut self, position: Revision) -> io::Result<()> {
         self.position = Some(position);
-        let files = self.files.clone();
+        let files = self.syslog.files.clone();
         let path = self.position_file.clone();
         let write = move || files.write_mirrored(&path, position.0.to_string().as_bytes());
         blocking(write).await.map_err(io::Error::other)
@@ -208,7 +195,7 @@ impl Forwarder {
     async fn send(&mut self, messages: Vec<String>) -> io::Result<()> {
         let mut socket = match self.socket.take().filter(Socket::is_open) {
             Some(socket) => socket,
-            None => Socket::connect(&self.target).await.map_err(io::Error::other)?,
+            None => Socket::connect(&self.syslog.target).await.map_err(io::Error::other)?,
         };
         for message in messages {
             socket.send(&message).await?;
@@ -225,8 +212,8 @@ impl Task for Forwarder {
     async fn step(&mut self, clock: &Clock) -> io::Result<Duration> {
         let position = self.position().await;
         let (log, limit) = (self.log, self.batch_size());
-        let (state, host) = (self.state.clone(), self.host.clone());
-        let read = self.state.read_local(move |view| match log {
+        let (state, host) = (self.syslog.state.clone(), self.syslog.host.clone());
+        let read = self.syslog.state.read_local(move |view| match log {
             Log::Admin => admin_batch(&view, &host, position, limit),
             Log::Files => file_batch(&view, &*state.directory(&view)?, &host, position, limit),
         });
