@@ -39,6 +39,16 @@ impl v1::SiteVerification {
 }
 
 impl v1::ClusterStatus {
+    /// Returns the status of a member.
+    pub fn member(&self, id: u64) -> Option<&v1::NodeStatus> {
+        self.nodes.iter().find(|status| status.node.as_ref().is_some_and(|node| node.id == id))
+    }
+
+    /// Returns a node's name, or its ID if it is not a member.
+    pub fn node_name(&self, id: u64) -> String {
+        self.member(id).and_then(|status| status.node.as_ref()).map_or_else(|| id.to_string(), |node| node.name.clone())
+    }
+
     /// Returns the highest format level that all nodes support, or `None` if a node is unreachable.
     pub fn supported_format_level(&self) -> Option<u32> {
         let lowest = self.nodes.iter().map(|node| node.format_level).min();

@@ -33,10 +33,10 @@ async fn log(page: Page, Query(Position { before }): Query<Position>) -> PageRes
     let v1::ListAuditResponse { records, truncated, next_page_token, .. } =
         AuditClient::new(page.api()).list(request).await?.into_inner();
     let has_more = !next_page_token.is_empty();
-    let nodes = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner().nodes;
+    let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
     let uids: BTreeSet<u32> = records.iter().filter_map(v1::AuditRecord::uid).collect();
     let names = Names::fetch(&page, uids, BTreeSet::new()).await?;
-    let rows = html! { @for record in &records { (row(record, &nodes, &names)) } };
+    let rows = html! { @for record in &records { (row(record, &cluster, &names)) } };
     let empty = ui::empty("No events", "Administrative actions and their results are recorded here.");
     let body = html! {
         (tabs(&page))
@@ -60,12 +60,8 @@ pub fn tabs(page: &Page) -> Markup {
     html! { @if page.may("FileAudit/List") { (page.tabs(&tabs, page.uri.path())) } }
 }
 
-fn row(record: &v1::AuditRecord, nodes: &[v1::NodeStatus], names: &Names) -> Markup {
-    // A node that has been removed is known only by its ID.
-    let node_name = |id: u64| {
-        let node = nodes.iter().filter_map(|status| status.node.as_ref()).find(|node| node.id == id);
-        node.map_or_else(|| id.to_string(), |node| node.name.clone())
-    };
+fn row(record: &v1::AuditRecord, cluster: &v1::ClusterStatus, names: &Names) -> Markup {
+    let node_name = |id: u64| cluster.node_name(id);
     html! {
         tr {
             td { @if let Some(at) = record.at { (ui::time(at.seconds)) } }

@@ -53,8 +53,8 @@ async fn set_mode(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -
 }
 
 async fn find(page: &Page, id: u64) -> Result<v1::NodeStatus, PageError> {
-    let nodes = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner().nodes;
-    let found = nodes.into_iter().find(|status| status.node.as_ref().is_some_and(|node| node.id == id));
+    let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
+    let found = cluster.member(id).cloned();
     found.ok_or_else(|| PageError::not_found(format!("There is no node {id}. It may have been removed.")))
 }
 

@@ -9,7 +9,6 @@ use wire::v1::principal::Principal;
 
 use super::file_audit::{self, FileOptions};
 use crate::accounts::{prefetch, user_name};
-use crate::commands::cluster::node_names::NodeNames;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -50,9 +49,9 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let request = v1::ListAuditRequest { before, since: since.map(Into::into), page_size: limit, ..Default::default() };
     let client = invocation.connect().await?;
     let log = client.audit_log(request).await?;
-    let names = NodeNames::fetch(&client).await.unwrap_or_default();
+    let cluster = client.status().await.unwrap_or_default();
     prefetch(&client, &Vec::from_iter(log.records.iter().filter_map(v1::AuditRecord::uid)), &[]).await;
-    let rows: Vec<_> = log.records.iter().map(|record| (cells(record, &names), value(record))).collect();
+    let rows: Vec<_> = log.records.iter().map(|record| (cells(record, &cluster), value(record))).collect();
     invocation.output.table(&["REVISION", "TIME", "PRINCIPAL", "NODE", "ACTION", "RESOURCE", "RESULT"], &rows)?;
     let is_last_page = log.next_page_token.is_empty();
     if is_last_page && since.is_none() && log.truncated > 0 {
@@ -71,7 +70,7 @@ fn since(input: &str) -> Result<Timestamp, String> {
     Ok(Timestamp { seconds: now.seconds.saturating_sub(ago.as_secs()), nanoseconds: now.nanoseconds })
 }
 
-fn cells(record: &v1::AuditRecord, names: &NodeNames) -> Vec<String> {
+fn cells(record: &v1::AuditRecord, cluster: &v1::ClusterStatus) -> Vec<String> {
     let escape = |text: &str| client::printable(text.as_bytes());
     let result = match &record.error {
         Some(error) => format!("rejected: {}", escape(&error.message)),
@@ -80,8 +79,8 @@ fn cells(record: &v1::AuditRecord, names: &NodeNames) -> Vec<String> {
     vec![
         record.revision.to_string(),
         text::time_of(record.at).map_or_else(|| "-".to_owned(), text::time),
-        escape(&record.principal_name(user_name, |node| names.name(node))),
-        names.name(record.node),
+        escape(&record.principal_name(user_name, |node| cluster.node_name(node))),
+        cluster.node_name(record.node),
         record.action.clone(),
         escape(&record.resource),
         result + &record.repetitions(),
@@ -150,15 +149,17 @@ mod tests {
             count: 1,
             address: String::new(),
         };
-        let names = NodeNames([(3, "nas".to_owned())].into());
-        let cells = cells(&record, &names);
+        let node = Some(v1::Node { id: 3, name: "nas".to_owned(), ..Default::default() });
+        let cluster =
+            v1::ClusterStatus { nodes: vec![v1::NodeStatus { node, ..Default::default() }], ..Default::default() };
+        let cells = cells(&record, &cluster);
         assert_eq!(cells[..5], ["9", "1970-01-01T00:00:07Z", "admin ada", "nas", "site.remove"]);
         assert!(!cells[5].contains('\n'), "control characters are escaped");
         assert_eq!(cells[6], "rejected: it is in use");
         let value = value(&record);
         assert_eq!((&value["principal"]["admin"], &value["error"]["code"]), (&json!("ada"), &json!("in_use")));
         let accepted = v1::AuditRecord { error: None, principal: principal_of(Principal::User(0)), ..record };
-        assert_eq!(self::cells(&accepted, &names)[2], "user root");
+        assert_eq!(self::cells(&accepted, &cluster)[2], "user root");
         assert!(self::value(&accepted)["error"].is_null());
     }
 }

@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use wire::v1;
 
 use crate::commands::cluster::drain::Drain;
-use crate::commands::cluster::node_names::NodeNames;
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -79,16 +78,15 @@ async fn retire(
 ) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let status = client.status().await?;
-    let names = NodeNames::of(&status);
-    let node = names.resolve(node)?.0;
-    let owner = status.nodes.iter().find(|found| found.node.as_ref().is_some_and(|found| found.id == node));
+    let node = super::node::resolve(&status, node)?;
+    let owner = status.member(node);
     let is_named = |found: &&v1::VolumeStatus| {
         found.volume == disk || (!disk.is_empty() && Path::new(&found.dir) == Path::new(&disk))
     };
     let volume = owner.and_then(|owner| owner.volumes.iter().find(is_named)).map(|found| found.volume.clone());
     let volume = volume.ok_or_else(|| CliError::NotFound { what: "disk", name: disk.clone() })?;
     client.retire_volume(v1::RetireVolumeRequest { node, volume: volume.clone(), accept_loss }).await?;
-    let subject = format!("disk {disk} of node {}", names.name(node));
+    let subject = format!("disk {disk} of node {}", status.node_name(node));
     if wait {
         let request = v1::DrainProgressRequest { node, volume: volume.clone() };
         let drain = Drain { subject: subject.clone(), request, until_removed: true, asks_subject: false };

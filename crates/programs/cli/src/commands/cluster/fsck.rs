@@ -3,7 +3,6 @@
 use serde_json::json;
 use wire::v1;
 
-use crate::commands::cluster::node_names::NodeNames;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -11,7 +10,7 @@ use crate::ui::text;
 pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let v1::FsckReport { node, revision, inodes, inconsistencies, total, complete } = client.fsck().await?;
-    let name = NodeNames::fetch(&client).await.unwrap_or_default().name(node);
+    let name = client.status().await.unwrap_or_default().node_name(node);
     for found @ v1::Inconsistency { family, key, message } in &inconsistencies {
         invocation.output.result(format!("{family} row {key}: {message}"), &json!(found))?;
     }

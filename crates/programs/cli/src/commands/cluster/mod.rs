@@ -11,7 +11,6 @@ pub mod health;
 pub mod job;
 pub mod labels;
 pub mod node;
-pub mod node_names;
 pub mod notify;
 pub mod pool;
 mod scrub;
@@ -29,7 +28,6 @@ use wire::v1;
 use zeroize::Zeroizing;
 
 use crate::commands::cluster::labels::LabelOptions;
-use crate::commands::cluster::node_names::NodeNames;
 use crate::commands::examples;
 use crate::commands::recovery::import::standby;
 use crate::config::AdminIdentity;
@@ -256,7 +254,7 @@ async fn join(token: String, labels: LabelOptions, invocation: &mut Invocation) 
     let client = invocation.connect().await?;
     let joined = client.join(token, Some(labels.into())).await?;
     // The join has succeeded even if the name cannot be looked up.
-    let name = NodeNames::fetch(&client).await.unwrap_or_default().name(joined.node);
+    let name = client.status().await.unwrap_or_default().node_name(joined.node);
     let line = format!("joined cluster {} as node {name}", joined.cluster);
     invocation.output.result(line, &json!({ "node": joined.node, "name": name, "cluster": joined.cluster }))
 }
@@ -322,10 +320,8 @@ fn clock_jump_hint(status: &v1::ClusterStatus) -> Option<String> {
 fn summary(status: &v1::ClusterStatus) -> String {
     let members = status.nodes.len();
     let state = if status.pools.is_empty() { "forming" } else { status.health_name() };
-    let leader = status.leader.map_or_else(
-        || "no leader".to_owned(),
-        |leader| format!("leader is node {}", NodeNames::of(status).name(leader)),
-    );
+    let leader =
+        status.leader.map_or_else(|| "no leader".to_owned(), |id| format!("leader is node {}", status.node_name(id)));
     let reachable = status.nodes.iter().filter(|node| node.reachable).count();
     let members = text::count(members as u64, "node", "nodes");
     format!("cluster {}: {state}; {reachable} of {members} up, {leader}", status.cluster)

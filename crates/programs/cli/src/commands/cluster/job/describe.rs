@@ -6,7 +6,6 @@ use types::Site;
 use wire::v1;
 use wire::v1::job_progress::Unit;
 
-use crate::commands::cluster::node_names::NodeNames;
 use crate::commands::protection::backup;
 use crate::commands::protection::policy::site_name;
 use crate::commands::recovery::import;
@@ -39,8 +38,8 @@ pub fn status_line(job: &v1::Job) -> String {
 }
 
 /// Describes a job in full.
-pub fn details(job: &v1::Job, sites: &[Site], nodes: &NodeNames) -> String {
-    let node = job.node.filter(|_| !job.has_ended()).map(|node| format!(", on node {}", nodes.name(node)));
+pub fn details(job: &v1::Job, sites: &[Site], cluster: &v1::ClusterStatus) -> String {
+    let node = job.node.filter(|_| !job.has_ended()).map(|node| format!(", on node {}", cluster.node_name(node)));
     let started = text::time_of(job.start_time).map(text::time).unwrap_or_default();
     let mut lines = vec![status_line(job), format!("started {started}{}", node.unwrap_or_default())];
     lines.extend(counts(job, sites));
@@ -116,7 +115,9 @@ mod tests {
     #[test]
     fn details_show_time_left_and_node_or_else_the_reason() {
         let at = |seconds| Timestamp { seconds, nanoseconds: 0 };
-        let nodes = NodeNames([(4, "nas".to_owned())].into());
+        let node = Some(v1::Node { id: 4, name: "nas".to_owned(), ..Default::default() });
+        let cluster =
+            v1::ClusterStatus { nodes: vec![v1::NodeStatus { node, ..Default::default() }], ..Default::default() };
         let running = v1::Job {
             name: "prune-3".to_owned(),
             subject: "cloud".to_owned(),
@@ -127,7 +128,7 @@ mod tests {
             ..v1::Job::default()
         };
         assert_eq!(
-            details(&running, &[], &nodes),
+            details(&running, &[], &cluster),
             "job prune-3 (cloud): repacking, 100 B of 400 B, 1m 30s left\n  started 1970-01-01T00:00:00Z, on node nas"
         );
         let failed = v1::Job {
@@ -138,7 +139,7 @@ mod tests {
             ..running
         };
         assert_eq!(
-            details(&failed, &[], &nodes),
+            details(&failed, &[], &cluster),
             "job prune-3 (cloud): failed after 5.0 s\n  started 1970-01-01T00:00:00Z\n  the mount is gone"
         );
     }

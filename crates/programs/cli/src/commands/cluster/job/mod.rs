@@ -11,7 +11,6 @@ use wire::v1::{self, JobState};
 use wire::{Failure, JobName};
 
 pub use self::describe::{status_line, value};
-use crate::commands::cluster::node_names::NodeNames;
 use crate::commands::examples;
 use crate::commands::files::fs;
 use crate::commands::protection::snapshot::rollback;
@@ -95,8 +94,9 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 pub async fn show(job: &v1::Job, client: &Client, output: &mut Output) -> Result<(), CliError> {
     let sites = client.sites().await?;
     // Only a running job shows a node.
-    let nodes = if job.has_ended() { NodeNames::default() } else { NodeNames::fetch(client).await.unwrap_or_default() };
-    output.result(describe::details(job, &sites, &nodes), &value(job, &sites))
+    let cluster =
+        if job.has_ended() { v1::ClusterStatus::default() } else { client.status().await.unwrap_or_default() };
+    output.result(describe::details(job, &sites, &cluster), &value(job, &sites))
 }
 
 /// Waits for a job that has just been started, or only prints it if `detach`.

@@ -2,11 +2,10 @@
 
 use clap::Args;
 use serde_json::{Value, json};
-use types::Rank;
+use types::{NodeId, Rank};
 use wire::{Numbered as _, v1};
 
 use crate::commands::cluster::labels::{self, LabelOptions};
-use crate::commands::cluster::node_names::NodeNames;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::Format;
@@ -30,7 +29,7 @@ pub async fn run(Arguments { node, token, labels }: Arguments, invocation: &mut 
     }
     let client = invocation.connect().await?;
     let node = match node {
-        Some(name) => Some(NodeNames::fetch(&client).await?.resolve(&name)?),
+        Some(name) => Some(NodeId(super::resolve(&client.status().await?, &name)?)),
         None => None,
     };
     let report = match token {

@@ -11,7 +11,6 @@ use wire::v1;
 use wire::v1::NodeMode;
 
 use crate::commands::cluster::drain::Drain;
-use crate::commands::cluster::node_names::NodeNames;
 use crate::commands::cluster::role_name;
 use crate::commands::examples;
 use crate::error::CliError;
@@ -111,6 +110,13 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     set_mode(&node, mode, force, wait, invocation).await
 }
 
+/// Resolves the name or the ID of a node to its ID. Names are never numbers.
+pub fn resolve(status: &v1::ClusterStatus, text: &str) -> Result<u64, CliError> {
+    let named = status.nodes.iter().filter_map(|status| status.node.as_ref()).find(|node| node.name == text);
+    let id = named.map(|node| node.id).or_else(|| text.parse().ok());
+    id.ok_or_else(|| CliError::NotFound { what: "node", name: text.to_owned() })
+}
+
 async fn set_mode(
     node: &str,
     mode: NodeMode,
@@ -120,9 +126,8 @@ async fn set_mode(
 ) -> Result<(), CliError> {
     let mut client = invocation.connect().await?;
     let status = client.status().await?;
-    let names = NodeNames::of(&status);
-    let id = names.resolve(node)?.0;
-    let name = names.name(id);
+    let id = resolve(&status, node)?;
+    let name = status.node_name(id);
     let request = v1::SetNodeModeRequest { node: id, mode: mode.into(), force };
     if mode == NodeMode::Maintenance && wait {
         maintenance::enter(&client, request, &invocation.output).await?;
@@ -187,9 +192,7 @@ async fn list(invocation: &mut Invocation) -> Result<(), CliError> {
 
 async fn show(name: String, invocation: &mut Invocation) -> Result<(), CliError> {
     let status = invocation.connect().await?.status().await?;
-    let id = NodeNames::of(&status).resolve(&name)?.0;
-    let found = status.nodes.iter().find(|found| found.node.as_ref().is_some_and(|node| node.id == id));
-    let found = found.ok_or(CliError::NotFound { what: "node", name })?;
+    let found = status.member(resolve(&status, &name)?).ok_or(CliError::NotFound { what: "node", name })?;
     let (_, value) = row(found, status.leader);
     invocation.output.record(&text::merged(value, json!({ "luks": luks(found) })))
 }

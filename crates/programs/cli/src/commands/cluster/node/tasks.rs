@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 use types::ErrorKind;
 use wire::{ErrorCode, Failure, v1};
 
-use crate::commands::cluster::node_names::NodeNames;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::notify;
@@ -15,11 +14,10 @@ const HEADINGS: &[&str] = &["NODE", "TASK", "STATE", "LAST SUCCESS", "ERRORS", "
 
 pub async fn run(node: Option<String>, invocation: &mut Invocation) -> Result<(), CliError> {
     let status = invocation.connect().await?.status().await?;
-    let names = NodeNames::of(&status);
-    let selected = node.map(|node| names.resolve(&node)).transpose()?;
+    let selected = node.map(|node| super::resolve(&status, &node)).transpose()?;
     let mut rows = Vec::new();
     for reported in &status.nodes {
-        let Some(node) = reported.node.as_ref().filter(|node| selected.is_none_or(|id| id.0 == node.id)) else {
+        let Some(node) = reported.node.as_ref().filter(|node| selected.is_none_or(|id| id == node.id)) else {
             continue;
         };
         if reported.tasks.is_empty() {

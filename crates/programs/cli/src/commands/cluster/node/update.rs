@@ -2,10 +2,10 @@
 
 use clap::Args;
 use serde_json::json;
+use types::NodeId;
 use wire::v1;
 
 use crate::commands::cluster::labels::{self, LabelOptions};
-use crate::commands::cluster::node_names::NodeNames;
 use crate::commands::files::placement::warn_of_unmet_rules;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -25,11 +25,11 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         return Err(CliError::usage("specify a label to change, such as --location or --rank"));
     }
     let client = invocation.connect().await?;
-    let names = NodeNames::fetch(&client).await?;
-    let node = names.resolve(&arguments.node)?;
-    let name = names.name(node.0);
-    let labels = labels::of(Some(&client.set_labels(node, changes).await?));
+    let status = client.status().await?;
+    let node = super::resolve(&status, &arguments.node)?;
+    let name = status.node_name(node);
+    let labels = labels::of(Some(&client.set_labels(NodeId(node), changes).await?));
     warn_of_unmet_rules(&client, invocation.output.format()).await;
     let line = format!("node {name}: {labels}, building {}, power {}", labels.building, labels.power);
-    invocation.output.summary(line, &json!({ "node": node.0, "name": name, "labels": labels::value(&labels) }))
+    invocation.output.summary(line, &json!({ "node": node, "name": name, "labels": labels::value(&labels) }))
 }

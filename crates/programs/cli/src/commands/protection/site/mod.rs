@@ -17,7 +17,6 @@ use wire::{AlertCode, v1};
 
 pub use self::options::{AccessOptions, SiteOptions, SiteSpec};
 pub use self::rebuild::{adopt, print_rebuilt, site_of_kit};
-use crate::commands::cluster::node_names::NodeNames;
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -261,8 +260,8 @@ async fn test(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
     let site = client.get_site(name).await?;
     let tests = client.test_site(site.id).await?;
-    let names = NodeNames::fetch(&client).await.unwrap_or_default();
-    let rows: Vec<_> = tests.iter().map(|test| (test_cells(test, &names), test_value(test))).collect();
+    let cluster = client.status().await.unwrap_or_default();
+    let rows: Vec<_> = tests.iter().map(|test| (test_cells(test, &cluster), test_value(test))).collect();
     invocation.output.table(
         &["NODE", "CONDITIONAL PUT", "CAN OVERWRITE", "CAN DELETE", "OBJECT LOCK", "HAS KEYS", "RESULT"],
         &rows,
@@ -278,11 +277,11 @@ async fn test(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {
 }
 
 /// Capabilities are unknown for a node that cannot use the site. The error comes last because it can be long.
-fn test_cells(test: &v1::SiteTest, names: &NodeNames) -> Vec<String> {
+fn test_cells(test: &v1::SiteTest, cluster: &v1::ClusterStatus) -> Vec<String> {
     let word = |yes: bool| if yes { "yes" } else { "no" }.to_owned();
     let capability = |yes: bool| if test.problem.is_empty() { word(yes) } else { "-".to_owned() };
     vec![
-        names.name(test.node),
+        cluster.node_name(test.node),
         capability(test.conditional_create),
         capability(test.can_overwrite),
         capability(test.can_delete),
@@ -346,11 +345,11 @@ mod tests {
     #[test]
     fn failed_site_test_shows_the_error_and_no_capabilities() {
         let healthy = v1::SiteTest { node: 1, conditional_create: true, has_keys: true, ..Default::default() };
-        assert_eq!(test_cells(&healthy, &NodeNames::default()), ["1", "yes", "no", "no", "no", "yes", "ok"]);
+        assert_eq!(test_cells(&healthy, &v1::ClusterStatus::default()), ["1", "yes", "no", "no", "no", "yes", "ok"]);
         let problem = "file:///mnt holds no repository".to_owned();
         let unmounted = v1::SiteTest { node: 2, problem, has_keys: true, ..Default::default() };
         assert_eq!(
-            test_cells(&unmounted, &NodeNames::default()),
+            test_cells(&unmounted, &v1::ClusterStatus::default()),
             ["2", "-", "-", "-", "-", "yes", "file:///mnt holds no repository"]
         );
     }
