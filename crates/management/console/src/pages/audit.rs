@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 
 use axum::Router;
-use axum::extract::Query;
 use axum::routing::get;
 use maud::{Markup, html};
-use serde::Deserialize;
 use web::format;
 use wire::v1;
 use wire::v1::audit_client::AuditClient;
 use wire::v1::cluster_client::ClusterClient;
 
+use super::browser::location::number;
 use super::names::Names;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageResult};
@@ -22,13 +21,8 @@ pub fn routes() -> Router<App> {
     Router::new().route("/audit", get(log))
 }
 
-#[derive(Deserialize)]
-struct Position {
-    /// The revision of the last event on the previous page.
-    before: Option<u64>,
-}
-
-async fn log(page: Page, Query(Position { before }): Query<Position>) -> PageResult {
+async fn log(page: Page) -> PageResult {
+    let before = number(&page, "before")?;
     let request = v1::ListAuditRequest { before, page_size: EVENTS_PER_PAGE, ..Default::default() };
     let v1::ListAuditResponse { records, truncated, next_page_token, .. } =
         AuditClient::new(page.api()).list(request).await?.into_inner();

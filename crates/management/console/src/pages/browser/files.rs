@@ -6,13 +6,13 @@ use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use maud::{Markup, html};
-use serde::Deserialize;
 use types::{Attributes, Change, FileKind, Name, Removal};
 use web::format;
 
 use super::listing::{self, Entry, Listing, Version};
 use super::location::{Location, Source, escape, unescape};
 use super::permissions;
+use crate::form::Fields;
 use crate::pages::names::Names;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
@@ -187,13 +187,8 @@ fn file(entry: &Entry, names: &Names) -> Markup {
     }
 }
 
-#[derive(Deserialize)]
-pub struct Jump {
-    name: String,
-}
-
-pub async fn jump(page: Page, Form(Jump { name }): Form<Jump>) -> PageResult {
-    Ok(page.redirect(&Location::of(&page)?.url_from(&unescape(&name)), ""))
+pub async fn jump(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    Ok(page.redirect(&Location::of(&page)?.url_from(&unescape(fields.exact("name"))), ""))
 }
 
 pub async fn delete(page: Page) -> PageResult {

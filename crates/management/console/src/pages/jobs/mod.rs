@@ -5,10 +5,9 @@ pub mod general;
 mod history;
 
 use axum::Router;
-use axum::extract::{Path, Query};
+use axum::extract::Path;
 use axum::routing::{get, post};
 use maud::{Markup, html};
-use serde::Deserialize;
 use types::{Job, JobId, PolicyId, Timestamp};
 use web::format;
 use wire::v1::backups_client::BackupsClient;
@@ -16,6 +15,7 @@ use wire::v1::jobs_client::JobsClient;
 use wire::{JobName, v1};
 
 pub use self::history::charts;
+use super::browser::location::number;
 use super::inventory::Inventory;
 use crate::{App, Page, PageError, PageResult, ui};
 
@@ -30,14 +30,10 @@ pub fn routes() -> Router<App> {
         .route("/jobs/{id}/dismiss", post(dismiss))
 }
 
-#[derive(Deserialize)]
-struct Filter {
-    policy: Option<u64>,
-}
-
-async fn list(page: Page, Query(filter): Query<Filter>) -> PageResult {
+async fn list(page: Page) -> PageResult {
+    let wanted = number(&page, "policy")?;
     let inventory = Inventory::fetch(&page).await?;
-    let selected = filter.policy.map(|id| inventory.policy(PolicyId(id))).transpose()?.map(|policy| policy.id);
+    let selected = wanted.map(|id| inventory.policy(PolicyId(id))).transpose()?.map(|policy| policy.id);
     let jobs = fetch(&page, selected).await?;
     let others = if selected.is_none() { general::fetch(&page).await? } else { Vec::new() };
     let current = |id: Option<PolicyId>| (id == selected).then_some("page");

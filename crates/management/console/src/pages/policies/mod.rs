@@ -9,7 +9,6 @@ use axum::extract::Path;
 use axum::routing::{get, post};
 use axum::{Form, Router};
 use maud::{Markup, html};
-use serde::Deserialize;
 use types::{Policy, PolicyId, PolicySpec};
 use wire::v1;
 use wire::v1::backups_client::BackupsClient;
@@ -19,6 +18,7 @@ use wire::v1::schedules_client::SchedulesClient;
 use self::fields::{Control, FIELDS};
 use super::inventory::Inventory;
 use super::jobs;
+use crate::form::Fields;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
@@ -195,16 +195,9 @@ async fn set_paused(page: Page, id: u64, paused: bool) -> PageResult {
     Ok(page.redirect(&url(&policy, ""), &notice))
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct RunOptions {
-    full: bool,
-    accept_shrunk: bool,
-}
-
-async fn run(page: Page, Path(id): Path<u64>, Form(options): Form<RunOptions>) -> PageResult {
+async fn run(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
     let policy = Inventory::fetch(&page).await?.policy(PolicyId(id))?.clone();
-    let RunOptions { full, accept_shrunk } = options;
+    let [full, accept_shrunk] = ["full", "accept_shrunk"].map(|name| fields.text(name) == "true");
     let request = v1::RunBackupRequest { policy: policy.id.0, full, accept_shrunk, ..Default::default() };
     let job = BackupsClient::new(page.api()).run(request).await?.into_inner();
     // With several sites there is a job for each. No notice: it would still look like success after a failure.

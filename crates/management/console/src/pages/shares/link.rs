@@ -2,17 +2,11 @@
 
 use axum::extract::{Form, Path};
 use maud::{Markup, html};
-use serde::Deserialize;
 use wire::v1;
 
 use super::{client, figures, render, revoke_button, state};
+use crate::form::Fields;
 use crate::{Page, PageError, PageResult, ui};
-
-#[derive(Deserialize)]
-pub struct Offer {
-    price: String,
-    title: String,
-}
 
 pub async fn show(page: Page, Path(link): Path<String>) -> PageResult {
     details(&page, link, None).await
@@ -23,8 +17,9 @@ pub async fn revoke(page: Page, Path(link): Path<String>) -> PageResult {
     Ok(page.redirect("/shares", format!("Revoked link {}.", share.id)))
 }
 
-pub async fn offer(page: Page, Path(link): Path<String>, Form(Offer { price, title }): Form<Offer>) -> PageResult {
-    let request = v1::OfferSlotRequest { link: link.clone(), price: price.trim().to_owned(), title };
+pub async fn offer(page: Page, Path(link): Path<String>, Form(form): Form<Fields>) -> PageResult {
+    let (price, title) = (form.text("price").to_owned(), form.exact("title").to_owned());
+    let request = v1::OfferSlotRequest { link: link.clone(), price, title };
     let offered = client(&page).offer_slot(request).await;
     match offered {
         Ok(slot) => Ok(page.redirect(&format!("/shares/links/{}", slot.get_ref().id), "The slot is on offer.")),

@@ -8,15 +8,17 @@ use axum::extract::Form;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
 use maud::{Markup, html};
-use serde::Deserialize;
 use web::{format, name};
 use wire::v1;
 use wire::v1::shares_client::SharesClient;
 
+use crate::form::Fields;
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageError, PageResult};
 
 const TITLE: &str = "Share links";
+/// The field that replaces `path` if the file browser chose it. It is percent-encoded, because it need not be UTF-8.
+const CHOSEN: &str = "chosen";
 
 pub fn routes() -> Router<App> {
     Router::new()
@@ -34,25 +36,16 @@ fn client(page: &Page) -> SharesClient {
     SharesClient::new(page.api())
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct NewLink {
-    path: String,
-    /// Replaces `path` if the file browser chose it. It is percent-encoded, because it need not be UTF-8.
-    chosen: Option<String>,
-    expires: String,
-}
-
 async fn list(page: Page) -> PageResult {
     if !page.may("Shares/List") {
         return Ok(Redirect::to("/shares/slots").into_response());
     }
-    let chosen = page.query("path").map(|path| name::encode(&path));
-    overview(&page, &NewLink { chosen, expires: "7d".to_owned(), ..NewLink::default() }, None).await
+    let chosen = name::encode(&page.query("path").unwrap_or_default());
+    overview(&page, &Fields::of(&[(CHOSEN, chosen.as_str()), ("expires", "7d")]), None).await
 }
 
 /// Shows the link in the response itself, so that it is stored nowhere.
-async fn create(page: Page, Form(form): Form<NewLink>) -> PageResult {
+async fn create(page: Page, Form(form): Form<Fields>) -> PageResult {
     let v1::CreateShareResponse { share, url } = match submit(&page, &form).await {
         Ok(created) => created,
         Err(error) => return overview(&page, &form, Some(error)).await,
@@ -70,15 +63,15 @@ async fn create(page: Page, Form(form): Form<NewLink>) -> PageResult {
     Ok(page.render(TITLE, ui::card("Link created", body)))
 }
 
-async fn submit(page: &Page, form: &NewLink) -> Result<v1::CreateShareResponse, PageError> {
-    let path = form.chosen.as_deref().map_or_else(|| form.path.clone().into_bytes(), name::decode);
-    let expires = Some(form.expires.trim()).filter(|text| !text.is_empty());
-    let lifetime = expires.map(policy::parse_duration).transpose().map_err(PageError::invalid)?;
+async fn submit(page: &Page, form: &Fields) -> Result<v1::CreateShareResponse, PageError> {
+    let path = form.optional(CHOSEN).as_deref().map_or_else(|| form.exact("path").as_bytes().to_vec(), name::decode);
+    let lifetime =
+        form.optional("expires").as_deref().map(policy::parse_duration).transpose().map_err(PageError::invalid)?;
     let request = v1::CreateShareRequest { path: path.into(), lifetime: lifetime.map(wire::duration_message) };
     Ok(client(page).create(request).await?.into_inner())
 }
 
-async fn overview(page: &Page, form: &NewLink, error: Option<PageError>) -> PageResult {
+async fn overview(page: &Page, form: &Fields, error: Option<PageError>) -> PageResult {
     let shares = page.client().await?.shares().await?;
     let rows = html! { @for share in &shares { (row(page, share)) } };
     let empty = ui::empty("No share links", "A link publishes a file or directory on a read-only page.");
@@ -91,15 +84,15 @@ async fn overview(page: &Page, form: &NewLink, error: Option<PageError>) -> Page
     Ok(render(page, TITLE, error, body))
 }
 
-fn fields(form: &NewLink) -> Markup {
-    let path = match &form.chosen {
+fn fields(form: &Fields) -> Markup {
+    let path = match form.optional(CHOSEN) {
         Some(chosen) => html! {
-            input type="hidden" name="chosen" value=(chosen);
-            input value=(name::display(&name::decode(chosen))) readonly;
+            (form.hidden(CHOSEN))
+            input value=(name::display(&name::decode(&chosen))) readonly;
         },
-        None => html! { input name="path" value=(form.path) placeholder="/photos/2026" required; },
+        None => html! { input name="path" value=(form.exact("path")) placeholder="/photos/2026" required; },
     };
-    let expires = html! { input name="expires" value=(form.expires) placeholder="never"; };
+    let expires = html! { input name="expires" value=(form.exact("expires")) placeholder="never"; };
     html! {
         div.fields {
             (ui::field("Path", "Every file beneath it is published, whatever its permissions.", path))

@@ -2,22 +2,13 @@
 
 use axum::extract::{Form, Path};
 use maud::{Markup, html};
-use serde::Deserialize;
 use wire::v1;
 
 use super::{TITLE, client, count_cells, figures, render, tabs};
+use crate::form::Fields;
 use crate::pages::usage::require_billing;
 use crate::ui::{self, Tone};
 use crate::{Page, PageError, PageResult};
-
-#[derive(Default, Deserialize)]
-pub struct NewBooking {
-    text: String,
-    url: String,
-    /// A date and time in UTC, or empty for now.
-    start: String,
-    days: u32,
-}
 
 pub async fn list(page: Page) -> PageResult {
     require_billing(&page)?;
@@ -39,10 +30,10 @@ pub async fn list(page: Page) -> PageResult {
 
 pub async fn show(page: Page, Path(id): Path<String>) -> PageResult {
     require_billing(&page)?;
-    details(&page, &id, &NewBooking { days: 1, ..NewBooking::default() }, None).await
+    details(&page, &id, &Fields::of(&[("days", "1")]), None).await
 }
 
-pub async fn book(page: Page, Path(id): Path<String>, Form(form): Form<NewBooking>) -> PageResult {
+pub async fn book(page: Page, Path(id): Path<String>, Form(form): Form<Fields>) -> PageResult {
     require_billing(&page)?;
     match submit(&page, &id, &form).await {
         Ok(booking) => {
@@ -59,21 +50,22 @@ pub async fn cancel(page: Page, Path((link, booking)): Path<(String, String)>) -
         .redirect("/shares/slots", format!("Cancelled the booking. Its owner keeps a credit of {}.", booking.amount)))
 }
 
-async fn submit(page: &Page, id: &str, form: &NewBooking) -> Result<v1::Booking, PageError> {
-    let start = Some(&form.start).filter(|text| !text.is_empty()).map(|text| format!("{text}Z").parse());
+async fn submit(page: &Page, id: &str, form: &Fields) -> Result<v1::Booking, PageError> {
+    // The browser sends a date and time without a zone, which the form labels as UTC.
+    let start = form.optional("start").map(|text| format!("{text}Z").parse());
     let start: Option<jiff::Timestamp> =
         start.transpose().map_err(|_| PageError::invalid("The start is not a time."))?;
     let request = v1::BookSlotRequest {
         link: id.to_owned(),
-        text: form.text.clone(),
-        url: form.url.clone(),
+        text: form.exact("text").to_owned(),
+        url: form.exact("url").to_owned(),
         start: start.map(|time| types::Timestamp { seconds: time.as_second(), nanoseconds: 0 }.into()),
-        days: form.days,
+        days: form.parse("days", "Days", str::parse::<u32>)?.unwrap_or_default(),
     };
     Ok(client(page).book_slot(request).await?.into_inner())
 }
 
-async fn details(page: &Page, id: &str, form: &NewBooking, error: Option<PageError>) -> PageResult {
+async fn details(page: &Page, id: &str, form: &Fields, error: Option<PageError>) -> PageResult {
     let v1::ListSlotsResponse { slots, currency, .. } = page.client().await?.slots().await?;
     let slot =
         slots.iter().find(|slot| slot.id == id).ok_or_else(|| PageError::not_found("This slot is not on offer."))?;
@@ -123,11 +115,11 @@ fn bookings(page: &Page, slot: &v1::Slot) -> Markup {
     ui::table_or(&["Sponsor", "From", "Until", "#Credit", ""], rows, ui::empty("No bookings", ""))
 }
 
-fn fields(form: &NewBooking) -> Markup {
-    let text = html! { input name="text" value=(form.text) maxlength="200" required; };
-    let url = html! { input type="url" name="url" value=(form.url) placeholder="https://" required; };
-    let start = html! { input type="datetime-local" step="1" name="start" value=(form.start); };
-    let days = html! { input type="number" name="days" value=(form.days) min="1" required; };
+fn fields(form: &Fields) -> Markup {
+    let text = html! { input name="text" value=(form.exact("text")) maxlength="200" required; };
+    let url = html! { input type="url" name="url" value=(form.exact("url")) placeholder="https://" required; };
+    let start = html! { input type="datetime-local" step="1" name="start" value=(form.exact("start")); };
+    let days = html! { input type="number" name="days" value=(form.exact("days")) min="1" required; };
     html! {
         div.fields {
             (ui::field("Text", "One line of plain text.", text))
