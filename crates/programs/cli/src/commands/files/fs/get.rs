@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::Args;
-use client::{Client, FilePath, LastLink};
+use client::{FilePath, LastLink};
 use restore::{Existing, LocalTarget, RelativePath};
-use runtime::Tasks;
 use serde_json::json;
-use types::{FileKind, Name, SnapshotId};
+use types::{FileKind, Name};
 
 use super::{At, path, try_each_path};
 use crate::error::CliError;
@@ -17,9 +16,7 @@ use crate::invocation::Invocation;
 use crate::transfer::{Download, DownloadReport, Endpoints};
 use crate::ui::output::Output;
 use crate::ui::progress::Progress;
-use crate::ui::summary;
-use crate::ui::summary::add_warnings;
-use crate::ui::text;
+use crate::ui::{summary, text};
 
 /// Arguments of `fs get`.
 #[derive(Debug, Args)]
@@ -42,13 +39,22 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         return Err(CliError::usage(message));
     }
     let reading = arguments.at.open("fs get", invocation).await?;
-    let client = reading.client.clone();
-    let snapshot = reading.snapshot;
     let progress = Arc::new(Progress::new("downloaded", &invocation.output));
-    let tasks = invocation.tasks.clone();
-    let get = Get { client, tasks, snapshot, to, recursive: arguments.recursive, progress: Arc::clone(&progress) };
     let mut total = DownloadReport::default();
-    let get_one = async |source: &OsString| get.source(source).await.map(|report| total.add(report));
+    let get_one = async |source: &OsString| -> Result<(), CliError> {
+        let source = path(source)?;
+        let (client, snapshot) = (reading.client.clone(), reading.snapshot);
+        let found = client.resolve(&source, LastLink::Follow, snapshot).await?;
+        let is_directory = found.kind == FileKind::Directory;
+        if is_directory && !arguments.recursive {
+            return Err(CliError::usage(format!("{source} is a directory: use --recursive")));
+        }
+        let (dir, relative) = local_destination(to, &source, is_directory)?;
+        let target = LocalTarget::open(&dir, Existing::Overwrite)?;
+        let ends = Endpoints { client, snapshot, target, progress: Arc::clone(&progress) };
+        total.add(Download::new(ends, invocation.tasks.clone()).run(found.lin, relative).await?);
+        Ok(())
+    };
     let failed = try_each_path(from, get_one, |error| progress.warn(error)).await?;
     total.failed += failed;
     progress.finish();
@@ -56,32 +62,6 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     match total.failed {
         0 => reading.finish().await,
         failed => Err(CliError::Partial { failed, what: "file" }),
-    }
-}
-
-/// Shared state for downloading several sources to one destination.
-struct Get<'a> {
-    client: Client,
-    tasks: Tasks,
-    snapshot: Option<SnapshotId>,
-    to: &'a Path,
-    recursive: bool,
-    progress: Arc<Progress>,
-}
-
-impl Get<'_> {
-    async fn source(&self, source: &OsString) -> Result<DownloadReport, CliError> {
-        let source = path(source)?;
-        let found = self.client.resolve(&source, LastLink::Follow, self.snapshot).await?;
-        let is_directory = found.kind == FileKind::Directory;
-        if is_directory && !self.recursive {
-            return Err(CliError::usage(format!("{source} is a directory: use --recursive")));
-        }
-        let (dir, relative) = local_destination(self.to, &source, is_directory)?;
-        let target = LocalTarget::open(&dir, Existing::Overwrite)?;
-        let progress = Arc::clone(&self.progress);
-        let ends = Endpoints { client: self.client.clone(), snapshot: self.snapshot, target, progress };
-        Download::new(ends, self.tasks.clone()).run(found.lin, relative).await
     }
 }
 
@@ -112,7 +92,7 @@ fn local_destination(to: &Path, source: &FilePath, is_directory: bool) -> Result
 fn show(report: &DownloadReport, output: &mut Output) -> Result<(), CliError> {
     let mut line = format!("downloaded {}", summary::counts_line(report.copied));
     let mut value = text::merged(json!(report.copied), json!({ "failed": report.failed }));
-    add_warnings(&report.warnings, &mut line, &mut value);
+    summary::add_warnings(&report.warnings, &mut line, &mut value);
     output.summary(line, &value)
 }
 
