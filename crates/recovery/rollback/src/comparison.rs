@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::FilePath;
+use client::{FilePath, temporary_name};
 use cluster::ClusterError;
 use control::optional;
 use import::in_place::{Difference, Differences, Growth, quotas_in};
@@ -19,7 +19,7 @@ use types::{Account, Attributes, Change, ErrorKind, FileKind, Lin, Name, Removal
 use wire::{ErrorCode, Failure};
 
 use crate::copy::RestoreEntry;
-use crate::moves::{Moves, rename, temporary_name};
+use crate::moves::Moves;
 
 /// How many directory entries or extents are read from a view at a time.
 const PAGE: usize = 256;
@@ -372,8 +372,9 @@ impl Comparison {
         let replace = both.is_some_and(|(saved, live)| !is_directory(saved) && !is_directory(live));
         if let Some(directory) = parent.live.filter(|_| both.is_some() && !replace) {
             self.temporary_names += 1;
-            let temporary = temporary_name(self.live.revision(), self.temporary_names);
-            let exchange = rename((directory, temporary.clone()), (directory, name), RenameMode::Exchange);
+            // Each attempt of the job reads a later revision, so it uses other names.
+            let temporary = temporary_name(format!("{}-{}", self.live.revision(), self.temporary_names));
+            let exchange = Change::rename((directory, temporary.clone()), (directory, name), RenameMode::Exchange);
             self.steps.exchanges.push((path.clone(), exchange));
             name = temporary;
         }

@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use client::{
-    ChangeResult, Client, ClientError, FilePath, Inode, Parts, Session, StoredContent, TEMPORARY_PREFIX,
-    metadata_changes,
+    Client, ClientError, FilePath, Inode, Parts, Session, StoredContent, attributes_of, is_temporary, metadata_changes,
+    temporary_name,
 };
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use types::{
-    AttributeChanges, Attributes, Change, Content, Create, ErrorKind, FileKind, Lin, Name, NewInode, Outcome, Removal,
+    AttributeChanges, Attributes, Change, Content, Create, ErrorKind, FileKind, Lin, Name, NewInode, Removal,
     SnapshotId,
 };
 
@@ -179,7 +179,7 @@ impl TreeCopy {
             directory.after = Some(entry.name.clone());
             match inode {
                 Ok(inode) => items.push(Item::new(inode, directory.copy, entry.name, path)),
-                Err(failure) => self.fail(&path, ClientError::Rejected { action: RESTORE, failure })?,
+                Err(failure) => self.fail(&path, rejected(failure))?,
             }
         }
         if more {
@@ -206,7 +206,7 @@ impl TreeCopy {
                         item.create.replace = replace;
                         items.push(item);
                     }
-                    Err(failure) => self.fail(&path, ClientError::Rejected { action: RESTORE, failure })?,
+                    Err(failure) => self.fail(&path, rejected(failure))?,
                 }
             }
             Box::pin(self.create_all(items)).await?;
@@ -234,7 +234,7 @@ impl TreeCopy {
         let times = AttributeChanges { atime: Some(atime), mtime: Some(mtime), ..AttributeChanges::default() };
         changes.push(Change::SetAttributes { lin: copy, changes: times });
         match self.session.execute(changes).await?.into_iter().find_map(Result::err) {
-            Some(failure) => self.fail(path, ClientError::Rejected { action: RESTORE, failure }),
+            Some(failure) => self.fail(path, rejected(failure)),
             None => Ok(()),
         }
     }
@@ -245,7 +245,7 @@ impl TreeCopy {
         let (paths, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
         for (path, result) in paths.iter().zip(self.session.execute(changes).await?) {
             if let Some(failure) = result.err().filter(|failure| failure.kind != ErrorKind::NotFound) {
-                self.fail(path, ClientError::Rejected { action: RESTORE, failure })?;
+                self.fail(path, rejected(failure))?;
             }
         }
         Ok(())
@@ -257,7 +257,8 @@ impl TreeCopy {
 
         let changes = simple.iter().map(|item| Change::Create(item.create.clone())).collect();
         for (item, result) in simple.into_iter().zip(self.session.execute(changes).await?) {
-            let result = self.or_earlier_copy(&item, created(result)).await;
+            let created = result.map_err(rejected).and_then(|outcome| attributes_of(RESTORE, outcome));
+            let result = self.or_earlier_copy(&item, created.map(|copy| copy.lin)).await;
             self.record(item, result)?;
         }
         let clones: Vec<_> = cloned.iter().map(|item| self.create(item)).collect();
@@ -275,10 +276,9 @@ impl TreeCopy {
     /// the snapshot has it too.
     async fn remove_unfinished_files(&self, directory: &Directory) -> Result<(), ClientError> {
         let client = self.session.client();
-        let prefix = Name::new(TEMPORARY_PREFIX).expect("the prefix is a valid name");
-        let (entries, _) = client.read_entries(directory.copy, Some(&prefix), PAGE, None).await?;
-        let names = entries.into_iter().map(|entry| entry.name);
-        for name in names.take_while(|name| name.as_bytes().starts_with(prefix.as_bytes())) {
+        let (entries, _) = client.read_entries(directory.copy, Some(&temporary_name("")), PAGE, None).await?;
+        let names: Vec<_> = entries.into_iter().map(|entry| entry.name).take_while(is_temporary).collect();
+        for name in names {
             if client.find_entry(directory.source.lin, &name, Some(self.snapshot)).await?.is_none() {
                 let remove = Change::Remove { parent: directory.copy, name, expect: Removal::NotDirectory };
                 self.session.execute(vec![remove]).await?;
@@ -345,8 +345,7 @@ impl TreeCopy {
         }
         let Create { parent, name, replace, .. } = item.create.clone();
         let result = if replace {
-            let linked = self.session.link_replacing(lin, parent, name).await?;
-            linked.map_err(|failure| ClientError::Rejected { action: RESTORE, failure })
+            self.session.link_replacing(lin, parent, name).await?.map_err(rejected)
         } else {
             self.session.execute_one(RESTORE, Change::Link { lin, parent, name }).await
         };
@@ -402,11 +401,8 @@ impl TreeCopy {
     }
 }
 
-fn created(result: ChangeResult) -> Result<Lin, ClientError> {
-    match result.map_err(|failure| ClientError::Rejected { action: RESTORE, failure })? {
-        Outcome::Inode(attributes) => Ok(attributes.lin),
-        _ => Err(ClientError::missing(RESTORE, "inode")),
-    }
+const fn rejected(failure: wire::Failure) -> ClientError {
+    ClientError::Rejected { action: RESTORE, failure }
 }
 
 /// Creates the missing parent directories of `path`, whose components are `names`, like `mkdir -p`, and returns the

@@ -6,28 +6,16 @@
 
 use std::collections::BTreeMap;
 
-use client::{ClientError, FilePath, Session, TEMPORARY_PREFIX};
+use client::{ClientError, FilePath, Session, attributes_of, temporary_name};
 use cluster::{ClusterError, ReplicatedState};
 use control::optional;
 use namespace::View;
-use types::{Change, Create, FileKind, Lin, Name, NewInode, Outcome, Rename, RenameMode, Revision};
-use wire::Failure;
+use types::{Change, Create, FileKind, Lin, Name, NewInode, Outcome, RenameMode};
 
 const MOVE: &str = "move the directory back";
 
 /// The renamed directories to move back: the inode number of each, and its path in the snapshot.
 pub type Moves = BTreeMap<Lin, FilePath>;
-
-/// Returns a temporary file name. `number` tells apart the names of one attempt of the job. `revision` is that of the
-/// state which the attempt has read, and tells attempts apart, because each reads a later one.
-pub fn temporary_name(revision: Revision, number: u64) -> Name {
-    Name::new(format!("{TEMPORARY_PREFIX}{revision}-{number}")).expect("digits make a valid name")
-}
-
-/// Returns the change that renames one directory entry to another. Each is given as its parent directory and its name.
-pub fn rename((from_parent, from_name): (Lin, Name), (to_parent, to_name): (Lin, Name), mode: RenameMode) -> Change {
-    Change::Rename(Rename { from_parent, from_name, to_parent, to_name, mode })
-}
 
 /// Moves directories to the paths that they have in a snapshot. It removes nothing: an entry that is in the way gets
 /// another name.
@@ -58,7 +46,8 @@ impl Mover<'_> {
         let mut source = Lin::ROOT;
         let mut parent = Lin::ROOT;
         for name in path.prefixes().iter().filter_map(|prefix| prefix.last()) {
-            let component = self.read(source, parent, name).await.map_err(|error| rejected(error.into()))?;
+            let rejected = |error: ClusterError| ClientError::Rejected { action: MOVE, failure: error.into() };
+            let component = self.read(source, parent, name).await.map_err(rejected)?;
             source = component.source;
             parent = self.place(component, (parent, name.clone())).await?;
         }
@@ -73,7 +62,8 @@ impl Mover<'_> {
             let source = saved.lookup(saved_parent, &name)?.lin;
             let link = optional(live.links(source))?.and_then(|mut links| links.pop());
             let occupant = optional(live.lookup(parent, &name))?.map(|entry| (entry.lin, entry.kind));
-            let temporary = temporary_name(live.revision(), source.0);
+            // Each attempt of the job reads a later revision, so it uses other names.
+            let temporary = temporary_name(format!("{}-{}", live.revision(), source.0));
             Ok::<_, ClusterError>(Component { source, link, occupant, temporary })
         };
         let component = self.state.read(read).await?;
@@ -93,17 +83,13 @@ impl Mover<'_> {
         let Some(from) = link else {
             // Only the owner may access the new directory, until the rollback restores its owner and mode.
             let create = Create::new(first.0, first.1.clone(), NewInode::new(FileKind::Directory, 0o700));
-            return match self.add_and_swap(Change::Create(create), first, to).await? {
-                Outcome::Inode(created) => Ok(created.lin),
-                _ => Err(ClientError::missing(MOVE, "inode")),
-            };
+            return Ok(attributes_of(MOVE, self.add_and_swap(Change::Create(create), first, to).await?)?.lin);
         };
         // Prefer to swap with the occupant, which then keeps a visible name. That fails if the occupant contains the
         // directory or cannot leave its quota; it then gets the temporary name instead.
-        if occupant.is_none()
-            || self.execute(vec![rename(from.clone(), to.clone(), RenameMode::Exchange)]).await.is_err()
-        {
-            self.add_and_swap(rename(from, first.clone(), RenameMode::NoReplace), first, to).await?;
+        let swap = Change::rename(from.clone(), to.clone(), RenameMode::Exchange);
+        if occupant.is_none() || self.session.execute_one(MOVE, swap).await.is_err() {
+            self.add_and_swap(Change::rename(from, first.clone(), RenameMode::NoReplace), first, to).await?;
         }
         Ok(source)
     }
@@ -111,17 +97,8 @@ impl Mover<'_> {
     /// Applies `change`, which must add the directory entry `first`, and then swaps that entry with `to` unless they
     /// are the same. Returns the outcome of `change`.
     async fn add_and_swap(&self, change: Change, first: (Lin, Name), to: (Lin, Name)) -> Result<Outcome, ClientError> {
-        let swap = (first != to).then(|| rename(first, to, RenameMode::Exchange));
-        self.execute([change].into_iter().chain(swap).collect()).await
+        let swap = (first != to).then(|| Change::rename(first, to, RenameMode::Exchange));
+        let changes = [change].into_iter().chain(swap).collect();
+        self.session.execute_all(MOVE, changes).await
     }
-
-    /// Applies the changes in order, and returns the outcome of the first. Fails if any of them is rejected.
-    async fn execute(&self, changes: Vec<Change>) -> Result<Outcome, ClientError> {
-        let outcomes: Result<Vec<_>, _> = self.session.execute(changes).await?.into_iter().collect();
-        outcomes.map_err(rejected)?.into_iter().next().ok_or_else(|| ClientError::missing(MOVE, "result"))
-    }
-}
-
-const fn rejected(failure: Failure) -> ClientError {
-    ClientError::Rejected { action: MOVE, failure }
 }

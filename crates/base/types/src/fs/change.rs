@@ -181,6 +181,11 @@ pub enum Change {
 }
 
 impl Change {
+    /// Returns the change that renames one directory entry to another. Each is given as its directory and its name.
+    pub fn rename(from: (Lin, Name), to: (Lin, Name), mode: RenameMode) -> Self {
+        Self::Rename(Rename { from_parent: from.0, from_name: from.1, to_parent: to.0, to_name: to.1, mode })
+    }
+
     /// Returns the extents that the change publishes.
     pub fn new_extents(&mut self) -> &mut [NewExtent] {
         match self {

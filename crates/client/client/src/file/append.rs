@@ -6,12 +6,12 @@
 //! are written as blocks.
 
 use bytes::Bytes;
-use types::{Append, Attributes, Change, Content, ErrorKind, FileExtent, Lin, NewExtent, Outcome, TAIL_LENGTH_MAX};
+use types::{Append, Change, Content, ErrorKind, FileExtent, Lin, NewExtent, Outcome, TAIL_LENGTH_MAX};
 use wire::{ErrorCode, Failure, InvalidMessage};
 
 use crate::blocks::put::chunk;
 use crate::namespace::Parts;
-use crate::{ClientError, PlacementKey, Session};
+use crate::{ClientError, PlacementKey, Session, attributes_of};
 
 const APPEND: &str = "append to the file";
 /// The number of tail flushes after which a contended small append is written as a block instead.
@@ -84,9 +84,7 @@ fn first_tail(full: &Failure) -> Result<u64, ClientError> {
 
 /// Computes the offset of the appended bytes from the new file size.
 fn append_offset(appended: Outcome, length: u64) -> Result<u64, ClientError> {
-    let bad = |source| ClientError::InvalidResponse { action: APPEND, source };
-    let Outcome::Inode(Attributes { size, .. }) = appended else {
-        return Err(bad(InvalidMessage::Missing { field: "inode" }));
-    };
-    size.checked_sub(length).ok_or_else(|| bad(InvalidMessage::Range { field: "size", value: size }))
+    let size = attributes_of(APPEND, appended)?.size;
+    let source = InvalidMessage::Range { field: "size", value: size };
+    size.checked_sub(length).ok_or(ClientError::InvalidResponse { action: APPEND, source })
 }

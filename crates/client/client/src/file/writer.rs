@@ -19,7 +19,7 @@ use crate::blocks::put::PlainBlock;
 use crate::connection::background::Pending;
 use crate::file::small::{SMALL_FILE_LENGTH_MAX, assemble_inline};
 use crate::file::temporary::TemporaryFile;
-use crate::{ClientError, Piece, PlacementKey, Session};
+use crate::{ClientError, Piece, PlacementKey, Session, attributes_of};
 
 /// The uncompressed bytes per batch.
 const PUT_LENGTH: usize = 8 << 20;
@@ -140,7 +140,7 @@ impl FileWriter {
                 true => Content::Empty,
                 false => Content::Inline(assemble_inline(&self.pieces, self.size)),
             };
-            return attributes(self.session.execute_one(WRITE, self.create(content)).await?);
+            return attributes_of(WRITE, self.session.execute_one(WRITE, self.create(content)).await?);
         }
         self.is_small = untouched && self.size < SMALL_FILE_LENGTH_MAX;
         if !self.pieces.is_empty() {
@@ -158,7 +158,7 @@ impl FileWriter {
                 let create = |new: Vec<NewExtent>| {
                     self.create(if new.is_empty() { Content::Empty } else { Content::Extents(new) })
                 };
-                attributes(self.publish(extents, create).await?)
+                attributes_of(WRITE, self.publish(extents, create).await?)
             }
             Some(temporary) => {
                 let attributes = temporary.commit(self.size).await?;
@@ -249,11 +249,4 @@ impl FileWriter {
 
 fn new_chunker(session: &Session) -> Box<Chunker> {
     Box::new(Chunker::new(ChunkerOptions { seed: session.gear_seed() }))
-}
-
-fn attributes(outcome: Outcome) -> Result<Attributes, ClientError> {
-    match outcome {
-        Outcome::Inode(attributes) => Ok(attributes),
-        _ => Err(ClientError::missing(WRITE, "inode")),
-    }
 }

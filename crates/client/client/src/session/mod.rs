@@ -251,10 +251,14 @@ impl Session {
 
     /// Like [`Session::execute_one`], for a change that returns the attributes of an inode.
     pub async fn execute_on_inode(&self, action: &'static str, change: Change) -> Result<Attributes, ClientError> {
-        match self.execute_one(action, change).await? {
-            Outcome::Inode(attributes) => Ok(attributes),
-            _ => Err(ClientError::missing(action, "inode")),
-        }
+        attributes_of(action, self.execute_one(action, change).await?)
+    }
+
+    /// Like [`Session::execute`], but fails if any change is rejected. Returns the outcome of the first.
+    pub async fn execute_all(&self, action: &'static str, changes: Vec<Change>) -> Result<Outcome, ClientError> {
+        let outcomes: Result<Vec<_>, _> = self.execute(changes).await?.into_iter().collect();
+        let outcomes = outcomes.map_err(|failure| ClientError::Rejected { action, failure })?;
+        outcomes.into_iter().next().ok_or(ClientError::missing(action, "results"))
     }
 
     async fn execute_batch(&self, changes: Vec<v1::Change>) -> Result<Vec<ChangeResult>, ClientError> {
@@ -296,6 +300,12 @@ impl Session {
             .await
             .map(drop)
     }
+}
+
+/// Returns the attributes in the outcome of a change that creates or modifies an inode.
+pub fn attributes_of(action: &'static str, outcome: Outcome) -> Result<Attributes, ClientError> {
+    let Outcome::Inode(attributes) = outcome else { return Err(ClientError::missing(action, "inode")) };
+    Ok(attributes)
 }
 
 /// Renews an idle session's lease until the session is closed, dropped or expired.

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{FilePath, Session, TEMPORARY_PREFIX};
+use client::{FilePath, Session, temporary_name};
 use cluster::{ClusterError, ReplicatedState};
 use control::job::JobError;
 use namespace::View;
@@ -148,10 +148,10 @@ impl<'a> Applier<'a> {
         let (to, name) = match &step.action {
             Action::Create { content: Content::Copy(version), to, .. } => (to, copy(version.revision)),
             Action::Create { content: Content::Directory { .. }, to, .. } => (to, copy(Revision::default())),
-            Action::Link { to, .. } => (to, format!("{TEMPORARY_PREFIX}link-{index}-{}", self.attempt)),
+            Action::Link { to, .. } => (to, temporary_name(format!("link-{index}-{}", self.attempt))),
             _ => return None,
         };
-        Some(self.target(to).slot.beside(name))
+        Some(Slot { parent: self.resolve(to.slot.parent), name })
     }
 
     /// Returns the temporary entry of a step, if it has been created and still exists.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use client::TEMPORARY_PREFIX;
+use client::{TEMPORARY_PREFIX, is_temporary, temporary_name};
 use cluster::ClusterError;
 use namespace::View;
 use types::{EventPlace, FileAction, FileEvent, FileKind, Lin, Name, Protocol, Revision};
@@ -107,8 +107,8 @@ pub struct Copied {
 
 impl Copied {
     /// Returns the temporary name of the copy. `attempt` makes it unique to one attempt of one job.
-    pub fn temporary_name(self, attempt: &str) -> String {
-        format!("{TEMPORARY_PREFIX}{COPY}{}-{}-{attempt}", self.file, self.version)
+    pub fn temporary_name(self, attempt: &str) -> Name {
+        temporary_name(format!("{COPY}{}-{}-{attempt}", self.file, self.version))
     }
 
     /// If the event is an undo renaming a copy into place, decodes the copy's temporary name.
@@ -136,12 +136,11 @@ impl Temporaries {
 
     /// Updates the set with the next event of the file audit.
     pub fn observe(&mut self, event: &FileEvent) {
-        let is_temporary = |slot: &Slot| slot.name.as_bytes().starts_with(TEMPORARY_PREFIX.as_bytes());
         for Effect { lin, lost, gained } in effects(event) {
             // The name alone proves nothing: a user's file may have the temporary prefix too, and an undo may rename
             // that file back to it. Track only entries that an undo has created, or has renamed from a tracked entry.
             let was_temporary = lost.is_none_or(|slot| self.0.remove(&slot).is_some());
-            if let Some(slot) = gained.filter(|slot| was_temporary && is_by_undo(event) && is_temporary(slot))
+            if let Some(slot) = gained.filter(|slot| was_temporary && is_by_undo(event) && is_temporary(&slot.name))
                 && Copied::from_event(event).is_none()
             {
                 self.0.insert(slot.clone(), Entry { slot, lin, kind: event.kind });

@@ -13,7 +13,6 @@ use wire::{ErrorCode, Failure};
 use super::events::{Entry, Slot, Temporaries, for_each_change, is_by_undo};
 use super::goal::Metadata;
 use super::plan::{Target, metadata_change};
-use crate::moves::rename;
 
 /// A step of the undo whose entries and inodes all exist, so that it can be turned into a change.
 pub enum Edit {
@@ -119,7 +118,7 @@ impl Guard {
         let mut expected = vec![expect_entry(&from.slot, Some(from.lin)), expect_entry(&to.slot, occupant)];
         expected.extend(occupant.map(|lin| expect_unchanged(head, lin)).transpose()?);
         let pair = |slot: &Slot| (slot.parent, slot.name.clone());
-        Ok(propose(expected, rename(pair(&from.slot), pair(&to.slot), RenameMode::Replace)))
+        Ok(propose(expected, Change::rename(pair(&from.slot), pair(&to.slot), RenameMode::Replace)))
     }
 }
 

@@ -19,7 +19,6 @@ use super::goal;
 use super::guard::{Edit, Guard, Next};
 use super::history::{History, record};
 use super::plan::{Action, Plan, Step, Target};
-use crate::moves::rename;
 
 const BOB: u32 = 1;
 const UNDO: Origin = Origin { protocol: Protocol::Undo, ..Origin::INTERNAL };
@@ -104,8 +103,8 @@ impl Fixture {
                     AttributeChanges { mode: u32::from_str_radix(mode, 8).ok(), ..AttributeChanges::default() };
                 Change::SetAttributes { lin: self.lin(path), changes }
             }
-            ["mv", _, to] => rename((parent, name), self.slot(to), RenameMode::Replace),
-            ["swap", _, to] => rename((parent, name), self.slot(to), RenameMode::Exchange),
+            ["mv", _, to] => Change::rename((parent, name), self.slot(to), RenameMode::Replace),
+            ["swap", _, to] => Change::rename((parent, name), self.slot(to), RenameMode::Exchange),
             ["ln", _, existing] => Change::Link { lin: self.lin(existing), parent, name },
             ["rm", _] => Change::Remove { parent, name, expect: Removal::NotDirectory },
             ["rmdir", _] => Change::Remove { parent, name, expect: Removal::Directory },
@@ -209,7 +208,7 @@ impl Fixture {
                 inode = NewInode { content: Content::Inline(bytes), size: 1, ..inode };
             }
         }
-        let slot = beside.beside(copied.temporary_name("test"));
+        let slot = Slot { parent: beside.parent, name: copied.temporary_name("test") };
         let create = Change::Create(Create::new(slot.parent, slot.name.clone(), inode));
         let Outcome::Inode(copy) = self.submit(UNDO, Operation::Change(create)) else { panic!("no inode") };
         self.created.insert(file, copy.lin);
