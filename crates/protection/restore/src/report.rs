@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use repo::RepoError;
 use serde::{Deserialize, Serialize};
-use types::ErrorKind;
+use types::{ErrorKind, FileKind};
 
 use crate::{RelativePath, TargetError, Warnings};
 
@@ -97,6 +97,16 @@ impl Counts {
         self.bytes = self.bytes.saturating_add(other.bytes);
     }
 
+    /// Counts one inode.
+    pub const fn add_inode(&mut self, kind: FileKind) {
+        match kind {
+            FileKind::Directory => self.directories += 1,
+            FileKind::File => self.files += 1,
+            FileKind::Symlink => self.symlinks += 1,
+            _ => self.special_files += 1,
+        }
+    }
+
     /// Returns the number of inodes.
     pub const fn inodes(&self) -> u64 {
         self.directories + self.files + self.symlinks + self.special_files
@@ -110,10 +120,7 @@ impl PathFailure {
     }
 
     pub(crate) fn target(path: &RelativePath, error: &TargetError) -> Self {
-        match error.kind() {
-            ErrorKind::Corrupt => Self::Damaged(error.reason(path)),
-            kind => Self::Rejected(kind, error.reason(path)),
-        }
+        Self::Rejected(error.kind(), error.reason(path))
     }
 }
 

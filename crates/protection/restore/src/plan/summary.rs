@@ -1,7 +1,5 @@
 //! What a restore would do.
 
-use types::FileKind;
-
 use super::{Part, Plan};
 use crate::{Counts, Found, LocalTarget, RelativePath, RestoreError};
 
@@ -33,9 +31,7 @@ impl Plan {
         while let Some(mut window) = windows.next().await? {
             summary.unreadable.append(&mut window.unreadable);
             summary.restored.directories += window.directories.len() as u64;
-            let symlinks = window.others.iter().filter(|(_, inode)| inode.kind == FileKind::Symlink).count();
-            summary.restored.symlinks += symlinks as u64;
-            summary.restored.special_files += (window.others.len() - symlinks) as u64;
+            window.others.iter().for_each(|(_, inode)| summary.restored.add_inode(inode.kind));
             for part in &mut window.parts {
                 if let Some(target) = target {
                     self.drop_present(part, target);

@@ -18,10 +18,11 @@ use futures::{TryStreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use repo::sort::{Sortable, Sorted, Sorter};
 use repo::{BlockReader, InodeRecord, WriterKeys};
+use types::FileKind;
 
 use crate::keyed::Keyed;
 use crate::plan::{Plan, metadata};
-use crate::{LocalTarget, PathFailure, Progress, RelativePath, Report, RestoreError, TargetError};
+use crate::{LocalTarget, PathFailure, Progress, RelativePath, Report, RestoreError, TargetError, Warnings};
 
 /// Windows in flight, so that later ones fetch while an earlier one waits for its last range.
 const WINDOWS_MAX: usize = 3;
@@ -114,6 +115,12 @@ impl Restore {
         self.report.lock()
     }
 
+    fn record_inode(&self, kind: FileKind, warnings: Warnings) {
+        let mut report = self.report();
+        report.restored.add_inode(kind);
+        report.warnings.add(warnings);
+    }
+
     /// Records the failure of one path, or aborts if the disk is full.
     fn record_failure(&self, path: &RelativePath, error: TargetError) -> Result<(), RestoreError> {
         let error = open_file::abort_if_full(error)?;
@@ -149,13 +156,9 @@ impl Restore {
 
     fn finish_directory(&self, Keyed { key: Reverse(path), value: inode, .. }: Directory) -> Result<(), RestoreError> {
         match self.target.finish_directory(&path, &metadata(inode)) {
-            Ok(warnings) => {
-                let mut report = self.report();
-                report.restored.directories += 1;
-                report.warnings.add(warnings);
-                Ok(())
-            }
-            Err(error) => self.record_failure(&path, error),
+            Ok(warnings) => self.record_inode(FileKind::Directory, warnings),
+            Err(error) => self.record_failure(&path, error)?,
         }
+        Ok(())
     }
 }

@@ -8,7 +8,7 @@ use types::{ErrorKind, FileKind};
 use super::Restore;
 use crate::plan::{Part, PlannedFile, Window, metadata};
 use crate::report::PathFailure;
-use crate::{Found, LocalFile, LocalTarget, NewFile, RelativePath, RestoreError, TargetError};
+use crate::{Found, LocalFile, LocalTarget, NewFile, RelativePath, RestoreError, TargetError, Warnings};
 
 /// A file that is being restored.
 pub(super) struct OpenFile {
@@ -105,7 +105,7 @@ impl Restore {
                 None => self.open_file(&part.file, is_deferred)?,
             };
             if let Err(error) = self.prepare(&mut file, &mut part) {
-                file.fail(failure_of(&file.plan, error)?);
+                file.fail(failure_of(&file.plan.paths, error)?);
             }
             if file.has_failed() {
                 part.extents.clear();
@@ -149,15 +149,14 @@ impl Restore {
                     self.finish_file(OpenFile { new, ..OpenFile::unopened(&sink.plan) })?;
                 }
             }
-            Err(error) => sink.fail(failure_of(&sink.plan, error)?),
+            Err(error) => sink.fail(failure_of(&sink.plan.paths, error)?),
         }
         Ok(())
     }
 
     /// Creates a file that has no data at its first path and hard-links the others.
     fn create_and_link(&self, paths: &[RelativePath], inode: InodeRecord) -> Result<(), RestoreError> {
-        let Some((first, others)) = paths.split_first() else { return Ok(()) };
-        self.progress.add_file();
+        let Some(first) = paths.first() else { return Ok(()) };
         let target = inode.target.clone();
         let device = inode.device().unwrap_or_default();
         let metadata = metadata(inode);
@@ -165,28 +164,31 @@ impl Restore {
             FileKind::Symlink => self.target.create_symlink(first, &target, &metadata),
             _ => self.target.create_special(first, device, &metadata),
         };
-        match self.with_ancestors(first, create) {
-            Ok(warnings) => {
-                let mut report = self.report();
-                match metadata.kind {
-                    FileKind::Symlink => report.restored.symlinks += 1,
-                    _ => report.restored.special_files += 1,
-                }
-                report.warnings.add(warnings);
-            }
-            Err(error) => {
-                let failure = PathFailure::target(first, &abort_if_full(error)?);
+        self.link_others(paths, metadata.kind, outcome(paths, self.with_ancestors(first, create))?)
+    }
+
+    /// Counts a file that was created at the first of `paths`, and hard-links the others to it. If it could not be
+    /// created, reports the failure for all of them.
+    fn link_others(
+        &self,
+        paths: &[RelativePath],
+        kind: FileKind,
+        created: Result<Warnings, PathFailure>,
+    ) -> Result<(), RestoreError> {
+        let Some((first, others)) = paths.split_first() else { return Ok(()) };
+        self.progress.add_file();
+        match created {
+            Ok(warnings) => self.record_inode(kind, warnings),
+            Err(failure) => {
                 paths.iter().for_each(|path| self.report().fail(path, failure.clone()));
                 return Ok(());
             }
         }
-        others.iter().try_for_each(|path| self.link(first, path))
-    }
-
-    fn link(&self, first: &RelativePath, path: &RelativePath) -> Result<(), RestoreError> {
-        match self.with_ancestors(path, || self.target.link(first, path)) {
-            Ok(()) => self.report().restored.hard_links += 1,
-            Err(error) => self.record_failure(path, error)?,
+        for path in others {
+            match self.with_ancestors(path, || self.target.link(first, path)) {
+                Ok(()) => self.report().restored.hard_links += 1,
+                Err(error) => self.record_failure(path, error)?,
+            }
         }
         Ok(())
     }
@@ -195,7 +197,7 @@ impl Restore {
         let mut file = OpenFile::unopened(plan);
         let path = file.plan.paths.first().cloned().unwrap_or_default();
         if let Err(error) = self.with_ancestors(&path, || self.begin(&mut file, is_deferred)) {
-            file.fail(failure_of(plan, error)?);
+            file.fail(failure_of(&plan.paths, error)?);
         }
         Ok(file)
     }
@@ -275,39 +277,28 @@ impl Restore {
     /// Applies a complete file's metadata and links it into place, or reports its failure.
     pub(super) fn finish_file(&self, file: OpenFile) -> Result<(), RestoreError> {
         let OpenFile { plan, old, new, failure, .. } = file;
-        let Some((first, others)) = plan.paths.split_first() else { return Ok(()) };
         let is_kept = new.is_none();
         let finished = match (failure.get().cloned(), new, old) {
             (Some(failure), ..) => Err(failure),
-            (None, Some(new), _) => outcome(&plan, self.target.finish_file(new, &plan.metadata))?,
-            (None, None, Some(old)) => outcome(&plan, old.finish(&plan.metadata))?,
+            (None, Some(new), _) => outcome(&plan.paths, self.target.finish_file(new, &plan.metadata))?,
+            (None, None, Some(old)) => outcome(&plan.paths, old.finish(&plan.metadata))?,
             // A single part, finished when it was written.
             (None, None, None) => return Ok(()),
         };
-        self.progress.add_file();
-        match finished {
-            Ok(warnings) => {
-                let mut report = self.report();
-                report.restored.files += 1;
-                report.files_kept += u64::from(is_kept);
-                report.warnings.add(warnings);
-            }
-            Err(failure) => {
-                plan.paths.iter().for_each(|path| self.report().fail(path, failure.clone()));
-                return Ok(());
-            }
+        if is_kept && finished.is_ok() {
+            self.report().files_kept += 1;
         }
-        others.iter().try_for_each(|path| self.link(first, path))
+        self.link_others(&plan.paths, FileKind::File, finished)
     }
 }
 
 /// Separates the failure of one file (inner error) from one that aborts the restore (outer error).
-fn outcome<T>(plan: &PlannedFile, result: Result<T, TargetError>) -> Result<Result<T, PathFailure>, RestoreError> {
-    result.map(Ok).or_else(|error| failure_of(plan, error).map(Err))
+fn outcome<T>(paths: &[RelativePath], result: Result<T, TargetError>) -> Result<Result<T, PathFailure>, RestoreError> {
+    result.map(Ok).or_else(|error| failure_of(paths, error).map(Err))
 }
 
-fn failure_of(plan: &PlannedFile, error: TargetError) -> Result<PathFailure, RestoreError> {
-    Ok(PathFailure::target(&plan.paths.first().cloned().unwrap_or_default(), &abort_if_full(error)?))
+fn failure_of(paths: &[RelativePath], error: TargetError) -> Result<PathFailure, RestoreError> {
+    Ok(PathFailure::target(&paths.first().cloned().unwrap_or_default(), &abort_if_full(error)?))
 }
 
 /// Aborts the restore if the disk is full. Any other error affects only one file.

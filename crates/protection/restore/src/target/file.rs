@@ -1,6 +1,6 @@
 //! Open files in the target, both existing and new.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::ops::{Deref, Range};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -32,19 +32,32 @@ pub struct NewFile {
     pub(super) temporary: Option<Temporary>,
 }
 
-/// A temporary name that is unlinked on drop.
+/// An entry other than a directory under a temporary name. It is unlinked on drop, unless it has been renamed.
 #[derive(Debug)]
 pub(super) struct Temporary {
     pub(super) parent: Arc<OwnedFd>,
-    /// `None` once the file has been renamed.
-    pub(super) name: Option<OsString>,
+    pub(super) name: OsString,
+    pub(super) is_renamed: bool,
+}
+
+impl Temporary {
+    /// Gives the entry its final name, in place of anything but a non-empty directory.
+    pub(super) fn rename_to(mut self, name: &OsStr) -> io::Result<()> {
+        let rename = || fs::renameat(&self.parent, &self.name, &self.parent, name);
+        let renamed = match rename() {
+            Err(Errno::ISDIR) => fs::unlinkat(&self.parent, name, AtFlags::REMOVEDIR).and_then(|()| rename()),
+            renamed => renamed,
+        };
+        self.is_renamed = renamed.is_ok();
+        renamed
+    }
 }
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        if let Some(name) = &self.name {
+        if !self.is_renamed {
             // Best effort: a leftover is recognizable by its prefix.
-            let _ = fs::unlinkat(&self.parent, name, AtFlags::empty());
+            let _ = fs::unlinkat(&self.parent, &self.name, AtFlags::empty());
         }
     }
 }

@@ -209,7 +209,7 @@ impl LocalTarget {
         }
         let name = self.temporary_name();
         let handle = fs::openat(&parent, &name, flags | OFlags::CREATE | OFlags::EXCL, FILE_MODE).map_err(fail)?;
-        Ok(NewFile { file: file(handle), temporary: Some(Temporary { parent, name: Some(name) }) })
+        Ok(NewFile { file: file(handle), temporary: Some(Temporary { parent, name, is_renamed: false }) })
     }
 
     /// Applies metadata to a complete file and atomically moves it to its path.
@@ -222,12 +222,7 @@ impl LocalTarget {
         let warnings = file.finish(metadata)?;
         let (parent, name) = self.parent_and_name(&file.path)?;
         let named = match temporary {
-            Some(mut temporary) => {
-                let from = temporary.name.take().unwrap_or_default();
-                let renamed = replace(&parent, &from, name);
-                temporary.name = renamed.is_err().then_some(from);
-                renamed
-            }
+            Some(temporary) => temporary.rename_to(name),
             None => {
                 let open = format!("{PROC_SELF_FD}/{}", file.handle.as_raw_fd());
                 self.put(&parent, name, |name| fs::linkat(CWD, &open, &parent, name, AtFlags::SYMLINK_FOLLOW))
@@ -262,10 +257,9 @@ impl LocalTarget {
         let temporary = self.temporary_name();
         let fail = |source| TargetError::Entry { path: path.clone(), action: "create", source };
         create(&parent, &temporary).map_err(fail)?;
-        let mut guard = Temporary { parent: Arc::clone(&parent), name: Some(temporary.clone()) };
-        let warnings = finish(&parent, &temporary)?;
-        replace(&parent, &temporary, name).map_err(|source| rename_error(path, "create", source))?;
-        guard.name = None;
+        let temporary = Temporary { parent, name: temporary, is_renamed: false };
+        let warnings = finish(&temporary.parent, &temporary.name)?;
+        temporary.rename_to(name).map_err(|source| rename_error(path, "create", source))?;
         Ok(warnings)
     }
 
@@ -290,18 +284,14 @@ impl LocalTarget {
     }
 
     /// Creates an entry. If the name exists, replaces it atomically through a temporary name.
-    fn put(&self, parent: &OwnedFd, name: &OsStr, create: impl Fn(&OsStr) -> io::Result<()>) -> io::Result<()> {
+    fn put(&self, parent: &Arc<OwnedFd>, name: &OsStr, create: impl Fn(&OsStr) -> io::Result<()>) -> io::Result<()> {
         match create(name) {
             Err(Errno::EXIST) => {}
             other => return other,
         }
         let temporary = self.temporary_name();
         create(&temporary)?;
-        let renamed = replace(parent, &temporary, name);
-        if renamed.is_err() {
-            let _ = fs::unlinkat(parent, &temporary, AtFlags::empty());
-        }
-        renamed
+        Temporary { parent: Arc::clone(parent), name: temporary, is_renamed: false }.rename_to(name)
     }
 
     fn temporary_name(&self) -> OsString {
@@ -386,17 +376,6 @@ fn mkdir_writable(parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<()> {
     fs::mkdirat(parent, name, WORKING_MODE)?;
     let mode = Mode::from_raw_mode(fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?.st_mode);
     if mode.contains(WORKING_MODE) { Ok(()) } else { fs::chmodat(parent, name, mode | WORKING_MODE, AtFlags::empty()) }
-}
-
-/// Renames a non-directory over anything but a non-empty directory.
-fn replace(parent: &OwnedFd, from: &OsStr, to: &OsStr) -> io::Result<()> {
-    match fs::renameat(parent, from, parent, to) {
-        Err(Errno::ISDIR) => {
-            fs::unlinkat(parent, to, AtFlags::REMOVEDIR)?;
-            fs::renameat(parent, from, parent, to)
-        }
-        renamed => renamed,
-    }
 }
 
 fn finish_symlink(

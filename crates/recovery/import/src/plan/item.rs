@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use repo::sort::Sortable;
 use repo::{ExtentRecord, InodeRecord, ObjectNumber};
 use serde::{Deserialize, Serialize};
-use types::{FileKind, Lin, Name};
+use types::{Lin, Name};
 
 use crate::job::Counts;
 
@@ -68,13 +68,9 @@ impl Item {
 
     pub fn counts(&self) -> Counts {
         let hard_links = self.links.len().saturating_sub(1) as u64;
-        let none = Counts { hard_links, bytes: self.bytes, ..Counts::default() };
-        match self.inode.kind {
-            FileKind::Directory => Counts { directories: 1, ..none },
-            FileKind::File => Counts { files: 1, ..none },
-            FileKind::Symlink => Counts { symlinks: 1, ..none },
-            _ => Counts { special_files: 1, ..none },
-        }
+        let mut counts = Counts { hard_links, bytes: self.bytes, ..Counts::default() };
+        counts.add_inode(self.inode.kind);
+        counts
     }
 
     pub fn extents(&self) -> &[(u64, ExtentRecord)] {
