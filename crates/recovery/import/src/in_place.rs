@@ -3,7 +3,7 @@
 //! Each compares first, and checks the usage that it will end with. It is exempt from quotas after that, since it adds before
 //! it removes, and must not stop half-way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use cluster::ClusterError;
@@ -11,7 +11,7 @@ use control::optional;
 use namespace::View;
 use runtime::Seed;
 use serde::{Deserialize, Serialize};
-use types::{Account, Attributes, ErrorKind, FileKind, FileOwner, Lin, QuotaState};
+use types::{Account, Attributes, ErrorKind, FileKind, Lin, Name, QuotaState};
 use wire::{ErrorCode, Failure, v1};
 
 /// Paths that are listed; all are counted.
@@ -82,6 +82,32 @@ pub fn subject(path: &[u8], dry_run: bool) -> String {
     format!("{}{}", String::from_utf8_lossy(path), if dry_run { " (dry run)" } else { "" })
 }
 
+/// What a comparison of saved and live files has found so far.
+#[derive(Default)]
+pub struct Findings {
+    /// The paths that change.
+    pub differences: Differences,
+    /// How that changes the usage of each account.
+    pub growth: Growth,
+    /// The live hard-linked files that are kept.
+    kept: BTreeSet<Lin>,
+}
+
+impl Findings {
+    /// Keeps a live file in the place of a saved one that it equals. Returns `false` if it already stands for another,
+    /// because names that were separate files would then stay linked.
+    pub fn keep(&mut self, live: &Attributes) -> bool {
+        live.nlink <= 1 || self.kept.insert(live.lin)
+    }
+
+    /// Records that a live directory gets the metadata of a saved one.
+    pub fn update_directory(&mut self, path: impl Display, saved: &Attributes, live: &Attributes) {
+        self.differences.record(Difference::Modified, path);
+        self.growth.charge(live, &[], -1);
+        self.growth.add(saved, &[]);
+    }
+}
+
 /// How a job changes the usage of each account. Memory grows with the hard-linked files that lose a name.
 #[derive(Default)]
 pub struct Growth {
@@ -96,14 +122,17 @@ struct Usage {
 }
 
 impl Growth {
-    /// Charges a new inode to its owner and to the directory quotas above it. `size` is its `st_size`.
-    pub fn add(&mut self, kind: FileKind, owner: FileOwner, size: u64, quotas: &[Account]) {
-        self.charge(kind, owner, size, quotas, 1);
+    /// Charges a new inode to its owner and to the directory quotas above it.
+    pub fn add(&mut self, inode: &Attributes, quotas: &[Account]) {
+        self.charge(inode, quotas, 1);
     }
 
-    /// Credits an inode, regardless of its other names.
-    pub fn subtract(&mut self, inode: &Attributes, quotas: &[Account]) {
-        self.charge(inode.kind, inode.owner(), inode.size, quotas, -1);
+    /// Accounts for an inode that moves from one set of directory quotas to another.
+    pub fn transfer(&mut self, inode: &Attributes, from: &[Account], to: &[Account]) {
+        if from != to {
+            self.charge(inode, from, -1);
+            self.charge(inode, to, 1);
+        }
     }
 
     /// Credits an inode once it has lost all its names.
@@ -115,19 +144,19 @@ impl Growth {
                 return;
             }
         }
-        self.subtract(inode, quotas);
+        self.charge(inode, quotas, -1);
     }
 
-    fn charge(&mut self, kind: FileKind, owner: FileOwner, size: u64, quotas: &[Account], sign: i128) {
-        let bytes = if kind == FileKind::File { size } else { 0 };
-        for account in quotas.iter().copied().chain([Account::User(owner.uid), Account::Group(owner.gid)]) {
+    fn charge(&mut self, inode: &Attributes, quotas: &[Account], sign: i128) {
+        let bytes = if inode.kind == FileKind::File { inode.size } else { 0 };
+        for account in quotas.iter().copied().chain([Account::User(inode.uid), Account::Group(inode.gid)]) {
             let usage = self.accounts.entry(account).or_default();
             usage.bytes += sign * i128::from(bytes);
             usage.inodes += sign;
         }
     }
 
-    /// Fails if an account would grow beyond its quota. `job` is `rollback` or `restore`. Blocks.
+    /// Fails if an account would grow beyond its quota. `job` is `rollback` or `restore`. Performs blocking I/O.
     pub fn check(&self, live: &View, job: &str) -> Result<(), ClusterError> {
         for (&account, growth) in &self.accounts {
             let quota = optional(live.quota(account))?.filter(|quota| quota.state == QuotaState::Enforced);
@@ -158,7 +187,12 @@ impl Growth {
     }
 }
 
-/// Returns the directory quotas that cover the entries of `directory`, given those `above` it. Blocks.
+/// Returns the inode of an entry, if it and its directory exist. Performs blocking I/O.
+pub fn lookup(view: &View, parent: Lin, name: &Name) -> Result<Option<Lin>, namespace::Failure> {
+    Ok(optional(view.lookup(parent, name))?.map(|entry| entry.lin))
+}
+
+/// Returns the directory quotas that cover the entries of `directory`, given those `above` it. Performs blocking I/O.
 pub fn quotas_in(live: &View, directory: Option<Lin>, above: &[Account]) -> Result<Vec<Account>, namespace::Failure> {
     let mut quotas = above.to_vec();
     if let Some(lin) = directory {

@@ -10,7 +10,7 @@ use control::optional;
 use repo::{InodeRecord, Listed, Repository};
 use types::{AttributeChanges, Change, ErrorKind, Lin, Operation, OperationError, Outcome, XattrMode};
 
-use crate::in_place::undo_snapshot_name;
+use crate::in_place::{Findings, undo_snapshot_name};
 use crate::job::{Job, Mode, Scope, Undo};
 use crate::plan::Plan;
 use crate::runner::no_source;
@@ -24,9 +24,8 @@ pub async fn compare(
     repository: &Repository<Listed>,
 ) -> Result<(), ImportError> {
     let Scope::Path { path, names, mode, .. } = job.scope.clone() else { return Ok(()) };
-    let Some((mut differences, growth)) = Plan::build(context, scratch, job, 0, repository).await?.changes else {
-        return Ok(());
-    };
+    let findings = Plan::build(context, scratch, job, 0, repository).await?.changes;
+    let Some(Findings { mut differences, growth, .. }) = findings else { return Ok(()) };
     let view = context.view().await?;
     match runtime::blocking(move || growth.check(&view, "restore")).await.map_err(wire::Failure::from) {
         Err(failure) if failure.kind == ErrorKind::OverQuota => {

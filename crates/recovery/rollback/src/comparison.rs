@@ -8,12 +8,12 @@
 //!
 //! Memory grows with the depth of the tree, the number of hard-linked files and the number of renamed directories.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use client::{FilePath, temporary_name};
 use cluster::ClusterError;
 use control::optional;
-use import::in_place::{Difference, Differences, Growth, quotas_in};
+use import::in_place::{Difference, Findings, lookup, quotas_in};
 use namespace::{StoredContent, View};
 use types::{Account, Attributes, Change, ErrorKind, FileKind, Lin, Name, Removal, RenameMode};
 use wire::{ErrorCode, Failure};
@@ -63,8 +63,7 @@ pub struct Comparison {
     /// The stack of the depth-first walk.
     pending: Vec<Task>,
     steps: Steps,
-    /// The counts and the first paths of what differs, for the job's report.
-    pub differences: Differences,
+    pub findings: Findings,
     pub moves: Moves,
     /// Whether the parent directory of the compared path no longer exists. The comparison then yields no steps, and the
     /// caller restores the whole path with its parents.
@@ -72,14 +71,9 @@ pub struct Comparison {
     /// Maps each hard-linked file of the snapshot to the live inode that is kept for it, if any. Its missing names are
     /// restored as links to that inode.
     pub kept: BTreeMap<Lin, Lin>,
-    /// The live hard-linked files that are kept. Each may stand for only one file of the snapshot, or names that were
-    /// separate files would stay linked.
-    claimed: BTreeSet<Lin>,
     /// The snapshot's hard-linked files of which a name is restored, with the directory quotas that cover it. Such a
     /// file counts against quotas only if no live inode is kept for it.
     added_links: BTreeMap<Lin, (Attributes, Vec<Account>)>,
-    /// How the steps change the usage of each quota.
-    growth: Growth,
     temporary_names: u64,
 }
 
@@ -126,13 +120,11 @@ impl Comparison {
             roots: None,
             pending: Vec::new(),
             steps: Steps::default(),
-            differences: Differences::default(),
+            findings: Findings::default(),
             moves: Moves::new(),
             lacks_parent: false,
             kept: BTreeMap::new(),
-            claimed: BTreeSet::new(),
             added_links: BTreeMap::new(),
-            growth: Growth::default(),
             temporary_names: 0,
         };
         let roots = |live: Option<Lin>| live.filter(|_| matching == Matching::FollowRenames).map(|live| (source, live));
@@ -155,7 +147,7 @@ impl Comparison {
             parent = this.subdirectory(&parent, None, found, above)?;
         }
         let found = this.live_entry(&parent, &last)?;
-        this.differences.is_missing = found.is_none();
+        this.findings.differences.is_missing = found.is_none();
         this.lacks_parent = parent.live.is_none();
         this.compare(&parent, last, Some(source), found)?;
         this.roots = roots(found);
@@ -186,15 +178,15 @@ impl Comparison {
     pub fn check_quotas(&mut self) -> Result<(), ClusterError> {
         for (lin, (inode, quotas)) in std::mem::take(&mut self.added_links) {
             if !self.kept.contains_key(&lin) {
-                self.growth.add(inode.kind, inode.owner(), inode.size, &quotas);
+                self.findings.growth.add(&inode, &quotas);
             }
         }
-        self.growth.check(&self.live, "rollback")
+        self.findings.growth.check(&self.live, "rollback")
     }
 
     fn live_entry(&self, parent: &Directory, name: &Name) -> Result<Option<Lin>, ClusterError> {
         let Some(parent) = parent.live else { return Ok(None) };
-        Ok(optional(self.live.lookup(parent, name))?.map(|entry| entry.lin))
+        Ok(lookup(&self.live, parent, name)?)
     }
 
     fn subdirectory(
@@ -256,9 +248,7 @@ impl Comparison {
         let mtime = if directory.is_touched { live.mtime } else { saved.mtime };
         let differs = !self.has_same_metadata(&Attributes { mtime, ..saved }, &live)?;
         if differs {
-            self.differences.record(Difference::Modified, &directory.path);
-            self.growth.subtract(&live, &[]);
-            self.growth.add(saved.kind, saved.owner(), saved.size, &[]);
+            self.findings.update_directory(&directory.path, &saved, &live);
         }
         if differs || directory.is_touched {
             self.steps.updates.push((source, copy, directory.path));
@@ -300,7 +290,7 @@ impl Comparison {
             (None, Some(_)) => Difference::Removed,
             (None, None) => return Ok(is_renamed),
         };
-        self.differences.record(difference, &path);
+        self.findings.differences.record(difference, &path);
         self.replace(saved, live, parent, name, path)?;
         Ok(true)
     }
@@ -319,7 +309,7 @@ impl Comparison {
         } else if !self.is_same_file(saved, live)? || !self.claim(saved, live) {
             return Ok(false);
         }
-        self.transfer(live, &parent.live_quotas, &parent.quotas);
+        self.findings.growth.transfer(live, &parent.live_quotas, &parent.quotas);
         Ok(true)
     }
 
@@ -336,9 +326,9 @@ impl Comparison {
         for ancestor in ancestors.iter().rev() {
             above = quotas_in(&self.live, Some(*ancestor), &above)?;
         }
-        self.differences.record(Difference::Renamed, &path);
+        self.findings.differences.record(Difference::Renamed, &path);
         self.moves.insert(saved.lin, path.clone());
-        self.transfer(saved, &above, &parent.quotas);
+        self.findings.growth.transfer(saved, &above, &parent.quotas);
         self.pending.push(Task::List(self.directory(
             Some(saved.lin),
             Some(saved.lin),
@@ -347,14 +337,6 @@ impl Comparison {
             &above,
         )?));
         Ok(())
-    }
-
-    /// Accounts for an inode that moves from one set of directory quotas to another.
-    fn transfer(&mut self, inode: &Attributes, from: &[Account], to: &[Account]) {
-        if from != to {
-            self.growth.subtract(inode, from);
-            self.growth.add(inode.kind, inode.owner(), inode.size, to);
-        }
     }
 
     /// Plans the steps that put the snapshot's inode in the place of the live one; either may be absent. If both exist,
@@ -379,7 +361,7 @@ impl Comparison {
             name = temporary;
         }
         if let Some((inode, directory)) = live.zip(parent.live) {
-            self.growth.unlink(&inode, &parent.live_quotas);
+            self.findings.growth.unlink(&inode, &parent.live_quotas);
             let remove = |expect| Change::Remove { parent: directory, name: name.clone(), expect };
             if is_directory(&inode) {
                 self.pending.push(Task::Remove(path.clone(), remove(Removal::Directory)));
@@ -398,7 +380,7 @@ impl Comparison {
         if !is_directory(&inode) && inode.nlink > 1 {
             self.added_links.insert(inode.lin, (inode, parent.quotas.clone()));
         } else {
-            self.growth.add(inode.kind, inode.owner(), inode.size, &parent.quotas);
+            self.findings.growth.add(&inode, &parent.quotas);
         }
         Ok(())
     }
@@ -409,13 +391,11 @@ impl Comparison {
         if let Some(copy) = self.kept.get(&saved.lin) {
             return *copy == live.lin;
         }
-        if live.nlink > 1 && !self.claimed.insert(live.lin) {
-            return false;
-        }
-        if saved.nlink > 1 {
+        let is_kept = self.findings.keep(live);
+        if is_kept && saved.nlink > 1 {
             self.kept.insert(saved.lin, live.lin);
         }
-        true
+        is_kept
     }
 
     fn has_same_metadata(&self, saved: &Attributes, live: &Attributes) -> Result<bool, ClusterError> {

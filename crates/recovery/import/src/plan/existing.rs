@@ -3,17 +3,14 @@
 //! Directories are matched by name and kept. Any other entry that differs is replaced, never changed in place, because it may
 //! have links outside the path. All functions block. Memory grows with the hard-linked files.
 
-use std::collections::BTreeSet;
-
 use backup::{Item, Pieces};
 use cluster::ClusterError;
-use control::optional;
 use namespace::{StoredContent, View};
 use repo::{InodeRecord, KeyedDigest, WriterKeys};
 use serde::{Deserialize, Serialize};
-use types::{Account, Attributes, FileKind, FileOwner, Lin, Name};
+use types::{Account, Attributes, FileKind, Lin, Name};
 
-use crate::in_place::{Difference, Differences, Growth, quotas_in};
+use crate::in_place::{Difference, Findings, lookup, quotas_in};
 
 /// A path in the cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -54,15 +51,12 @@ impl ContentHash {
 pub struct Existing {
     view: View,
     keys: WriterKeys,
-    /// Hard-linked files that are kept. Each can stand for only one file of the backup.
-    claimed: BTreeSet<Lin>,
-    pub differences: Differences,
-    pub growth: Growth,
+    pub findings: Findings,
 }
 
 impl Existing {
     pub fn new(view: View, keys: WriterKeys) -> Self {
-        Self { view, keys, claimed: BTreeSet::new(), differences: Differences::default(), growth: Growth::default() }
+        Self { view, keys, findings: Findings::default() }
     }
 
     /// Finds the destination, without following symbolic links.
@@ -71,7 +65,7 @@ impl Existing {
         for name in names {
             place = self.entry(&self.enter(place)?, name)?;
         }
-        self.differences.is_missing = place.inode.is_none();
+        self.findings.differences.is_missing = place.inode.is_none();
         Ok(place)
     }
 
@@ -81,9 +75,9 @@ impl Existing {
     }
 
     pub fn entry(&self, Parent(parent): &Parent, name: &Name) -> Result<Place, ClusterError> {
-        let entry = parent.inode.map(|lin| optional(self.view.lookup(lin, name))).transpose()?.flatten();
+        let inode = parent.inode.map(|lin| lookup(&self.view, lin, name)).transpose()?.flatten();
         let path = format!("{}/{}", parent.path, String::from_utf8_lossy(name.as_bytes()));
-        Ok(Place { path, inode: entry.map(|entry| entry.lin), quotas: parent.quotas.clone() })
+        Ok(Place { path, inode, quotas: parent.quotas.clone() })
     }
 
     /// Returns the directory at `place` and whether it needs the metadata of `saved`, or `None` if one must be created.
@@ -94,9 +88,7 @@ impl Existing {
         };
         let differs = !self.has_same_metadata(&found, saved)?;
         if differs {
-            self.differences.record(Difference::Modified, place.path());
-            self.growth.subtract(&found, &[]);
-            self.growth.add(saved.kind, FileOwner { uid: saved.uid, gid: saved.gid }, saved.size, &[]);
+            self.findings.update_directory(place.path(), &saved.attributes(found.lin), &found);
         }
         Ok(Some((found.lin, differs)))
     }
@@ -113,7 +105,7 @@ impl Existing {
             let found = self.view.attributes(lin)?;
             if self.has_same_metadata(&found, saved)?
                 && self.has_same_content(&found, saved, content)?
-                && (found.nlink == 1 || self.claimed.insert(lin))
+                && self.findings.keep(&found)
             {
                 return Ok(true);
             }
@@ -126,14 +118,14 @@ impl Existing {
     fn replace(&mut self, places: &[Place], saved: &InodeRecord) -> Result<(), ClusterError> {
         for place in places {
             let found = place.inode.map(|lin| self.view.attributes(lin)).transpose()?;
-            self.differences
-                .record(if found.is_some() { Difference::Modified } else { Difference::Added }, place.path());
+            let difference = if found.is_some() { Difference::Modified } else { Difference::Added };
+            self.findings.differences.record(difference, place.path());
             if let Some(found) = found.filter(|found| found.kind != FileKind::Directory) {
-                self.growth.unlink(&found, &place.quotas);
+                self.findings.growth.unlink(&found, &place.quotas);
             }
         }
         let quotas = places.first().map_or(&[][..], |place| &place.quotas);
-        self.growth.add(saved.kind, FileOwner { uid: saved.uid, gid: saved.gid }, saved.size, quotas);
+        self.findings.growth.add(&saved.attributes(Lin::default()), quotas);
         Ok(())
     }
 

@@ -25,7 +25,7 @@ use self::existing::Existing;
 pub use self::item::{Data, Item};
 use self::newer::Newer;
 use self::walk::Walk;
-use crate::in_place::{Differences, Growth};
+use crate::in_place::Findings;
 use crate::job::{Job, PlanSummary, Scope};
 use crate::runner::no_source;
 use crate::{ImportContext, ImportError};
@@ -41,7 +41,7 @@ pub struct Plan {
     /// The last prune before the plan was made. A later one may have moved its data.
     pub pruned: Option<u64>,
     /// Of an overwrite: what it changes.
-    pub changes: Option<(Differences, Growth)>,
+    pub changes: Option<Findings>,
     /// The estimated size of one replica of its blocks.
     pub stored_bytes: u64,
     file: File,

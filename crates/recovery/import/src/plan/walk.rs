@@ -92,7 +92,7 @@ impl Walk {
             if level.is_empty() {
                 self.units.end_directories()?;
                 self.plan_files().await?;
-                let changes = self.existing.map(|existing| (existing.differences, existing.growth));
+                let changes = self.existing.map(|existing| existing.findings);
                 return Ok(Plan { changes, ..self.units.finish(self.is_exact)? });
             }
             let directories = std::mem::replace(&mut level, Sorter::new(&self.spill, SORT_BYTES)).finish();

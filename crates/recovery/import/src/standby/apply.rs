@@ -19,10 +19,11 @@ use types::{
 };
 
 use super::difference::{Change, Difference, EntryChange, ExtentChange, FileChange, InodeChange, sorter};
-use super::local::{has_attributes, is_same, lookup, piece_at, xattrs};
+use super::local::{has_attributes, is_same, piece_at, xattrs};
 use crate::copy::fetch::{Payload, Wanted, fetch, read_options};
 use crate::copy::session::{NewBlock, Publisher};
 use crate::copy::{XATTRS_PER_STEP, new_inode, placement};
+use crate::in_place::lookup;
 use crate::job::{Job, PathFailure};
 use crate::plan::{UNIT_BYTES, UNIT_ROWS};
 use crate::{ImportContext, ImportError};

@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin, Name, SnapshotId};
 
 use super::Base;
-use super::local::{LocalEntries, PAGE, has_attributes, is_same, lookup, piece_at, xattrs};
+use super::local::{LocalEntries, PAGE, has_attributes, is_same, piece_at, xattrs};
 use crate::ImportError;
+use crate::in_place::lookup;
 
 /// Memory of each of the four sorters.
 const SORT_BYTES: usize = 16 << 20;

@@ -80,11 +80,6 @@ pub fn has_attributes(local: &Attributes, saved: &InodeRecord) -> bool {
     local.is_like(&saved.attributes(local.lin)) && (local.atime, local.ctime) == (saved.atime, saved.ctime)
 }
 
-/// Returns the inode of an entry, if it and its directory exist. Blocks.
-pub fn lookup(view: &View, parent: Lin, name: &Name) -> Result<Option<Lin>, Failure> {
-    Ok(optional(view.lookup(parent, name))?.map(|entry| entry.lin))
-}
-
 /// Returns the extended attributes of an inode, sorted by name. Blocks.
 pub fn xattrs(view: &View, inode: &Attributes) -> Result<Vec<(bytes::Bytes, bytes::Bytes)>, Failure> {
     if inode.xattrs == 0 { Ok(Vec::new()) } else { view.xattrs(inode.lin) }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use cluster::ClusterError;
 use control::optional;
+use import::in_place::lookup;
 use namespace::View;
 use types::{Change, ErrorKind, Expected, FileAction, FileKind, Guarded, Lin, Removal, RenameMode, Revision};
 use wire::{ErrorCode, Failure};
@@ -86,7 +87,7 @@ impl Guard {
             Edit::Move { from, to } => self.next_move(head, from, to),
             Edit::Remove(entry) if !self.untouched.contains(&entry.lin) => Ok(Next::Conflict),
             Edit::Remove(entry) | Edit::Discard(entry) => {
-                if lookup(head, &entry.slot)? != Some(entry.lin) {
+                if lookup(head, entry.slot.parent, &entry.slot.name)? != Some(entry.lin) {
                     return Ok(Next::Done);
                 }
                 let expect = if entry.kind == FileKind::Directory { Removal::Directory } else { Removal::NotDirectory };
@@ -108,8 +109,8 @@ impl Guard {
     /// Like [`Self::next`], for a rename. Only the inode that it replaces must be unchanged. Clients may go on writing
     /// to the renamed file, because the rename loses none of its data.
     fn next_move(&self, head: &View, from: &Entry, to: &Target) -> Result<Next, ClusterError> {
-        let occupant = lookup(head, &to.slot)?;
-        if lookup(head, &from.slot)? != Some(from.lin) {
+        let occupant = lookup(head, to.slot.parent, &to.slot.name)?;
+        if lookup(head, from.slot.parent, &from.slot.name)? != Some(from.lin) {
             return Ok(if occupant == Some(from.lin) { Next::Done } else { Next::Conflict });
         }
         if occupant != to.replaced || occupant.is_some_and(|lin| !self.untouched.contains(&lin)) {
@@ -120,10 +121,6 @@ impl Guard {
         let pair = |slot: &Slot| (slot.parent, slot.name.clone());
         Ok(propose(expected, Change::rename(pair(&from.slot), pair(&to.slot), RenameMode::Replace)))
     }
-}
-
-fn lookup(head: &View, slot: &Slot) -> Result<Option<Lin>, ClusterError> {
-    Ok(optional(head.lookup(slot.parent, &slot.name))?.map(|entry| entry.lin))
 }
 
 /// Returns the condition that a directory entry refers to `lin`, or does not exist if that is `None`.

@@ -400,7 +400,7 @@ impl Builder {
         let Content::Copy(version) = content else { return Ok(()) };
         let inode = self.layout.files.live.at(version.snapshot)?.attributes(version.lin)?;
         let quotas = self.quotas(slot)?;
-        self.plan.growth.add(inode.kind, inode.owner(), inode.size, &quotas);
+        self.plan.growth.add(&inode, &quotas);
         Ok(())
     }
 
@@ -409,8 +409,7 @@ impl Builder {
         let inode = self.layout.files.live.attributes(from.lin)?;
         let old = self.quotas(&from.slot)?;
         let new = self.quotas(to)?;
-        self.plan.growth.subtract(&inode, &old);
-        self.plan.growth.add(inode.kind, inode.owner(), inode.size, &new);
+        self.plan.growth.transfer(&inode, &old, &new);
         Ok(())
     }
 
