@@ -8,11 +8,13 @@ use serde::{Deserialize, Serialize};
 
 /// A value that is compared by its key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Keyed<K, V> {
-    pub(crate) key: K,
-    pub(crate) value: V,
+pub struct Keyed<K, V> {
+    /// What the records are ordered by.
+    pub key: K,
+    /// The rest of the record.
+    pub value: V,
     /// Bytes that key and value hold on the heap.
-    pub(crate) heap: usize,
+    pub heap: usize,
 }
 
 impl<K, V> Sortable for Keyed<K, V>

@@ -27,6 +27,7 @@ mod target;
 
 pub use error::RestoreError;
 pub use filter::{Filter, Matcher};
+pub use keyed::Keyed;
 pub use metadata::{Metadata, Warnings};
 pub use options::RestoreOptions;
 pub use plan::{Plan, Source, Summary};

@@ -1,8 +1,5 @@
 //! The inodes of a plan.
 
-use std::cmp::Ordering;
-
-use repo::sort::Sortable;
 use repo::{ExtentRecord, InodeRecord, ObjectNumber};
 use serde::{Deserialize, Serialize};
 use types::{Lin, Name};
@@ -79,22 +76,9 @@ impl Item {
             Data::Large(_) | Data::Unreadable => &[],
         }
     }
-}
 
-impl Ord for Item {
-    fn cmp(&self, other: &Self) -> Ordering {
-        (self.position, self.lin).cmp(&(other.position, other.lin))
-    }
-}
-
-impl PartialOrd for Item {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Sortable for Item {
-    fn memory_size(&self) -> usize {
+    /// Returns the approximate memory footprint in bytes, including heap allocations.
+    pub fn memory_size(&self) -> usize {
         let links = self.links.iter().map(|link| size_of_val(link) + link.1.as_bytes().len());
         size_of::<Self>() + self.inode.variable_length() + size_of_val(self.extents()) + links.sum::<usize>()
     }

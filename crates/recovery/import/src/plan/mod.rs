@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use control::CancelOnDrop;
-use repo::sort::{Sortable as _, SpillDir};
+use repo::sort::SpillDir;
 use repo::{Listed, Repository};
 use runtime::{File, FileError, blocking, blocking_future};
 use types::ErrorKind;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use repo::sort::{Sortable, Sorter, SpillDir};
 use repo::{Backup, EntryRecord, FileRows, InodeRecord, RepoError};
+use restore::Keyed;
 use serde::{Deserialize, Serialize};
 use types::{ErrorKind, FileKind, Lin, Name};
 
@@ -285,11 +286,16 @@ impl Walk {
                 continue;
             }
             item.lin = self.new_lin(source);
-            if self.scope.is_instant() { self.units.push(item)? } else { items.push(item).await? }
+            if self.scope.is_instant() {
+                self.units.push(item)?;
+            } else {
+                let heap = item.memory_size() - size_of::<Item>();
+                items.push(Keyed { key: (item.position, item.lin), value: item, heap }).await?;
+            }
         }
         let items = items.finish();
         let mut reader = items.read().await?;
-        while let Some(item) = reader.next().await? {
+        while let Some(Keyed { value: item, .. }) = reader.next().await? {
             self.units.push(item)?;
         }
         Ok(())

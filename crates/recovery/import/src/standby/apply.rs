@@ -12,13 +12,14 @@ use control::optional;
 use namespace::{StoredContent, View};
 use repo::sort::{Sortable, Sorted, SortedReader, SpillDir};
 use repo::{Backup, BlockReader, ExtentRecord, InodeRecord, WriterKeys};
+use restore::Keyed;
 use runtime::FileError;
 use types::{
     Anchor, Attributes, Content, ErrorKind, Extent, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, Name, NewExtent,
     OperationError, SnapshotId, StandbyStep,
 };
 
-use super::difference::{Change, Difference, EntryChange, ExtentChange, FileChange, InodeChange, sorter};
+use super::difference::{Difference, EntryChange, ExtentChange, FileChange, InodeChange, sorter};
 use super::local::{has_attributes, is_same, piece_at, xattrs};
 use crate::copy::fetch::{Payload, Wanted, fetch, read_options};
 use crate::copy::session::{NewBlock, Publisher};
@@ -115,7 +116,7 @@ impl<'a> Applier<'a> {
         let saved = self.context.view().await?.at(snapshot)?;
         let mut files = files.read().await?;
         let mut steps = Vec::new();
-        while let Some(Change { key: lin, .. }) = files.next().await? {
+        while let Some(Keyed { key: lin, .. }) = files.next().await? {
             let mut from = Some(0);
             while let Some(offset) = from {
                 let saved = saved.clone();
@@ -296,7 +297,7 @@ fn temporary_name(name: &Name, salt: u64) -> Name {
 
 /// Renames an entry whose name another inode gets. It is not removed yet, because its inode may get another name.
 fn free_name(view: &View, change: &EntryChange, salt: u64) -> Result<Vec<ImportStep>, ImportError> {
-    let Change { key: (Reverse(parent), name), value: Some(wanted) } = change else { return Ok(Vec::new()) };
+    let Keyed { key: (Reverse(parent), name), value: Some(wanted), .. } = change else { return Ok(Vec::new()) };
     if lookup(view, *parent, name)?.is_none_or(|lin| lin == wanted.lin) {
         return Ok(Vec::new());
     }
@@ -372,7 +373,7 @@ fn compare_extents(
 ) -> Result<(BTreeMap<Lin, Write>, Vec<Missing>), ImportError> {
     let mut writes = BTreeMap::<Lin, Write>::new();
     let mut missing = Vec::new();
-    for &Change { key: (lin, offset), value } in page {
+    for &Keyed { key: (lin, offset), value, .. } in page {
         // The extents of a deleted file have no tombstones.
         let file = optional(view.attributes(lin))?.filter(|file| file.nlink > 0 && file.kind == FileKind::File);
         let Some(file) = file else { continue };

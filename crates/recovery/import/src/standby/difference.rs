@@ -1,6 +1,6 @@
 //! The rows in which a recovery point differs from the head, sorted for [`apply`](super::apply), in bounded memory.
 
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use backup::{Item, Piece, Pieces, inode_record};
@@ -8,8 +8,8 @@ use control::optional;
 use namespace::{ChangeFlags, Failure, View};
 use repo::sort::{Sortable, Sorted, Sorter, SpillDir};
 use repo::{Backup, EntryRecord, EntryRow, ExtentRecord, ExtentRow, InodeRecord, RowStream};
+use restore::Keyed;
 use runtime::FileError;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::{FileKind, Lin, Name, SnapshotId};
 
@@ -25,21 +25,14 @@ const ROWS_PER_LOOKUP: u64 = 4;
 /// The most changed inodes that are kept in memory, at about 16 bytes each.
 const CHANGED_MAX: usize = 4 << 20;
 
-/// The new value of a key. Changes are ordered by their keys alone.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Change<K, V> {
-    pub key: K,
-    pub value: V,
-}
-
 /// An entry, by directory and name. New directories tend to be deeper, and their entries must be removed first.
-pub type EntryChange = Change<(Reverse<Lin>, Name), Option<EntryRecord>>;
+pub type EntryChange = Keyed<(Reverse<Lin>, Name), Option<EntryRecord>>;
 /// An extent, by file and offset.
-pub type ExtentChange = Change<(Lin, u64), Option<ExtentRecord>>;
+pub type ExtentChange = Keyed<(Lin, u64), Option<ExtentRecord>>;
 /// A file whose data changes.
-pub type FileChange = Change<Lin, ()>;
+pub type FileChange = Keyed<Lin, ()>;
 /// An inode, by whether it is not a directory, and by LIN.
-pub type InodeChange = Change<(bool, Lin), Inode>;
+pub type InodeChange = Keyed<(bool, Lin), Inode>;
 
 /// What changes of an inode. One that is deleted only loses its entries.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -48,51 +41,6 @@ pub struct Inode {
     pub record: Option<InodeRecord>,
     /// The names that it gains.
     pub links: Vec<(Lin, Name)>,
-}
-
-/// A value that may own memory.
-pub trait Value: Clone + Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// Returns an estimate in bytes, including the name in its key.
-    fn heap_size(&self) -> usize {
-        64
-    }
-}
-
-impl Value for () {}
-impl Value for Option<EntryRecord> {}
-impl Value for Option<ExtentRecord> {}
-
-impl Value for Inode {
-    fn heap_size(&self) -> usize {
-        let links = self.links.iter().map(|link| size_of_val(link) + link.1.as_bytes().len());
-        self.record.as_ref().map_or(0, InodeRecord::variable_length) + links.sum::<usize>()
-    }
-}
-
-impl<K: Ord, V> PartialEq for Change<K, V> {
-    fn eq(&self, other: &Self) -> bool {
-        self.key == other.key
-    }
-}
-
-impl<K: Ord, V> Eq for Change<K, V> {}
-
-impl<K: Ord, V> PartialOrd for Change<K, V> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<K: Ord, V> Ord for Change<K, V> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.key.cmp(&other.key)
-    }
-}
-
-impl<K: Ord + Clone + Serialize + DeserializeOwned + Send + Sync + 'static, V: Value> Sortable for Change<K, V> {
-    fn memory_size(&self) -> usize {
-        size_of::<Self>() + self.value.heap_size()
-    }
 }
 
 /// Returns an empty sorter for changes.
@@ -182,7 +130,7 @@ impl Difference {
                 let has_same_data =
                     is_linked && !flags.contains(ChangeFlags::CONTENT) && !flags.contains(ChangeFlags::CREATED);
                 if file.attributes.kind == FileKind::File && !has_same_data {
-                    files.push(Change { key: lin, value: () }).await?;
+                    files.push(Keyed { key: lin, value: (), heap: 0 }).await?;
                 }
                 builder.inode(lin, inode_record(&file, xattrs(&saved, &file.attributes)?)).await?;
             }
@@ -230,15 +178,17 @@ impl Builder {
 
     async fn inode(&mut self, lin: Lin, record: InodeRecord) -> Result<(), FileError> {
         let key = (record.kind != FileKind::Directory, lin);
-        self.inodes.push(Change { key, value: Inode { record: Some(record), links: Vec::new() } }).await
+        let heap = record.variable_length();
+        self.inodes.push(Keyed { key, value: Inode { record: Some(record), links: Vec::new() }, heap }).await
     }
 
     async fn entry(&mut self, parent: Lin, name: Name, entry: Option<EntryRecord>) -> Result<(), FileError> {
+        let heap = size_of::<(Lin, Name)>() + name.as_bytes().len();
         if let Some(EntryRecord { lin, kind }) = entry {
             let value = Inode { record: None, links: vec![(parent, name.clone())] };
-            self.inodes.push(Change { key: (kind != FileKind::Directory, lin), value }).await?;
+            self.inodes.push(Keyed { key: (kind != FileKind::Directory, lin), value, heap }).await?;
         }
-        self.entries.push(Change { key: (Reverse(parent), name), value: entry }).await
+        self.entries.push(Keyed { key: (Reverse(parent), name), value: entry, heap }).await
     }
 
     /// Adds the entries in which a directory differs between two views. It may be missing in either, or be a file. Blocks.
@@ -259,7 +209,7 @@ impl Builder {
     }
 
     async fn extent(&mut self, lin: Lin, offset: u64, extent: Option<ExtentRecord>) -> Result<(), FileError> {
-        self.extents.push(Change { key: (lin, offset), value: extent }).await
+        self.extents.push(Keyed { key: (lin, offset), value: extent, heap: 0 }).await
     }
 
     async fn finish(self, spill: &Arc<SpillDir>) -> Result<Difference, FileError> {
@@ -267,9 +217,10 @@ impl Builder {
         let mut parts = parts.read().await?;
         let mut inodes = sorter(spill);
         while let Some(mut inode) = parts.next().await? {
-            while let Some(Change { value, .. }) = parts.next_if(|next| next.key == inode.key).await? {
+            while let Some(Keyed { value, heap, .. }) = parts.next_if(|next| next.key == inode.key).await? {
                 inode.value.record = inode.value.record.or(value.record);
                 inode.value.links.extend(value.links);
+                inode.heap += heap;
             }
             inodes.push(inode).await?;
         }
