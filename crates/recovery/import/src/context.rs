@@ -13,8 +13,8 @@ use namespace::View;
 use placement::Topology;
 use runtime::{Clock, Files, Seed};
 use types::{
-    ClusterId, Constraint, ErrorKind, Import, ImportStep, Lin, NodeId, Operation, OperationError, Outcome, ReplicaSet,
-    WritePriority,
+    Change, ClusterId, Constraint, ErrorKind, Import, ImportStep, Lin, NodeId, Operation, OperationError, Outcome,
+    ReplicaSet, SnapshotId, WritePriority,
 };
 
 use crate::ImportError;
@@ -119,6 +119,22 @@ impl ImportContext {
             result
         };
         jobs.update(by, id, change).await?.ok_or(ImportError::Superseded)
+    }
+
+    /// Proposes an operation that the job can do without, and ignores a rejection.
+    pub(crate) async fn try_propose(&self, operation: Operation) -> Result<(), ImportError> {
+        match self.state.propose(operation).await {
+            Ok(_) | Err(StateError::Rejected(_)) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the snapshot of that name, and takes it unless an earlier attempt has.
+    pub(crate) async fn ensure_snapshot(&self, name: String) -> Result<SnapshotId, ImportError> {
+        match self.state.propose(Operation::Change(Change::CreateSnapshot { name: name.clone() })).await {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error.into()),
+            _ => Ok(self.state.read(move |view| view.snapshot_by_name(&name)).await?.id),
+        }
     }
 
     /// Reserves LINs, and returns the number just before the first.

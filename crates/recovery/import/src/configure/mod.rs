@@ -39,11 +39,7 @@ const QUOTAS_PER_BATCH: usize = 256;
 /// Takes the snapshot that follows a restored backup.
 pub async fn snapshot(context: &ImportContext, source: &mut Source) -> Result<(), ImportError> {
     let name = format!("backup-{}-{}-recovered", source.policy, source.epoch);
-    let create = Operation::Change(Change::CreateSnapshot { name: name.clone() });
-    match context.state.propose(create).await {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error.into()),
-        _ => source.snapshot = Some(context.state.read(move |view| view.snapshot_by_name(&name)).await?.id),
-    }
+    source.snapshot = Some(context.ensure_snapshot(name).await?);
     Ok(())
 }
 
@@ -208,13 +204,8 @@ impl Configurer<'_> {
         let is_base = |source: &&Source| {
             source.is_exact && source.interval.is_none() && saved.base == Some(source.epoch) && saved.set == source.set
         };
-        let Some(source) = self
-            .job
-            .sources
-            .iter()
-            .find(is_base)
-            .filter(|_| !saved.needs_full && has_last_backup(self.repository, self.job))
-        else {
+        let may_continue = !saved.needs_full && has_last_backup(self.repository, self.job);
+        let Some(source) = self.job.sources.iter().find(is_base).filter(|_| may_continue) else {
             if saved.base.is_some() {
                 self.job.warn(format!(
                     "the next backup of policy {name:?} is a full one, because its files differ from its last backup; \
@@ -260,10 +251,7 @@ impl Configurer<'_> {
             let Some(snapshot) = source.snapshot else { continue };
             let found = self.context.state.read(move |view| optional(view.snapshot(snapshot))).await?;
             if found.is_some_and(|found| found.pins == 0) {
-                match self.context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot })).await {
-                    Ok(_) | Err(StateError::Rejected(_)) => {}
-                    Err(error) => return Err(error.into()),
-                }
+                self.context.try_propose(Operation::Change(Change::DeleteSnapshot { snapshot })).await?;
             }
         }
         Ok(())

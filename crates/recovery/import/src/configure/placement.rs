@@ -3,7 +3,7 @@
 //! A setting that the new nodes cannot meet would block writes, so it becomes a warning instead.
 
 use backup::{Configuration, SavedPool};
-use control::{By, StateError, optional};
+use control::{By, optional};
 use types::{ErrorKind, Labels, Lin, Operation, Pool, PoolId, PoolOperation};
 
 use super::Configurer;
@@ -31,11 +31,8 @@ impl Configurer<'_> {
         let coded = topology.pools.iter().filter(|pool| pool.shards.is_some());
         let additions: Vec<_> = coded.filter_map(|pool| topology.new_groups(pool)).collect();
         for addition in additions {
-            match self.context.state.propose(Operation::Pool(addition)).await {
-                // The balancer may have added the groups already.
-                Ok(_) | Err(StateError::Rejected(_)) => {}
-                Err(error) => return Err(error.into()),
-            }
+            // The balancer may have added the groups already.
+            self.context.try_propose(Operation::Pool(addition)).await?;
         }
         Ok(())
     }

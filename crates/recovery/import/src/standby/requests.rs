@@ -7,7 +7,7 @@ use namespace::{Failure, StoreError, View};
 use repo::{Listed, RepoError, Repository};
 use site::Config;
 use types::{
-    Action, Change, ClusterRole, Condition, ErrorKind, Generation, ImportLock, Operation, Principal, RecordUpdate,
+    Action, ClusterRole, Condition, ErrorKind, Generation, ImportLock, Operation, Principal, RecordUpdate,
     Registration, Site, Stored, Timestamp, path_components,
 };
 use wire::{JobName, v1};
@@ -113,11 +113,7 @@ pub async fn step_down(context: &ImportContext, job: &mut Job, unsent: String) -
     let state = &context.state;
     // The new primary accepts them too, and whoever steals one there must not be able to delete this cluster's history.
     Box::pin(UserCredentials::All.withdraw(context)).await?;
-    match state.propose(Operation::Change(Change::CreateSnapshot { name: unsent.clone() })).await {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error.into()),
-        _ => {}
-    }
-    let snapshot = state.read(move |view| view.snapshot_by_name(&unsent)).await?.id;
+    let snapshot = context.ensure_snapshot(unsent).await?;
     job.standby.iter_mut().for_each(|standby| standby.served = Some(Served { snapshot, time: None }));
     let repository = job.site.repository;
     if let Some(site) = state.read(|view| view.sites()).await?.into_iter().find(|site| site.repository == repository) {

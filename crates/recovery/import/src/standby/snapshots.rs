@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use cluster::ClusterError;
-use control::StateError;
 use types::{Change, ErrorKind, ImportStep, Operation, Outcome, Snapshot, SnapshotId, SnapshotState, StandbyStep};
 
 use crate::context::import;
@@ -82,11 +81,8 @@ pub async fn delete_working(
 
 async fn delete(context: &ImportContext, snapshots: Vec<SnapshotId>) -> Result<(), ImportError> {
     for snapshot in snapshots {
-        match context.state.propose(Operation::Change(Change::DeleteSnapshot { snapshot })).await {
-            // It is gone, locked, or being read.
-            Ok(_) | Err(StateError::Rejected(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
+        // It stays if it is locked or being read.
+        context.try_propose(Operation::Change(Change::DeleteSnapshot { snapshot })).await?;
     }
     Ok(())
 }
