@@ -11,7 +11,7 @@ use control::optional;
 use namespace::View;
 use repo::{BackupInfo, CommitKind, Listed, NewCommit, RepoError, Repository, Writer};
 use restore::sites::is_before;
-use types::{CommitReference, CommitTicket, ErrorKind, Generation, Incarnation, SiteState, Timestamp};
+use types::{CommitReference, ErrorKind, Generation, Incarnation, SiteState, Timestamp};
 
 use crate::grant::Grant;
 use crate::job::{Job, SPARE_LINS, Source};
@@ -42,15 +42,11 @@ pub async fn run(
     Box::pin(space::check_recovery(context, job, &repository, &settings)).await?;
     if job.scope.adopts() {
         // A kit that was exported before the checksum was chosen lacks it, and so does a plain URL.
-        let latest = read_configuration(&repository, &choose_sources(&repository, None)?).await?;
-        let saved = latest.sites.into_iter().find(|saved| saved.repository == job.site.repository);
-        if let Some(checksum) = saved.and_then(|saved| saved.settings.checksum) {
+        if let Some(checksum) = saved_checksum(&repository).await? {
             inherit_checksum(&mut job.site, Some(checksum));
             repository = grant.open(job, &context.clock).await?;
         }
-        let newest = repository.head().map_or(Generation::default(), |head| head.writer.generation);
-        let adopted = repo::adopt(repository.site(), repository.id(), context.cluster, newest).await;
-        job.site.generation = adopted.map_err(adoption_error)?;
+        job.site.generation = adopt(context, &repository).await.map_err(adoption_error)?;
         repository = grant.open(job, &context.clock).await?;
         job.sources = choose_sources(&repository, job.scope.until())?;
     }
@@ -71,10 +67,7 @@ pub async fn run(
     describe_sources(job, &configuration);
     let promoted = Box::pin(journal::extend_sources(context, scratch, &repository, job, &mut configuration)).await?;
     if !job.site.is_read_only() {
-        let ticket = Box::pin(prepare_adoption(context, job, &repository, promoted, &configuration)).await?;
-        job.commit = Some(ticket.commit.number);
-        job.site.state.head = Some(ticket.commit.clone());
-        job.adoption = Some(ticket);
+        Box::pin(prepare_adoption(context, job, &repository, promoted, &configuration)).await?;
     }
     for suspect in repository.suspects() {
         job.warn(format!("{} does not authenticate: backup {} may be lost", suspect.commit, suspect.epoch));
@@ -123,19 +116,28 @@ pub async fn promote(
     job.sources =
         vec![Source { snapshot, is_exact: snapshot.is_some(), time: standby.served_time(), ..Source::of(backup) }];
     job.configuration_time = Some(backup.snapshot_time);
-    let configuration = read_configuration(repository, &choose_sources(repository, None)?).await?;
+    let configuration = latest_configuration(repository).await?;
     let has_kit = job.site.state.kit_exported;
     job.site.state = site_state(repository, &configuration);
     check_location(job, &configuration, has_kit);
     if let Some(problem) = standby.damage.map(|damage| damage.reason).or(standby.obstacle) {
         job.warn(format!("later changes are lost: {problem}"));
     }
-    let ticket = Box::pin(prepare_adoption(context, job, repository, Promoted::default(), &configuration)).await?;
-    job.commit = Some(ticket.commit.number);
-    job.site.state.head = Some(ticket.commit.clone());
-    job.adoption = Some(ticket);
+    Box::pin(prepare_adoption(context, job, repository, Promoted::default(), &configuration)).await?;
     let behind = configuration.revision.0.saturating_sub(context.view().await?.revision().0);
     context.reserve_lins(job, behind.saturating_add(SKIPPED_LINS)).await.map(drop)
+}
+
+/// Writes this cluster's owner object, which fences the former owner. Returns the new generation.
+pub async fn adopt(context: &ImportContext, repository: &Repository<Listed>) -> Result<Generation, RepoError> {
+    let newest = repository.head().map_or(Generation::default(), |head| head.writer.generation);
+    repo::adopt(repository.site(), repository.id(), context.cluster, newest).await
+}
+
+/// Returns the upload checksum with which the repository was last written.
+pub async fn saved_checksum(repository: &Repository<Listed>) -> Result<Option<String>, ImportError> {
+    let saved = latest_configuration(repository).await?.sites;
+    Ok(saved.into_iter().find(|site| site.repository == repository.id()).and_then(|site| site.settings.checksum))
 }
 
 /// Gives an S3 site that has no upload checksum of its own an earlier one.
@@ -224,13 +226,14 @@ pub fn writer(context: &ImportContext, site: &types::Site) -> Writer {
     }
 }
 
+/// Builds the commit that adopts the repository, and records it in the job.
 async fn prepare_adoption(
     context: &ImportContext,
-    job: &Job,
+    job: &mut Job,
     repository: &Repository<Listed>,
     promoted: Promoted,
     configuration: &Configuration,
-) -> Result<CommitTicket, ImportError> {
+) -> Result<(), ImportError> {
     let writer = writer(context, &job.site);
     let time = context.view().await?.state_time();
     let mut commit = NewCommit::after(repository.head_state(), repository.id(), writer, CommitKind::Adopt, time);
@@ -247,7 +250,11 @@ async fn prepare_adoption(
         }
         commit.manifest.runs.extend(promoted.runs);
     }
-    Ok(commit.prepare(repository.site(), repository.keys(), &context.seed).await?)
+    let ticket = commit.prepare(repository.site(), repository.keys(), &context.seed).await?;
+    job.commit = Some(ticket.commit.number);
+    job.site.state.head = Some(ticket.commit.clone());
+    job.adoption = Some(ticket);
+    Ok(())
 }
 
 /// Uploads the commit that [`run`] has prepared.
@@ -322,6 +329,11 @@ pub async fn read_configuration(
     }
     let newest = saved.into_iter().max_by_key(|configuration| configuration.revision);
     newest.ok_or_else(|| RepoError::Missing { name: name(), needed_by: "a cluster recovery".to_owned() })
+}
+
+/// Reads the configuration of the newest backups, whichever ones a job restores.
+pub async fn latest_configuration(repository: &Repository<Listed>) -> Result<Configuration, ImportError> {
+    Ok(read_configuration(repository, &choose_sources(repository, None)?).await?)
 }
 
 /// Returns the state in which this cluster continues the repository, with counters above all that are in use.

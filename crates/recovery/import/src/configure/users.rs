@@ -15,7 +15,7 @@ use super::Configurer;
 use super::credentials::{UserCredentials, UserRecords, read_user};
 use super::records::saved_records;
 use crate::ImportError;
-use crate::prepare::{choose_sources, read_configuration};
+use crate::prepare::latest_configuration;
 
 impl Configurer<'_> {
     pub(super) async fn add_users(
@@ -25,7 +25,8 @@ impl Configurer<'_> {
         private: &repo::PrivateKey,
     ) -> Result<(), ImportError> {
         let keeps_authority = !self.job.scope.has_new_authority();
-        let newest = self.newest_configuration().await?;
+        let is_earlier = self.job.scope.until().is_some();
+        let newest = if is_earlier { Some(latest_configuration(self.repository).await?) } else { None };
         if !keeps_authority {
             // This cluster may know them from before a switch of roles.
             for configuration in std::iter::once(saved).chain(&newest) {
@@ -79,14 +80,6 @@ impl Configurer<'_> {
                 .await?;
         }
         Ok(())
-    }
-
-    /// Returns the configuration of the newest backup, if the job recovers an earlier one.
-    async fn newest_configuration(&self) -> Result<Option<Configuration>, ImportError> {
-        if self.job.scope.until().is_none() {
-            return Ok(None);
-        }
-        Ok(Some(read_configuration(self.repository, &choose_sources(self.repository, None)?).await?))
     }
 
     async fn add_user(&mut self, saved: User) -> Result<(), ImportError> {

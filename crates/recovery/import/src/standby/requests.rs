@@ -16,7 +16,7 @@ use super::{Served, Standby, Step};
 use crate::configure::UserCredentials;
 use crate::grant::{Grant, connect};
 use crate::job::{Job, Scope, Stage, running};
-use crate::prepare::{self, choose_sources, read_configuration};
+use crate::prepare::{self, choose_sources};
 use crate::{ImportContext, ImportError};
 
 fn conflict(message: impl Into<String>) -> ImportError {
@@ -244,13 +244,10 @@ impl ImportContext {
     ) -> Result<(), ImportError> {
         if let Scope::Cluster { adopt: adopt @ false, .. } = &mut job.scope {
             *adopt = true;
-            let saved = read_configuration(repository, &choose_sources(repository, None)?).await?;
-            let saved = saved.sites.into_iter().find(|saved| saved.repository == job.site.repository);
-            prepare::inherit_checksum(&mut job.site, saved.and_then(|saved| saved.settings.checksum));
+            let checksum = prepare::saved_checksum(repository).await?;
+            prepare::inherit_checksum(&mut job.site, checksum);
             let repository = grant.open(job, &self.clock).await?;
-            let newest = repository.head().map_or(Generation::default(), |head| head.writer.generation);
-            let adopted = repo::adopt(repository.site(), repository.id(), self.cluster, newest).await;
-            job.site.generation = adopted.map_err(|error| {
+            job.site.generation = prepare::adopt(self, &repository).await.map_err(|error| {
                 let advice = if error.kind() == ErrorKind::Denied { "; give credentials that may write" } else { "" };
                 ImportError::rejected(error.kind(), format!("cannot take over the repository: {error}{advice}"))
             })?;

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use types::{ClusterRole, RepositoryId};
 
 use crate::job::Source;
-use crate::prepare::{choose_sources, read_configuration};
+use crate::prepare::{latest_configuration, read_configuration};
 use crate::{ImportContext, ImportError};
 
 /// A job has a limited number of warnings, and its promotion needs some too.
@@ -39,7 +39,7 @@ pub async fn unsent_settings(
     let id = repository.id();
     let own = context.state.read(|view| Configuration::current(&view)).await?;
     let Some(site) = own.sites.iter().find(|site| site.repository == id) else { return Ok(Vec::new()) };
-    let newest = read_configuration(repository, &choose_sources(repository, None)?).await?;
+    let newest = latest_configuration(repository).await?;
     let is_own = |backup: &&_| JournalCursor::at(backup).interval.journal.generation <= site.generation;
     let last = Vec::from_iter(repository.backups().iter().find(is_own).map(Source::of));
     let sent = read_configuration(repository, &last).await.ok().map(|sent| settings(&sent, id));
