@@ -6,44 +6,23 @@ use std::collections::BTreeMap;
 
 use backup::Configuration;
 use control::secrets::SharedSecret;
-use types::{
-    Condition, DomainAccount, Issuance, LocalGroup, LocalUser, Login, Record, RecordUpdate, SmbDomain, Stored, User,
-};
+use types::{Condition, Issuance, LocalGroup, LocalUser, Login, Record, RecordUpdate, SmbDomain, Stored, User};
 
+use super::Configurer;
 use super::records::{UNTRUSTED, saved_records};
-use super::{Configurer, FirstId};
 use crate::ImportError;
 
 type Secrets = BTreeMap<SharedSecret, String>;
 
-/// Decides which records of accounts remain to be copied as they are.
-pub struct Remaining {
-    has_domain: bool,
-}
-
-impl Remaining {
-    /// Returns `true` for kinds that have nothing to do with accounts.
-    pub fn includes(&self, kind: &str) -> bool {
-        match kind {
-            LocalUser::KIND | LocalGroup::KIND | Login::KIND | SmbDomain::KIND | FirstId::KIND => false,
-            DomainAccount::KIND => self.has_domain,
-            _ => true,
-        }
-    }
-}
-
 impl Configurer<'_> {
-    /// Adds the groups, and the records that have a secret. The users with a role must have been restored.
-    pub(super) async fn add_accounts(
-        &mut self,
-        saved: &Configuration,
-        secrets: &Secrets,
-    ) -> Result<Remaining, ImportError> {
+    /// Adds the groups, and the records that have a secret. The users with a role must have been restored. Returns
+    /// whether the cluster is now a member of the saved domain.
+    pub(super) async fn add_accounts(&mut self, saved: &Configuration, secrets: &Secrets) -> Result<bool, ImportError> {
         Box::pin(self.reserve_ids(saved)).await?;
         self.add_identities(saved, secrets).await?;
         self.add_groups(saved).await?;
         self.add_logins(saved, secrets).await?;
-        Ok(Remaining { has_domain: self.add_domain(saved, secrets).await? })
+        self.add_domain(saved, secrets).await
     }
 
     /// An account whose password cannot be restored keeps its name and IDs, because its files have them.

@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use backup::{BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedRecord};
 use control::optional;
 use control::secrets::{NotificationSecret, SharedSecret};
-use types::{Condition, Export, FloatingAddress, Record, RecordUpdate, RecordWrite, User};
+use types::{
+    Condition, DomainAccount, Export, FloatingAddress, LocalGroup, LocalUser, Login, Record, RecordUpdate, RecordWrite,
+    SmbDomain, User,
+};
 
-use super::Configurer;
+use super::{Configurer, FirstId};
 use crate::ImportError;
 
 /// Records written concurrently.
@@ -38,13 +41,15 @@ impl Configurer<'_> {
             self.job.warn(format!("share links were not restored ({links}): {UNTRUSTED}"));
         }
         let addresses = self.choose_addresses(saved);
-        let accounts = Box::pin(self.add_accounts(saved, secrets)).await?;
+        let has_domain = Box::pin(self.add_accounts(saved, secrets)).await?;
         let is_wanted = |record: &&SavedRecord| match record.kind.as_str() {
-            User::KIND => false,
+            // These have been restored with the users and the accounts.
+            User::KIND | LocalUser::KIND | LocalGroup::KIND | Login::KIND | SmbDomain::KIND | FirstId::KIND => false,
+            DomainAccount::KIND => has_domain,
             FloatingAddress::KIND => addresses.contains(record.name.as_str()),
             NOTIFICATION | NotificationSecret::KIND => notifications.contains(record.name.as_str()),
             SHARE_LINK | SHARE_FIGURES => keeps_links,
-            kind => accounts.includes(kind),
+            _ => true,
         };
         // The settings start the meter, which must find the invoices that it continues.
         let (settings, others): (Vec<_>, Vec<_>) =
