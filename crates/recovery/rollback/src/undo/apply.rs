@@ -20,8 +20,8 @@ use wire::Failure;
 use super::Listing;
 use super::events::{Copied, Entry, Slot};
 use super::goal::{CHANGED, Content, Metadata};
-use super::guard::{Edit, Guard, Next};
-use super::plan::{Action, Plan, Step, Target};
+use super::guard::{Guard, Next};
+use super::plan::{Action, Edit, Plan, Step, Target};
 use crate::Rollback;
 use crate::copy::{RestoreEntry, TreeCopy};
 use crate::restore::job_error;
@@ -135,10 +135,7 @@ impl<'a> Applier<'a> {
     }
 
     fn target(&self, to: &Target) -> Target {
-        Target {
-            slot: Slot { parent: self.resolve(to.slot.parent), name: to.slot.name.clone() },
-            replaced: to.replaced,
-        }
+        Target { slot: Slot { parent: self.resolve(to.slot.parent), name: to.slot.name.clone() }, ..*to }
     }
 
     /// Returns the directory and temporary name under which a step creates its inode or link, or `None` if it creates
@@ -235,10 +232,9 @@ impl<'a> Applier<'a> {
                 Edit::Move { from, to: self.target(to) }
             }
             Action::Link { to, .. } => Edit::Move { from: self.staged(step, index)?, to: self.target(to) },
-            Action::Move { from, to } => Edit::Move { from: from.clone(), to: self.target(to) },
-            Action::Remove(entry) => Edit::Remove(entry.clone()),
-            Action::Discard(entry) => Edit::Discard(entry.clone()),
-            Action::SetMetadata { lin, metadata } => set(self.resolve(*lin), *metadata),
+            Action::Edit(Edit::Move { from, to }) => Edit::Move { from: from.clone(), to: self.target(to) },
+            Action::Edit(Edit::SetMetadata { lin, metadata }) => set(self.resolve(*lin), *metadata),
+            Action::Edit(removal) => removal.clone(),
         };
         tasks.edits.push(Task::new(step, edit));
         Some(())

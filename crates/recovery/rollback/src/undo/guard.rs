@@ -12,24 +12,7 @@ use types::{Change, ErrorKind, Expected, FileAction, FileKind, Guarded, Lin, Rem
 use wire::{ErrorCode, Failure};
 
 use super::events::{Entry, Slot, Temporaries, for_each_change, is_by_undo};
-use super::goal::Metadata;
-use super::plan::{Target, metadata_change};
-
-/// A step of the undo whose entries and inodes all exist, so that it can be turned into a change.
-pub enum Edit {
-    Move {
-        from: Entry,
-        to: Target,
-    },
-    Remove(Entry),
-    /// Removes a temporary entry of an undo job. Unlike `Remove`, it does so even if someone else has changed the
-    /// inode.
-    Discard(Entry),
-    SetMetadata {
-        lin: Lin,
-        metadata: Metadata,
-    },
-}
+use super::plan::{Edit, Target, metadata_change};
 
 /// The result of checking an [`Edit`] against the live file system.
 pub enum Next {

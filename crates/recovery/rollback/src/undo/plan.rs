@@ -61,23 +61,24 @@ pub struct Step {
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Creates an inode under a temporary name, and renames it to `to`.
-    Create {
-        content: Content,
-        metadata: Option<Metadata>,
-        to: Target,
-    },
+    Create { content: Content, metadata: Option<Metadata>, to: Target },
     /// Creates a hard link under a temporary name, and renames it to `to`. It links to `lin`, or to the copy of `lin`
     /// if an earlier step has made one.
-    Link {
-        lin: Lin,
-        to: Target,
-    },
+    Link { lin: Lin, to: Target },
+    /// Changes entries or inodes that exist already.
+    Edit(Edit),
+}
+
+/// A change of existing entries or inodes, which the guard makes conditional.
+#[derive(Clone, Debug)]
+pub enum Edit {
     Move {
         from: Entry,
         to: Target,
     },
     Remove(Entry),
-    /// Removes a temporary entry that an interrupted undo job has left.
+    /// Removes a temporary entry of an undo job. Unlike `Remove`, it does so even if someone else has changed the
+    /// inode.
     Discard(Entry),
     SetMetadata {
         lin: Lin,
@@ -227,7 +228,7 @@ impl Builder {
             let slot = self.layout.files.slot(entry.slot.clone());
             if filled.contains(&slot.parent) || scope.has_directory(&self.layout.files, slot.parent)? {
                 let path = self.path(&slot, Time::Before)?;
-                self.plan.push(Phase::Leftovers, entry.lin, path, Action::Discard(entry));
+                self.plan.push(Phase::Leftovers, entry.lin, path, Action::Edit(Edit::Discard(entry)));
             }
         }
         Ok(())
@@ -265,7 +266,7 @@ impl Builder {
             let from = Entry { slot: self.live_slot(&slot)?, lin: found.lin, kind: found.kind };
             let to = Target { slot: self.live_slot(&aside)?, replaced: None };
             let path = self.path(&slot, Time::Before)?;
-            self.plan.push(Phase::MoveAside, occupant, path, Action::Move { from, to });
+            self.plan.push(Phase::MoveAside, occupant, path, Action::Edit(Edit::Move { from, to }));
             self.moved_aside.insert(slot, aside);
         }
         Ok(())
@@ -301,11 +302,11 @@ impl Builder {
         match (changes.content, changes.current.zip(changes.metadata)) {
             (Some(Content::Copy(version)), _) if changes.kind == FileKind::Directory && changes.metadata.is_none() => {
                 let metadata = Metadata::Saved { version, has_mtime: true };
-                self.plan.push(Phase::Times, file, path, Action::SetMetadata { lin: file, metadata });
+                self.plan.push(Phase::Times, file, path, Action::Edit(Edit::SetMetadata { lin: file, metadata }));
             }
             (None, Some((lin, metadata))) if metadata_change(&self.layout.files.live, lin, metadata)?.is_some() => {
                 self.plan.record(Difference::Modified, &path);
-                self.plan.push(Phase::Attributes, file, path, Action::SetMetadata { lin, metadata });
+                self.plan.push(Phase::Attributes, file, path, Action::Edit(Edit::SetMetadata { lin, metadata }));
             }
             _ => {}
         }
@@ -333,7 +334,7 @@ impl Builder {
             _ => Phase::Files,
         };
         let difference = match action {
-            Action::Move { .. } => Difference::Renamed,
+            Action::Edit(Edit::Move { .. }) => Difference::Renamed,
             _ if replaced.is_some() => Difference::Modified,
             _ => Difference::Added,
         };
@@ -357,7 +358,7 @@ impl Builder {
         let former_path = self.path(&from.slot, Time::Before)?;
         self.plan.extend_common_path(&former_path);
         self.move_usage(&from, slot)?;
-        Ok(Action::Move { from: self.departure(from)?, to })
+        Ok(Action::Edit(Edit::Move { from: self.departure(from)?, to }))
     }
 
     fn add_removal(&mut self, file: Lin, entry: Entry) -> Result<(), ClusterError> {
@@ -370,7 +371,7 @@ impl Builder {
             FileKind::Directory => Phase::DirectoryRemovals(Reverse(path_components(path.as_bytes()).count())),
             _ => Phase::Removals,
         };
-        let action = Action::Remove(self.departure(entry)?);
+        let action = Action::Edit(Edit::Remove(self.departure(entry)?));
         self.plan.record(Difference::Removed, &path);
         self.plan.push(phase, file, path, action);
         Ok(())

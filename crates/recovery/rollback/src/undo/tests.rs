@@ -16,9 +16,9 @@ use super::Selection;
 use super::events::{Copied, Entry, Slot, effects};
 use super::files::{Files, recreated_directories};
 use super::goal;
-use super::guard::{Edit, Guard, Next};
+use super::guard::{Guard, Next};
 use super::history::{History, record};
-use super::plan::{Action, Plan, Step, Target};
+use super::plan::{Action, Edit, Plan, Step, Target};
 
 const BOB: u32 = 1;
 const UNDO: Origin = Origin { protocol: Protocol::Undo, ..Origin::INTERNAL };
@@ -189,10 +189,9 @@ impl Fixture {
                 );
                 Edit::Move { from: Entry { slot, lin, kind: FileKind::File }, to }
             }
-            Action::Move { from, to } => Edit::Move { from, to: self.target(&to) },
-            Action::Remove(entry) => Edit::Remove(entry),
-            Action::Discard(entry) => Edit::Discard(entry),
-            Action::SetMetadata { lin, metadata } => Edit::SetMetadata { lin: self.resolve(lin), metadata },
+            Action::Edit(Edit::Move { from, to }) => Edit::Move { from, to: self.target(&to) },
+            Action::Edit(Edit::SetMetadata { lin, metadata }) => Edit::SetMetadata { lin: self.resolve(lin), metadata },
+            Action::Edit(removal) => removal,
         };
         self.edit(&edit)
     }
