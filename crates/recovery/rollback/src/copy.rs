@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 
 use client::{
-    Client, ClientError, FilePath, Inode, Parts, Session, StoredContent, attributes_of, is_temporary, metadata_changes,
-    temporary_name,
+    Client, ClientError, Entry, FilePath, Inode, Parts, Session, StoredContent, attributes_of, is_temporary,
+    metadata_changes, temporary_name,
 };
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
@@ -122,7 +122,8 @@ impl TreeCopy {
         let lin = session.client().find_in_snapshot(source, snapshot).await?;
         let inode = session.client().describe(lin, Parts { xattrs: true, content: true }, Some(snapshot)).await?;
         let parent = create_parents(session, destination, &parents, snapshot).await?;
-        let item = Item::new(inode, parent, name, destination.clone());
+        let item =
+            Item::new(inode, RestoreEntry { source: lin, parent, name, replace: false, path: destination.clone() });
         let mut restore = Self { resume, ..Self::empty(session, snapshot, BTreeMap::new()) };
         let copy = restore.create(&item).await?;
         restore.record(item, Ok(copy))?;
@@ -131,7 +132,7 @@ impl TreeCopy {
 }
 
 impl Item {
-    fn new(inode: Inode, parent: Lin, name: Name, path: FilePath) -> Self {
+    fn new(inode: Inode, RestoreEntry { parent, name, replace, path, .. }: RestoreEntry) -> Self {
         let Inode { attributes: source, target, device, xattrs, content, .. } = inode;
         let Attributes { kind, mode, uid, gid, size, atime, mtime, .. } = source;
         let (content, has_blocks) = match content {
@@ -143,7 +144,7 @@ impl Item {
         let atime = Some(atime);
         let mtime = Some(mtime);
         let inode = NewInode { kind, mode, uid, gid, atime, mtime, target, xattrs, content, size };
-        Self { source, path, create: Create::new(parent, name, inode), has_blocks }
+        Self { source, path, create: Create { replace, ..Create::new(parent, name, inode) }, has_blocks }
     }
 
     fn has_other_names(&self) -> bool {
@@ -164,29 +165,23 @@ impl TreeCopy {
     /// The cluster is unavailable or full. A problem with a single path is recorded in [`Self::restored`] instead.
     pub async fn step(&mut self) -> Result<bool, ClientError> {
         let Some(mut directory) = self.pending.pop() else { return Ok(false) };
-        let client = self.session.client().clone();
-        let snapshot = Some(self.snapshot);
+        let client = self.session.client();
         let (entries, more) =
-            client.read_entries(directory.source.lin, directory.after.as_ref(), PAGE, snapshot).await?;
-        let lins: Vec<_> = entries.iter().map(|entry| entry.lin).collect();
-        let inodes = client.describe_all(&lins, Parts { xattrs: true, content: true }, snapshot).await?;
+            client.read_entries(directory.source.lin, directory.after.as_ref(), PAGE, Some(self.snapshot)).await?;
         if self.resume && directory.after.is_none() {
             Box::pin(self.remove_unfinished_files(&directory)).await?;
         }
-        let mut items = Vec::new();
-        for (entry, inode) in entries.into_iter().zip(inodes) {
-            let path = directory.path.join(&entry.name);
-            directory.after = Some(entry.name.clone());
-            match inode {
-                Ok(inode) => items.push(Item::new(inode, directory.copy, entry.name, path)),
-                Err(failure) => self.fail(&path, rejected(failure))?,
-            }
+        directory.after = entries.last().map(|last| last.name.clone());
+        let mut page = Vec::new();
+        for Entry { name, lin, .. } in entries {
+            let path = directory.path.join(&name);
+            page.push(RestoreEntry { source: lin, parent: directory.copy, name, replace: false, path });
         }
         if more {
             self.pending.push(directory);
-            Box::pin(self.create_all(items)).await?;
+            Box::pin(self.add(&page)).await?;
         } else {
-            Box::pin(self.create_all(items)).await?;
+            Box::pin(self.add(&page)).await?;
             self.restore_times(directory).await?;
         }
         Ok(true)
@@ -199,14 +194,10 @@ impl TreeCopy {
             let parts = Parts { xattrs: true, content: true };
             let inodes = self.session.client().describe_all(&lins, parts, Some(self.snapshot)).await?;
             let mut items = Vec::new();
-            for (RestoreEntry { parent, name, replace, path, .. }, inode) in page.iter().cloned().zip(inodes) {
+            for (entry, inode) in page.iter().cloned().zip(inodes) {
                 match inode {
-                    Ok(inode) => {
-                        let mut item = Item::new(inode, parent, name, path);
-                        item.create.replace = replace;
-                        items.push(item);
-                    }
-                    Err(failure) => self.fail(&path, rejected(failure))?,
+                    Ok(inode) => items.push(Item::new(inode, entry)),
+                    Err(failure) => self.fail(&entry.path, rejected(failure))?,
                 }
             }
             Box::pin(self.create_all(items)).await?;

@@ -18,7 +18,7 @@ use crate::SnapshotRestorer;
 use crate::copy::{Restored, TreeCopy};
 use crate::settings::reattach;
 
-/// How many directory entries or sessions are read from the state at a time.
+/// How many directory entries are read from the state at a time.
 const PAGE: usize = 1024;
 
 /// The stored parameters of a job that restores a path of a snapshot. A repeated attempt keeps the files that earlier
@@ -117,18 +117,14 @@ impl SnapshotRestore {
     /// they expire. This also stops an earlier attempt that still runs on a partitioned node from making further
     /// changes.
     async fn close_earlier_sessions(&self, state: &ReplicatedState) -> Result<(), ClusterError> {
-        let mut after = None;
-        loop {
-            let sessions = state.read(move |view| view.sessions(after, PAGE)).await?;
-            let Some(last) = sessions.last() else { return Ok(()) };
-            after = Some(last.id);
-            for earlier in sessions.iter().filter(|session| session.label == self.session_label) {
-                match state.propose(Operation::CloseSession { session: earlier.id }).await {
-                    Ok(_) | Err(ClusterError::Operation(OperationError::NoSession { .. })) => {}
-                    Err(error) => return Err(error),
-                }
+        let label = self.session_label.clone();
+        for earlier in state.read(move |view| view.find_sessions(|session| session.label == label)).await? {
+            match state.propose(Operation::CloseSession { session: earlier.id }).await {
+                Ok(_) | Err(ClusterError::Operation(OperationError::NoSession { .. })) => {}
+                Err(error) => return Err(error),
             }
         }
+        Ok(())
     }
 
     /// Copies the tree. Returns the counts and failures, and a message for each export, quota or placement rule that
