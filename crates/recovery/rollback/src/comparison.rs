@@ -93,15 +93,19 @@ struct Directory {
     saved: Option<Lin>,
     live: Option<Lin>,
     path: FilePath,
-    /// The directory quotas that will cover its entries after the rollback.
-    quotas: Vec<Account>,
-    /// The directory quotas that cover its entries now. They differ from `quotas` below a directory that is moved back.
-    live_quotas: Vec<Account>,
+    quotas: Quotas,
     /// The name of the last entry that has been compared, after which the next page starts.
     after: Option<Name>,
     /// Whether the rollback adds or removes one of its entries. That changes the directory's times, which must then be
     /// restored.
     is_touched: bool,
+}
+
+/// The directory quotas that cover the entries of a directory. They differ below a directory that is moved back.
+#[derive(Default)]
+struct Quotas {
+    now: Vec<Account>,
+    after_rollback: Vec<Account>,
 }
 
 impl Comparison {
@@ -129,7 +133,7 @@ impl Comparison {
         };
         let roots = |live: Option<Lin>| live.filter(|_| matching == Matching::FollowRenames).map(|live| (source, live));
         let mut names: Vec<_> = path.prefixes().iter().filter_map(|prefix| prefix.last().cloned()).collect();
-        let mut parent = this.directory(None, Some(Lin::ROOT), FilePath::new("/").expect("a valid path"), &[], &[])?;
+        let mut parent = this.directory(None, Some(Lin::ROOT), FilePath::root(), &Quotas::default())?;
         let Some(last) = names.pop() else {
             this.roots = roots(parent.live);
             this.pending.push(Task::List(Directory { saved: Some(source), ..parent }));
@@ -144,7 +148,7 @@ impl Comparison {
                 let message = format!("{path}: {above} is no longer a directory: roll back {above} instead");
                 return Err(Failure::new(ErrorKind::InvalidRequest, ErrorCode::NotDirectory, message).into());
             }
-            parent = this.subdirectory(&parent, None, found, above)?;
+            parent = this.directory(None, found, above, &parent.quotas)?;
         }
         let found = this.live_entry(&parent, &last)?;
         this.findings.differences.is_missing = found.is_none();
@@ -189,28 +193,17 @@ impl Comparison {
         Ok(lookup(&self.live, parent, name)?)
     }
 
-    fn subdirectory(
-        &self,
-        parent: &Directory,
-        saved: Option<Lin>,
-        live: Option<Lin>,
-        path: FilePath,
-    ) -> Result<Directory, ClusterError> {
-        self.directory(saved, live, path, &parent.quotas, &parent.live_quotas)
-    }
-
     fn directory(
         &self,
         saved: Option<Lin>,
         live: Option<Lin>,
         path: FilePath,
-        above: &[Account],
-        live_above: &[Account],
+        above: &Quotas,
     ) -> Result<Directory, ClusterError> {
         let own = quotas_in(&self.live, live, &[])?;
-        let quotas = [above, &own].concat();
-        let live_quotas = [live_above, &own].concat();
-        Ok(Directory { saved, live, path, quotas, live_quotas, after: None, is_touched: false })
+        let with_own = |above: &[Account]| [above, &own].concat();
+        let quotas = Quotas { now: with_own(&above.now), after_rollback: with_own(&above.after_rollback) };
+        Ok(Directory { saved, live, path, quotas, after: None, is_touched: false })
     }
 
     /// Compares the next page of a directory, and returns the number of names in it.
@@ -305,11 +298,12 @@ impl Comparison {
         path: &FilePath,
     ) -> Result<bool, ClusterError> {
         if saved.kind == FileKind::Directory && live.kind == FileKind::Directory {
-            self.pending.push(Task::List(self.subdirectory(parent, Some(saved.lin), Some(live.lin), path.clone())?));
+            let directory = self.directory(Some(saved.lin), Some(live.lin), path.clone(), &parent.quotas)?;
+            self.pending.push(Task::List(directory));
         } else if !self.is_same_file(saved, live)? || !self.claim(saved, live) {
             return Ok(false);
         }
-        self.findings.growth.transfer(live, &parent.live_quotas, &parent.quotas);
+        self.findings.growth.transfer(live, &parent.quotas.now, &parent.quotas.after_rollback);
         Ok(true)
     }
 
@@ -322,20 +316,14 @@ impl Comparison {
         parent: &Directory,
         path: FilePath,
     ) -> Result<(), ClusterError> {
-        let mut above = Vec::new();
+        let mut above = Quotas { now: Vec::new(), after_rollback: parent.quotas.after_rollback.clone() };
         for ancestor in ancestors.iter().rev() {
-            above = quotas_in(&self.live, Some(*ancestor), &above)?;
+            above.now = quotas_in(&self.live, Some(*ancestor), &above.now)?;
         }
         self.findings.differences.record(Difference::Renamed, &path);
         self.moves.insert(saved.lin, path.clone());
-        self.findings.growth.transfer(saved, &above, &parent.quotas);
-        self.pending.push(Task::List(self.directory(
-            Some(saved.lin),
-            Some(saved.lin),
-            path,
-            &parent.quotas,
-            &above,
-        )?));
+        self.findings.growth.transfer(saved, &above.now, &above.after_rollback);
+        self.pending.push(Task::List(self.directory(Some(saved.lin), Some(saved.lin), path, &above)?));
         Ok(())
     }
 
@@ -361,26 +349,26 @@ impl Comparison {
             name = temporary;
         }
         if let Some((inode, directory)) = live.zip(parent.live) {
-            self.findings.growth.unlink(&inode, &parent.live_quotas);
+            self.findings.growth.unlink(&inode, &parent.quotas.now);
             let remove = |expect| Change::Remove { parent: directory, name: name.clone(), expect };
             if is_directory(&inode) {
                 self.pending.push(Task::Remove(path.clone(), remove(Removal::Directory)));
-                self.pending.push(Task::List(self.subdirectory(parent, None, Some(inode.lin), path.clone())?));
+                self.pending.push(Task::List(self.directory(None, Some(inode.lin), path.clone(), &parent.quotas)?));
             } else if !replace {
                 self.steps.removals.push((path.clone(), remove(Removal::NotDirectory)));
             }
         }
         let Some(inode) = saved else { return Ok(()) };
         if is_directory(&inode) {
-            self.pending.push(Task::List(self.subdirectory(parent, Some(inode.lin), None, path.clone())?));
+            self.pending.push(Task::List(self.directory(Some(inode.lin), None, path.clone(), &parent.quotas)?));
         }
         if let Some(live) = parent.live {
             self.steps.additions.push(RestoreEntry { source: inode.lin, parent: live, name, replace, path });
         }
         if !is_directory(&inode) && inode.nlink > 1 {
-            self.added_links.insert(inode.lin, (inode, parent.quotas.clone()));
+            self.added_links.insert(inode.lin, (inode, parent.quotas.after_rollback.clone()));
         } else {
-            self.findings.growth.add(&inode, &parent.quotas);
+            self.findings.growth.add(&inode, &parent.quotas.after_rollback);
         }
         Ok(())
     }

@@ -58,6 +58,11 @@ impl FilePath {
         Ok(Self { bytes, steps })
     }
 
+    /// Returns the path `/`.
+    pub const fn root() -> Self {
+        Self { bytes: Bytes::from_static(b"/"), steps: Vec::new() }
+    }
+
     /// Returns the path as it was given.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
@@ -116,10 +121,7 @@ impl FilePath {
 
     /// Returns the path with a leading `/` and without empty or `.` components.
     pub fn absolute(&self) -> Self {
-        match self.prefixes().pop() {
-            Some(path) => path,
-            None => Self { bytes: Bytes::from_static(b"/"), steps: Vec::new() },
-        }
+        self.prefixes().pop().unwrap_or_else(Self::root)
     }
 
     fn from_steps(steps: Vec<Step>) -> Self {
@@ -184,7 +186,8 @@ impl Client {
         last: LastLink,
         snapshot: Option<SnapshotId>,
     ) -> Result<Attributes, ClientError> {
-        let mut walk = Walk::new(path, self.root(snapshot).await?);
+        let root = self.describe(self.root_directory(), Parts::default(), snapshot).await?.attributes;
+        let mut walk = Walk::new(path, root);
         while let Some(link) = walk.next(self, last, snapshot).await? {
             let target = self.describe(link.lin, Parts::default(), snapshot).await?.target;
             walk.follow(&target)?;
@@ -214,20 +217,13 @@ impl Client {
     /// directory.
     pub async fn resolve_entry(&self, path: &FilePath) -> Result<(Lin, Name, Attributes), ClientError> {
         let (Attributes { lin: parent, .. }, name) = self.resolve_parent(path).await?;
-        let found = match self.lookup(parent, std::slice::from_ref(&name), None).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            steps => steps?.into_iter().nth(1),
-        };
+        let found = self.find_entry(parent, &name, None).await?;
         let missing = || PathError::NotFound { path: path.to_string(), missing: name.to_string() };
         let found = found.ok_or_else(missing)?;
         if path.has_trailing_slash() && found.kind != FileKind::Directory {
             return Err(PathError::NotDirectory { path: path.to_string(), name: name.to_string() }.into());
         }
         Ok((parent, name, found))
-    }
-
-    async fn root(&self, snapshot: Option<SnapshotId>) -> Result<Attributes, ClientError> {
-        Ok(self.describe(self.root_directory(), Parts::default(), snapshot).await?.attributes)
     }
 }
 

@@ -281,7 +281,7 @@ impl Builder {
         self.plan.inodes.extend(goal.live_names.values().copied());
         let path = match goal.wanted.first().cloned() {
             Some(slot) => Some(self.path(&slot, Time::After)?),
-            None => (file == Lin::ROOT).then(root),
+            None => (file == Lin::ROOT).then(FilePath::root),
         };
         if let Some(reason) = reason {
             let shown = path.as_ref().map_or_else(|| printable(&former_path), FilePath::to_string);
@@ -393,7 +393,7 @@ impl Builder {
 
     fn path(&mut self, slot: &Slot, time: Time) -> Result<FilePath, ClusterError> {
         let slots = self.layout.ancestry(slot, time)?.unwrap_or_else(|| vec![slot.clone()]);
-        Ok(slots.iter().rev().fold(root(), |path, slot| path.join(&slot.name)))
+        Ok(slots.iter().rev().fold(FilePath::root(), |path, slot| path.join(&slot.name)))
     }
 
     /// Counts a copy that is created at `slot` against the quotas.
@@ -429,8 +429,4 @@ impl Builder {
         }
         Ok(quotas)
     }
-}
-
-fn root() -> FilePath {
-    FilePath::new("/").expect("a valid path")
 }
