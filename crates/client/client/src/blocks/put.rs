@@ -21,7 +21,7 @@ use crate::connection::placement::is_stale_placement;
 use crate::connection::router::TimeoutClass;
 use crate::connection::uploads::UploadSize;
 use crate::session::block_ids::{ReportMark, Reserved};
-use crate::{ClientError, PlacementKey, Session};
+use crate::{ClientError, Piece, PlacementKey, Session};
 
 /// The number of placement groups to try before reporting that the cluster is full.
 const GROUPS_TRIED: u32 = 4;
@@ -63,22 +63,6 @@ pub struct EncodedBlock {
 }
 
 impl Session {
-    /// Stores contiguous chunks that start at `offset`.
-    pub(crate) async fn put_chunks(
-        &self,
-        mut offset: u64,
-        bytes: Vec<Bytes>,
-        key: impl Fn(u64) -> PlacementKey,
-    ) -> Result<Vec<Unpublished>, ClientError> {
-        let mut blocks = Vec::with_capacity(bytes.len());
-        for plain in bytes {
-            let length = plain.len() as u64;
-            blocks.push(PlainBlock { offset, plain, key: key(offset) });
-            offset = offset.saturating_add(length);
-        }
-        self.put_blocks(blocks).await
-    }
-
     /// Encodes and stores blocks. Returns their extents, in order, ready to publish.
     pub(crate) async fn put_blocks(&self, blocks: Vec<PlainBlock>) -> Result<Vec<Unpublished>, ClientError> {
         self.put_encoded(blocking(move || encode(blocks)).await, 0).await
@@ -249,6 +233,12 @@ pub fn chunk(bytes: &Bytes, gear_seed: u64) -> Vec<Bytes> {
     let (mut chunks, rest) = Chunker::split(ChunkerOptions { seed: gear_seed }, bytes.clone());
     chunks.extend((!rest.is_empty()).then_some(rest));
     chunks
+}
+
+/// Divides the data at a file offset into blocks, each placed by `key(offset)`.
+pub fn plain_blocks(offset: u64, bytes: &Bytes, gear_seed: u64, key: impl Fn(u64) -> PlacementKey) -> Vec<PlainBlock> {
+    let pieces = Piece::consecutive(offset, chunk(bytes, gear_seed));
+    pieces.map(|Piece { offset, bytes }| PlainBlock { offset, plain: bytes, key: key(offset) }).collect()
 }
 
 pub fn encode(blocks: Vec<PlainBlock>) -> Vec<EncodedBlock> {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use types::{Append, Change, Content, ErrorKind, FileExtent, Lin, NewExtent, Outcome, TAIL_LENGTH_MAX};
 use wire::{ErrorCode, Failure, InvalidMessage};
 
-use crate::blocks::put::chunk;
+use crate::blocks::put::plain_blocks;
 use crate::namespace::Parts;
 use crate::{ClientError, PlacementKey, Session, attributes_of};
 
@@ -57,7 +57,7 @@ impl Session {
         // The size is only a placement hint, so it may be stale.
         let end = self.client().describe(lin, Parts::default(), None).await?.attributes.size;
         let key = |offset: u64| PlacementKey::of_file(lin, end.saturating_add(offset));
-        let extents = self.put_chunks(0, chunk(&bytes, self.gear_seed()), key).await?;
+        let extents = self.put_blocks(plain_blocks(0, &bytes, self.gear_seed(), key)).await?;
         let append = |new: Vec<NewExtent>| Change::Append(Append { lin, content: Content::Extents(new), mtime: None });
         self.publish(APPEND, extents, append, key).await
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use types::{Change, Content, Lin, NewExtent, Timestamp};
 
-use crate::blocks::put::chunk;
+use crate::blocks::put::plain_blocks;
 use crate::{ClientError, PlacementKey, Session};
 
 const WRITE: &str = "write to the file";
@@ -30,7 +30,7 @@ impl Session {
         }
         let key = |offset| PlacementKey::of_file(lin, offset);
         let end = offset.saturating_add(bytes.len() as u64);
-        let extents = self.put_chunks(offset, chunk(&bytes, self.gear_seed()), key).await?;
+        let extents = self.put_blocks(plain_blocks(offset, &bytes, self.gear_seed(), key)).await?;
         let write = |new: Vec<NewExtent>| Change::Write { lin, content: Content::Extents(new), mtime };
         self.publish(WRITE, extents, write, key).await?;
         self.merge_around(lin, offset..end).await;

@@ -32,15 +32,7 @@ struct PendingFile {
     index: usize,
     file: SmallFile,
     /// Set once its blocks are stored; cleared if they must be stored again.
-    content: Option<Prepared>,
-}
-
-/// File content that is ready to publish.
-enum Prepared {
-    /// Blocks that have been stored.
-    Extents(Vec<Unpublished>),
-    /// Content that needs no blocks.
-    WithoutBlocks(Content),
+    extents: Option<Vec<Unpublished>>,
 }
 
 impl Session {
@@ -51,7 +43,7 @@ impl Session {
     pub async fn create_small_files(&self, files: Vec<SmallFile>) -> Result<Vec<ChangeResult>, ClientError> {
         let mut results: Vec<Option<ChangeResult>> = files.iter().map(|_| None).collect();
         let files = files.into_iter().enumerate();
-        let mut remaining: Vec<_> = files.map(|(index, file)| PendingFile { index, file, content: None }).collect();
+        let mut remaining: Vec<_> = files.map(|(index, file)| PendingFile { index, file, extents: None }).collect();
         let mut retries = PublishRetries::default();
         while !remaining.is_empty() {
             self.prepare(&mut remaining).await?;
@@ -60,7 +52,7 @@ impl Session {
             let mut remedies = BTreeSet::new();
             for (mut pending, outcome) in remaining.into_iter().zip(outcomes) {
                 if let Some(remedy) = outcome.as_ref().err().and_then(|failure| retries.remedy(self, failure)) {
-                    pending.content = pending.content.filter(|_| remedy != Remedy::PutAgain);
+                    pending.extents = pending.extents.filter(|_| remedy != Remedy::PutAgain);
                     remedies.insert(remedy);
                     rejected.push(pending);
                 } else if let Some(result) = results.get_mut(pending.index) {
@@ -80,7 +72,7 @@ impl Session {
     async fn prepare(&self, files: &mut [PendingFile]) -> Result<(), ClientError> {
         let mut blocks = Vec::new();
         let mut counts = Vec::new();
-        let mut unprepared: Vec<_> = files.iter_mut().filter(|pending| pending.content.is_none()).collect();
+        let mut unprepared: Vec<_> = files.iter_mut().filter(|pending| pending.extents.is_none()).collect();
         for pending in &unprepared {
             let of_file = pending.file.blocks(self.gear_seed());
             counts.push(of_file.len());
@@ -88,10 +80,7 @@ impl Session {
         }
         let mut put = self.put_blocks(blocks).await?.into_iter();
         for (pending, count) in unprepared.iter_mut().zip(counts) {
-            pending.content = Some(match count {
-                0 => Prepared::WithoutBlocks(pending.file.content_without_blocks()),
-                count => Prepared::Extents(put.by_ref().take(count).collect()),
-            });
+            pending.extents = Some(put.by_ref().take(count).collect());
         }
         Ok(())
     }
@@ -99,14 +88,11 @@ impl Session {
 
 impl PendingFile {
     fn create(&self) -> Change {
-        let content = match &self.content {
-            Some(Prepared::Extents(extents)) => {
-                Content::Extents(extents.iter().map(|extent| extent.new.clone()).collect())
-            }
-            Some(Prepared::WithoutBlocks(content)) => content.clone(),
-            None => Content::Empty,
-        };
-        self.file.create(content)
+        let file = &self.file;
+        let extents: Vec<_> = self.extents.iter().flatten().map(|extent| extent.new.clone()).collect();
+        let content = if extents.is_empty() { file.content_without_blocks() } else { Content::Extents(extents) };
+        let inode = NewInode { content, ..file.inode.clone() };
+        Change::Create(Create { replace: file.replace, ..Create::new(file.parent, file.name.clone(), inode) })
     }
 }
 
@@ -127,16 +113,9 @@ impl SmallFile {
             return Vec::new();
         }
         let key = PlacementKey::of_directory(self.parent);
-        let mut blocks = Vec::new();
-        for piece in &self.pieces {
-            let mut offset = piece.offset;
-            for plain in chunk(&piece.bytes, gear_seed) {
-                let length = plain.len() as u64;
-                blocks.push(PlainBlock { offset, plain, key });
-                offset += length;
-            }
-        }
-        blocks
+        let chunks =
+            self.pieces.iter().flat_map(|piece| Piece::consecutive(piece.offset, chunk(&piece.bytes, gear_seed)));
+        chunks.map(|Piece { offset, bytes }| PlainBlock { offset, plain: bytes, key }).collect()
     }
 
     fn content_without_blocks(&self) -> Content {
@@ -147,11 +126,6 @@ impl SmallFile {
             true => Content::Inline(assemble_inline(&self.pieces, self.inode.size)),
             false => Content::Empty,
         }
-    }
-
-    fn create(&self, content: Content) -> Change {
-        let inode = NewInode { content, ..self.inode.clone() };
-        Change::Create(Create { replace: self.replace, ..Create::new(self.parent, self.name.clone(), inode) })
     }
 }
 

@@ -106,30 +106,21 @@ impl FileWriter {
     pub async fn finish(mut self) -> Result<Attributes, ClientError> {
         let finished = self.finish_inner().await;
         if finished.is_err() {
-            self.remove_temporary().await;
-            self.release_blocks().await;
+            self.abandon().await;
         }
         finished
     }
 
     /// Discards the file, including any temporary file.
     pub async fn abandon(mut self) {
-        self.remove_temporary().await;
-        self.release_blocks().await;
-    }
-
-    /// Abandons the unpublished blocks.
-    async fn release_blocks(self) {
-        let session = self.session.clone();
-        drop(self);
-        session.release_abandoned();
-        session.report_published().await;
-    }
-
-    async fn remove_temporary(&mut self) {
         if let Some(temporary) = self.temporary.take() {
             temporary.remove().await;
         }
+        let session = self.session.clone();
+        // This abandons the unpublished blocks.
+        drop(self);
+        session.release_abandoned();
+        session.report_published().await;
     }
 
     async fn finish_inner(&mut self) -> Result<Attributes, ClientError> {
