@@ -14,6 +14,16 @@ macro_rules! call {
     }};
 }
 
+/// Returns a closure that sends a copy of `request` over the data path of a connection, for each attempt of a call.
+macro_rules! send_data {
+    ($request:ident) => {
+        |to: wire::Connection| {
+            let request = $request.clone();
+            async move { to.call(request).await }
+        }
+    };
+}
+
 /// Like `call!`, for a request that may need a local admin; see `Client::set_local_socket`.
 macro_rules! call_or_locally {
     ($client:expr, $action:expr, $service:ident.$method:ident($request:ident), $class:ident) => {

@@ -59,10 +59,7 @@ impl Client {
             let ids = parts.iter().map(|part| part.id.into()).collect();
             let ranges = parts.iter().map(|part| part.range.into()).collect();
             let request = v1::FetchRequest { ids, ranges, pg: pg.0, used_by: used_by.map(|file| file.message(parts)) };
-            let send = |to: wire::Connection| {
-                let request = request.clone();
-                async move { to.call(request).await }
-            };
+            let send = send_data!(request);
             let response = match self.transfer_directly(pg, FETCH, &send).await {
                 Some(response) => response?,
                 None => self.router().call_within(TimeoutClass::Transfer, FETCH, send).await?,
@@ -100,7 +97,7 @@ impl Session {
         key: impl Fn(u64) -> PlacementKey,
     ) -> Result<Vec<Unpublished>, ClientError> {
         let client = self.client();
-        let placement = client.router().retry("list the placement groups", |_| client.placement()).await?;
+        let placement = client.router().retry("list the placement groups", || client.placement()).await?;
         let is_stale =
             |block: &Unpublished| !placement.contains(Group { id: block.new.extent.pg, version: block.new.pg_version });
         let cause = if blocks.iter().any(is_stale) { Cause::GroupsChanged } else { Cause::of(failure, &blocks) };

@@ -76,7 +76,7 @@ impl Session {
     ) -> Result<Vec<Unpublished>, ClientError> {
         let client = self.client();
         let keys: Vec<PlacementKey> = blocks.iter().map(|block| block.key).collect();
-        let chosen = client.router().retry("list the placement groups", |_| client.choose_groups(&keys, first)).await?;
+        let chosen = client.router().retry("list the placement groups", || client.choose_groups(&keys, first)).await?;
         let mut groups = BTreeMap::<_, Vec<(usize, EncodedBlock)>>::new();
         for (block, group) in blocks.into_iter().enumerate().zip(chosen) {
             groups.entry(group.id).or_default().push(block);
@@ -162,10 +162,7 @@ impl PutBatch<'_> {
         let group = client.choose_common_group(&keys, attempt).await?;
         let request =
             v1::ReplicateRequest { pg: group.id.0, pg_version: group.version.0, blocks: self.messages(group) };
-        let send = |to: wire::Connection| {
-            let request = request.clone();
-            async move { to.call(request).await }
-        };
+        let send = send_data!(request);
         // The node that receives the change must probe the replicas of each block that did not pass through it, which
         // costs more than forwarding a small block.
         let is_large = self.blocks.iter().any(|block| block.stored.len() >= CHUNK_LENGTH_MIN);

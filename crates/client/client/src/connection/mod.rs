@@ -124,8 +124,7 @@ impl Client {
 
     /// Returns the addresses of all nodes. Needs no quorum.
     pub async fn node_addresses(&self) -> Result<v1::ListAddressesResponse, ClientError> {
-        let send = |to: wire::Connection| async move { to.cluster().list_addresses(v1::ListAddressesRequest {}).await };
-        self.router().call("list the addresses of the nodes", send).await
+        call!(self, "list the addresses of the nodes", cluster.list_addresses(v1::ListAddressesRequest {})).await
     }
 
     pub(crate) fn router(&self) -> &Router {

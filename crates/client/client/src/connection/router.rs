@@ -284,20 +284,18 @@ impl Router {
     ) -> BoxFuture<'a, Result<AnyMessage, ClientError>> {
         // All attempts share one request ID, for log correlation and deduplication.
         let id = RequestId::current().unwrap_or_else(|| RequestId::new(self.seed.u64(), 1));
-        let attempt = move |_| self.attempt_within(class, action, send);
+        let attempt = move || self.attempt_within(class, action, send);
         Box::pin(id.scope(self.retry(action, attempt)))
     }
 
-    /// Retries `attempt` on transient errors until the retry timeout expires. It receives the attempt number, starting
-    /// at 0.
-    pub async fn retry<T, F, Fut>(&self, action: &'static str, attempt: F) -> Result<T, ClientError>
+    /// Retries `attempt` on transient errors until the retry timeout expires.
+    pub async fn retry<T, Fut>(&self, action: &'static str, attempt: impl Fn() -> Fut) -> Result<T, ClientError>
     where
-        F: Fn(u32) -> Fut,
         Fut: Future<Output = Result<T, ClientError>>,
     {
         let mut retries = self.retries(action);
         loop {
-            match attempt(retries.number()).await {
+            match attempt().await {
                 Ok(response) => return Ok(response),
                 Err(error) => retries.retry_if_transient(error).await?,
             }

@@ -9,7 +9,7 @@ use prost::Message as _;
 use types::{
     Change, FileOwner, Headroom, Lin, LogPosition, Place, Precondition, Recall, ResumedLog, SessionId, Timestamp,
 };
-use wire::{Connection, ErrorCode, InvalidMessage, v1};
+use wire::{ErrorCode, InvalidMessage, v1};
 
 use crate::connection::uploads::UploadSize;
 use crate::error::check_count;
@@ -108,10 +108,7 @@ impl Session {
             uses_allowances: true,
             requesters,
         };
-        let send = |to: Connection| {
-            let request = request.clone();
-            async move { to.call(request).await }
-        };
+        let send = send_data!(request);
         let sent = self.shared.lease.now();
         let length = request.encoded_len() as u64;
         let upload = self.client().router().uploads.start(UploadSize { plain: length, sent: length });

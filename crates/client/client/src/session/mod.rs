@@ -171,10 +171,7 @@ impl Client {
         let change = Some(v1::Change::try_from(change).map_err(invalid)?);
         let changes = vec![v1::NumberedChange { sequence: key.sequence, change }];
         let request = v1::ExecuteRequest { session: key.session.0, low_water: key.low_water, changes };
-        let send = |to: wire::Connection| {
-            let request = request.clone();
-            async move { to.call(request).await }
-        };
+        let send = send_data!(request);
         let result = self.router().call(action, send).await?.results.pop();
         let result = result.ok_or(ClientError::missing(action, "results"))?;
         ChangeResult::try_from(result).map_err(invalid)?.map_err(|failure| ClientError::Rejected { action, failure })
@@ -269,10 +266,7 @@ impl Session {
         let _permit = shared.requests.acquire().await.map_err(|_| ClientError::Interrupted)?;
         let numbers = shared.begin(count).await;
         let request = numbered(shared.id, &numbers, changes);
-        let send = |to: wire::Connection| {
-            let request = request.clone();
-            async move { to.call(request).await }
-        };
+        let send = send_data!(request);
         let sent = shared.lease.now();
         let response = shared.client.router().call(action, send).await?;
         check_count(action, response.results.len(), count)?;
