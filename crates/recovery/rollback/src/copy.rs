@@ -221,7 +221,7 @@ impl TreeCopy {
         };
         let Attributes { kind, mode, uid, gid, atime, mtime, .. } = saved.attributes;
         let wanted = NewInode { uid, gid, xattrs: saved.xattrs, ..NewInode::new(kind, mode) };
-        let mut changes = metadata_changes(&current, &wanted);
+        let mut changes = metadata_changes(&current.attributes, &current.xattrs, &wanted);
         let times = AttributeChanges { atime: Some(atime), mtime: Some(mtime), ..AttributeChanges::default() };
         changes.push(Change::SetAttributes { lin: copy, changes: times });
         match self.session.execute(changes).await?.into_iter().find_map(Result::err) {

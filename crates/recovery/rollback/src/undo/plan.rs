@@ -7,8 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use client::{FilePath, Inode, metadata_changes, printable};
+use client::{FilePath, metadata_changes, printable};
 use cluster::ClusterError;
 use import::in_place::{Difference, Differences, Growth, quotas_in};
 use namespace::View;
@@ -166,18 +165,10 @@ pub fn metadata_change(live: &View, lin: Lin, metadata: Metadata) -> Result<Opti
     let saved = view.attributes(source)?;
     let xattrs = view.xattrs(source)?;
     let wanted = NewInode { uid: saved.uid, gid: saved.gid, xattrs, ..NewInode::new(saved.kind, saved.mode) };
-    let current = Inode {
-        attributes: live.attributes(lin)?,
-        target: Bytes::new(),
-        device: None,
-        xattrs: live.xattrs(lin)?,
-        last_access: None,
-        content: None,
-    };
+    let current = live.attributes(lin)?;
     let changes = AttributeChanges { mtime: Some(saved.mtime), ..AttributeChanges::default() };
-    let mtime =
-        (has_mtime && saved.mtime != current.attributes.mtime).then_some(Change::SetAttributes { lin, changes });
-    Ok(metadata_changes(&current, &wanted).into_iter().next().or(mtime))
+    let mtime = (has_mtime && saved.mtime != current.mtime).then_some(Change::SetAttributes { lin, changes });
+    Ok(metadata_changes(&current, &live.xattrs(lin)?, &wanted).into_iter().next().or(mtime))
 }
 
 /// Turns the goals of a [`Layout`] into the steps of a [`Plan`].

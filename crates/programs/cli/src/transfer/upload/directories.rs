@@ -106,7 +106,8 @@ pub async fn update_metadata(
     if is_unprivileged(session) {
         (wanted.uid, wanted.gid) = (current.attributes.uid, current.attributes.gid);
     }
-    for failure in session.execute(metadata_changes(&current, &wanted)).await?.into_iter().filter_map(Result::err) {
+    let changes = metadata_changes(&current.attributes, &current.xattrs, &wanted);
+    for failure in session.execute(changes).await?.into_iter().filter_map(Result::err) {
         tally.rejected(path, &failure);
     }
     Ok(Inheritance::default())

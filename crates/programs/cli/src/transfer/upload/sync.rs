@@ -337,7 +337,7 @@ impl<'a> TreeSync<'a> {
             wanted.uid = current.attributes.uid;
             wanted.gid = current.attributes.gid;
         }
-        let changes = metadata_changes(current, &wanted);
+        let changes = metadata_changes(&current.attributes, &current.xattrs, &wanted);
         if changes.is_empty() {
             self.report.unchanged += 1;
             return Ok(());
