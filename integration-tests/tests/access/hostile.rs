@@ -247,7 +247,8 @@ impl Attack {
         self.cluster.cli_without_cluster().ok("fs rm /secret/left");
         assert_eq!(self.reads(left, None).await, ["no_inode"; 5], "it left the export before it was unlinked");
         let other = self.admin.open_session("test").await.unwrap();
-        let unlinked = other.create_and_open(Create::new(outside, name("unlinked"), file())).await.unwrap().lin;
+        let create = Create { open: true, ..Create::new(outside, name("unlinked"), file()) };
+        let unlinked = other.execute_on_inode("create", Change::Create(create)).await.unwrap().lin;
         self.cluster.cli_without_cluster().ok("fs rm /secret/unlinked");
         assert_eq!(self.reads(unlinked, None).await, ["no_inode"; 5]);
     }

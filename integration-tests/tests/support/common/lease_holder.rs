@@ -39,7 +39,7 @@ impl Holder {
     }
 
     pub fn log(&mut self, change: Change) -> Outcome {
-        let results = self.session.apply_logged(self.position, vec![(Timestamp::default(), change)]);
+        let results = self.session.apply_logged(Vec::new(), self.position, vec![(Timestamp::default(), change)]);
         self.position.index += 1;
         self.runtime.block_on(results).unwrap().remove(0).unwrap()
     }

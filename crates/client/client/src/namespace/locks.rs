@@ -1,6 +1,6 @@
 //! Advisory locks on files.
 
-use types::{Change, HeldLock, Lin, Lock, LockKind, LockRange};
+use types::{Change, HeldLock, Lin, Lock};
 use wire::{InvalidMessage, v1};
 
 use crate::{Client, ClientError, Session};
@@ -19,7 +19,7 @@ impl Session {
     /// and lasts until it is released or the session ends.
     ///
     /// POSIX releases a process's byte-range locks when it closes any descriptor of the file. A gateway implements that
-    /// by unlocking [`LockRange::ALL`].
+    /// by unlocking [`types::LockRange::ALL`].
     ///
     /// While it holds locks, the session must execute a change at least every [`types::LOCK_LEASE`].
     ///
@@ -28,11 +28,6 @@ impl Session {
     /// [`Session::conflicting_lock`].
     pub async fn lock(&self, lin: Lin, lock: Lock) -> Result<(), ClientError> {
         self.execute_one("lock the file", Change::Lock { lin, lock }).await.map(drop)
-    }
-
-    /// Releases the owner's locks on a range.
-    pub async fn unlock(&self, lin: Lin, kind: LockKind, owner: u64, range: LockRange) -> Result<(), ClientError> {
-        self.execute_one("unlock the file", Change::Unlock { lin, kind, owner, range }).await.map(drop)
     }
 
     /// Returns a lock that conflicts with `wanted`, if any (`F_GETLK`).

@@ -1,9 +1,8 @@
-//! Namespace operations: lookups, directory listings, path resolution, locks, open handles and snapshot pins.
+//! Namespace operations: lookups, directory listings, path resolution, locks and snapshot pins.
 //!
 //! Reads take an optional snapshot; without one, they read the live file system.
 
 pub(crate) mod export;
-pub(crate) mod handles;
 pub(crate) mod inode;
 pub(crate) mod locks;
 pub(crate) mod metadata;

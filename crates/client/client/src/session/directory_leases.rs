@@ -50,25 +50,15 @@ impl Session {
     /// Applies the changes of the session's log that start at `position`, in one request of at most 1,024 changes and 4 MiB.
     /// Each comes with the time at which it was made.
     ///
+    /// The changes are divided among `requesters` if there are any. That needs a connection to a node's own socket.
+    ///
     /// Returns the results up to and including the first rejection, whose position remains free. A change that has been
     /// applied before, as after a lost response, yields [`types::Outcome::Done`] instead of its outcome.
     ///
     /// # Errors
-    /// Fails if the session has expired, or if no node responds, in which case any prefix may have been applied.
+    /// Fails if the session has expired, or if no node responds, in which case any prefix may have been applied. Fails
+    /// without applying anything if the node does not admit one of the requesters.
     pub async fn apply_logged(
-        &self,
-        position: LogPosition,
-        changes: Vec<(Timestamp, Change)>,
-    ) -> Result<Vec<ChangeResult>, ClientError> {
-        self.apply_logged_for(Vec::new(), position, changes).await
-    }
-
-    /// Like [`Self::apply_logged`], with the changes divided among `requesters` if there are any. That needs a connection to a
-    /// node's own socket.
-    ///
-    /// # Errors
-    /// Also fails, without applying anything, if the node does not admit one of the requesters.
-    pub async fn apply_logged_for(
         &self,
         requesters: Vec<v1::LogRequester>,
         position: LogPosition,

@@ -119,7 +119,7 @@ impl Sender {
         let mut rejection = None;
         let mut outcomes = Vec::new();
         let requesters = if self.vfs.is_smb_server() { self.requesters(changes.len()) } else { Vec::new() };
-        for result in self.session.apply_logged_for(requesters, self.position, changes).await? {
+        for result in self.session.apply_logged(requesters, self.position, changes).await? {
             match result {
                 Ok(outcome) => outcomes.push(outcome),
                 Err(failure) => rejection = Some(failure),

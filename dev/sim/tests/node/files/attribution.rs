@@ -287,7 +287,11 @@ async fn only_the_blocked_user_is_refused(office: &Office, vfs: &Arc<Vfs>, host:
     Clock::real().sleep(Duration::from_secs(35)).await;
     let session = office.attach(host.clone()).await.open_session("by hand").await.unwrap();
     let log = |change| {
-        user(1002).scope(Box::pin(session.apply_logged(LogPosition::default(), vec![(Timestamp::default(), change)])))
+        user(1002).scope(Box::pin(session.apply_logged(
+            Vec::new(),
+            LogPosition::default(),
+            vec![(Timestamp::default(), change)],
+        )))
     };
     assert_eq!(log(create(Lin::ROOT, "late", new_file())).await.unwrap_err().code(), ErrorCode::Blocked);
 

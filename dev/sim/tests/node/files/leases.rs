@@ -36,7 +36,7 @@ impl Holder {
 
     async fn log(&mut self, changes: Vec<Change>) -> Vec<ChangeResult> {
         let changes = changes.into_iter().map(|change| (now(), change)).collect();
-        let results = self.session.apply_logged(self.position, changes).await.unwrap();
+        let results = self.session.apply_logged(Vec::new(), self.position, changes).await.unwrap();
         self.position.index += results.iter().flatten().count() as u64;
         results
     }
@@ -151,7 +151,8 @@ fn log_stops_at_a_rejection_and_ignores_repeats() {
         }
         assert_eq!(holder.session.client().leases().await.unwrap(), []);
         holder.session.clone().close().await.unwrap();
-        let logged = holder.session.apply_logged(holder.position, vec![(now(), create(Lin::ROOT, "d"))]).await;
+        let logged =
+            holder.session.apply_logged(Vec::new(), holder.position, vec![(now(), create(Lin::ROOT, "d"))]).await;
         assert_eq!(logged.unwrap_err().code(), ErrorCode::NoSession);
         assert_eq!(holder.session.poll_recalls().await.unwrap_err().code(), ErrorCode::NoSession);
     });

@@ -222,7 +222,7 @@ fn refusal_reaches_only_the_client_concerned() {
 
         let remote = office.attach(office.enrol("eve", None).await).await.open_session("eve").await.unwrap();
         let unconfined = vec![v1::LogRequester::new(None, 0)];
-        let result = remote.apply_logged_for(unconfined, LogPosition::default(), Vec::new()).await;
+        let result = remote.apply_logged(unconfined, LogPosition::default(), Vec::new()).await;
         assert_eq!(result.unwrap_err().code(), ErrorCode::Denied);
     });
 }

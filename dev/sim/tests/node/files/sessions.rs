@@ -1,7 +1,7 @@
 //! State that lives as long as a session: open handles, locks and snapshot pins.
 
 use client::{Client, NamedLock};
-use types::{Attributes, Create, ErrorKind, HeldLock, Lin, Lock, LockKind, LockMode, LockRange, Name, Outcome};
+use types::{Attributes, Change, Create, ErrorKind, HeldLock, Lin, Lock, LockKind, LockMode, LockRange, Name, Outcome};
 
 use crate::harness::{Daemons, content, get_lin, new_file, put, remove, simulate, small};
 
@@ -24,24 +24,25 @@ fn unlinked_file_lives_until_last_handle_closes() {
         let bytes = content(7, 3 << 20);
         put(&other, "large", &bytes).await;
         let large = lin(&client, "large").await;
-        assert_eq!(opener.open_handle(large).await.unwrap().nlink, 1);
+        assert_eq!(opener.execute_on_inode("open", Change::OpenHandle { lin: large }).await.unwrap().nlink, 1);
         remove(&other, "large").await.unwrap();
         assert!(get_lin(&client, large).await.unwrap() == bytes);
-        opener.close_handle(large).await.unwrap();
+        opener.execute_one("close", Change::CloseHandle { lin: large }).await.unwrap();
         let gone = client.read_file(large, None).await.err().map(|error| error.kind());
         assert_eq!(gone, Some(ErrorKind::NotFound));
 
         let create = Create::new(Lin::ROOT, Name::new("fresh").unwrap(), new_file());
-        let fresh = opener.create_and_open(create).await.unwrap().lin;
+        let fresh =
+            opener.execute_on_inode("create", Change::Create(Create { open: true, ..create })).await.unwrap().lin;
         remove(&other, "fresh").await.unwrap();
         assert!(get_lin(&client, fresh).await.unwrap().is_empty(), "the handle is opened atomically with the create");
-        opener.close_handle(fresh).await.unwrap();
+        opener.execute_one("close", Change::CloseHandle { lin: fresh }).await.unwrap();
 
         let names: Vec<String> = (0..FILES).map(|number| number.to_string()).collect();
         let files = names.iter().map(|name| small(name, b"small")).collect();
         for made in other.create_small_files(files).await.unwrap() {
             let Ok(Outcome::Inode(made)) = made else { panic!("{made:?}") };
-            opener.open_handle(made.lin).await.unwrap();
+            opener.execute_on_inode("open", Change::OpenHandle { lin: made.lin }).await.unwrap();
         }
         for name in &names {
             remove(&other, name).await.unwrap();
@@ -77,7 +78,8 @@ fn locks_and_pins_are_visible_and_end_with_session() {
         assert_eq!(client.locks(lin).await.unwrap(), [NamedLock { held: taken, label: "one".into() }]);
         let rejected = other.lock(lin, lock).await.unwrap_err();
         assert_eq!((rejected.kind(), rejected.code().as_str()), (ErrorKind::Conflict, "locked"), "{rejected}");
-        one.unlock(lin, LockKind::Range, 7, LockRange { start: 10, end: 12 }).await.unwrap();
+        let unlock = Change::Unlock { lin, kind: LockKind::Range, owner: 7, range: LockRange { start: 10, end: 12 } };
+        one.execute_one("unlock", unlock).await.unwrap();
         other.lock(lin, Lock { range: LockRange { start: 0, end: 12 }, ..lock }).await.unwrap();
 
         let snapshot = client.create_snapshot("monday").await.unwrap().id;

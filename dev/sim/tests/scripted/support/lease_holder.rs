@@ -33,7 +33,8 @@ impl Holder {
                 let recalls = session.poll_recalls().await.unwrap().recalls;
                 if !recalls.is_empty() {
                     for change in buffered.take().into_iter().chain([Change::ReleaseLeases { recalls }]) {
-                        let results = session.apply_logged(position, vec![(Timestamp::default(), change)]).await;
+                        let results =
+                            session.apply_logged(Vec::new(), position, vec![(Timestamp::default(), change)]).await;
                         results.unwrap().remove(0).unwrap();
                         position.index += 1;
                     }
