@@ -56,7 +56,7 @@ impl Session {
             bytes.extend_from_slice(&piece.bytes);
         }
         bytes.resize(position(start + length), 0);
-        self.write_with_mtime(clone.to, clone.to_offset, bytes.freeze(), clone.mtime).await?;
+        self.write_at(clone.to, clone.to_offset, bytes.freeze(), clone.mtime).await?;
         Ok(length)
     }
 

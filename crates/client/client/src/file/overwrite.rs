@@ -9,16 +9,12 @@ use crate::{ClientError, PlacementKey, Session};
 const WRITE: &str = "write to the file";
 
 impl Session {
-    /// Writes up to a few MiB atomically at `offset`, like `pwrite(2)`. Writing past the end leaves a hole.
+    /// Writes up to a few MiB atomically at `offset`, like `pwrite(2)`. Writing past the end leaves a hole. Without
+    /// `mtime`, the cluster chooses the modification time.
     ///
     /// # Errors
     /// `NotFound` if the file does not exist; `InvalidRequest` if it is not a regular file.
-    pub async fn write_at(&self, lin: Lin, offset: u64, bytes: Bytes) -> Result<(), ClientError> {
-        self.write_with_mtime(lin, offset, bytes, None).await
-    }
-
-    /// Like [`Session::write_at`], with an explicit modification time.
-    pub(crate) async fn write_with_mtime(
+    pub async fn write_at(
         &self,
         lin: Lin,
         offset: u64,

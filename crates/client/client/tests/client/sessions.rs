@@ -68,7 +68,7 @@ async fn overwrites_raise_block_mark() {
     let lin = cluster.state().files.get(&b"file"[..]).unwrap().lin;
 
     let bytes = Bytes::from_static(b"again");
-    let writes = (0..4096).map(|_| session.write_at(lin, 0, bytes.clone()));
+    let writes = (0..4096).map(|_| session.write_at(lin, 0, bytes.clone(), None));
     let written: Vec<_> = stream::iter(writes).buffer_unordered(64).collect().await;
 
     assert!(written.iter().all(Result::is_ok));

@@ -37,7 +37,7 @@ async fn write(session: &Session, lin: Lin, expected: &mut Vec<u8>, offset: usiz
     let end = offset + bytes.len();
     expected.resize(expected.len().max(end), 0);
     expected[offset..end].copy_from_slice(&bytes);
-    session.write_at(lin, offset as u64, Bytes::from(bytes)).await.unwrap();
+    session.write_at(lin, offset as u64, Bytes::from(bytes), None).await.unwrap();
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn inline_file_can_be_overwritten() {
             write(&session, lin, &mut expected, offset, bytes).await;
             assert!(get_at(session.client(), lin, None).await.unwrap() == expected, "{offset}");
         }
-        session.write_at(lin, 6000, Bytes::new()).await.unwrap();
+        session.write_at(lin, 6000, Bytes::new(), None).await.unwrap();
         assert_eq!(
             get_at(session.client(), lin, None).await.unwrap().len(),
             5008,

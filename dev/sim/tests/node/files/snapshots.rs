@@ -49,7 +49,7 @@ fn resumed_restore_accepts_only_its_own_files_and_removes_unfinished_ones() {
         assert_eq!(restore(false).await.counts.files, 2);
         let copy = find(&client, "copy").await;
         let (entries, _) = client.read_entries(copy, None, 10, None).await.unwrap();
-        session.write_at(entries[1].lin, 0, b"other".as_slice().into()).await.unwrap();
+        session.write_at(entries[1].lin, 0, b"other".as_slice().into(), None).await.unwrap();
         let unfinished = Create::new(copy, Name::new(".holdfast-put-1").unwrap(), new_file());
         session.execute_one("create", Change::Create(unfinished)).await.unwrap();
 

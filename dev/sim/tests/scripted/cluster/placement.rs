@@ -99,7 +99,7 @@ fn rule_decides_placement_of_old_and_new_data_and_after_failures() {
         let session = runtime.block_on(client.open_session("test")).unwrap();
         let write = |path: &'static str, bytes: &[u8]| {
             let found = runtime.block_on(client.resolve(&FilePath::new(path).unwrap(), LastLink::Keep, None));
-            runtime.block_on(session.write_at(found.unwrap().lin, 0, bytes.to_vec().into())).unwrap();
+            runtime.block_on(session.write_at(found.unwrap().lin, 0, bytes.to_vec().into(), None)).unwrap();
         };
         put(&cluster, "/inbox/scratch", b"");
         write("/inbox/scratch", &random(&seed, 20_000));

@@ -94,7 +94,7 @@ impl Writer {
             12 => Change::ClearRange { lin, offset, length: 2000, clearing: Clearing::Extend, mtime: None },
             _ => {
                 let bytes = self.bytes(self.pick(&[100, 5000, 200_000]));
-                return self.runtime.block_on(self.session.write_at(lin, offset, bytes)).is_ok();
+                return self.runtime.block_on(self.session.write_at(lin, offset, bytes, None)).is_ok();
             }
         };
         let creates = matches!(change, Change::Create(_));
