@@ -1,8 +1,10 @@
 //! Open files in the target, both existing and new.
 
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::ops::{Deref, Range};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use repo::{ExtentRecord, WriterKeys};
@@ -19,7 +21,7 @@ const CHUNK_LENGTH: u64 = 1 << 20;
 /// An open regular file.
 #[derive(Debug)]
 pub struct LocalFile {
-    pub(super) handle: OwnedFd,
+    pub(super) handle: File,
     pub(super) path: RelativePath,
 }
 
@@ -100,18 +102,9 @@ impl LocalFile {
     }
 
     /// Writes bytes at an offset.
-    pub fn write_at(&self, mut bytes: &[u8], mut offset: u64) -> Result<(), TargetError> {
-        while !bytes.is_empty() {
-            let written = match io::pwrite(&self.handle, bytes, offset) {
-                Ok(0) => return Err(self.error("write", Errno::IO)),
-                Ok(written) => written,
-                Err(Errno::INTR) => continue,
-                Err(source) => return Err(self.error("write", source)),
-            };
-            bytes = bytes.get(written..).unwrap_or_default();
-            offset += written as u64;
-        }
-        Ok(())
+    pub fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), TargetError> {
+        let written = self.handle.write_all_at(bytes, offset);
+        written.map_err(|error| self.error("write", Errno::from_io_error(&error).unwrap_or(Errno::IO)))
     }
 
     /// Reads a range. The result is shorter if the range extends past the end of the file.

@@ -183,7 +183,7 @@ impl LocalTarget {
         };
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let Ok(handle) = fs::openat(&parent, name, flags, Mode::empty()) else { return Ok(Found::Nothing) };
-        let file = LocalFile { handle, path: path.clone() };
+        let file = LocalFile { handle: handle.into(), path: path.clone() };
         let user = rustix::process::geteuid();
         let may_change = user.is_root() || user.as_raw() == existing.st_uid;
         Ok(if may_change && self.has_no_other_names(&existing, names)? {
@@ -197,7 +197,7 @@ impl LocalTarget {
     pub fn new_file(&self, path: &RelativePath) -> Result<NewFile, TargetError> {
         let fail = |source| TargetError::Entry { path: path.clone(), action: "create", source };
         let (parent, _) = self.parent_and_name(path)?;
-        let file = |handle| Arc::new(LocalFile { handle, path: path.clone() });
+        let file = |handle: OwnedFd| Arc::new(LocalFile { handle: handle.into(), path: path.clone() });
         let flags = OFlags::RDWR | OFlags::CLOEXEC;
         if self.unfinished == Unfinished::Anonymous {
             match fs::openat(&parent, ".", flags | OFlags::TMPFILE, FILE_MODE) {
