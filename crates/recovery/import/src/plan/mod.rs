@@ -105,7 +105,7 @@ pub fn components(path: &[u8]) -> Vec<&[u8]> {
     types::path_components(path).filter(|component| *component != b".").collect()
 }
 
-/// Groups items into units. Calls block.
+/// Groups items into units. Its methods perform blocking I/O.
 struct UnitWriter {
     plan: Plan,
     scope: Scope,

@@ -29,7 +29,7 @@ use crate::job::{Job, PathFailure};
 use crate::plan::{UNIT_BYTES, UNIT_ROWS};
 use crate::{ImportContext, ImportError};
 
-/// Returns the steps that carry out one change, given the head and the salt of temporary names. Blocks.
+/// Returns the steps that carry out one change, given the head and the salt of temporary names. Performs blocking I/O.
 type Planner<T> = fn(&View, &T, u64) -> Result<Vec<ImportStep>, ImportError>;
 
 /// Makes the head equal to the target of `difference`, whose blocks `source` has. Returns the bytes that it has downloaded.
@@ -233,7 +233,7 @@ struct SavedData {
 }
 
 impl SavedData {
-    /// Blocks.
+    /// Performs blocking I/O.
     fn read(saved: &View, snapshot: SnapshotId, lin: Lin, from: u64) -> Result<Self, ImportError> {
         let Attributes { mode, uid, gid, size, atime, mtime, ctime, .. } = saved.attributes(lin)?;
         let mut page = Self::default();
@@ -365,7 +365,7 @@ fn update(view: &View, local: &namespace::File, record: &InodeRecord) -> Result<
     Ok(steps.into_iter().map(ImportStep::Standby).collect())
 }
 
-/// Returns the extents to drop from each file, and those to download. Blocks.
+/// Returns the extents to drop from each file, and those to download. Performs blocking I/O.
 fn compare_extents(
     view: &View,
     page: &[ExtentChange],

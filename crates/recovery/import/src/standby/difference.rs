@@ -65,7 +65,8 @@ pub struct Earlier {
 
 impl Earlier {
     /// Returns the inodes that have changed since this backup in `backup` or in `head`, or whose entries have. Returns `None`
-    /// if they are unknown, or so many that a scan is faster than lookups. Blocks between its reads of the repository.
+    /// if they are unknown, or so many that a scan is faster than lookups. Performs blocking I/O between its reads of
+    /// the repository.
     async fn changed(&self, backup: &Backup, head: &View) -> Result<Option<Vec<Lin>>, ImportError> {
         let limit =
             usize::try_from(head.usage().inodes / ROWS_PER_LOOKUP).unwrap_or(usize::MAX).clamp(PAGE, CHANGED_MAX);
@@ -111,7 +112,8 @@ impl Difference {
         Ok(builder.finish(spill).await?)
     }
 
-    /// Compares `head` with one of its snapshots. The result has no extents, and comes with the files whose data differs. Blocks.
+    /// Compares `head` with one of its snapshots. The result has no extents, and comes with the files whose data
+    /// differs. Performs blocking I/O.
     pub async fn of_snapshot(
         head: &View,
         snapshot: SnapshotId,
@@ -141,7 +143,8 @@ impl Difference {
         }
     }
 
-    /// Compares a backup with `view`, if possible only where either has changed since `earlier`. Blocks between its reads of the repository.
+    /// Compares a backup with `view`, if possible only where either has changed since `earlier`. Performs blocking I/O
+    /// between its reads of the repository.
     pub async fn of_backup(
         backup: &Backup,
         view: &View,
@@ -191,7 +194,8 @@ impl Builder {
         self.entries.push(Keyed { key: (Reverse(parent), name), value: entry, heap }).await
     }
 
-    /// Adds the entries in which a directory differs between two views. It may be missing in either, or be a file. Blocks.
+    /// Adds the entries in which a directory differs between two views. It may be missing in either, or be a file.
+    /// Performs blocking I/O.
     async fn entries_between(&mut self, from: &View, to: &View, lin: Lin) -> Result<(), ImportError> {
         let mut wanted = LocalEntries::of(to, lin)?;
         while let Some((_, entry)) = wanted.next_if(|_, _| true)? {

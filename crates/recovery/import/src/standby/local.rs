@@ -80,12 +80,12 @@ pub fn has_attributes(local: &Attributes, saved: &InodeRecord) -> bool {
     local.is_like(&saved.attributes(local.lin)) && (local.atime, local.ctime) == (saved.atime, saved.ctime)
 }
 
-/// Returns the extended attributes of an inode, sorted by name. Blocks.
+/// Returns the extended attributes of an inode, sorted by name. Performs blocking I/O.
 pub fn xattrs(view: &View, inode: &Attributes) -> Result<Vec<(bytes::Bytes, bytes::Bytes)>, Failure> {
     if inode.xattrs == 0 { Ok(Vec::new()) } else { view.xattrs(inode.lin) }
 }
 
-/// Returns the piece of a file that starts at `offset`. Blocks.
+/// Returns the piece of a file that starts at `offset`. Performs blocking I/O.
 pub fn piece_at(view: &View, lin: Lin, offset: u64) -> Result<Option<Piece>, Failure> {
     let item = Item { lin, from: offset, until: offset.checked_add(1) };
     optional(Pieces::new(view, item))?.map_or(Ok(None), |mut pieces| pieces.take())
