@@ -11,6 +11,7 @@ use types::{
 
 use super::is_beneath;
 use crate::error::Failure;
+use crate::fs::bookkeeping;
 use crate::schema::keys::EntryKey;
 use crate::schema::tables::{Inodes, Leases, Sessions};
 use crate::storage::database::Rows;
@@ -180,20 +181,6 @@ pub fn modified_by(change: &Change) -> Vec<Target<'_>> {
         | Change::ClearRange { lin, .. }
         | Change::Append(Append { lin, .. })
         | Change::Clone(CloneRange { to: lin, .. }) => vec![(*lin, None)],
-        Change::Rewrite(_)
-        | Change::MarkRead { .. }
-        | Change::OpenHandle { .. }
-        | Change::CloseHandle { .. }
-        | Change::Lock { .. }
-        | Change::Unlock { .. }
-        | Change::ReserveLins { .. }
-        | Change::AcquireLeases { .. }
-        | Change::ReleaseLeases { .. }
-        | Change::CreateSnapshot { .. }
-        | Change::DeleteSnapshot { .. }
-        | Change::DropStep { .. }
-        | Change::PinSnapshot { .. }
-        | Change::UnpinSnapshot { .. }
-        | Change::AcknowledgeFreed { .. } => Vec::new(),
+        Change::Rewrite(_) | Change::MarkRead { .. } | bookkeeping!() => Vec::new(),
     }
 }

@@ -8,6 +8,7 @@ use types::{
 
 use super::paths::join;
 use crate::error::{Failure, StoreError};
+use crate::fs::bookkeeping;
 use crate::fs::inode::entry_key;
 use crate::schema::keys::Stream;
 use crate::schema::rows::EntryRow;
@@ -85,20 +86,7 @@ pub fn intent<'a>(tx: &Transaction<'_>, change: &'a Change) -> Result<Option<Int
         | Change::Append(Append { lin, .. })
         | Change::Clone(CloneRange { to: lin, .. }) => Some(Intent::Modify { lin: *lin, aspect: Aspect::Data }),
         Change::Rewrite(rewrite) => Some(Intent::Modify { lin: rewrite.lin, aspect: Aspect::Blocks }),
-        Change::MarkRead { .. }
-        | Change::OpenHandle { .. }
-        | Change::CloseHandle { .. }
-        | Change::Lock { .. }
-        | Change::Unlock { .. }
-        | Change::ReserveLins { .. }
-        | Change::AcquireLeases { .. }
-        | Change::ReleaseLeases { .. }
-        | Change::CreateSnapshot { .. }
-        | Change::DeleteSnapshot { .. }
-        | Change::DropStep { .. }
-        | Change::PinSnapshot { .. }
-        | Change::UnpinSnapshot { .. }
-        | Change::AcknowledgeFreed { .. } => None,
+        Change::MarkRead { .. } | bookkeeping!() => None,
     })
 }
 

@@ -11,8 +11,8 @@ use types::{
 
 use super::create::{body, store_content};
 use super::inode::{LINKS_MAX, entry_exists, entry_key};
-use super::standby;
 use super::xattr::{check_xattr, increment_count};
+use super::{bookkeeping, standby};
 use crate::backup::{policy, site};
 use crate::blocks::location::Imported;
 use crate::blocks::publish::check_length;
@@ -65,22 +65,7 @@ pub fn perform(tx: &mut Transaction<'_>, import: &Import) -> Result<Outcome, Fai
 
 /// Returns whether a change can alter what a backup would record.
 pub const fn modifies_files(change: &Change) -> bool {
-    !matches!(
-        change,
-        Change::CreateSnapshot { .. }
-            | Change::DeleteSnapshot { .. }
-            | Change::DropStep { .. }
-            | Change::PinSnapshot { .. }
-            | Change::UnpinSnapshot { .. }
-            | Change::AcknowledgeFreed { .. }
-            | Change::OpenHandle { .. }
-            | Change::CloseHandle { .. }
-            | Change::Lock { .. }
-            | Change::Unlock { .. }
-            | Change::ReserveLins { .. }
-            | Change::AcquireLeases { .. }
-            | Change::ReleaseLeases { .. }
-    )
+    !matches!(change, bookkeeping!())
 }
 
 /// Fails during a cluster recovery, and unless the cluster is the primary. The snapshots of a recovery become the bases of

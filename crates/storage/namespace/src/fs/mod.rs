@@ -25,3 +25,23 @@ pub mod tails;
 pub mod truncate;
 pub mod write;
 pub mod xattr;
+
+/// A pattern for the variants of `Change` that alter no file. Unlike `_`, it keeps a match exhaustive.
+macro_rules! bookkeeping {
+    () => {
+        Change::OpenHandle { .. }
+            | Change::CloseHandle { .. }
+            | Change::Lock { .. }
+            | Change::Unlock { .. }
+            | Change::ReserveLins { .. }
+            | Change::AcquireLeases { .. }
+            | Change::ReleaseLeases { .. }
+            | Change::CreateSnapshot { .. }
+            | Change::DeleteSnapshot { .. }
+            | Change::DropStep { .. }
+            | Change::PinSnapshot { .. }
+            | Change::UnpinSnapshot { .. }
+            | Change::AcknowledgeFreed { .. }
+    };
+}
+pub(crate) use bookkeeping;

@@ -11,6 +11,7 @@ use types::{Change, Content, Lin, NewExtent, OperationError, PgId, PlacementChec
 
 use super::{Ancestry, pool_for_new_blocks, pool_of, record_key};
 use crate::error::{Failure, StoreError};
+use crate::fs::bookkeeping;
 use crate::schema::keys::KeyRange;
 use crate::schema::rows::RecordRow;
 use crate::schema::tables::{Pgs, Pools, Records};
@@ -38,19 +39,7 @@ impl Transaction<'_> {
             | Change::ClearRange { .. }
             | Change::Clone(_)
             | Change::MarkRead { .. }
-            | Change::OpenHandle { .. }
-            | Change::CloseHandle { .. }
-            | Change::Lock { .. }
-            | Change::Unlock { .. }
-            | Change::ReserveLins { .. }
-            | Change::AcquireLeases { .. }
-            | Change::ReleaseLeases { .. }
-            | Change::CreateSnapshot { .. }
-            | Change::DeleteSnapshot { .. }
-            | Change::DropStep { .. }
-            | Change::PinSnapshot { .. }
-            | Change::UnpinSnapshot { .. }
-            | Change::AcknowledgeFreed { .. } => return Ok(()),
+            | bookkeeping!() => return Ok(()),
         };
         match self.group_in_wrong_pool(lin, extents)? {
             // An open file without a name may go on using the pool that it had.
