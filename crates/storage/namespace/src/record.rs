@@ -40,6 +40,18 @@ pub fn put<R: Record>(tx: &mut Transaction<'_>, name: &str, value: &R) -> Result
     RecordUpdate::default().put(name, value, Condition::Any).writes.iter().try_for_each(|put| write(tx, put))
 }
 
+/// Deletes the records whose names start with `prefix`, except the newest `kept`.
+pub fn forget_oldest<R: Record>(tx: &mut Transaction<'_>, prefix: &str, kept: usize) -> Result<(), StoreError> {
+    let rows = tx.rows::<Records>(RecordKey::range(R::KIND, prefix));
+    let mut known: Vec<_> = rows.map(|row| row.map(|(key, row)| (row.modified, key))).collect::<Result<_, _>>()?;
+    tx.budget.charge(known.len());
+    known.sort_unstable();
+    for (_, key) in known.iter().rev().skip(kept) {
+        tx.delete::<Records>(key);
+    }
+    Ok(())
+}
+
 fn violation(condition: Condition, current: Option<&RecordRow>) -> Option<ConditionFault> {
     match (condition, current) {
         (Condition::Absent, Some(_)) => Some(ConditionFault::Exists),

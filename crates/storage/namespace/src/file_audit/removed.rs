@@ -1,11 +1,10 @@
 //! Remembers the quota and the placement rule of a removed directory, so that a restore can bring them back.
 
-use types::{Account, Lin, PlacementRule, Record as _, RemovedDirectory};
+use types::{Account, Lin, PlacementRule, RemovedDirectory};
 
-use crate::error::{Failure, StoreError};
+use crate::error::Failure;
 use crate::record;
-use crate::schema::keys::RecordKey;
-use crate::schema::tables::{Quotas, Records};
+use crate::schema::tables::Quotas;
 use crate::storage::history::ReadPoint;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
@@ -31,17 +30,6 @@ impl Transaction<'_> {
         self.budget.charge(names.len());
         let path = names.iter().flat_map(|name| b"/".iter().chain(name.as_bytes())).copied().collect();
         record::put(self, &name, &RemovedDirectory { path, limits, rule })?;
-        Ok(self.forget_oldest_directories()?)
-    }
-
-    fn forget_oldest_directories(&mut self) -> Result<(), StoreError> {
-        let rows = self.rows::<Records>(RecordKey::range(RemovedDirectory::KIND, ""));
-        let mut known: Vec<_> = rows.map(|row| row.map(|(key, row)| (row.modified, key))).collect::<Result<_, _>>()?;
-        self.budget.charge(known.len());
-        known.sort_unstable();
-        for (_, key) in known.iter().rev().skip(REMEMBERED_MAX) {
-            self.delete::<Records>(key);
-        }
-        Ok(())
+        Ok(record::forget_oldest::<RemovedDirectory>(self, "", REMEMBERED_MAX)?)
     }
 }

@@ -19,9 +19,8 @@ use crate::access::modified_by;
 use crate::error::{Failure, StoreError};
 use crate::fs::inode::{entry_exists, entry_key};
 use crate::record;
-use crate::schema::keys::RecordKey;
 use crate::schema::rows::{InodeRow, ReplayRow, SessionRow};
-use crate::schema::tables::{Inodes, Records, Sessions};
+use crate::schema::tables::{Inodes, Sessions};
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
@@ -126,14 +125,7 @@ impl Transaction<'_> {
 
     /// Deletes the records of ended logs whose names start with `prefix`, except the newest `kept`.
     pub fn forget_logs(&mut self, prefix: &str, kept: usize) -> Result<(), StoreError> {
-        let rows = self.rows::<Records>(RecordKey::range(EndedLog::KIND, prefix));
-        let mut logs: Vec<_> = rows.map(|row| row.map(|(key, row)| (row.modified, key))).collect::<Result<_, _>>()?;
-        self.budget.charge(logs.len());
-        logs.sort_unstable();
-        for (_, key) in logs.iter().rev().skip(kept) {
-            self.delete::<Records>(key);
-        }
-        Ok(())
+        record::forget_oldest::<EndedLog>(self, prefix, kept)
     }
 
     /// Ends an epoch of `previous`, unless it has ended, and lets `session` replay the rest of its log. Idempotent.
