@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
-use types::{ErrorKind, OperationError, Quantity, RecordKind};
+use types::{ErrorKind, OperationError, Quantity, RecordKind, UseKind};
 
 /// A failure of the local store. If `apply` returns one, the process must exit: the state has fallen behind the log.
 #[derive(Debug, Error)]
@@ -163,6 +163,11 @@ pub fn no_record(what: RecordKind, name: impl ToString) -> OperationError {
 /// Returns the error for a duplicate record name.
 pub fn record_exists(what: RecordKind, name: &str) -> OperationError {
     OperationError::RecordExists { what, name: name.to_owned() }
+}
+
+/// Returns the rejection of a change to something that is in use, without naming its user.
+pub fn in_use(what: RecordKind, name: impl ToString, by: UseKind) -> OperationError {
+    OperationError::InUse { what, name: name.to_string(), by, user: String::new() }
 }
 
 /// Returns the rejection of an update that is based on outdated settings.

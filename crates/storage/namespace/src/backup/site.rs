@@ -2,7 +2,7 @@
 
 use types::{OperationError, Outcome, RecordKind, Revision, Site, SiteId, SiteSettings, SiteState, UseKind};
 
-use crate::error::{Failure, no_record, record_exists, record_modified};
+use crate::error::{Failure, in_use, no_record, record_exists, record_modified};
 use crate::schema::keys::{KeyRange, NameKey, Named};
 use crate::schema::tables::{Names, Policies, Sites, Tiered};
 use crate::schema::validate::check_record_name;
@@ -69,9 +69,7 @@ pub fn remove(tx: &mut Transaction<'_>, id: SiteId) -> Result<Outcome, Failure> 
         }
     }
     if tx.row::<Tiered>(&id)?.is_some() {
-        let what = RecordKind::Site;
-        let by = UseKind::Tiered;
-        return Err(OperationError::InUse { what, name: site.name, by, user: String::new() }.into());
+        return Err(in_use(RecordKind::Site, site.name, UseKind::Tiered).into());
     }
     tx.delete::<Names>(&name_key(&site.name));
     tx.delete::<Sites>(&id);

@@ -27,19 +27,17 @@ mod tree;
 
 use std::sync::atomic::AtomicBool;
 
-use types::{SnapshotId, SnapshotState};
+use types::SnapshotId;
 
 use self::cancel::Cancellable;
 use self::quotas::Sums;
 use self::set_checksum::SetChecksum;
 use crate::error::StoreError;
 use crate::schema::family::Family;
-use crate::schema::keys::KeyRange;
 use crate::schema::rows::{GidTracking, Usage};
-use crate::schema::tables::{Entries, Extents, Inodes, Links, Snapshots, Xattrs};
+use crate::schema::tables::{Entries, Extents, Inodes, Links, Xattrs};
 use crate::storage::database::Rows;
 use crate::storage::meta;
-use crate::storage::read::Read as _;
 
 /// Maximum number of inconsistencies reported.
 const INCONSISTENCIES_MAX: usize = 100;
@@ -95,7 +93,7 @@ pub fn fsck(rows: &impl Rows, cancelled: &AtomicBool) -> Result<CheckReport, Sto
 }
 
 fn run<R: Rows>(checker: &mut Checker<'_, R>) -> Result<(), StoreError> {
-    checker.live = live(checker.rows)?;
+    checker.live = crate::snapshot::live_ids(checker.rows)?;
     checker.gid_tracking = meta::progress(checker.rows)?.quotas.gid_tracking;
     checker.inodes()?;
     checker.accounts()?;
@@ -138,13 +136,6 @@ fn run<R: Rows>(checker: &mut Checker<'_, R>) -> Result<(), StoreError> {
 /// Counts rows, stopping at the first error. A failed iterator may repeat its error forever.
 fn count<T>(mut rows: impl Iterator<Item = Result<T, StoreError>>) -> Result<u64, StoreError> {
     rows.try_fold(0, |count, row| row.map(|_| count + 1))
-}
-
-/// Returns the live snapshots, oldest first (at most 10,000).
-fn live(rows: &impl Rows) -> Result<Vec<SnapshotId>, StoreError> {
-    let snapshots = rows.rows::<Snapshots>(KeyRange::all());
-    let live = snapshots.filter(|row| row.as_ref().map_or(true, |(_, row)| row.snapshot.state == SnapshotState::Live));
-    live.map(|row| row.map(|(id, _)| id)).collect()
 }
 
 struct Checker<'a, R> {

@@ -16,7 +16,7 @@ use super::{bookkeeping, standby};
 use crate::backup::{policy, site};
 use crate::blocks::location::Imported;
 use crate::blocks::publish::check_length;
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, StoreError, in_use};
 use crate::quota::enforcement::Enforcement;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{EntryKey, LinkKey, RecordKey, XattrKey};
@@ -88,7 +88,7 @@ fn reject_if_locked(tx: &Transaction<'_>, is_exempt: fn(&ClusterRole) -> bool) -
         Some(role) if is_exempt(&role) => return Ok(()),
         Some(_) => UseKind::NotPrimary,
     };
-    Err(OperationError::InUse { what: RecordKind::File, name: "/".to_owned(), by, user: String::new() }.into())
+    Err(in_use(RecordKind::File, "/", by).into())
 }
 
 pub fn is_recovering(tx: &Transaction<'_>) -> Result<bool, StoreError> {

@@ -10,7 +10,7 @@ use super::extents::FileRange;
 use super::inode::entry_key;
 use super::truncate::{Truncations, XATTRS};
 use super::{clone, rename, set_attributes, write, xattr};
-use crate::error::Failure;
+use crate::error::{Failure, in_use};
 use crate::record;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::keys::{ContentKey, ExtentKey, XattrKey};
@@ -74,8 +74,7 @@ pub fn check_reusable(tx: &Transaction<'_>, lin: Lin) -> Result<(), Failure> {
     if tx.truncations(ContentKey { lin, since: XATTRS })?.is_empty() {
         return Ok(());
     }
-    let by = UseKind::Truncations;
-    Err(OperationError::InUse { what: RecordKind::File, name: lin.to_string(), by, user: String::new() }.into())
+    Err(in_use(RecordKind::File, lin, UseKind::Truncations).into())
 }
 
 /// Runs an ordinary change, and then gives the inodes that it has left their former times.

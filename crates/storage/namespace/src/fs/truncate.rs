@@ -8,9 +8,9 @@
 //! The extended attributes of a deleted inode are dropped the same way. They are unreachable in the meantime, because
 //! only a standby creates a LIN again, and it waits for them.
 
-use types::{Lin, OperationError, RecordKind, Revision, UseKind};
+use types::{Lin, RecordKind, Revision, UseKind};
 
-use crate::error::{Failure, StoreError};
+use crate::error::{Failure, StoreError, in_use};
 use crate::fs::extents::FileRange;
 use crate::schema::keys::{ContentKey, ExtentKey, Key as _, KeyRange, OrphanKey, XattrKey};
 use crate::schema::rows::{OrphanRow, weight_of};
@@ -86,10 +86,7 @@ impl Transaction<'_> {
     pub fn truncate_at(&mut self, content: ContentKey, offset: u64) -> Result<(), Failure> {
         let truncations = self.truncations(content)?;
         if truncations.0.len() >= TRUNCATIONS_MAX {
-            let what = RecordKind::File;
-            let name = content.lin.to_string();
-            let by = UseKind::Truncations;
-            return Err(OperationError::InUse { what, name, by, user: String::new() }.into());
+            return Err(in_use(RecordKind::File, content.lin, UseKind::Truncations).into());
         }
         if let Some((key, extent)) = tree::extent_across(self, ReadPoint::Head, ExtentKey { content, offset })?
             && truncations.death(key.offset, extent.revision).is_none()
@@ -185,6 +182,8 @@ impl Transaction<'_> {
 
 #[cfg(test)]
 mod tests {
+    use types::OperationError;
+
     use super::*;
     use crate::schema::rows::ProgressRow;
     use crate::storage::database::Database;

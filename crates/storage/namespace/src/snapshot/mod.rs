@@ -15,7 +15,7 @@ use types::{
     SnapshotState, Timestamp, UseKind,
 };
 
-use crate::error::{Failure, StoreError, no_record, out_of_range, record_exists};
+use crate::error::{Failure, StoreError, in_use, no_record, out_of_range, record_exists};
 use crate::fs::standby;
 use crate::schema::family::Family;
 use crate::schema::keys::{DeadKey, Key as _, KeyRange, NameKey, Named};
@@ -23,7 +23,7 @@ use crate::schema::rows::SnapshotRow;
 use crate::schema::tables::{Deadlist, Names, Snapshots};
 use crate::schema::time::StateTime;
 use crate::schema::validate::check_record_name;
-use crate::storage::database::Rows as _;
+use crate::storage::database::Rows;
 use crate::storage::history::history_key;
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
@@ -44,16 +44,16 @@ pub fn create(tx: &mut Transaction<'_>, name: &str) -> Result<Outcome, Failure> 
 pub fn delete(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<Outcome, Failure> {
     let mut row = existing(tx, id)?;
     if row.is_locked(&tx.progress.time) {
-        return Err(in_use(row, UseKind::Locked).into());
+        return Err(in_use(RecordKind::Snapshot, row.snapshot.name, UseKind::Locked).into());
     }
     if standby::served(tx)? == Some(id) {
-        return Err(in_use(row, UseKind::Served).into());
+        return Err(in_use(RecordKind::Snapshot, row.snapshot.name, UseKind::Served).into());
     }
     if row.snapshot.pins > 0 {
         row.snapshot.pins = row.snapshot.pins.saturating_sub(crate::backup::policy::give_up_base(tx, &row.snapshot)?);
     }
     if row.snapshot.pins > 0 {
-        return Err(in_use(row, UseKind::Pinned).into());
+        return Err(in_use(RecordKind::Snapshot, row.snapshot.name, UseKind::Pinned).into());
     }
     if let Some((session, pin)) = tx.live_pin(id)? {
         return Err(OperationError::SnapshotPinned { name: row.snapshot.name, session, label: pin.label }.into());
@@ -69,7 +69,7 @@ pub fn lock(tx: &mut Transaction<'_>, id: SnapshotId, period: Duration) -> Resul
     let row = existing(tx, id)?;
     let lock_end = tx.progress.time.measured_after(period.min(Snapshot::LOCK_MAX));
     if lock_end < row.lock_end {
-        return Err(in_use(row, UseKind::Locked).into());
+        return Err(in_use(RecordKind::Snapshot, row.snapshot.name, UseKind::Locked).into());
     }
     tx.put::<Snapshots>(&id, &SnapshotRow { lock_end, ..row });
     Ok(())
@@ -80,7 +80,7 @@ pub fn lock(tx: &mut Transaction<'_>, id: SnapshotId, period: Duration) -> Resul
 pub fn drop_step(tx: &mut Transaction<'_>, id: SnapshotId, rows_max: u32) -> Result<Outcome, Failure> {
     let Some(row) = tx.row::<Snapshots>(&id)? else { return Ok(Outcome::Remaining(0)) };
     if row.snapshot.state == SnapshotState::Live {
-        return Err(in_use(row, UseKind::Live).into());
+        return Err(in_use(RecordKind::Snapshot, row.snapshot.name, UseKind::Live).into());
     }
     let limit = rows_max.clamp(1, DROP_ROWS_MAX) as usize;
     let dead = tx.rows::<Deadlist>(KeyRange::prefix(id.encode())).map(|row| row.map(|(key, _)| key));
@@ -137,10 +137,7 @@ pub fn unused_name(tx: &Transaction<'_>, name: &str) -> Result<String, StoreErro
 /// Takes a snapshot, on behalf of a snapshot schedule if one is given. Fails on a standby that is between two recovery points.
 pub fn take(tx: &mut Transaction<'_>, name: &str, schedule: Option<ScheduleId>) -> Result<Snapshot, Failure> {
     if matches!(standby::role(tx)?, Some(ClusterRole::Standby { is_settled: false, .. })) {
-        let by = UseKind::Following;
-        return Err(
-            OperationError::InUse { what: RecordKind::File, name: "/".to_owned(), by, user: String::new() }.into()
-        );
+        return Err(in_use(RecordKind::File, "/", UseKind::Following).into());
     }
     take_as_it_is(tx, name, schedule)
 }
@@ -176,26 +173,17 @@ pub fn take_as_it_is(tx: &mut Transaction<'_>, name: &str, schedule: Option<Sche
 
 /// Records that the snapshot of a backup was taken for a scheduled run.
 pub fn mark_scheduled(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
-    let mut row = existing(tx, id)?;
-    row.circumstances.is_manual = false;
-    tx.put::<Snapshots>(&id, &row);
-    Ok(())
+    modify(tx, id, |row| row.circumstances.is_manual = false)
 }
 
 /// Records that the snapshot of a backup was taken at an operator's request.
 pub fn mark_by_operator(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
-    let mut row = existing(tx, id)?;
-    row.circumstances.is_by_operator = true;
-    tx.put::<Snapshots>(&id, &row);
-    Ok(())
+    modify(tx, id, |row| row.circumstances.is_by_operator = true)
 }
 
 /// Adds a policy or job reference, which prevents deletion.
 pub fn pin(tx: &mut Transaction<'_>, id: SnapshotId) -> Result<(), Failure> {
-    let mut row = existing(tx, id)?;
-    row.snapshot.pins = row.snapshot.pins.saturating_add(1);
-    tx.put::<Snapshots>(&id, &row);
-    Ok(())
+    modify(tx, id, |row| row.snapshot.pins = row.snapshot.pins.saturating_add(1))
 }
 
 /// Drops a reference. No-op if the snapshot is gone.
@@ -233,10 +221,6 @@ pub fn is_due(row: &SnapshotRow, time: &StateTime) -> bool {
     row.is_released && is_unused(row) && !row.is_locked(time)
 }
 
-fn in_use(row: SnapshotRow, by: UseKind) -> OperationError {
-    OperationError::InUse { what: RecordKind::Snapshot, name: row.snapshot.name, by, user: String::new() }
-}
-
 fn is_unused(row: &SnapshotRow) -> bool {
     row.snapshot.pins == 0 && row.snapshot.state == SnapshotState::Live
 }
@@ -255,6 +239,20 @@ pub fn mark_deleting(tx: &mut Transaction<'_>, mut row: SnapshotRow) {
     }
     row.snapshot.state = SnapshotState::Deleting;
     tx.put::<Snapshots>(&row.snapshot.id, &row);
+}
+
+fn modify(tx: &mut Transaction<'_>, id: SnapshotId, change: impl FnOnce(&mut SnapshotRow)) -> Result<(), Failure> {
+    let mut row = existing(tx, id)?;
+    change(&mut row);
+    tx.put::<Snapshots>(&id, &row);
+    Ok(())
+}
+
+/// Reads the live snapshots, oldest first (at most 10,000).
+pub fn live_ids(rows: &impl Rows) -> Result<Vec<SnapshotId>, StoreError> {
+    let snapshots = rows.rows::<Snapshots>(KeyRange::all());
+    let live = snapshots.filter(|row| row.as_ref().map_or(true, |(_, row)| row.snapshot.state == SnapshotState::Live));
+    live.map(|row| row.map(|(id, _)| id)).collect()
 }
 
 fn existing(tx: &Transaction<'_>, id: SnapshotId) -> Result<SnapshotRow, Failure> {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use rocksdb::WriteBatch;
-use types::{Account, Lin, OperationError, Quantity, Revision, SessionId, SnapshotId, SnapshotState, Timestamp};
+use types::{Account, Lin, OperationError, Quantity, Revision, SessionId, SnapshotId, Timestamp};
 
 use crate::error::StoreError;
 use crate::schema::family::Family;
@@ -14,7 +14,7 @@ use crate::schema::rows::{
     AccountUsage, BlockExtentRow, LastConsistencyCheck, LastIds, LeaseCounts, Present, ProgressRow, QuotaCounts,
     Stamped, Usage, encode, revision_and_rest, with_revision,
 };
-use crate::schema::tables::{Deadlist, Snapshots, Table, Versioned};
+use crate::schema::tables::{Deadlist, Table, Versioned};
 use crate::storage::budget::{Budget, ROWS_MAX};
 use crate::storage::cache::RowCache;
 use crate::storage::database::{Database, Direction, Pairs, Rows};
@@ -24,7 +24,6 @@ use crate::storage::history::history_key;
 use crate::storage::link_hints::LinkHints;
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
 use crate::storage::overlay::Overlay;
-use crate::storage::read::Read as _;
 
 /// Bytes written after which the batch closes at the end of the entry. Small requests can write a lot: `chmod` rewrites
 /// a file's inline data.
@@ -333,12 +332,7 @@ impl<'a> Transaction<'a> {
     /// Returns the live snapshots, oldest first.
     pub fn live_snapshots(&mut self) -> Result<&[SnapshotId], StoreError> {
         if self.snapshots.is_none() {
-            let rows = self.overlay.rows::<Snapshots>(KeyRange::all());
-            let live = rows.filter_map(|row| match row {
-                Ok((id, row)) => (row.snapshot.state == SnapshotState::Live).then_some(Ok(id)),
-                Err(error) => Some(Err(error)),
-            });
-            self.snapshots = Some(live.collect::<Result<_, _>>()?);
+            self.snapshots = Some(crate::snapshot::live_ids(&self.overlay)?);
         }
         Ok(self.snapshots.as_deref().unwrap_or_default())
     }

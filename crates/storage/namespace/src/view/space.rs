@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{PgId, Revision, SnapshotId, SnapshotState};
+use types::{PgId, Revision, SnapshotId};
 
 use super::View;
 use crate::blocks::location::location_of;
@@ -16,6 +16,7 @@ use crate::fs::truncate::Truncations;
 use crate::schema::keys::{Key as _, KeyRange, next_key};
 use crate::schema::rows::FreedRow;
 use crate::schema::tables::{Deadlist, Extents, Freed, Orphans, Pgs, References, Table as _, Versioned as _};
+use crate::snapshot::live_ids;
 use crate::storage::database::Rows as _;
 use crate::storage::read::{Read as _, decode_row};
 
@@ -81,7 +82,7 @@ struct Step<'a> {
 impl View {
     /// Advances a walk by about `rows` rows.
     pub fn advance_space_walk(&self, walk: &mut SpaceWalk, rows: usize) -> Result<(), StoreError> {
-        let snapshots = self.live_snapshot_ids()?;
+        let snapshots = live_ids(&*self.rows)?;
         let mut step = Step { view: self, walk, snapshots, bases: self.base_snapshots()?, rows_left: rows };
         while step.rows_left > 0 {
             let next = match step.walk.stage {
@@ -107,18 +108,13 @@ impl View {
     /// Counts the rows that only `base` and older base snapshots hold, among the first `limit` on its deadlist.
     pub fn rows_held_by_base(&self, base: SnapshotId, limit: usize) -> Result<usize, StoreError> {
         let bases = self.base_snapshots()?;
-        let older = self.live_snapshot_ids()?.into_iter().rfind(|id| *id < base && !bases.contains(id));
+        let older = live_ids(&*self.rows)?.into_iter().rfind(|id| *id < base && !bases.contains(id));
         let mut count = 0;
         for row in self.rows.rows::<Deadlist>(KeyRange::prefix(base.encode())).take(limit) {
             let (dead, _) = row?;
             count += usize::from(older.is_none_or(|older| dead.birth.0 > older.0));
         }
         Ok(count)
-    }
-
-    fn live_snapshot_ids(&self) -> Result<Vec<SnapshotId>, StoreError> {
-        let live = self.snapshots()?.into_iter().filter(|snapshot| snapshot.state == SnapshotState::Live);
-        Ok(live.map(|snapshot| snapshot.id).collect())
     }
 }
 
