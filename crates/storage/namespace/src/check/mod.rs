@@ -156,17 +156,14 @@ struct Checker<'a, R> {
 
 impl<'a, R: Rows> Checker<'a, R> {
     fn new(rows: &'a R) -> Self {
-        let usage = Usage::default();
-        let sums = Sums::new();
-        let dead = SetChecksum::default();
         Self {
             rows,
             inconsistencies: Vec::new(),
             total: 0,
             gid_tracking: GidTracking::Off,
-            usage,
-            sums,
-            dead,
+            usage: Usage::default(),
+            sums: Sums::new(),
+            dead: SetChecksum::default(),
             live: Vec::new(),
         }
     }

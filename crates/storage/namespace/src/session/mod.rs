@@ -22,7 +22,7 @@ use types::{BlockId, OperationError, Outcome, Principal, Quantity, RequestKey, S
 use crate::error::{Failure, StoreError};
 use crate::schema::family::Family;
 use crate::schema::keys::{CachedResultKey, Key as _, KeyRange};
-use crate::schema::rows::{CachedResultRow, SessionLeases, SessionRow};
+use crate::schema::rows::{CachedResultRow, SessionRow};
 use crate::schema::tables::{CachedResult, Sessions};
 use crate::storage::database::{Direction, Rows as _};
 use crate::storage::read::{Read as _, decode_key};
@@ -221,23 +221,7 @@ impl Transaction<'_> {
 
 impl SessionRow {
     fn new(label: String, opened: Timestamp, ticks: u64) -> Self {
-        Self {
-            label,
-            opened,
-            used: opened,
-            renewed: ticks,
-            low_water: 1,
-            block_mark: 0,
-            handles: 0,
-            locks: 0,
-            pins: Vec::new(),
-            published: Vec::new(),
-            owner: None,
-            leases: SessionLeases::default(),
-            is_quota_exempt: false,
-            is_fenced: false,
-            address: None,
-        }
+        Self { label, opened, used: opened, renewed: ticks, low_water: 1, ..Self::default() }
     }
 
     /// Returns whether the lease has expired at the given tick.

@@ -103,11 +103,6 @@ impl View {
         Ok(self.cached_record::<ClusterRole>(ClusterRole::NAME)?.map(|stored| stored.value))
     }
 
-    /// Returns the cluster's format level.
-    pub fn format_level(&self) -> Result<u32, StoreError> {
-        crate::record::format_level(&*self.rows)
-    }
-
     /// Returns the same view for a caller that is about to read these inodes, in any order. Their attributes, names, extents
     /// and extended attributes are then read with a few scans instead of lookups for each, and take up to 16 MiB of memory.
     pub fn with_read_ahead(&self, lins: impl IntoIterator<Item = Lin>) -> Self {

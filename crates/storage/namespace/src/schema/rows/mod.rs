@@ -342,7 +342,7 @@ pub enum SearchTable {
 }
 
 /// A client session.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionRow {
     /// Identifies the client to admins.
     pub label: String,
