@@ -71,7 +71,15 @@ impl LocalStatus for NodeReporter {
             for space in volumes {
                 let luks = self.luks.get(Some(space.volume), &space.dir).await;
                 let integrity = self.integrity(&space, damaged_blocks > 0, now).await;
-                reported.push(volume_status(space, luks, integrity));
+                reported.push(v1::VolumeStatus {
+                    volume: space.volume.to_string(),
+                    dir: space.dir.display().to_string(),
+                    capacity_bytes: space.capacity.capacity_bytes,
+                    free_bytes: space.capacity.free_bytes,
+                    block_bytes: space.capacity.block_bytes,
+                    luks,
+                    ..integrity
+                });
             }
             // The certificate was parsed when it was loaded.
             let expiry = self.credentials.borrow().imminent_expiry(now).unwrap_or_default();
@@ -121,22 +129,6 @@ impl NodeReporter {
             status.corrupt_blocks = bad.blocks.into_iter().map(Into::into).collect();
         }
         status
-    }
-}
-
-fn volume_status(
-    VolumeSpace { volume, dir, capacity }: VolumeSpace,
-    luks: Option<bool>,
-    integrity: v1::VolumeStatus,
-) -> v1::VolumeStatus {
-    v1::VolumeStatus {
-        volume: volume.to_string(),
-        dir: dir.display().to_string(),
-        capacity_bytes: capacity.capacity_bytes,
-        free_bytes: capacity.free_bytes,
-        block_bytes: capacity.block_bytes,
-        luks,
-        ..integrity
     }
 }
 

@@ -28,7 +28,7 @@ const BATCH_BYTES: usize = 4 << 20;
 const BATCH_BLOCKS: usize = 256;
 
 /// Moves blocks between locations. No extent, snapshot or backup changes.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Constructor)]
 pub struct BlockMover {
     state: ReplicatedState,
     reader: BlockReader,
@@ -70,11 +70,6 @@ impl Loaded {
 }
 
 impl BlockMover {
-    /// Creates a mover.
-    pub const fn new(state: ReplicatedState, reader: BlockReader, writer: BlockWriter, survey: Survey) -> Self {
-        Self { state, reader, writer, survey }
-    }
-
     /// Returns how many stored bytes can be recalled at most, counting each block once.
     ///
     /// # Errors

@@ -122,15 +122,9 @@ impl ReplicatedState {
 }
 
 /// The task that charges holders for slow answers. Runs on every node.
+#[derive(derive_more::Constructor)]
 pub struct DelayLimiter {
     state: ReplicatedState,
-}
-
-impl DelayLimiter {
-    /// Creates the task.
-    pub const fn new(state: ReplicatedState) -> Self {
-        Self { state }
-    }
 }
 
 impl Task for DelayLimiter {

@@ -131,18 +131,12 @@ pub fn reliable_volumes(status: &v1::NodeStatus) -> Vec<VolumeId> {
 
 /// Returns the volumes that have not failed; none if the node is unreachable.
 pub fn working_volumes(status: &v1::NodeStatus) -> Vec<VolumeId> {
-    volumes_except(status, |_| true)
-}
-
-/// Returns all volumes except the failed ones that match `exclude`; none if the node is unreachable.
-pub fn volumes_except(status: &v1::NodeStatus, exclude: impl Fn(&v1::FailedVolume) -> bool) -> Vec<VolumeId> {
     if !status.reachable {
         return Vec::new();
     }
     let volumes = status.node.iter().flat_map(|node| &node.volumes);
-    let is_excluded =
-        |volume: &str| status.failed_volumes.iter().any(|failed| failed.volume == volume && exclude(failed));
-    volumes.filter(|volume| !is_excluded(volume)).filter_map(|volume| volume.parse().ok()).collect()
+    let has_failed = |volume: &str| status.failed_volumes.iter().any(|failed| failed.volume == volume);
+    volumes.filter(|volume| !has_failed(volume)).filter_map(|volume| volume.parse().ok()).collect()
 }
 
 #[cfg(test)]

@@ -18,16 +18,10 @@ use crate::{ClusterError, ReplicatedState};
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The leader's task that lets best-effort rules give way to writes.
+#[derive(derive_more::Constructor)]
 pub struct RuleSuspender {
     state: ReplicatedState,
     survey: Survey,
-}
-
-impl RuleSuspender {
-    /// Creates the task.
-    pub const fn new(state: ReplicatedState, survey: Survey) -> Self {
-        Self { state, survey }
-    }
 }
 
 impl Task for RuleSuspender {
