@@ -1,4 +1,4 @@
-//! Little-endian integer fields.
+//! Little-endian integer fields, and the checksum that seals them.
 
 /// Returns `head` and `fields`, padded with zeros and followed by their CRC-32, as `length` bytes in all.
 pub(super) fn seal(head: &[u8], fields: &[u64], length: usize) -> Vec<u8> {

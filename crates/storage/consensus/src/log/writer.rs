@@ -7,7 +7,6 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use runtime::{Clock, Worker};
 use tokio::sync::{mpsc, oneshot};
@@ -82,9 +81,17 @@ impl Writer {
                     }
                 }
                 Command::Committed { position } => committed = Some(position),
-                other => {
+                Command::Truncate { after, done } => {
                     self.sync_appended(&mut appended);
-                    self.run_alone(other);
+                    reply(done, self.attempt(|writer| writer.journal.truncate_after(after)));
+                }
+                Command::Purge { upto, done } => {
+                    self.sync_appended(&mut appended);
+                    reply(done, self.purge(upto));
+                }
+                Command::Vote { vote, done } => {
+                    self.sync_appended(&mut appended);
+                    reply(done, self.attempt(|writer| writer.vote.write(Some(vote))));
                 }
             }
             if bytes < GROUP_BYTES {
@@ -113,22 +120,11 @@ impl Writer {
         }
         let started = self.clock.now();
         let synced = self.attempt(|writer| writer.journal.sync());
-        self.metrics.synced(self.clock.now().saturating_duration_since(started));
+        self.metrics.syncs.inc();
+        self.metrics.sync_seconds.observe(self.clock.now().saturating_duration_since(started).as_secs_f64());
         let reason = synced.err().map(|error| error.to_string());
         for done in appended.drain(..) {
             done(reason.clone().map_or(Ok(()), |reason| Err(LogError::Failed { reason })));
-        }
-    }
-
-    fn run_alone(&mut self, command: Command) {
-        match command {
-            Command::Append { done, .. } => done(Err(LogError::Closed)),
-            Command::Truncate { after, done } => {
-                reply(done, self.attempt(|writer| writer.journal.truncate_after(after)));
-            }
-            Command::Purge { upto, done } => reply(done, self.purge(upto)),
-            Command::Vote { vote, done } => reply(done, self.attempt(|writer| writer.vote.write(Some(vote)))),
-            Command::Committed { position } => self.write_commit_hint(position),
         }
     }
 
@@ -160,11 +156,4 @@ impl Writer {
 /// Replies, ignoring a dropped receiver.
 fn reply(done: oneshot::Sender<Result<(), LogError>>, result: Result<(), LogError>) {
     let _ = done.send(result);
-}
-
-impl LogMetrics {
-    fn synced(&self, took: Duration) {
-        self.syncs.inc();
-        self.sync_seconds.observe(took.as_secs_f64());
-    }
 }
