@@ -10,7 +10,9 @@ use namespace::{LeaseCounts, View};
 use parking_lot::Mutex;
 use runtime::Clock;
 use tokio::sync::watch;
-use types::{Author, ClusterRole, NodeId, Operation, OperationError, Outcome, Principal, QuotaOperation, Request};
+use types::{
+    Author, ClusterRole, NodeId, Operation, OperationError, Outcome, Principal, QuotaOperation, RecordUpdate, Request,
+};
 use wire::RequestId;
 
 use crate::accounts::DirectoryCache;
@@ -54,6 +56,14 @@ impl ReplicatedState {
     #[must_use]
     pub fn with_action_rate(self, rate: ActionRate) -> Self {
         Self { action_rate: Some(Arc::new(rate)), ..self }
+    }
+
+    /// Proposes an update. It is not an error if one of its conditions no longer holds.
+    pub(crate) async fn update_if_current(&self, update: RecordUpdate) -> Result<(), ClusterError> {
+        match State::<ClusterError>::submit(self, None, update.into()).await {
+            Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     async fn propose_one(&self, principal: Principal, operation: Operation) -> Result<Outcome, ClusterError> {

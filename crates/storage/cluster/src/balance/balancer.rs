@@ -9,7 +9,7 @@ use control::Task;
 use placement::Topology;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{Condition, Operation, PoolOperation, RecordUpdate, Request};
+use types::{Condition, Operation, PoolOperation, RecordUpdate};
 
 use super::observe::{Balanced, observe, read_topology};
 use crate::net::Survey;
@@ -42,9 +42,8 @@ impl Balancer {
     /// Proposes independent operations. A rejected one was planned for a state that has since changed.
     async fn propose(&self, operations: &[PoolOperation]) -> Result<(), ClusterError> {
         for batch in operations.chunks(BATCH_SIZE) {
-            let request = |operation| Request { key: None, author: None, operation: Operation::Pool(operation) };
-            let requests: Vec<_> = batch.iter().cloned().map(request).collect();
-            for error in self.state.propose_all(requests).await?.into_iter().filter_map(Result::err) {
+            let batch = batch.iter().cloned().map(Operation::Pool).collect();
+            for error in self.state.submit_all(batch).await?.into_iter().filter_map(Result::err) {
                 tracing::debug!(%error, "placement change was rejected");
             }
         }

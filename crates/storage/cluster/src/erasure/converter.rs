@@ -13,8 +13,8 @@ use control::{Task, optional};
 use namespace::{ExtentSearch, UncodedBlock, View};
 use runtime::Clock;
 use types::{
-    BlockId, ClusterRole, Condition, Digest, ErasureCheck, ErrorKind, Lin, Operation, OperationError, PgId, Pool,
-    PoolId, PoolOperation, RecordUpdate, Revision, Timestamp, WritePriority,
+    BlockId, ClusterRole, Condition, Digest, ErasureCheck, ErrorKind, Lin, Operation, PgId, Pool, PoolId,
+    PoolOperation, RecordUpdate, Revision, Timestamp, WritePriority,
 };
 
 use super::batch::{BATCH_BYTES, Batch, Candidate};
@@ -225,10 +225,7 @@ impl Converter {
         if update.writes.is_empty() {
             return Ok(());
         }
-        match self.context.state.propose(update).await {
-            Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => Ok(()),
-            result => result.map(drop),
-        }
+        self.context.state.update_if_current(update).await
     }
 
     async fn add(

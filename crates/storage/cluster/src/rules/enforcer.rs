@@ -13,8 +13,8 @@ use placement::{PlacementKey, PlacementMap};
 use runtime::Clock;
 use tokio::time::Instant;
 use types::{
-    BlockId, Condition, Digest, ErrorKind, Lin, Operation, OperationError, PgId, PlacementCheck, PlacementRule, PoolId,
-    PoolOperation, RecordUpdate, Stored,
+    BlockId, Condition, Digest, ErrorKind, Lin, Operation, PgId, PlacementCheck, PlacementRule, PoolId, PoolOperation,
+    RecordUpdate, Stored,
 };
 use wire::{ErrorCode, Failure};
 
@@ -74,11 +74,8 @@ impl RuleEnforcer {
             error if error == check.value.error => return Ok(()),
             error => RecordUpdate::default().put(name, &PlacementCheck { error }, unchanged),
         };
-        match self.state.propose(update).await {
-            // The check has been requested again, and runs in the next round.
-            Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => Ok(()),
-            result => result.map(drop),
-        }
+        // A check that has been requested again runs in the next round.
+        self.state.update_if_current(update).await
     }
 
     /// Repeats a step of the walk until it finds nothing misplaced. Returns the reason if blocks had to be left behind.

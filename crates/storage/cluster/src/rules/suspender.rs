@@ -8,7 +8,7 @@ use std::time::Duration;
 use control::Task;
 use placement::Topology;
 use runtime::Clock;
-use types::{Condition, OperationError, PlacementCheck, PlacementRule, PoolId, RecordUpdate};
+use types::{Condition, PlacementCheck, PlacementRule, PoolId, RecordUpdate};
 
 use crate::balance::observe;
 use crate::net::Survey;
@@ -48,11 +48,8 @@ impl Task for RuleSuspender {
             if !is_suspended {
                 update = update.put(&stored.name, &PlacementCheck::default(), Condition::Any);
             }
-            match self.state.propose(update).await {
-                // An administrator has changed the rule, and the next step sees that.
-                Ok(_) | Err(ClusterError::Operation(OperationError::ConditionFailed { .. })) => {}
-                Err(error) => return Err(error),
-            }
+            // If an administrator has changed the rule, the next step sees that.
+            self.state.update_if_current(update).await?;
         }
         Ok(INTERVAL)
     }
