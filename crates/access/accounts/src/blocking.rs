@@ -4,10 +4,10 @@
 use cluster::ClusterError;
 use cluster::accounts::actor_filter;
 use namespace::SessionState;
-use service::invalid_setting;
 use types::{Action, BlockedUser, Blocklist, Credentials, Principal, RecordUpdate, UserRole};
 
 use super::catalog::{Catalog, unknown};
+use super::plan::invalid;
 
 /// Returns whether a session belongs to a mount with an admin's rights. Such a mount needs no export, and without one
 /// it ignores the blocklist.
@@ -23,23 +23,21 @@ impl Catalog {
         // Root and nobody cannot be blocked: mounts and SMB servers make their own requests as these UIDs, so a block
         // would stop them for all their users.
         let Some(uid) = filter.uid.filter(|uid| ![0, Credentials::NOBODY.uid].contains(uid)) else {
-            return match self.roles.get(name).map(|user| user.value.role) {
+            return match self.role(name).map(|user| user.value.role) {
                 Some(UserRole::Client) => Ok(BlockedUser { name: name.to_owned(), uid: None, since: self.now }),
-                Some(role) => Err(invalid_setting(format!(
+                Some(role) => Err(invalid(format!(
                     "user {name} has only the role {role}, which a block does not end: use `holdfast user revoke {name}`"
-                ))
-                .into()),
-                None if filter.uid.is_some() => Err(invalid_setting(format!(
+                ))),
+                None if filter.uid.is_some() => Err(invalid(format!(
                     "user {name} is shared by all hosts, and cannot be blocked: block the host's certificate, or use \
                      `holdfast export update EXPORT --block ADDRESS`"
-                ))
-                .into()),
+                ))),
                 None => Err(self.directory.require_uid(name).err().unwrap_or_else(|| unknown("user", name)).into()),
             };
         };
         // An entry also blocks the client certificate of the same name. So prefer the certificate's name, which for a
         // domain user lacks the domain prefix.
-        let certificate = filter.client.filter(|client| self.roles.contains_key(client));
+        let certificate = filter.client.filter(|client| self.role(client).is_some());
         let account = self.directory.credentials(uid).and_then(|_| self.directory.user_name(uid));
         let name = certificate.or(account).unwrap_or_else(|| uid.to_string());
         Ok(BlockedUser { name, uid: Some(uid), since: self.now })
@@ -52,7 +50,7 @@ impl Catalog {
         if !list.users.iter().any(|other| other.name == user.name && other.uid == user.uid) {
             if list.users.len() >= Blocklist::USERS_MAX {
                 let text = format!("at most {} users can be blocked: unblock one first", Blocklist::USERS_MAX);
-                return Err(invalid_setting(text).into());
+                return Err(invalid(text));
             }
             list.users.push(user.clone());
         }
@@ -97,7 +95,7 @@ impl Catalog {
         if let Some(role) = self.active_role(name).map(|user| user.role).filter(|role| *role != UserRole::Client) {
             warnings.push(format!("user {name} keeps the role {role}: end it with `holdfast user revoke {name}`"));
         }
-        let mut others = self.roles.keys().filter(|other| *other != name).filter_map(|other| self.active_role(other));
+        let mut others = self.active_roles().filter(|other| other.name != *name).map(|other| &other.value);
         let has_unpinned = others.any(|other| other.role == UserRole::Client && other.run_as.is_none());
         if user.uid.is_some() && (has_nfs || has_unpinned) {
             warnings.push(format!(

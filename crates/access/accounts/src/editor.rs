@@ -1,7 +1,4 @@
 //! Commits changes of accounts and groups, and waits until this node and the SMB servers have applied them.
-//!
-//! An account has an *identity* (a UID and groups in the file system), a *role* (rights in the API and the console), or
-//! both under one name.
 
 use auth::Caller;
 use cluster::ClusterError;
@@ -9,18 +6,20 @@ use cluster::leases::Updated;
 use cluster::membership::close_sessions_without_owner;
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
-use service::{existing, principal};
+use service::principal;
 use tonic::Request;
 use types::{
     Action, AuditRecord, Condition, ErrorKind, Export, Lin, LocalUser, Principal, RecordUpdate, Stored, User, UserRole,
 };
 use wire::{Failure, RequestId, v1};
+use zeroize::Zeroizing;
 
+use super::account::Account;
 use super::blocking::is_admin_mount;
 use super::catalog::{Catalog, Who};
-use crate::AccountContext;
-use crate::passwords::{self, PasswordChange};
+use super::plan::is_pinned;
 use crate::users::{Creation, caller, console_role, password_owner};
+use crate::{AccountContext, passwords};
 
 /// The most attempts that `State::transact` makes to commit one change. Each has a request ID of its own, so a search
 /// for a request's audit record must try that many.
@@ -33,9 +32,10 @@ pub struct Editor<'a> {
     caller: Caller,
 }
 
-/// The new password of an account, or its removal.
+/// The new password of an account, or its removal. Its hashes have been distributed, but nothing refers to them yet.
 #[derive(Default)]
 struct NewPassword {
+    /// The new [`LocalUser::secret`].
     smb_secret: Option<u64>,
     /// The writes that store or remove the console password.
     update: RecordUpdate,
@@ -54,20 +54,23 @@ impl<'a> Editor<'a> {
     pub async fn create(&self, request: v1::CreateAccountRequest) -> Result<(), ClusterError> {
         let name = request.name.clone();
         let result = Box::pin(self.try_create(request)).await;
-        self.unless_repeated(result, &name, &[Action::CreateAccount]).await?;
+        self.unless_repeated(result, &name, Action::CreateAccount).await?;
         self.settle().await
     }
 
     async fn try_create(&self, mut request: v1::CreateAccountRequest) -> Result<(), ClusterError> {
-        let password = request.password.take();
+        let password = request.password.take().map(Zeroizing::new);
         let catalog = self.read().await?;
         catalog.creation(&request, None)?;
         let role = self.new_role(&request).await?;
-        let user = role.as_ref().map(|role| &role.user);
-        let new = match password {
-            Some(password) => self.prepare(&request.name, true, user, password).await?,
-            None => NewPassword::default(),
-        };
+        let mut new = NewPassword::default();
+        if let Some(password) = password {
+            passwords::check_rules(&request.name, &password)?;
+            if let Some(role) = &role {
+                new.update = Box::pin(self.context.console_update(&role.user, None, password.clone())).await?;
+            }
+            new.smb_secret = Some(self.context.distribute_nt_hash(&password).await?);
+        }
         self.commit(|catalog| {
             let mut update = catalog.creation(&request, new.smb_secret)?;
             update.writes.extend(role.iter().flat_map(|role| &role.update.writes).chain(&new.update.writes).cloned());
@@ -109,14 +112,14 @@ impl<'a> Editor<'a> {
             self.commit(|catalog| catalog.domain_change(uid, request)).await?;
             return self.settle().await;
         }
-        let name = catalog.local_name(&request.name)?;
-        catalog.change(&name, request)?;
+        let name = catalog.local(&request.name)?.name.as_str();
+        catalog.change(name, request)?;
         let reset = match request.reset_code {
-            true => Box::pin(self.context.passwords.reset_code(self.context, &name)).await?,
+            true => Box::pin(self.context.reset_code(name)).await?,
             false => RecordUpdate::default(),
         };
         self.commit(|catalog| {
-            let mut update = catalog.change(&name, request)?;
+            let mut update = catalog.change(name, request)?;
             update.writes.extend(reset.writes.iter().cloned());
             Ok(update)
         })
@@ -127,21 +130,24 @@ impl<'a> Editor<'a> {
     /// Deletes an account and revokes its certificates. Warns of the users that it has certified, which stay valid.
     pub async fn delete(&self, name: &str) -> Result<(), ClusterError> {
         let catalog = self.read().await?;
-        let name = catalog.local_name(name).unwrap_or_else(|_| name.to_owned());
-        let clients = pinned_clients(&catalog, &name);
-        let result = self.commit(|catalog| catalog.deletion(&name)).await;
-        self.unless_repeated(result, &name, &[Action::DeleteAccount]).await?;
-        let is_derived = |user: &User| clients.contains(&user.name) || user.certified_by.contains(&name);
-        let others = catalog.roles.keys().filter(|other| **other != name);
-        let others: Vec<_> =
-            others.filter(|other| catalog.active_role(other).is_some_and(is_derived)).cloned().collect();
+        let account = catalog.local(name).ok();
+        let name = account.map_or(name, |account| account.name.as_str());
+        let result = self.commit(|catalog| catalog.deletion(name)).await;
+        self.unless_repeated(result, name, Action::DeleteAccount).await?;
+        let uid = account.and_then(Account::uid);
+        let mut others = Vec::new();
+        for Stored { value: user, .. } in catalog.active_roles().filter(|user| user.name != name) {
+            if uid.is_some_and(|uid| is_pinned(user, uid)) || user.certified_by.iter().any(|admin| admin == name) {
+                others.push(user.name.as_str());
+            }
+        }
         if !others.is_empty() {
             wire::warning::add(&format!(
                 "these users run as {name} or were certified by it, and stay valid until `holdfast user revoke`: {}",
                 others.join(", ")
             ));
         }
-        let blocked = catalog.blocklist.find(None, Some(&name));
+        let blocked = catalog.blocklist.find(None, Some(name));
         if let Some(uid) = blocked.and_then(|user| user.uid) {
             wire::warning::add(&format!("the UID of {name} stays blocked until `holdfast user unblock {uid}`"));
         }
@@ -182,64 +188,46 @@ impl<'a> Editor<'a> {
     /// Sets the password of an account, or with `None` removes it.
     pub async fn set_password(&self, name: &str, password: Option<String>) -> Result<(), ClusterError> {
         let catalog = self.read().await?;
-        let name = if catalog.roles.contains_key(name) { name.to_owned() } else { catalog.local_name(name)? };
-        let has_identity = catalog.identities.contains_key(&name);
-        let signs_in = catalog.active_role(&name).is_some_and(|user| user.role != UserRole::Client);
-        let has_role = !has_identity || signs_in;
+        // A revoked role is found too, so that the error can say that it has been revoked.
+        let account = catalog.accounts.get(name).map_or_else(|| catalog.local(name), Ok)?;
+        let (name, has_identity) = (account.name.as_str(), account.identity.is_some());
         let action = match (has_identity, password.is_some()) {
             (false, true) => Action::SetConsolePassword,
             (false, false) => Action::RemoveConsolePassword,
             (true, _) => Action::SetAccountPassword,
         };
-        let event = if has_identity && password.is_none() { format!("{name}: removed") } else { name.clone() };
+        let event = if has_identity && password.is_none() { format!("{name}: removed") } else { name.to_owned() };
         let new = match password {
-            Some(password) => Box::pin(self.replacement(&name, has_identity, has_role, password)).await?,
-            None => self.removal(&name, has_identity).await?,
+            Some(password) => Box::pin(self.replacement(account, password.into())).await?,
+            None => NewPassword { update: passwords::removal(RecordUpdate::default(), name), ..NewPassword::default() },
         };
-        self.commit(|catalog| Ok(new.writes(catalog, &name, has_identity)?.audited(action, &event))).await?;
+        self.commit(|catalog| Ok(new.writes(catalog, name, has_identity)?.audited(action, &event))).await?;
         if has_identity { self.settle().await } else { Ok(()) }
     }
 
-    async fn replacement(
-        &self,
-        name: &str,
-        has_identity: bool,
-        has_role: bool,
-        password: String,
-    ) -> Result<NewPassword, ClusterError> {
-        let now = self.context.now();
-        let (caller, key) = (self.caller.clone(), name.to_owned());
-        let read = move |view: View| has_role.then(|| password_owner(&view, &caller, &key, now)).transpose();
-        let owner = self.context.state.read(read).await?;
-        let new = self.prepare(name, has_identity, owner.as_ref().map(|owner| &owner.value), password).await?;
-        Ok(NewPassword { owner, ..new })
-    }
-
-    async fn removal(&self, name: &str, has_identity: bool) -> Result<NewPassword, ClusterError> {
-        if !has_identity {
-            let name = name.to_owned();
-            self.context.state.read(move |view| existing::<User>(&view, &name)).await?;
+    /// Hashes and distributes a password for each part of `account` that can use one. A key for one-time codes is kept.
+    async fn replacement(&self, account: &Account, password: Zeroizing<String>) -> Result<NewPassword, ClusterError> {
+        let (context, caller, now) = (self.context, self.caller.clone(), self.context.now());
+        let signs_in = account.active_role(now).is_some_and(|user| user.value.role != UserRole::Client);
+        // Without an identity, the role must take the password. If it cannot, `password_owner` says why.
+        let role = account.role.clone().filter(|_| signs_in || account.identity.is_none());
+        let read = move |view: View| role.map(|role| password_owner(&view, &caller, role, now)).transpose();
+        let mut new = NewPassword { owner: context.state.read(read).await?, ..NewPassword::default() };
+        passwords::check_rules(&account.name, &password)?;
+        if let Some(Stored { value: user, .. }) = &new.owner {
+            new.update = Box::pin(context.console_update(user, account.login.clone(), password.clone())).await?;
         }
-        Ok(NewPassword { update: passwords::removal(RecordUpdate::default(), name), ..NewPassword::default() })
-    }
-
-    async fn prepare(
-        &self,
-        name: &str,
-        has_identity: bool,
-        user: Option<&User>,
-        password: String,
-    ) -> Result<NewPassword, ClusterError> {
-        let preparing = self.context.passwords.prepare(self.context, name, has_identity, user, password.into());
-        let PasswordChange { smb_secret, update } = Box::pin(preparing).await?;
-        Ok(NewPassword { smb_secret, update, owner: None })
+        if account.identity.is_some() {
+            new.smb_secret = Some(context.distribute_nt_hash(&password).await?);
+        }
+        Ok(new)
     }
 
     /// Creates a local group.
     pub async fn create_group(&self, request: &v1::CreateGroupRequest) -> Result<(), ClusterError> {
         let directory = self.read().await?.directory;
         let result = self.commit(|catalog| catalog.group_creation(request)).await;
-        self.unless_repeated(result, &request.name, &[Action::CreateGroup]).await?;
+        self.unless_repeated(result, &request.name, Action::CreateGroup).await?;
         let former = directory.gid(&request.name).and_then(|gid| directory.group_name(gid));
         warn_if_shadowed("group", &request.name, former.as_deref());
         self.settle().await
@@ -248,7 +236,7 @@ impl<'a> Editor<'a> {
     /// Deletes a local group, which must have no members.
     pub async fn delete_group(&self, name: &str) -> Result<(), ClusterError> {
         let result = self.commit(|catalog| catalog.group_deletion(name)).await;
-        self.unless_repeated(result, name, &[Action::DeleteGroup]).await?;
+        self.unless_repeated(result, name, Action::DeleteGroup).await?;
         self.settle().await
     }
 
@@ -274,12 +262,12 @@ impl<'a> Editor<'a> {
     }
 
     /// Makes creations and deletions safe to retry. Turns an "already exists" or "not found" error about `name` into
-    /// success if the audit log shows that an earlier attempt of the same request has performed one of `actions`.
+    /// success if the audit log shows that an earlier attempt of the same request has performed `action`.
     async fn unless_repeated(
         &self,
         result: Result<(), ClusterError>,
         name: &str,
-        actions: &'static [Action],
+        action: Action,
     ) -> Result<(), ClusterError> {
         let Err(error) = result else { return Ok(()) };
         let is_possible = matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotFound);
@@ -288,7 +276,7 @@ impl<'a> Editor<'a> {
         let is_done = |record: &AuditRecord| {
             record.error.is_none()
                 && record.author.as_ref().is_some_and(|author| author.principal == self.principal)
-                && actions.contains(&record.event.action)
+                && record.event.action == action
                 && record.event.resource.split(' ').next() == Some(name)
         };
         if records.iter().any(is_done) { Ok(()) } else { Err(error) }
@@ -303,7 +291,7 @@ impl NewPassword {
     fn writes(&self, catalog: &Catalog, name: &str, has_identity: bool) -> Result<RecordUpdate, ClusterError> {
         let mut update = self.update.clone();
         if let Some(owner) = &self.owner {
-            if catalog.roles.get(name).map(|current| current.modified) != Some(owner.modified) {
+            if catalog.role(name).map(|current| current.modified) != Some(owner.modified) {
                 return Err(StateError::Contended.into());
             }
             update = update.put(name, &owner.value, Condition::Unchanged(owner.modified));
@@ -315,12 +303,6 @@ impl NewPassword {
         }
         Ok(update)
     }
-}
-
-/// Returns the names of the client certificates whose requests all run as the local account `name`.
-fn pinned_clients(catalog: &Catalog, name: &str) -> Vec<String> {
-    let clients = catalog.identities.get(name).map(|user| catalog.pinned_to(user.value.run_as.uid));
-    clients.into_iter().flatten().map(|client| client.name.clone()).collect()
 }
 
 /// Returns the audit records of all attempts of a request.

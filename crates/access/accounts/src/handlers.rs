@@ -32,7 +32,7 @@ impl AccountsService {
     }
 
     async fn describe_account(&self, name: String) -> RpcResult<v1::UserAccount> {
-        self.query_accounts(move |view, catalog| listing::account(view, catalog, &catalog.find(&name)?)).await
+        self.query_accounts(move |_, catalog| Ok(listing::account(catalog, &catalog.find(&name)?))).await
     }
 }
 

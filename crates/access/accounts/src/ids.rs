@@ -54,7 +54,7 @@ impl Catalog {
         let start = self.next_uid.as_ref().map_or(0, |next| next.value.0).max(self.first_id);
         let free = first_free(start, &used.collect())?;
         let id = wish.choose("user", &former)?.unwrap_or(free);
-        if let Some(other) = self.identities.values().find(|user| user.value.run_as.uid == id) {
+        if let Some(other) = self.identities().find(|user| user.value.run_as.uid == id) {
             return Err(invalid_setting(format!("the user {} has the UID {id}: choose another", other.name)));
         }
         let next = NextUid(free + u32::from(id == free));
@@ -88,8 +88,8 @@ impl Catalog {
 
     /// Returns the credentials of all local users, and those that client certificates run as.
     fn used_credentials(&self) -> impl Iterator<Item = &Credentials> {
-        let pinned = self.roles.values().filter_map(|user| user.value.run_as.as_ref());
-        self.identities.values().map(|user| &user.value.run_as).chain(pinned)
+        let pinned = self.accounts.values().filter_map(|account| account.role.as_ref()?.value.run_as.as_ref());
+        self.identities().map(|user| &user.value.run_as).chain(pinned)
     }
 }
 

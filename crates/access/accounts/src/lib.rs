@@ -1,7 +1,7 @@
 //! Users, groups, passwords and certificates: the `Accounts` and `Users` gRPC services, and the sign-in to the console.
 //!
-//! An account has up to two records of the same name. A `LocalUser` is its identity in the file system, with a UID and groups.
-//! A `User` is its role in the API, with its certificates.
+//! An `Account` joins the records of one name. A `LocalUser` is its identity in the file system, with a UID and groups. A `User`
+//! is its role in the API, with its certificates. A `Login` is the console password of that role.
 //!
 //! A password's hash is distributed to the nodes as a secret before its record is committed. A crash in between leaves a secret
 //! that nothing refers to, which the nodes delete.
@@ -10,13 +10,14 @@
 //! | --- | --- |
 //! | `handlers`, `users` | the `Accounts` and the `Users` service |
 //! | `context` | the handles that they use |
-//! | `catalog` | the records that changes are based on |
+//! | `account`, `catalog` | one account, and all the records that changes are based on |
 //! | `ids`, `plan` | the choice of IDs, and the writes of each change; both are pure |
 //! | `blocking` | the changes of the blocklist, and what a block leaves open; pure too |
 //! | `editor` | distributes secrets, commits, and waits for the effect |
 //! | `listing` | the responses |
 //! | `passwords` | hashes, one-time codes, the limit on failures, and the steps of a sign-in |
 
+mod account;
 mod blocking;
 mod catalog;
 mod context;

@@ -1,6 +1,6 @@
 //! Builds the messages that describe and list accounts and groups, both local ones and those of the domain.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use cluster::ClusterError;
 use namespace::{StoreError, View};
@@ -10,39 +10,33 @@ use types::{
 use wire::{Numbered as _, Page, v1};
 
 use super::catalog::{Catalog, Who, unknown};
-use crate::passwords;
 
 /// A page of groups ends once it has this many members, so that it fits in a message.
 const MEMBERS_PER_PAGE: usize = 30_000;
 
-pub fn account(view: &View, catalog: &Catalog, who: &Who) -> Result<v1::UserAccount, ClusterError> {
-    let directory = &catalog.directory;
-    let blocklist = &catalog.blocklist;
-    let name = match who {
-        Who::Local(name) => name,
-        Who::Domain(uid) => {
-            let blocked = blocklist.find(Some(*uid), None).is_some();
-            return Ok(v1::UserAccount { blocked, ..domain_account(directory, *uid) });
-        }
+pub fn account(catalog: &Catalog, who: &Who<'_>) -> v1::UserAccount {
+    let Catalog { directory, blocklist, .. } = catalog;
+    let account = match *who {
+        Who::Local(account) => account,
+        Who::Domain(uid) => return domain_account(catalog, uid),
     };
-    let identity = catalog.identities.get(name).map(|stored| &stored.value);
-    let role = catalog.role(name).map(|stored| &stored.value);
-    let login = role.map(|user| passwords::status(view, user)).transpose()?;
-    let has_console_password = login.as_ref().is_some_and(|login| login.has_password);
-    Ok(v1::UserAccount {
-        name: name.clone(),
-        uid: identity.map(|user| user.run_as.uid),
+    let identity = account.identity.as_ref().map(|stored| &stored.value);
+    let role = account.unrevoked_role();
+    let login = role.and(account.login.as_ref());
+    v1::UserAccount {
+        name: account.name.clone(),
+        uid: account.uid(),
         groups: identity.map(|user| memberships(directory, &user.run_as)).unwrap_or_default(),
-        role: role.map_or(0, |user| user.role.number()),
+        role: role.map_or(0, |user| user.value.role.number()),
         file_admin: identity.is_some_and(|user| user.is_admin),
-        has_password: has_console_password || identity.is_some_and(|user| user.secret.is_some()),
-        has_code: login.is_some_and(|login| login.has_code),
+        has_password: login.is_some() || identity.is_some_and(|user| user.secret.is_some()),
+        has_code: login.is_some_and(|login| login.value.has_code),
         from_domain: false,
-        blocked: blocklist.find(identity.map(|user| user.run_as.uid), Some(name.as_str())).is_some(),
-    })
+        blocked: blocklist.find(account.uid(), Some(account.name.as_str())).is_some(),
+    }
 }
 
-fn domain_account(directory: &Directory, uid: u32) -> v1::UserAccount {
+fn domain_account(Catalog { directory, blocklist, .. }: &Catalog, uid: u32) -> v1::UserAccount {
     let credentials = directory.credentials(uid);
     v1::UserAccount {
         name: directory.user_name(uid).unwrap_or_default(),
@@ -50,6 +44,7 @@ fn domain_account(directory: &Directory, uid: u32) -> v1::UserAccount {
         groups: credentials.as_ref().map(|ids| memberships(directory, ids)).unwrap_or_default(),
         file_admin: credentials.is_some_and(|ids| ids.is_in_group(ADMINISTRATORS_GID)),
         from_domain: true,
+        blocked: blocklist.find(Some(uid), None).is_some(),
         ..Default::default()
     }
 }
@@ -69,13 +64,12 @@ pub fn accounts(
     page: &Page<String>,
     filter: &str,
 ) -> Result<v1::ListAccountsResponse, ClusterError> {
-    let roles = catalog.roles.keys().filter(|name| catalog.role(name).is_some());
-    let local: BTreeSet<_> = catalog.identities.keys().chain(roles).collect();
-    let mut all: Vec<_> = local.into_iter().map(|name| (name.clone(), Who::Local(name.clone()))).collect();
+    let local = catalog.accounts.values().filter(|account| account.exists());
+    let mut all: Vec<_> = local.map(|account| (account.name.clone(), Who::Local(account))).collect();
     let users = DomainIds::read(view)?.users.into_iter().filter(|uid| catalog.directory.credentials(*uid).is_some());
     all.extend(users.filter_map(|uid| Some((catalog.directory.user_name(uid)?, Who::Domain(uid)))));
     let next_page_token = select(&mut all, page, filter);
-    let accounts = all.iter().map(|(_, who)| account(view, catalog, who)).collect::<Result<_, _>>()?;
+    let accounts = all.iter().map(|(_, who)| account(catalog, who)).collect();
     Ok(v1::ListAccountsResponse { accounts, next_page_token })
 }
 
@@ -96,7 +90,7 @@ pub fn groups(
     all.extend(catalog.groups.values().map(|group| (group.name.clone(), group.value.gid)));
     all.extend(domain.groups.iter().filter_map(|gid| Some((directory.group_name(*gid)?, *gid))));
     let mut next_page_token = select(&mut all, page, filter);
-    let uids = catalog.identities.values().map(|user| user.value.run_as.uid).chain(domain.users);
+    let uids = catalog.identities().map(|user| user.value.run_as.uid).chain(domain.users);
     let mut members = members_of(directory, all.iter().map(|(_, gid)| *gid), uids);
     let mut groups = Vec::<v1::Group>::new();
     let mut count = 0;

@@ -39,10 +39,11 @@ impl Catalog {
     ) -> Result<RecordUpdate, ClusterError> {
         let name = request.name.as_str();
         smb::check_user_name(name).map_err(invalid_setting)?;
-        if self.identities.contains_key(name) || (request.role != 0 && self.active_role(name).is_some()) {
+        let has_identity = self.accounts.get(name).is_some_and(|account| account.identity.is_some());
+        if has_identity || (request.role != 0 && self.active_role(name).is_some()) {
             return Err(exists("user", name));
         }
-        if self.identities.len() >= USERS_MAX {
+        if self.identities().count() >= USERS_MAX {
             return Err(invalid(format!(
                 "a cluster has at most {USERS_MAX} local users: delete one, or join a domain"
             )));
@@ -122,14 +123,15 @@ impl Catalog {
 
     /// Plans the deletion of an account, and the revocation of its certificates.
     pub fn deletion(&self, name: &str) -> Result<RecordUpdate, ClusterError> {
-        let name = self.local_name(name)?;
-        let mut update = self.role(&name).map(|user| revocation(user.clone()).0).unwrap_or_default();
-        if let Some(identity) = self.identities.get(&name) {
+        let account = self.local(name)?;
+        let name = &account.name;
+        let mut update = account.unrevoked_role().map(|user| revocation(user.clone()).0).unwrap_or_default();
+        if let Some(identity) = &account.identity {
             let key = FormerId::user_key(identity.value.run_as.uid);
-            update = update.delete::<LocalUser>(&name, Condition::Unchanged(identity.modified));
+            update = update.delete::<LocalUser>(name, Condition::Unchanged(identity.modified));
             update = update.put(&key, &FormerId { name: name.clone() }, Condition::Any);
         }
-        Ok(self.free_blocked_name(update, &name).audited(Action::DeleteAccount, name))
+        Ok(self.free_blocked_name(update, name).audited(Action::DeleteAccount, name))
     }
 
     pub fn group_creation(&self, request: &v1::CreateGroupRequest) -> Result<RecordUpdate, ClusterError> {
@@ -224,7 +226,9 @@ impl Catalog {
     fn repin(&self, before: &Credentials, after: &Credentials) -> RecordUpdate {
         let has_left = |gid: u32| before.is_in_group(gid) && !after.is_in_group(gid);
         let mut update = RecordUpdate::default();
-        for Stored { name, modified, value, .. } in self.pinned_to(before.uid) {
+        for Stored { name, modified, value, .. } in
+            self.active_roles().filter(|user| is_pinned(&user.value, before.uid))
+        {
             let run_as = value.run_as.clone().map(|Credentials { uid, gid, mut groups }| {
                 groups.retain(|gid| !has_left(*gid));
                 Credentials { uid, gid: if has_left(gid) { after.gid } else { gid }, groups }
@@ -245,6 +249,11 @@ impl Catalog {
     }
 }
 
+/// Returns whether all requests with the certificate of `user` run as `uid`.
+pub fn is_pinned(user: &User, uid: u32) -> bool {
+    user.run_as.as_ref().is_some_and(|ids| ids.uid == uid)
+}
+
 fn check_group_name(name: &str) -> Result<(), ClusterError> {
     let is_allowed = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || "._-".contains(letter);
     if name.len() > GROUP_NAME_LENGTH_MAX || !name.starts_with(char::is_alphabetic) || !name.chars().all(is_allowed) {
@@ -262,6 +271,6 @@ fn exists(kind: &str, name: &str) -> ClusterError {
     Failure::new(ErrorKind::AlreadyExists, ErrorCode::RecordExists, format!("{kind} {name:?} already exists")).into()
 }
 
-fn invalid(reason: impl ToString) -> ClusterError {
+pub fn invalid(reason: impl ToString) -> ClusterError {
     invalid_setting(reason).into()
 }

@@ -186,7 +186,7 @@ impl Users for UsersService {
         };
         let v1::ChangeConsolePasswordRequest { current_password, new_password } = request.into_inner();
         let (current, new) = (current_password.into(), new_password.into());
-        Box::pin(context.passwords.change(context, &name, current, new, address)).await?;
+        Box::pin(context.change_password(&name, current, new, address)).await?;
         Ok(Response::new(v1::ChangeConsolePasswordResponse {}))
     }
 }
@@ -211,15 +211,15 @@ pub(super) fn revocation(stored: Stored<User>) -> (RecordUpdate, User) {
     (passwords::removal(update, &user.name).audited(Action::RevokeUser, &user.name), user)
 }
 
-/// Returns the user whose console password `caller` asks to set. The caller is added to that user's certifiers, because
-/// it will know the password. Fails if the user cannot sign in to the console.
+/// Adds `caller`, who asks to set the console password of `stored` and so will know it, to that user's certifiers.
+/// Fails if the user cannot sign in to the console.
 pub(super) fn password_owner(
     view: &View,
     caller: &Caller,
-    name: &str,
+    mut stored: Stored<User>,
     now: Timestamp,
 ) -> Result<Stored<User>, ClusterError> {
-    let mut stored = existing::<User>(view, name)?;
+    let name = stored.name.as_str();
     if stored.value.role == UserRole::Client {
         return Err(invalid_setting(format!("user {name:?} is a client, which cannot sign in to the console")).into());
     }

@@ -17,9 +17,10 @@ use wire::{ErrorCode, Failure};
 use zeroize::Zeroizing;
 
 use super::code::CodeKey;
-use super::stored::{Account, LoginSecret, NewLogin, login_of};
-use super::{Verified, check_rules, commit_with_nt_hash, wrong_password};
+use super::stored::{ConsoleLogin, LoginSecret, NewLogin};
+use super::{Verified, check_rules, wrong_password};
 use crate::AccountContext;
+use crate::account::Account;
 
 /// How long a sign-in waits for the use of its code to be committed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,8 +47,8 @@ impl AccountContext {
     /// `Denied` if either is wrong, with the field `user` for the audit log if the account exists; the code
     /// [`ErrorCode::OverLimit`] after too many failures.
     pub async fn sign_in(&self, name: String, password: String, address: IpAddr) -> Result<SignInOutcome, Failure> {
-        let Verified { account, identity } = self.passwords.verify(self, &name, password.into(), Some(address)).await?;
-        let Some(Account { user, login, secret }) = account else {
+        let Verified { console, identity } = self.verify(&name, password.into(), Some(address)).await?;
+        let Some(ConsoleLogin { user, login, secret }) = console else {
             let identity = identity.ok_or_else(wrong_password)?;
             return Ok(SignInOutcome::WithoutRole(SmbPassword { identity }));
         };
@@ -82,8 +83,9 @@ fn check_session(state: &ReplicatedState, name: &str, version: u64, clock: &Cloc
 
 /// Returns a user's login if the user is still valid, and `version` is still the ID of its secret.
 fn unchanged(view: &View, name: &str, version: u64, now: Timestamp) -> Result<Option<Stored<Login>>, ClusterError> {
-    let Some(user) = view.record::<User>(name)?.filter(|user| user.value.is_active(now)) else { return Ok(None) };
-    Ok(login_of(view, &user.value)?.filter(|login| login.value.secret == version))
+    let account = Account::read(view, name)?;
+    let is_active = account.active_role(now).is_some();
+    Ok(account.login.filter(|login| is_active && login.value.secret == version))
 }
 
 fn outdated() -> Failure {
@@ -196,6 +198,6 @@ impl SmbPassword {
         let update = RecordUpdate::default().audited(Action::SetSmbPassword, &name);
         let current = context.state.read(move |view| view.record::<LocalUser>(&name)).await?;
         let current = current.filter(|found| found.value.secret == self.identity.value.secret).ok_or_else(outdated)?;
-        commit_with_nt_hash(context, self.principal(), update, current, &new).await
+        context.commit_with_nt_hash(self.principal(), update, current, &new).await
     }
 }

@@ -2,7 +2,7 @@
 
 use cluster::ClusterError;
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
-use namespace::{StoreError, View};
+use namespace::View;
 use serde::{Deserialize, Serialize};
 use types::{Condition, ErrorKind, Login, RecordUpdate, Stored, User};
 use wire::{ErrorCode, Failure};
@@ -10,6 +10,7 @@ use wire::{ErrorCode, Failure};
 use super::code::CodeKey;
 use super::hash::PasswordHash;
 use crate::AccountContext;
+use crate::account::Account;
 
 /// The content of a [`SharedSecret::Login`], as JSON.
 #[derive(Clone, Serialize, Deserialize)]
@@ -26,12 +27,6 @@ impl LoginSecret {
     }
 }
 
-/// Returns the record of a user's console password. That of an earlier user of the same name does not count.
-pub fn login_of(view: &View, user: &User) -> Result<Option<Stored<Login>>, StoreError> {
-    let login = view.record::<Login>(&user.name)?;
-    Ok(login.filter(|login| login.value.generation == user.generation && login.value.role == user.role))
-}
-
 /// Reads a secret that a record refers to. Performs blocking I/O.
 pub fn read_secret(secrets: &dyn SiteSecrets, name: SharedSecret) -> Result<Vec<u8>, Failure> {
     secrets.export(name)?.ok_or_else(|| {
@@ -40,20 +35,19 @@ pub fn read_secret(secrets: &dyn SiteSecrets, name: SharedSecret) -> Result<Vec<
     })
 }
 
-/// A user who has a console password.
-pub struct Account {
+/// A role with its console password.
+pub struct ConsoleLogin {
     pub user: User,
     pub login: Stored<Login>,
     pub secret: LoginSecret,
 }
 
-impl Account {
+impl ConsoleLogin {
     /// Looks up a user with a console password, even one who has been revoked or whose account has ended. Performs
     /// blocking I/O.
     pub fn find(view: &View, secrets: &dyn SiteSecrets, name: &str) -> Result<Option<Self>, ClusterError> {
-        let Some(user) = view.record::<User>(name)?.map(|stored| stored.value) else { return Ok(None) };
-        let Some(login) = login_of(view, &user)? else { return Ok(None) };
-        Ok(Some(Self { secret: LoginSecret::read(secrets, &login.value)?, user, login }))
+        let Account { role: Some(role), login: Some(login), .. } = Account::read(view, name)? else { return Ok(None) };
+        Ok(Some(Self { secret: LoginSecret::read(secrets, &login.value)?, user: role.value, login }))
     }
 }
 
@@ -83,19 +77,6 @@ impl NewLogin {
         let condition = previous.map_or(Condition::Any, |previous| Condition::Unchanged(previous.modified));
         Ok(Self { secret: id, update: RecordUpdate::default().put(&user.name, &login, condition) })
     }
-}
-
-/// Which of the credentials for the console a user has.
-pub struct LoginStatus {
-    pub has_password: bool,
-    /// Whether the user has enrolled for one-time codes.
-    pub has_code: bool,
-}
-
-/// Returns whether a user has a console password, and a key for one-time codes.
-pub fn status(view: &View, user: &User) -> Result<LoginStatus, StoreError> {
-    let login = login_of(view, user)?;
-    Ok(LoginStatus { has_password: login.is_some(), has_code: login.is_some_and(|login| login.value.has_code) })
 }
 
 /// Adds the write that removes a user's console password, and the key for one-time codes with it.

@@ -1,0 +1,69 @@
+//! The [`Account`], which joins the records that the cluster stores under one user name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use namespace::{StoreError, View};
+use types::{LocalUser, Login, Record, Stored, Timestamp, User};
+
+/// A local account. It has an *identity*, a *role* or both.
+pub struct Account {
+    pub name: String,
+    /// The UID, groups and SMB password.
+    pub identity: Option<Stored<LocalUser>>,
+    /// The rights in the API and the console, and the certificates. The record stays when the role is revoked.
+    pub role: Option<Stored<User>>,
+    /// The console password of `role`. That of an earlier role of the same name is left out.
+    pub login: Option<Stored<Login>>,
+}
+
+impl Account {
+    /// Reads the records of one name. All parts are `None` if nobody has that name.
+    pub fn read(view: &View, name: &str) -> Result<Self, StoreError> {
+        Ok(Self::new(name, view.record(name)?, view.record(name)?, view.record(name)?))
+    }
+
+    /// Reads all accounts by name, including those of which only a revoked role is left.
+    pub fn read_all(view: &View) -> Result<BTreeMap<String, Self>, StoreError> {
+        let mut identities = by_name::<LocalUser>(view)?;
+        let mut roles = by_name::<User>(view)?;
+        let mut logins = by_name::<Login>(view)?;
+        let names: BTreeSet<String> = identities.keys().chain(roles.keys()).cloned().collect();
+        let mut join = |name: &str| Self::new(name, identities.remove(name), roles.remove(name), logins.remove(name));
+        Ok(names.iter().map(|name| (name.clone(), join(name))).collect())
+    }
+
+    fn new(
+        name: &str,
+        identity: Option<Stored<LocalUser>>,
+        role: Option<Stored<User>>,
+        login: Option<Stored<Login>>,
+    ) -> Self {
+        let owner = role.as_ref().map(|user| (user.value.generation, user.value.role));
+        let login = login.filter(|login| owner == Some((login.value.generation, login.value.role)));
+        Self { name: name.to_owned(), identity, role, login }
+    }
+
+    /// Returns false if nothing but a revoked role is left of the account.
+    pub fn exists(&self) -> bool {
+        self.identity.is_some() || self.unrevoked_role().is_some()
+    }
+
+    pub fn uid(&self) -> Option<u32> {
+        self.identity.as_ref().map(|user| user.value.run_as.uid)
+    }
+
+    /// Returns the role unless it has been revoked. It may have reached its end date.
+    pub fn unrevoked_role(&self) -> Option<&Stored<User>> {
+        self.role.as_ref().filter(|user| !user.value.revoked)
+    }
+
+    /// Returns the role unless it has been revoked or has ended.
+    pub fn active_role(&self, now: Timestamp) -> Option<&Stored<User>> {
+        self.role.as_ref().filter(|user| user.value.is_active(now))
+    }
+}
+
+/// Reads all records of one kind, indexed by name.
+pub fn by_name<R: Record>(view: &View) -> Result<BTreeMap<String, Stored<R>>, StoreError> {
+    Ok(view.records::<R>()?.into_iter().map(|stored| (stored.name.clone(), stored)).collect())
+}
