@@ -387,22 +387,7 @@ fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Fai
     let mut exports = request.exports.clone();
     exports.sort();
     exports.dedup();
-    let name = request.name.clone();
-    let lifetime_seconds = lifetime.as_secs();
-    Ok(User {
-        name,
-        role,
-        generation: 1,
-        exports,
-        run_as,
-        lifetime_seconds,
-        expires: now,
-        revoked: false,
-        inherited: Vec::new(),
-        keys: Vec::new(),
-        ends,
-        certified_by: Vec::new(),
-    })
+    Ok(User { exports, run_as, ends, ..User::new(request.name.clone(), role, lifetime) })
 }
 
 /// A user that is about to be created.
@@ -423,7 +408,7 @@ pub(super) fn console_role(
     if request.role == UserRole::Client.number() {
         return Err(invalid_setting("a client needs a certificate: use `holdfast user create --role client`").into());
     }
-    creation(view, caller, User { expires: User::NEVER_CERTIFIED, ..new_user(request, now)? }, now)
+    creation(view, caller, new_user(request, now)?, now)
 }
 
 /// Plans the creation of a user. A client with the same name as a file system account runs as that account's UID,

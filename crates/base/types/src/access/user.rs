@@ -111,6 +111,24 @@ impl User {
     /// The value of [`Self::expires`] for a user who has never had a certificate.
     pub const NEVER_CERTIFIED: Timestamp = Timestamp { seconds: 0, nanoseconds: 0 };
 
+    /// Creates the first generation of a user, who has no certificate yet, no exports and no end date.
+    pub const fn new(name: String, role: UserRole, certificate_lifetime: Duration) -> Self {
+        Self {
+            name,
+            role,
+            generation: 1,
+            exports: Vec::new(),
+            run_as: None,
+            lifetime_seconds: certificate_lifetime.as_secs(),
+            expires: Self::NEVER_CERTIFIED,
+            revoked: false,
+            inherited: Vec::new(),
+            keys: Vec::new(),
+            ends: None,
+            certified_by: Vec::new(),
+        }
+    }
+
     /// Returns whether the account has reached its end date.
     pub fn has_ended(&self, now: Timestamp) -> bool {
         self.ends.is_some_and(|ends| ends <= now)

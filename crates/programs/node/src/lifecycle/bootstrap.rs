@@ -91,20 +91,7 @@ async fn issue_credentials(
     let platform = &daemon.platform;
     let now = platform.wall();
     let credentials = prepared.authority.issue_admin(admin, platform.seed.bytes(), now)?;
-    let mut user = User {
-        name: admin.to_owned(),
-        role: UserRole::Admin,
-        generation: 1,
-        exports: Vec::new(),
-        run_as: None,
-        lifetime_seconds: CERTIFICATE_LIFETIME_MAX.as_secs(),
-        expires: now,
-        revoked: false,
-        inherited: Vec::new(),
-        keys: Vec::new(),
-        ends: None,
-        certified_by: Vec::new(),
-    };
+    let mut user = User::new(admin.to_owned(), UserRole::Admin, CERTIFICATE_LIFETIME_MAX);
     user.certify(credentials.fingerprint()?.as_str(), now);
     let record = RecordUpdate::default().put(admin, &user, Condition::Absent).audited(Action::CertifyAdmin, admin);
     member.state.propose_for(principal.clone(), record.into()).await?;
