@@ -11,14 +11,14 @@ use tonic::Request;
 use types::{
     Action, AuditRecord, Condition, ErrorKind, Export, Lin, LocalUser, Principal, RecordUpdate, Stored, User, UserRole,
 };
-use wire::{Failure, RequestId, v1};
+use wire::{Failure, Numbered as _, RequestId, v1};
 use zeroize::Zeroizing;
 
 use super::account::Account;
 use super::blocking::is_admin_mount;
 use super::catalog::{Catalog, Who};
-use super::plan::is_pinned;
-use crate::users::{Creation, caller, console_role, password_owner};
+use super::plan::{invalid, is_pinned};
+use crate::users::{Creation, caller, new_user, password_owner};
 use crate::{AccountContext, passwords};
 
 /// The most attempts that `State::transact` makes to commit one change. Each has a request ID of its own, so a search
@@ -89,18 +89,18 @@ impl<'a> Editor<'a> {
         Ok(())
     }
 
+    /// Plans the role of a new account, which signs in to the console with a password and has no certificate.
     async fn new_role(&self, request: &v1::CreateAccountRequest) -> Result<Option<Creation>, ClusterError> {
         if request.role == 0 {
             return Ok(None);
         }
-        let now = self.context.now();
-        let caller = self.caller.clone();
-        let request = v1::CreateUserRequest { name: request.name.clone(), role: request.role, ..Default::default() };
-        let creation = self.context.state.read(move |view| console_role(&view, &caller, &request, now)).await?;
-        if creation.replaces {
-            close_sessions_without_owner(&self.context.state, now).await?;
+        if request.role == UserRole::Client.number() {
+            return Err(invalid("a client needs a certificate: use `holdfast user create --role client`"));
         }
-        Ok(Some(creation))
+        let now = self.context.now();
+        let request = v1::CreateUserRequest { name: request.name.clone(), role: request.role, ..Default::default() };
+        let user = new_user(&request, now)?;
+        Ok(Some(Creation::prepare(self.context, self.caller.clone(), user, now).await?))
     }
 
     /// Changes the groups or the admin flag of an account, or resets its key for one-time codes.

@@ -66,14 +66,7 @@ impl Users for UsersService {
         let signer = Signer::new(context, request.certificate_request_pem).await?;
         user.certify(signer.key.as_str(), now);
         let name = user.name.clone();
-        let creator = caller.clone();
-        let Creation { update, replaces, .. } =
-            context.state.read(move |view| creation(&view, &creator, user, now)).await?;
-        if replaces {
-            // A session records only its owner's name, so the new user would inherit the sessions of the former user of
-            // that name.
-            close_sessions_without_owner(&context.state, now).await?;
-        }
+        let Creation { update, .. } = Creation::prepare(context, caller.clone(), user, now).await?;
         context.state.propose_for(principal, update.into()).await?;
         signer.sign(context, caller, name).await
     }
@@ -301,7 +294,6 @@ struct Signer {
     roots: Roots,
     request: String,
     key: KeyFingerprint,
-    former_clusters: Vec<String>,
 }
 
 impl Signer {
@@ -318,29 +310,22 @@ impl Signer {
             Failure::new(ErrorKind::Unavailable, ErrorCode::NotAuthority, message)
         };
         let (authority, roots) = authority.ok_or_else(missing)?;
-        let former = context.state.read_local(|view| view.records::<FormerCluster>()).await?;
-        Ok(Self {
-            authority,
-            roots,
-            request,
-            key,
-            former_clusters: former.into_iter().map(|record| record.name).collect(),
-        })
+        Ok(Self { authority, roots, request, key })
     }
 
     /// Signs the certificate of the user `name` from its committed record. The record is read again, because after a
     /// retry it is the one that the first attempt wrote.
     async fn sign(self, context: &AccountContext, caller: Caller, name: String) -> RpcResult<v1::UserCertificate> {
         let now = context.now();
-        let read = move |view: View| {
+        let read = move |view: View| -> Result<_, ClusterError> {
             // Check the caller again. If it was revoked just before this user was committed, the cascade has missed
             // this user, which must then get no certificate.
             if let Caller::User { name, generation, .. } = &caller {
                 current_user(&view, name, *generation)?;
             }
-            existing::<User>(&view, &name)
+            Ok((existing::<User>(&view, &name)?, view.records::<FormerCluster>()?))
         };
-        let stored = context.state.read(read).await?;
+        let (stored, former_clusters) = context.state.read(read).await?;
         context.revocations.list.extend([stored.clone()]);
         let user = stored.value;
         let serial = context.seed.bytes();
@@ -354,12 +339,12 @@ impl Signer {
             authority_pem: self.roots.trusted_pem(),
             cluster: context.cluster.to_string(),
             addresses: service::node_addresses(&context.peers, &context.address),
-            former_clusters: self.former_clusters,
+            former_clusters: former_clusters.into_iter().map(|record| record.name).collect(),
         }))
     }
 }
 
-fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Failure> {
+pub(super) fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Failure> {
     check_name("user", &request.name)?;
     let role = UserRole::from_number("role", request.role)?;
     let run_as = request.run_as.as_deref().map(str::parse::<Credentials>).transpose().map_err(invalid_setting)?;
@@ -394,21 +379,23 @@ fn new_user(request: &v1::CreateUserRequest, now: Timestamp) -> Result<User, Fai
 pub(super) struct Creation {
     pub user: User,
     pub update: RecordUpdate,
-    /// Whether the new user replaces one of the same name that has been revoked, or whose account has ended.
-    pub replaces: bool,
 }
 
-/// Plans the creation of a user who signs in to the console with a password, and has no certificate.
-pub(super) fn console_role(
-    view: &View,
-    caller: &Caller,
-    request: &v1::CreateUserRequest,
-    now: Timestamp,
-) -> Result<Creation, ClusterError> {
-    if request.role == UserRole::Client.number() {
-        return Err(invalid_setting("a client needs a certificate: use `holdfast user create --role client`").into());
+impl Creation {
+    /// Plans the creation. If the user replaces one that has been revoked or has ended, closes the sessions of that one.
+    /// A session records only its owner's name, so the new user would inherit them.
+    pub async fn prepare(
+        context: &AccountContext,
+        caller: Caller,
+        user: User,
+        now: Timestamp,
+    ) -> Result<Self, ClusterError> {
+        let new = context.state.read(move |view| creation(&view, &caller, user, now)).await?;
+        if new.user.generation > 1 {
+            close_sessions_without_owner(&context.state, now).await?;
+        }
+        Ok(new)
     }
-    creation(view, caller, new_user(request, now)?, now)
 }
 
 /// Plans the creation of a user. A client with the same name as a file system account runs as that account's UID,
@@ -423,7 +410,7 @@ fn creation(view: &View, caller: &Caller, mut user: User, now: Timestamp) -> Res
     let former = view.record::<User>(&user.name)?.filter(|old| !old.value.is_active(now));
     user.generation = former.as_ref().map_or(user.generation, |old| old.value.generation.saturating_add(1));
     let update = RecordUpdate::default().put(&user.name, &user, Condition::as_read(former.as_ref()));
-    Ok(Creation { update: update.audited(Action::CreateUser, summary(&user)), user, replaces: former.is_some() })
+    Ok(Creation { update: update.audited(Action::CreateUser, summary(&user)), user })
 }
 
 fn check_exports(view: &View, user: &User) -> Result<(), ClusterError> {
@@ -473,17 +460,6 @@ fn message(user: User) -> v1::User {
     let run_as = run_as.map(|credentials| credentials.to_string());
     let lifetime = Some(wire::seconds_message(lifetime_seconds));
     let expires = (expires != User::NEVER_CERTIFIED).then(|| ends.map_or(expires, |ends| ends.min(expires)).into());
-    let end_time = ends.map(Into::into);
-    v1::User {
-        name,
-        role: role.number(),
-        exports,
-        run_as,
-        expires,
-        revoked,
-        lifetime,
-        etag: String::new(),
-        end_time,
-        certified_by,
-    }
+    let (role, end_time) = (role.number(), ends.map(Into::into));
+    v1::User { name, role, exports, run_as, expires, revoked, lifetime, etag: String::new(), end_time, certified_by }
 }
