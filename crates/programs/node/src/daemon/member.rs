@@ -4,19 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use auth::{Credentials, Identity, Keystore, Roots, TokenStore};
+use backup::sites::SiteAdmin;
 use blockstore::volumes::Volumes;
-use cluster::ReplicatedState;
 use cluster::data::{BlockReader, BlockWriter};
 use cluster::maintenance::{MetadataSpace, SpaceMeter};
 use cluster::membership::RevocationSync;
 use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
 use cluster::status::NodeReporter;
+use cluster::{ClusterError, ReplicatedState};
 use gateway::Gateway;
 use parking_lot::Mutex;
 use runtime::Tasks;
 use tokio::sync::{Semaphore, watch};
-use types::{ErrorKind, NodeId};
+use types::{ErrorKind, NodeId, Principal, Site, SiteId};
 use wire::{ErrorCode, Failure};
 use zeroize::Zeroizing;
 
@@ -124,6 +125,17 @@ impl Member {
         self.backups
             .get()
             .ok_or_else(|| Failure::new(ErrorKind::Unavailable, ErrorCode::Starting, "the node is still starting"))
+    }
+
+    /// Reads the current record of a site.
+    pub async fn site(&self, id: SiteId) -> Result<Site, ClusterError> {
+        self.state.read(move |view| view.site(id)).await
+    }
+
+    /// Returns the handle with which `principal` changes sites, or a transient error while the node is starting.
+    pub fn site_admin(&self, principal: Principal) -> Result<SiteAdmin, Failure> {
+        let (maintainer, keyring) = (self.backups()?.maintainer.clone(), Arc::new(self.keyring.clone()));
+        Ok(SiteAdmin { maintainer, keystore: self.keystore.clone(), keyring, principal })
     }
 
     /// Returns the handle that starts and cancels jobs.

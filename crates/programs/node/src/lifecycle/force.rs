@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::sites::{Secrets, SiteAdmin, UnfencedSite};
+use backup::sites::{Secrets, UnfencedSite};
 use cluster::membership::{continue_alone, running_nodes};
 use cluster::net::Peers;
 use cluster::{ClusterError, ReplicatedState};
@@ -142,12 +142,7 @@ impl Task for SiteFencer {
             return Ok(LEADER_POLL);
         }
         let sites = member.state.read(|view| view.records::<UnfencedSite>()).await?;
-        let admin = SiteAdmin {
-            maintainer: member.backups()?.maintainer.clone(),
-            keystore: member.keystore.clone(),
-            keyring: Arc::new(member.keyring.clone()),
-            principal: Principal::Node(member.node()),
-        };
+        let admin = member.site_admin(Principal::Node(member.node()))?;
         let mut outcome = Ok(FENCE_INTERVAL);
         for site in sites {
             if let Err(error) = Box::pin(admin.fence_former_members(site.value)).await {

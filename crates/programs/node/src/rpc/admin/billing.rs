@@ -4,14 +4,13 @@ use tonic::{Request, Response};
 use wire::v1::billing_server::Billing;
 use wire::{RpcResult, v1};
 
-use crate::rpc::{AdminService, principal};
+use crate::rpc::AdminService;
 
 #[tonic::async_trait]
 impl Billing for AdminService {
     async fn configure(&self, request: Request<v1::ConfigureBillingRequest>) -> RpcResult<v1::PriceList> {
-        let billing = self.daemon.member()?.billing();
-        let principal = principal(&request)?;
-        Ok(Response::new(billing.configure(principal, request.into_inner()).await?))
+        let (member, principal, request) = self.unpack(request)?;
+        Ok(Response::new(member.billing().configure(principal, request).await?))
     }
 
     async fn invoices(&self, request: Request<v1::InvoicesRequest>) -> RpcResult<v1::InvoiceList> {

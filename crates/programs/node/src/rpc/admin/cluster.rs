@@ -50,9 +50,8 @@ impl Cluster for AdminService {
     }
 
     async fn accept_time(&self, request: Request<v1::AcceptTimeRequest>) -> RpcResult<v1::AcceptTimeResponse> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let shown = wire::time("shown", request.into_inner().shown)?;
+        let (member, principal, request) = self.unpack(request)?;
+        let shown = wire::time("shown", request.shown)?;
         let is_far_ahead = move |view: namespace::View| {
             let ahead = view.state_time().seconds_after(shown);
             Ok::<_, ClusterError>(
@@ -72,9 +71,8 @@ impl Cluster for AdminService {
     }
 
     async fn rewind_time(&self, request: Request<v1::RewindTimeRequest>) -> RpcResult<v1::RewindTimeResponse> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let actual = wire::time("actual", request.into_inner().actual)?;
+        let (member, principal, request) = self.unpack(request)?;
+        let actual = wire::time("actual", request.actual)?;
         check_rewind(&cluster_status(&member.state, &member.survey, &member.identity, Scope::AllNodes).await?, actual)?;
         member.state.propose_for(principal, Operation::RewindTime { actual }).await?;
         let state_time = member.state.read(|view| Ok::<_, ClusterError>(view.state_time())).await?;
@@ -105,9 +103,7 @@ impl Cluster for AdminService {
         &self,
         request: Request<v1::RaiseFormatLevelRequest>,
     ) -> RpcResult<v1::RaiseFormatLevelResponse> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let level = request.into_inner().level;
+        let (member, principal, v1::RaiseFormatLevelRequest { level }) = self.unpack(request)?;
         let former_level = cluster::format_level::raise(&member.state, &member.survey, principal, level).await?;
         Ok(Response::new(v1::RaiseFormatLevelResponse { former_level }))
     }

@@ -16,7 +16,7 @@ use wire::{ErrorCode, Failure, JobName, Page, RpcResult, v1};
 
 use crate::daemon::Member;
 use crate::rpc::admin::protection::verification::spawn_until_closed;
-use crate::rpc::{AdminService, invalid_setting, principal};
+use crate::rpc::{AdminService, invalid_setting};
 
 /// Updates buffered for a slow watcher.
 const WATCH_QUEUE: usize = 4;
@@ -71,9 +71,8 @@ impl Jobs for AdminService {
     }
 
     async fn cancel(&self, request: Request<v1::CancelJobRequest>) -> RpcResult<v1::Job> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let name: JobName = request.get_ref().name.parse()?;
+        let (member, principal, request) = self.unpack(request)?;
+        let name: JobName = request.name.parse()?;
         if matches!(principal, Principal::Operator(_)) && !OPERATOR_KINDS.contains(&name.kind.as_str()) {
             let message = format!("only an admin may cancel a {} job", name.kind);
             return Err(Failure::new(ErrorKind::Denied, ErrorCode::AdminOnly, message).into());
@@ -93,9 +92,8 @@ impl Jobs for AdminService {
     }
 
     async fn dismiss(&self, request: Request<v1::DismissJobRequest>) -> RpcResult<v1::Job> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let name: JobName = request.get_ref().name.parse()?;
+        let (member, principal, request) = self.unpack(request)?;
+        let name: JobName = request.name.parse()?;
         if !read_job(member, name.clone()).await?.has_ended() {
             let message = format!("job {name} is still running: wait for it, or cancel it");
             return Err(Failure::new(ErrorKind::Conflict, ErrorCode::JobRunning, message).into());

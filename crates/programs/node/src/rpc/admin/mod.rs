@@ -16,4 +16,19 @@ mod protection;
 mod quotas;
 mod smb;
 
+use std::sync::Arc;
+
+use tonic::Request;
+use types::Principal;
+use wire::Failure;
+
+use crate::daemon::Member;
+
 super::daemon_service!(AdminService);
+
+impl AdminService {
+    /// Returns the member that handles a request, the principal who has sent it, and its message.
+    fn unpack<T>(&self, request: Request<T>) -> Result<(&Arc<Member>, Principal, T), Failure> {
+        Ok((self.daemon.member()?, service::principal(&request)?, request.into_inner()))
+    }
+}

@@ -8,16 +8,14 @@ use types::{Action, Condition, Constraint, ErrorKind, Labels, Lin, NodeId, Opera
 use wire::v1::placement_server::Placement;
 use wire::{ErrorCode, Failure, Page, RpcResult, v1};
 
-use crate::rpc::{AdminService, principal, too_many};
+use crate::rpc::{AdminService, too_many};
 
 const LINS_MAX: usize = 1024;
 
 #[tonic::async_trait]
 impl Placement for AdminService {
     async fn set_labels(&self, request: Request<v1::SetLabelsRequest>) -> RpcResult<v1::NodeLabels> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let v1::SetLabelsRequest { node, labels } = request.into_inner();
+        let (member, principal, v1::SetLabelsRequest { node, labels }) = self.unpack(request)?;
         let node = NodeId(node);
         let read = move |view: View| -> Result<_, ClusterError> {
             let found = view.nodes()?.into_iter().find(|found| found.id == node);
@@ -35,9 +33,7 @@ impl Placement for AdminService {
     }
 
     async fn set_rule(&self, request: Request<v1::SetRuleRequest>) -> RpcResult<v1::PlacementRule> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let v1::SetRuleRequest { directory, constraint, best_effort } = request.into_inner();
+        let (member, principal, v1::SetRuleRequest { directory, constraint, best_effort }) = self.unpack(request)?;
         let constraint = Constraint::try_from(constraint.unwrap_or_default())?;
         member.files.require_formed().await?;
         rules::set(&member.state, &member.survey, principal, Lin(directory), constraint, best_effort).await?;
@@ -47,9 +43,7 @@ impl Placement for AdminService {
     }
 
     async fn unset_rule(&self, request: Request<v1::UnsetRuleRequest>) -> RpcResult<v1::UnsetRuleResponse> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let directory = request.into_inner().directory;
+        let (member, principal, v1::UnsetRuleRequest { directory }) = self.unpack(request)?;
         rules::unset(&member.state, principal, Lin(directory)).await?;
         Ok(Response::new(v1::UnsetRuleResponse {}))
     }

@@ -6,16 +6,14 @@ use types::{ErrorKind, Job, JobId, JobOperation, Outcome, PolicyId, Shrinkage};
 use wire::v1::backups_server::Backups;
 use wire::{ErrorCode, Failure, Page, RpcResult, v1};
 
-use crate::rpc::{AdminService, idempotency_key, principal};
+use crate::rpc::{AdminService, idempotency_key};
 
 #[tonic::async_trait]
 impl Backups for AdminService {
     /// The node that receives the request coordinates the job, since it is known to be alive.
     async fn run(&self, request: Request<v1::RunBackupRequest>) -> RpcResult<v1::BackupJob> {
         let key = idempotency_key(&request.get_ref().request_id)?;
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let v1::RunBackupRequest { policy, accept_shrunk, full, .. } = request.into_inner();
+        let (member, principal, v1::RunBackupRequest { policy, accept_shrunk, full, .. }) = self.unpack(request)?;
         let coordinator = member.node();
         let policy = PolicyId(policy);
         let shrinkage = if accept_shrunk { Shrinkage::Accept } else { Shrinkage::Reject };

@@ -11,36 +11,32 @@ use wire::v1::edit_backup_request::Edit as WireEdit;
 use wire::v1::repositories_server::Repositories;
 use wire::{Failure, RpcResult, v1};
 
-use crate::rpc::{AdminService, invalid_setting, principal};
+use crate::rpc::{AdminService, invalid_setting};
 
 #[tonic::async_trait]
 impl Repositories for AdminService {
     async fn rebuild(&self, request: Request<v1::RebuildRequest>) -> RpcResult<v1::Job> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
+        let (member, principal, v1::RebuildRequest { site, private_keys, key_object }) = self.unpack(request)?;
         let rebuilder = &member.backups()?.rebuilder;
-        let v1::RebuildRequest { site, private_keys, key_object } = request.into_inner();
         let site = SiteId(site);
         let mut kits = Vec::new();
         for (source, key) in private_keys.into_iter().filter(|(source, _)| *source != site.0) {
-            let types::Site { url, repository, .. } = member.state.read(move |view| view.site(SiteId(source))).await?;
+            let types::Site { url, repository, .. } = member.site(SiteId(source)).await?;
             let key = <[u8; 32]>::try_from(&key[..]).map_err(|_| invalid_setting("a private key has 32 bytes"))?;
             kits.push(RecoveryKit { url, repository, private: PrivateKey::new(Secret::new(key)) });
         }
         let key = key_object.map(|bytes| KeyObject::parse("the key object", &bytes)).transpose();
         let key = key.map_err(|error| invalid_setting(error.to_string()))?;
-        let site = member.state.read(move |view| view.site(site)).await?;
+        let site = member.site(site).await?;
         let keys = RebuildKeys { sources: kits, key_object: key };
         Ok(Response::new(rebuilder.start(principal, site, keys, &member.background).await?))
     }
 
     async fn prune(&self, request: Request<v1::PruneRequest>) -> RpcResult<v1::Job> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let v1::PruneRequest { site, dry_run, grace } = request.into_inner();
+        let (member, principal, v1::PruneRequest { site, dry_run, grace }) = self.unpack(request)?;
         let grace = grace.and_then(|grace| Duration::try_from(grace).ok());
         let grace = grace.ok_or_else(|| invalid_setting("specify a grace period of zero or more"))?;
-        let site = member.state.read(move |view| view.site(SiteId(site))).await?;
+        let site = member.site(SiteId(site)).await?;
         let job = member.jobs().start(principal, &Prune::manual(&site, grace, dry_run)).await?;
         Ok(Response::new(job))
     }
@@ -57,9 +53,7 @@ impl Repositories for AdminService {
     }
 
     async fn edit_backup(&self, request: Request<v1::EditBackupRequest>) -> RpcResult<v1::EditBackupResponse> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let request = request.into_inner();
+        let (member, principal, request) = self.unpack(request)?;
         let (edit, action) = match request.edit() {
             WireEdit::Hold => (Edit::Hold, Action::HoldBackup),
             WireEdit::Release => (Edit::Release, Action::ReleaseBackup),
@@ -70,7 +64,7 @@ impl Repositories for AdminService {
         let site = SiteId(request.site);
         let backup = Epoch(request.backup);
         let maintainer = member.backups()?.maintainer.clone();
-        let name = member.state.read(move |view| view.site(site)).await?.name;
+        let name = member.site(site).await?.name;
         let event = AuditEvent { action, resource: format!("{name}: backup {backup}") };
         let work = Box::pin(async move { maintainer.edit(site, backup, edit).await.map_err(Failure::from) });
         member.audit.recorded(principal, event, work).await?;

@@ -56,10 +56,8 @@ impl Restores for AdminService {
     }
 
     async fn demote(&self, request: Request<v1::DemoteRequest>) -> RpcResult<v1::DemoteResponse> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
+        let (member, principal, v1::DemoteRequest { force }) = self.unpack(request)?;
         let imports = member.imports();
-        let force = request.get_ref().force;
         // A recall ends in a revocation, after which nothing shows that the holder has changes. A flush does not.
         check_answered(&Box::pin(member.state.silent_holders(Holders::ALL)).await?, force)?;
         Box::pin(imports.demote(principal.clone(), ClusterRole::Demoting)).await.map_err(ImportError::into_failure)?;
@@ -69,15 +67,13 @@ impl Restores for AdminService {
     }
 
     async fn start_from_snapshot(&self, request: Request<v1::StartFromSnapshotRequest>) -> RpcResult<v1::Job> {
-        let restorer = self.daemon.member()?.snapshot_restorer();
-        let principal = principal(&request)?;
-        Ok(Response::new(Box::pin(restorer.start_restore(principal, request.into_inner())).await?))
+        let (member, principal, request) = self.unpack(request)?;
+        Ok(Response::new(Box::pin(member.snapshot_restorer().start_restore(principal, request)).await?))
     }
 
     async fn start_rollback(&self, request: Request<v1::StartRollbackRequest>) -> RpcResult<v1::Job> {
-        let restorer = self.daemon.member()?.snapshot_restorer();
-        let principal = principal(&request)?;
-        Ok(Response::new(Box::pin(restorer.start_rollback(principal, request.into_inner())).await?))
+        let (member, principal, request) = self.unpack(request)?;
+        Ok(Response::new(Box::pin(member.snapshot_restorer().start_rollback(principal, request)).await?))
     }
 }
 

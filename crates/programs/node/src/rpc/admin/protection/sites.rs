@@ -1,12 +1,11 @@
 //! The `Sites` service: manages backup destinations.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use backup::sites::{SiteAdmin, SiteUpdate};
 use cluster::net::{Traffic, timed_out};
 use futures::future::join_all;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::{Action, AuditEvent, ClusterRole, ErrorKind, Node, Operation, Registration, SiteId};
 use wire::v1::sites_server::Sites;
 use wire::{ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
@@ -20,14 +19,8 @@ const FIRST_OBJECTS_MAX: usize = 16;
 const REMOTE_TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl AdminService {
-    fn site_admin<T>(&self, request: &Request<T>) -> Result<SiteAdmin, Status> {
-        let member = self.daemon.member()?;
-        Ok(SiteAdmin {
-            maintainer: member.backups()?.maintainer.clone(),
-            keystore: member.keystore.clone(),
-            keyring: Arc::new(member.keyring.clone()),
-            principal: principal(request)?,
-        })
+    fn site_admin<T>(&self, request: &Request<T>) -> Result<SiteAdmin, Failure> {
+        self.daemon.member()?.site_admin(principal(request)?)
     }
 }
 
@@ -60,18 +53,13 @@ impl Sites for AdminService {
         let v1::UpdateSiteRequest { site, update_mask, credentials } = request.into_inner();
         let update = site.ok_or(InvalidMessage::Missing { field: "site" })?;
         let id = SiteId(update.id);
-        let current = self.daemon.member()?.state.read(move |view| view.site(id)).await?;
+        let current = self.daemon.member()?.site(id).await?;
         let modified = wire::etag_revision(&update.etag, current.state.modified)?;
         let v1::Site { organization, location, settings, .. } =
             wire::apply_mask(&current.clone().into(), update, update_mask)?;
         let settings = settings.unwrap_or_default().into();
-        let update = SiteUpdate {
-            organization,
-            location,
-            settings,
-            credentials: credentials.unwrap_or_default().into(),
-            modified,
-        };
+        let credentials = credentials.unwrap_or_default().into();
+        let update = SiteUpdate { organization, location, settings, credentials, modified };
         if let Some(confinement) = confinement {
             confinement.check_change(&current.settings, &update.settings, &update.credentials)?;
         }
@@ -83,7 +71,7 @@ impl Sites for AdminService {
         let admin = self.site_admin(&request)?;
         let confinement = self.daemon.config.confinement.of_caller(&request);
         let v1::AdoptSiteRequest { site, metadata_key, digest_key, credentials } = request.into_inner();
-        let record = self.daemon.member()?.state.read(move |view| view.site(SiteId(site))).await?;
+        let record = self.daemon.member()?.site(SiteId(site)).await?;
         if let Some(ClusterRole::Superseded { owner, .. }) =
             self.daemon.member()?.state.read(|view| view.role()).await?
         {

@@ -29,7 +29,7 @@ impl Tiering for AdminService {
         let member = self.daemon.member()?;
         let by = By::principal(principal(&request)?);
         let v1::PrepareTieringKeyRequest { site, replace } = request.into_inner();
-        let site = member.state.read(move |view| view.site(SiteId(site))).await?;
+        let site = member.site(SiteId(site)).await?;
         let public = Box::pin(member.tiering_keys().prepare(by, &site, replace)).await?;
         Ok(Response::new(v1::PrepareTieringKeyResponse { public_key: public.to_vec().into() }))
     }
@@ -106,9 +106,7 @@ impl AdminService {
         request: Request<v1::MoveFilesRequest>,
         kind: fn(Tree) -> K,
     ) -> RpcResult<v1::Job> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let v1::MoveFilesRequest { lin, snapshot } = request.into_inner();
+        let (member, principal, v1::MoveFilesRequest { lin, snapshot }) = self.unpack(request)?;
         member.state.flush_holders(Holders::Below(Lin(lin))).await?;
         let tree = member.state.read(move |head| Tree::new(&head, Lin(lin), snapshot.map(SnapshotId))).await?;
         Ok(Response::new(member.jobs().start(principal, &kind(tree)).await?))

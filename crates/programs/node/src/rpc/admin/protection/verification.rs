@@ -21,7 +21,7 @@ use wire::{ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
 
 use crate::daemon::Member;
 use crate::lost_files;
-use crate::rpc::{AdminService, principal};
+use crate::rpc::AdminService;
 
 /// Messages buffered for a slow client.
 const QUEUE: usize = 16;
@@ -33,22 +33,19 @@ impl Verification for AdminService {
     type FindLostBlocksStream = ReceiverStream<Result<v1::LostBlock, Status>>;
 
     async fn verify(&self, request: Request<v1::VerifyRequest>) -> RpcResult<v1::Job> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let v1::VerifyRequest { site, read_data } = request.into_inner();
+        let (member, principal, v1::VerifyRequest { site, read_data }) = self.unpack(request)?;
         let read = read_data.map(ReadData::try_from).transpose()?.unwrap_or(ReadData::Bytes(0));
-        let site = member.state.read(move |view| view.site(SiteId(site))).await?;
+        let site = member.site(SiteId(site)).await?;
         let job = member.jobs().start(principal, &Verify::new(&site, read)).await?;
         Ok(Response::new(job))
     }
 
     async fn schedule(&self, request: Request<v1::ScheduleVerificationRequest>) -> RpcResult<v1::SiteVerification> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let v1::ScheduleVerificationRequest { site, interval, read_data } = request.into_inner();
+        let (member, principal, v1::ScheduleVerificationRequest { site, interval, read_data }) =
+            self.unpack(request)?;
         let interval = wire::duration("interval", interval)?.unwrap_or_default();
         let read = read_data.map(ReadData::try_from).transpose()?;
-        let site = member.state.read(move |view| view.site(SiteId(site))).await?;
+        let site = member.site(SiteId(site)).await?;
         let change = move |record: &mut verify::Verification| {
             record.interval = Duration::from_secs(interval.as_secs().min(u32::MAX.into()));
             record.read_data = read.unwrap_or(record.read_data);
@@ -67,15 +64,13 @@ impl Verification for AdminService {
     }
 
     async fn record_drill(&self, request: Request<v1::RecordDrillRequest>) -> RpcResult<v1::SiteVerification> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
-        let v1::RecordDrillRequest { site, drill } = request.into_inner();
+        let (member, principal, v1::RecordDrillRequest { site, drill }) = self.unpack(request)?;
         let v1::Drill { paths, bytes, failure, .. } = drill.ok_or(InvalidMessage::Missing { field: "drill" })?;
         let failure = failure.map(|reason| reason.chars().take(REASON_LENGTH_MAX).collect());
         let now = member.platform.clock.wall();
         let drill =
             verify::Drill { time: types::Timestamp { seconds: now.seconds, nanoseconds: 0 }, paths, bytes, failure };
-        let site = member.state.read(move |view| view.site(SiteId(site))).await?;
+        let site = member.site(SiteId(site)).await?;
         let change = move |record: &mut verify::Verification| record.add_drill(drill.clone());
         let by = By::user(principal, Action::RecordDrill, site.name.clone());
         let record = verify::Verification::update_by(&member.state, by, &site, &change).await;
@@ -164,10 +159,9 @@ impl Verification for AdminService {
     }
 
     async fn accept_loss(&self, request: Request<v1::AcceptLossRequest>) -> RpcResult<v1::AcceptLossResponse> {
-        let member = self.daemon.member()?;
-        let principal = principal(&request)?;
+        let (member, principal, request) = self.unpack(request)?;
         // No inode has the number 0.
-        let after = Lin(Page::<u64>::new(0, &request.get_ref().page_token)?.after.unwrap_or_default());
+        let after = Lin(Page::<u64>::new(0, &request.page_token)?.after.unwrap_or_default());
         let acceptor = LossAcceptor { state: &member.state, peers: &member.peers, volumes: &member.volumes, principal };
         let accepted = Box::pin(acceptor.accept(after)).await?;
         Ok(Response::new(v1::AcceptLossResponse {
