@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 
 use accounts::AccountContext;
 use audit::{Accesses, Observations};
+use auth::{Keystore, KeystoreError};
 use blockstore::volumes::Opener;
 use blockstore::{BlockStoreMetrics, Context};
 use cluster::ClusterError;
@@ -189,6 +190,17 @@ impl Daemon {
         tracing::error!("{message}");
         answer.get_or_init(|| Failure::new(ErrorKind::Conflict, ErrorCode::NodeRemoved, message));
         self.serving.send_replace(false);
+    }
+
+    /// Runs `work`, which may access the data directory, on a blocking thread.
+    pub async fn blocking<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
+        let daemon = Arc::clone(self);
+        runtime::blocking(move || work(&daemon)).await
+    }
+
+    /// Opens the keystore, and creates it if necessary. Blocks the calling thread.
+    pub fn open_keystore(&self) -> Result<Keystore, KeystoreError> {
+        Keystore::open(self.platform.files.clone(), self.dir.keystore())
     }
 
     /// Returns the identity file.

@@ -6,12 +6,9 @@
 
 use std::sync::Arc;
 
-use auth::{
-    Acquaintances, Authority, CERTIFICATE_LIFETIME_MAX, Credentials, Identity, Keystore, NodeKey, Roots, Secret,
-};
+use auth::{Acquaintances, Authority, CERTIFICATE_LIFETIME_MAX, Credentials, Identity, NodeKey, Roots, Secret};
 use blockstore::volumes::Claim;
 use cluster::ClusterError;
-use runtime::blocking;
 use types::{
     Action, ClusterId, Condition, Labels, NewNode, NodeId, Operation, Outcome, Principal, RecordUpdate, Registration,
     User, UserRole, VolumeId,
@@ -65,12 +62,13 @@ pub async fn found(
     bootstrap_expect: u16,
     labels: &Labels,
 ) -> Result<(Arc<Member>, Prepared), NodeError> {
-    join::clear_failed_attempt(daemon).await?;
+    daemon.blocking(join::clear_failed_attempt).await?;
     // Bind first, so that a port conflict is found before anything is written.
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
     let claim = Claim { cluster: None, reuses_others: daemon.reuse_volumes };
     let volumes = daemon.volume_opener().claim(&daemon.config.volumes, claim).await?.volumes;
-    let prepared = prepare(daemon, bootstrap_expect, volumes.ids()).await?;
+    let ids = volumes.ids();
+    let prepared = daemon.blocking(move |daemon| prepare(daemon, bootstrap_expect, ids)).await?;
     let member = member::open(daemon, prepared.identity.clone(), volumes).await?;
     if let Err(error) = register(daemon, &member, principal, &prepared, labels).await {
         join::abandon(&member).await;
@@ -106,36 +104,32 @@ async fn issue_credentials(
     })
 }
 
-/// Writes the identity as joining, then the keys and the empty Raft log.
-async fn prepare(daemon: &Arc<Daemon>, bootstrap_expect: u16, volumes: Vec<VolumeId>) -> Result<Prepared, NodeError> {
-    let daemon = Arc::clone(daemon);
-    blocking(move || {
-        let platform = &daemon.platform;
-        let cluster = ClusterId(platform.seed.uuid());
-        let identity = Identity::joining(cluster, FIRST_NODE, bootstrap_expect, volumes);
-        daemon.identity_file().write(&identity)?;
-        let authority = Authority::create(cluster, platform.wall())?;
-        let key = NodeKey::generate()?;
-        let request = key.signing_request()?;
-        let certificate = authority.sign_node(&request, FIRST_NODE, platform.seed.bytes(), platform.wall())?;
-        let keystore = Keystore::open(platform.files.clone(), daemon.dir.keystore())?;
-        keystore.put_roots(&Roots::new(authority.certificate()))?;
-        let fingerprint = key.fingerprint().as_str().to_owned();
-        // Every chain of introductions ends here. This node must know that even if a crash has lost its applied state.
-        let members = vec![(FIRST_NODE, fingerprint.clone())];
-        keystore.put_acquaintances(&Acquaintances { introductions_pem: String::new(), members })?;
-        keystore.put_authority_key(&authority.key_pem())?;
-        keystore.put_node(&Credentials::new(&certificate, authority.certificate(), &key)?)?;
-        keystore.put_gear_seed(&Secret::new(platform.seed.bytes()))?;
-        member::create_log(&daemon, FIRST_NODE)?;
-        Ok(Prepared { identity, authority, fingerprint })
-    })
-    .await
+/// Writes the identity as joining, then the keys and the empty Raft log. Blocks the calling thread.
+fn prepare(daemon: &Daemon, bootstrap_expect: u16, volumes: Vec<VolumeId>) -> Result<Prepared, NodeError> {
+    let platform = &daemon.platform;
+    let cluster = ClusterId(platform.seed.uuid());
+    let identity = Identity::joining(cluster, FIRST_NODE, bootstrap_expect, volumes);
+    daemon.identity_file().write(&identity)?;
+    let authority = Authority::create(cluster, platform.wall())?;
+    let key = NodeKey::generate()?;
+    let request = key.signing_request()?;
+    let certificate = authority.sign_node(&request, FIRST_NODE, platform.seed.bytes(), platform.wall())?;
+    let keystore = daemon.open_keystore()?;
+    keystore.put_roots(&Roots::new(authority.certificate()))?;
+    let fingerprint = key.fingerprint().as_str().to_owned();
+    // Every chain of introductions ends here. This node must know that even if a crash has lost its applied state.
+    let members = vec![(FIRST_NODE, fingerprint.clone())];
+    keystore.put_acquaintances(&Acquaintances { introductions_pem: String::new(), members })?;
+    keystore.put_authority_key(&authority.key_pem())?;
+    keystore.put_node(&Credentials::new(&certificate, authority.certificate(), &key)?)?;
+    keystore.put_gear_seed(&Secret::new(platform.seed.bytes()))?;
+    member::create_log(daemon, FIRST_NODE)?;
+    Ok(Prepared { identity, authority, fingerprint })
 }
 
 /// Initializes Raft, registers this node, and marks the identity as member.
 async fn register(
-    daemon: &Daemon,
+    daemon: &Arc<Daemon>,
     member: &Member,
     principal: &Principal,
     prepared: &Prepared,
@@ -144,9 +138,8 @@ async fn register(
     register_in_raft(member, principal.clone(), prepared.fingerprint.clone()).await?;
     member.state.propose(RecordUpdate::default().put(&FIRST_NODE.to_string(), labels, Condition::Any)).await?;
     member.state.propose(cluster::format_level::initial(FIRST_NODE, crate::FORMAT_LEVEL)).await?;
-    let file = daemon.identity_file();
     let identity = prepared.identity.clone().into_member();
-    blocking(move || file.write(&identity)).await?;
+    daemon.blocking(move |daemon| daemon.identity_file().write(&identity)).await?;
     Ok(member.peers.registry.refresh(&member.state).await?)
 }
 

@@ -12,7 +12,6 @@ use auth::{LocalNode, LocalNodes};
 use blockstore::volumes::VolumeError;
 use cluster::ClusterError;
 use futures::future::try_join_all;
-use runtime::blocking;
 use rustix::process::geteuid;
 use types::{ErrorKind, Principal};
 
@@ -31,7 +30,7 @@ pub async fn run(daemon: &Arc<Daemon>, options: &FirstStart) -> Result<(), NodeE
         let token = read_token(daemon, options).await?;
         return Box::pin(join::join(daemon, token.trim(), daemon.config.labels())).await.map(drop).map_err(refusal);
     }
-    refuse_if_recorded(daemon).await?;
+    daemon.blocking(refuse_if_recorded).await?;
     // Before this node listens, since one of the addresses may be its own.
     Box::pin(refuse_if_answered(daemon, &options.peer)).await?;
     Box::pin(refuse_if_called(daemon)).await?;
@@ -39,10 +38,9 @@ pub async fn run(daemon: &Arc<Daemon>, options: &FirstStart) -> Result<(), NodeE
     Box::pin(bootstrap::found(daemon, &principal, 1, &daemon.config.labels())).await.map(drop)
 }
 
-async fn read_token(daemon: &Daemon, options: &FirstStart) -> Result<String, NodeError> {
+async fn read_token(daemon: &Arc<Daemon>, options: &FirstStart) -> Result<String, NodeError> {
     let Some(path) = options.join_file.clone() else { return Ok(options.join.clone().unwrap_or_default()) };
-    let files = daemon.platform.files.clone();
-    let bytes = blocking(move || files.read(&path)).await?;
+    let bytes = daemon.blocking(move |daemon| daemon.platform.files.read(&path)).await?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -60,18 +58,15 @@ fn refusal(error: NodeError) -> NodeError {
     }
 }
 
-async fn refuse_if_recorded(daemon: &Daemon) -> Result<(), NodeError> {
+fn refuse_if_recorded(daemon: &Daemon) -> Result<(), NodeError> {
     let nodes = LocalNodes::of_user(daemon.platform.files.clone());
     let data_dir = absolute(&daemon.config.data_dir);
-    blocking(move || {
-        let evidence = match nodes.get(&data_dir).and_then(|node| node.cluster) {
-            Some(cluster) => format!("{} held a node of cluster {cluster}, and no longer does", data_dir.display()),
-            None if is_unreadable(&nodes, &data_dir) => format!("the record of {} is unreadable", data_dir.display()),
-            None => return Ok(()),
-        };
-        Err(NodeError::CannotBootstrap { evidence, remedy: format!("delete {}", nodes.path(&data_dir).display()) })
-    })
-    .await
+    let evidence = match nodes.get(&data_dir).and_then(|node| node.cluster) {
+        Some(cluster) => format!("{} held a node of cluster {cluster}, and no longer does", data_dir.display()),
+        None if is_unreadable(&nodes, &data_dir) => format!("the record of {} is unreadable", data_dir.display()),
+        None => return Ok(()),
+    };
+    Err(NodeError::CannotBootstrap { evidence, remedy: format!("delete {}", nodes.path(&data_dir).display()) })
 }
 
 fn is_unreadable(nodes: &LocalNodes, data_dir: &Path) -> bool {
@@ -105,21 +100,19 @@ async fn refuse_if_called(daemon: &Daemon) -> Result<(), NodeError> {
     })
 }
 
-/// Records the node's socket and cluster outside its data directory. A node must also start without a writable home.
-pub async fn record(daemon: &Daemon, instance: Option<u16>) {
+/// Records the node's socket and cluster outside its data directory. A failure is only logged, because a node must also
+/// start without a writable home. Blocks the calling thread.
+pub fn record(daemon: &Daemon, instance: Option<u16>) {
     let nodes = LocalNodes::of_user(daemon.platform.files.clone());
     let data_dir = absolute(&daemon.config.data_dir);
     let socket = absolute(&daemon.config.admin.socket);
     let current = daemon.started_member().map(|member| member.identity.cluster);
-    let recorded = blocking(move || {
-        // It may name the cluster that an empty node belonged to.
-        if current.is_none() && is_unreadable(&nodes, &data_dir) {
-            return Ok(());
-        }
-        let cluster = current.or_else(|| nodes.get(&data_dir)?.cluster);
-        nodes.put(&LocalNode { data_dir, socket, instance, cluster })
-    });
-    if let Err(error) = recorded.await {
+    // An unreadable record may name the cluster that an empty node belonged to.
+    if current.is_none() && is_unreadable(&nodes, &data_dir) {
+        return;
+    }
+    let cluster = current.or_else(|| nodes.get(&data_dir)?.cluster);
+    if let Err(error) = nodes.put(&LocalNode { data_dir, socket, instance, cluster }) {
         tracing::warn!(
             %error,
             "cannot record this node outside its data directory, so `holdfast` may need --socket, and a lost disk may go \

@@ -14,7 +14,7 @@ use consensus::Stopped;
 use control::Task;
 use futures::future::join_all;
 use namespace::View;
-use runtime::{Clock, blocking};
+use runtime::Clock;
 use types::{ClusterId, NodeId, Principal, Stored};
 
 use crate::NodeError;
@@ -30,19 +30,14 @@ const LEADER_POLL: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// Another node is running, or this one is a quorum by itself. Nothing has changed then.
-pub async fn apply(daemon: &Daemon, node: NodeId, raft: &mut Stopped, peers: &Peers) -> Result<(), NodeError> {
-    let files = daemon.platform.files.clone();
-    let marker = daemon.dir.force_marker();
-    let is_requested = daemon.force_new_cluster;
+pub async fn apply(daemon: &Arc<Daemon>, node: NodeId, raft: &mut Stopped, peers: &Peers) -> Result<(), NodeError> {
     if !raft.is_forcing() {
-        let was_used = {
-            let files = files.clone();
-            let marker = marker.clone();
-            blocking(move || files.exists(&marker)).await?
-        };
-        match (is_requested, was_used) {
+        let was_used = daemon.blocking(|daemon| daemon.platform.files.exists(&daemon.dir.force_marker())).await?;
+        match (daemon.force_new_cluster, was_used) {
             (false, false) => return Ok(()),
-            (false, true) => return Ok(blocking(move || files.remove(&marker)).await?),
+            (false, true) => {
+                return Ok(daemon.blocking(|daemon| daemon.platform.files.remove(&daemon.dir.force_marker())).await?);
+            }
             (true, true) => {
                 tracing::warn!("ignoring --force-new-cluster, which has already taken effect: remove the option");
                 return Ok(());
@@ -59,7 +54,7 @@ pub async fn apply(daemon: &Daemon, node: NodeId, raft: &mut Stopped, peers: &Pe
     })
     .await?;
     peers.registry.load(&raft.view()?)?;
-    blocking(move || files.write_atomic(&marker, MARKER, 0o600)).await?;
+    daemon.blocking(|daemon| daemon.platform.files.write_atomic(&daemon.dir.force_marker(), MARKER, 0o600)).await?;
     tracing::warn!("forced a new cluster: all other nodes are fenced; continue with docs/runbooks.md");
     Ok(())
 }

@@ -13,14 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{
-    Acquaintances, AuthorityCertificate, Credentials, Identity, Keystore, MembershipState, NodeKey, Roots, Secret,
-    Token, fetch_authority,
+    Acquaintances, AuthorityCertificate, Credentials, Identity, MembershipState, NodeKey, Roots, Secret, Token,
+    fetch_authority,
 };
 use blockstore::volumes::{Claim, Claimed};
 use cluster::ClusterError;
 use cluster::format_level::{FLOOR, Unfinished};
 use consensus::Status;
-use runtime::blocking;
 use types::{ClusterId, ErrorKind, Labels, NodeId, VolumeId};
 use wire::{Connection, ErrorCode, Failure, peer, v1};
 
@@ -43,8 +42,9 @@ pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v
         daemon.ensure_unjoined()?;
     }
     let token: Token = token.parse()?;
-    let former = removal::former_identity(daemon).await?;
-    let previous = if former.is_some() { None } else { clear_failed_attempt(daemon).await? };
+    let found = daemon.blocking(|daemon| daemon.identity_file().read()).await?;
+    let former = found.filter(|identity| identity.state == MembershipState::Removed);
+    let previous = if former.is_some() { None } else { daemon.blocking(clear_failed_attempt).await? };
     let previous_key = previous.filter(|previous| previous.cluster == token.cluster).map(|previous| previous.key);
     // Bind first, so that a port conflict is found before anything is written.
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
@@ -53,7 +53,7 @@ pub async fn join(daemon: &Arc<Daemon>, token: &str, labels: Labels) -> Result<v
     let enrolling = async {
         if let Some(former) = former {
             label_volumes(&former, token.cluster, &mut claimed).await?;
-            removal::set_aside(daemon).await?;
+            daemon.blocking(removal::set_aside).await?;
         }
         enrol(daemon, &token, authority, previous_key, &mut claimed, labels).await
     };
@@ -98,7 +98,8 @@ async fn enrol(
     claimed: &mut Claimed,
     labels: Labels,
 ) -> Result<Identity, NodeError> {
-    let key = prepare(daemon, token.cluster, claimed.volumes.ids(), previous_key).await?;
+    let joining = Identity::joining(token.cluster, NodeId(0), 0, claimed.volumes.ids());
+    let key = daemon.blocking(move |daemon| prepare(daemon, &joining, previous_key)).await?;
     loop {
         let error = match send_request(daemon, token, &authority, &key, claimed, labels.clone()).await {
             Ok(response) => return store(daemon, token, key, response, claimed.volumes.ids()).await,
@@ -123,34 +124,25 @@ pub struct PreviousAttempt {
     key: NodeKey,
 }
 
-/// Deletes what an interrupted bootstrap or join left behind, except the node's key.
+/// Deletes what an interrupted bootstrap or join left behind, except the node's key. Blocks the calling thread.
 ///
 /// # Errors
 /// The directory holds a Raft log without an identity, or belongs to a member.
-pub async fn clear_failed_attempt(daemon: &Arc<Daemon>) -> Result<Option<PreviousAttempt>, NodeError> {
-    let daemon = Arc::clone(daemon);
-    blocking(move || {
-        let files = &daemon.platform.files;
-        let dir = &daemon.dir;
-        let identity = daemon.identity_file().read()?;
-        let Some(identity) = identity else {
-            return if files.exists(&dir.raft())? || files.exists(&dir.raft_marker())? {
-                Err(NodeError::MissingIdentity { path: dir.raft() })
-            } else {
-                Ok(None)
-            };
-        };
-        if identity.state == MembershipState::Member {
-            return Err(NodeError::AlreadyMember { identity: identity.to_string() });
-        }
-        files.remove_dir_all(&dir.raft())?;
-        files.remove_if_exists(&dir.raft_marker())?;
-        files.remove_if_exists(&dir.tokens())?;
-        let key = Keystore::open(files.clone(), dir.keystore())?.node_key()?;
-        let key = key.map(|pem| NodeKey::from_pem(&pem)).transpose()?;
-        Ok(key.map(|key| PreviousAttempt { cluster: identity.cluster, key }))
-    })
-    .await
+pub fn clear_failed_attempt(daemon: &Daemon) -> Result<Option<PreviousAttempt>, NodeError> {
+    let files = &daemon.platform.files;
+    let dir = &daemon.dir;
+    let Some(identity) = daemon.identity_file().read()? else {
+        let has_log = files.exists(&dir.raft())? || files.exists(&dir.raft_marker())?;
+        return if has_log { Err(NodeError::MissingIdentity { path: dir.raft() }) } else { Ok(None) };
+    };
+    if identity.state == MembershipState::Member {
+        return Err(NodeError::AlreadyMember { identity: identity.to_string() });
+    }
+    files.remove_dir_all(&dir.raft())?;
+    files.remove_if_exists(&dir.raft_marker())?;
+    files.remove_if_exists(&dir.tokens())?;
+    let key = daemon.open_keystore()?.node_key()?.map(|pem| NodeKey::from_pem(&pem)).transpose()?;
+    Ok(key.map(|key| PreviousAttempt { cluster: identity.cluster, key }))
 }
 
 /// Closes a member that was never started, so that the attempt can be repeated.
@@ -160,24 +152,12 @@ pub async fn abandon(member: &Member) {
     }
 }
 
-/// Writes the identity as joining, and this node's key.
-async fn prepare(
-    daemon: &Arc<Daemon>,
-    cluster: ClusterId,
-    volumes: Vec<VolumeId>,
-    previous_key: Option<NodeKey>,
-) -> Result<NodeKey, NodeError> {
-    let daemon = Arc::clone(daemon);
-    blocking(move || {
-        let files = &daemon.platform.files;
-        let dir = &daemon.dir;
-        let identity = Identity::joining(cluster, NodeId(0), 0, volumes);
-        daemon.identity_file().write(&identity)?;
-        let key = previous_key.map_or_else(NodeKey::generate, Ok)?;
-        Keystore::open(files.clone(), dir.keystore())?.put_node_key(&key.to_pem())?;
-        Ok(key)
-    })
-    .await
+/// Writes the identity as joining, and this node's key. Blocks the calling thread.
+fn prepare(daemon: &Daemon, joining: &Identity, previous_key: Option<NodeKey>) -> Result<NodeKey, NodeError> {
+    daemon.identity_file().write(joining)?;
+    let key = previous_key.map_or_else(NodeKey::generate, Ok)?;
+    daemon.open_keystore()?.put_node_key(&key.to_pem())?;
+    Ok(key)
 }
 
 /// Sends the enrolment request to the node that issued the token.
@@ -236,23 +216,20 @@ async fn store(
         return Err(invalid(format!("node belongs to cluster {}, expected {}", response.cluster, token.cluster)));
     }
     let bootstrap_expect = u16::try_from(response.bootstrap_expect).map_err(|error| invalid(error.to_string()))?;
-    let daemon = Arc::clone(daemon);
     let cluster = token.cluster;
-    blocking(move || {
-        let files = &daemon.platform.files;
-        let dir = &daemon.dir;
-        let keystore = Keystore::open(files.clone(), dir.keystore())?;
+    let storing = daemon.blocking(move |daemon| {
+        let keystore = daemon.open_keystore()?;
         keystore.put_roots(&Roots::from_toml(&response.roots_toml)?)?;
         keystore.put_node(&Credentials::of_chain(response.certificate_pem, &key)?)?;
         let members = response.members.into_iter().map(|member| (NodeId(member.id), member.key_fingerprint)).collect();
         keystore.put_acquaintances(&Acquaintances { introductions_pem: response.introductions_pem, members })?;
         keystore.put_gear_seed(&Secret::new(response.gear_seed.to_be_bytes()))?;
-        member::create_log(&daemon, NodeId(response.node))?;
+        member::create_log(daemon, NodeId(response.node))?;
         let identity = Identity::joining(cluster, NodeId(response.node), bootstrap_expect, volumes).into_member();
         daemon.identity_file().write(&identity)?;
-        Ok(identity)
-    })
-    .await
+        Ok::<_, NodeError>(identity)
+    });
+    storing.await
 }
 
 /// Waits until this node is in the Raft group and has applied everything committed so far.

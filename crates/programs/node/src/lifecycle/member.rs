@@ -17,8 +17,8 @@ use cluster::{ClusterError, ReplicatedState, format_level};
 use consensus::{Context, Options, Retention, Stopped};
 use exports::ExportContext;
 use parking_lot::Mutex;
+use runtime::OnError;
 use runtime::net::TcpListener;
-use runtime::{OnError, blocking};
 use service::{FileContext, IoHistory, SessionCharges};
 use types::NodeId;
 use wire::Failure;
@@ -49,8 +49,8 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
     let config = &daemon.config;
     let node = identity.node;
     let volumes = Arc::new(volumes);
-    let keys = open_keys(daemon, node).await?;
-    let clock_tracker = open_clock_tracker(daemon).await;
+    let keys = daemon.blocking(move |daemon| read_keys(daemon, node)).await?;
+    let clock_tracker = Arc::new(daemon.blocking(open_clock_tracker).await);
 
     let registry = Registry::new(keys.acquaintances.members.clone());
     let channels = Arc::new(channels(&identity, &keys, &registry));
@@ -220,7 +220,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
     }))
 }
 
-async fn start_raft(daemon: &Daemon, node: NodeId, peers: &Peers) -> Result<ReplicatedState, NodeError> {
+async fn start_raft(daemon: &Arc<Daemon>, node: NodeId, peers: &Peers) -> Result<ReplicatedState, NodeError> {
     let Platform { tasks, clock, files, metrics, .. } = daemon.platform.clone();
     let transport = Arc::new(PeerTransport::new(node, clock.clone(), peers.clone()));
     let context = Context { tasks, clock: clock.clone(), files, metrics, transport };
@@ -277,7 +277,7 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
     tracing::info!(node = %member.node(), %cluster, %address, "running as a cluster member");
 }
 
-/// Creates the empty Raft log of a node that is about to become a member. Blocks.
+/// Creates the empty Raft log of a node that is about to become a member. Blocks the calling thread.
 pub fn create_log(daemon: &Daemon, node: NodeId) -> Result<(), NodeError> {
     Ok(consensus::create(&raft_options(&daemon.config, &daemon.dir, node), &daemon.platform.files)?)
 }
@@ -294,33 +294,24 @@ pub fn raft_options(config: &Config, dir: &DataDir, node: NodeId) -> Options {
     Options { retention, segment_bytes, reserve_bytes: mebibytes(metadata.reserve_mib), ..defaults }
 }
 
-async fn open_clock_tracker(daemon: &Daemon) -> Arc<ClockTracker> {
-    let files = daemon.platform.files.clone();
-    let path = daemon.dir.clock();
-    let clock = daemon.platform.clock.clone();
-    Arc::new(blocking(move || ClockTracker::open(files, path, clock)).await)
+fn open_clock_tracker(daemon: &Daemon) -> ClockTracker {
+    ClockTracker::open(daemon.platform.files.clone(), daemon.dir.clock(), daemon.platform.clock.clone())
 }
 
-async fn open_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
-    let files = daemon.platform.files.clone();
-    let keystore = daemon.dir.keystore();
-    let tokens = daemon.dir.tokens();
-    blocking(move || {
-        let keystore = Keystore::open(files.clone(), keystore)?;
-        let missing = |what| NodeError::MissingSecret { node, what };
-        let roots = keystore.roots()?.ok_or_else(|| missing("the CA certificate"))?;
-        // A crash may have interrupted the switch to a new root.
-        keystore.put_roots(&roots)?;
-        Ok(Keys {
-            credentials: keystore.node()?.ok_or_else(|| missing("its certificate or key"))?,
-            roots,
-            acquaintances: keystore.acquaintances()?,
-            gear_seed: u64::from_be_bytes(*keystore.gear_seed()?.ok_or_else(|| missing("the gear seed"))?.expose()),
-            tokens: TokenStore::open(files, tokens)?,
-            keystore,
-        })
+fn read_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
+    let keystore = daemon.open_keystore()?;
+    let missing = |what| NodeError::MissingSecret { node, what };
+    let roots = keystore.roots()?.ok_or_else(|| missing("the CA certificate"))?;
+    // A crash may have interrupted the switch to a new root.
+    keystore.put_roots(&roots)?;
+    Ok(Keys {
+        credentials: keystore.node()?.ok_or_else(|| missing("its certificate or key"))?,
+        roots,
+        acquaintances: keystore.acquaintances()?,
+        gear_seed: u64::from_be_bytes(*keystore.gear_seed()?.ok_or_else(|| missing("the gear seed"))?.expose()),
+        tokens: TokenStore::open(daemon.platform.files.clone(), daemon.dir.tokens())?,
+        keystore,
     })
-    .await
 }
 
 fn channels(identity: &Identity, keys: &Keys, registry: &Registry) -> Channels {

@@ -9,8 +9,7 @@
 
 use std::sync::Arc;
 
-use auth::{IDENTITY_FILE, Identity, Keystore, MembershipState};
-use runtime::blocking;
+use auth::{IDENTITY_FILE, Identity, MembershipState};
 
 use super::file_access;
 use crate::NodeError;
@@ -24,16 +23,13 @@ pub async fn leave(daemon: &Arc<Daemon>, identity: Identity) -> Result<(), NodeE
         member.background.shutdown().cancel();
         member.file_servers.shutdown().cancel();
     }
-    let files = daemon.platform.files.clone();
-    let keystore = daemon.dir.keystore();
-    let file = daemon.identity_file();
     let mut removed = identity.clone();
     removed.state = MembershipState::Removed;
-    let recorded = blocking(move || {
-        file.write(&removed)?;
-        Ok::<_, NodeError>(Keystore::open(files, keystore)?.remove_shared_secrets()?)
-    })
-    .await;
+    let recording = daemon.blocking(move |daemon| {
+        daemon.identity_file().write(&removed)?;
+        Ok::<_, NodeError>(daemon.open_keystore()?.remove_shared_secrets()?)
+    });
+    let recorded = recording.await;
     daemon.set_removed(&identity);
     if let Some(member) = daemon.started_member() {
         file_access::stop(member).await;
@@ -41,39 +37,30 @@ pub async fn leave(daemon: &Arc<Daemon>, identity: Identity) -> Result<(), NodeE
     recorded
 }
 
-/// Returns the identity of a node that has been removed.
-pub async fn former_identity(daemon: &Daemon) -> Result<Option<Identity>, NodeError> {
-    let file = daemon.identity_file();
-    Ok(blocking(move || file.read()).await?.filter(|identity| identity.state == MembershipState::Removed))
-}
-
-/// Moves the metadata of a removed node into a subdirectory, in place of that of any earlier one.
-pub async fn set_aside(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
-    let daemon = Arc::clone(daemon);
-    blocking(move || {
-        let files = &daemon.platform.files;
-        let dir = &daemon.dir;
-        let former = dir.former();
-        files.create_dirs(&former)?;
-        let identity = dir.path().join(IDENTITY_FILE);
-        let positions =
-            [dir.force_marker(), dir.clock(), dir.notified(), dir.syslog_position(), dir.file_syslog_position()];
-        let membership = [dir.raft(), dir.raft_marker(), dir.keystore(), dir.tokens(), identity];
-        for path in positions.into_iter().chain(membership) {
-            let Some(name) = path.file_name() else { continue };
-            if !files.exists(&path)? {
-                continue;
-            }
-            let target = former.join(name);
-            if target.is_dir() {
-                files.remove_dir_all(&target)?;
-            }
-            files.rename(&path, &target)?;
-            files.sync_dir(&former)?;
-            files.sync_dir(dir.path())?;
+/// Moves the metadata of a removed node into a subdirectory, in place of that of any earlier one. Blocks the calling
+/// thread.
+pub fn set_aside(daemon: &Daemon) -> Result<(), NodeError> {
+    let files = &daemon.platform.files;
+    let dir = &daemon.dir;
+    let former = dir.former();
+    files.create_dirs(&former)?;
+    let identity = dir.path().join(IDENTITY_FILE);
+    let positions =
+        [dir.force_marker(), dir.clock(), dir.notified(), dir.syslog_position(), dir.file_syslog_position()];
+    let membership = [dir.raft(), dir.raft_marker(), dir.keystore(), dir.tokens(), identity];
+    for path in positions.into_iter().chain(membership) {
+        let Some(name) = path.file_name() else { continue };
+        if !files.exists(&path)? {
+            continue;
         }
-        tracing::warn!(path = %former.display(), "put the metadata of the removed node aside");
-        Ok(())
-    })
-    .await
+        let target = former.join(name);
+        if target.is_dir() {
+            files.remove_dir_all(&target)?;
+        }
+        files.rename(&path, &target)?;
+        files.sync_dir(&former)?;
+        files.sync_dir(dir.path())?;
+    }
+    tracing::warn!(path = %former.display(), "put the metadata of the removed node aside");
+    Ok(())
 }

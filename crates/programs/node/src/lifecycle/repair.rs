@@ -42,22 +42,19 @@ pub fn explain_start(daemon: &Daemon, error: NodeError) -> NodeError {
     }
 }
 
-/// Restores damaged identity files before they are read. A failure is left to those reads to report.
-pub async fn heal_identity_files(daemon: &Daemon) {
-    let files = daemon.platform.files.clone();
-    let path = daemon.dir.path().to_owned();
-    if let Err(error) = blocking(move || DataDir::heal_identity_files(&files, &path)).await {
+/// Restores damaged identity files before they are read, and leaves it to those reads to report a failure. Blocks the
+/// calling thread.
+pub fn heal_identity_files(daemon: &Daemon) {
+    if let Err(error) = DataDir::heal_identity_files(&daemon.platform.files, daemon.dir.path()) {
         tracing::warn!(%error, "cannot compare the identity files with their second copies");
     }
 }
 
-/// Repairs the log and the state if the process was restarted for that.
-pub async fn before_resuming(daemon: &Daemon, node: NodeId) -> Result<(), NodeError> {
+/// Repairs the log and the state if the process was restarted for that. Blocks the calling thread.
+pub fn before_resuming(daemon: &Daemon, node: NodeId) -> Result<(), NodeError> {
     daemon.repair.is_resumed.store(true, Ordering::Relaxed);
     if is_restarted() {
-        let options = raft_options(&daemon.config, &daemon.dir, node);
-        let files = daemon.platform.files.clone();
-        match blocking(move || consensus::heal(&options, &files)).await {
+        match consensus::heal(&raft_options(&daemon.config, &daemon.dir, node), &daemon.platform.files) {
             Ok(has_found_damage) => daemon.repair.has_found_nothing.store(!has_found_damage, Ordering::Relaxed),
             Err(ConsensusError::NeedsRepair { reason, is_log_intact: true }) => {
                 tracing::error!(reason, "the state needs `holdfastd --repair`; trying to serve what is readable");
@@ -114,7 +111,7 @@ fn not_a_member(data_dir: &Path) -> NodeError {
     NodeError::CannotRepair { reason: format!("{} holds no member of a cluster", data_dir.display()) }
 }
 
-/// Runs `holdfastd --repair`, and prints its report. Blocks.
+/// Runs `holdfastd --repair`, and prints its report. Blocks the calling thread.
 ///
 /// # Errors
 /// The node is running, needs no such repair, or cannot be repaired. Nothing has been removed then.

@@ -122,9 +122,9 @@ async fn start_and_wait(
     // A node that has only a configuration file writes nothing outside the directories in it.
     let is_recorded = instance.is_some() || first.is_requested();
     if is_recorded {
-        first_start::record(daemon, instance).await;
+        daemon.blocking(move |daemon| first_start::record(daemon, instance)).await;
     }
-    repair::heal_identity_files(daemon).await;
+    daemon.blocking(repair::heal_identity_files).await;
     serve_metrics(daemon).await?;
     serve_console(daemon).await?;
     file_access::start(daemon).await?;
@@ -138,7 +138,7 @@ async fn start_and_wait(
         tracing::info!("this node does not belong to a cluster yet");
     }
     if is_recorded {
-        first_start::record(daemon, instance).await;
+        daemon.blocking(move |daemon| first_start::record(daemon, instance)).await;
     }
     let serving = commands::serve(Arc::clone(daemon), receiver);
     daemon.platform.tasks.spawn("commands", OnError::Exit, serving);
@@ -195,8 +195,7 @@ async fn serve_console(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
 
 /// Resumes membership. Returns false if the node has never completed a bootstrap or a join.
 async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool, NodeError> {
-    let file = daemon.identity_file();
-    let found = blocking(move || file.read()).await?;
+    let found = daemon.blocking(|daemon| daemon.identity_file().read()).await?;
     if daemon.force_new_cluster && found.as_ref().is_none_or(|identity| identity.state != MembershipState::Member) {
         return Err(NodeError::CannotForce { reason: "this node is not a member of a cluster".to_owned() });
     }
@@ -204,7 +203,8 @@ async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool, NodeError> {
         None => return Ok(false),
         Some(identity) if identity.state == MembershipState::Removed => removal::leave(daemon, identity).await?,
         Some(identity) => {
-            repair::before_resuming(daemon, identity.node).await?;
+            let node = identity.node;
+            daemon.blocking(move |daemon| repair::before_resuming(daemon, node)).await?;
             let listener = runtime::net::listen(daemon.config.network.listen).await?;
             let (dirs, expected) = identity.locate_volumes(&daemon.config.volumes);
             let volumes = daemon.volume_opener().open(&dirs, &expected).await?;

@@ -45,7 +45,7 @@ pub async fn add(daemon: &Arc<Daemon>, principal: Principal, dir: PathBuf) -> Re
     }
     member.volumes.attach(volumes);
     let volume = AddedVolume { id, dir };
-    update_identity(daemon, move |identity| identity.added.push(volume)).await?;
+    daemon.blocking(move |daemon| update_identity(daemon, |identity| identity.added.push(volume))).await?;
     background::spawn_volume(member, id);
     let register = Registration::AddVolume { node: member.node(), volume: id };
     member.state.propose_for(principal, Operation::Register(register)).await?;
@@ -92,7 +92,7 @@ pub async fn close_retired(daemon: &Arc<Daemon>, member: &Member) -> Result<(), 
             continue;
         }
         tracing::info!(%volume, dir = %dir.display(), "closing retired volume");
-        update_identity(daemon, move |identity| identity.retire(volume, &dir)).await?;
+        daemon.blocking(move |daemon| update_identity(daemon, |identity| identity.retire(volume, &dir))).await?;
         let tasks = member.volume_tasks.lock().remove(&volume);
         if let Some(tasks) = tasks {
             tasks.shutdown().cancel();
@@ -102,16 +102,10 @@ pub async fn close_retired(daemon: &Arc<Daemon>, member: &Member) -> Result<(), 
     Ok(())
 }
 
-async fn update_identity(
-    daemon: &Daemon,
-    change: impl FnOnce(&mut Identity) + Send + 'static,
-) -> Result<(), NodeError> {
+/// Changes the identity file. Blocks the calling thread.
+fn update_identity(daemon: &Daemon, change: impl FnOnce(&mut Identity)) -> Result<(), NodeError> {
     let file = daemon.identity_file();
-    let path = daemon.dir.raft();
-    blocking(move || {
-        let mut identity = file.read()?.ok_or(NodeError::MissingIdentity { path })?;
-        change(&mut identity);
-        Ok(file.write(&identity)?)
-    })
-    .await
+    let mut identity = file.read()?.ok_or_else(|| NodeError::MissingIdentity { path: daemon.dir.raft() })?;
+    change(&mut identity);
+    Ok(file.write(&identity)?)
 }
