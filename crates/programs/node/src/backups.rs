@@ -24,6 +24,7 @@ const LIST_KEYS_TIMEOUT: Duration = Duration::from_secs(5);
 const SITE_TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The parts of the node that backups use.
+#[derive(Clone)]
 pub struct BackupHost {
     pub state: ReplicatedState,
     pub peers: cluster::net::Peers,

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use accounts::{AccountContext, Passwords};
-use auth::{Acquaintances, Credentials, Identity, Keystore, Roots, TokenStore};
+use auth::{Acquaintances, Identity, Keystore, TokenStore};
 use blockstore::volumes::Volumes;
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
 use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
@@ -20,6 +20,8 @@ use parking_lot::Mutex;
 use runtime::OnError;
 use runtime::net::TcpListener;
 use service::{FileContext, IoHistory, SessionCharges};
+use tiering::CloudTier;
+use tokio::sync::watch;
 use types::NodeId;
 use wire::Failure;
 
@@ -33,10 +35,9 @@ use crate::{NodeError, rpc};
 /// The contents of the keystore that a member needs at startup.
 struct Keys {
     keystore: Keystore,
-    tokens: TokenStore,
-    credentials: Credentials,
-    roots: Roots,
-    acquaintances: Acquaintances,
+    pki: Pki,
+    /// See [`Acquaintances::members`].
+    first_members: Vec<(NodeId, String)>,
     gear_seed: u64,
 }
 
@@ -45,15 +46,15 @@ struct Keys {
 /// # Errors
 /// A file is missing, corrupt, or belongs to another node.
 pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) -> Result<Arc<Member>, NodeError> {
-    let Platform { tasks, clock, files, metrics, seed } = &daemon.platform;
+    let Platform { tasks, clock, files, metrics, .. } = &daemon.platform;
     let config = &daemon.config;
     let node = identity.node;
     let volumes = Arc::new(volumes);
     let keys = daemon.blocking(move |daemon| read_keys(daemon, node)).await?;
     let clock_tracker = Arc::new(daemon.blocking(open_clock_tracker).await);
 
-    let registry = Registry::new(keys.acquaintances.members.clone());
-    let channels = Arc::new(channels(&identity, &keys, &registry));
+    let registry = Registry::new(keys.first_members.clone());
+    let channels = Arc::new(channels(&identity, &keys.pki, &registry));
     let peers = Peers::new(node, channels, registry, clock.clone());
     let state = start_raft(daemon, node, &peers).await?;
     let revocations = RevocationSync::load(state.clone()).await?;
@@ -62,69 +63,83 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
     let secrets = Arc::new(backup::sites::Secrets::new(Arc::new(state.clone()), keys.keystore.clone(), clock.clone()));
     Box::pin(force::fence_sites(&state, &secrets, identity.cluster, clock)).await?;
     let keyring = Keyring::new(state.clone(), peers.clone(), keys.keystore.clone(), secrets.clone(), identity.cluster);
-    let activity = cluster::repair::Activity::new(clock.clone());
     let reserve = mebibytes(config.metadata.reserve_mib);
-    let metadata_space = MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics);
-    let credentials = tokio::sync::watch::Sender::new(keys.credentials);
     let reporter = Arc::new(NodeReporter {
-        credentials: credentials.subscribe(),
+        credentials: keys.pki.credentials.subscribe(),
         data_dir: config.data_dir.clone(),
         luks: cluster::luks::LuksCache::default(),
-        metadata_space: metadata_space.clone(),
-        activity: activity.clone(),
+        metadata_space: MetadataSpace::new(files.clone(), config.data_dir.clone(), reserve, metrics),
+        activity: cluster::repair::Activity::new(clock.clone()),
         volumes: Arc::clone(&volumes),
         keyring: keyring.clone(),
         clock: clock_tracker,
         samples: Arc::new(StateSamples::default()),
-        tasks: background.clone(),
+        tasks: background,
         nfs_address: config.nfs_address(),
         share_url: config.share_url(),
         format_level: crate::FORMAT_LEVEL,
     });
+    let reader = BlockReader::new(state.clone(), peers.clone(), volumes, clock.clone());
+    let host = BackupHost { state, peers, reader, secrets, keyring };
+    Ok(Arc::new(assemble(daemon, identity, keys, revocations, reporter, &host)))
+}
+
+/// Creates the handles of the file services, and the access to tiered blocks. The reader of `host` reads only replicas.
+fn file_context(
+    daemon: &Arc<Daemon>,
+    identity: &Identity,
+    gear_seed: u64,
+    reporter: &Arc<NodeReporter>,
+    host: &BackupHost,
+) -> (Arc<FileContext>, Arc<CloudTier>) {
+    let Platform { clock, files, .. } = &daemon.platform;
+    let BackupHost { state, peers, reader, .. } = host;
+    let NodeReporter { volumes, tasks, .. } = &**reporter;
     let gateway = Arc::new(file_access::new_gateway(daemon, state.clone()));
-    let replicas = BlockReader::new(state.clone(), peers.clone(), Arc::clone(&volumes), clock.clone());
-    let cache_bytes = mebibytes(config.tiering.cache_mib);
-    let host = BackupHost {
-        state: state.clone(),
-        peers: peers.clone(),
-        reader: replicas.clone(),
-        secrets: Arc::clone(&secrets),
-        keyring: keyring.clone(),
-    };
+    let cache_bytes = mebibytes(daemon.config.tiering.cache_mib);
     let cache_dir = daemon.dir.scratch().join("tier");
-    let cloud = Arc::new(host.into_cloud_tier(clock.clone(), files.clone(), cache_dir, cache_bytes));
-    let reader = replicas.with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud))));
-    let reads =
-        Arc::new(tiering::Reads::new(Arc::new(state.clone()), Arc::clone(&cloud), background.clone(), cache_bytes));
-    let writer =
-        BlockWriter::new(state.clone(), peers.clone(), Arc::clone(&volumes), background.clone(), clock.clone());
-    let survey = Survey::new(state.clone(), peers.clone(), Arc::clone(&reporter) as _);
-    let revert_guard = cluster::gc::RevertGuard::new(state.clone(), Arc::clone(&volumes));
-    let files = Arc::new(FileContext {
+    let cloud = Arc::new(host.clone().into_cloud_tier(clock.clone(), files.clone(), cache_dir, cache_bytes));
+    let context = FileContext {
         state: state.clone(),
         clock: clock.clone(),
         peers: peers.clone(),
-        survey: survey.clone(),
-        metadata_space: metadata_space.clone(),
-        volumes: Arc::clone(&volumes),
-        revert_guard: revert_guard.clone(),
-        reader: reader.clone(),
-        writer: writer.clone(),
-        reads,
+        reader: reader.clone().with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud)))),
+        reads: Arc::new(tiering::Reads::new(Arc::new(state.clone()), Arc::clone(&cloud), tasks.clone(), cache_bytes)),
+        writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(volumes), tasks.clone(), clock.clone()),
+        survey: Survey::new(state.clone(), peers.clone(), Arc::clone(reporter) as _),
+        metadata_space: reporter.metadata_space.clone(),
+        volumes: Arc::clone(volumes),
+        revert_guard: cluster::gc::RevertGuard::new(state.clone(), Arc::clone(volumes)),
         acknowledgements: Acknowledgements::default(),
-        uploads: Uploads::new(mebibytes(config.sessions.unpublished_mib)),
-        activity: activity.clone(),
+        uploads: Uploads::new(mebibytes(daemon.config.sessions.unpublished_mib)),
+        activity: reporter.activity.clone(),
         io_history: IoHistory::new(clock.clone()),
-        gateway: Arc::clone(&gateway),
+        gateway,
         auditor: Arc::clone(&daemon.observations) as _,
         sessions: SessionCharges::default(),
-        session_lease: Duration::from_secs(config.sessions.lease_seconds.into()),
-        gear_seed: keys.gear_seed,
+        session_lease: Duration::from_secs(daemon.config.sessions.lease_seconds.into()),
+        gear_seed,
         bootstrap_expect: identity.bootstrap_expect,
         is_formed: tokio::sync::OnceCell::new(),
         network: daemon.network.clone(),
-        background: background.clone(),
-    });
+        background: tasks.clone(),
+    };
+    (Arc::new(context), cloud)
+}
+
+/// Creates the contexts of all services from the components that [`open`] has started.
+fn assemble(
+    daemon: &Arc<Daemon>,
+    identity: Identity,
+    keys: Keys,
+    revocations: RevocationSync,
+    reporter: Arc<NodeReporter>,
+    host: &BackupHost,
+) -> Member {
+    let Platform { clock, seed, .. } = &daemon.platform;
+    let config = &daemon.config;
+    let (files, cloud) = file_context(daemon, &identity, keys.gear_seed, &reporter, host);
+    let BackupHost { state, peers, secrets, keyring, .. } = host.clone();
     let smb = smb::Smb {
         state: state.clone(),
         secrets: secrets.clone(),
@@ -153,7 +168,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         seed: seed.clone(),
         address: config.network.advertise.clone(),
         files: Arc::clone(&files),
-        jobs: control::job::Jobs { node, state: Arc::new(state.clone()), clock: clock.clone() },
+        jobs: control::job::Jobs { node: identity.node, state: Arc::new(state.clone()), clock: clock.clone() },
         smb: smb.clone(),
     });
     let audit = Arc::new(audit::Context {
@@ -163,61 +178,55 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         accounts: Arc::clone(&accounts),
         observations: Arc::clone(&daemon.observations),
         accesses: Arc::clone(&daemon.accesses),
-        background: background.clone(),
+        background: files.background.clone(),
     });
-    let pki = Pki {
-        credentials,
-        roots: tokio::sync::watch::Sender::new(keys.roots),
-        introductions_pem: keys.acquaintances.introductions_pem,
-        tokens: Mutex::new(keys.tokens),
-    };
     let alerts = Alerts {
         state: state.clone(),
-        survey: survey.clone(),
+        survey: files.survey.clone(),
         identity: identity.clone(),
         clock: clock.clone(),
-        roots: pki.roots.subscribe(),
+        roots: keys.pki.roots.subscribe(),
         history: notify::History::default(),
         backup_cache: Arc::default(),
         name: config.name.clone(),
         repair_report: DataDir::repair_report(&config.data_dir),
     };
-    Ok(Arc::new(Member {
-        files,
-        reader,
-        metadata_space,
+    Member {
+        identity,
+        platform: daemon.platform.clone(),
+        config: config.clone(),
+        background: files.background.clone(),
+        metadata_space: files.metadata_space.clone(),
         space_meter: SpaceMeter::new(state.clone()),
-        alerts,
+        fsck_slot: Arc::new(tokio::sync::Semaphore::new(1)),
+        volumes: Arc::clone(&files.volumes),
+        volume_tasks: Mutex::default(),
+        revert_guard: files.revert_guard.clone(),
+        losses: cluster::repair::LossReporter::new(state.clone(), Arc::clone(&files.volumes)),
+        reader: files.reader.clone(),
+        writer: files.writer.clone(),
         cloud,
-        secrets,
-        writer,
-        survey,
-        revert_guard,
-        losses: cluster::repair::LossReporter::new(state.clone(), Arc::clone(&volumes)),
-        activity,
-        revocations,
-        file_servers: gateway.tasks().child("file servers"),
+        activity: files.activity.clone(),
+        gateway: Arc::clone(&files.gateway),
+        file_servers: files.gateway.tasks().child("file servers"),
         machine: address::Machine::new(config.nfs.as_ref().map(|nfs| nfs.listen)),
+        survey: files.survey.clone(),
+        state,
+        files,
         smb,
         accounts,
         exports,
         audit,
-        gateway,
-        identity,
-        platform: daemon.platform.clone(),
-        config: config.clone(),
-        background,
-        state,
-        fsck_slot: Arc::new(tokio::sync::Semaphore::new(1)),
-        volumes,
-        volume_tasks: Mutex::default(),
         peers,
         reporter,
+        alerts,
         keystore: keys.keystore,
         keyring,
-        pki,
+        secrets,
+        revocations,
+        pki: keys.pki,
         backups: OnceLock::new(),
-    }))
+    }
 }
 
 async fn start_raft(daemon: &Arc<Daemon>, node: NodeId, peers: &Peers) -> Result<ReplicatedState, NodeError> {
@@ -304,18 +313,16 @@ fn read_keys(daemon: &Daemon, node: NodeId) -> Result<Keys, NodeError> {
     let roots = keystore.roots()?.ok_or_else(|| missing("the CA certificate"))?;
     // A crash may have interrupted the switch to a new root.
     keystore.put_roots(&roots)?;
-    Ok(Keys {
-        credentials: keystore.node()?.ok_or_else(|| missing("its certificate or key"))?,
-        roots,
-        acquaintances: keystore.acquaintances()?,
-        gear_seed: u64::from_be_bytes(*keystore.gear_seed()?.ok_or_else(|| missing("the gear seed"))?.expose()),
-        tokens: TokenStore::open(daemon.platform.files.clone(), daemon.dir.tokens())?,
-        keystore,
-    })
+    let credentials = watch::Sender::new(keystore.node()?.ok_or_else(|| missing("its certificate or key"))?);
+    let Acquaintances { introductions_pem, members } = keystore.acquaintances()?;
+    let gear_seed = u64::from_be_bytes(*keystore.gear_seed()?.ok_or_else(|| missing("the gear seed"))?.expose());
+    let tokens = Mutex::new(TokenStore::open(daemon.platform.files.clone(), daemon.dir.tokens())?);
+    let pki = Pki { credentials, roots: watch::Sender::new(roots), introductions_pem, tokens };
+    Ok(Keys { keystore, pki, first_members: members, gear_seed })
 }
 
-fn channels(identity: &Identity, keys: &Keys, registry: &Registry) -> Channels {
-    let own = client_identity(&keys.credentials, &keys.acquaintances.introductions_pem);
-    let authority = wire::Authority(keys.roots.trusted_pem());
+fn channels(identity: &Identity, pki: &Pki, registry: &Registry) -> Channels {
+    let own = client_identity(&pki.credentials.borrow(), &pki.introductions_pem);
+    let authority = wire::Authority(pki.roots.borrow().trusted_pem());
     Channels::new(identity.cluster, &authority, &own.with_known_servers(certificate::known_servers(registry)))
 }
