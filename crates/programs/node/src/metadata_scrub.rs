@@ -42,8 +42,7 @@ async fn heal_identity_files(member: &Member) -> Result<u64, ClusterError> {
 }
 
 /// Starts the periodic scrub, and the task that acts on damage.
-pub fn spawn(daemon: &Daemon, member: &Arc<Member>) {
-    let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
+pub fn spawn(runner: &TaskRunner, daemon: &Daemon, member: &Arc<Member>) {
     let is_new = !daemon.repair.is_resumed.load(Ordering::Relaxed);
     runner.spawn("metadata scrub", Scrubber { member: Arc::clone(member), is_new });
     if let Some(delay) = daemon.repair.restart_delay() {

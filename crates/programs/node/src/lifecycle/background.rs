@@ -1,6 +1,5 @@
 //! Starts every background task of a member, giving each the handles that it needs.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,17 +18,18 @@ use cluster::secrets::KeySync;
 use cluster::time::{ClockMonitor, LockLeaseMonitor, Ticker, Timekeeper, tick_period};
 use control::TaskRunner;
 use runtime::OnError;
+use tiering::TieringTask;
 use types::VolumeId;
 
 use super::certificate::CertificateRenewer;
 use super::force::SiteFencer;
-use super::jobs::JobLauncher;
+use super::jobs;
 use super::previous::PreviousVolumes;
 use super::repair::HeldByReport;
 use crate::alerts::AlertMonitor;
 use crate::backups::VerifiedBackups;
 use crate::config::mebibytes;
-use crate::daemon::{DataDir, Member};
+use crate::daemon::{Daemon, DataDir, Member};
 use crate::metrics::Collector;
 
 /// How long a tiering key may be unneeded, such as between its grant and the first tiered block.
@@ -38,34 +38,30 @@ const TIERING_KEY_GRACE_TICKS: u32 = 10;
 const TIERING_KEY_GRACE_MIN: Duration = Duration::from_secs(40);
 
 /// Starts the tasks in the member's background group.
-pub fn spawn(member: &Arc<Member>, dir: &DataDir, work: backup::WorkService) {
-    let scratch_dir = dir.scratch();
+pub fn spawn(daemon: &Daemon, member: &Arc<Member>) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
-    runner.spawn("certificate", CertificateRenewer::new(Arc::clone(member)));
+    runner.spawn("certificate", CertificateRenewer { member: Arc::clone(member) });
     runner.spawn("site fencing", SiteFencer { member: Arc::clone(member) });
     spawn_format_level(member);
     spawn_control(&runner, member);
-    spawn_alerts(&runner, member, dir);
+    spawn_alerts(&runner, member, &daemon.dir);
     spawn_storage(&runner, member);
     runner.spawn("restore cleanup", import::Cleanup::new(member.imports()));
-    let key_grace = tick_period(member.config.sessions.lease_seconds) * TIERING_KEY_GRACE_TICKS;
-    let key_grace = key_grace.max(TIERING_KEY_GRACE_MIN);
-    let reads = Arc::clone(&member.files.reads);
-    let survey = member.survey.clone();
-    runner.spawn(
-        "tiering",
-        tiering::TieringTask::new(
-            member.tiering_keys(),
-            import::is_recovering,
-            reads,
-            survey,
-            key_grace,
-            &member.platform.metrics,
-        ),
-    );
+    spawn_tiering(&runner, member);
     runner.spawn("parity backup", backup::ParityMonitor::new(member.shared_state()));
     runner.spawn("billing", billing::MeterTask::new(member.billing()));
-    spawn_backups(&runner, member, scratch_dir, work);
+    spawn_backups(&runner, daemon, member);
+    spawn_addresses(&runner, daemon, member);
+    spawn_audit(&runner, member, &daemon.dir);
+    crate::metadata_scrub::spawn(&runner, daemon, member);
+}
+
+fn spawn_tiering(runner: &TaskRunner, member: &Member) {
+    let key_grace = tick_period(member.config.sessions.lease_seconds) * TIERING_KEY_GRACE_TICKS;
+    let key_grace = key_grace.max(TIERING_KEY_GRACE_MIN);
+    let (keys, reads, survey) = (member.tiering_keys(), Arc::clone(&member.files.reads), member.survey.clone());
+    let task = TieringTask::new(keys, import::is_recovering, reads, survey, key_grace, &member.platform.metrics);
+    runner.spawn("tiering", task);
 }
 
 /// Stops the process if the cluster turns out to be at a format level that it does not support.
@@ -105,38 +101,31 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("metrics collector", Collector::new(state.clone(), peers.clone(), volumes, &member.platform.metrics));
 }
 
-/// Starts the tasks that move floating addresses and serve SMB at them. The node hosts them while `is_serving` is true.
-pub fn spawn_addresses(
-    member: &Member,
-    is_serving: tokio::sync::watch::Receiver<bool>,
-    auditor: Arc<dyn types::Auditor>,
-    file_auditor: Arc<dyn types::FileAuditor>,
-) {
+/// Starts the tasks that move floating addresses and serve SMB at them. The node hosts them while it serves requests.
+fn spawn_addresses(runner: &TaskRunner, daemon: &Daemon, member: &Member) {
     let Member { state, gateway, machine, .. } = member;
-    let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
+    let is_serving = daemon.serving.subscribe();
     let holder =
         address::Holder::new(state.clone(), Arc::clone(gateway), machine.clone(), is_serving, runner.tasks.clone());
     runner.spawn("address holder", holder);
     runner.spawn("address controller", address::Controller::new(state.clone()));
-    let socket = member.config.admin.socket.clone();
     let servers = smb::Servers::new(
-        &runner,
+        runner,
         member.smb.clone(),
         Arc::clone(gateway),
         machine.clone(),
-        auditor,
-        file_auditor,
-        socket,
+        Arc::clone(&daemon.observations) as _,
+        Arc::clone(&daemon.accesses) as _,
+        member.config.admin.socket.clone(),
     );
     runner.spawn("smb", servers);
     runner.spawn("domain accounts", smb::DomainCopier(member.smb.clone()));
 }
 
 /// Starts the tasks that commit observed events to the audits, and those that forward the audits to syslog.
-pub fn spawn_audit(member: &Member, dir: &DataDir) {
+fn spawn_audit(runner: &TaskRunner, member: &Member, dir: &DataDir) {
     let Member { config, platform, .. } = member;
-    let runner = TaskRunner { tasks: member.background.clone(), clock: platform.clock.clone() };
-    member.audit.spawn_recorders(&runner);
+    member.audit.spawn_recorders(runner);
     if let Some(target) = config.audit.syslog.clone() {
         let syslog = audit::Syslog {
             target,
@@ -146,7 +135,7 @@ pub fn spawn_audit(member: &Member, dir: &DataDir) {
             position_file: dir.syslog_position(),
             file_position_file: config.audit.syslog_files.then(|| dir.file_syslog_position()),
         };
-        syslog.spawn(&runner, &platform.metrics);
+        syslog.spawn(runner, &platform.metrics);
     }
 }
 
@@ -232,10 +221,10 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     member.volume_tasks.lock().insert(volume, runner.tasks);
 }
 
-fn spawn_backups(runner: &TaskRunner, member: &Arc<Member>, scratch_dir: PathBuf, work: backup::WorkService) {
+fn spawn_backups(runner: &TaskRunner, daemon: &Daemon, member: &Arc<Member>) {
     let Member { state, config, platform, background, .. } = &**member;
-    let launcher = JobLauncher { member: Arc::clone(member), scratch_dir, service: work };
-    background.spawn("incarnation", OnError::Exit, launcher.run());
+    let launching = jobs::launch(Arc::clone(member), daemon.dir.scratch(), daemon.work.clone());
+    background.spawn("incarnation", OnError::Exit, launching);
     let scheduler = Scheduler {
         node: state.node,
         state: member.shared_state(),

@@ -31,7 +31,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The task that renews the certificate.
 pub struct CertificateRenewer {
-    member: Arc<Member>,
+    pub member: Arc<Member>,
 }
 
 impl Task for CertificateRenewer {
@@ -52,10 +52,6 @@ impl Task for CertificateRenewer {
 }
 
 impl CertificateRenewer {
-    pub const fn new(member: Arc<Member>) -> Self {
-        Self { member }
-    }
-
     fn lifetime(&self) -> Duration {
         Duration::from_secs(self.member.config.network.certificate_seconds.into())
     }

@@ -43,85 +43,75 @@ impl JobKinds {
 }
 
 /// Registers this process's incarnation, name and address, then starts the job runner, the backup runner and its `Work` service.
-pub struct JobLauncher {
-    pub member: Arc<Member>,
-    /// The directory for the temporary files of backups and restores.
-    pub scratch_dir: PathBuf,
-    pub service: WorkService,
+///
+/// It retries until Raft assigns an incarnation, which the names of upload objects contain. `scratch_dir` is for the temporary
+/// files of backups and restores.
+pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkService) {
+    let Member { state, config, platform, background, .. } = &*member;
+    let shutdown = background.shutdown();
+    let restorer = Restorer::new(member.imports(), scratch_dir.join("restore")).await;
+    let register = || {
+        state.propose(Operation::Register(Registration::StartNode {
+            node: state.node,
+            name: config.name.clone(),
+            address: config.network.advertise.clone(),
+        }))
+    };
+    while let Some(result) = shutdown.unless_cancelled(register()).await {
+        match result {
+            Ok(Outcome::Incarnation(incarnation)) => {
+                return start(&member, incarnation, restorer, scratch_dir, &service);
+            }
+            Ok(other) => tracing::error!(?other, "unexpected outcome of registering the incarnation"),
+            Err(error) => tracing::info!(%error, "failed to register the incarnation; retrying"),
+        }
+        shutdown.unless_cancelled(platform.clock.sleep(REGISTER_RETRY_DELAY)).await;
+    }
 }
 
-impl JobLauncher {
-    /// Retries until Raft assigns an incarnation, which the names of upload objects contain.
-    pub async fn run(self) {
-        let Member { state, config, platform, background, .. } = &*self.member;
-        let shutdown = background.shutdown();
-        let restorer = Restorer::new(self.member.imports(), self.scratch_dir.join("restore")).await;
-        let register = || {
-            state.propose(Operation::Register(Registration::StartNode {
-                node: state.node,
-                name: config.name.clone(),
-                address: config.network.advertise.clone(),
-            }))
-        };
-        while let Some(result) = shutdown.unless_cancelled(register()).await {
-            match result {
-                Ok(Outcome::Incarnation(incarnation)) => return self.start(incarnation, restorer),
-                Ok(other) => tracing::error!(?other, "unexpected outcome of registering the incarnation"),
-                Err(error) => tracing::info!(%error, "failed to register the incarnation; retrying"),
-            }
-            shutdown.unless_cancelled(platform.clock.sleep(REGISTER_RETRY_DELAY)).await;
-        }
-    }
-
-    fn start(&self, incarnation: Incarnation, restorer: Restorer) {
-        tracing::info!(%incarnation, "registered incarnation");
-        let member = &self.member;
-        let Member { config, platform, background, .. } = &**member;
-        let host = Arc::new(BackupHost {
-            state: member.state.clone(),
-            peers: member.peers.clone(),
-            reader: member.reader.clone(),
-            secrets: Arc::clone(&member.secrets),
-            keyring: member.keyring.clone(),
-        });
-        let context = BackupContext {
-            cluster: member.identity.cluster,
-            node: host.state.node,
-            incarnation,
-            state: Arc::new(host.state.clone()),
-            peers: host.clone(),
-            blocks: host.clone(),
-            keys: host.secrets.clone(),
-            sites: host.secrets.clone(),
-            clock: platform.clock.clone(),
-            seed: platform.seed.clone(),
-            files: platform.files.clone(),
-            metrics: BackupMetrics::new(&platform.metrics),
-            dir: self.scratch_dir.clone(),
-        };
-        let objects = ObjectOptions { capacity: (config.backup.object_mib as usize) << 20, ..ObjectOptions::default() };
-        let ransomware_interval = Some(RANSOMWARE_INTERVAL);
-        let runner = Runner::new(context, Options { objects, ransomware_interval, ..Options::default() });
-        let rebuilder = runner.rebuilder();
-        self.service.start(runner.work());
-        let tasks = TaskRunner { tasks: background.clone(), clock: platform.clock.clone() };
-        runner.maintainer().schedule_verifications(&tasks, &platform.metrics);
-        let tiering = member.tiering();
-        let jobs = JobKinds::new(&runner, restorer)
-            .register::<Rebuild>(rebuilder.clone())
-            .register::<Tier>(tiering.clone())
-            .register::<Recall>(tiering)
-            .register::<crate::rotation::Rotation>(Arc::clone(member))
-            .register::<crate::scrub::Scrub>(Arc::clone(member))
-            .register::<exports::EditTree>(Arc::clone(&member.exports))
-            .register::<Rollback>(member.snapshot_restorer())
-            .register::<SnapshotRestore>(member.snapshot_restorer());
-        member.backups.get_or_init(|| BackupServices {
-            maintainer: runner.maintainer(),
-            rebuilder,
-            job_kinds: jobs.names,
-        });
-        jobs.runner.spawn(background);
-        runner.spawn(background.child("backup"));
-    }
+fn start(member: &Arc<Member>, incarnation: Incarnation, restorer: Restorer, dir: PathBuf, service: &WorkService) {
+    tracing::info!(%incarnation, "registered incarnation");
+    let Member { config, platform, background, .. } = &**member;
+    let host = Arc::new(BackupHost {
+        state: member.state.clone(),
+        peers: member.peers.clone(),
+        reader: member.reader.clone(),
+        secrets: Arc::clone(&member.secrets),
+        keyring: member.keyring.clone(),
+    });
+    let context = BackupContext {
+        cluster: member.identity.cluster,
+        node: host.state.node,
+        incarnation,
+        state: Arc::new(host.state.clone()),
+        peers: host.clone(),
+        blocks: host.clone(),
+        keys: host.secrets.clone(),
+        sites: host.secrets.clone(),
+        clock: platform.clock.clone(),
+        seed: platform.seed.clone(),
+        files: platform.files.clone(),
+        metrics: BackupMetrics::new(&platform.metrics),
+        dir,
+    };
+    let objects = ObjectOptions { capacity: (config.backup.object_mib as usize) << 20, ..ObjectOptions::default() };
+    let ransomware_interval = Some(RANSOMWARE_INTERVAL);
+    let runner = Runner::new(context, Options { objects, ransomware_interval, ..Options::default() });
+    let rebuilder = runner.rebuilder();
+    service.start(runner.work());
+    let tasks = TaskRunner { tasks: background.clone(), clock: platform.clock.clone() };
+    runner.maintainer().schedule_verifications(&tasks, &platform.metrics);
+    let tiering = member.tiering();
+    let jobs = JobKinds::new(&runner, restorer)
+        .register::<Rebuild>(rebuilder.clone())
+        .register::<Tier>(tiering.clone())
+        .register::<Recall>(tiering)
+        .register::<crate::rotation::Rotation>(Arc::clone(member))
+        .register::<crate::scrub::Scrub>(Arc::clone(member))
+        .register::<exports::EditTree>(Arc::clone(&member.exports))
+        .register::<Rollback>(member.snapshot_restorer())
+        .register::<SnapshotRestore>(member.snapshot_restorer());
+    member.backups.get_or_init(|| BackupServices { maintainer: runner.maintainer(), rebuilder, job_kinds: jobs.names });
+    jobs.runner.spawn(background);
+    runner.spawn(background.child("backup"));
 }

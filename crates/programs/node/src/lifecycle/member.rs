@@ -276,11 +276,7 @@ pub fn start(daemon: &Arc<Daemon>, member: &Arc<Member>, listener: TcpListener) 
     daemon.set_member(Arc::clone(member));
     let serving = rpc::serve_network(Arc::clone(daemon), Arc::clone(member), listener);
     daemon.listeners.spawn("network", OnError::Exit, serving);
-    background::spawn(member, &daemon.dir, daemon.work.clone());
-    let auditor = Arc::clone(&daemon.observations);
-    background::spawn_addresses(member, daemon.serving.subscribe(), auditor, Arc::clone(&daemon.accesses) as _);
-    background::spawn_audit(member, &daemon.dir);
-    crate::metadata_scrub::spawn(daemon, member);
+    background::spawn(daemon, member);
     let cluster = member.identity.cluster;
     let address = &member.config.network.advertise;
     tracing::info!(node = %member.node(), %cluster, %address, "running as a cluster member");
