@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use auth::{Credentials, Identity, Keystore, Roots, TokenStore};
 use backup::sites::SiteAdmin;
@@ -15,9 +16,9 @@ use cluster::status::NodeReporter;
 use cluster::{ClusterError, ReplicatedState};
 use gateway::Gateway;
 use parking_lot::Mutex;
-use runtime::Tasks;
+use runtime::{Tasks, blocking};
 use tokio::sync::{Semaphore, watch};
-use types::{ErrorKind, NodeId, Principal, Site, SiteId};
+use types::{ErrorKind, NewNode, Node, NodeId, Operation, Outcome, Principal, Registration, Site, SiteId};
 use wire::{ErrorCode, Failure};
 use zeroize::Zeroizing;
 
@@ -208,12 +209,22 @@ impl Member {
         )
     }
 
-    /// Signs a certificate for `node`, whose key the caller has authenticated, and returns it with its chain. Blocks.
-    pub fn certify(&self, request: &str, node: NodeId, lifetime: std::time::Duration) -> Result<String, NodeError> {
-        let authority = self.keystore.authority(self.identity.cluster)?;
+    /// Adds a node to the replicated state, which assigns its ID.
+    pub async fn register(&self, principal: Principal, new: NewNode) -> Result<Node, ClusterError> {
+        match self.state.propose_for(principal, Operation::Register(Registration::AddNode(new))).await? {
+            Outcome::Node(node) => Ok(node),
+            other => Err(ClusterError::unexpected("AddNode", &other)),
+        }
+    }
+
+    /// Signs a certificate for `node`, whose key the caller has authenticated, and returns it with its chain.
+    pub async fn certify(&self, request: &str, node: NodeId, lifetime: Duration) -> Result<String, NodeError> {
+        let (keystore, cluster) = (self.keystore.clone(), self.identity.cluster);
+        let authority = blocking(move || keystore.authority(cluster)).await?;
         let (authority, roots) = authority.ok_or_else(|| NodeError::NotAuthority { node: self.node() })?;
-        Ok(authority.renew_node(request, node, self.platform.seed.bytes(), self.platform.wall(), lifetime)?
-            + &roots.chain_pem())
+        let certificate =
+            authority.renew_node(request, node, self.platform.seed.bytes(), self.platform.wall(), lifetime);
+        Ok(certificate? + &roots.chain_pem())
     }
 
     /// Returns the handles that restore jobs use.

@@ -8,11 +8,7 @@ use std::sync::Arc;
 
 use auth::{Acquaintances, Authority, CERTIFICATE_LIFETIME_MAX, Credentials, Identity, NodeKey, Roots, Secret};
 use blockstore::volumes::Claim;
-use cluster::ClusterError;
-use types::{
-    Action, ClusterId, Condition, Labels, NewNode, NodeId, Operation, Outcome, Principal, RecordUpdate, Registration,
-    User, UserRole, VolumeId,
-};
+use types::{Action, ClusterId, Condition, Labels, NewNode, NodeId, Principal, RecordUpdate, User, UserRole, VolumeId};
 use wire::v1;
 
 use super::{join, member};
@@ -24,13 +20,6 @@ const FIRST_NODE: NodeId = NodeId(1);
 
 /// The maximum length of a certificate's common name (RFC 5280, appendix A.1).
 const ADMIN_NAME_MAX: usize = 64;
-
-/// What is created before Raft starts.
-pub struct Prepared {
-    identity: Identity,
-    authority: Authority,
-    fingerprint: String,
-}
 
 /// Creates a cluster, starts this node as its member, and certifies the first administrator.
 ///
@@ -51,8 +40,8 @@ pub async fn bootstrap(
     if admin.is_empty() || admin.len() > ADMIN_NAME_MAX {
         return Err(NodeError::AdminName { length: admin.len() });
     }
-    let (member, prepared) = Box::pin(found(daemon, &principal, bootstrap_expect, labels)).await?;
-    issue_credentials(daemon, &member, &prepared, principal, admin).await
+    let (member, authority) = Box::pin(found(daemon, &principal, bootstrap_expect, labels)).await?;
+    issue_credentials(&member, &authority, principal, admin).await
 }
 
 /// Creates a cluster without users, and starts this node as its member. The node must not be a member yet.
@@ -61,43 +50,41 @@ pub async fn found(
     principal: &Principal,
     bootstrap_expect: u16,
     labels: &Labels,
-) -> Result<(Arc<Member>, Prepared), NodeError> {
+) -> Result<(Arc<Member>, Authority), NodeError> {
     daemon.blocking(join::clear_failed_attempt).await?;
     // Bind first, so that a port conflict is found before anything is written.
     let listener = runtime::net::listen(daemon.config.network.listen).await?;
     let claim = Claim { cluster: None, reuses_others: daemon.reuse_volumes };
     let volumes = daemon.volume_opener().claim(&daemon.config.volumes, claim).await?.volumes;
     let ids = volumes.ids();
-    let prepared = daemon.blocking(move |daemon| prepare(daemon, bootstrap_expect, ids)).await?;
-    let member = member::open(daemon, prepared.identity.clone(), volumes).await?;
-    if let Err(error) = register(daemon, &member, principal, &prepared, labels).await {
+    let (identity, authority) = daemon.blocking(move |daemon| prepare(daemon, bootstrap_expect, ids)).await?;
+    let member = member::open(daemon, identity, volumes).await?;
+    if let Err(error) = register(daemon, &member, principal, labels).await {
         join::abandon(&member).await;
         return Err(error);
     }
     member::start(daemon, &member, listener);
-    Ok((member, prepared))
+    Ok((member, authority))
 }
 
 /// Issues the first administrator's certificate and the join tokens.
 async fn issue_credentials(
-    daemon: &Daemon,
     member: &Arc<Member>,
-    prepared: &Prepared,
+    authority: &Authority,
     principal: Principal,
     admin: &str,
 ) -> Result<v1::InitializeResponse, NodeError> {
-    let platform = &daemon.platform;
-    let now = platform.wall();
-    let credentials = prepared.authority.issue_admin(admin, platform.seed.bytes(), now)?;
+    let now = member.platform.wall();
+    let credentials = authority.issue_admin(admin, member.platform.seed.bytes(), now)?;
     let mut user = User::new(admin.to_owned(), UserRole::Admin, CERTIFICATE_LIFETIME_MAX);
     user.certify(credentials.fingerprint()?.as_str(), now);
     let record = RecordUpdate::default().put(admin, &user, Condition::Absent).audited(Action::CertifyAdmin, admin);
     member.state.propose_for(principal.clone(), record.into()).await?;
-    let others = prepared.identity.bootstrap_expect.saturating_sub(1);
+    let others = member.identity.bootstrap_expect.saturating_sub(1);
     Ok(v1::InitializeResponse {
-        cluster: prepared.identity.cluster.to_string(),
-        address: daemon.config.network.advertise.clone(),
-        authority_pem: prepared.authority.certificate().pem().to_owned(),
+        cluster: member.identity.cluster.to_string(),
+        address: member.config.network.advertise.clone(),
+        authority_pem: authority.certificate().pem().to_owned(),
         admin_certificate_pem: credentials.chain_pem,
         admin_key_pem: credentials.key_pem.expose().to_owned(),
         tokens: member.issue_tokens(principal, None, others.into()).await?,
@@ -105,7 +92,7 @@ async fn issue_credentials(
 }
 
 /// Writes the identity as joining, then the keys and the empty Raft log. Blocks the calling thread.
-fn prepare(daemon: &Daemon, bootstrap_expect: u16, volumes: Vec<VolumeId>) -> Result<Prepared, NodeError> {
+fn prepare(daemon: &Daemon, bootstrap_expect: u16, volumes: Vec<VolumeId>) -> Result<(Identity, Authority), NodeError> {
     let platform = &daemon.platform;
     let cluster = ClusterId(platform.seed.uuid());
     let identity = Identity::joining(cluster, FIRST_NODE, bootstrap_expect, volumes);
@@ -116,15 +103,14 @@ fn prepare(daemon: &Daemon, bootstrap_expect: u16, volumes: Vec<VolumeId>) -> Re
     let certificate = authority.sign_node(&request, FIRST_NODE, platform.seed.bytes(), platform.wall())?;
     let keystore = daemon.open_keystore()?;
     keystore.put_roots(&Roots::new(authority.certificate()))?;
-    let fingerprint = key.fingerprint().as_str().to_owned();
     // Every chain of introductions ends here. This node must know that even if a crash has lost its applied state.
-    let members = vec![(FIRST_NODE, fingerprint.clone())];
+    let members = vec![(FIRST_NODE, key.fingerprint().to_string())];
     keystore.put_acquaintances(&Acquaintances { introductions_pem: String::new(), members })?;
     keystore.put_authority_key(&authority.key_pem())?;
     keystore.put_node(&Credentials::new(&certificate, authority.certificate(), &key)?)?;
     keystore.put_gear_seed(&Secret::new(platform.seed.bytes()))?;
     member::create_log(daemon, FIRST_NODE)?;
-    Ok(Prepared { identity, authority, fingerprint })
+    Ok((identity, authority))
 }
 
 /// Initializes Raft, registers this node, and marks the identity as member.
@@ -132,28 +118,23 @@ async fn register(
     daemon: &Arc<Daemon>,
     member: &Member,
     principal: &Principal,
-    prepared: &Prepared,
     labels: &Labels,
 ) -> Result<(), NodeError> {
-    register_in_raft(member, principal.clone(), prepared.fingerprint.clone()).await?;
-    member.state.propose(RecordUpdate::default().put(&FIRST_NODE.to_string(), labels, Condition::Any)).await?;
-    member.state.propose(cluster::format_level::initial(FIRST_NODE, crate::FORMAT_LEVEL)).await?;
-    let identity = prepared.identity.clone().into_member();
-    daemon.blocking(move |daemon| daemon.identity_file().write(&identity)).await?;
-    Ok(member.peers.registry.refresh(&member.state).await?)
-}
-
-async fn register_in_raft(member: &Member, principal: Principal, key_fingerprint: String) -> Result<(), NodeError> {
+    let key = member.pki.credentials.borrow().fingerprint()?;
     member.state.consensus.initialize().await?;
     let node = NewNode {
         name: member.config.name.clone(),
         address: member.config.network.advertise.clone(),
         volumes: member.identity.volumes.clone(),
-        key_fingerprint,
+        key_fingerprint: key.to_string(),
     };
-    match member.state.propose_for(principal, Operation::Register(Registration::AddNode(node))).await? {
-        Outcome::Node(node) if node.id == FIRST_NODE => Ok(()),
-        Outcome::Node(node) => Err(NodeError::FirstNodeId { found: node.id, expected: FIRST_NODE }),
-        other => Err(ClusterError::unexpected("AddNode", &other).into()),
+    let found = member.register(principal.clone(), node).await?.id;
+    if found != FIRST_NODE {
+        return Err(NodeError::FirstNodeId { found, expected: FIRST_NODE });
     }
+    member.state.propose(RecordUpdate::default().put(&FIRST_NODE.to_string(), labels, Condition::Any)).await?;
+    member.state.propose(cluster::format_level::initial(FIRST_NODE, crate::FORMAT_LEVEL)).await?;
+    let identity = member.identity.clone().into_member();
+    daemon.blocking(move |daemon| daemon.identity_file().write(&identity)).await?;
+    Ok(member.peers.registry.refresh(&member.state).await?)
 }

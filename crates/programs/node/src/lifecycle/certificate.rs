@@ -127,9 +127,7 @@ impl CertificateRenewer {
     }
 
     async fn obtain(&self, request: String, lifetime: Duration) -> Result<String, NodeError> {
-        let member = Arc::clone(&self.member);
-        let own_request = request.clone();
-        let mut result = blocking(move || member.certify(&own_request, member.node(), lifetime)).await;
+        let mut result = self.member.certify(&request, self.member.node(), lifetime).await;
         let request = peer::RenewRequest { certificate_request_pem: request, lifetime_seconds: lifetime.as_secs() };
         let mut peers = self.member.peers.others();
         peers.sort_by_cached_key(|peer| !self.member.peers.is_online(peer.id));

@@ -12,10 +12,7 @@ use cluster::{ClusterError, format_level};
 use namespace::View;
 use runtime::blocking;
 use tonic::{Request, Response};
-use types::{
-    Condition, ErrorKind, Labels, NewNode, Node, Operation, Outcome, Principal, RecordUpdate, Registration, Timestamp,
-    VolumeId,
-};
+use types::{Condition, ErrorKind, Labels, NewNode, Principal, RecordUpdate, Timestamp, VolumeId};
 use wire::peer::enrolment_server::Enrolment;
 use wire::{ErrorCode, Failure, InvalidMessage, RpcResult, peer, v1};
 
@@ -55,7 +52,7 @@ impl Enrolment for EnrolmentService {
         let principal = Principal::Token(invitation.token.clone());
         let new = NewNode { key_fingerprint: fingerprint.as_str().to_owned(), ..new };
         Box::pin(take_back.admit(fingerprint.as_str())).await?;
-        let node = register(member, principal, new).await?;
+        let node = member.register(principal, new).await?;
         Box::pin(take_back.complete(node.id)).await?;
         let id = node.id.to_string();
         let update = RecordUpdate::default().put(&id, &labels, Condition::Any).put(&id, &invitation, Condition::Any);
@@ -68,7 +65,7 @@ impl Enrolment for EnrolmentService {
             auth::introduce(cluster, node.id, &request.certificate_request_pem, &own, &member.pki.introductions_pem)
                 .map_err(NodeError::from)?;
         let certificate_pem =
-            certify(member, node.id, request.certificate_request_pem, auth::CERTIFICATE_LIFETIME_MAX).await?;
+            member.certify(&request.certificate_request_pem, node.id, auth::CERTIFICATE_LIFETIME_MAX).await?;
         let mut members = member.state.read(|view| view.nodes()).await?;
         members.retain(|node| !member.peers.registry.is_fenced(node.id));
         let roots_toml = member.pki.roots.borrow().to_toml();
@@ -94,7 +91,7 @@ impl Enrolment for EnrolmentService {
         let node = member.state.read_local(move |view| view.node_by_fingerprint(key.as_str())).await?;
         let unknown = || Failure::new(ErrorKind::Denied, ErrorCode::UnknownKey, "no node of this cluster has that key");
         let node = node.ok_or_else(unknown)?.id;
-        let certificate_pem = certify(member, node, request, Duration::from_secs(lifetime_seconds)).await?;
+        let certificate_pem = member.certify(&request, node, Duration::from_secs(lifetime_seconds)).await?;
         Ok(Response::new(peer::RenewResponse { certificate_pem }))
     }
 
@@ -182,21 +179,4 @@ async fn redeem(member: &Arc<Member>, request: &peer::JoinRequest) -> Result<Key
         Ok(fingerprint)
     })
     .await
-}
-
-async fn register(member: &Member, principal: Principal, new: NewNode) -> Result<Node, ClusterError> {
-    match member.state.propose_for(principal, Operation::Register(Registration::AddNode(new))).await? {
-        Outcome::Node(node) => Ok(node),
-        other => Err(ClusterError::unexpected("AddNode", &other)),
-    }
-}
-
-async fn certify(
-    member: &Arc<Member>,
-    node: types::NodeId,
-    request: String,
-    lifetime: Duration,
-) -> Result<String, NodeError> {
-    let member = Arc::clone(member);
-    blocking(move || member.certify(&request, node, lifetime)).await
 }
