@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use auth::MembershipState;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use runtime::{OnError, Shutdown, blocking};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use super::{commands, file_access, first_start, member, polling, removal, repair, shutdown, welcome};
@@ -84,10 +85,7 @@ async fn serve(
     stop: Option<Shutdown>,
 ) -> Result<(), NodeError> {
     // Install the handlers first, so that a signal during startup also causes an orderly shutdown.
-    let mut signals = match stop {
-        Some(stop) => Signals::Embedded(stop),
-        None => Signals::watch()?,
-    };
+    let mut stop = stop_request(stop)?;
     let (sender, receiver) = mpsc::channel(COMMAND_QUEUE);
     let dir = lock_data_dir(&platform, &config).await?;
     let (listener, socket) = runtime::net::listen_unix(&config.admin.socket, SOCKET_MODE)?;
@@ -97,7 +95,7 @@ async fn serve(
     let result = tokio::select! {
         result = Box::pin(start_and_wait(&daemon, receiver, &arguments.first_start, instance)) => result,
         () = daemon.repair.restart.cancelled() => Err(NodeError::RestartForRepair),
-        name = signals.next() => {
+        name = &mut stop => {
             tracing::info!("received {name}; shutting down");
             Ok(())
         }
@@ -106,7 +104,7 @@ async fn serve(
     let removed = blocking(move || socket.remove()).await;
     if result.as_ref().is_err_and(|error| repair::needs_restart(&daemon, error)) {
         // The new program would not get a signal that arrived during the shutdown.
-        let is_stopping = signals.next().now_or_never().is_some();
+        let is_stopping = stop.now_or_never().is_some();
         return if is_stopping { Ok(()) } else { Err(NodeError::RestartForRepair) };
     }
     result.and(stopped).and(removed.map_err(Into::into))
@@ -215,29 +213,17 @@ async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool, NodeError> {
     Ok(true)
 }
 
-/// The signals that trigger shutdown.
-enum Signals {
-    Process { terminate: Signal, interrupt: Signal },
-    Embedded(Shutdown),
-}
-
-impl Signals {
-    fn watch() -> Result<Self, NodeError> {
-        let watch = |kind| signal(kind).map_err(|source| NodeError::Runtime { source });
-        Ok(Self::Process { terminate: watch(SignalKind::terminate())?, interrupt: watch(SignalKind::interrupt())? })
+/// Returns a future that waits until `stop` is cancelled or, without one, for SIGTERM or SIGINT. It yields the cause's name.
+fn stop_request(stop: Option<Shutdown>) -> Result<BoxFuture<'static, &'static str>, NodeError> {
+    if let Some(stop) = stop {
+        return Ok(stop.cancelled_owned().map(|()| "a request to stop").boxed());
     }
-
-    /// Waits for a signal and returns its name.
-    async fn next(&mut self) -> &'static str {
-        match self {
-            Self::Process { terminate, interrupt } => tokio::select! {
-                _ = terminate.recv() => "SIGTERM",
-                _ = interrupt.recv() => "SIGINT",
-            },
-            Self::Embedded(stop) => {
-                stop.cancelled().await;
-                "a request to stop"
-            }
+    let watch = |kind| signal(kind).map_err(|source| NodeError::Runtime { source });
+    let (mut terminate, mut interrupt) = (watch(SignalKind::terminate())?, watch(SignalKind::interrupt())?);
+    Ok(Box::pin(async move {
+        tokio::select! {
+            _ = terminate.recv() => "SIGTERM",
+            _ = interrupt.recv() => "SIGINT",
         }
-    }
+    }))
 }
