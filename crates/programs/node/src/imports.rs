@@ -1,42 +1,39 @@
 //! Connects the `import` crate to this node.
 
+use std::sync::Arc;
+
+use cluster::ClusterError;
 use cluster::balance::{Topology, observe};
-use cluster::data::{BlockWriter, PreviousBlocks, Put};
+use cluster::data::{PreviousBlocks, Put};
 use cluster::leases::Holders;
-use cluster::maintenance::MetadataSpace;
-use cluster::net::{Peers, Survey};
 use cluster::secrets::Keyring;
-use cluster::{ClusterError, ReplicatedState};
 use control::secrets::SharedSecret;
 use futures::future::BoxFuture;
+use service::FileContext;
 use types::{Constraint, Lin, NodeId, Principal, ReplicaSet, WritePriority};
 
 /// The parts of the node that restore jobs use.
 pub struct ImportHost {
-    pub state: ReplicatedState,
-    pub survey: Survey,
-    pub writer: BlockWriter,
-    pub metadata_space: MetadataSpace,
-    pub peers: Peers,
+    pub files: Arc<FileContext>,
     pub keyring: Keyring,
     pub previous: PreviousBlocks,
 }
 
 impl import::Host for ImportHost {
     fn store(&self, put: Put, priority: WritePriority) -> BoxFuture<'_, Result<ReplicaSet, ClusterError>> {
-        Box::pin(self.writer.store(put, priority))
+        Box::pin(self.files.writer.store(put, priority))
     }
 
     fn topology(&self) -> BoxFuture<'_, Result<Topology, ClusterError>> {
-        Box::pin(observe(&self.state, &self.survey))
+        Box::pin(observe(&self.files.state, &self.files.survey))
     }
 
     fn check_growth(&self) -> Result<(), ClusterError> {
-        self.metadata_space.check_growth()
+        self.files.metadata_space.check_growth()
     }
 
     fn flush_holders(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
-        Box::pin(self.state.flush_holders(Holders::ALL))
+        Box::pin(self.files.state.flush_holders(Holders::ALL))
     }
 
     fn set_rule(
@@ -45,8 +42,8 @@ impl import::Host for ImportHost {
         constraint: Constraint,
         best_effort: bool,
     ) -> BoxFuture<'_, Result<(), ClusterError>> {
-        let principal = Principal::Node(self.state.node);
-        Box::pin(cluster::rules::set(&self.state, &self.survey, principal, directory, constraint, best_effort))
+        let FileContext { state, survey, .. } = &*self.files;
+        Box::pin(cluster::rules::set(state, survey, Principal::Node(state.node), directory, constraint, best_effort))
     }
 
     fn previous_blocks(&self) -> Option<&PreviousBlocks> {
@@ -54,7 +51,7 @@ impl import::Host for ImportHost {
     }
 
     fn is_online(&self, node: NodeId) -> bool {
-        self.peers.is_online(node)
+        self.files.peers.is_online(node)
     }
 
     fn distribute(&self, name: SharedSecret, bytes: Vec<u8>) -> BoxFuture<'_, Result<(), ClusterError>> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use auth::{Credentials, Identity, Keystore, Roots, TokenStore};
 use backup::sites::SiteAdmin;
 use blockstore::volumes::Volumes;
-use cluster::data::{BlockReader, BlockWriter};
+use cluster::data::{BlockMover, BlockReader, BlockWriter, PreviousBlocks};
 use cluster::maintenance::{MetadataSpace, SpaceMeter};
 use cluster::membership::RevocationSync;
 use cluster::net::{Peers, Survey};
@@ -103,12 +103,8 @@ pub struct Pki {
 
 impl Member {
     /// Returns the blocks that a lost cluster has left on the volumes of all nodes.
-    pub fn previous_blocks(&self) -> cluster::data::PreviousBlocks {
-        cluster::data::PreviousBlocks {
-            node: self.node(),
-            peers: self.peers.clone(),
-            volumes: Arc::clone(&self.volumes),
-        }
+    pub fn previous_blocks(&self) -> PreviousBlocks {
+        PreviousBlocks { node: self.node(), peers: self.peers.clone(), volumes: Arc::clone(&self.volumes) }
     }
 
     /// Returns this node's ID.
@@ -200,13 +196,8 @@ impl Member {
     }
 
     /// Returns a handle for moving blocks.
-    pub fn mover(&self) -> cluster::data::BlockMover {
-        cluster::data::BlockMover::new(
-            self.state.clone(),
-            self.reader.clone(),
-            self.writer.clone(),
-            self.survey.clone(),
-        )
+    pub fn mover(&self) -> BlockMover {
+        BlockMover::new(self.state.clone(), self.reader.clone(), self.writer.clone(), self.survey.clone())
     }
 
     /// Adds a node to the replicated state, which assigns its ID.
@@ -234,11 +225,7 @@ impl Member {
             state: self.shared_state(),
             node: self.node(),
             host: Arc::new(ImportHost {
-                state: self.state.clone(),
-                survey: self.survey.clone(),
-                writer: self.writer.clone(),
-                metadata_space: self.metadata_space.clone(),
-                peers: self.peers.clone(),
+                files: Arc::clone(&self.files),
                 keyring: self.keyring.clone(),
                 previous: self.previous_blocks(),
             }),
