@@ -69,10 +69,7 @@ pub(crate) fn state_file_examples() -> Vec<Vec<u8>> {
     let identity = auth::Identity::joining(samples::cluster(), types::NodeId(3), 3, volumes).into_member();
     IdentityFile::new(files.clone(), path.to_owned()).write(&identity).expect("the scratch directory is writable");
     let mut tokens = TokenStore::open(files.clone(), path.join("tokens")).expect("a new token store");
-    let expiry = auth::Expiry { now, lifetime: std::time::Duration::from_secs(600) };
-    let address = "node-1:7400".to_owned();
-    let seed = runtime::Seed::fixed(5);
-    tokens.issue(samples::cluster(), address, authority.certificate(), expiry, None, &seed).expect("a first token");
+    tokens.issue(now, std::time::Duration::from_secs(600), None, &runtime::Seed::fixed(5)).expect("a first token");
     let keystore = Keystore::open(files.clone(), path.to_owned()).expect("the scratch directory is writable");
     keystore.put_gear_seed(&auth::Secret::new([7; 8])).expect("the scratch directory is writable");
     let keys = auth::RepositoryKeys::new([3; 96]);

@@ -34,7 +34,7 @@ pub use authz::{
 pub use credentials_file::{CredentialsFile, CredentialsFileError};
 pub use identity::{AddedVolume, IDENTITY_FILE, Identity, IdentityError, IdentityFile, MembershipState};
 pub use join::{
-    Expiry, Inviter, PinnedError, Token, TokenError, TokenStore, TokenStoreError, fetch_authority, is_member_at,
+    Inviter, PinnedError, Token, TokenError, TokenStore, TokenStoreError, fetch_authority, is_member_at,
     next_calling_node, token_fingerprint,
 };
 pub use keystore::{Acquaintances, Keystore, KeystoreError, RepositoryKeys};

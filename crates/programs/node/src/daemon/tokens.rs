@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::{AuthorityCertificate, Expiry, Inviter, Token, cluster_name, token_fingerprint};
+use auth::{AuthorityCertificate, Inviter, Token, cluster_name, token_fingerprint};
 use runtime::blocking;
 use types::{Action, AuditEvent, Operation, Principal};
 use wire::{ClientTls, Connection, Endpoint};
@@ -38,24 +38,22 @@ impl Member {
         let cluster = self.identity.cluster;
         let address = &self.config.network.advertise;
         let (authority, _) = self.keystore.authority(cluster)?.ok_or(NodeError::NotAuthority { node: self.node() })?;
-        let expiry = Expiry { now: self.platform.wall(), lifetime: TOKEN_LIFETIME };
+        let now = self.platform.wall();
         let mut store = self.pki.tokens.lock();
         // Otherwise a revoked admin could leave the store full.
-        let is_gone =
-            |admin: &Inviter| self.revocations.list.has_lost_access(&admin.name, admin.generation, expiry.now);
+        let is_gone = |admin: &Inviter| self.revocations.list.has_lost_access(&admin.name, admin.generation, now);
         store.withdraw(|inviter| inviter.is_some_and(is_gone))?;
-        (0..count)
-            .map(|_| {
-                Ok(store.issue(
-                    cluster,
-                    address.clone(),
-                    authority.certificate(),
-                    expiry,
-                    inviter.cloned(),
-                    &self.platform.seed,
-                )?)
-            })
-            .collect()
+        let mut tokens = Vec::new();
+        for _ in 0..count {
+            let secret = store.issue(now, TOKEN_LIFETIME, inviter.cloned(), &self.platform.seed)?;
+            tokens.push(Token {
+                cluster,
+                address: address.clone(),
+                authority_pin: authority.certificate().pin(),
+                secret,
+            });
+        }
+        Ok(tokens)
     }
 }
 

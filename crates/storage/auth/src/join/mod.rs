@@ -11,4 +11,4 @@ pub(crate) mod token_store;
 pub use pinned::{PinnedError, fetch_authority};
 pub use presence::{is_member_at, next_calling_node};
 pub use token::{Token, TokenError, token_fingerprint};
-pub use token_store::{Expiry, Inviter, TokenStore, TokenStoreError};
+pub use token_store::{Inviter, TokenStore, TokenStoreError};

@@ -16,10 +16,10 @@ use std::time::Duration;
 use runtime::{FileError, Files, Seed};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use types::{ClusterId, ErrorKind, Timestamp};
+use types::{ErrorKind, Timestamp};
 
 use crate::pki::sha256;
-use crate::{AuthorityCertificate, KeyFingerprint, Secret, Token};
+use crate::{KeyFingerprint, Secret};
 
 const TOKENS_MAX: usize = 256;
 pub(crate) const FORMAT: u32 = 1;
@@ -109,27 +109,24 @@ impl TokenStore {
         Ok(Self { files, path, contents })
     }
 
-    /// Issues a token for one node.
+    /// Returns the secret of a new token for one node, which expires `lifetime` after `now`.
     pub fn issue(
         &mut self,
-        cluster: ClusterId,
-        address: String,
-        authority: &AuthorityCertificate,
-        expiry: Expiry,
+        now: Timestamp,
+        lifetime: Duration,
         inviter: Option<Inviter>,
         seed: &Seed,
-    ) -> Result<Token, TokenStoreError> {
-        let mut secret = [0; 32];
-        seed.fill(&mut secret);
+    ) -> Result<Secret<32>, TokenStoreError> {
+        let secret: [u8; 32] = seed.bytes();
         let mut contents = self.contents.clone();
-        contents.token.retain(|_, entry| entry.expires_at_seconds > expiry.now.seconds);
+        contents.token.retain(|_, entry| entry.expires_at_seconds > now.seconds);
         if contents.token.len() >= TOKENS_MAX {
             return Err(TokenStoreError::TooMany);
         }
-        let expires_at_seconds = expiry.now.seconds.saturating_add_unsigned(expiry.lifetime.as_secs());
+        let expires_at_seconds = now.seconds.saturating_add_unsigned(lifetime.as_secs());
         contents.token.insert(hex::encode(sha256(&secret)), Entry { expires_at_seconds, redeemed_by: None, inviter });
         self.write(contents)?;
-        Ok(Token { cluster, address, authority_pin: authority.pin(), secret: Secret::new(secret) })
+        Ok(Secret::new(secret))
     }
 
     /// Checks that `secret` belongs to a valid token, without redeeming it. Cheap enough to run before any other work
@@ -201,15 +198,6 @@ fn constant_time_eq(left: &str, right: &str) -> bool {
     std::hint::black_box(differing) == 0 && left.len() == right.len()
 }
 
-/// The validity period of a new token.
-#[derive(Clone, Copy, Debug)]
-pub struct Expiry {
-    /// The current time.
-    pub now: Timestamp,
-    /// How long the token is valid.
-    pub lifetime: Duration,
-}
-
 fn read_contents(files: &Files, path: &std::path::Path) -> Result<Contents, TokenStoreError> {
     if !files.exists(path)? {
         return Ok(Contents { format: FORMAT, token: BTreeMap::new() });
@@ -227,33 +215,27 @@ fn read_contents(files: &Files, path: &std::path::Path) -> Result<Contents, Toke
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Authority, NodeKey};
+    use crate::NodeKey;
 
     const NOW: Timestamp = Timestamp { seconds: 1_800_000_000, nanoseconds: 0 };
     const HOUR: Duration = Duration::from_secs(3600);
 
     struct Fixture {
         dir: tempfile::TempDir,
-        authority: Authority,
     }
 
     impl Fixture {
         fn new() -> Self {
-            let cluster = ClusterId(uuid::Uuid::from_u128(1));
-            Self { dir: tempfile::tempdir().unwrap(), authority: Authority::create(cluster, NOW).unwrap() }
+            Self { dir: tempfile::tempdir().unwrap() }
         }
 
         fn store(&self) -> TokenStore {
             TokenStore::open(Files::real(), self.dir.path().join("tokens")).unwrap()
         }
+    }
 
-        fn issue(&self, store: &mut TokenStore) -> Token {
-            let cluster = ClusterId(uuid::Uuid::from_u128(1));
-            let expiry = Expiry { now: NOW, lifetime: HOUR };
-            store
-                .issue(cluster, "n1:7400".to_owned(), self.authority.certificate(), expiry, None, &Seed::from_os())
-                .unwrap()
-        }
+    fn issue(store: &mut TokenStore) -> Secret<32> {
+        store.issue(NOW, HOUR, None, &Seed::from_os()).unwrap()
     }
 
     fn later(seconds: i64) -> Timestamp {
@@ -263,49 +245,49 @@ mod tests {
     #[test]
     fn token_is_bound_to_first_key() {
         let fixture = Fixture::new();
-        let token = fixture.issue(&mut fixture.store());
+        let secret = issue(&mut fixture.store());
         let key = NodeKey::generate().unwrap().fingerprint();
         let other = NodeKey::generate().unwrap().fingerprint();
-        fixture.store().redeem(token.secret.expose(), &key, NOW).unwrap();
+        fixture.store().redeem(secret.expose(), &key, NOW).unwrap();
         let mut reopened = fixture.store();
-        reopened.redeem(token.secret.expose(), &key, later(7200)).unwrap();
-        assert!(matches!(reopened.redeem(token.secret.expose(), &other, NOW), Err(TokenStoreError::Used)));
+        reopened.redeem(secret.expose(), &key, later(7200)).unwrap();
+        assert!(matches!(reopened.redeem(secret.expose(), &other, NOW), Err(TokenStoreError::Used)));
     }
 
     #[test]
     fn rejects_expired_and_unknown_tokens() {
         let fixture = Fixture::new();
         let mut store = fixture.store();
-        let token = fixture.issue(&mut store);
+        let secret = issue(&mut store);
         let key = NodeKey::generate().unwrap().fingerprint();
-        assert!(matches!(store.redeem(token.secret.expose(), &key, later(3600)), Err(TokenStoreError::Expired)));
+        assert!(matches!(store.redeem(secret.expose(), &key, later(3600)), Err(TokenStoreError::Expired)));
         assert!(matches!(store.redeem(&[0; 32], &key, NOW), Err(TokenStoreError::Unknown)));
-        store.redeem(token.secret.expose(), &key, later(3599)).unwrap();
+        store.redeem(secret.expose(), &key, later(3599)).unwrap();
     }
 
     #[test]
     fn check_does_not_redeem() {
         let fixture = Fixture::new();
         let mut store = fixture.store();
-        let token = fixture.issue(&mut store);
-        let _other = fixture.issue(&mut store);
-        store.check(token.secret.expose(), NOW).unwrap();
-        store.check(token.secret.expose(), later(3599)).unwrap();
-        assert!(matches!(store.check(token.secret.expose(), later(3600)), Err(TokenStoreError::Expired)));
-        for wrong in [&[0; 32], &[][..], &token.secret.expose()[..31]] {
+        let secret = issue(&mut store);
+        let _other = issue(&mut store);
+        store.check(secret.expose(), NOW).unwrap();
+        store.check(secret.expose(), later(3599)).unwrap();
+        assert!(matches!(store.check(secret.expose(), later(3600)), Err(TokenStoreError::Expired)));
+        for wrong in [&[0; 32], &[][..], &secret.expose()[..31]] {
             assert!(matches!(store.check(wrong, NOW), Err(TokenStoreError::Unknown)));
         }
-        store.redeem(token.secret.expose(), &NodeKey::generate().unwrap().fingerprint(), NOW).unwrap();
-        store.check(token.secret.expose(), later(7200)).expect("a redeemed token does not expire");
+        store.redeem(secret.expose(), &NodeKey::generate().unwrap().fingerprint(), NOW).unwrap();
+        store.check(secret.expose(), later(7200)).expect("a redeemed token does not expire");
     }
 
     #[test]
     fn file_contains_only_hashes() {
         let fixture = Fixture::new();
-        let token = fixture.issue(&mut fixture.store());
+        let secret = issue(&mut fixture.store());
         let text = String::from_utf8(Files::real().read(&fixture.dir.path().join("tokens")).unwrap()).unwrap();
-        assert!(!text.contains(&hex::encode(token.secret.expose())));
-        assert!(text.contains(&hex::encode(sha256(token.secret.expose()))));
+        assert!(!text.contains(&hex::encode(secret.expose())));
+        assert!(text.contains(&hex::encode(sha256(secret.expose()))));
     }
 
     #[test]
