@@ -46,13 +46,9 @@ impl Delegation {
     }
 
     /// Returns the role in which requests are made.
-    pub const fn role(&self) -> UserRole {
-        match &self.caller {
-            Caller::User { role, .. } => *role,
-            Caller::Local { .. } => UserRole::Admin,
-            // The role policy does not let these delegate.
-            Caller::Node { .. } | Caller::Anonymous => UserRole::Client,
-        }
+    pub fn role(&self) -> UserRole {
+        // The role policy does not let a caller without a role delegate.
+        self.caller.role().unwrap_or(UserRole::Client)
     }
 
     /// Gives up all rights beyond those of `role`.

@@ -84,6 +84,15 @@ pub enum Caller {
 }
 
 impl Caller {
+    /// Returns the caller's role. Whoever can open the Unix socket is an admin; nodes and anonymous peers have none.
+    const fn role(&self) -> Option<UserRole> {
+        match self {
+            Self::User { role, .. } => Some(*role),
+            Self::Local { .. } => Some(UserRole::Admin),
+            Self::Node { .. } | Self::Anonymous => None,
+        }
+    }
+
     /// Returns the name under which the audit log lists the caller.
     pub fn principal(&self) -> types::Principal {
         match self {
@@ -192,11 +201,8 @@ fn network_caller(listener: &Listener, peer: Option<&PeerCertificate>, clock: &C
             let issued = Issuance { cluster: issuer, generation: *generation };
             let claim = Claim { name, role: *role, issued, key, not_after: principal.not_after };
             let wall = clock.wall();
-            match revocations.check(
-                &claim,
-                *cluster,
-                Timestamp { seconds: wall.seconds, nanoseconds: wall.nanoseconds },
-            ) {
+            let now = Timestamp { seconds: wall.seconds, nanoseconds: wall.nanoseconds };
+            match revocations.check(&claim, *cluster, now) {
                 Ok(generation) => {
                     Ok(Caller::User { name: name.clone(), role: *role, generation, address: peer.address })
                 }

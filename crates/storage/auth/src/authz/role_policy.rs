@@ -288,11 +288,7 @@ impl RolePolicy {
 impl Access {
     /// Returns whether this access level includes `caller`.
     pub const fn admits(self, caller: &Caller) -> bool {
-        let role = match caller {
-            Caller::User { role, .. } => Some(*role),
-            Caller::Local { .. } => Some(UserRole::Admin),
-            Caller::Node { .. } | Caller::Anonymous => None,
-        };
+        let role = caller.role();
         match self {
             Self::Anyone => true,
             Self::Local => matches!(caller, Caller::Local { .. }),

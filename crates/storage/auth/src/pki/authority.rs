@@ -109,7 +109,7 @@ impl Authority {
     /// Loads a CA from its certificate and private key, which must match.
     pub fn load(cluster: ClusterId, certificate: AuthorityCertificate, key_pem: &SecretText) -> Result<Self, PkiError> {
         let key = NodeKey::from_pem(key_pem)?;
-        if super::principal::key_fingerprint(&certificate.der)? != key.fingerprint() {
+        if super::KeyFingerprint::of_certificate(&certificate.der)? != key.fingerprint() {
             return Err(PkiError::KeyMismatch { what: "the CA certificate" });
         }
         let issuer = Issuer::from_ca_cert_der(&certificate.der, key.into_pair())
@@ -154,7 +154,8 @@ impl Authority {
 
     /// Like [`Self::sign_node`], for a user. The certificate is valid until [`User::expires`].
     pub fn sign_user(&self, request: &str, user: &User, serial: [u8; 16], now: Timestamp) -> Result<String, PkiError> {
-        self.sign(&parse_request(request)?.public_key, &user.into(), serial, (now, user.expires))
+        let role = Role::User { name: user.name.clone(), role: user.role, generation: user.generation };
+        self.sign(&parse_request(request)?.public_key, &role, serial, (now, user.expires))
     }
 
     /// Generates a key and certificate for the first admin of a cluster.
@@ -170,11 +171,7 @@ impl Authority {
     pub fn issue_server(&self, roots: &Roots) -> Result<Credentials, PkiError> {
         let key = NodeKey::generate()?;
         let validity = super::principal::parse(&self.certificate.der)?.validity().clone();
-        let mut params = CertificateParams::default();
-        params.distinguished_name = subject(self.cluster, "server", "server");
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        params.use_authority_key_identifier_extension = true;
+        let mut params = leaf_params(subject(self.cluster, "server", "server"), ExtendedKeyUsagePurpose::ServerAuth);
         params.not_before = validity.not_before.to_datetime();
         params.not_after = validity.not_after.to_datetime();
         params.subject_alt_names = vec![dns_name(cluster_name(self.cluster))?];
@@ -191,12 +188,8 @@ impl Authority {
         serial: [u8; 16],
         (now, expires): (Timestamp, Timestamp),
     ) -> Result<String, PkiError> {
-        let mut params = CertificateParams::default();
         let (unit, name) = Principal::subject_of(role);
-        params.distinguished_name = subject(self.cluster, &unit, &name);
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        params.use_authority_key_identifier_extension = true;
+        let mut params = leaf_params(subject(self.cluster, &unit, &name), ExtendedKeyUsagePurpose::ClientAuth);
         params.serial_number = Some(positive_serial(serial));
         let lifetime = Duration::seconds(expires.seconds.saturating_sub(now.seconds));
         (params.not_before, params.not_after) = validity(now, lifetime)?;
@@ -220,6 +213,15 @@ fn root_params(cluster: ClusterId, name: &str, now: Timestamp) -> Result<Certifi
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     (params.not_before, params.not_after) = validity(now, AUTHORITY_LIFETIME)?;
     Ok(params)
+}
+
+fn leaf_params(subject: DistinguishedName, purpose: ExtendedKeyUsagePurpose) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = subject;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![purpose];
+    params.use_authority_key_identifier_extension = true;
+    params
 }
 
 /// Certifies the key of a node's request with the key of another node, and returns the certificate in PEM.

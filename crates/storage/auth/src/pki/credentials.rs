@@ -41,7 +41,7 @@ impl Credentials {
 
     /// Combines a chain in PEM with its private key. Fails if the key does not match.
     pub fn of_chain(chain_pem: String, key: &NodeKey) -> Result<Self, PkiError> {
-        if principal::key_fingerprint(&super::certificate_of_pem(&chain_pem)?)? != key.fingerprint() {
+        if KeyFingerprint::of_chain(&chain_pem)? != key.fingerprint() {
             return Err(PkiError::KeyMismatch { what: "the node certificate" });
         }
         Ok(Self { chain_pem, key_pem: key.to_pem() })
@@ -87,6 +87,6 @@ impl Credentials {
 
     /// Returns the fingerprint of the leaf's public key.
     pub fn fingerprint(&self) -> Result<KeyFingerprint, PkiError> {
-        principal::key_fingerprint(&self.certificate()?)
+        KeyFingerprint::of_chain(&self.chain_pem)
     }
 }

@@ -18,7 +18,7 @@ impl KeyFingerprint {
 
     /// Computes the fingerprint of the key in a DER certificate.
     pub fn of_certificate(der: &[u8]) -> Result<Self, PkiError> {
-        super::principal::key_fingerprint(der)
+        Ok(Self::of_public_key(super::principal::parse(der)?.public_key().raw))
     }
 
     /// Computes the fingerprint of the key in the first certificate of a PEM chain.

@@ -1,6 +1,6 @@
 //! The mapping between certificate subjects and roles.
 
-use types::{ClusterId, NodeId, User, UserRole};
+use types::{ClusterId, NodeId, UserRole};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
@@ -17,15 +17,9 @@ pub enum Role {
         name: String,
         /// What the user may do.
         role: UserRole,
-        /// See [`User::generation`].
+        /// See [`types::User::generation`].
         generation: u64,
     },
-}
-
-impl From<&User> for Role {
-    fn from(user: &User) -> Self {
-        Self::User { name: user.name.clone(), role: user.role, generation: user.generation }
-    }
 }
 
 /// The subject of a certificate that TLS has verified against the cluster's CA.
@@ -70,23 +64,12 @@ impl Principal {
     }
 
     fn role_of(unit: &str, name: &str) -> Option<Role> {
-        match unit {
-            UNIT_NODE => name.strip_prefix(NODE_PREFIX)?.parse().ok().map(Role::Node),
-            _ => {
-                let (role, generation) = unit.split_once('-')?;
-                Some(Role::User {
-                    name: name.to_owned(),
-                    role: role.parse().ok()?,
-                    generation: generation.parse().ok()?,
-                })
-            }
+        if unit == UNIT_NODE {
+            return name.strip_prefix(NODE_PREFIX)?.parse().ok().map(Role::Node);
         }
+        let (role, generation) = unit.split_once('-')?;
+        Some(Role::User { name: name.to_owned(), role: role.parse().ok()?, generation: generation.parse().ok()? })
     }
-}
-
-/// Returns the fingerprint of the public key in a DER certificate.
-pub(super) fn key_fingerprint(der: &[u8]) -> Result<KeyFingerprint, PkiError> {
-    Ok(KeyFingerprint::of_public_key(parse(der)?.public_key().raw))
 }
 
 /// Returns the first and the last second in which a DER certificate is valid, since the Unix epoch.
