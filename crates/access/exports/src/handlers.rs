@@ -171,8 +171,7 @@ impl Creation {
             root => Holders::Below(root),
         };
         context.state.flush_holders(holders).await?;
-        let state = context.state.clone();
-        acl::read(context, move |view| Self::read(view, &*state.directory(view)?, &export, &allow)).await
+        acl::read(context, move |view, directory| Self::read(view, &directory, &export, &allow)).await
     }
 
     fn read(view: &View, directory: &Directory, new: &Export, allow: &[v1::AclEntry]) -> Result<Self, ClusterError> {
@@ -353,11 +352,8 @@ fn check_root(view: &View, export: &str, root: Lin) -> Result<(), ClusterError> 
         Err(failed @ namespace::Failure::Store(_)) => Err(failed.into()),
         _ => {
             let text = format!("the directory of export {export:?} has been removed: restore it, or delete the export");
-            Err(Failure {
-                errno: Some(Errno::ESTALE),
-                ..Failure::new(ErrorKind::NotFound, ErrorCode::ExportRemoved, text)
-            }
-            .into())
+            let failure = Failure::new(ErrorKind::NotFound, ErrorCode::ExportRemoved, text);
+            Err(Failure { errno: Some(Errno::ESTALE), ..failure }.into())
         }
     }
 }

@@ -7,7 +7,7 @@ use cluster::ClusterError;
 use namespace::View;
 use service::{Provider, invalid_setting, principal};
 use tonic::{Request, Response};
-use types::Export;
+use types::{Directory, Export};
 use wire::v1::permissions_server::Permissions;
 use wire::{RpcResult, v1};
 
@@ -28,9 +28,8 @@ impl Permissions for PermissionsService {
         let principal = principal(&request)?;
         let request = request.into_inner();
         let (path, is_recursive) = (request.path.clone(), request.recursive);
-        let this = Arc::clone(context);
         let Plan { current, edit, summary, is_share } =
-            acl::read(context, move |view| Plan::read(&this, view, &request)).await?;
+            acl::read(context, move |view, directory| Plan::read(view, &directory, &request)).await?;
         let text = client::printable(&path);
         Box::pin(acl::change_file(context, principal.clone(), format!("{text}: {summary}"), current.edited(&edit)))
             .await?;
@@ -55,8 +54,7 @@ impl Permissions for PermissionsService {
     async fn check_access(&self, request: Request<v1::CheckAccessRequest>) -> RpcResult<v1::AccessReport> {
         let context = self.0.context()?;
         let v1::CheckAccessRequest { path, user } = request.into_inner();
-        let state = context.state.clone();
-        let report = acl::read(context, move |view| report::check_access(view, &*state.directory(view)?, &path, &user));
+        let report = acl::read(context, move |view, directory| report::check_access(view, &directory, &path, &user));
         Ok(Response::new(report.await?))
     }
 }
@@ -72,24 +70,21 @@ struct Plan {
 }
 
 impl Plan {
-    fn read(context: &ExportContext, view: &View, request: &v1::SetAclRequest) -> Result<Self, ClusterError> {
-        let directory = context.state.directory(view)?;
-        let edit = Edit::parse(&directory, &request.set, &request.remove)?;
+    fn read(view: &View, directory: &Directory, request: &v1::SetAclRequest) -> Result<Self, ClusterError> {
+        let edit = Edit::parse(directory, &request.set, &request.remove)?;
         if edit.is_empty() {
             return Err(invalid_setting("name an entry to set or to remove").into());
         }
         let lin = Walk::existing(view, &request.path)?.last();
         let exports = view.records::<Export>()?;
         let is_share = exports.iter().any(|export| export.value.root == lin && export.value.smb_address.is_some());
-        Ok(Self { current: Acls::read(view, lin)?, summary: edit.summary(&directory), edit, is_share })
+        Ok(Self { current: Acls::read(view, lin)?, summary: edit.summary(directory), edit, is_share })
     }
 }
 
 async fn show(context: &ExportContext, path: Bytes) -> Result<v1::FileAcl, ClusterError> {
-    let state = context.state.clone();
-    acl::read(context, move |view| {
-        let acls = Acls::read(view, Walk::existing(view, &path)?.last())?;
-        Ok(report::describe(&*state.directory(view)?, &acls))
+    acl::read(context, move |view, directory| {
+        Ok(report::describe(&directory, &Acls::read(view, Walk::existing(view, &path)?.last())?))
     })
     .await
 }

@@ -9,9 +9,9 @@ use types::{
     Acl, AttributeChanges, Attributes, Change, Directory, FileKind, Grant, Lin, OperationError, Permissions, Trustee,
     XattrMode,
 };
+use vfs::WINDOWS_ACL;
 use wire::v1;
 
-const WINDOWS_ACL: &[u8] = b"security.NTACL";
 const STICKY: u32 = 0o1000;
 const SET_ID: u32 = 0o6000;
 pub(super) const READ_EXECUTE: Permissions = Permissions::of_bits(5);

@@ -105,10 +105,9 @@ pub async fn replace(
     allow: &[Grant],
     inherited: Inherited,
 ) -> Result<Option<u64>, ClusterError> {
-    let state = context.state.clone();
-    let (current, path, directory, revision) = read(context, move |view| {
+    let (current, path, directory, revision) = read(context, move |view, directory| {
         view.check_leases(Accessor::default(), [root])?;
-        Ok((Acls::read(view, root)?, view.directory_path(root)?, state.directory(view)?, view.revision()))
+        Ok((Acls::read(view, root)?, view.directory_path(root)?, directory, view.revision()))
     })
     .await?;
     let acl = root_acl(allow, current.file.gid);

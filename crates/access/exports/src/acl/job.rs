@@ -12,7 +12,7 @@ use types::{Action, Change, Directory, ErrorKind, Export, FileKind, Lin, Name, P
 use wire::{ErrorCode, Failure, JobName};
 
 use super::baseline::{Baseline, Plan};
-use super::{Acls, Edit, commit, has_entries, read};
+use super::{Acls, Edit, commit, read};
 use crate::ExportContext;
 
 /// The most directory entries that are read and changed in one batch. It is small because each file may have an ACL of
@@ -67,13 +67,13 @@ impl EditTree {
     pub async fn start(mut self, context: &ExportContext, principal: Principal) -> Result<Option<u64>, ClusterError> {
         let root = self.root;
         let now = context.jobs.now();
-        let (has_files, jobs) =
-            read(context, move |view| Ok((has_entries(view, root)?, job::list(view, now)?))).await?;
+        let (first_entry, jobs) =
+            read(context, move |view, _| Ok((view.read_directory(root, None, 1)?, job::list(view, now)?))).await?;
         let path = Path::new(&self.path);
         let is_above = |other: &str| path != Path::new(other) && path.starts_with(other);
         self.repeats_root =
             jobs.iter().any(|job| job.kind == JobName::ACL && !job.has_ended() && is_above(&job.subject));
-        if self.edit.is_empty() || !(has_files || self.repeats_root) {
+        if self.edit.is_empty() || (first_entry.is_empty() && !self.repeats_root) {
             return Ok(None);
         }
         let job = context.jobs.start(principal, &self).await?;
@@ -124,8 +124,8 @@ impl EditTree {
         let mut first_failure = None;
         while let Some(cursor) = pending.pop() {
             let directory = cursor.directory;
-            let (job, state) = (Arc::clone(&job), context.state.clone());
-            let page = move |view: &View| job.page(view, &*state.directory(view)?, &cursor);
+            let job = Arc::clone(&job);
+            let page = move |view: &View, accounts: Arc<Directory>| job.page(view, &accounts, &cursor);
             let Page { names, changes, next } = match read(context, page).await {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 page => page?,

@@ -11,11 +11,12 @@ mod path;
 pub mod report;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use cluster::ClusterError;
 use namespace::View;
 use types::{
-    Action, Author, Change, ErrorKind, Lin, Operation, OperationError, Origin, Outcome, Principal, RecordUpdate,
+    Action, Author, Change, Directory, ErrorKind, Operation, OperationError, Origin, Outcome, Principal, RecordUpdate,
     Request,
 };
 
@@ -24,13 +25,14 @@ pub use self::job::EditTree;
 pub use self::path::Walk;
 use crate::ExportContext;
 
-/// Runs `read` on a linearizable view. If it reports that a client holds a lease, and so may have buffered changes,
-/// that lease is recalled and `read` runs again.
+/// Runs `read` on a linearizable view and its users and groups. If it reports that a client holds a lease, and so may
+/// have buffered changes, that lease is recalled and `read` runs again.
 pub async fn read<T: Send + 'static>(
     context: &ExportContext,
-    read: impl Fn(&View) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
+    read: impl Fn(&View, Arc<Directory>) -> Result<T, ClusterError> + Clone + Send + Sync + 'static,
 ) -> Result<T, ClusterError> {
-    let read = move |view: View| read(&view);
+    let state = context.state.clone();
+    let read = move |view: View| read(&view, state.directory(&view)?);
     Box::pin(context.state.recalling(|| context.state.read(read.clone()))).await
 }
 
@@ -87,8 +89,4 @@ async fn propose(
     let requests: Vec<_> = changes.into_iter().map(request).collect();
     context.files.metadata_space.check(&requests)?;
     context.state.propose_all(requests).await
-}
-
-fn has_entries(view: &View, directory: Lin) -> Result<bool, ClusterError> {
-    Ok(!view.read_directory(directory, None, 1)?.is_empty())
 }
