@@ -48,11 +48,7 @@ impl BackupServices {
             return Ok(());
         }
         let kinds = Vec::from_iter(self.job_kinds.iter().copied()).join(", ");
-        Err(Failure::new(
-            ErrorKind::InvalidRequest,
-            ErrorCode::InvalidSetting,
-            format!("unknown kind of job: use one of {kinds}"),
-        ))
+        Err(service::invalid_setting(format!("unknown kind of job: use one of {kinds}")))
     }
 }
 

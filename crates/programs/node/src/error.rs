@@ -116,8 +116,9 @@ impl From<NodeError> for Failure {
             NodeError::TokenStore(error) => (error.kind(), ErrorCode::TokenRejected),
             NodeError::Pinned { source } => (source.kind(), ErrorCode::ClusterNotFound),
             NodeError::Pki(error) => (error.kind(), ErrorCode::Node),
-            NodeError::Config(error) => (error.kind(), ErrorCode::Node),
-            NodeError::AdminName { .. } | NodeError::CannotForce { .. } => (ErrorKind::InvalidRequest, ErrorCode::Node),
+            NodeError::Config(_) | NodeError::AdminName { .. } | NodeError::CannotForce { .. } => {
+                (ErrorKind::InvalidRequest, ErrorCode::Node)
+            }
             NodeError::Lock(LockError::Held { .. })
             | NodeError::CannotBootstrap { .. }
             | NodeError::CannotRepair { .. }

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use thiserror::Error;
-use types::ErrorKind;
 
 /// An unreadable or invalid configuration file.
 #[derive(Debug, Error)]
@@ -33,11 +32,4 @@ pub enum ConfigError {
         /// Why the value is invalid.
         reason: String,
     },
-}
-
-impl ConfigError {
-    /// Returns the error's category.
-    pub const fn kind(&self) -> ErrorKind {
-        ErrorKind::InvalidRequest
-    }
 }

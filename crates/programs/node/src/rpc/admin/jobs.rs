@@ -61,12 +61,8 @@ impl Jobs for AdminService {
         // An unknown job is an error of the RPC, not of the stream. The local state then includes the job as well.
         read_job(member, name.clone()).await?;
         let (sender, states) = mpsc::channel(WATCH_QUEUE);
-        spawn_until_closed(
-            member,
-            "watch job",
-            sender.clone(),
-            watch(member.state.clone(), member.jobs(), name, sender),
-        );
+        let watching = watch(member.state.clone(), member.jobs(), name, sender.clone());
+        spawn_until_closed(member, "watch job", sender, watching);
         Ok(Response::new(ReceiverStream::new(states)))
     }
 
@@ -98,12 +94,10 @@ impl Jobs for AdminService {
             let message = format!("job {name} is still running: wait for it, or cancel it");
             return Err(Failure::new(ErrorKind::Conflict, ErrorCode::JobRunning, message).into());
         }
-        match name.kind.as_str() {
-            JobName::BACKUP => {
-                return Err(invalid_setting("a backup cannot be dismissed: its policy needs one that succeeds").into());
-            }
-            _ => member.jobs().dismiss(principal, name.clone()).await?,
+        if name.kind == JobName::BACKUP {
+            return Err(invalid_setting("a backup cannot be dismissed: its policy needs one that succeeds").into());
         }
+        member.jobs().dismiss(principal, name.clone()).await?;
         read_job(member, name).await.map(Response::new)
     }
 }

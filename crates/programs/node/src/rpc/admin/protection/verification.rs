@@ -67,9 +67,8 @@ impl Verification for AdminService {
         let (member, principal, v1::RecordDrillRequest { site, drill }) = self.unpack(request)?;
         let v1::Drill { paths, bytes, failure, .. } = drill.ok_or(InvalidMessage::Missing { field: "drill" })?;
         let failure = failure.map(|reason| reason.chars().take(REASON_LENGTH_MAX).collect());
-        let now = member.platform.clock.wall();
-        let drill =
-            verify::Drill { time: types::Timestamp { seconds: now.seconds, nanoseconds: 0 }, paths, bytes, failure };
+        let time = types::Timestamp { nanoseconds: 0, ..member.platform.wall() };
+        let drill = verify::Drill { time, paths, bytes, failure };
         let site = member.site(SiteId(site)).await?;
         let change = move |record: &mut verify::Verification| record.add_drill(drill.clone());
         let by = By::user(principal, Action::RecordDrill, site.name.clone());
@@ -129,13 +128,8 @@ impl Verification for AdminService {
         };
         search_digests(view.clone(), vec![id]).await?;
         let encode = move || {
-            let invalid = || {
-                Failure::new(
-                    ErrorKind::InvalidRequest,
-                    ErrorCode::WrongDigest,
-                    format!("the data is not block {block}"),
-                )
-            };
+            let message = format!("the data is not block {block}");
+            let invalid = || Failure::new(ErrorKind::InvalidRequest, ErrorCode::WrongDigest, message.clone());
             let digest = view.cached_digest(id).filter(|digest| *digest == extent.digest).ok_or_else(invalid)?;
             let stored = verify::encode_block(&extent, &data).ok_or_else(invalid)?;
             Ok::<_, ClusterError>((view.placement_group(pg)?, StoredBlock { id: block, digest, stored }))
