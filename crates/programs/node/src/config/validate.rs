@@ -100,25 +100,19 @@ fn check_socket(config: &Config) -> Result<(), InvalidValue> {
     require(length <= UNIX_PATH_MAX, "admin.socket", || {
         format!("{} is {length} bytes long; the maximum is {UNIX_PATH_MAX}", socket.display())
     })?;
-    let is_dir = overlap(&config.data_dir, socket) == Some(Overlap::Same)
-        || config.volumes.iter().any(|volume| overlap(volume, socket).is_some());
+    let is_dir = is_same(&config.data_dir, socket) || config.volumes.iter().any(|volume| overlap(volume, socket));
     require(!is_dir, "admin.socket", || format!("{} is the data directory or overlaps a volume", socket.display()))
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Overlap {
-    Same,
-    Nested,
+/// Compares paths lexically. Aliases through symlinks are caught by the directory locks.
+fn is_same(one: &Path, other: &Path) -> bool {
+    normalize(one) == normalize(other)
 }
 
-/// Compares paths lexically. Aliases through symlinks are caught by the directory locks.
-fn overlap(one: &Path, other: &Path) -> Option<Overlap> {
-    let one = normalize(one);
-    let other = normalize(other);
-    if one == other {
-        return Some(Overlap::Same);
-    }
-    (one.starts_with(&other) || other.starts_with(&one)).then_some(Overlap::Nested)
+/// Returns whether two paths are the same, or one is below the other.
+fn overlap(one: &Path, other: &Path) -> bool {
+    let (one, other) = (normalize(one), normalize(other));
+    one.starts_with(&other) || other.starts_with(&one)
 }
 
 /// Removes `.` and `..` components.
@@ -141,12 +135,9 @@ fn check_volumes(config: &Config) -> Result<(), InvalidValue> {
     })?;
     for (index, volume) in config.volumes.iter().enumerate() {
         for other in config.volumes.iter().skip(index + 1) {
-            require_disjoint(volume, other)?;
+            require_disjoint(volume, other, "is listed twice")?;
         }
-        match overlap(volume, &config.data_dir) {
-            Some(Overlap::Same) => require(false, "volumes", || format!("{} is the data directory", volume.display()))?,
-            _ => require_disjoint(volume, &config.data_dir)?,
-        }
+        require_disjoint(volume, &config.data_dir, "is the data directory")?;
     }
     Ok(())
 }
@@ -160,14 +151,10 @@ fn check_blocks(blocks: &BlocksConfig) -> Result<(), InvalidValue> {
     require_in(MIB_PER_SECOND, "blocks.scrub_mib_per_second", blocks.scrub_mib_per_second)
 }
 
-fn require_disjoint(volume: &Path, other: &Path) -> Result<(), InvalidValue> {
-    let volume_name = volume.display();
-    let other_name = other.display();
-    match overlap(volume, other) {
-        None => Ok(()),
-        Some(Overlap::Same) => require(false, "volumes", || format!("{volume_name} is listed twice")),
-        Some(Overlap::Nested) => require(false, "volumes", || format!("{volume_name} and {other_name} are nested")),
-    }
+/// `if_same` says what is wrong with `volume` if it is the same directory as `other`.
+fn require_disjoint(volume: &Path, other: &Path, if_same: &str) -> Result<(), InvalidValue> {
+    require(!is_same(volume, other), "volumes", || format!("{} {if_same}", volume.display()))?;
+    require(!overlap(volume, other), "volumes", || format!("{} and {} are nested", volume.display(), other.display()))
 }
 
 /// Returns whether `address` has the form `host:port`.
