@@ -16,7 +16,7 @@ use crate::{AccountContext, Editor, listing};
 /// The most items in each list of a `ResolveRequest`.
 const RESOLVED_MAX: usize = 1000;
 
-/// The handlers of the `Accounts` gRPC service.
+/// The handlers of the `Accounts` and `Users` gRPC services.
 pub struct AccountsService(pub Arc<dyn Provider<AccountContext>>);
 
 impl AccountsService {

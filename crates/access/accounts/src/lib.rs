@@ -33,4 +33,4 @@ pub use self::context::AccountContext;
 pub use self::editor::Editor;
 pub use self::handlers::AccountsService;
 pub use self::passwords::{Passwords, PendingCode, SignInOutcome, SmbPassword};
-pub use self::users::{Invitation, UsersService, certifiers};
+pub use self::users::{Invitation, certifiers};

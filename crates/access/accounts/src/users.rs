@@ -6,7 +6,6 @@
 //! An admin who obtains a certificate or sets a password for another user may have kept a copy. The record lists such
 //! admins as the user's *certifiers*, so that revoking an admin can *cascade* to those users.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Authority, Caller, KeyFingerprint, Roots};
@@ -17,7 +16,7 @@ use namespace::View;
 use runtime::blocking;
 use serde::{Deserialize, Serialize};
 use service::admission::current_user;
-use service::{Provider, check_name, existing, invalid_setting, principal};
+use service::{check_name, existing, invalid_setting, principal};
 use tonic::{Request, Response, Status};
 use types::{
     Action, Condition, Credentials, ErrorKind, Export, LocalUser, Record, RecordUpdate, Stored, Timestamp, User,
@@ -27,7 +26,7 @@ use wire::v1::create_user_request::End;
 use wire::v1::users_server::Users;
 use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, v1};
 
-use crate::{AccountContext, passwords};
+use crate::{AccountContext, AccountsService, passwords};
 
 /// The most admins in [`User::certified_by`], which bounds the size of the record.
 const CERTIFIERS_MAX: usize = 256;
@@ -51,11 +50,8 @@ impl Record for Invitation {
     const KIND: &'static str = "invitation";
 }
 
-/// The handlers of the `Users` gRPC service.
-pub struct UsersService(pub Arc<dyn Provider<AccountContext>>);
-
 #[tonic::async_trait]
-impl Users for UsersService {
+impl Users for AccountsService {
     async fn create(&self, request: Request<v1::CreateUserRequest>) -> RpcResult<v1::UserCertificate> {
         let context = self.0.context()?;
         let principal = principal(&request)?;

@@ -225,7 +225,7 @@ fn routes(daemon: &Arc<Daemon>) -> Routes {
         v1::nodes_server::methods(admin()),
         v1::exports_server::methods(exports::ExportsService(daemon())),
         v1::shares_server::methods(admin()),
-        v1::users_server::methods(accounts::UsersService(daemon())),
+        v1::users_server::methods(accounts::AccountsService(daemon())),
         v1::accounts_server::methods(accounts::AccountsService(daemon())),
         v1::permissions_server::methods(exports::PermissionsService(daemon())),
         v1::snapshots_server::methods(admin()),
