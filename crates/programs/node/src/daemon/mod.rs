@@ -48,7 +48,7 @@ pub struct Daemon {
     pub dir: DataDir,
     /// The queue of the task that changes the identity file.
     pub commands: mpsc::Sender<Command>,
-    pub requests: RequestTracker,
+    pub requests: Arc<RequestTracker>,
     pub limits: Limits,
     /// Denials, logins and other events on their way to the audit log.
     pub observations: Arc<Observations>,
@@ -113,7 +113,7 @@ impl Daemon {
         commands: mpsc::Sender<Command>,
     ) -> Self {
         let block_metrics = BlockStoreMetrics::new(&platform.metrics);
-        let requests = RequestTracker::new(&platform.metrics, &platform.seed);
+        let requests = Arc::new(RequestTracker::new(&platform.metrics, &platform.seed));
         let listeners = platform.tasks.child("listeners");
         Self {
             limits: Limits::new(&config.limits, &platform.metrics),

@@ -10,13 +10,8 @@ use runtime::{Clock, Metrics, Seed};
 use tokio::sync::watch;
 use wire::RequestId;
 
-/// The requests in flight on all listeners. Clones share their state.
-#[derive(Clone)]
+/// The requests in flight on all listeners.
 pub struct RequestTracker {
-    shared: Arc<Shared>,
-}
-
-struct Shared {
     /// Random, to make request IDs unique across processes.
     prefix: u64,
     next_number: AtomicU64,
@@ -36,7 +31,7 @@ struct State {
 
 /// Counts a request as in flight until dropped.
 pub struct RequestGuard {
-    tracker: RequestTracker,
+    tracker: Arc<RequestTracker>,
     number: u64,
     gauge: Gauge,
 }
@@ -48,45 +43,44 @@ impl RequestTracker {
         let family = metrics.counters("grpc_requests", "Requests received, by method");
         let counter = |method: &str| family.get_or_create(&vec![("method", method.to_owned())]).clone();
         let counters = auth::RolePolicy::rules().map(|rule| (rule.method, counter(rule.method))).collect();
-        let shared = Shared {
+        Self {
             prefix: seed.u64(),
             next_number: AtomicU64::new(1),
             state: watch::Sender::default(),
             gauges,
             counters,
             data_requests: metrics.counter("data_requests", "Requests that arrived on data connections"),
-        };
-        Self { shared: Arc::new(shared) }
+        }
     }
 
     /// Returns the in-flight gauge of a listener.
     pub fn gauge(&self, listener: &str) -> Gauge {
-        self.shared.gauges.get_or_create(&vec![("listener", listener.to_owned())]).clone()
+        self.gauges.get_or_create(&vec![("listener", listener.to_owned())]).clone()
     }
 
     /// Counts a request that has arrived on a data connection.
     pub fn count_data_request(&self) {
-        self.shared.data_requests.inc();
+        self.data_requests.inc();
     }
 
     /// Allocates a request number.
     pub fn next_number(&self) -> u64 {
-        self.shared.next_number.fetch_add(1, Ordering::Relaxed)
+        self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Returns the ID of a request that has not brought its own.
     pub fn id_of(&self, number: u64) -> RequestId {
-        RequestId::new(self.shared.prefix, number)
+        RequestId::new(self.prefix, number)
     }
 
     /// Starts tracking a request, or returns `None` after [`Self::close`].
-    pub fn admit(&self, number: u64, method: &str, gauge: &Gauge) -> Option<RequestGuard> {
-        if let Some(counter) = self.shared.counters.get(method) {
+    pub fn admit(self: &Arc<Self>, number: u64, method: &str, gauge: &Gauge) -> Option<RequestGuard> {
+        if let Some(counter) = self.counters.get(method) {
             counter.inc();
         }
         let mut admitted = false;
         // Do not notify: `drain` only waits for the set to become empty.
-        self.shared.state.send_if_modified(|state| {
+        self.state.send_if_modified(|state| {
             admitted = !state.closed;
             if admitted {
                 state.in_flight.insert(number, method.to_owned());
@@ -95,21 +89,21 @@ impl RequestTracker {
         });
         admitted.then(|| {
             gauge.inc();
-            RequestGuard { tracker: self.clone(), number, gauge: gauge.clone() }
+            RequestGuard { tracker: Arc::clone(self), number, gauge: gauge.clone() }
         })
     }
 
     /// Stops admitting requests.
     pub fn close(&self) {
-        self.shared.state.send_modify(|state| state.closed = true);
+        self.state.send_modify(|state| state.closed = true);
     }
 
     /// Waits up to `limit` for all requests to finish, and returns the methods of those that did not.
     pub async fn drain(&self, clock: &Clock, limit: Duration) -> Vec<String> {
-        let mut state = self.shared.state.subscribe();
+        let mut state = self.state.subscribe();
         match clock.timeout(limit, state.wait_for(|state| state.in_flight.is_empty())).await {
             Ok(_) => Vec::new(),
-            Err(_) => self.shared.state.borrow().in_flight.values().cloned().collect(),
+            Err(_) => self.state.borrow().in_flight.values().cloned().collect(),
         }
     }
 }
@@ -117,7 +111,7 @@ impl RequestTracker {
 impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.gauge.dec();
-        self.tracker.shared.state.send_if_modified(|state| {
+        self.tracker.state.send_if_modified(|state| {
             state.in_flight.remove(&self.number);
             state.closed
         });
