@@ -30,4 +30,3 @@ pub use login::{PasswordSignIn, SignInStep};
 pub use page::Page;
 pub use prompts::{CodePrompt, PasswordPrompt};
 pub use service::{Console, Environment, StartError};
-pub use wire::Transport as Channel;

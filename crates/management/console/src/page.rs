@@ -15,7 +15,7 @@ use types::UserRole;
 use wire::{Connection, Endpoint};
 
 use crate::sessions::Login;
-use crate::{App, Channel, PageError, guard, layout};
+use crate::{App, PageError, guard, layout};
 
 /// The form field that carries the CSRF token.
 pub const CSRF_FIELD: &str = "csrf";
@@ -57,14 +57,14 @@ impl Page {
         }
     }
 
-    /// Returns the transport for a gRPC client that acts as the user.
-    pub fn api(&self) -> Channel {
-        Channel::InProcess(self.handler())
+    /// Returns a connection to this node that acts as the user. Unlike `client`, it does not retry.
+    pub fn api(&self) -> Connection {
+        Connection::in_process(self.handler())
     }
 
     /// Returns a client of this node that acts as the user.
     pub(crate) async fn client(&self) -> Result<Client, PageError> {
-        let endpoints = vec![Endpoint::InProcess(Connection::in_process(self.handler()))];
+        let endpoints = vec![Endpoint::InProcess(self.api())];
         let defaults = client::Options::new(endpoints, self.app.environment.tasks.clone());
         Ok(Client::connect(client::Options { clock: self.clock().clone(), retry_timeout: RETRY_TIMEOUT, ..defaults })
             .await?)

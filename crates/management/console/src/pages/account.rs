@@ -8,7 +8,6 @@ use axum::{Form, Router};
 use maud::{Markup, html};
 use serde::Deserialize;
 use wire::v1::ChangeConsolePasswordRequest;
-use wire::v1::users_client::UsersClient;
 
 use crate::prompts::PASSWORD_RULE;
 use crate::{App, Page, PageError, PageResult, login, ui};
@@ -60,7 +59,7 @@ async fn change_password(page: Page, headers: HeaderMap, Form(change): Form<Chan
         return Err(PageError::invalid("The two new passwords differ. Go back and enter them again."));
     }
     let request = ChangeConsolePasswordRequest { current_password: change.current, new_password: change.new };
-    UsersClient::new(page.api()).change_console_password(request).await?;
+    page.api().users().change_console_password(request).await?;
     login::end_session(&page.app, &headers);
     let sign_in = login::sign_in_page(&page.app, &headers, "Your password has been changed.");
     Ok((StatusCode::OK, sign_in).into_response())

@@ -4,7 +4,6 @@ use axum::Router;
 use axum::routing::get;
 use maud::{Markup, html};
 use web::format;
-use wire::v1::activity_client::ActivityClient;
 use wire::v1::{self, ClientProtocol, IoTotals};
 
 use crate::chart::{Chart, Series, Unit};
@@ -19,7 +18,7 @@ pub fn routes() -> Router<App> {
 }
 
 async fn show(page: Page) -> PageResult {
-    let report = ActivityClient::new(page.api()).get(v1::GetActivityRequest {}).await?.into_inner();
+    let report = page.api().activity().get(v1::GetActivityRequest {}).await?.into_inner();
     let unreachable = report.unreachable_nodes.join(", ");
     let body = html! {
         @if !unreachable.is_empty() {

@@ -6,7 +6,6 @@ use axum::routing::{get, post};
 use maud::{Markup, html};
 use web::format;
 use wire::v1;
-use wire::v1::addresses_client::AddressesClient;
 
 use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
@@ -28,7 +27,7 @@ async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
         interface: fields.text("interface").to_owned(),
         validate_only: false,
     };
-    let created = AddressesClient::new(page.api()).create(request).await.map(tonic::Response::into_inner);
+    let created = page.api().addresses().create(request).await.map(tonic::Response::into_inner);
     match created {
         Ok(created) => Ok(page.redirect("/addresses", format!("Added address {}.", created.address))),
         Err(status) => render(&page, &fields.rejected(status.into())).await,
@@ -36,7 +35,7 @@ async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
 }
 
 async fn delete(page: Page, Path(ip): Path<String>) -> PageResult {
-    AddressesClient::new(page.api()).delete(v1::DeleteAddressRequest { address: ip.clone() }).await?;
+    page.api().addresses().delete(v1::DeleteAddressRequest { address: ip.clone() }).await?;
     Ok(page.redirect("/addresses", format!("Removed address {ip}.")))
 }
 

@@ -7,8 +7,6 @@ use axum::routing::get;
 use maud::{Markup, html};
 use web::format;
 use wire::v1;
-use wire::v1::audit_client::AuditClient;
-use wire::v1::cluster_client::ClusterClient;
 
 use super::browser::location::number;
 use super::names::Names;
@@ -25,9 +23,9 @@ async fn log(page: Page) -> PageResult {
     let before = number(&page, "before")?;
     let request = v1::ListAuditRequest { before, page_size: EVENTS_PER_PAGE, ..Default::default() };
     let v1::ListAuditResponse { records, truncated, next_page_token, .. } =
-        AuditClient::new(page.api()).list(request).await?.into_inner();
+        page.api().audit().list(request).await?.into_inner();
     let has_more = !next_page_token.is_empty();
-    let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
+    let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
     let uids: BTreeSet<u32> = records.iter().filter_map(v1::AuditRecord::uid).collect();
     let names = Names::fetch(&page, uids, BTreeSet::new()).await?;
     let rows = html! { @for record in &records { (row(record, &cluster, &names)) } };

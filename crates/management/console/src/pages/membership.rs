@@ -5,8 +5,6 @@ use axum::extract::{Form, Path};
 use axum::response::Response;
 use axum::routing::{get, post};
 use maud::{Markup, html};
-use wire::v1::cluster_client::ClusterClient;
-use wire::v1::nodes_client::NodesClient;
 use wire::v1::{self, NodeMode};
 
 use super::nodes::{name, node_states};
@@ -53,7 +51,7 @@ async fn set_mode(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -
 }
 
 async fn find(page: &Page, id: u64) -> Result<v1::NodeStatus, PageError> {
-    let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
+    let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
     let found = cluster.member(id).cloned();
     found.ok_or_else(|| PageError::not_found(format!("There is no node {id}. It may have been removed.")))
 }
@@ -77,7 +75,7 @@ async fn submit(page: &Page, id: u64, node_name: &str, fields: &Fields) -> Resul
         REMOVING => return Err(PageError::invalid(format!("To remove this node, enter its name: {node_name}."))),
         _ => return Err(PageError::invalid("Choose what to do with the node.")),
     };
-    NodesClient::new(page.api()).set_mode(v1::SetNodeModeRequest { node: id, mode: mode.into(), force }).await?;
+    page.api().nodes().set_mode(v1::SetNodeModeRequest { node: id, mode: mode.into(), force }).await?;
     Ok(outcome)
 }
 

@@ -5,8 +5,6 @@ use axum::routing::get;
 use maud::{Markup, html};
 use web::format;
 use wire::v1;
-use wire::v1::cluster_client::ClusterClient;
-use wire::v1::pools_client::PoolsClient;
 
 use crate::ui::{self, Tone};
 use crate::{App, Page, PageResult};
@@ -16,8 +14,8 @@ pub fn routes() -> Router<App> {
 }
 
 async fn nodes(page: Page) -> PageResult {
-    let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
-    let pools = PoolsClient::new(page.api()).list(v1::ListPoolsRequest {}).await?.into_inner().pools;
+    let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
+    let pools = page.api().pools().list(v1::ListPoolsRequest {}).await?.into_inner().pools;
     let nodes = html! { @for node in &cluster.nodes { (node_row(&page, node, cluster.leader)) } };
     let disks = html! { @for node in &cluster.nodes { @for volume in &node.volumes { (disk_row(node, volume)) } } };
     let body = html! {

@@ -5,7 +5,6 @@ use axum::extract::{Form, Path};
 use axum::response::Response;
 use axum::routing::{get, post};
 use maud::{Markup, html};
-use wire::v1::notifications_client::NotificationsClient;
 use wire::v1::{self, NotificationKind};
 
 use crate::form::{self, Fields, Frame};
@@ -30,7 +29,7 @@ async fn list(page: Page) -> PageResult {
 
 async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     let request = request(&page, &fields)?;
-    let created = NotificationsClient::new(page.api()).create(request).await.map(tonic::Response::into_inner);
+    let created = page.api().notifications().create(request).await.map(tonic::Response::into_inner);
     match created {
         Ok(created) => {
             let notice = format!("Added notification {}; {} accepted a test message.", created.name, created.server);
@@ -52,7 +51,7 @@ async fn edit(page: Page, Path(name): Path<String>) -> PageResult {
 
 async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
     let request = v1::CreateNotificationRequest { name: name.clone(), replace: true, ..request(&page, &fields)? };
-    let replaced = NotificationsClient::new(page.api()).create(request).await.map(drop);
+    let replaced = page.api().notifications().create(request).await.map(drop);
     Ok(match replaced {
         Ok(()) => page.redirect("/notifications", format!("Updated notification {name}.")),
         Err(status) => render_editor(&page, &name, &fields.rejected(status.into())),
@@ -69,7 +68,7 @@ fn render_editor(page: &Page, name: &str, fields: &Fields) -> Response {
 
 async fn send_test(page: Page, Path(name): Path<String>) -> PageResult {
     let request = v1::TestNotificationRequest { name: name.clone() };
-    let sent = NotificationsClient::new(page.api()).test(request).await.map(drop);
+    let sent = page.api().notifications().test(request).await.map(drop);
     match sent {
         Ok(()) => Ok(page.redirect("/notifications", format!("Sent a test message to {name}."))),
         Err(status) => render(&page, &Fields::default().rejected(status.into()), &Fields::default()).await,
@@ -77,7 +76,7 @@ async fn send_test(page: Page, Path(name): Path<String>) -> PageResult {
 }
 
 async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
-    NotificationsClient::new(page.api()).delete(v1::DeleteNotificationRequest { name: name.clone() }).await?;
+    page.api().notifications().delete(v1::DeleteNotificationRequest { name: name.clone() }).await?;
     Ok(page.redirect("/notifications", format!("Removed notification {name}.")))
 }
 

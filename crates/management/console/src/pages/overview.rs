@@ -4,12 +4,6 @@ use axum::Router;
 use axum::routing::get;
 use maud::{Markup, html};
 use web::format;
-use wire::v1::alerts_client::AlertsClient;
-use wire::v1::cluster_client::ClusterClient;
-use wire::v1::pools_client::PoolsClient;
-use wire::v1::schedules_client::SchedulesClient;
-use wire::v1::snapshots_client::SnapshotsClient;
-use wire::v1::verification_client::VerificationClient;
 use wire::{AlertCode, v1};
 
 use super::{checklist, help, incident, nodes};
@@ -43,7 +37,7 @@ pub fn routes() -> Router<App> {
 
 async fn overview(page: Page) -> PageResult {
     let status = fetch(&page).await?;
-    let pools = PoolsClient::new(page.api()).list(v1::ListPoolsRequest {}).await?.into_inner().pools;
+    let pools = page.api().pools().list(v1::ListPoolsRequest {}).await?.into_inner().pools;
     let is_primary = status.cluster.ready && !status.is_standby();
     let first_steps = if is_primary { checklist::render(&page, &status.schedules).await? } else { Markup::default() };
     let body = html! {
@@ -65,14 +59,14 @@ async fn overview(page: Page) -> PageResult {
 }
 
 async fn fetch(page: &Page) -> Result<SystemStatus, PageError> {
-    let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
-    let alerts = AlertsClient::new(page.api()).list(v1::ListAlertsRequest {}).await?.into_inner().alerts;
+    let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
+    let alerts = page.api().alerts().list(v1::ListAlertsRequest {}).await?.into_inner().alerts;
     if !cluster.ready {
         return Ok(SystemStatus { cluster, alerts, ..SystemStatus::default() });
     }
-    let schedules = SchedulesClient::new(page.api()).status(v1::ScheduleStatusRequest {}).await?.into_inner();
-    let sites = VerificationClient::new(page.api()).status(v1::VerificationStatusRequest {}).await?.into_inner().sites;
-    let retained = Some(SnapshotsClient::new(page.api()).get_space(v1::GetSpaceRequest {}).await?.into_inner());
+    let schedules = page.api().schedules().status(v1::ScheduleStatusRequest {}).await?.into_inner();
+    let sites = page.api().verification().status(v1::VerificationStatusRequest {}).await?.into_inner().sites;
+    let retained = Some(page.api().snapshots().get_space(v1::GetSpaceRequest {}).await?.into_inner());
     Ok(SystemStatus { cluster, alerts, schedules, sites, retained })
 }
 

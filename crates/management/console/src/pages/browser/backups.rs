@@ -5,7 +5,6 @@ use maud::{Markup, html};
 use types::{Epoch, Site};
 use web::format;
 use wire::v1;
-use wire::v1::catalog_client::CatalogClient;
 
 use super::location::{Location, Source, number};
 use crate::ui::{self, Tone};
@@ -40,7 +39,7 @@ pub async fn list(page: Page) -> PageResult {
 pub async fn cards(page: &Page, sites: &[Site], filter: &Filter) -> Markup {
     let mut reads = Vec::new();
     for site in sites {
-        let mut catalog = CatalogClient::new(page.api());
+        let mut catalog = page.api().catalog();
         let request = v1::ListRetainedRequest { site: site.id.0 };
         reads.push(async move { catalog.list_retained(request).await });
     }

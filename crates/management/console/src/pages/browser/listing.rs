@@ -4,7 +4,6 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use client::{Client, Parts};
 use types::{Attributes, Epoch, ErrorKind, FileKind, Lin, NAME_LENGTH_MAX, Name, RelativePath, SiteId, SnapshotId};
-use wire::v1::catalog_client::CatalogClient;
 use wire::{InvalidMessage, v1};
 
 use super::location::{Location, Source};
@@ -172,7 +171,7 @@ async fn from_backup(
     let path = location.path().into();
     let from = from.to_vec().into();
     let request = v1::BrowseRequest { site: site.0, backup: backup.0, path, from, limit };
-    let response = CatalogClient::new(page.api()).browse(request).await?.into_inner();
+    let response = page.api().catalog().browse(request).await?.into_inner();
     let sites = page.client().await?.sites().await?;
     let site = sites.into_iter().find(|other| other.id == site).map(|site| site.name).unwrap_or_default();
     let v1::RetainedBackup { backup, policy, time, .. } = response.backup.unwrap_or_default();

@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use types::{Job, JobId, JobPhase, NodeId};
 use web::format;
-use wire::v1::cluster_client::ClusterClient;
-use wire::v1::jobs_client::JobsClient;
 use wire::{InvalidMessage, JobName, v1};
 
 use super::{duration, elapsed, rate};
@@ -16,10 +14,10 @@ use crate::{Page, PageResult};
 
 pub async fn show(page: Page, id: u64) -> PageResult {
     let name = JobName::backup(JobId(id)).to_string();
-    let job = JobsClient::new(page.api()).get(v1::GetJobRequest { name }).await?.into_inner();
+    let job = page.api().jobs().get(v1::GetJobRequest { name }).await?.into_inner();
     let job = Job::try_from(job.unpack::<v1::BackupJob>().ok_or(InvalidMessage::Missing { field: "details" })?)?;
     let inventory = Inventory::fetch(&page).await?;
-    let cluster = ClusterClient::new(page.api()).status(v1::ClusterStatusRequest {}).await?.into_inner();
+    let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
     let seconds = elapsed(&job, page.now());
     let body = html! {
         (problems(&job))

@@ -10,8 +10,6 @@ use axum::routing::{get, post};
 use maud::{Markup, html};
 use types::{Job, JobId, PolicyId, Timestamp};
 use web::format;
-use wire::v1::backups_client::BackupsClient;
-use wire::v1::jobs_client::JobsClient;
 use wire::{JobName, v1};
 
 pub use self::history::charts;
@@ -72,7 +70,7 @@ async fn show(page: Page, Path(job): Path<String>) -> PageResult {
 
 async fn cancel(page: Page, Path(job): Path<String>) -> PageResult {
     let name = job_name(&job)?.to_string();
-    JobsClient::new(page.api()).cancel(v1::CancelJobRequest { name }).await?;
+    page.api().jobs().cancel(v1::CancelJobRequest { name }).await?;
     Ok(page.redirect(&format!("/jobs/{job}"), format!("Cancelled job {job}.")))
 }
 
@@ -86,7 +84,7 @@ async fn dismiss(page: Page, Path(job): Path<String>) -> PageResult {
 pub async fn fetch(page: &Page, policy: Option<PolicyId>) -> Result<Vec<Job>, PageError> {
     let request =
         v1::ListBackupsRequest { policy: policy.map(PolicyId::get), page_size: JOBS_MAX, ..Default::default() };
-    Ok(wire::each(BackupsClient::new(page.api()).list(request).await?.into_inner().jobs)?)
+    Ok(wire::each(page.api().backups().list(request).await?.into_inner().jobs)?)
 }
 
 /// Lists jobs.

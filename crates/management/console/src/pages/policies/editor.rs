@@ -8,8 +8,6 @@ use maud::{Markup, html};
 use policy::CHECKED;
 use types::{Copies, Policy, PolicyId, PolicySpec};
 use wire::v1;
-use wire::v1::files_client::FilesClient;
-use wire::v1::tiering_client::TieringClient;
 
 use super::draft::{Draft, Errors, NAME, original_key};
 use super::fields::{Control, FIELDS, Field, Section};
@@ -108,7 +106,7 @@ impl Editor {
             if before.definition.paths.contains(path) {
                 continue;
             }
-            let found = FilesClient::new(self.page.api()).stat(v1::StatFileRequest { path: path.clone() }).await;
+            let found = self.page.api().files().stat(v1::StatFileRequest { path: path.clone() }).await;
             match found.map_err(PageError::from) {
                 Err(failure) if failure.status.is_server_error() => return Err(failure),
                 Err(failure) if failure.status == StatusCode::NOT_FOUND => {
@@ -120,7 +118,7 @@ impl Editor {
         }
         let tiering = |spec: &PolicySpec| (spec.tier_after, spec.tier_watermark, spec.sites.clone());
         if spec.tiers() && tiering(spec) != tiering(&before) {
-            let status = TieringClient::new(self.page.api()).status(v1::TieringStatusRequest {}).await?.into_inner();
+            let status = self.page.api().tiering().status(v1::TieringStatusRequest {}).await?.into_inner();
             if !status.sites.iter().any(|site| site.has_tiering_key && spec.sites.iter().any(|id| id.0 == site.site)) {
                 let advice = "tiering needs a tiering key, which the nodes do not hold yet: turn it on with \
                               `holdfast policy update`, which asks for the passphrase";

@@ -11,9 +11,6 @@ use axum::{Form, Router};
 use maud::{Markup, html};
 use types::{Policy, PolicyId, PolicySpec};
 use wire::v1;
-use wire::v1::backups_client::BackupsClient;
-use wire::v1::policies_client::PoliciesClient;
-use wire::v1::schedules_client::SchedulesClient;
 
 use self::fields::{Control, FIELDS};
 use super::inventory::Inventory;
@@ -40,7 +37,7 @@ pub fn routes() -> Router<App> {
 }
 
 async fn statuses(page: &Page) -> Result<Vec<v1::ScheduleStatus>, PageError> {
-    Ok(SchedulesClient::new(page.api()).status(v1::ScheduleStatusRequest {}).await?.into_inner().policies)
+    Ok(page.api().schedules().status(v1::ScheduleStatusRequest {}).await?.into_inner().policies)
 }
 
 async fn list(page: Page) -> PageResult {
@@ -199,7 +196,7 @@ async fn run(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> Pag
     let policy = Inventory::fetch(&page).await?.policy(PolicyId(id))?.clone();
     let [full, accept_shrunk] = ["full", "accept_shrunk"].map(|name| fields.text(name) == "true");
     let request = v1::RunBackupRequest { policy: policy.id.0, full, accept_shrunk, ..Default::default() };
-    let job = BackupsClient::new(page.api()).run(request).await?.into_inner();
+    let job = page.api().backups().run(request).await?.into_inner();
     // With several sites there is a job for each. No notice: it would still look like success after a failure.
     let target = if policy.targets.len() == 1 { format!("/jobs/{}", job.id) } else { url(&policy, "") };
     Ok(page.redirect(&target, ""))
@@ -207,6 +204,6 @@ async fn run(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> Pag
 
 async fn delete(page: Page, Path(id): Path<u64>) -> PageResult {
     let policy = Inventory::fetch(&page).await?.policy(PolicyId(id))?.clone();
-    PoliciesClient::new(page.api()).delete(v1::DeletePolicyRequest { policy: policy.id.0 }).await?;
+    page.api().policies().delete(v1::DeletePolicyRequest { policy: policy.id.0 }).await?;
     Ok(page.redirect("/policies", format!("Deleted policy {}. Its backups are kept.", name(&policy))))
 }

@@ -12,7 +12,6 @@ use policy::schedule::{self, Calendar, Simulation};
 use types::{Copies, PolicySpec, SiteId, Timestamp};
 use web::format;
 use wire::v1;
-use wire::v1::repositories_client::RepositoriesClient;
 
 use super::draft::{Errors, NAME};
 use super::editor::{Controls, Editor};
@@ -133,7 +132,7 @@ fn steady_state(calendar: &Calendar, spec: &PolicySpec, zone: &TimeZone, now: Ti
 /// Shows what the rules would do to the backups at a site, if it has any.
 async fn existing_backups(editor: &Editor, spec: &PolicySpec, site: SiteId, zone: &TimeZone) -> Markup {
     let request = v1::PreviewRetentionRequest { spec: Some(spec.clone().into()), site: site.0 };
-    let mut client = RepositoriesClient::new(editor.page.api());
+    let mut client = editor.page.api().repositories();
     let body = match editor.page.clock().timeout(SITE_TIMEOUT, client.preview_retention(request)).await {
         Ok(Ok(response)) if response.get_ref().backups.is_empty() => return html! {},
         Ok(Ok(response)) => decisions(&response.get_ref().backups, zone),

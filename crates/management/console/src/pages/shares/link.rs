@@ -4,7 +4,7 @@ use axum::extract::{Form, Path};
 use maud::{Markup, html};
 use wire::v1;
 
-use super::{client, figures, render, revoke_button, state};
+use super::{figures, render, revoke_button, state};
 use crate::form::Fields;
 use crate::{Page, PageError, PageResult, ui};
 
@@ -13,14 +13,14 @@ pub async fn show(page: Page, Path(link): Path<String>) -> PageResult {
 }
 
 pub async fn revoke(page: Page, Path(link): Path<String>) -> PageResult {
-    let share = client(&page).revoke(v1::ShareRequest { link }).await?.into_inner();
+    let share = page.api().shares().revoke(v1::ShareRequest { link }).await?.into_inner();
     Ok(page.redirect("/shares", format!("Revoked link {}.", share.id)))
 }
 
 pub async fn offer(page: Page, Path(link): Path<String>, Form(form): Form<Fields>) -> PageResult {
     let (price, title) = (form.text("price").to_owned(), form.exact("title").to_owned());
     let request = v1::OfferSlotRequest { link: link.clone(), price, title };
-    let offered = client(&page).offer_slot(request).await;
+    let offered = page.api().shares().offer_slot(request).await;
     match offered {
         Ok(slot) => Ok(page.redirect(&format!("/shares/links/{}", slot.get_ref().id), "The slot is on offer.")),
         Err(status) => details(&page, link, Some(status.into())).await,
@@ -28,12 +28,12 @@ pub async fn offer(page: Page, Path(link): Path<String>, Form(form): Form<Fields
 }
 
 pub async fn withdraw(page: Page, Path(link): Path<String>) -> PageResult {
-    let slot = client(&page).withdraw_slot(v1::ShareRequest { link }).await?.into_inner();
+    let slot = page.api().shares().withdraw_slot(v1::ShareRequest { link }).await?.into_inner();
     Ok(page.redirect(&format!("/shares/links/{}", slot.id), "Withdrew the offer. Existing bookings remain."))
 }
 
 async fn details(page: &Page, link: String, error: Option<PageError>) -> PageResult {
-    let share = client(page).get(v1::ShareRequest { link }).await?.into_inner();
+    let share = page.api().shares().get(v1::ShareRequest { link }).await?.into_inner();
     let facts = ui::facts(&[
         ("Path", ui::name(&share.path)),
         ("State", state(&share)),

@@ -10,7 +10,6 @@ use axum::routing::{get, post};
 use maud::{Markup, html};
 use web::{format, name};
 use wire::v1;
-use wire::v1::shares_client::SharesClient;
 
 use crate::form::Fields;
 use crate::ui::{self, Tone};
@@ -30,10 +29,6 @@ pub fn routes() -> Router<App> {
         .route("/shares/slots", get(slots::list))
         .route("/shares/slots/{id}", get(slots::show).post(slots::book))
         .route("/shares/slots/{id}/cancel/{booking}", post(slots::cancel))
-}
-
-fn client(page: &Page) -> SharesClient {
-    SharesClient::new(page.api())
 }
 
 async fn list(page: Page) -> PageResult {
@@ -68,7 +63,7 @@ async fn submit(page: &Page, form: &Fields) -> Result<v1::CreateShareResponse, P
     let lifetime =
         form.optional("expires").as_deref().map(policy::parse_duration).transpose().map_err(PageError::invalid)?;
     let request = v1::CreateShareRequest { path: path.into(), lifetime: lifetime.map(wire::duration_message) };
-    Ok(client(page).create(request).await?.into_inner())
+    Ok(page.api().shares().create(request).await?.into_inner())
 }
 
 async fn overview(page: &Page, form: &Fields, error: Option<PageError>) -> PageResult {

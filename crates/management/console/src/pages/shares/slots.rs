@@ -4,7 +4,7 @@ use axum::extract::{Form, Path};
 use maud::{Markup, html};
 use wire::v1;
 
-use super::{TITLE, client, count_cells, figures, render, tabs};
+use super::{TITLE, count_cells, figures, render, tabs};
 use crate::form::Fields;
 use crate::pages::usage::require_billing;
 use crate::ui::{self, Tone};
@@ -45,7 +45,7 @@ pub async fn book(page: Page, Path(id): Path<String>, Form(form): Form<Fields>) 
 }
 
 pub async fn cancel(page: Page, Path((link, booking)): Path<(String, String)>) -> PageResult {
-    let booking = client(&page).cancel_booking(v1::CancelBookingRequest { link, booking }).await?.into_inner();
+    let booking = page.api().shares().cancel_booking(v1::CancelBookingRequest { link, booking }).await?.into_inner();
     Ok(page
         .redirect("/shares/slots", format!("Cancelled the booking. Its owner keeps a credit of {}.", booking.amount)))
 }
@@ -62,7 +62,7 @@ async fn submit(page: &Page, id: &str, form: &Fields) -> Result<v1::Booking, Pag
         start: start.map(|time| types::Timestamp { seconds: time.as_second(), nanoseconds: 0 }.into()),
         days: form.parse("days", "Days", str::parse::<u32>)?.unwrap_or_default(),
     };
-    Ok(client(page).book_slot(request).await?.into_inner())
+    Ok(page.api().shares().book_slot(request).await?.into_inner())
 }
 
 async fn details(page: &Page, id: &str, form: &Fields, error: Option<PageError>) -> PageResult {

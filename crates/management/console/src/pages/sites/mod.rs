@@ -10,7 +10,6 @@ use axum::routing::{get, post};
 use maud::{Markup, html};
 use types::{Job, Site};
 use wire::v1;
-use wire::v1::verification_client::VerificationClient;
 
 use super::inventory::Inventory;
 use super::jobs;
@@ -34,7 +33,7 @@ async fn list(page: Page) -> PageResult {
 async fn render(page: &Page, fields: &Fields) -> PageResult {
     let inventory = Inventory::fetch(page).await?;
     let jobs = jobs::fetch(page, None).await?;
-    let statuses = VerificationClient::new(page.api()).status(v1::VerificationStatusRequest {}).await?.into_inner();
+    let statuses = page.api().verification().status(v1::VerificationStatusRequest {}).await?.into_inner();
     let status = |site: &Site| statuses.sites.iter().find(|status| status.site == site.name).cloned();
     let sites: Vec<_> = inventory.sites.iter().map(|site| (site, status(site).unwrap_or_default())).collect();
     let headings = ["Site", "State", "URL", "Policies", "Latest job", "Last verified", "Last drill", ""];
