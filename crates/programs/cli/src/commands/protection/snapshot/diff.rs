@@ -3,7 +3,7 @@
 use std::mem;
 use std::pin::pin;
 
-use client::Client;
+use client::{Client, printable};
 use futures::TryStreamExt as _;
 use serde_json::json;
 use types::{FileKind, Snapshot};
@@ -38,7 +38,6 @@ fn print(change: &v1::PathChange, output: &mut Output) -> Result<(), CliError> {
         _ if old == new => ('M', "modified", new, None),
         _ => ('R', "renamed", new, Some(old)),
     };
-    let source = renamed_from.map(|old| format!("{} -> ", printable(old))).unwrap_or_default();
     let value = json!({
         "change": verb,
         "path": text::name(path),
@@ -46,10 +45,23 @@ fn print(change: &v1::PathChange, output: &mut Output) -> Result<(), CliError> {
         "type": FileKind::from_number("kind", change.kind).ok().map(text::kind),
         "inode": change.lin,
     });
-    output.result(format_args!("{symbol} {source}{}", printable(path)), &value)
+    output.result(line(symbol, renamed_from, path), &value)
 }
 
-fn printable(path: &[u8]) -> String {
-    let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
-    String::from_utf8_lossy(path).chars().map(escape).collect()
+/// Formats a change as a line of text. Any user can choose the names, so they are escaped.
+fn line(symbol: char, renamed_from: Option<&[u8]>, path: &[u8]) -> String {
+    let source = renamed_from.map(|old| format!("{} -> ", printable(old))).unwrap_or_default();
+    format!("{symbol} {source}{}", printable(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bidirectional_and_control_characters_are_escaped() {
+        assert_eq!(line('+', None, "/caf\u{e9}".as_bytes()), "+ /caf\u{e9}");
+        let renamed = line('R', Some("/a\u{202e}b\n".as_bytes()), "/c\u{2066}".as_bytes());
+        assert_eq!(renamed, r"R /a\xe2\x80\xaeb\n -> /c\xe2\x81\xa6");
+    }
 }
