@@ -131,6 +131,8 @@ pub enum CliError {
     Unhealthy { subjects: String },
     #[error("cannot read the passphrase: {reason}")]
     Passphrase { reason: &'static str },
+    #[error("cannot read the passphrase: no terminal to prompt on; use {option} or ${variable}")]
+    NoTerminal { option: &'static str, variable: &'static str },
     #[error("{} cannot use the site; see above", plural(*failed as u64, "node"))]
     SiteUnusable { failed: usize },
     /// SIGINT or SIGTERM was received.
@@ -218,7 +220,7 @@ impl CliError {
             Self::Job { kind, .. } => ((*kind).into(), ErrorCode::Job),
             Self::TooFewCopies { .. } => (Exit::Failed, ErrorCode::TooFewCopies),
             Self::Unhealthy { .. } => (Exit::Failed, ErrorCode::Unhealthy),
-            Self::Passphrase { .. } => (Exit::Usage, ErrorCode::Passphrase),
+            Self::Passphrase { .. } | Self::NoTerminal { .. } => (Exit::Usage, ErrorCode::Passphrase),
             Self::SiteUnusable { .. } => (Exit::Unavailable, ErrorCode::SiteUnusable),
             Self::OutputClosed => (Exit::Success, ErrorCode::Output),
             Self::Output { source } => (exit_of(source.kind()), ErrorCode::Output),

@@ -16,13 +16,21 @@ use zeroize::Zeroizing;
 use crate::error::CliError;
 use crate::ui::streams;
 
-const VARIABLE: &str = "HOLDFAST_PASSPHRASE";
-const NEW_VARIABLE: &str = "HOLDFAST_NEW_PASSPHRASE";
+const PASSPHRASE: Secret = Secret { option: "--passphrase-file", variable: "HOLDFAST_PASSPHRASE" };
+const NEW_PASSPHRASE: Secret = Secret { option: "--new-passphrase-file", variable: "HOLDFAST_NEW_PASSPHRASE" };
+const SMTP_PASSWORD: Secret = Secret { option: "--smtp-password-file", variable: "HOLDFAST_SMTP_PASSWORD" };
+const DOMAIN_PASSWORD: Secret = Secret { option: "--password-file", variable: "HOLDFAST_SMB_PASSWORD" };
 /// Release 0.2.0 had the latter two.
 const PASSWORD_VARIABLES: [&str; 3] = ["HOLDFAST_PASSWORD", "HOLDFAST_CONSOLE_PASSWORD", "HOLDFAST_SMB_PASSWORD"];
-const NO_TERMINAL: &str = "no terminal to prompt on; use --passphrase-file or $HOLDFAST_PASSPHRASE";
 /// Anything longer is probably the wrong file.
 const LENGTH_MAX: usize = 4096;
+
+/// The option and the environment variable that supply a secret without a prompt.
+#[derive(Clone, Copy)]
+struct Secret {
+    option: &'static str,
+    variable: &'static str,
+}
 
 /// The `--passphrase-file` option.
 #[derive(Clone, Debug, Default, Args)]
@@ -56,7 +64,7 @@ impl PassphraseSource {
         if let Some(known) = &self.known {
             return Ok(Zeroizing::new(known.expose().to_owned()));
         }
-        read(self.passphrase_file.as_deref(), VARIABLE, "Passphrase: ", prompt).await
+        read(self.passphrase_file.as_deref(), PASSPHRASE, "Passphrase: ", prompt).await
     }
 
     /// Reads the passphrase now, and returns a source that yields it without prompting again.
@@ -68,21 +76,17 @@ impl PassphraseSource {
 
 /// Reads a passphrase to add to a repository. Fails if it is empty.
 pub async fn read_new(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
-    let reason = "no terminal to prompt on; use --new-passphrase-file or $HOLDFAST_NEW_PASSPHRASE";
-    read(file, NEW_VARIABLE, "New passphrase: ", Prompt::Confirm).await.map_err(|error| without_terminal(error, reason))
+    read(file, NEW_PASSPHRASE, "New passphrase: ", Prompt::Confirm).await
 }
 
 /// Reads the password of a mail server's user.
 pub async fn read_smtp_password(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
-    read(file, "HOLDFAST_SMTP_PASSWORD", "SMTP password: ", Prompt::Once).await
+    read(file, SMTP_PASSWORD, "SMTP password: ", Prompt::Once).await
 }
 
 /// Reads the password of a domain's administrator.
 pub async fn read_domain_password(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
-    let reason = "no terminal to prompt on; use --password-file or $HOLDFAST_SMB_PASSWORD";
-    read(file, "HOLDFAST_SMB_PASSWORD", "Password: ", Prompt::Once)
-        .await
-        .map_err(|error| without_terminal(error, reason))
+    read(file, DOMAIN_PASSWORD, "Password: ", Prompt::Once).await
 }
 
 /// Returns the environment variable that holds a new password for an account, if one is set.
@@ -92,25 +96,15 @@ pub fn account_password_variable() -> Option<&'static str> {
 
 /// Reads a new password for an account.
 pub async fn read_account_password(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
-    let reason = "no terminal to prompt on; use --password-file or $HOLDFAST_PASSWORD";
     let variable = account_password_variable().unwrap_or("HOLDFAST_PASSWORD");
-    let password = read(file, variable, "Password: ", Prompt::Confirm).await;
-    password.map_err(|error| without_terminal(error, reason))
+    read(file, Secret { option: "--password-file", variable }, "Password: ", Prompt::Confirm).await
 }
 
-/// Replaces the reason of an error that is due to a missing terminal.
-fn without_terminal(error: CliError, reason: &'static str) -> CliError {
-    match error {
-        CliError::Passphrase { reason: NO_TERMINAL } => CliError::Passphrase { reason },
-        error => error,
-    }
-}
-
-async fn read(file: Option<&Path>, variable: &str, label: &str, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
-    let found = match (file, std::env::var(variable)) {
+async fn read(file: Option<&Path>, secret: Secret, label: &str, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
+    let found = match (file, std::env::var(secret.variable)) {
         (Some(file), _) => from_file(file)?,
         (None, Ok(value)) => Zeroizing::new(value),
-        (None, Err(_)) => from_terminal(label, prompt).await?,
+        (None, Err(_)) => from_terminal(open_terminal(), secret, label, prompt).await?,
     };
     match found.is_empty() {
         true => Err(CliError::Passphrase { reason: "it is empty" }),
@@ -133,13 +127,21 @@ fn first_line(text: &str) -> Zeroizing<String> {
     Zeroizing::new(text.lines().next().unwrap_or_default().to_owned())
 }
 
-async fn from_terminal(label: &str, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
+fn open_terminal() -> Option<File> {
     if streams::simulated().is_some() {
-        return Err(CliError::Passphrase { reason: NO_TERMINAL });
+        return None;
     }
-    let no_terminal = |_| CliError::Passphrase { reason: NO_TERMINAL };
-    let terminal = rustix::fs::open("/dev/tty", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()).map_err(no_terminal)?;
-    let terminal = Arc::new(File::from(terminal));
+    rustix::fs::open("/dev/tty", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()).ok().map(File::from)
+}
+
+async fn from_terminal(
+    terminal: Option<File>,
+    secret: Secret,
+    label: &str,
+    prompt: Prompt,
+) -> Result<Zeroizing<String>, CliError> {
+    let Secret { option, variable } = secret;
+    let terminal = Arc::new(terminal.ok_or(CliError::NoTerminal { option, variable })?);
     let first = read_hidden(&terminal, label).await?;
     if prompt == Prompt::Confirm && *read_hidden(&terminal, "Confirm passphrase: ").await? != *first {
         return Err(CliError::Passphrase { reason: "the two entries do not match" });
@@ -206,6 +208,12 @@ mod tests {
     async fn file_yields_its_first_line() {
         assert_eq!(*read(b"correct horse\nbattery\n").await.unwrap(), "correct horse");
         assert_eq!(*read(b" spaces count ").await.unwrap(), " spaces count ");
+    }
+
+    #[tokio::test]
+    async fn without_a_terminal_the_advice_is_for_the_secret_that_is_missing() {
+        let error = from_terminal(None, SMTP_PASSWORD, "", Prompt::Once).await.unwrap_err().to_string();
+        assert!(error.ends_with("use --smtp-password-file or $HOLDFAST_SMTP_PASSWORD"), "{error}");
     }
 
     #[tokio::test]
