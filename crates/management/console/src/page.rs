@@ -59,7 +59,12 @@ impl Page {
 
     /// Returns a connection to this node that acts as the user. Unlike `client`, it does not retry.
     pub fn api(&self) -> Connection {
-        Connection::in_process(self.handler())
+        let api = Arc::clone(&self.app.environment.api);
+        let delegation = self.session.delegation.clone();
+        Connection::in_process(Arc::new(move |mut request: Request<tonic::body::Body>| {
+            request.extensions_mut().insert(delegation.clone());
+            api(request)
+        }))
     }
 
     /// Returns a client of this node that acts as the user.
@@ -68,16 +73,6 @@ impl Page {
         let defaults = client::Options::new(endpoints, self.app.environment.tasks.clone());
         Ok(Client::connect(client::Options { clock: self.clock().clone(), retry_timeout: RETRY_TIMEOUT, ..defaults })
             .await?)
-    }
-
-    /// Returns the node's services, called as the user.
-    pub(crate) fn handler(&self) -> wire::Handler {
-        let api = Arc::clone(&self.app.environment.api);
-        let delegation = self.session.delegation.clone();
-        Arc::new(move |mut request: Request<tonic::body::Body>| {
-            request.extensions_mut().insert(delegation.clone());
-            api(request)
-        })
     }
 
     /// Returns whether the user may call a method, such as `Policies/Create`. This only decides which controls to show;

@@ -8,7 +8,7 @@ use axum::routing::get;
 use invoice::Sheet;
 use maud::{Markup, html};
 use web::format;
-use wire::{Connection, v1};
+use wire::v1;
 
 use crate::chart::{Chart, Series, Unit};
 use crate::{App, Page, PageError, PageResult, ui};
@@ -32,7 +32,7 @@ pub fn routes() -> Router<App> {
 
 async fn show(page: Page) -> PageResult {
     require_billing(&page)?;
-    let mut api = Connection::in_process(page.handler()).billing();
+    let mut api = page.api().billing();
     let month = month(&page);
     let prices = api.prices(v1::PricesRequest {}).await?.into_inner();
     let invoices = api.invoices(v1::InvoicesRequest { month, owner: String::new() }).await?.into_inner();
@@ -80,7 +80,7 @@ pub(super) fn require_billing(page: &Page) -> Result<(), PageError> {
 
 async fn csv(page: Page, Path(what): Path<String>) -> PageResult {
     require_billing(&page)?;
-    let mut api = Connection::in_process(page.handler()).billing();
+    let mut api = page.api().billing();
     let month = month(&page);
     let (sheet, period) = match what.as_str() {
         "invoices" => {
