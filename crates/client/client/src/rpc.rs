@@ -37,12 +37,12 @@ macro_rules! call_or_locally {
     };
 }
 
-/// Defines methods that send a request unchanged and return the response.
+/// Defines methods that send a request unchanged and return the response. As in `call!`, a `TimeoutClass` may follow.
 macro_rules! rpcs {
-    ($($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident = $service:ident.$method:ident, $action:literal;)+) => {$(
+    ($($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident = $service:ident.$method:ident, $action:literal $(, $class:ident)?;)+) => {$(
         $(#[$doc])*
         pub async fn $name(&self, request: wire::v1::$request) -> Result<wire::v1::$response, $crate::ClientError> {
-            call!(self, $action, $service.$method(request)).await
+            call!(self, $action, $service.$method(request) $(, $class)?).await
         }
     )+};
 }

@@ -10,12 +10,6 @@ impl Client {
         Ok(call!(self, "list the alerts", alerts.list(v1::ListAlertsRequest {})).await?.alerts)
     }
 
-    /// Ends an alert that does not end by itself.
-    pub async fn dismiss_alert(&self, code: String) -> Result<(), ClientError> {
-        let request = v1::DismissAlertRequest { code };
-        call!(self, "dismiss the alert", alerts.dismiss(request)).await.map(drop)
-    }
-
     /// Lists all notifications by name.
     pub async fn notifications(&self) -> Result<Vec<v1::Notification>, ClientError> {
         let request = v1::ListNotificationsRequest {};
@@ -35,5 +29,7 @@ impl Client {
         delete_notification(DeleteNotificationRequest) -> DeleteNotificationResponse = notifications.delete, "delete the notification";
         /// Sends a test message.
         test_notification(TestNotificationRequest) -> TestNotificationResponse = notifications.test, "test the notification";
+        /// Ends an alert that does not end by itself.
+        dismiss_alert(DismissAlertRequest) -> DismissAlertResponse = alerts.dismiss, "dismiss the alert";
     }
 }

@@ -1,18 +1,8 @@
 //! Chargeback.
 
-use wire::v1;
-
-use crate::{Client, ClientError};
+use crate::Client;
 
 impl Client {
-    /// Returns the prices in force, and their notices.
-    ///
-    /// # Errors
-    /// `Conflict` if billing has never been enabled.
-    pub async fn prices(&self) -> Result<v1::PriceList, ClientError> {
-        call!(self, "get the prices", billing.prices(v1::PricesRequest {})).await
-    }
-
     rpcs! {
         /// Changes the billing settings, and returns the prices.
         ///
@@ -29,5 +19,10 @@ impl Client {
         /// # Errors
         /// `Conflict` if billing has never been enabled; `NotFound` if the month or the lender has no payout.
         payouts(PayoutsRequest) -> PayoutList = billing.payouts, "get the payouts";
+        /// Returns the prices in force, and their notices.
+        ///
+        /// # Errors
+        /// `Conflict` if billing has never been enabled.
+        prices(PricesRequest) -> PriceList = billing.prices, "get the prices";
     }
 }

@@ -10,17 +10,10 @@ impl Client {
         file_events(ListFileEventsRequest) -> ListFileEventsResponse = file_audit.list, "read the file audit";
         /// Lists the files that clients have open or locked.
         open_files(ListOpenFilesRequest) -> ListOpenFilesResponse = file_audit.list_open_files, "list the open files";
-    }
-
-    /// Sets the size limit of the file audit, in bytes. 0 turns it off.
-    pub async fn resize_file_audit(&self, bytes: u64) -> Result<v1::FileAuditStatus, ClientError> {
-        call!(self, "resize the file audit", file_audit.resize(v1::ResizeFileAuditRequest { bytes })).await
-    }
-
-    /// Ends the session or SMB connection that has an ID from [`Self::open_files`].
-    pub async fn close_open_file(&self, id: &str) -> Result<(), ClientError> {
-        let request = v1::CloseOpenFileRequest { id: id.to_owned() };
-        call!(self, "close the file", file_audit.close_open_file(request)).await.map(drop)
+        /// Sets the size limit of the file audit, in bytes. 0 turns it off.
+        resize_file_audit(ResizeFileAuditRequest) -> FileAuditStatus = file_audit.resize, "resize the file audit";
+        /// Ends the session or SMB connection that has an ID from [`Self::open_files`].
+        close_open_file(CloseOpenFileRequest) -> CloseOpenFileResponse = file_audit.close_open_file, "close the file";
     }
 
     /// Blocks or unblocks a user. Returns warnings about what a block does not prevent.

@@ -46,24 +46,18 @@ impl Client {
         }
     }
 
-    /// Cancels a job.
-    ///
-    /// # Errors
-    /// `Conflict` if it has finished, or is a backup that has started to commit.
-    pub async fn cancel_job(&self, name: &JobName) -> Result<v1::Job, ClientError> {
-        call!(self, "cancel the job", jobs.cancel(v1::CancelJobRequest { name: name.to_string() })).await
-    }
-
-    /// Accepts the outcome of a job, so that it no longer needs attention.
-    ///
-    /// # Errors
-    /// `Conflict` if it is still running.
-    pub async fn dismiss_job(&self, name: &JobName) -> Result<v1::Job, ClientError> {
-        call!(self, "dismiss the job", jobs.dismiss(v1::DismissJobRequest { name: name.to_string() })).await
-    }
-
     rpcs! {
         /// Lists one page of jobs, newest first.
         jobs_page(ListJobsRequest) -> ListJobsResponse = jobs.list, "list the jobs";
+        /// Cancels a job.
+        ///
+        /// # Errors
+        /// `Conflict` if it has finished, or is a backup that has started to commit.
+        cancel_job(CancelJobRequest) -> Job = jobs.cancel, "cancel the job";
+        /// Accepts the outcome of a job, so that it no longer needs attention.
+        ///
+        /// # Errors
+        /// `Conflict` if it is still running.
+        dismiss_job(DismissJobRequest) -> Job = jobs.dismiss, "dismiss the job";
     }
 }

@@ -202,15 +202,6 @@ impl Client {
         checked(action, call!(self, action, sites.get(v1::GetSiteRequest { name: name.to_owned() })).await?.try_into())
     }
 
-    /// Removes a site and leaves its repository in place.
-    ///
-    /// # Errors
-    /// `Conflict` if a policy uses it.
-    pub async fn remove_site(&self, site: SiteId) -> Result<(), ClientError> {
-        let request = v1::RemoveSiteRequest { site: site.0 };
-        call!(self, "remove the site", sites.remove(request)).await.map(drop)
-    }
-
     /// Tests a site from every node, and returns each node's result.
     pub async fn test_site(&self, site: SiteId) -> Result<Vec<v1::SiteTest>, ClientError> {
         let request = v1::TestSiteRequest { site: site.0 };
@@ -252,6 +243,14 @@ impl Client {
             ..Default::default()
         };
         checked(action, each(call!(self, action, backups.list(request)).await?.jobs))
+    }
+
+    rpcs! {
+        /// Removes a site and leaves its repository in place.
+        ///
+        /// # Errors
+        /// `Conflict` if a policy uses it.
+        remove_site(RemoveSiteRequest) -> RemoveSiteResponse = sites.remove, "remove the site";
     }
 }
 

@@ -7,15 +7,6 @@ use crate::connection::router::TimeoutClass;
 use crate::{Client, ClientError};
 
 impl Client {
-    /// Changes those of a node's labels that `labels` sets, and returns all of them.
-    ///
-    /// # Errors
-    /// `NotFound` if the node does not exist.
-    pub async fn set_labels(&self, node: NodeId, labels: v1::NodeLabels) -> Result<v1::NodeLabels, ClientError> {
-        let request = v1::SetLabelsRequest { node: node.0, labels: Some(labels) };
-        call!(self, "set the labels", placement.set_labels(request)).await
-    }
-
     /// Sets or replaces a directory's placement rule. Existing data moves in the background.
     ///
     /// # Errors
@@ -28,15 +19,6 @@ impl Client {
     ) -> Result<v1::PlacementRule, ClientError> {
         let request = v1::SetRuleRequest { directory: directory.0, constraint: Some(constraint.into()), best_effort };
         call!(self, "set the placement rule", placement.set_rule(request)).await
-    }
-
-    /// Removes a directory's own placement rule.
-    ///
-    /// # Errors
-    /// `NotFound` if it has none.
-    pub async fn unset_rule(&self, directory: Lin) -> Result<(), ClientError> {
-        let request = v1::UnsetRuleRequest { directory: directory.0 };
-        call!(self, "remove the placement rule", placement.unset_rule(request)).await.map(drop)
     }
 
     /// Lists the placement rules by path.
@@ -82,5 +64,18 @@ impl Client {
         let request = v1::DiagnoseCandidateRequest { token, labels: Some(labels) };
         let send = |to: Connection| async move { to.diagnosis().diagnose_candidate(request).await };
         self.router().attempt_within(TimeoutClass::Long, "diagnose the node", send).await
+    }
+
+    rpcs! {
+        /// Changes those of a node's labels that `labels` sets, and returns all of them.
+        ///
+        /// # Errors
+        /// `NotFound` if the node does not exist.
+        set_labels(SetLabelsRequest) -> NodeLabels = placement.set_labels, "set the labels";
+        /// Removes a directory's own placement rule.
+        ///
+        /// # Errors
+        /// `NotFound` if it has none.
+        unset_rule(UnsetRuleRequest) -> UnsetRuleResponse = placement.unset_rule, "remove the placement rule";
     }
 }

@@ -23,16 +23,6 @@ impl Client {
         call_or_locally!(self, "promote the cluster", restores.promote(request), Long).await
     }
 
-    /// Makes the primary read-only.
-    ///
-    /// # Errors
-    /// `Conflict` if the cluster is not the primary, has no policy or is restoring files. Without `force`, also if a mount does
-    /// not answer.
-    pub async fn demote(&self, force: bool) -> Result<(), ClientError> {
-        let request = v1::DemoteRequest { force };
-        call!(self, "demote the cluster", restores.demote(request), Long).await.map(drop)
-    }
-
     /// Starts a job that makes `path` equal to its version in a snapshot, or with `dry_run` reports what differs. Unless both
     /// are empty, it undoes only the changes of the user `changed_by` or the network `changed_from`.
     ///
@@ -83,5 +73,14 @@ impl Client {
             destination: destination.as_bytes().to_vec().into(),
         };
         call!(self, "start the restore", restores.start_from_snapshot(request)).await
+    }
+
+    rpcs! {
+        /// Makes the primary read-only.
+        ///
+        /// # Errors
+        /// `Conflict` if the cluster is not the primary, has no policy or is restoring files. Without `force`, also if a mount does
+        /// not answer.
+        demote(DemoteRequest) -> DemoteResponse = restores.demote, "demote the cluster", Long;
     }
 }

@@ -42,17 +42,16 @@ impl Client {
         checked(action, wire::each(response.schedules))
     }
 
-    /// Deletes a snapshot schedule and keeps its snapshots.
-    ///
-    /// # Errors
-    /// `NotFound` if there is no such schedule.
-    pub async fn delete_snapshot_schedule(&self, name: String) -> Result<(), ClientError> {
-        let request = v1::DeleteScheduleRequest { name };
-        call!(self, "delete the snapshot schedule", schedules.delete(request)).await.map(drop)
-    }
-
     /// Returns the health, last success and next run of every policy and snapshot schedule.
     pub async fn schedule_status(&self) -> Result<v1::ScheduleStatusResponse, ClientError> {
         call!(self, "read the status of schedules", schedules.status(v1::ScheduleStatusRequest {})).await
+    }
+
+    rpcs! {
+        /// Deletes a snapshot schedule and keeps its snapshots.
+        ///
+        /// # Errors
+        /// `NotFound` if there is no such schedule.
+        delete_snapshot_schedule(DeleteScheduleRequest) -> DeleteScheduleResponse = schedules.delete, "delete the snapshot schedule";
     }
 }

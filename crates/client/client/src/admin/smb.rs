@@ -10,15 +10,12 @@ impl Client {
         call_or_locally!(self, "join the domain", smb.join_domain(request), Long).await
     }
 
-    /// Copies the domain's users and groups now.
-    pub async fn refresh_domain(&self, request: v1::GetDomainRequest) -> Result<v1::SmbDomain, ClientError> {
-        call!(self, "refresh the domain's accounts", smb.refresh_domain(request), Long).await
-    }
-
     rpcs! {
         /// Returns the Active Directory domain.
         smb_domain(GetDomainRequest) -> SmbDomain = smb.get_domain, "get the domain";
         /// Leaves the Active Directory domain.
         leave_domain(LeaveDomainRequest) -> LeaveDomainResponse = smb.leave_domain, "leave the domain";
+        /// Copies the domain's users and groups now.
+        refresh_domain(GetDomainRequest) -> SmbDomain = smb.refresh_domain, "refresh the domain's accounts", Long;
     }
 }

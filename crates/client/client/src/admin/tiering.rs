@@ -34,15 +34,6 @@ impl Client {
         call!(self, "locate the file's data", tiering.describe(request), Transfer).await
     }
 
-    /// Adds or removes the pin of a file or tree. Returns whether it is pinned now, possibly through a directory.
-    ///
-    /// # Errors
-    /// `NotFound` if the file does not exist.
-    pub async fn set_pin(&self, lin: Lin, pinned: bool) -> Result<bool, ClientError> {
-        let request = v1::SetPinRequest { lin: lin.0, pinned };
-        Ok(call!(self, "change the pin", tiering.set_pin(request)).await?.pinned)
-    }
-
     rpcs! {
         /// Creates the tiering key of a site unless it has one, or replaces it.
         prepare_tiering_key(PrepareTieringKeyRequest) -> PrepareTieringKeyResponse = tiering.prepare_key, "prepare the tiering key";
@@ -52,5 +43,10 @@ impl Client {
         tier(MoveFilesRequest) -> Job = tiering.tier, "start tiering";
         /// Starts a job that gives the tiered data of a file or tree replicas again.
         recall(MoveFilesRequest) -> Job = tiering.recall, "start the recall";
+        /// Adds or removes the pin of a file or tree. The response says whether it is pinned now, possibly through a directory.
+        ///
+        /// # Errors
+        /// `NotFound` if the file does not exist.
+        set_pin(SetPinRequest) -> SetPinResponse = tiering.set_pin, "change the pin";
     }
 }

@@ -33,45 +33,12 @@ impl Client {
             .sites)
     }
 
-    /// Returns how the policies protect an absolute path.
-    ///
-    /// # Errors
-    /// `InvalidRequest` if the path contains `.` or `..`.
-    pub async fn path_protection(&self, path: Bytes) -> Result<v1::DescribePathResponse, ClientError> {
-        let request = v1::DescribePathRequest { path };
-        call!(self, "read the status of the path", verification.describe_path(request), Long).await
-    }
-
     /// Starts a search for blocks that no replica can return.
     ///
     /// # Errors
     /// `NotFound` if the path or the snapshot does not exist.
     pub async fn lost_blocks(&self, request: &v1::FindLostBlocksRequest) -> Result<LostBlocks, ClientError> {
         call!(self, FIND, verification.find_lost_blocks(request.clone())).await.map(LostBlocks)
-    }
-
-    /// Writes the block of an extent to its replicas again, given the uncompressed data.
-    ///
-    /// # Errors
-    /// `InvalidRequest` if the data does not match the digest; `Unavailable` without a write quorum.
-    pub async fn restore_block(&self, extent: Extent, data: Bytes) -> Result<(), ClientError> {
-        let request = v1::RestoreBlockRequest { extent: Some(extent.into()), data };
-        call!(self, "restore the block", verification.restore_block(request), Transfer).await.map(drop)
-    }
-
-    /// Returns a page of the files with lost blocks. `page_token` is empty for the first.
-    pub async fn lost_files(&self, page_token: String) -> Result<v1::ListLostFilesResponse, ClientError> {
-        let request = v1::ListLostFilesRequest { page_token };
-        call!(self, "list the damaged files", verification.list_lost_files(request), Long).await
-    }
-
-    /// Gives up some lost blocks. `page_token` is empty at first, and then that of the previous response.
-    ///
-    /// # Errors
-    /// `Conflict` if a node that may have the blocks does not answer.
-    pub async fn accept_loss(&self, page_token: String) -> Result<v1::AcceptLossResponse, ClientError> {
-        let request = v1::AcceptLossRequest { page_token };
-        call!(self, "give up the lost blocks", verification.accept_loss(request), Long).await
     }
 
     rpcs! {
@@ -82,5 +49,22 @@ impl Client {
         /// # Errors
         /// `NotFound` if the site does not exist.
         schedule_verification(ScheduleVerificationRequest) -> SiteVerification = verification.schedule, "schedule the verification";
+        /// Returns how the policies protect an absolute path.
+        ///
+        /// # Errors
+        /// `InvalidRequest` if the path contains `.` or `..`.
+        path_protection(DescribePathRequest) -> DescribePathResponse = verification.describe_path, "read the status of the path", Long;
+        /// Writes the block of an extent to its replicas again, given the uncompressed data.
+        ///
+        /// # Errors
+        /// `InvalidRequest` if the data does not match the digest; `Unavailable` without a write quorum.
+        restore_block(RestoreBlockRequest) -> RestoreBlockResponse = verification.restore_block, "restore the block", Transfer;
+        /// Returns a page of the files with lost blocks. `page_token` is empty for the first.
+        lost_files(ListLostFilesRequest) -> ListLostFilesResponse = verification.list_lost_files, "list the damaged files", Long;
+        /// Gives up some lost blocks. `page_token` is empty at first, and then that of the previous response.
+        ///
+        /// # Errors
+        /// `Conflict` if a node that may have the blocks does not answer.
+        accept_loss(AcceptLossRequest) -> AcceptLossResponse = verification.accept_loss, "give up the lost blocks", Long;
     }
 }

@@ -82,7 +82,8 @@ async fn block_address(client: &Client, address: &str) -> Result<String, PageErr
 }
 
 async fn dismiss(page: Page) -> PageResult {
-    page.client().await?.dismiss_alert(AlertCode::RansomwareSuspected.name().to_owned()).await?;
+    let code = AlertCode::RansomwareSuspected.name().to_owned();
+    page.client().await?.dismiss_alert(v1::DismissAlertRequest { code }).await?;
     Ok(page.redirect("/", "Dismissed the alert."))
 }
 

@@ -44,7 +44,7 @@ async fn list(page: Page) -> PageResult {
 }
 
 async fn close(page: Page, Form(fields): Form<Fields>) -> PageResult {
-    page.client().await?.close_open_file(fields.text("id")).await?;
+    page.client().await?.close_open_file(v1::CloseOpenFileRequest { id: fields.text("id").to_owned() }).await?;
     Ok(page.redirect(PATH, "Ended the connection."))
 }
 

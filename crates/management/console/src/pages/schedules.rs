@@ -69,7 +69,7 @@ async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>
 
 async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     let notice = format!("Deleted schedule {name}. Its snapshots are kept.");
-    page.client().await?.delete_snapshot_schedule(name).await?;
+    page.client().await?.delete_snapshot_schedule(v1::DeleteScheduleRequest { name }).await?;
     Ok(page.redirect("/schedules", notice))
 }
 

@@ -214,7 +214,7 @@ async fn site_row(page: &Page, client: &Client, site: &Site, tiering: &v1::Tieri
 }
 
 async fn repository_cells(client: &Client, site: &Site) -> Result<Markup, PageError> {
-    let backups = client.retained_backups(site.id).await?.backups;
+    let backups = client.retained_backups(v1::ListRetainedRequest { site: site.id.0 }).await?.backups;
     let uploaded: u64 = backups.iter().map(|backup| backup.bytes_uploaded).sum();
     let prune = last_prune(client, site).await?;
     Ok(html! {

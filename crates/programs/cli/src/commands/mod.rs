@@ -232,7 +232,10 @@ impl Command {
 
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         match self {
-            Self::Status { dismiss: Some(code), .. } => Ok(invocation.connect().await?.dismiss_alert(code).await?),
+            Self::Status { dismiss: Some(code), .. } => {
+                invocation.connect().await?.dismiss_alert(wire::v1::DismissAlertRequest { code }).await?;
+                Ok(())
+            }
             Self::Status { path: None, .. } => Box::pin(status::run(invocation)).await,
             Self::Status { path: Some(path), .. } => {
                 Box::pin(status::path::run(path.into_encoded_bytes(), invocation)).await

@@ -131,15 +131,17 @@ fn change_to_a_repository_is_recorded_although_the_caller_hangs_up() {
                 Clock::real().sleep(Duration::from_micros(200)).await;
             }
         };
+        let edit =
+            |backup: Epoch, edit: Edit| v1::EditBackupRequest { site: site.id.0, backup: backup.0, edit: edit.into() };
         tokio::select! {
             biased;
             () = committed => {}
-            result = client.edit_backup(site.id, job.epoch, Edit::Hold) => result.unwrap(),
+            result = client.edit_backup(edit(job.epoch, Edit::Hold)) => { result.unwrap(); }
         }
         let [held] = &records(&client, "backup.hold").await[..] else { panic!("expected one record") };
         assert_eq!((&held.resource, &held.error), (&format!("cloud: backup {}", job.epoch), &None));
 
-        client.edit_backup(site.id, Epoch(99), Edit::Delete).await.unwrap_err();
+        client.edit_backup(edit(Epoch(99), Edit::Delete)).await.unwrap_err();
         let deletions = records(&client, "backup.delete").await;
         assert!(deletions[0].error.is_none(), "the record precedes the attempt: {deletions:?}");
         assert!(deletions.last().unwrap().error.is_some(), "the failure adds one: {deletions:?}");

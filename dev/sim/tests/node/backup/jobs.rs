@@ -3,7 +3,7 @@
 use client::Client;
 use types::{ErrorKind, Job, JobId, JobPhase, PolicySpec, Shrinkage, SnapshotSchedule};
 use wire::JobName;
-use wire::v1::JobState;
+use wire::v1::{CancelJobRequest, JobState};
 
 use crate::harness::{Daemons, simulate, site_request};
 
@@ -33,13 +33,14 @@ fn job_needs_exported_kit_and_can_be_cancelled() {
         let limited = PolicySpec { bandwidth_limit: Some(1), ..policy.spec.clone() };
         let limited = client.update_policy(limited, policy.modified).await.unwrap();
         let job = client.run_backup(policy.id, Shrinkage::Reject, false).await.unwrap();
-        assert_eq!(client.cancel_job(&JobName::backup(job.id)).await.unwrap().state(), JobState::Cancelled);
+        let cancel = |id| client.cancel_job(CancelJobRequest { name: JobName::backup(id).to_string() });
+        assert_eq!(cancel(job.id).await.unwrap().state(), JobState::Cancelled);
 
         client.update_policy(policy.spec, limited.modified).await.unwrap();
         let job = client.run_backup(policy.id, Shrinkage::Reject, false).await.unwrap();
         let done = until(&daemons, &client, job.id, |phase| matches!(phase, JobPhase::Succeeded(_))).await;
         assert_eq!(done.totals.lins_in_set, 1);
-        let late = client.cancel_job(&JobName::backup(job.id)).await.unwrap_err();
+        let late = cancel(job.id).await.unwrap_err();
         assert_eq!(late.kind(), ErrorKind::Conflict);
         assert!(late.to_string().contains("already finished"), "{late}");
     });

@@ -76,7 +76,7 @@ async fn cancel(page: Page, Path(job): Path<String>) -> PageResult {
 
 async fn dismiss(page: Page, Path(job): Path<String>) -> PageResult {
     let name = job_name(&job)?;
-    page.client().await?.dismiss_job(&name).await?;
+    page.client().await?.dismiss_job(v1::DismissJobRequest { name: name.to_string() }).await?;
     Ok(page.redirect(&format!("/jobs/{name}"), format!("Job {name} no longer needs attention.")))
 }
 

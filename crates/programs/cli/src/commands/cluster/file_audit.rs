@@ -112,7 +112,7 @@ impl Listing {
 }
 
 async fn resize(bytes: u64, client: &Client, output: &mut Output) -> Result<(), CliError> {
-    let status = client.resize_file_audit(bytes).await?;
+    let status = client.resize_file_audit(v1::ResizeFileAuditRequest { bytes }).await?;
     let line = match status.bytes_max {
         0 => "turned the file audit off; changes from now on cannot be looked up, or undone for one user".to_owned(),
         limit => format!("the file audit uses {} of at most {}", text::bytes(status.bytes), text::bytes(limit)),

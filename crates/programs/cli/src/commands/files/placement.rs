@@ -121,10 +121,11 @@ async fn delete(client: &Client, path: &OsStr) -> Result<(), CliError> {
     let existing = rules.iter().find(|rule| is_wanted(&rule.path));
     let listed = existing.or_else(|| rules.iter().find(|rule| is_wanted(&rule.former_path)));
     let directory = match listed {
-        Some(rule) => Lin(rule.directory),
-        None => resolve(client, path).await?,
+        Some(rule) => rule.directory,
+        None => resolve(client, path).await?.0,
     };
-    Ok(client.unset_rule(directory).await?)
+    client.unset_rule(v1::UnsetRuleRequest { directory }).await?;
+    Ok(())
 }
 
 /// Warns of each rule that is not met. Ignores errors, because the change that precedes it has succeeded.

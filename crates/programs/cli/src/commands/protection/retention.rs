@@ -3,7 +3,8 @@
 use clap::Args;
 use client::Client;
 use serde_json::json;
-use types::{Epoch, Site};
+use types::Site;
+use wire::v1;
 use wire::v1::edit_backup_request::Edit;
 
 use crate::error::CliError;
@@ -33,7 +34,7 @@ impl Selection {
             Edit::Undelete => ("undeleted", "; retention rules apply to it again, unless you hold it"),
         };
         for backup in self.backups {
-            client.edit_backup(site.id, Epoch(backup), edit).await?;
+            client.edit_backup(v1::EditBackupRequest { site: site.id.0, backup, edit: edit.into() }).await?;
             let value = json!({ "site": site.name, "backup": backup, "state": state });
             output.result(format!("{state} backup {backup} at site {}{note}", site.name), &value)?;
         }

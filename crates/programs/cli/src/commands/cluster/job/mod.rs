@@ -80,13 +80,16 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Wait { id: Some(id) } => wait(&id, &client, output).await,
         Command::Wait { id: None } => Box::pin(wait_for_newest(&client, invocation)).await,
         Command::Cancel { id } => {
-            let job = client.cancel_job(&id).await?;
+            let job = client.cancel_job(v1::CancelJobRequest { name: id.to_string() }).await?;
             if let Some(note) = job.unpack().as_ref().and_then(import::aftermath) {
                 warn(output.format(), &note);
             }
             show(&job, &client, output).await
         }
-        Command::Dismiss { id } => show(&client.dismiss_job(&id).await?, &client, output).await,
+        Command::Dismiss { id } => {
+            let job = client.dismiss_job(v1::DismissJobRequest { name: id.to_string() }).await?;
+            show(&job, &client, output).await
+        }
     }
 }
 

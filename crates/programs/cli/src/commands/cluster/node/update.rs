@@ -2,7 +2,6 @@
 
 use clap::Args;
 use serde_json::json;
-use types::NodeId;
 use wire::v1;
 
 use crate::commands::cluster::labels::{self, LabelOptions};
@@ -28,7 +27,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let status = client.status().await?;
     let node = super::resolve(&status, &arguments.node)?;
     let name = status.node_name(node);
-    let labels = labels::of(Some(&client.set_labels(NodeId(node), changes).await?));
+    let labels = labels::of(Some(&client.set_labels(v1::SetLabelsRequest { node, labels: Some(changes) }).await?));
     warn_of_unmet_rules(&client, invocation.output.format()).await;
     let line = format!("node {name}: {labels}, building {}, power {}", labels.building, labels.power);
     invocation.output.summary(line, &json!({ "node": node, "name": name, "labels": labels::value(&labels) }))

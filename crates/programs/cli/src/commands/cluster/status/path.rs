@@ -15,7 +15,7 @@ pub async fn run(path: Vec<u8>, invocation: &mut Invocation) -> Result<(), CliEr
     let name = printable(path.as_bytes());
     let path = path.as_bytes();
     let v1::DescribePathResponse { exists, policies } =
-        invocation.connect().await?.path_protection(path.to_vec().into()).await?;
+        invocation.connect().await?.path_protection(v1::DescribePathRequest { path: path.to_vec().into() }).await?;
     if !exists && policies.is_empty() {
         return Err(CliError::NotFound { what: "path", name });
     }

@@ -49,29 +49,29 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 }
 
 async fn give_up(client: &Client, totals: &mut Totals) -> Result<(), CliError> {
-    let mut token = String::new();
+    let mut page_token = String::new();
     loop {
-        let page = client.accept_loss(token).await?;
+        let page = client.accept_loss(v1::AcceptLossRequest { page_token }).await?;
         totals.given_up_blocks += page.given_up_blocks;
         totals.kept_blocks += page.kept_blocks;
-        token = page.next_page_token;
-        if token.is_empty() {
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
             return Ok(());
         }
     }
 }
 
 async fn list(client: &Client, totals: &mut Totals, output: &mut Output) -> Result<(), CliError> {
-    let mut token = String::new();
+    let mut page_token = String::new();
     loop {
-        let page = client.lost_files(token).await?;
+        let page = client.lost_files(v1::ListLostFilesRequest { page_token }).await?;
         for file in &page.files {
             totals.files += 1;
             totals.unresolved_files += u64::from(file.lost_blocks > 0);
             output.result(line(file), &value(file))?;
         }
-        token = page.next_page_token;
-        if token.is_empty() {
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
             return Ok(());
         }
     }

@@ -28,7 +28,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let top = path(&arguments.path.unwrap_or_else(|| "/".into()))?;
     let client = invocation.connect().await?;
     if let Some(id) = arguments.close {
-        client.close_open_file(&id).await?;
+        client.close_open_file(v1::CloseOpenFileRequest { id: id.clone() }).await?;
         return invocation.output.summary(format!("ended {id}, and closed its files"), &json!({ "id": id }));
     }
     let request = v1::ListOpenFilesRequest { path: top.as_bytes().to_vec().into(), local: false };

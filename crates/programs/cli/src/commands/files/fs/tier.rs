@@ -80,7 +80,8 @@ pub async fn set_pin(arguments: PinArguments, pin: bool, invocation: &mut Invoca
     let output = &mut invocation.output;
     for_each_path(&arguments.paths, output.format(), async |text| {
         let (path, lin) = resolve(client, text, None).await?;
-        let pinned = client.set_pin(lin, pin).await.map_err(CliError::at(&path))?;
+        let request = v1::SetPinRequest { lin: lin.0, pinned: pin };
+        let pinned = client.set_pin(request).await.map_err(CliError::at(&path))?.pinned;
         let bytes = if pin { recall_pinned(client, lin, output).await? } else { 0 };
         let line = match (pin, pinned) {
             (true, _) => format!("{path}: pinned, recalled {}", text::bytes(bytes)),

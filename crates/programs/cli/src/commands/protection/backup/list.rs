@@ -37,7 +37,7 @@ impl Arguments {
         let mut backups = Vec::new();
         let mut failed = 0;
         for site in &sites {
-            let problems = match client.retained_backups(site.id).await {
+            let problems = match client.retained_backups(v1::ListRetainedRequest { site: site.id.0 }).await {
                 Ok(retained) => {
                     let listed = if self.deleted { retained.deleted } else { retained.backups };
                     backups.extend(listed.into_iter().map(|backup| (site.name.as_str(), backup)));

@@ -251,7 +251,7 @@ async fn remove(name: &str, invocation: &mut Invocation) -> Result<(), CliError>
     if !policies.is_empty() {
         return Err(CliError::SiteInUse { site: site.name, policies: policies.join(", ") });
     }
-    client.remove_site(site.id).await?;
+    client.remove_site(v1::RemoveSiteRequest { site: site.id.0 }).await?;
     let line = format!("removed site {}; its repository remains at {}", site.name, site.url);
     invocation.output.summary(line, &value(&site))
 }

@@ -5,6 +5,7 @@ use client::Client;
 use policy::{Name, SchedulePatch};
 use serde_json::{Value, json};
 use types::SnapshotSchedule;
+use wire::v1;
 
 use crate::commands::cluster::status;
 use crate::commands::examples;
@@ -98,7 +99,10 @@ pub async fn run(command: Command, client: &Client, output: &mut Output) -> Resu
             let fields = settings::snapshot_schedule_fields(&client.snapshot_schedule(&name).await?);
             return settings::show([vec![("name", json!(name))], fields].concat(), output);
         }
-        Command::Delete { name } => return Ok(client.delete_snapshot_schedule(name).await?),
+        Command::Delete { name } => {
+            client.delete_snapshot_schedule(v1::DeleteScheduleRequest { name }).await?;
+            return Ok(());
+        }
     };
     let statuses = client.schedule_status().await?.snapshot_schedules;
     let rows = schedules.iter().filter_map(|schedule| {

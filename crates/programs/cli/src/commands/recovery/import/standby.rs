@@ -116,7 +116,7 @@ impl Promote {
 
 pub async fn demote(force: bool, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
-    client.demote(force).await?;
+    client.demote(v1::DemoteRequest { force }).await?;
     let advice = "the cluster is read-only; do not promote the standby before this command has succeeded";
     notify(invocation.output.format(), &advice);
     wait_for_journals(&client).await?;

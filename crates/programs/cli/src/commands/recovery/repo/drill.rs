@@ -83,7 +83,8 @@ impl Arguments {
                 count => format!("{first}; and {} more", count - 1),
             });
             let outcome = if failure.is_none() { "passed" } else { "FAILED" };
-            session.client().record_drill(site.id, v1::Drill { time: None, paths, bytes, failure }).await?;
+            let drill = Some(v1::Drill { time: None, paths, bytes, failure });
+            session.client().record_drill(v1::RecordDrillRequest { site: site.id.0, drill }).await?;
             let sample = format!("{}, {}", text::count(paths, "path", "paths"), text::bytes(bytes));
             let value = json!({
                 "site": site.name, "passed": failures.is_empty(), "paths": paths, "bytes": bytes,

@@ -161,8 +161,8 @@ async fn restore(
         return Ok(Outcome::NoCopy);
     };
     let bytes = data.len() as u64;
-    match client.restore_block(extent, data).await {
-        Ok(()) => {
+    match client.restore_block(v1::RestoreBlockRequest { extent: Some(extent.into()), data }).await {
+        Ok(_) => {
             totals.healed += 1;
             totals.bytes += bytes;
             Ok(Outcome::Healed)

@@ -51,7 +51,8 @@ impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let client = invocation.connect().await?;
         let site = self.site.find(&client).await?;
-        let started = client.prune(site.id, self.deletion.grace, self.deletion.dry_run).await?;
+        let grace = self.deletion.grace.try_into().ok();
+        let started = client.prune(v1::PruneRequest { site: site.id.0, dry_run: self.deletion.dry_run, grace }).await?;
         Box::pin(job::follow(&started, self.detach, &client, &mut invocation.output)).await
     }
 }

@@ -146,7 +146,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             return render::payouts(output, layout_of(layout), &list);
         }
         Command::Show { notices, layout } => {
-            let list = client.prices().await?;
+            let list = client.prices(v1::PricesRequest {}).await?;
             warn_if_disabled(format, list.enabled);
             return render::prices(output, layout_of(layout), &list, notices);
         }
