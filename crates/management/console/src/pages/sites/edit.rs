@@ -35,7 +35,7 @@ fn has_key(fields: &Fields) -> bool {
     fields.optional("key_id").or_else(|| fields.optional("secret")).is_some()
 }
 
-async fn find(page: &Page, id: u64) -> Result<Site, PageError> {
+pub async fn find(page: &Page, id: u64) -> Result<Site, PageError> {
     let found = page.client().await?.sites().await?.into_iter().find(|site| site.id == SiteId(id));
     found.ok_or_else(|| PageError::not_found(format!("There is no site {id}. It may have been removed.")))
 }

@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{Markup, html};
 use repo::{RecoveryKit, Repository, Unlock};
-use types::{Site, SiteId};
+use types::Site;
 
 use crate::form::{self, Fields, Frame};
 use crate::{Page, PageError, PageResult, ui};
@@ -52,8 +52,7 @@ async fn find(page: &Page, id: u64) -> Result<Site, PageError> {
     if !page.may(READ_KEYS) {
         return Err(PageError::new(StatusCode::FORBIDDEN, "Only an admin can handle a recovery kit."));
     }
-    let found = page.client().await?.sites().await?.into_iter().find(|site| site.id == SiteId(id));
-    found.ok_or_else(|| PageError::not_found(format!("There is no site {id}. It may have been removed.")))
+    super::edit::find(page, id).await
 }
 
 async fn from_passphrase(page: &Page, record: &Site, passphrase: String) -> Result<RecoveryKit, PageError> {
