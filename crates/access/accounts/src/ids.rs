@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use service::invalid_setting;
 use types::{BUILT_IN_GROUPS, Condition, Credentials, DOMAIN_IDS, ErrorKind, FormerId, Record, RecordUpdate};
 use wire::v1::IdChoice;
-use wire::{ErrorCode, Failure};
+use wire::{ErrorCode, Failure, invalid_setting};
 
 use super::catalog::Catalog;
 

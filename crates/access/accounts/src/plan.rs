@@ -5,12 +5,11 @@
 //! makes all its requests run as that account's UID.
 
 use cluster::ClusterError;
-use service::invalid_setting;
 use types::{
     ADMINISTRATORS_GID, AUTHENTICATED_GID, Action, BUILT_IN_GROUPS, Condition, Credentials, DOMAIN_IDS, DomainMember,
     ErrorKind, FormerId, LocalGroup, LocalUser, RecordUpdate, SYSTEM_GID, Stored, USERS_GID, User,
 };
-use wire::{ErrorCode, Failure, v1};
+use wire::{ErrorCode, Failure, invalid_setting, v1};
 
 use super::catalog::{Catalog, unknown};
 use super::ids::{Allocation, Wish};

@@ -16,7 +16,7 @@ use namespace::View;
 use runtime::blocking;
 use serde::{Deserialize, Serialize};
 use service::admission::current_user;
-use service::{check_name, existing, invalid_setting, principal};
+use service::{check_name, existing, principal};
 use tonic::{Request, Response, Status};
 use types::{
     Action, Condition, Credentials, ErrorKind, Export, LocalUser, Record, RecordUpdate, Stored, Timestamp, User,
@@ -24,7 +24,7 @@ use types::{
 };
 use wire::v1::create_user_request::End;
 use wire::v1::users_server::Users;
-use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, v1};
+use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, invalid_setting, v1};
 
 use crate::{AccountContext, AccountsService, passwords};
 

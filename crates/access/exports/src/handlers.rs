@@ -9,14 +9,14 @@ use cluster::leases::{Holders, Updated};
 use namespace::View;
 use policy::{CHECKED, ExportPatch};
 use service::admission::{Admission, admit, check};
-use service::{Provider, check_name, existing, invalid_setting, principal};
+use service::{Provider, check_name, existing, principal};
 use tonic::{Request, Response};
 use types::{
     Action, Condition, ConditionFault, Directory, Errno, ErrorKind, Export, FileKind, Grant, Lin, Network,
     OperationError, Permissions, Principal, Record as _, RecordUpdate, Revision, Snapshot, Stored, Subject,
 };
 use wire::v1::exports_server::Exports;
-use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, v1};
+use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, invalid_setting, v1};
 
 use crate::ExportContext;
 use crate::acl::export::Inherited;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::View;
-use service::{Provider, invalid_setting, principal};
+use service::{Provider, principal};
 use tonic::{Request, Response};
 use types::{Directory, Export};
 use wire::v1::permissions_server::Permissions;
-use wire::{RpcResult, v1};
+use wire::{RpcResult, invalid_setting, v1};
 
 use crate::ExportContext;
 use crate::acl::{self, Acls, Edit, EditTree, Walk, report};

@@ -8,7 +8,7 @@ use cluster::net::Peers;
 use namespace::View;
 use tonic::Request;
 use types::{ConditionFault, ErrorKind, OperationError, Principal, Record, Stored};
-use wire::{ErrorCode, Failure, InvalidMessage};
+use wire::{ErrorCode, Failure, InvalidMessage, invalid_setting};
 
 /// The longest name of a user or export, in bytes. It is the limit of a certificate's common name (RFC 5280, appendix
 /// A.1).
@@ -62,11 +62,6 @@ pub fn check_name(what: &str, name: &str) -> Result<(), Failure> {
     }
     let rule = "letters, digits or `._-@`, starting with a letter or digit";
     Err(invalid_setting(format!("invalid {what} name: use 1 to {NAME_LENGTH_MAX} {rule}")))
-}
-
-/// Returns the `InvalidRequest` error for an invalid setting of a resource, such as a policy, export or user.
-pub fn invalid_setting(reason: impl ToString) -> Failure {
-    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.to_string())
 }
 
 /// Returns the error for a request whose list `field` has `value` items, which is outside the permitted range.

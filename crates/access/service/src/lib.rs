@@ -45,7 +45,7 @@ use wire::v1;
 pub use self::blocks::BlocksService;
 pub use self::context::FileContext;
 pub use self::handler::{
-    NAME_LENGTH_MAX, Provider, check_name, existing, invalid_setting, is_from_node, node_addresses, principal, too_many,
+    NAME_LENGTH_MAX, Provider, check_name, existing, is_from_node, node_addresses, principal, too_many,
 };
 pub use self::io_history::{IoHistory, IoKind};
 pub use self::leases::LeasesService;

@@ -227,7 +227,7 @@ fn obstacles(view: &View) -> Result<Vec<Option<Result<(), Problem>>>, ClusterErr
 }
 
 pub fn invalid(reason: impl ToString) -> ClusterError {
-    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.to_string()).into()
+    wire::invalid_setting(reason).into()
 }
 
 #[cfg(test)]

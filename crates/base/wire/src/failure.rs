@@ -66,6 +66,11 @@ impl Failure {
     }
 }
 
+/// Returns the `InvalidRequest` error for an invalid setting of a resource, such as a policy, export or user.
+pub fn invalid_setting(reason: impl ToString) -> Failure {
+    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.to_string())
+}
+
 impl From<types::UnknownAccount> for Failure {
     fn from(error: types::UnknownAccount) -> Self {
         let (kind, code) = match error {

@@ -4,9 +4,9 @@
 //! [`Decimal`], 7.9 × 10²⁸. The arithmetic saturates anyway, since a record could hold any value.
 
 use rust_decimal::{Decimal, RoundingStrategy};
-use wire::Failure;
+use wire::{Failure, invalid_setting};
 
-use crate::{excerpt, invalid};
+use crate::excerpt;
 
 /// The decimal places of prices and amounts.
 pub const AMOUNT_PLACES: u32 = 6;
@@ -28,7 +28,7 @@ pub fn parse(what: &str, text: &str, max: u64) -> Result<Decimal, Failure> {
     let value = is_plain.then(|| Decimal::from_str_exact(text).ok()).flatten().map(|value| value.normalize());
     value.filter(|value| value.scale() <= AMOUNT_PLACES && *value <= Decimal::from(max)).ok_or_else(|| {
         let text = excerpt(text, 40);
-        invalid(format!("invalid {what} {text:?}: use a number from 0 to {max} with at most 6 decimal places"))
+        invalid_setting(format!("invalid {what} {text:?}: use a number from 0 to {max} with at most 6 decimal places"))
     })
 }
 

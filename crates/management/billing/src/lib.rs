@@ -34,13 +34,6 @@ pub use report::quote;
 pub use service::Billing;
 pub use settings::currency;
 
-use types::ErrorKind;
-use wire::{ErrorCode, Failure};
-
-fn invalid(message: impl Into<String>) -> Failure {
-    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message)
-}
-
 /// Shortens untrusted text for an error message or a record.
 fn excerpt(text: &str, characters: usize) -> String {
     text.chars().take(characters).collect()

@@ -5,9 +5,9 @@ use std::str::FromStr;
 use jiff::civil::Date;
 use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
-use wire::Failure;
+use wire::{Failure, invalid_setting};
 
-use crate::{excerpt, invalid};
+use crate::excerpt;
 
 const EPOCH: Date = Date::constant(1970, 1, 1);
 const SECONDS_PER_DAY: i64 = 86_400;
@@ -46,7 +46,9 @@ impl FromStr for Month {
     fn from_str(text: &str) -> Result<Self, Failure> {
         let first_day = |(year, month): (&str, &str)| Date::new(year.parse().ok()?, month.parse().ok()?, 1).ok();
         let month = text.split_once('-').and_then(first_day).map(Self);
-        month.ok_or_else(|| invalid(format!("invalid month {:?}: use YYYY-MM, such as 2027-01", excerpt(text, 40))))
+        month.ok_or_else(|| {
+            invalid_setting(format!("invalid month {:?}: use YYYY-MM, such as 2027-01", excerpt(text, 40)))
+        })
     }
 }
 

@@ -7,12 +7,12 @@ use namespace::{StoreError, View};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use types::{Rank, Record};
-use wire::{Failure, Numbered as _, v1};
+use wire::{Failure, Numbered as _, invalid_setting, v1};
 
 use crate::decimal::{self, AMOUNT_PLACES, parse_amount};
+use crate::excerpt;
 use crate::ledger::OWNERS_MAX;
 use crate::ranks::ByRank;
-use crate::{excerpt, invalid};
 
 /// The name of the records of which there is only one.
 pub const SINGLETON: &str = "cluster";
@@ -91,11 +91,11 @@ impl Settings {
         self.enabled = request.enabled.unwrap_or(self.enabled);
         self.decimals = request.decimals.unwrap_or(self.decimals);
         if self.decimals > AMOUNT_PLACES {
-            return Err(invalid(format!("an amount due has at most {AMOUNT_PLACES} decimal places")));
+            return Err(invalid_setting(format!("an amount due has at most {AMOUNT_PLACES} decimal places")));
         }
         self.interval_seconds = request.interval.map_or(self.interval_seconds, wire::whole_seconds);
         if !(1..=INTERVAL_SECONDS_MAX).contains(&self.interval_seconds) {
-            return Err(invalid("the interval must be from 1 second to 1 day"));
+            return Err(invalid_setting("the interval must be from 1 second to 1 day"));
         }
         self.rename(&request.names)?;
         Ok(changes.0)
@@ -110,7 +110,7 @@ impl Settings {
             }
         }
         if self.names.len() > OWNERS_MAX {
-            return Err(invalid(format!("at most {OWNERS_MAX} owners can have a name")));
+            return Err(invalid_setting(format!("at most {OWNERS_MAX} owners can have a name")));
         }
         Ok(())
     }
@@ -134,5 +134,5 @@ fn checked_name(what: &str, name: &str, length_max: usize) -> Result<String, Fai
     }
     let name = excerpt(name, length_max);
     let rule = "without control characters or surrounding spaces";
-    Err(invalid(format!("invalid {what} {name:?}: use 1 to {length_max} bytes, {rule}")))
+    Err(invalid_setting(format!("invalid {what} {name:?}: use 1 to {length_max} bytes, {rule}")))
 }

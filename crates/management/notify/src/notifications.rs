@@ -14,7 +14,7 @@ use runtime::{Clock, Seed, blocking};
 use serde::{Deserialize, Serialize};
 use types::{Action, ClusterId, Condition, ErrorKind, Principal, Record, RecordUpdate, Stored, Timestamp};
 use wire::v1::NotificationKind;
-use wire::{AlertCode, ErrorCode, Failure, RequestId, v1};
+use wire::{AlertCode, ErrorCode, Failure, RequestId, invalid_setting, v1};
 
 use crate::message::{Message, Notice};
 use crate::transport::{SHORT_TIMEOUT, Secret, Transport};
@@ -108,7 +108,7 @@ impl Notifications {
         let name = request.name.clone();
         let v1::CreateNotificationRequest { replace, validate_only, .. } = request;
         let (transport, secret) = parse(request)?;
-        let server = transport.validate(&secret).map_err(invalid)?;
+        let server = transport.validate(&secret).map_err(invalid_setting)?;
         let request = RequestId::current().map(|request| request.to_string());
         let existing = self.state.read(|view| view.records::<Notification>()).await?;
         let encoded = serde_json::to_vec(&secret).expect("strings are representable in JSON");
@@ -123,7 +123,7 @@ impl Notifications {
                 return Ok(value.clone().describe(name));
             }
         } else if existing.len() >= NOTIFICATIONS_MAX {
-            return Err(invalid(format!("there are {NOTIFICATIONS_MAX} notifications already: delete one")));
+            return Err(invalid_setting(format!("there are {NOTIFICATIONS_MAX} notifications already: delete one")));
         }
         let mut record = Notification {
             transport,
@@ -248,29 +248,25 @@ fn parse(request: v1::CreateNotificationRequest) -> Result<(Transport, Secret), 
     let v1::CreateNotificationRequest { url, recipients, sender, smtp_user, smtp_password, .. } = request;
     let longest = recipients.iter().chain([&url, &sender, &smtp_user, &smtp_password]).map(String::len).max();
     if recipients.len() > RECIPIENTS_MAX || longest > Some(SETTING_LENGTH_MAX) {
-        return Err(invalid(format!(
+        return Err(invalid_setting(format!(
             "use at most {RECIPIENTS_MAX} recipients, and {SETTING_LENGTH_MAX} bytes a setting"
         )));
     }
     let transport = match kind {
         NotificationKind::Email => {
-            let first = recipients.first().ok_or_else(|| invalid("an e-mail needs a recipient"))?;
+            let first = recipients.first().ok_or_else(|| invalid_setting("an e-mail needs a recipient"))?;
             Transport::Email { sender: if sender.is_empty() { first.clone() } else { sender }, recipients }
         }
         NotificationKind::Webhook => Transport::Webhook,
         NotificationKind::Heartbeat => Transport::Heartbeat,
-        NotificationKind::Unspecified => return Err(invalid("choose e-mail, a webhook or a heartbeat")),
+        NotificationKind::Unspecified => return Err(invalid_setting("choose e-mail, a webhook or a heartbeat")),
     };
     Ok((transport, Secret { url, user: smtp_user, password: smtp_password }))
 }
 
-fn invalid(reason: impl Into<String>) -> Failure {
-    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, reason.into())
-}
-
 /// Not `Unavailable`, which a client would retry.
 fn undelivered(server: &str, reason: &str) -> Failure {
-    invalid(format!(
+    invalid_setting(format!(
         "cannot deliver to {server}: {reason}; check the address and login, and that the nodes can reach it"
     ))
 }

@@ -48,7 +48,7 @@ impl BackupServices {
             return Ok(());
         }
         let kinds = Vec::from_iter(self.job_kinds.iter().copied()).join(", ");
-        Err(service::invalid_setting(format!("unknown kind of job: use one of {kinds}")))
+        Err(wire::invalid_setting(format!("unknown kind of job: use one of {kinds}")))
     }
 }
 

@@ -7,7 +7,7 @@ use import::in_place::undo_snapshot_name;
 use namespace::View;
 use runtime::Seed;
 use types::{ErrorKind, Principal, SnapshotId, UseKind, User, UserRole};
-use wire::{ErrorCode, Failure, v1};
+use wire::{ErrorCode, Failure, invalid_setting, v1};
 
 use crate::undo::{ChangedBy, check_audit};
 use crate::{Rollback, SnapshotRestore};
@@ -126,8 +126,4 @@ fn select_changes(
     }
     check_audit(view, snapshot)?;
     Ok(Some(ChangedBy { filter, description: given.join(" at ") }))
-}
-
-fn invalid_setting(message: String) -> Failure {
-    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message)
 }

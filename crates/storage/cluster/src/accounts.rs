@@ -5,10 +5,10 @@ use std::sync::Arc;
 use namespace::{StoreError, View};
 use parking_lot::Mutex;
 use types::{
-    AccountsVersion, ActorFilter, Blocklist, Condition, Directory, DirectoryRecords, ErrorKind, Network, RecordUpdate,
-    Revision, SmbDomain, Subject,
+    AccountsVersion, ActorFilter, Blocklist, Condition, Directory, DirectoryRecords, Network, RecordUpdate, Revision,
+    SmbDomain, Subject,
 };
-use wire::{ErrorCode, Failure};
+use wire::{Failure, invalid_setting};
 
 use crate::ReplicatedState;
 
@@ -79,9 +79,7 @@ pub fn blocklist(view: &View) -> Result<Blocklist, StoreError> {
 /// # Errors
 /// `InvalidRequest` if `address` is neither an IP address nor a network.
 pub fn actor_filter(directory: &Directory, user: &str, address: &str) -> Result<ActorFilter, Failure> {
-    let network = (!address.is_empty()).then(|| address.parse::<Network>()).transpose();
-    let network = network
-        .map_err(|error| Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, error.to_string()))?;
+    let network = (!address.is_empty()).then(|| address.parse::<Network>()).transpose().map_err(invalid_setting)?;
     if user.is_empty() {
         return Ok(ActorFilter { uid: None, client: None, network });
     }
@@ -117,7 +115,7 @@ mod tests {
             assert_eq!((filter.uid, filter.client.as_deref(), filter.network), (uid, client, None), "{user}");
         }
         assert_eq!(actor_filter(&directory, "", "192.0.2.7").unwrap().network, "192.0.2.7/32".parse().ok());
-        assert_eq!(actor_filter(&directory, "", "host").unwrap_err().code, ErrorCode::InvalidSetting);
+        assert_eq!(actor_filter(&directory, "", "host").unwrap_err().code, wire::ErrorCode::InvalidSetting);
     }
 
     #[test]

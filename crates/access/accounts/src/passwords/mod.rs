@@ -21,10 +21,9 @@ use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use namespace::View;
 use parking_lot::Mutex;
 use runtime::{Clock, blocking};
-use service::invalid_setting;
 use tokio::sync::Semaphore;
 use types::{Action, Condition, ErrorKind, LocalUser, Login, Principal, RecordUpdate, Stored, User};
-use wire::{ErrorCode, Failure};
+use wire::{ErrorCode, Failure, invalid_setting};
 use zeroize::Zeroizing;
 
 use self::code::UsedSteps;

@@ -4,13 +4,12 @@ use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use service::invalid_setting;
 use types::{
     Acl, AttributeChanges, Attributes, Change, Directory, FileKind, Grant, Lin, OperationError, Permissions, Trustee,
     XattrMode,
 };
 use vfs::WINDOWS_ACL;
-use wire::v1;
+use wire::{invalid_setting, v1};
 
 const STICKY: u32 = 0o1000;
 const SET_ID: u32 = 0o6000;

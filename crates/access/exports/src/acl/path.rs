@@ -3,9 +3,8 @@
 
 use cluster::ClusterError;
 use namespace::{Accessor, View};
-use service::invalid_setting;
 use types::{ErrorKind, FileKind, Lin, Name};
-use wire::{ErrorCode, Failure};
+use wire::{ErrorCode, Failure, invalid_setting};
 
 /// The longest path, in bytes: Linux's `PATH_MAX`.
 const LENGTH_MAX: usize = 4096;

@@ -1,8 +1,8 @@
 use std::time::Duration;
 
-use types::{Constraint, ErrorKind, InvalidLabel, Labels, Rank};
+use types::{Constraint, Labels, Rank};
 
-use crate::{ErrorCode, Failure, InvalidMessage, Numbered as _, duration, duration_message, v1};
+use crate::{Failure, InvalidMessage, Numbered as _, duration, duration_message, invalid_setting, v1};
 
 /// The locations, or the organizations, that a constraint may list.
 const NAMES_MAX: usize = 256;
@@ -29,7 +29,7 @@ impl v1::NodeLabels {
             building: rank_or("building", self.building, base.building)?,
             power: rank_or("power", self.power, base.power)?,
         };
-        labels.check().map_err(invalid)?;
+        labels.check().map_err(invalid_setting)?;
         Ok(labels)
     }
 }
@@ -53,7 +53,7 @@ impl TryFrom<v1::PlacementConstraint> for Constraint {
             if names.len() > NAMES_MAX {
                 return Err(InvalidMessage::Range { field, value: names.len() as u64 }.into());
             }
-            names.iter().try_for_each(|name| Labels::check_name(name)).map_err(invalid)?;
+            names.iter().try_for_each(|name| Labels::check_name(name)).map_err(invalid_setting)?;
         }
         Ok(Self {
             rank: rank_or("rank", rank, Rank::C)?,
@@ -66,8 +66,4 @@ impl TryFrom<v1::PlacementConstraint> for Constraint {
 
 fn rank_or(field: &'static str, number: i32, default: Rank) -> Result<Rank, InvalidMessage> {
     if number == 0 { Ok(default) } else { Rank::from_number(field, number) }
-}
-
-fn invalid(error: InvalidLabel) -> Failure {
-    Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, error.to_string())
 }

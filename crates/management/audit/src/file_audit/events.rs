@@ -4,9 +4,9 @@ use cluster::ClusterError;
 use cluster::accounts::actor_filter;
 use cluster::leases::Holders;
 use namespace::{FileAuditStatus, FileEventPage, View};
-use service::{existing, invalid_setting};
+use service::existing;
 use types::{ActorFilter, Directory, FileAction, FileEventFilter, Revision, Timestamp, User};
-use wire::{Failure, Page, event_message, v1};
+use wire::{Failure, Page, event_message, invalid_setting, v1};
 
 use super::normalized;
 use crate::Context;

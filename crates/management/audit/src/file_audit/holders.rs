@@ -9,9 +9,8 @@ use std::time::Duration;
 use cluster::ClusterError;
 use cluster::net::Traffic;
 use namespace::{SessionState, StoreError, View};
-use service::invalid_setting;
 use types::{Action, AuditEvent, ErrorKind, Node, Operation, Principal, SessionId};
-use wire::{ErrorCode, Failure, v1};
+use wire::{ErrorCode, Failure, invalid_setting, v1};
 
 use crate::Context;
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use accounts::Editor;
 use bytes::Bytes;
-use service::{Provider, invalid_setting, is_from_node, principal};
+use service::{Provider, is_from_node, principal};
 use tonic::{Request, Response};
 use types::{FileAuditOperation, Operation, path_components};
 use wire::v1::file_audit_server::FileAudit;
-use wire::{Failure, RpcResult, v1};
+use wire::{Failure, RpcResult, invalid_setting, v1};
 
 use crate::Context;
 

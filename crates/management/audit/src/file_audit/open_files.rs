@@ -11,10 +11,9 @@ use cluster::net::Traffic;
 use control::optional;
 use futures::future::join_all;
 use namespace::{OpenHandle, SessionState, View};
-use service::invalid_setting;
 use smb::SmbOpenFile;
 use types::{Actor, Directory, Export, FileKind, Lin, Name, Node, Origin, Principal, Protocol, SessionId};
-use wire::{actor_message, v1};
+use wire::{actor_message, invalid_setting, v1};
 
 use super::holders::{Holder, PEER_TIMEOUT, is_server_session, smb_servers};
 use crate::Context;

@@ -15,10 +15,10 @@ mod standard;
 
 use auth::Caller;
 use cluster::ClusterError;
-use service::{NAME_LENGTH_MAX, check_name, invalid_setting, is_from_node, principal, too_many};
+use service::{NAME_LENGTH_MAX, check_name, is_from_node, principal, too_many};
 use tonic::Request;
 use types::{ErrorKind, OperationError};
-use wire::{ErrorCode, Failure, InvalidMessage, RequestId};
+use wire::{ErrorCode, Failure, InvalidMessage, RequestId, invalid_setting};
 
 use self::admin::AdminService;
 pub use self::data::in_process;

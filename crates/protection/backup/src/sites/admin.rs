@@ -15,7 +15,7 @@ use repo::{Bootstrap, CommitKind, RepoError, Secret, WriterKeys};
 use runtime::blocking;
 use site::{Config, Credentials, Retry, Site, SiteError};
 use types::{ErrorKind, Operation, OperationError, Outcome, Principal, RecordKind, Registration, SiteId, SiteSettings};
-use wire::{ErrorCode, Failure, InvalidMessage, v1};
+use wire::{ErrorCode, Failure, InvalidMessage, invalid_setting, v1};
 
 use super::maintenance::Maintainer;
 use super::{OpenError, Repositories, SiteHistory, site_credentials};
@@ -94,7 +94,7 @@ impl SiteAdmin {
         }
         if let Some((name, _)) = objects.iter().find(|(name, _)| !is_initial_object(name)) {
             let message = format!("{name:?} is not one of the first objects of a repository");
-            return Err(Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message));
+            return Err(invalid_setting(message));
         }
         // Read first: a store that ignores conditional writes would let us replace another repository's bootstrap.
         let site = self.open_unless_occupied(&record, credentials.clone()).await?;

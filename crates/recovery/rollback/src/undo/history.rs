@@ -10,8 +10,8 @@ use bytes::Bytes;
 use cluster::ClusterError;
 use control::optional;
 use namespace::View;
-use types::{ErrorKind, FileAction, FileEvent, FileKind, Lin, Name, Revision, path_components};
-use wire::{ErrorCode, Failure};
+use types::{FileAction, FileEvent, FileKind, Lin, Name, Revision, path_components};
+use wire::invalid_setting;
 
 use super::Selection;
 use super::events::{Copied, Effect, Slot, effects, for_each_change, is_by_undo};
@@ -283,7 +283,7 @@ fn select(files: &mut Files, scope: &mut Scope, selection: &Selection) -> Result
         }
         if histories.len() > FILES_MAX {
             let message = format!("the user has changed more than {FILES_MAX} files there: choose a smaller path");
-            return Err(Failure::new(ErrorKind::InvalidRequest, ErrorCode::InvalidSetting, message).into());
+            return Err(invalid_setting(message).into());
         }
         Ok(())
     })?;
