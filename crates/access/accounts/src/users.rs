@@ -15,7 +15,7 @@ use control::secrets::FormerCluster;
 use namespace::View;
 use runtime::blocking;
 use serde::{Deserialize, Serialize};
-use service::admission::current_user;
+use service::admission::{current_user, denied};
 use service::{check_name, existing, principal};
 use tonic::{Request, Response, Status};
 use types::{
@@ -278,10 +278,6 @@ fn check_end(view: &View, caller: &Caller, user: &User) -> Result<(), ClusterErr
         ))),
         _ => Ok(()),
     }
-}
-
-fn denied(message: String) -> ClusterError {
-    Failure::new(ErrorKind::Denied, ErrorCode::Denied, message).into()
 }
 
 /// A verified signing request, and the CA that will sign it.
