@@ -209,7 +209,9 @@ fn reopen_direct(file: &std::fs::File) -> Option<std::fs::File> {
     rustix::fs::open(format!("/proc/self/fd/{}", file.as_raw_fd()), flags, Mode::empty()).ok().map(Into::into)
 }
 
-fn read_up_to(file: &std::fs::File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+/// Reads into `buffer` from `offset` and returns the count, which is short only at end of file. It is for files that
+/// were not opened through this module, and blocks the calling thread.
+pub fn read_up_to(file: &std::fs::File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
     let mut done = 0;
     while let Some(rest) = buffer.get_mut(done..).filter(|rest| !rest.is_empty()) {
         match file.read_at(rest, offset + done as u64) {

@@ -110,16 +110,8 @@ impl LocalFile {
     /// Reads a range. The result is shorter if the range extends past the end of the file.
     pub fn read_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, TargetError> {
         let mut bytes = vec![0; length];
-        let mut filled = 0;
-        while let Some(rest) = bytes.get_mut(filled..).filter(|rest| !rest.is_empty()) {
-            match io::pread(&self.handle, rest, offset + filled as u64) {
-                Ok(0) => break,
-                Ok(read) => filled += read,
-                Err(Errno::INTR) => {}
-                Err(source) => return Err(self.error("read", source)),
-            }
-        }
-        bytes.truncate(filled);
+        let read = runtime::read_up_to(&self.handle, offset, &mut bytes);
+        bytes.truncate(read.map_err(|error| self.error("read", Errno::from_io_error(&error).unwrap_or(Errno::IO)))?);
         Ok(bytes)
     }
 

@@ -1,8 +1,7 @@
 //! Reads the metadata and contents of local files.
 
-use std::fs::Metadata;
+use std::fs::{File, Metadata};
 use std::io::Read;
-use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -211,7 +210,7 @@ fn xattrs(path: &Path) -> Result<Vec<(Bytes, Bytes)>, CliError> {
 /// A regular file that is open for reading.
 struct LocalFile {
     path: PathBuf,
-    handle: OwnedFd,
+    handle: File,
 }
 
 impl LocalFile {
@@ -220,7 +219,7 @@ impl LocalFile {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NONBLOCK;
         let handle = with_short_path(path, |path| Ok(rustix::fs::open(path, flags, Mode::empty())?))
             .map_err(|error| CliError::local("open", path, error))?;
-        Ok(Self { path: path.to_owned(), handle })
+        Ok(Self { path: path.to_owned(), handle: handle.into() })
     }
 
     /// Calls `emit` with the data in the first `size` bytes, skipping holes.
@@ -261,16 +260,8 @@ impl LocalFile {
 
     fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, CliError> {
         let mut buffer = vec![0; length];
-        let mut filled = 0;
-        while let Some(rest) = buffer.get_mut(filled..).filter(|rest| !rest.is_empty()) {
-            match rustix::io::pread(&self.handle, rest, offset + filled as u64) {
-                Ok(0) => break,
-                Ok(read) => filled += read,
-                Err(Errno::INTR) => {}
-                Err(error) => return Err(CliError::local("read", &self.path, error)),
-            }
-        }
-        buffer.truncate(filled);
+        let read = runtime::read_up_to(&self.handle, offset, &mut buffer);
+        buffer.truncate(read.map_err(|error| CliError::local("read", &self.path, error))?);
         Ok(buffer.into())
     }
 }
