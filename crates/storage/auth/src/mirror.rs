@@ -58,9 +58,7 @@ fn heal_existing(files: &Files, path: &Path) -> Result<u64, FileError> {
 }
 
 fn superseded_path(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(SUPERSEDED);
-    name.into()
+    path.with_added_extension(SUPERSEDED.trim_start_matches('.'))
 }
 
 /// Heals each file in the directory of a keystore, if that exists. Returns the bytes checked. Blocks.

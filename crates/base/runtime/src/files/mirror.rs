@@ -63,9 +63,7 @@ impl Files {
 }
 
 fn copy_path(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".copy");
-    name.into()
+    path.with_added_extension("copy")
 }
 
 /// Returns the content of an intact copy.

@@ -136,7 +136,8 @@ impl Files {
     /// # Errors
     /// Returns the OS error with the path and operation. The file then has either its old or its new contents.
     pub fn write_atomic(&self, path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileError> {
-        let temporary = temporary_path(path);
+        // The name is deterministic, so the next write replaces a temporary file left by a crash.
+        let temporary = path.with_added_extension("new");
         let written = self.write_new(&temporary, bytes, mode).and_then(|()| self.rename(&temporary, path));
         if written.is_err() {
             // Best effort: report the original error.
@@ -290,13 +291,6 @@ fn ignore_not_found(result: Result<(), FileError>) -> Result<(), FileError> {
         Err(error) if error.is_not_found() => Ok(()),
         other => other,
     }
-}
-
-/// The name is deterministic, so the next write replaces a temporary file left by a crash.
-fn temporary_path(path: &Path) -> PathBuf {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    path.with_file_name(name)
 }
 
 fn parent_dir(path: &Path) -> &Path {
