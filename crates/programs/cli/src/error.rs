@@ -202,7 +202,7 @@ impl CliError {
             Self::Key(error) => (error.kind().into(), ErrorCode::Key),
             Self::Site(error) => (error.kind().into(), ErrorCode::Site),
             Self::Mount(_) => (Exit::Failed, ErrorCode::Mount),
-            Self::Kit { source, .. } => (source.kind().into(), ErrorCode::Kit),
+            Self::Kit { .. } => (Exit::Usage, ErrorCode::Kit),
             Self::DamageFound { .. } => (Exit::DamageFound, ErrorCode::DamageFound),
             Self::Configuration { .. } => (Exit::Usage, ErrorCode::Configuration),
             Self::NoCluster { .. } => (Exit::Usage, ErrorCode::NoContext),

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use runtime::Seed;
 use thiserror::Error;
-use types::{ErrorKind, RepositoryId, Site};
+use types::{RepositoryId, Site};
 
 use super::hex_array::Hex;
 use super::{PrivateKey, Secret};
@@ -39,13 +39,6 @@ pub enum KitError {
     /// The checksum does not match, usually because of a typo.
     #[error("recovery kit checksum mismatch: compare the kit with the original for typos")]
     Checksum,
-}
-
-impl KitError {
-    /// Returns the error category.
-    pub const fn kind(&self) -> ErrorKind {
-        ErrorKind::InvalidRequest
-    }
 }
 
 impl RecoveryKit {
