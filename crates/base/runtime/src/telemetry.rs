@@ -52,12 +52,6 @@ pub struct UnknownLogFormat {
     pub name: String,
 }
 
-impl Default for TelemetryOptions {
-    fn default() -> Self {
-        Self { format: LogFormat::Text, filter: "info".to_owned() }
-    }
-}
-
 impl FromStr for LogFormat {
     type Err = UnknownLogFormat;
 

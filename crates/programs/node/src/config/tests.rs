@@ -29,7 +29,7 @@ fn minimal_config_gets_defaults_and_resolved_paths() {
     assert!(config.volumes[0].is_absolute());
     assert_eq!(config.backup.object_mib, 64);
     assert!(config.metrics.listen.ip().is_loopback());
-    let quiet = TelemetryOptions { filter: "info,openraft=error".to_owned(), ..TelemetryOptions::default() };
+    let quiet = TelemetryOptions { filter: "info,openraft=error".to_owned(), format: LogFormat::Text };
     assert_eq!(config.telemetry(), quiet);
 }
 
