@@ -1,4 +1,4 @@
-//! Text that clients have chosen, and that people read.
+//! Text that people read.
 
 /// Returns whether a character is invisible or reorders the text around it: a control, a line separator, a zero-width space,
 /// or a bidirectional formatting character of Unicode annex 9.
@@ -6,4 +6,9 @@ pub fn is_deceptive(letter: char) -> bool {
     letter.is_control()
         || matches!(letter, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
         || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
+}
+
+/// Formats a number with a noun whose plural ends in `s`: `1 file`, `2 files`.
+pub fn plural(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

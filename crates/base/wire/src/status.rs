@@ -85,16 +85,15 @@ impl v1::Survival {
     }
 
     fn losses(&self) -> String {
-        let count = |number: u32, noun: &str| format!("{number} {noun}{}", if number == 1 { "" } else { "s" });
         let nodes = match self.nodes {
             None => return "Some data cannot be read.".to_owned(),
             Some(0) => return "Some data may not survive the loss of a single node or disk.".to_owned(),
-            Some(nodes) => count(nodes, "node"),
+            Some(nodes) => types::plural(nodes.into(), "node"),
         };
         let locations = match self.locations {
             None => "; not all locations are known".to_owned(),
             Some(0) => ", but not of a location".to_owned(),
-            Some(locations) => format!(", or of {}", count(locations, "location")),
+            Some(locations) => format!(", or of {}", types::plural(locations.into(), "location")),
         };
         format!("The data survives the loss of {nodes}{locations}.")
     }

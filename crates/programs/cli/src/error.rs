@@ -9,7 +9,7 @@ use restore::{RestoreError, TargetError};
 use runtime::FileError;
 use site::SiteError;
 use thiserror::Error;
-use types::{Epoch, ErrorKind};
+use types::{Epoch, ErrorKind, plural};
 use wire::ErrorCode;
 
 use crate::exit::{Exit, Signal};
@@ -269,10 +269,6 @@ fn without_action(error: &CliError) -> String {
         CliError::Client(ClientError::Rejected { failure, .. }) => failure.to_string(),
         error => error.to_string(),
     }
-}
-
-fn plural(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn exit_of(kind: io::ErrorKind) -> Exit {

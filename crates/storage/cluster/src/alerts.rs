@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use types::{Divergence, NodeId};
+use types::{Divergence, NodeId, plural};
 use wire::{AlertCode, v1};
 
 use crate::net::node_id;
-use crate::status::count;
 
 const NEARLY_FULL_PERCENT: u64 = 85;
 /// A volume with less space refuses a block of the largest size.
@@ -122,15 +121,15 @@ fn contents(status: &v1::NodeStatus) -> Vec<v1::Alert> {
         alerts.push(AlertCode::SecretsMissing.alert(node, summary));
     }
     if status.damaged_blocks > 0 {
-        let summary = format!("Node {node} has {}.", count(status.damaged_blocks, "corrupt block"));
+        let summary = format!("Node {node} has {}.", plural(status.damaged_blocks, "corrupt block"));
         alerts.push(AlertCode::BlocksCorrupt.alert(node, summary));
     }
     let mut work = Vec::new();
     if status.missing_replicas > 0 {
-        work.push(format!("is missing {}", count(status.missing_replicas, "replica")));
+        work.push(format!("is missing {}", plural(status.missing_replicas, "replica")));
     }
     if status.backfilling_groups > 0 {
-        work.push(format!("is backfilling {}", count(status.backfilling_groups.into(), "placement group")));
+        work.push(format!("is backfilling {}", plural(status.backfilling_groups.into(), "placement group")));
     }
     if !status.suspect_volumes.is_empty() {
         let volumes = status.suspect_volumes.join(", ");

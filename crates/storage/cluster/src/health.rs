@@ -16,7 +16,7 @@ use placement::{Plan, Redundancy, Topology};
 use runtime::Clock;
 use runtime::metrics::{Gauge, Metrics};
 use tokio::time::Instant;
-use types::PoolId;
+use types::{PoolId, plural};
 use wire::AlertCode;
 use wire::v1::{self, ClusterHealth, Severity};
 
@@ -24,7 +24,7 @@ use crate::balance::{read_topology, with_space};
 use crate::net::Survey;
 use crate::repair::{Activity, losses_in};
 use crate::rules::strict_pools;
-use crate::status::{Scope, cluster_status, count};
+use crate::status::{Scope, cluster_status};
 use crate::{ClusterError, ReplicatedState};
 
 /// Writes are acknowledged by a quorum, so a few replicas are briefly missing in normal operation. Lost ones get no grace.
@@ -75,7 +75,7 @@ fn unreadable_groups(view: &View, topology: &Topology) -> Result<u32, ClusterErr
 fn lost_blocks(view: &View, topology: &Topology) -> Result<Option<v1::Alert>, ClusterError> {
     let lost = losses_in(view, topology)?.count(|_| true, REPAIRS_CHECKED_MAX)?;
     let bound = if lost.has_more { "at least " } else { "" };
-    let summary = format!("The cluster has lost {bound}{}.", count(lost.blocks, "block"));
+    let summary = format!("The cluster has lost {bound}{}.", plural(lost.blocks, "block"));
     Ok((lost.blocks > 0).then(|| AlertCode::BlocksLost.alert("", summary)))
 }
 
@@ -83,7 +83,7 @@ fn lost_blocks(view: &View, topology: &Topology) -> Result<Option<v1::Alert>, Cl
 fn data_failures(topology: &Topology, redundancy: Redundancy, strict_pools: &BTreeSet<PoolId>) -> Vec<v1::Alert> {
     let mut alerts = Vec::new();
     if redundancy.unreadable_groups > 0 {
-        let groups = count(redundancy.unreadable_groups.into(), "placement group");
+        let groups = plural(redundancy.unreadable_groups.into(), "placement group");
         let summary = format!("Some data cannot be read: no online replica has all blocks of {groups}.");
         alerts.push(AlertCode::DataUnreadable.alert("", summary));
     }
@@ -117,7 +117,7 @@ fn redundancy_problems(
     let grace_bytes = if has_lost_replicas || status.nodes.iter().any(is_overdue) { 0 } else { REPAIR_GRACE_BYTES };
     let mut alerts = Vec::new();
     if found.degraded_groups > 0 {
-        let groups = count(found.degraded_groups.into(), "placement group");
+        let groups = plural(found.degraded_groups.into(), "placement group");
         alerts.push(AlertCode::UnderReplicated.alert("", format!("Too few replicas in {groups}.")));
     } else if found.under_replicated_bytes > grace_bytes {
         alerts.push(AlertCode::UnderReplicated.alert("", "Some blocks have too few replicas."));
@@ -127,7 +127,7 @@ fn redundancy_problems(
         alerts.extend(topology.shortfall(pool).map(alert));
     }
     if plan.without_space > 0 {
-        let replicas = count(plan.without_space.into(), "replica");
+        let replicas = plural(plan.without_space.into(), "replica");
         alerts.push(AlertCode::NoSpaceForReplicas.alert("", format!("No eligible volume has space for {replicas}.")));
     }
     alerts

@@ -284,7 +284,3 @@ impl Records {
         registered.map(describe).collect()
     }
 }
-
-pub(crate) fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}

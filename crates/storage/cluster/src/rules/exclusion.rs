@@ -43,7 +43,7 @@ pub(crate) fn refusal(view: &View, pool: &Pool, needed: u16) -> Result<Failure, 
     let mut rules = rules.iter().map(|stored| stored.value).filter(|rule| rule.pool == pool.id);
     let will_yield = rules.any(|rule| rule.best_effort && !rule.is_suspended);
     let kind = if will_yield { ErrorKind::Unavailable } else { ErrorKind::Conflict };
-    let allowed = crate::status::count(allowed as u64, "node");
+    let allowed = types::plural(allowed as u64, "node");
     let text = format!(
         "{rule} allows {allowed}, but a write needs {needed}: see `holdfast placement list`, then add or relabel \
          nodes, or set the rule with --best-effort"
