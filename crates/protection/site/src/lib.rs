@@ -5,8 +5,8 @@
 //!
 //! The backends are a directory (`file://`), S3 and compatible stores (`s3://`), Azure Blob Storage (`az://`) and
 //! Google Cloud Storage (`gs://`). Each implements [`Backend`] and passes `tests/conformance`. [`Environment`]
-//! finds credentials, and [`Site::with_retries`] adds timeouts and retries. [`Memory`] keeps objects in memory,
-//! [`Recording`] counts requests, and [`Faulty`] injects faults for tests.
+//! finds credentials, and [`Site::with_retries`] adds timeouts and retries. [`Memory`] keeps objects in memory, and
+//! [`Recording`] counts requests.
 
 mod backend;
 mod cloud;
@@ -15,11 +15,12 @@ mod environment;
 mod error;
 mod location;
 mod lock;
+mod memory;
 mod probe;
 mod read_only;
+mod recording;
 mod retry;
 mod site;
-mod testing;
 
 pub mod settings;
 
@@ -30,8 +31,9 @@ pub use environment::Environment;
 pub use error::{Operation, SiteError};
 pub use location::{Bucket, Location, Provider};
 pub use lock::{DefaultLock, Lock, LockMode};
+pub use memory::Memory;
 pub use probe::ProbeReport;
+pub use recording::{Recording, Requests};
 pub use retry::Retry;
 pub use site::{Connector, DATA_PREFIX, LIST_LIMIT_MAX, Listed, Put, READ_LENGTH_MAX, Site};
-pub use testing::{FaultPlan, Faulty, Memory, Recording, Requests};
 pub use types::{SiteCredentials as Credentials, SiteIdentity as Identity};

@@ -1,6 +1,7 @@
 //! Conformance of the local backends, and behaviour of the test decorators.
 
 mod conformance;
+mod faulty;
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -9,8 +10,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use runtime::{Files, Seed};
-use site::{Dir, FaultPlan, Faulty, Memory, Operation, Put, Recording, Site, SiteError};
+use site::{Dir, Memory, Operation, Put, Recording, Site, SiteError};
 use types::ErrorKind;
+
+use crate::faulty::{FaultPlan, Faulty};
 
 #[tokio::test]
 async fn memory_conforms() {

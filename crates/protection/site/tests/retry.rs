@@ -1,5 +1,7 @@
 //! Retries and error reporting of [`Site::with_retries`].
 
+mod faulty;
+
 use std::error::Error;
 use std::os::unix::fs::symlink;
 use std::sync::Arc;
@@ -7,7 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use runtime::Clock;
-use site::{Backend, Faulty, Memory, Put, Retry, Site};
+use site::{Backend, Memory, Put, Retry, Site};
+
+use crate::faulty::Faulty;
 
 /// Returns an in-memory site whose requests each fail three times.
 fn flaky_site(retries: u32) -> (Site, Arc<Faulty>) {

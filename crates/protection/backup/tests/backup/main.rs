@@ -13,6 +13,8 @@ mod cluster;
 mod configuration;
 mod failover;
 mod faults;
+#[path = "../../../site/tests/faulty/mod.rs"]
+mod faulty;
 mod forged_digests;
 mod gate;
 mod heads;
@@ -36,10 +38,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Cluster;
+use faulty::{FaultPlan, Faulty};
 use gate::Gate;
 use repo::ObjectNumber;
 use runtime::{Clock, Files};
-use site::{FaultPlan, Faulty, Site};
+use site::Site;
 use tree::{assert_same, lins, of_cluster, restored, small};
 use types::{
     AttributeChanges, Change, CloneRange, Content, FileKind, Job, JobOperation, JobPhase, Lin, Name, Operation,

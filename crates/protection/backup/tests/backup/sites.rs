@@ -8,10 +8,11 @@ use std::time::Duration;
 use backup::Options;
 use repo::{Commit, Writer};
 use runtime::{Clock, Files};
-use site::{Backend, Faulty, Retry, Site};
+use site::{Backend, Retry, Site};
 use types::{Epoch, Fence, Generation, Incarnation, Job, JobPhase, NodeId, Policy};
 
 use crate::cluster::{Cluster, REPOSITORY};
+use crate::faulty::Faulty;
 use crate::gate::Gate;
 use crate::tree::small;
 use crate::{check, with_policy};

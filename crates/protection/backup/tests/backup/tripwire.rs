@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use runtime::{Clock, Seed};
-use site::{Backend, FaultPlan, Faulty, Listed, Put, Reply};
+use site::{Backend, Listed, Put, Reply};
+
+use crate::faulty::{FaultPlan, Faulty};
 
 const DISARMED: i64 = i64::MAX;
 

@@ -11,6 +11,8 @@
 mod check;
 mod damage;
 mod export;
+#[path = "../../../site/tests/faulty/mod.rs"]
+mod faulty;
 mod fixture;
 mod invalid;
 mod joins;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use repo::{CheckDepth, CoalesceOptions, RunOptions};
 use runtime::Seed;
-use site::{Backend, FaultPlan, Faulty, Site};
+use site::{Backend, Site};
 use types::{Lin, Name};
 
+use crate::faulty::{FaultPlan, Faulty};
 use crate::fixture::{Fixture, ROOT, Tree, check, read};
 
 /// Applies random changes to a tree. LINs are never reused.

@@ -1,4 +1,6 @@
-//! A backend that injects transient faults.
+//! A backend that injects transient faults. The tests of `repo` and `backup` include this file too.
+
+#![allow(dead_code, reason = "not every test program uses both kinds of faults")]
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,8 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use runtime::Seed;
-
-use crate::{Backend, Listed, Operation, Put, Reply, SiteError};
+use site::{Backend, Listed, Operation, Put, Reply, SiteError};
 
 /// Fault rates, per thousand requests.
 #[derive(Clone, Copy, Debug, Default)]
@@ -67,7 +68,8 @@ impl Faulty {
 
 /// Returns a transient error.
 fn injected(operation: Operation, name: &str) -> SiteError {
-    SiteError::store("faulty", name, operation, io::Error::new(io::ErrorKind::ConnectionReset, "injected fault"))
+    let cause = Box::new(io::Error::new(io::ErrorKind::ConnectionReset, "injected fault"));
+    SiteError::Store { site: "faulty".to_owned(), name: name.to_owned(), operation, cause }
 }
 
 impl Backend for Faulty {
