@@ -57,9 +57,7 @@ pub use cluster::erasure::{ErasureCheck, ErasurePolicy, ErasureScheme, InvalidSc
 pub use cluster::labels::{Constraint, InvalidLabel, Labels, ParseRankError, Rank};
 pub use cluster::location::{BlockLocation, CloudCopy, NewLocation, NewReplicas, Relocation, TieredUsage};
 pub use cluster::pool::{GroupChange, NodeVolume, Pool, PoolOperation, RecoverySettings, ReplicaChange};
-pub use cluster::replica::{
-    Backfill, BackfillScan, BlockCount, FreedReplica, GroupUsage, ReplicaOperation, UnderReplicatedBlock,
-};
+pub use cluster::replica::{Backfill, BackfillScan, BlockCount, FreedReplica, GroupUsage, ReplicaOperation};
 pub use cluster::room::WritePriority;
 pub use cluster::rule::{PlacementCheck, PlacementRule};
 pub use cluster::topology::{Node, PlacementGroup, Replica, ReplicaState};

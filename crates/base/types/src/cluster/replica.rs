@@ -6,17 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{BlockId, NodeId, PgId, PlacementGroup, VolumeId};
 
-/// A block that is missing from one of its replica nodes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnderReplicatedBlock {
-    /// The placement group.
-    pub pg: PgId,
-    /// The block.
-    pub block: BlockId,
-    /// The node that lacks the block.
-    pub node: NodeId,
-}
-
 /// A replica of a block that is no longer referenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FreedReplica {

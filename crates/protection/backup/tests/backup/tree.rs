@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use backup::Options;
-use namespace::View;
+use namespace::{StoredContent, View};
 use restore::{Existing, LocalTarget, Plan, RestoreOptions, Selection, Source};
 use runtime::Files;
 use types::{FileKind, Job, Lin};
@@ -53,7 +53,10 @@ pub async fn of_cluster(cluster: &Cluster, view: &View, root: Lin) -> Tree {
         let attributes = view.attributes(lin).unwrap();
         let content = match attributes.kind {
             FileKind::File => cluster.read(view, lin).await,
-            FileKind::Symlink => view.symlink_target(lin).unwrap().to_vec(),
+            FileKind::Symlink => match view.content(lin).unwrap() {
+                StoredContent::Target(target) => target.to_vec(),
+                other => panic!("a symbolic link holds {other:?}"),
+            },
             FileKind::Pipe | FileKind::Socket => Vec::new(),
             // Only root could restore devices.
             kind @ (FileKind::CharDevice | FileKind::BlockDevice) => panic!("{kind:?} in the tree"),

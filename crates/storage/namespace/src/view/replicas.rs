@@ -3,10 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{
-    BackfillScan, BlockId, FreedReplica, GroupUsage, NodeId, PgId, PlacementGroup, Timestamp, UnderReplicatedBlock,
-    VolumeId,
-};
+use types::{BackfillScan, BlockId, FreedReplica, GroupUsage, NodeId, PgId, PlacementGroup, Timestamp, VolumeId};
 
 use super::View;
 use crate::blocks::replicas::queued_repairs;
@@ -287,20 +284,6 @@ impl View {
             }
         }
         Ok(!usage.former_members(group).is_empty())
-    }
-
-    /// Returns up to `limit` missing replicas of a placement group, starting after `after`.
-    pub fn under_replicated(
-        &self,
-        pg: PgId,
-        after: Option<UnderReplicatedBlock>,
-        limit: usize,
-    ) -> Result<Vec<UnderReplicatedBlock>, StoreError> {
-        let after =
-            after.map(|replica| UnderReplicatedKey { pg: replica.pg, block: replica.block, node: replica.node });
-        let rows = self.list::<UnderReplicated>(KeyRange::prefix(pg.encode()), after.as_ref(), limit)?;
-        let replica = |key: UnderReplicatedKey| UnderReplicatedBlock { pg: key.pg, block: key.block, node: key.node };
-        Ok(rows.into_iter().map(|(key, _)| replica(key)).collect())
     }
 
     /// Returns the nodes that are missing their replica of a block.

@@ -224,15 +224,6 @@ impl View {
         Ok(if searched < inode.size { SeekResult::Continue(searched) } else { seek_past_data(searched, what) })
     }
 
-    /// Returns the target of a symbolic link.
-    pub fn symlink_target(&self, lin: Lin) -> Result<Bytes, Failure> {
-        let file = self.file(lin)?;
-        match file.content {
-            StoredContent::Target(target) => Ok(target),
-            _ => Err(OperationError::WrongKind { lin, kind: file.attributes.kind }.into()),
-        }
-    }
-
     /// Returns all extended attributes of an inode in name order.
     pub fn xattrs(&self, lin: Lin) -> Result<Vec<(Bytes, Bytes)>, Failure> {
         // Most inodes have none, and a scan costs several times as much as a lookup.

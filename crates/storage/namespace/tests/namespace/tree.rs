@@ -77,7 +77,7 @@ fn create_replaces_only_non_directories_on_request() {
     assert!(matches!(fixture.change(Change::Create(replacing("d"))), Err(OperationError::IsDirectory { .. })));
     let link = attributes(fixture.change(Change::Create(replacing("f"))));
     assert!(fixture.view().attributes(f).is_err());
-    assert_eq!(fixture.view().symlink_target(link.lin).unwrap(), "target");
+    assert_eq!(fixture.view().content(link.lin).unwrap(), StoredContent::Target(Bytes::from_static(b"target")));
     assert_eq!(link.size, 6);
     fixture.check();
 }

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{ChangeFlags, Family, SeekResult, View};
 use types::{
-    Attributes, BlockId, CLONE_ALIGNMENT, FileKind, Lin, NodeId, PgId, Seek, SessionId, Snapshot, SnapshotId,
-    Timestamp, UnderReplicatedBlock,
+    Attributes, BlockId, CLONE_ALIGNMENT, FileKind, Lin, NodeId, PgId, Seek, SessionId, Snapshot, SnapshotId, Timestamp,
 };
 
 use super::{FILE_BYTES_MAX, History};
@@ -72,9 +71,10 @@ impl History {
     /// Asserts that exactly the unacknowledged or lost replicas of live blocks are missing and queued for repair.
     fn compare_missing(&self, view: &View, freed: &BTreeSet<BlockId>) {
         let groups = view.placement_groups().unwrap();
-        let reported = groups.iter().flat_map(|group| view.under_replicated(group.id, None, usize::MAX).unwrap());
-        let reported: BTreeSet<(PgId, BlockId, NodeId)> =
-            reported.map(|UnderReplicatedBlock { pg, block, node }| (pg, block, node)).collect();
+        let mut reported = BTreeSet::new();
+        for (&block, &(pg, _)) in &self.model.placed {
+            reported.extend(view.nodes_missing(pg, block).unwrap().into_iter().map(|node| (pg, block, node)));
+        }
         let placed = self.model.placed.iter().filter(|(block, _)| !freed.contains(block));
         let expected: BTreeSet<(PgId, BlockId, NodeId)> = placed
             .flat_map(|(&block, &(pg, acknowledged))| {
@@ -87,6 +87,8 @@ impl History {
             })
             .collect();
         assert_eq!(reported, expected, "missing replicas");
+        let rows = (Family::UnderReplicated, expected.len() as u64);
+        assert!(view.row_counts().unwrap().contains(&rows), "missing replicas of other blocks");
         for node in view.nodes().unwrap() {
             let repairs = view.repairs(node.id, None, usize::MAX).unwrap();
             assert!(repairs.is_sorted(), "repairs must be sorted by urgency");

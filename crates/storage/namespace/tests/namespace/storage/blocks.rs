@@ -6,7 +6,7 @@ use bytes::Bytes;
 use namespace::StoredContent;
 use types::{
     AttributeChanges, BLOCK_LENGTH_MAX, BlockId, Change, CloneRange, Content, FileExtent, FileKind, Lin, NewExtent,
-    NodeId, Operation, OperationError, Outcome, PgId, PgVersion, ReplicaSet, SessionId, Tail, UnderReplicatedBlock,
+    NodeId, Operation, OperationError, Outcome, PgId, PgVersion, ReplicaSet, SessionId, Tail,
 };
 
 use crate::fixture::{Fixture, attributes, count_freed, extent, freed, layout, part, resize, rows_scanned};
@@ -84,10 +84,9 @@ fn write_needs_quorum_at_current_version() {
     new.pg_version = PgVersion(1);
     write(&mut fixture, f, &[new]).unwrap();
     let node = fixture.view().placement_group(PgId(2)).unwrap().replicas[1].node;
-    let short = UnderReplicatedBlock { pg: PgId(2), block, node };
-    assert_eq!(fixture.view().under_replicated(PgId(2), None, 10).unwrap(), [short]);
+    assert_eq!(fixture.view().nodes_missing(PgId(2), block).unwrap(), [node]);
     fixture.remove(Lin::ROOT, "f").unwrap();
-    assert!(fixture.view().under_replicated(PgId(2), None, 10).unwrap().is_empty(), "a freed block needs no repair");
+    assert!(fixture.view().nodes_missing(PgId(2), block).unwrap().is_empty(), "a freed block needs no repair");
     fixture.check();
 }
 
