@@ -46,11 +46,6 @@ impl ChannelPool {
         self.channels.lock().clear();
     }
 
-    /// Drops the channel to a node, for example after it has left the cluster.
-    pub fn forget(&self, node: NodeId) {
-        self.channels.lock().remove(&node);
-    }
-
     fn endpoint(&self, node: NodeId, address: &str) -> Endpoint {
         let tls = ClientTls {
             server_name: format!("node-{node}.{}.holdfast", self.cluster),

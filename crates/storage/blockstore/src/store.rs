@@ -66,12 +66,8 @@ pub struct Usage {
     pub quarantined_blocks: u64,
     /// Segment files.
     pub segments: u64,
-    /// Bytes of unacknowledged puts.
-    pub queued_bytes: u64,
     /// Free bytes in the file system.
     pub free_bytes: u64,
-    /// Size of the file system in bytes.
-    pub total_bytes: u64,
     /// Free bytes that puts may not use.
     pub reserve_bytes: u64,
     /// Limit on live bytes; the size of the file system if none is configured.
@@ -367,9 +363,7 @@ impl Inner {
             dead_bytes,
             quarantined_blocks: used.quarantined,
             segments,
-            queued_bytes: self.in_flight.used(),
             free_bytes: space.free,
-            total_bytes: space.total,
             reserve_bytes: self.options.reserve_bytes,
             capacity_bytes: self.options.capacity_bytes.map_or(space.total, |limit| limit.min(space.total)),
             is_reconciled: reconciled == Reconciled::Yes,

@@ -117,11 +117,6 @@ impl FileExtent {
         self.offset().saturating_add(length)
     }
 
-    /// Returns whether the two extents share a byte of the file.
-    pub const fn overlaps(&self, other: &Self) -> bool {
-        self.offset() < other.end() && other.offset() < self.end()
-    }
-
     /// Returns the part within the file range `start..end`, or `None` if it is empty.
     pub fn clip(&self, start: u64, end: u64) -> Option<Self> {
         let start = start.max(self.offset());

@@ -167,7 +167,7 @@ async fn usage_counts_live_blocks() {
     let usage = store.usage().await.unwrap();
     let records = blocks.iter().map(|block| (88 + block.stored.len() as u64).next_multiple_of(8)).sum::<u64>();
     assert_eq!((usage.blocks, usage.live_bytes, usage.dead_bytes, usage.segments), (2, records, 0, 1));
-    assert!(usage.free_bytes <= usage.total_bytes);
+    assert!(usage.free_bytes <= usage.capacity_bytes);
     close(store).await;
     dir.delete_index();
     assert_eq!(dir.open().await.usage().await.unwrap().live_bytes, records);
