@@ -119,16 +119,9 @@ impl Session {
         Ok(results)
     }
 
-    /// Gives up all leases and ends `epoch`, unless it has already ended. Returns the current epoch; the log of a new one
-    /// starts at index 0.
-    pub async fn reset_leases(&self, epoch: u64) -> Result<u64, ClientError> {
-        let request = v1::ResetLeasesRequest { session: self.id().0, epoch, previous_session: None };
-        let response = call!(self.client(), "give up the leases", leases.reset(request)).await;
-        Ok(response.map_err(|error| self.or_expired(error))?.epoch)
-    }
-
-    /// Like [`Self::reset_leases`], for an epoch of `previous`: this session, or an expired one that it replaces. This session
-    /// takes over the reserved LINs, and can then replay the changes that the epoch has not applied.
+    /// Gives up all leases, and ends an `epoch` of `previous` unless it has already ended. `previous` is this session, or an
+    /// expired one that it replaces. This session takes over the reserved LINs, and can then replay the changes that the
+    /// epoch has not applied.
     pub async fn resume_log(&self, previous: SessionId, epoch: u64) -> Result<ResumedLog, ClientError> {
         let request = v1::ResetLeasesRequest { session: self.id().0, epoch, previous_session: Some(previous.0) };
         let response = call!(self.client(), "resume the change log", leases.reset(request)).await;

@@ -7,7 +7,7 @@ use types::{
     Account, Change, Create, FileKind, Headroom, LeaseMode, Limits, Lin, LogPosition, Name, NewInode, Outcome, Recall,
     Rename, RenameMode, Timestamp,
 };
-use wire::ErrorCode;
+use wire::{Endpoint, ErrorCode};
 
 use crate::api::listeners;
 use crate::harness::{Daemons, new_file, simulate};
@@ -146,8 +146,10 @@ fn log_stops_at_a_rejection_and_ignores_repeats() {
             "{results:?}"
         );
 
+        let connection = Endpoint::Unix(daemons.node(0).socket()).connect().await.unwrap();
         for _ in 0..2 {
-            assert_eq!(holder.session.reset_leases(0).await.unwrap(), 1);
+            let reset = wire::v1::ResetLeasesRequest { session: holder.session.id().0, ..Default::default() };
+            assert_eq!(connection.leases().reset(reset).await.unwrap().into_inner().epoch, 1);
         }
         assert_eq!(holder.session.client().leases().await.unwrap(), []);
         holder.session.clone().close().await.unwrap();
