@@ -364,7 +364,11 @@ fn texts(bytes: &[u8]) {
 
 fn text_examples() -> Vec<Vec<u8>> {
     let commit = repo::names::Name::Commit { number: 7, writer: writer() };
-    let kit = repo::RecoveryKit::example(&Seed::fixed(3));
+    let kit = repo::RecoveryKit {
+        url: "file:///srv/backup".into(),
+        repository: samples::repository(),
+        private: new_keys().keys.private,
+    };
     let texts = [
         commit.to_string(),
         owner().name().to_string(),

@@ -18,13 +18,6 @@ pub struct PlacementRule {
     pub is_suspended: bool,
 }
 
-impl PlacementRule {
-    /// Returns a rule that is never suspended.
-    pub const fn strict(pool: PoolId) -> Self {
-        Self { pool, best_effort: false, is_suspended: false }
-    }
-}
-
 impl Record for PlacementRule {
     const KIND: &'static str = "placement rule";
 }

@@ -78,11 +78,6 @@ impl Status {
         self.members.iter().filter(|member| member.vote == Vote::Voter).map(|member| member.node)
     }
 
-    /// Returns the learners, ordered by id.
-    pub fn learners(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.members.iter().filter(|member| member.vote == Vote::Learner).map(|member| member.node)
-    }
-
     /// Returns the other voters, most up-to-date first. Empty unless this node is the leader.
     pub fn successors(&self) -> Vec<NodeId> {
         if !self.is_leader() {

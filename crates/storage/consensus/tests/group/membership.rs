@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use consensus::{Batching, ConsensusError, Role};
+use consensus::{Batching, ConsensusError, Role, Vote};
 use futures::future::join_all;
 use futures::poll;
 use runtime::Clock;
@@ -12,6 +12,10 @@ use types::{Action, NodeId, Principal};
 use crate::fixture::{
     Net, Node, Setup, TIMEOUT, assert_converged, create, create_file, has_file, leader, read, start_three,
 };
+
+fn learners(node: &Node) -> usize {
+    node.handle.status().members.iter().filter(|member| member.vote == Vote::Learner).count()
+}
 
 /// Waits until a member sees exactly these voters and no joint configuration.
 pub async fn wait_for_voters(node: &Node, voters: &[u64]) {
@@ -68,7 +72,7 @@ async fn concurrent_changes_are_serialized() {
     for added in join_all(adding).await {
         added.unwrap();
     }
-    assert_eq!(nodes[0].handle.status().learners().count(), 6);
+    assert_eq!(learners(&nodes[0]), 6);
     wait_for_voters(&nodes[0], &[1, 2, 3]).await;
 }
 
@@ -79,7 +83,7 @@ async fn each_change_is_planned_from_the_one_before() {
     for learner in (2..200).map(NodeId) {
         node.handle.add_learner(learner, "nowhere:1").await.unwrap();
         node.handle.remove(learner).await.unwrap();
-        assert_eq!(node.handle.status().learners().next(), None);
+        assert_eq!(learners(&node), 0);
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::str::FromStr;
 
-use runtime::Seed;
 use thiserror::Error;
 use types::{RepositoryId, Site};
 
@@ -68,13 +67,6 @@ impl RecoveryKit {
         )
     }
 
-    /// Returns an arbitrary kit for tests.
-    #[doc(hidden)]
-    pub fn example(seed: &Seed) -> Self {
-        let private = PrivateKey::new(Secret::random(seed));
-        Self { url: "file:///srv/backup".into(), repository: RepositoryId(seed.uuid()), private }
-    }
-
     fn checksum(&self) -> Hex<4> {
         let mut hasher = blake3::Hasher::new_derive_key("holdfast recovery kit checksum v1");
         hasher.update(self.private.expose()).update(self.repository.0.as_bytes()).update(self.url.as_bytes());
@@ -117,11 +109,19 @@ fn digits(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use runtime::Seed;
+
     use super::*;
+
+    fn example() -> RecoveryKit {
+        let seed = Seed::fixed(1);
+        let private = PrivateKey::new(Secret::random(&seed));
+        RecoveryKit { url: "file:///srv/backup".into(), repository: RepositoryId(seed.uuid()), private }
+    }
 
     #[test]
     fn text_round_trips_with_any_whitespace() {
-        let kit = RecoveryKit::example(&Seed::fixed(1));
+        let kit = example();
         let text = kit.to_text();
         for typed in [text.clone(), text.replace('\n', "\r\n"), format!("\n{text}\n"), text.replace("  ", " ")] {
             let read: RecoveryKit = typed.parse().unwrap();
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn detects_mistyped_digit() {
-        let text = RecoveryKit::example(&Seed::fixed(1)).to_text();
+        let text = example().to_text();
         let start = text.find("private key:").unwrap() + 16;
         for (place, digit) in text.char_indices().skip(start).filter(|(_, digit)| digit.is_ascii_hexdigit()) {
             let other = if digit == '0' { '1' } else { '0' };
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn reports_reason_for_invalid_kit() {
         assert_eq!("".parse::<RecoveryKit>().unwrap_err(), KitError::NotAKit);
-        let text = RecoveryKit::example(&Seed::fixed(1)).to_text();
+        let text = example().to_text();
         let without_key = text.replace("private key", "key");
         assert_eq!(without_key.parse::<RecoveryKit>().unwrap_err(), KitError::Line { field: "private key" });
         let elsewhere = text.replace("/srv/backup", "/srv/other");

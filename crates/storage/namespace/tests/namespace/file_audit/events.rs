@@ -211,7 +211,7 @@ fn removed_directory_leaves_its_quota_and_rule() {
     let [limited, ruled, _] = ["limited", "ruled", "plain"].map(|name| fixture.directory(top, name));
     let limits = Limits { bytes: Some(1 << 20), inodes: None };
     fixture.run(Operation::Quota(QuotaOperation::Set { account: Account::Directory(limited), limits })).unwrap();
-    let rule = PlacementRule::strict(PoolId::DEFAULT);
+    let rule = PlacementRule { pool: PoolId::DEFAULT, best_effort: false, is_suspended: false };
     fixture.run(RecordUpdate::default().put(&ruled.to_string(), &rule, Condition::Any).into()).unwrap();
     for name in ["limited", "ruled", "plain"] {
         fixture.remove_directory(top, name).unwrap();

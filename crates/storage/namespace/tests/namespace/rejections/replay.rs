@@ -135,7 +135,7 @@ impl Replay {
         self.done(Operation::Pool(PoolOperation::Ensure { constraint }));
         let pool = self.fixture.view().pools().unwrap().last().unwrap().id;
         let directory = self.fixture.directory(Lin::ROOT, "ruled");
-        let rule = types::PlacementRule::strict(pool);
+        let rule = types::PlacementRule { pool, best_effort: false, is_suspended: false };
         self.done(types::RecordUpdate::default().put(&directory.to_string(), &rule, types::Condition::Any).into());
         let lin = self.fixture.file(directory, "file");
         let session = self.fixture.open_session();

@@ -15,7 +15,8 @@ fn set_rule(fixture: &mut Fixture, directory: Lin) -> PoolId {
     let constraint = Constraint { rank: Rank::A, ..Constraint::default() };
     fixture.run(Operation::Pool(PoolOperation::Ensure { constraint })).unwrap();
     let pool = fixture.view().pools().unwrap().last().unwrap().id;
-    let update = RecordUpdate::default().put(&directory.to_string(), &PlacementRule::strict(pool), Condition::Any);
+    let rule = PlacementRule { pool, best_effort: false, is_suspended: false };
+    let update = RecordUpdate::default().put(&directory.to_string(), &rule, Condition::Any);
     fixture.run(update.into()).unwrap();
     pool
 }
