@@ -1,6 +1,7 @@
 //! The list of fuzz targets.
 
 use bytes::Bytes;
+use cluster::data::StoredBlock;
 use prost::Message;
 use runtime::{Files, Seed};
 use tempfile::TempDir;
@@ -79,7 +80,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "node-clock", run: cluster::fuzzing::clock, examples: || vec![cluster::fuzzing::clock_example()] },
     Target { name: "backup-work", run: backup::fuzzing::work, examples: backup::fuzzing::work_examples },
     Target { name: "file-head", run: backup::fuzzing::file_head, examples: backup::fuzzing::file_head_examples },
-    Target { name: "stored-block", run: cluster::fuzzing::block, examples: || vec![cluster::fuzzing::block_example()] },
+    Target { name: "stored-block", run: block_message, examples: block_messages },
     Target { name: "spools", run: spools::read, examples: spools::examples },
 ];
 
@@ -244,6 +245,21 @@ fn wire_parts() -> Vec<Vec<u8>> {
 /// Encodes a message after its selector byte.
 fn record(kind: u8, message: &impl Message) -> Vec<u8> {
     [&[kind], &message.encode_to_vec()[..]].concat()
+}
+
+/// Decodes a block message from a client or peer, and checks that it round-trips.
+fn block_message(bytes: &[u8]) {
+    let read = |message: v1::StoredBlock| StoredBlock::try_from(message).ok();
+    let Some(block) = v1::StoredBlock::decode(bytes).ok().and_then(read) else { return };
+    let message = v1::StoredBlock::from(&block);
+    let again = read(message.clone()).map(|again| v1::StoredBlock::from(&again));
+    assert_eq!(again, Some(message), "block must round-trip");
+}
+
+fn block_messages() -> Vec<Vec<u8>> {
+    let id = types::BlockId { session: types::SessionId(3), sequence: 4 };
+    let block = StoredBlock { id, digest: types::Digest([6; 32]), stored: Bytes::from_static(b"some bytes") };
+    vec![v1::StoredBlock::from(&block).encode_to_vec()]
 }
 
 /// Parses a stored block, preceded by the offset and length of a range to decode.
