@@ -1,24 +1,19 @@
 //! The signed-in user's own account.
 
 use auth::Caller;
+use axum::Form;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get;
-use axum::{Form, Router};
 use maud::{Markup, html};
 use serde::Deserialize;
 use wire::v1::ChangeConsolePasswordRequest;
 
 use crate::prompts::PASSWORD_RULE;
-use crate::{App, Page, PageError, PageResult, login, ui};
+use crate::{Page, PageError, PageResult, login, ui};
 
-const PATH: &str = "/account";
+pub const PATH: &str = "/account";
 
-pub fn routes() -> Router<App> {
-    Router::new().route(PATH, get(show).post(change_password))
-}
-
-async fn show(page: Page) -> Response {
+pub async fn show(page: Page) -> Response {
     let body = match page.caller() {
         // Users' generations start at 1; the admin socket has none.
         Caller::User { generation: 1.., .. } => page.if_confidential(password_form(&page)),
@@ -47,13 +42,13 @@ fn password_form(page: &Page) -> Markup {
 }
 
 #[derive(Deserialize)]
-struct Change {
+pub struct Change {
     current: String,
     new: String,
     confirmation: String,
 }
 
-async fn change_password(page: Page, headers: HeaderMap, Form(change): Form<Change>) -> PageResult {
+pub async fn change_password(page: Page, headers: HeaderMap, Form(change): Form<Change>) -> PageResult {
     page.require_confidential()?;
     if change.new != change.confirmation {
         return Err(PageError::invalid("The two new passwords differ. Go back and enter them again."));

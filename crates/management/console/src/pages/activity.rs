@@ -1,23 +1,17 @@
 //! The throughput, IOPS and latency of all clients, and the clients that are connected.
 
-use axum::Router;
-use axum::routing::get;
 use maud::{Markup, html};
 use web::format;
 use wire::v1::{self, ClientProtocol, IoTotals};
 
 use crate::chart::{Chart, Series, Unit};
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageResult};
+use crate::{Page, PageResult};
 
 /// Computes a figure from the totals of an interval and its length in seconds. Returns `None` if there is none.
 type Measure = fn(&IoTotals, f64) -> Option<f64>;
 
-pub fn routes() -> Router<App> {
-    Router::new().route("/activity", get(show))
-}
-
-async fn show(page: Page) -> PageResult {
+pub async fn show(page: Page) -> PageResult {
     let report = page.api().activity().get(v1::GetActivityRequest {}).await?.into_inner();
     let unreachable = report.unreachable_nodes.join(", ");
     let body = html! {

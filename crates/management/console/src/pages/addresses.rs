@@ -1,27 +1,21 @@
 //! Floating addresses, and the nodes that have them.
 
-use axum::Router;
 use axum::extract::{Form, Path};
-use axum::routing::{get, post};
 use maud::{Markup, html};
 use web::format;
 use wire::v1;
 
 use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageResult};
+use crate::{Page, PageResult};
 
 const ADD_ADDRESS: Frame<'static> = Frame::new("Add an address", "/addresses", "Addresses/Create", "Add address");
 
-pub fn routes() -> Router<App> {
-    Router::new().route("/addresses", get(list).post(create)).route("/addresses/{ip}/delete", post(delete))
-}
-
-async fn list(page: Page) -> PageResult {
+pub async fn list(page: Page) -> PageResult {
     render(&page, &Fields::default()).await
 }
 
-async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
+pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     let request = v1::CreateAddressRequest {
         address: fields.text("address").to_owned(),
         interface: fields.text("interface").to_owned(),
@@ -34,7 +28,7 @@ async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     }
 }
 
-async fn delete(page: Page, Path(ip): Path<String>) -> PageResult {
+pub async fn delete(page: Page, Path(ip): Path<String>) -> PageResult {
     page.api().addresses().delete(v1::DeleteAddressRequest { address: ip.clone() }).await?;
     Ok(page.redirect("/addresses", format!("Removed address {ip}.")))
 }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use axum::Router;
-use axum::routing::get;
 use maud::{Markup, html};
 use web::format;
 use wire::v1;
@@ -11,15 +9,11 @@ use wire::v1;
 use super::browser::location::number;
 use super::names::Names;
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageResult};
+use crate::{Page, PageResult};
 
 const EVENTS_PER_PAGE: u32 = 50;
 
-pub fn routes() -> Router<App> {
-    Router::new().route("/audit", get(log))
-}
-
-async fn log(page: Page) -> PageResult {
+pub async fn log(page: Page) -> PageResult {
     let before = number(&page, "before")?;
     let request = v1::ListAuditRequest { before, page_size: EVENTS_PER_PAGE, ..Default::default() };
     let v1::ListAuditResponse { records, truncated, next_page_token, .. } =

@@ -1,7 +1,5 @@
 //! The file audit: who has done what to which files, newest event first.
 
-use axum::Router;
-use axum::routing::get;
 use maud::{Markup, html};
 use types::{FileAction, Timestamp};
 use web::format;
@@ -11,17 +9,13 @@ use super::audit;
 use super::browser::location::unescape;
 use crate::form::Fields;
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult};
 
-const PATH: &str = "/audit/files";
+pub const PATH: &str = "/audit/files";
 const FILTERS: [&str; 5] = ["path", "user", "address", "action", "since"];
 const EVENTS_PER_PAGE: u32 = 50;
 /// A request may find nothing although more events follow. This bounds the time that a page takes.
 const REQUESTS_MAX: usize = 8;
-
-pub fn routes() -> Router<App> {
-    Router::new().route(PATH, get(show))
-}
 
 /// Returns the URL of the events that have `value` in one of the filters.
 pub fn url(filter: &str, value: &str) -> String {
@@ -33,7 +27,7 @@ pub fn actor(actor: Option<&v1::Actor>) -> Markup {
     ui::name(actor.map_or("unknown", |actor| actor.description.as_str()).as_bytes())
 }
 
-async fn show(page: Page) -> PageResult {
+pub async fn show(page: Page) -> PageResult {
     let values = FILTERS.map(|name| page.query_text(name));
     let pairs: Vec<_> = FILTERS.into_iter().zip(values.iter().map(String::as_str)).collect();
     let mut fields = Fields::of(&pairs);

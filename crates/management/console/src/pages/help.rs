@@ -1,13 +1,11 @@
 //! The runbooks and the guides that other pages link to. They are built in, so they can be read during an outage.
 
-use axum::Router;
 use axum::extract::Path;
-use axum::routing::get;
 use maud::{Markup, html};
 use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag};
 use wire::{AlertCode, v1};
 
-use crate::{App, Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult};
 
 const RUNBOOKS: &str = include_str!("../../../../../docs/runbooks.md");
 /// The name and the text of each guide.
@@ -30,10 +28,6 @@ const ANSWERS: [(&str, &[AlertCode]); 7] = [
     ("ransomware", &[AlertCode::RansomwareSuspected]),
 ];
 
-pub fn routes() -> Router<App> {
-    Router::new().route("/help/{name}", get(show))
-}
-
 /// Links to the runbook of an alert, or to the list of alerts if it has none.
 pub fn link(alert: &v1::Alert) -> Markup {
     let answer = ANSWERS.into_iter().find(|(_, codes)| codes.iter().any(|code| alert.is(*code)));
@@ -43,7 +37,7 @@ pub fn link(alert: &v1::Alert) -> Markup {
     }
 }
 
-async fn show(page: Page, Path(name): Path<String>) -> PageResult {
+pub async fn show(page: Page, Path(name): Path<String>) -> PageResult {
     let found = GUIDES.into_iter().find(|(other, _)| *other == name);
     let (_, text) = found.ok_or_else(|| PageError::not_found("There is no such guide."))?;
     let (title, body) = text.split_once('\n').unwrap_or_default();

@@ -2,9 +2,7 @@
 //!
 //! The preview and the undo are rollbacks with a filter, so they continue on the pages of the snapshot.
 
-use axum::Router;
 use axum::extract::Form;
-use axum::routing::{get, post};
 use client::Client;
 use maud::{Markup, html};
 use types::{Network, SnapshotId};
@@ -15,21 +13,17 @@ use super::browser::location::escape;
 use super::file_audit;
 use crate::form::{self, Fields};
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult};
 
 pub const PATH: &str = "/incident";
 /// The method that a user needs to see the page.
 pub const METHOD: &str = "FileAudit/GetIncident";
-const DISMISS_PATH: &str = "/incident/dismiss";
+pub const DISMISS_PATH: &str = "/incident/dismiss";
 const BLOCK_USER: &str = "block";
 const UNBLOCK_USER: &str = "unblock";
 const BLOCK_ADDRESS: &str = "block_address";
 
-pub fn routes() -> Router<App> {
-    Router::new().route(PATH, get(show).post(block)).route(DISMISS_PATH, post(dismiss))
-}
-
-async fn show(page: Page) -> PageResult {
+pub async fn show(page: Page) -> PageResult {
     let client = page.client().await?;
     let Some(incident) = client.incident().await? else {
         let hint =
@@ -47,7 +41,7 @@ async fn show(page: Page) -> PageResult {
     Ok(page.render("Incident", body))
 }
 
-async fn block(page: Page, Form(fields): Form<Fields>) -> PageResult {
+pub async fn block(page: Page, Form(fields): Form<Fields>) -> PageResult {
     let client = page.client().await?;
     let target = fields.text("target");
     let notice = match fields.text(form::SECTION) {
@@ -81,7 +75,7 @@ async fn block_address(client: &Client, address: &str) -> Result<String, PageErr
     Ok(format!("Blocked {address} on every export. The page of an export unblocks it."))
 }
 
-async fn dismiss(page: Page) -> PageResult {
+pub async fn dismiss(page: Page) -> PageResult {
     let code = AlertCode::RansomwareSuspected.name().to_owned();
     page.client().await?.dismiss_alert(v1::DismissAlertRequest { code }).await?;
     Ok(page.redirect("/", "Dismissed the alert."))

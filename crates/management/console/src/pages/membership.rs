@@ -1,15 +1,13 @@
 //! Join tokens, and the page that takes a node out of service or out of the cluster.
 
-use axum::Router;
 use axum::extract::{Form, Path};
 use axum::response::Response;
-use axum::routing::{get, post};
 use maud::{Markup, html};
 use wire::v1::{self, NodeMode};
 
 use super::nodes::{name, node_states};
 use crate::form::{Fields, Frame};
-use crate::{App, Page, PageError, PageResult, ui};
+use crate::{Page, PageError, PageResult, ui};
 
 const SET_MODE: &str = "Nodes/SetMode";
 /// The value of the field `mode` in the form that removes a node.
@@ -20,12 +18,8 @@ const MODES: [(&str, &str); 3] = [
     ("draining", "Drain: move its data and vote away"),
 ];
 
-pub fn routes() -> Router<App> {
-    Router::new().route("/nodes/token", post(create_token)).route("/nodes/{id}", get(show).post(set_mode))
-}
-
 /// Shows the token in the response itself, so that the console does not store it.
-async fn create_token(page: Page) -> PageResult {
+pub async fn create_token(page: Page) -> PageResult {
     let tokens = page.client().await?.create_tokens(1).await?;
     let body = html! {
         p { "Run this on the new machine, with an empty directory for DIR:" }
@@ -36,13 +30,13 @@ async fn create_token(page: Page) -> PageResult {
     Ok(page.render("Add a node", ui::card("Join token", body)))
 }
 
-async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
+pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
     let node = find(&page, id).await?;
     let suggested = if node.mode() == NodeMode::InService { "maintenance" } else { "in-service" };
     Ok(render(&page, id, &node, &Fields::of(&[("mode", suggested)])))
 }
 
-async fn set_mode(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
+pub async fn set_mode(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
     let node = find(&page, id).await?;
     match Box::pin(submit(&page, id, name(&node), &fields)).await {
         Ok(outcome) => Ok(page.redirect("/nodes", format!("Node {} {outcome}", name(&node)))),

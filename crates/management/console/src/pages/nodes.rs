@@ -1,19 +1,13 @@
 //! Nodes, their disks, pools and the progress of recovery.
 
-use axum::Router;
-use axum::routing::get;
 use maud::{Markup, html};
 use web::format;
 use wire::v1;
 
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageResult};
+use crate::{Page, PageResult};
 
-pub fn routes() -> Router<App> {
-    Router::new().route("/nodes", get(nodes))
-}
-
-async fn nodes(page: Page) -> PageResult {
+pub async fn nodes(page: Page) -> PageResult {
     let cluster = page.api().cluster().status(v1::ClusterStatusRequest {}).await?.into_inner();
     let pools = page.api().pools().list(v1::ListPoolsRequest {}).await?.into_inner().pools;
     let nodes = html! { @for node in &cluster.nodes { (node_row(&page, node, cluster.leader)) } };

@@ -1,33 +1,23 @@
 //! Where the cluster sends its alerts.
 
-use axum::Router;
 use axum::extract::{Form, Path};
 use axum::response::Response;
-use axum::routing::{get, post};
 use maud::{Markup, html};
 use wire::v1::{self, NotificationKind};
 
 use crate::form::{self, Fields, Frame};
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult};
 
 const KINDS: [(&str, &str); 3] = [("email", "E-mail"), ("webhook", "Webhook"), ("heartbeat", "Heartbeat")];
 const ADD_NOTIFICATION: Frame<'static> =
     Frame::new("Add a notification", "/notifications", "Notifications/Create", "Test and add");
 
-pub fn routes() -> Router<App> {
-    Router::new()
-        .route("/notifications", get(list).post(create))
-        .route("/notifications/{name}", get(edit).post(update))
-        .route("/notifications/{name}/test", post(send_test))
-        .route("/notifications/{name}/delete", post(delete))
-}
-
-async fn list(page: Page) -> PageResult {
+pub async fn list(page: Page) -> PageResult {
     render(&page, &Fields::default(), &Fields::default()).await
 }
 
-async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
+pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     let request = request(&page, &fields)?;
     let created = page.api().notifications().create(request).await.map(tonic::Response::into_inner);
     match created {
@@ -39,7 +29,7 @@ async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     }
 }
 
-async fn edit(page: Page, Path(name): Path<String>) -> PageResult {
+pub async fn edit(page: Page, Path(name): Path<String>) -> PageResult {
     let notifications = page.client().await?.notifications().await?;
     let found = notifications.iter().find(|notification| notification.name == name);
     let found = found.ok_or_else(|| PageError::not_found(format!("There is no notification `{name}`.")))?;
@@ -49,7 +39,7 @@ async fn edit(page: Page, Path(name): Path<String>) -> PageResult {
     Ok(render_editor(&page, &name, &Fields::of(&values)))
 }
 
-async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
+pub async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
     let request = v1::CreateNotificationRequest { name: name.clone(), replace: true, ..request(&page, &fields)? };
     let replaced = page.api().notifications().create(request).await.map(drop);
     Ok(match replaced {
@@ -66,7 +56,7 @@ fn render_editor(page: &Page, name: &str, fields: &Fields) -> Response {
     fields.respond(page.render("Edit notification", fields.card(page, &frame, controls)))
 }
 
-async fn send_test(page: Page, Path(name): Path<String>) -> PageResult {
+pub async fn send_test(page: Page, Path(name): Path<String>) -> PageResult {
     let request = v1::TestNotificationRequest { name: name.clone() };
     let sent = page.api().notifications().test(request).await.map(drop);
     match sent {
@@ -75,7 +65,7 @@ async fn send_test(page: Page, Path(name): Path<String>) -> PageResult {
     }
 }
 
-async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
+pub async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     page.api().notifications().delete(v1::DeleteNotificationRequest { name: name.clone() }).await?;
     Ok(page.redirect("/notifications", format!("Removed notification {name}.")))
 }

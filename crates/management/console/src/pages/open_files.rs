@@ -1,8 +1,6 @@
 //! The files that clients have open or locked.
 
-use axum::Router;
 use axum::extract::Form;
-use axum::routing::{get, post};
 use maud::{Markup, html};
 use wire::v1;
 
@@ -10,19 +8,15 @@ use super::browser::location::unescape;
 use super::file_audit::actor;
 use crate::form::Fields;
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageResult};
+use crate::{Page, PageResult};
 
-const PATH: &str = "/open-files";
-const CLOSE_PATH: &str = "/open-files/close";
+pub const PATH: &str = "/open-files";
+pub const CLOSE_PATH: &str = "/open-files/close";
 const ROWS_MAX: usize = 500;
 const QUESTION: &str = "End this client's connection? All of its files are closed, and what it has not saved is lost.";
 
-pub fn routes() -> Router<App> {
-    Router::new().route(PATH, get(list)).route(CLOSE_PATH, post(close))
-}
-
 /// The list does not refresh itself, because asking for a file recalls its leases.
-async fn list(page: Page) -> PageResult {
+pub async fn list(page: Page) -> PageResult {
     let path = page.query_text("path");
     let request = v1::ListOpenFilesRequest { path: unescape(&path).into(), local: false };
     let found = page.client().await?.open_files(request).await?;
@@ -43,7 +37,7 @@ async fn list(page: Page) -> PageResult {
     Ok(page.render("Open files", body))
 }
 
-async fn close(page: Page, Form(fields): Form<Fields>) -> PageResult {
+pub async fn close(page: Page, Form(fields): Form<Fields>) -> PageResult {
     page.client().await?.close_open_file(v1::CloseOpenFileRequest { id: fields.text("id").to_owned() }).await?;
     Ok(page.redirect(PATH, "Ended the connection."))
 }

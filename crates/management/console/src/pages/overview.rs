@@ -1,14 +1,12 @@
 //! The overview: whether the data is safe, as `holdfast status` judges it.
 
-use axum::Router;
-use axum::routing::get;
 use maud::{Markup, html};
 use web::format;
 use wire::{AlertCode, v1};
 
 use super::{checklist, help, incident, nodes};
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult};
 
 const BACKED_UP_WITH_WARNINGS: &str = "Backed up, with warnings";
 const CHECK_ICON: &str = "M12 2.5l8 3v6q0 7-8 10-8-3-8-10v-6zM8.5 12l2.5 2.5 4.5-5";
@@ -31,11 +29,7 @@ impl SystemStatus {
     }
 }
 
-pub fn routes() -> Router<App> {
-    Router::new().route("/", get(overview))
-}
-
-async fn overview(page: Page) -> PageResult {
+pub async fn overview(page: Page) -> PageResult {
     let status = fetch(&page).await?;
     let pools = page.api().pools().list(v1::ListPoolsRequest {}).await?.into_inner().pools;
     let is_primary = status.cluster.ready && !status.is_standby();

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use axum::Router;
 use axum::extract::{Form, Path};
-use axum::routing::{get, post};
 use client::{FilePath, NamedQuota};
 use maud::{Markup, html};
 use types::{Account, Limits, Lin, Quota, QuotaState};
@@ -15,30 +13,26 @@ use super::exports;
 use super::names::{self, Names};
 use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult};
 
 const DIRECTORY: &str = "directory";
 const USER: &str = "user";
 const GROUP: &str = "group";
 const SET_QUOTA: Frame<'static> = Frame::new("Set a quota", "/quotas", "Quotas/Set", "Set quota");
 
-pub fn routes() -> Router<App> {
-    Router::new().route("/quotas", get(list).post(set)).route("/quotas/{kind}/{id}/delete", post(delete))
-}
-
 /// The query fills the form.
-async fn list(page: Page, Form(fields): Form<Fields>) -> PageResult {
+pub async fn list(page: Page, Form(fields): Form<Fields>) -> PageResult {
     render(&page, &fields).await
 }
 
-async fn set(page: Page, Form(fields): Form<Fields>) -> PageResult {
+pub async fn set(page: Page, Form(fields): Form<Fields>) -> PageResult {
     match Box::pin(submit(&page, &fields)).await {
         Ok(()) => Ok(page.redirect("/quotas", "The quota is set.")),
         Err(error) => render(&page, &fields.rejected(error)).await,
     }
 }
 
-async fn delete(page: Page, Path((kind, id)): Path<(String, String)>) -> PageResult {
+pub async fn delete(page: Page, Path((kind, id)): Path<(String, String)>) -> PageResult {
     let account = if kind == DIRECTORY {
         Account::Directory(Lin(id.parse().map_err(PageError::invalid)?))
     } else {

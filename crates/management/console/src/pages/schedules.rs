@@ -1,16 +1,14 @@
 //! Snapshot schedules.
 
-use axum::Router;
 use axum::extract::{Form, Path};
 use axum::response::Response;
-use axum::routing::{get, post};
 use maud::{Markup, html};
 use policy::{CHECKED, SchedulePatch};
 use types::SnapshotSchedule;
 use wire::v1;
 
 use crate::form::{Fields, Frame};
-use crate::{App, Page, PageError, PageResult, ui};
+use crate::{Page, PageError, PageResult, ui};
 
 /// The key in [`SchedulePatch::SETTINGS`], the label and the hint of each optional control.
 const SETTINGS: [(&str, &str, &str); 2] = [
@@ -28,18 +26,11 @@ const RULES: [(&str, &str); 6] = [
 ];
 const NEW_SCHEDULE: Frame<'static> = Frame::new("New schedule", "/schedules", "Schedules/Create", "Create schedule");
 
-pub fn routes() -> Router<App> {
-    Router::new()
-        .route("/schedules", get(list).post(create))
-        .route("/schedules/{name}", get(edit).post(update))
-        .route("/schedules/{name}/delete", post(delete))
-}
-
-async fn list(page: Page) -> PageResult {
+pub async fn list(page: Page) -> PageResult {
     render(&page, &Fields::of(&[("schedule", "@hourly"), ("keep_hourly", "24"), ("keep_daily", "7")])).await
 }
 
-async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
+pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     match Box::pin(submit(&page, &fields)).await {
         Ok(()) => Ok(page.redirect("/schedules", format!("Created schedule {}.", fields.text("name")))),
         Err(error) => render(&page, &fields.rejected(error)).await,
@@ -50,7 +41,7 @@ fn url(name: &str) -> String {
     format!("/schedules/{}", web::name::encode(name.as_bytes()))
 }
 
-async fn edit(page: Page, Path(name): Path<String>) -> PageResult {
+pub async fn edit(page: Page, Path(name): Path<String>) -> PageResult {
     let schedule = page.client().await?.snapshot_schedule(&name).await?;
     let texts: Vec<_> =
         SchedulePatch::SETTINGS.iter().map(|setting| (setting.key, (setting.text)(&schedule))).collect();
@@ -60,14 +51,14 @@ async fn edit(page: Page, Path(name): Path<String>) -> PageResult {
     Ok(render_editor(&page, &name, &Fields::of(&values)))
 }
 
-async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
+pub async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
     Ok(match Box::pin(save(&page, &name, &fields)).await {
         Ok(()) => page.redirect("/schedules", format!("Updated schedule {name}.")),
         Err(error) => render_editor(&page, &name, &fields.rejected(error)),
     })
 }
 
-async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
+pub async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     let notice = format!("Deleted schedule {name}. Its snapshots are kept.");
     page.client().await?.delete_snapshot_schedule(v1::DeleteScheduleRequest { name }).await?;
     Ok(page.redirect("/schedules", notice))

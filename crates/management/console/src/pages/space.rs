@@ -5,9 +5,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use axum::Router;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use axum::routing::get;
 use client::{Client, ClientError, LastLink};
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -18,7 +16,7 @@ use wire::v1;
 
 use super::browser::location::{Location, Source};
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult};
 
 const ROWS_MAX: usize = 50;
 /// How long a page waits for a walk or for a site. It is well below the deadline of the page.
@@ -30,13 +28,6 @@ const TABS: [(&str, &str, &str); 3] = [
     ("Snapshots", "/space/snapshots", "Snapshots/GetSpace"),
     ("Sites", "/space/sites", "Catalog/ListRetained"),
 ];
-
-pub fn routes() -> Router<App> {
-    Router::new()
-        .route("/space", get(directories))
-        .route("/space/snapshots", get(snapshots))
-        .route("/space/sites", get(sites))
-}
 
 fn render(page: &Page, body: &Markup) -> Response {
     page.render("Space", html! { (page.tabs(&TABS, page.uri.path())) (body) })
@@ -75,7 +66,7 @@ impl Usage {
     }
 }
 
-async fn directories(page: Page) -> PageResult {
+pub async fn directories(page: Page) -> PageResult {
     if !page.may(WALK_METHOD) {
         return Ok(Redirect::to("/space/snapshots").into_response());
     }
@@ -146,7 +137,7 @@ fn usage_table(location: &Location, usage: &Usage) -> Markup {
     }
 }
 
-async fn snapshots(page: Page) -> PageResult {
+pub async fn snapshots(page: Page) -> PageResult {
     let client = page.client().await?;
     let mut snapshots = client.snapshots().await?;
     let space = client.retained_space().await?;
@@ -181,7 +172,7 @@ async fn snapshots(page: Page) -> PageResult {
     Ok(render(&page, &body))
 }
 
-async fn sites(page: Page) -> PageResult {
+pub async fn sites(page: Page) -> PageResult {
     let client = page.client().await?;
     let sites = client.sites().await?;
     let tiering = client.tiering_status().await?;

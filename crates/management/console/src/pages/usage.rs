@@ -1,17 +1,15 @@
 //! Usage by owner and rank, with the invoices, payouts and prices of a month.
 
-use axum::Router;
 use axum::extract::Path;
 use axum::http::{HeaderValue, header};
 use axum::response::IntoResponse as _;
-use axum::routing::get;
 use invoice::Sheet;
 use maud::{Markup, html};
 use web::format;
 use wire::v1;
 
 use crate::chart::{Chart, Series, Unit};
-use crate::{App, Page, PageError, PageResult, ui};
+use crate::{Page, PageError, PageResult, ui};
 
 /// The columns that hold text rather than numbers.
 const TEXT_COLUMNS: [&str; 10] =
@@ -26,11 +24,7 @@ const RANKS: [(&str, RankBytes); 3] = [
     ("Rank C", |point| point.rank_c_bytes),
 ];
 
-pub fn routes() -> Router<App> {
-    Router::new().route("/usage", get(show)).route("/usage/csv/{what}", get(csv))
-}
-
-async fn show(page: Page) -> PageResult {
+pub async fn show(page: Page) -> PageResult {
     require_billing(&page)?;
     let mut api = page.api().billing();
     let month = month(&page);
@@ -78,7 +72,7 @@ pub(super) fn require_billing(page: &Page) -> Result<(), PageError> {
     Err(PageError::not_found(format!("Billing is off: {advice}.")))
 }
 
-async fn csv(page: Page, Path(what): Path<String>) -> PageResult {
+pub async fn csv(page: Page, Path(what): Path<String>) -> PageResult {
     require_billing(&page)?;
     let mut api = page.api().billing();
     let month = month(&page);

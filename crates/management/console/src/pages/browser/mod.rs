@@ -31,6 +31,10 @@ pub fn routes() -> Router<App> {
         .route("/snapshots", get(snapshots::list).post(snapshots::create))
         .route("/snapshots/{id}/delete", post(snapshots::delete))
         .route("/backups", get(backups::list))
-        .merge(restore::routes())
-        .merge(snapshot::routes())
+        .route("/restores", get(restore::list))
+        .route("/restores/new", get(restore::show).post(restore::submit))
+        .route("/snapshots/{id}", get(snapshot::show))
+        .route("/snapshots/{id}/lock", post(snapshot::lock))
+        .route("/snapshots/{id}/rollbacks", post(snapshot::preview))
+        .route("/snapshots/{id}/rollbacks/{job}", get(snapshot::show_rollback).post(snapshot::confirm))
 }

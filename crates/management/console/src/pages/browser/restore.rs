@@ -1,11 +1,9 @@
 //! The list of restores, and the form that starts one from a snapshot or a backup. The recovery kit in it is parsed in
 //! memory, and never stored, logged or shown.
 
-use axum::Router;
 use axum::extract::Multipart;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
-use axum::routing::get;
 use client::Client;
 use maud::{Markup, html};
 use repo::RecoveryKit;
@@ -18,17 +16,13 @@ use crate::pages::browser::listing::{self, Listing};
 use crate::pages::browser::location::{Location, Source, escape, unescape};
 use crate::pages::jobs::general;
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult};
 
 /// The alternative names that are tried if the original one is in use.
 const SUGGESTIONS_MAX: usize = 20;
 const NOT_EARLIER: &str = "Choose a snapshot or a backup to restore from.";
 
-pub fn routes() -> Router<App> {
-    Router::new().route("/restores", get(list)).route("/restores/new", get(show).post(submit))
-}
-
-async fn list(page: Page) -> PageResult {
+pub async fn list(page: Page) -> PageResult {
     let mut jobs = general::fetch(&page).await?;
     jobs.retain(|job| [JobName::RESTORE, JobName::SNAPSHOT_RESTORE].contains(&job.kind.as_str()));
     let hint = html! {
@@ -38,7 +32,7 @@ async fn list(page: Page) -> PageResult {
     Ok(page.render("Restores", ui::live("restores", body)))
 }
 
-async fn show(page: Page) -> PageResult {
+pub async fn show(page: Page) -> PageResult {
     let location = Location::of(&page)?;
     let destination = free_destination(&page.client().await?, &location).await?;
     let notice = html! {
@@ -49,7 +43,7 @@ async fn show(page: Page) -> PageResult {
     render(&page, &location, &escape(&destination.path()), notice).await
 }
 
-async fn submit(page: Page, form: Multipart) -> PageResult {
+pub async fn submit(page: Page, form: Multipart) -> PageResult {
     let location = Location::of(&page)?;
     let fields = Fields::read_upload(form, &["destination", "kit"]).await?;
     if fields.optional("kit").is_some() {

@@ -3,11 +3,9 @@
 //! A rollback starts as a dry run. Only the page of that dry run, which lists the changes, can start the real one.
 //! An undo is a rollback with a filter, which stays in the URL of that page.
 
-use axum::Router;
 use axum::extract::{Form, Path};
 use axum::http::StatusCode;
 use axum::response::Response;
-use axum::routing::{get, post};
 use client::{Client, FilePath};
 use maud::{Markup, html};
 use types::{Snapshot, SnapshotId};
@@ -20,7 +18,7 @@ use crate::form::{Fields, Frame};
 use crate::pages::incident;
 use crate::pages::jobs::general::{rollback_notes, wait_briefly};
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult};
 
 const ROLLBACK: &str = "Restores/StartRollback";
 
@@ -69,20 +67,12 @@ impl Filter {
     }
 }
 
-pub fn routes() -> Router<App> {
-    Router::new()
-        .route("/snapshots/{id}", get(show))
-        .route("/snapshots/{id}/lock", post(lock))
-        .route("/snapshots/{id}/rollbacks", post(preview))
-        .route("/snapshots/{id}/rollbacks/{job}", get(show_rollback).post(confirm))
-}
-
-async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
+pub async fn show(page: Page, Path(id): Path<u64>) -> PageResult {
     let snapshot = find(&page.client().await?, id).await?;
     Ok(render(&page, &snapshot, &Fields::default(), &Fields::default()))
 }
 
-async fn lock(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
+pub async fn lock(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
     let client = page.client().await?;
     let snapshot = find(&client, id).await?;
     Ok(match Box::pin(submit_lock(&client, snapshot.id, &fields)).await {
@@ -97,7 +87,7 @@ async fn submit_lock(client: &Client, snapshot: SnapshotId, fields: &Fields) -> 
     Ok(())
 }
 
-async fn preview(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
+pub async fn preview(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) -> PageResult {
     let client = page.client().await?;
     let snapshot = find(&client, id).await?;
     let filter = Filter::of(|name| fields.text(name).to_owned());
@@ -105,7 +95,7 @@ async fn preview(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>) ->
     Ok(started.unwrap_or_else(|error| render(&page, &snapshot, &Fields::default(), &fields.rejected(error))))
 }
 
-async fn confirm(page: Page, Path((id, job)): Path<(u64, String)>) -> PageResult {
+pub async fn confirm(page: Page, Path((id, job)): Path<(u64, String)>) -> PageResult {
     let client = page.client().await?;
     let snapshot = find(&client, id).await?;
     let job = client.job(&job.parse::<JobName>().map_err(PageError::invalid)?).await?;
@@ -132,7 +122,7 @@ async fn start(
     Ok(page.redirect(&format!("/snapshots/{}/rollbacks/{name}{}", snapshot.0, filter.query()), ""))
 }
 
-async fn show_rollback(page: Page, Path((id, job)): Path<(u64, String)>) -> PageResult {
+pub async fn show_rollback(page: Page, Path((id, job)): Path<(u64, String)>) -> PageResult {
     let client = page.client().await?;
     let snapshot = find(&client, id).await?;
     let job = client.job(&job.parse::<JobName>().map_err(PageError::invalid)?).await?;

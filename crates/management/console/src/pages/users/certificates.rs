@@ -1,10 +1,8 @@
 //! Users with certificates. A new user's key is generated in memory and sent in one response; it is never stored or logged.
 
 use auth::{CredentialsFile, NodeKey};
-use axum::Router;
 use axum::extract::{Form, Path};
 use axum::http::StatusCode;
-use axum::routing::{get, post};
 use client::MountCommands;
 use maud::{Markup, html};
 use types::{ErrorKind, UserRole};
@@ -15,7 +13,7 @@ use super::with_tabs;
 use crate::form::{Fields, Frame};
 use crate::pages::names;
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult};
 
 pub const PATH: &str = "/users/certificates";
 /// The checkbox of an export is named by this and the export's name.
@@ -29,30 +27,22 @@ const ROLES: [(&str, &str); 4] = [
 const HEADINGS: [&str; 7] = ["Name", "Role", "Exports", "Runs as", "State", "Certificate expires", ""];
 const NEW_CERTIFICATE: Frame<'static> = Frame::new("New certificate", PATH, "Users/Create", "Create certificate");
 
-pub fn routes() -> Router<App> {
-    Router::new()
-        .route(PATH, get(list).post(create))
-        .route("/users/certificates/{name}", get(show).post(update))
-        .route("/users/certificates/{name}/renew", post(renew))
-        .route("/users/certificates/{name}/revoke", post(revoke))
-}
-
 pub fn url(name: &str) -> String {
     format!("{PATH}/{}", web::name::encode(name.as_bytes()))
 }
 
-async fn list(page: Page) -> PageResult {
+pub async fn list(page: Page) -> PageResult {
     render(&page, &Fields::default()).await
 }
 
-async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
+pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     match Box::pin(submit(&page, &fields)).await {
         Ok(credentials) => created(&page, &credentials),
         Err(error) => render(&page, &fields.rejected(error)).await,
     }
 }
 
-async fn show(page: Page, Path(name): Path<String>) -> PageResult {
+pub async fn show(page: Page, Path(name): Path<String>) -> PageResult {
     let user = page.client().await?.get_user(v1::GetUserRequest { name }).await?;
     let mut fields =
         Fields::of(&[("etag", user.etag.as_str()), ("run_as", user.run_as.as_deref().unwrap_or_default())]);
@@ -62,7 +52,7 @@ async fn show(page: Page, Path(name): Path<String>) -> PageResult {
     render_user(&page, &user, &fields).await
 }
 
-async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
+pub async fn update(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
     let user = page.client().await?.get_user(v1::GetUserRequest { name }).await?;
     match Box::pin(save(&page, &user.name, &fields)).await {
         Ok(()) => Ok(page.redirect(PATH, format!("Updated user {}.", user.name))),
@@ -83,7 +73,7 @@ async fn save(page: &Page, name: &str, fields: &Fields) -> Result<(), PageError>
     Ok(())
 }
 
-async fn renew(page: Page, Path(name): Path<String>) -> PageResult {
+pub async fn renew(page: Page, Path(name): Path<String>) -> PageResult {
     // The API lets every user renew its own certificate, which has the user's full role and needs no one-time code.
     if !page.may(NEW_CERTIFICATE.method) {
         return Err(PageError::new(StatusCode::FORBIDDEN, "Only an admin can issue credentials."));
@@ -94,7 +84,7 @@ async fn renew(page: Page, Path(name): Path<String>) -> PageResult {
     created(&page, &credentials_file(issued, &key))
 }
 
-async fn revoke(page: Page, Path(name): Path<String>) -> PageResult {
+pub async fn revoke(page: Page, Path(name): Path<String>) -> PageResult {
     let mut notice = vec![format!("Revoked user {name}.")];
     let response = page.client().await?.revoke_user(v1::RevokeUserRequest { name, cascade: false }).await?;
     for (names, what) in [(response.certified_users, "users"), (response.invited_nodes, "nodes")] {

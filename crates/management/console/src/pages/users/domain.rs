@@ -1,19 +1,17 @@
 //! The Active Directory domain.
 
 use auth::Caller;
-use axum::Router;
 use axum::extract::Form;
-use axum::routing::{get, post};
 use maud::{Markup, html};
 use wire::v1;
 
 use super::with_tabs;
 use crate::form::{self, Fields, Frame};
-use crate::{App, Page, PageResult, ui};
+use crate::{Page, PageResult, ui};
 
 pub const PATH: &str = "/users/domain";
-const REFRESH_PATH: &str = "/users/domain/refresh";
-const LEAVE_PATH: &str = "/users/domain/leave";
+pub const REFRESH_PATH: &str = "/users/domain/refresh";
+pub const LEAVE_PATH: &str = "/users/domain/leave";
 const JOIN: Frame<'static> = Frame {
     title: "Join a domain",
     action: PATH,
@@ -22,15 +20,11 @@ const JOIN: Frame<'static> = Frame {
     confirm: Some("Join the domain? All SMB clients are disconnected."),
 };
 
-pub fn routes() -> Router<App> {
-    Router::new().route(PATH, get(show).post(join)).route(REFRESH_PATH, post(refresh)).route(LEAVE_PATH, post(leave))
-}
-
-async fn show(page: Page) -> PageResult {
+pub async fn show(page: Page) -> PageResult {
     render(&page, &Fields::of(&[("user", "Administrator")])).await
 }
 
-async fn join(page: Page, Form(fields): Form<Fields>) -> PageResult {
+pub async fn join(page: Page, Form(fields): Form<Fields>) -> PageResult {
     page.require_confidential()?;
     let request = v1::JoinDomainRequest {
         realm: fields.text("realm").to_owned(),
@@ -47,12 +41,12 @@ async fn join(page: Page, Form(fields): Form<Fields>) -> PageResult {
     }
 }
 
-async fn refresh(page: Page) -> PageResult {
+pub async fn refresh(page: Page) -> PageResult {
     page.client().await?.refresh_domain(v1::GetDomainRequest {}).await?;
     Ok(page.redirect(PATH, "Copied the domain's users and groups."))
 }
 
-async fn leave(page: Page) -> PageResult {
+pub async fn leave(page: Page) -> PageResult {
     page.client().await?.leave_domain(v1::LeaveDomainRequest {}).await?;
     Ok(page.redirect(PATH, "Left the domain. The computer account remains in it."))
 }

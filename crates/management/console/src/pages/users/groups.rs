@@ -1,8 +1,6 @@
 //! Groups and their members.
 
-use axum::Router;
 use axum::extract::{Form, Path};
-use axum::routing::{get, post};
 use maud::{Markup, html};
 use web::format;
 use wire::v1;
@@ -11,18 +9,11 @@ use super::{account, with_tabs};
 use crate::form::{Fields, Frame};
 use crate::pages::names;
 use crate::ui::{self, Tone};
-use crate::{App, Page, PageError, PageResult};
+use crate::{Page, PageError, PageResult};
 
 pub const PATH: &str = "/users/groups";
 const UPDATE: &str = "Accounts/UpdateAccount";
 const NEW_GROUP: Frame<'static> = Frame::new("New group", PATH, "Accounts/CreateGroup", "Create group");
-
-pub fn routes() -> Router<App> {
-    Router::new()
-        .route(PATH, get(list).post(create))
-        .route("/users/groups/{name}", get(show).post(change_member))
-        .route("/users/groups/{name}/delete", post(delete))
-}
 
 fn url(name: &str) -> String {
     format!("{PATH}/{}", web::name::encode(name.as_bytes()))
@@ -39,11 +30,11 @@ pub async fn local_names(page: &Page) -> Result<Vec<String>, PageError> {
     Ok(groups.into_iter().filter(is_local).map(|group| group.name).collect())
 }
 
-async fn list(page: Page) -> PageResult {
+pub async fn list(page: Page) -> PageResult {
     render_list(&page, &Fields::default()).await
 }
 
-async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
+pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     match Box::pin(submit(&page, &fields)).await {
         Ok(group) => Ok(page.redirect(&url(&group.name), format!("Created group {}.", group.name))),
         Err(error) => render_list(&page, &fields.rejected(error)).await,
@@ -59,11 +50,11 @@ async fn submit(page: &Page, fields: &Fields) -> Result<v1::Group, PageError> {
     Ok(page.client().await?.create_group(request).await?)
 }
 
-async fn show(page: Page, Path(name): Path<String>) -> PageResult {
+pub async fn show(page: Page, Path(name): Path<String>) -> PageResult {
     render_group(&page, &name, &Fields::default()).await
 }
 
-async fn change_member(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
+pub async fn change_member(page: Page, Path(name): Path<String>, Form(fields): Form<Fields>) -> PageResult {
     let mut request = v1::UpdateAccountRequest::default();
     let notice = if let Some(member) = fields.optional("remove") {
         request.name = member;
@@ -81,7 +72,7 @@ async fn change_member(page: Page, Path(name): Path<String>, Form(fields): Form<
     }
 }
 
-async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
+pub async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     let notice = format!("Deleted group {name}.");
     page.client().await?.delete_group(v1::AccountName { name }).await?;
     Ok(page.redirect(PATH, notice))

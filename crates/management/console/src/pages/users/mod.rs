@@ -46,9 +46,16 @@ pub fn routes() -> Router<App> {
         .route("/users/accounts/{name}/unblock", post(account::unblock))
         .route("/users/accounts/{name}/delete", post(account::delete))
         .route(SIGN_IN.action, get(show_sign_in).post(set_sign_in))
-        .merge(groups::routes())
-        .merge(certificates::routes())
-        .merge(domain::routes())
+        .route(groups::PATH, get(groups::list).post(groups::create))
+        .route("/users/groups/{name}", get(groups::show).post(groups::change_member))
+        .route("/users/groups/{name}/delete", post(groups::delete))
+        .route(certificates::PATH, get(certificates::list).post(certificates::create))
+        .route("/users/certificates/{name}", get(certificates::show).post(certificates::update))
+        .route("/users/certificates/{name}/renew", post(certificates::renew))
+        .route("/users/certificates/{name}/revoke", post(certificates::revoke))
+        .route(domain::PATH, get(domain::show).post(domain::join))
+        .route(domain::REFRESH_PATH, post(domain::refresh))
+        .route(domain::LEAVE_PATH, post(domain::leave))
 }
 
 async fn list(page: Page) -> PageResult {
