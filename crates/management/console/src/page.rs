@@ -81,6 +81,11 @@ impl Page {
         self.app.policy.allows(&format!("/holdfast.v1.{method}"), self.caller())
     }
 
+    /// Fails with the message `refusal` unless the user may call `method`.
+    pub(crate) fn require(&self, method: &str, refusal: &str) -> Result<(), PageError> {
+        if self.may(method) { Ok(()) } else { Err(PageError::new(StatusCode::FORBIDDEN, refusal)) }
+    }
+
     /// Returns whether billing is enabled, without which invoices and sponsor slots are not offered.
     pub fn has_billing(&self) -> bool {
         (self.app.environment.has_billing)()

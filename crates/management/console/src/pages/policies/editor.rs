@@ -62,9 +62,8 @@ pub async fn update(page: Page, Path(id): Path<u64>, Form(controls): Form<Contro
 impl Editor {
     /// Loads a policy, or prepares a new one.
     pub async fn open(page: Page, id: Option<u64>) -> Result<Self, PageError> {
-        if !page.may(if id.is_some() { "Policies/Update" } else { "Policies/Create" }) {
-            return Err(PageError::new(StatusCode::FORBIDDEN, "Only an admin can create or change policies."));
-        }
+        let method = if id.is_some() { "Policies/Update" } else { "Policies/Create" };
+        page.require(method, "Only an admin can create or change policies.")?;
         let inventory = Inventory::fetch(&page).await?;
         let current = id.map(|id| inventory.policy(PolicyId(id)).cloned()).transpose()?;
         Ok(Self { page, inventory, current })

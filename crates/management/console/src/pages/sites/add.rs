@@ -1,7 +1,6 @@
 //! The form that adds a site. The private key and the passphrase are in memory until the response has been sent.
 
 use axum::extract::Form;
-use axum::http::StatusCode;
 use maud::{Markup, html};
 use repo::{NewSite, RecoveryKit};
 use runtime::{Seed, blocking};
@@ -17,9 +16,7 @@ const ADD_SITE: Frame<'static> = Frame::new("Add a site", "/sites", "Sites/Add",
 
 pub async fn add(page: Page, Form(fields): Form<Fields>) -> PageResult {
     // The API would refuse too, but only after the costly derivation of a key.
-    if !page.may(ADD_SITE.method) {
-        return Err(PageError::new(StatusCode::FORBIDDEN, "Only an admin can add a site."));
-    }
+    page.require(ADD_SITE.method, "Only an admin can add a site.")?;
     page.require_confidential()?;
     match Box::pin(submit(&page, &fields)).await {
         Ok((site, recovery_kit)) => Ok(kit::offer(&page, &site, &recovery_kit)),

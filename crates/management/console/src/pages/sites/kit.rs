@@ -49,9 +49,7 @@ pub async fn confirm(page: Page, Path(id): Path<u64>, upload: Multipart) -> Page
 }
 
 async fn find(page: &Page, id: u64) -> Result<Site, PageError> {
-    if !page.may(READ_KEYS) {
-        return Err(PageError::new(StatusCode::FORBIDDEN, "Only an admin can handle a recovery kit."));
-    }
+    page.require(READ_KEYS, "Only an admin can handle a recovery kit.")?;
     super::edit::find(page, id).await
 }
 

@@ -1,7 +1,6 @@
 //! The form that recovers a lost cluster from a site. The recovery kit is parsed in memory, and never stored, logged or shown.
 
 use axum::extract::Multipart;
-use axum::http::StatusCode;
 use axum::response::Response;
 use maud::html;
 use repo::RecoveryKit;
@@ -31,8 +30,7 @@ pub async fn submit(page: Page, upload: Multipart) -> PageResult {
 }
 
 fn require_admin(page: &Page) -> Result<(), PageError> {
-    let denied = || PageError::new(StatusCode::FORBIDDEN, "Only an admin can recover a cluster.");
-    page.may("Restores/Start").then_some(()).ok_or_else(denied)
+    page.require("Restores/Start", "Only an admin can recover a cluster.")
 }
 
 async fn start(page: &Page, fields: &Fields) -> Result<v1::Job, PageError> {

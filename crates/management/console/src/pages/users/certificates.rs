@@ -75,9 +75,7 @@ async fn save(page: &Page, name: &str, fields: &Fields) -> Result<(), PageError>
 
 pub async fn renew(page: Page, Path(name): Path<String>) -> PageResult {
     // The API lets every user renew its own certificate, which has the user's full role and needs no one-time code.
-    if !page.may(NEW_CERTIFICATE.method) {
-        return Err(PageError::new(StatusCode::FORBIDDEN, "Only an admin can issue credentials."));
-    }
+    page.require(NEW_CERTIFICATE.method, "Only an admin can issue credentials.")?;
     let key = NodeKey::generate().map_err(internal)?;
     let request = v1::RenewUserRequest { name, certificate_request_pem: key.signing_request().map_err(internal)? };
     let issued = page.client().await?.renew_user(request).await?;
