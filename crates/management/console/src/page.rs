@@ -168,6 +168,11 @@ impl Page {
             }
         }
     }
+
+    /// Like [`Self::button`], but returns nothing if the user may not call `method`.
+    pub fn button_for(&self, method: &str, action: &str, label: &str, confirm: Option<&str>) -> Markup {
+        html! { @if self.may(method) { (self.button(action, label, confirm)) } }
+    }
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Page {

@@ -64,9 +64,7 @@ fn row(page: &Page, address: &v1::Address) -> Markup {
             }
             td.num { (format::count(address.connections.into())) }
             td { div.actions {
-                @if page.may("Addresses/Delete") {
-                    (page.button(&format!("/addresses/{ip}/delete"), "Remove", Some(question.as_str())))
-                }
+                (page.button_for("Addresses/Delete", &format!("/addresses/{ip}/delete"), "Remove", Some(&question)))
             } }
         }
     }

@@ -188,6 +188,6 @@ fn end(page: &Page) -> Markup {
     let question = "Dismiss the alert? The files count as sound from now on.";
     html! {
         p { "Check the files first. Suspects stay blocked, and the last clean backups stay held until you release them." }
-        @if page.may("Alerts/Dismiss") { (page.button(DISMISS_PATH, "Dismiss the alert", Some(question))) }
+        (page.button_for("Alerts/Dismiss", DISMISS_PATH, "Dismiss the alert", Some(question)))
     }
 }

@@ -20,7 +20,7 @@ pub async fn nodes(page: Page) -> PageResult {
         (ui::card("Disks", ui::table(&["Node", "Directory", "Status", "#Placement groups", "#Stored", "Space"], disks)))
         @if !pools.is_empty() { (ui::card("Pools", pool_table(&pools))) }
     };
-    let add = html! { @if page.may("Cluster/CreateTokens") { (page.button("/nodes/token", "Add a node", None)) } };
+    let add = page.button_for("Cluster/CreateTokens", "/nodes/token", "Add a node", None);
     Ok(page.render_with("Nodes", add, ui::live("nodes", body)))
 }
 

@@ -146,10 +146,9 @@ fn row(page: &Page, notification: &v1::Notification) -> Markup {
             }
             td { div.actions {
                 @if page.may("Notifications/Create") { a.button href={ "/notifications/" (name) } { "Edit" } }
-                @if page.may("Notifications/Test") { (page.button(&format!("/notifications/{name}/test"), "Test", None)) }
-                @if page.may("Notifications/Delete") {
-                    (page.button(&format!("/notifications/{name}/delete"), "Remove", Some(question.as_str())))
-                }
+                (page.button_for("Notifications/Test", &format!("/notifications/{name}/test"), "Test", None))
+                @let action = format!("/notifications/{name}/delete");
+                (page.button_for("Notifications/Delete", &action, "Remove", Some(&question)))
             } }
         }
     }

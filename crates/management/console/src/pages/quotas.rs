@@ -148,9 +148,8 @@ fn row(page: &Page, NamedQuota { quota, path }: &NamedQuota, names: &Names) -> M
             td { (state(quota)) }
             td { div.actions {
                 @if page.may("Quotas/Set") { a.button href=(change_url(kind, &target, quota.limits)) { "Change" } }
-                @if page.may("Quotas/Delete") {
-                    (page.button(&format!("/quotas/{kind}/{id}/delete"), "Remove", Some("Remove this quota?")))
-                }
+                @let action = format!("/quotas/{kind}/{id}/delete");
+                (page.button_for("Quotas/Delete", &action, "Remove", Some("Remove this quota?")))
             } }
         }
     }

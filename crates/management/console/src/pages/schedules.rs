@@ -149,7 +149,7 @@ fn row(page: &Page, schedule: &SnapshotSchedule, status: &v1::ScheduleStatus) ->
             td { (ui::ago_or(page.now(), status.next_run, "not scheduled")) }
             td { div.actions {
                 @if page.may("Schedules/Update") { a.button href=(url(&schedule.name)) { "Edit" } }
-                @if page.may("Schedules/Delete") { (page.button(&action, "Delete", Some(question))) }
+                (page.button_for("Schedules/Delete", &action, "Delete", Some(question)))
             } }
         }
     }

@@ -75,7 +75,7 @@ async fn render(page: &Page, export: &v1::Export, submitted: &Fields) -> PageRes
         @if page.may("Files/List") && !export.current_path.is_empty() {
             a.button href={ "/files?path=" (web::name::encode(&export.current_path)) } { "Browse files" }
         }
-        @if page.may("Exports/Delete") { (page.button(&format!("{url}/delete"), "Delete", Some(question.as_str()))) }
+        (page.button_for("Exports/Delete", &format!("{url}/delete"), "Delete", Some(&question)))
     };
     let body = html! {
         (ui::live("export", overview(page, export, &nfs_servers)))

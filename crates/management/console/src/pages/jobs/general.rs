@@ -133,9 +133,7 @@ fn buttons(page: &Page, job: &v1::Job, restore: &RestoreJob) -> Markup {
     html! {
         div.actions {
             @if !job.has_ended() {
-                @if page.may("Jobs/Cancel") {
-                    (page.button(&format!("/jobs/{}/cancel", job.name), "Cancel job", Some(question)))
-                }
+                (page.button_for("Jobs/Cancel", &format!("/jobs/{}/cancel", job.name), "Cancel job", Some(question)))
             } @else if let Some(restored) = restored.filter(|_| has_restored(restore) && page.may("Namespace/Lookup")) {
                 a.button.primary href=(restored.url("/files")) { "Show in Files" }
             }

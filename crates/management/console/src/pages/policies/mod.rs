@@ -120,7 +120,7 @@ fn run_button(page: &Page, policy: &Policy, status: &v1::ScheduleStatus) -> Mark
 fn actions(page: &Page, policy: &Policy) -> Markup {
     let question = format!("Delete policy {}? Its backups are kept, but no new ones will be made.", name(policy));
     html! {
-        @if page.may("Backups/Run") { (page.button(&url(policy, "/run"), "Back up now", None)) }
+        (page.button_for("Backups/Run", &url(policy, "/run"), "Back up now", None))
         @if page.may("Policies/Update") {
             a.button href=(url(policy, "/edit")) { "Edit" }
             @if policy.spec.schedule.paused {
@@ -129,7 +129,7 @@ fn actions(page: &Page, policy: &Policy) -> Markup {
                 (page.button(&url(policy, "/pause"), "Pause", None))
             }
         }
-        @if page.may("Policies/Delete") { (page.button(&url(policy, "/delete"), "Delete", Some(question.as_str()))) }
+        (page.button_for("Policies/Delete", &url(policy, "/delete"), "Delete", Some(&question)))
     }
 }
 

@@ -105,9 +105,8 @@ fn bookings(page: &Page, slot: &v1::Slot) -> Markup {
                 td { (time(booking.end)) }
                 td.num { (booking.amount) }
                 td { div.actions {
-                    @if page.may("Shares/CancelBooking") {
-                        (page.button(&format!("/shares/slots/{}/cancel/{}", slot.id, booking.id), "Cancel", Some(question)))
-                    }
+                    @let action = format!("/shares/slots/{}/cancel/{}", slot.id, booking.id);
+                    (page.button_for("Shares/CancelBooking", &action, "Cancel", Some(question)))
                 } }
             }
         }

@@ -76,8 +76,8 @@ fn membership(page: &Page, domain: &v1::SmbDomain) -> Markup {
         (ui::facts(&facts))
         p.muted { "Its users and groups are copied every five minutes." }
         div.actions {
-            @if page.may("Smb/RefreshDomain") { (page.button(REFRESH_PATH, "Refresh now", None)) }
-            @if page.may("Smb/LeaveDomain") { (page.button(LEAVE_PATH, "Leave", Some(question))) }
+            (page.button_for("Smb/RefreshDomain", REFRESH_PATH, "Refresh now", None))
+            (page.button_for("Smb/LeaveDomain", LEAVE_PATH, "Leave", Some(question)))
         }
     };
     ui::card(&domain.realm, body)
