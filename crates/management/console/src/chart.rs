@@ -56,75 +56,65 @@ pub struct Series {
     pub points: Vec<(i64, f64)>,
 }
 
-/// A chart whose time axis is in UTC and whose value axis starts at zero.
-#[derive(Clone, Copy, Debug)]
-pub struct Chart<'a> {
-    pub title: &'a str,
-    pub unit: Unit,
-    /// Only as many are drawn as there are colors.
-    pub series: &'a [Series],
+/// Returns a chart as a figure with a caption and a legend. Its time axis is in UTC, and its value axis starts at zero.
+/// Only as many series are drawn as there are colors.
+pub fn render(title: &str, unit: Unit, series: &[Series]) -> Markup {
+    let omitted = series.len().saturating_sub(COLORS.len());
+    html! {
+        figure.chart.card {
+            figcaption { (title) }
+            @match draw(unit, series) {
+                Ok(Some(svg)) => {
+                    div role="img" aria-label=(title) { (PreEscaped(svg)) }
+                    ul.legend {
+                        @for (series, color) in series.iter().zip(COLORS) {
+                            li { (swatch(color)) (ui::name(series.name.as_bytes())) }
+                        }
+                        @if omitted > 0 { li.muted { (omitted) " more not shown" } }
+                        li.muted.zone { "UTC" }
+                    }
+                },
+                Ok(None) => { p.muted { "No data yet." } },
+                Err(error) => { (ui::alert(Tone::Bad, format!("Cannot draw the chart: {error}"))) },
+            }
+        }
+    }
 }
 
-impl Chart<'_> {
-    /// Returns the chart as a figure with a caption and a legend.
-    pub fn render(&self) -> Markup {
-        let omitted = self.series.len().saturating_sub(COLORS.len());
-        html! {
-            figure.chart.card {
-                figcaption { (self.title) }
-                @match self.draw() {
-                    Ok(Some(svg)) => {
-                        div role="img" aria-label=(self.title) { (PreEscaped(svg)) }
-                        ul.legend {
-                            @for (series, color) in self.series.iter().zip(COLORS) {
-                                li { (swatch(color)) (ui::name(series.name.as_bytes())) }
-                            }
-                            @if omitted > 0 { li.muted { (omitted) " more not shown" } }
-                            li.muted.zone { "UTC" }
-                        }
-                    },
-                    Ok(None) => { p.muted { "No data yet." } },
-                    Err(error) => { (ui::alert(Tone::Bad, format!("Cannot draw the chart: {error}"))) },
-                }
-            }
+/// Returns the SVG, or `None` if there are no points.
+fn draw(unit: Unit, series: &[Series]) -> Result<Option<String>, Box<dyn Error>> {
+    let points = || series.iter().take(COLORS.len()).flat_map(|series| series.points.iter().copied());
+    let times = || points().map(|(time, _)| time);
+    let Some((first, last)) = times().min().zip(times().max()) else { return Ok(None) };
+    let time = TimeAxis::covering(first, last);
+    let value = ValueAxis::covering(unit, points().map(|(_, value)| value).fold(0.0, f64::max));
+    let time_label = |at: &i64| time.label(*at);
+    let value_label = |at: &i64| value.label(*at);
+    let mut svg = String::new();
+    {
+        let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+        let x = (time.start..time.end).with_key_points(time.ticks());
+        let y = (0..value.intervals * RESOLUTION).with_key_points(value.ticks());
+        let mut builder = ChartBuilder::on(&area);
+        builder.margin_top(12).margin_right(MARGIN_RIGHT).x_label_area_size(30).y_label_area_size(88);
+        let mut chart = builder.build_cartesian_2d(x, y)?;
+        chart
+            .configure_mesh()
+            .disable_x_mesh()
+            .bold_line_style(GRAY.mix(0.25))
+            .axis_style(GRAY.mix(0.6))
+            .label_style(("sans-serif", 19).into_font().color(&GRAY))
+            .x_label_formatter(&time_label)
+            .y_label_formatter(&value_label)
+            .draw()?;
+        for (series, color) in series.iter().zip(COLORS) {
+            let points = series.points.iter().map(|&(time, amount)| (time, value.position(amount)));
+            let radius = if series.points.len() <= MARKERS_MAX { 3 } else { 0 };
+            chart.draw_series(LineSeries::new(points, color.filled().stroke_width(2)).point_size(radius))?;
         }
+        area.present()?;
     }
-
-    /// Returns the SVG, or `None` if there are no points.
-    fn draw(&self) -> Result<Option<String>, Box<dyn Error>> {
-        let points = || self.series.iter().take(COLORS.len()).flat_map(|series| series.points.iter().copied());
-        let times = || points().map(|(time, _)| time);
-        let Some((first, last)) = times().min().zip(times().max()) else { return Ok(None) };
-        let time = TimeAxis::covering(first, last);
-        let value = ValueAxis::covering(self.unit, points().map(|(_, value)| value).fold(0.0, f64::max));
-        let time_label = |at: &i64| time.label(*at);
-        let value_label = |at: &i64| value.label(*at);
-        let mut svg = String::new();
-        {
-            let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
-            let x = (time.start..time.end).with_key_points(time.ticks());
-            let y = (0..value.intervals * RESOLUTION).with_key_points(value.ticks());
-            let mut builder = ChartBuilder::on(&area);
-            builder.margin_top(12).margin_right(MARGIN_RIGHT).x_label_area_size(30).y_label_area_size(88);
-            let mut chart = builder.build_cartesian_2d(x, y)?;
-            chart
-                .configure_mesh()
-                .disable_x_mesh()
-                .bold_line_style(GRAY.mix(0.25))
-                .axis_style(GRAY.mix(0.6))
-                .label_style(("sans-serif", 19).into_font().color(&GRAY))
-                .x_label_formatter(&time_label)
-                .y_label_formatter(&value_label)
-                .draw()?;
-            for (series, color) in self.series.iter().zip(COLORS) {
-                let points = series.points.iter().map(|&(time, amount)| (time, value.position(amount)));
-                let radius = if series.points.len() <= MARKERS_MAX { 3 } else { 0 };
-                chart.draw_series(LineSeries::new(points, color.filled().stroke_width(2)).point_size(radius))?;
-            }
-            area.present()?;
-        }
-        Ok(Some(svg))
-    }
+    Ok(Some(svg))
 }
 
 fn swatch(RGBColor(red, green, blue): RGBColor) -> Markup {
@@ -231,7 +221,7 @@ mod tests {
     #[test]
     fn names_are_escaped() {
         let series = [Series { name: "<script>".to_owned(), points: vec![(5, 0.0)] }];
-        let chart = Chart { title: "<b>", unit: Unit::Bytes, series: &series }.render().into_string();
+        let chart = render("<b>", Unit::Bytes, &series).into_string();
         assert!(chart.contains("<circle") && chart.contains("&lt;script&gt;") && !chart.contains("<b>"), "{chart}");
     }
 }

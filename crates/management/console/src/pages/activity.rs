@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use web::format;
 use wire::v1::{self, ClientProtocol, IoTotals};
 
-use crate::chart::{Chart, Series, Unit};
+use crate::chart::{self, Series, Unit};
 use crate::ui::{self, Tone};
 use crate::{Page, PageResult};
 
@@ -78,7 +78,7 @@ fn charts(report: &v1::ActivityReport) -> Markup {
     let figures = charts.map(|(title, unit, measure, lines)| {
         let series: Vec<Series> =
             kinds.into_iter().take(lines).map(|(name, totals)| line(report, name, totals, measure)).collect();
-        Chart { title, unit, series: &series }.render()
+        chart::render(title, unit, &series)
     });
     html! { div.charts { @for figure in &figures { (figure) } } }
 }

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use web::format;
 use wire::v1;
 
-use crate::chart::{Chart, Series, Unit};
+use crate::chart::{self, Series, Unit};
 use crate::{Page, PageError, PageResult, ui};
 
 /// The columns that hold text rather than numbers.
@@ -125,7 +125,7 @@ fn history(points: &[v1::UsagePoint]) -> Markup {
     });
     html! {
         div.columns {
-            (Chart { title: "Usage by rank", unit: Unit::Bytes, series: &series }.render())
+            (chart::render("Usage by rank", Unit::Bytes, &series))
             (ui::card("All owners", html! {
                 (ui::facts(&sizes))
                 p.muted { "A file is billed at the rank of its placement rule, or else at rank C. A GB is 10⁹ bytes." }

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use types::{Job, JobPhase, Policy, SiteId};
 
 use super::{elapsed, rate};
-use crate::chart::{Chart, Series, Unit};
+use crate::chart::{self, Series, Unit};
 use crate::pages::inventory::Inventory;
 
 /// Draws duration, upload size and throughput, with a line for each policy and site. `jobs` are newest first.
@@ -22,7 +22,7 @@ pub fn charts(inventory: &Inventory, jobs: &[Job]) -> Markup {
             Series { name: name(inventory, policy, site), points }
         });
         let series: Vec<_> = series.filter(|series| !series.points.is_empty()).collect();
-        Chart { title, unit, series: &series }.render()
+        chart::render(title, unit, &series)
     };
     let charts = [
         chart("Duration", Unit::Seconds, seconds),
