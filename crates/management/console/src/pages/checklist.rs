@@ -10,17 +10,6 @@ use crate::{Page, PageError};
 /// The accounts that are searched for one that can use files. Others have only a role.
 const ACCOUNTS_MAX: u32 = 100;
 
-struct Step {
-    is_done: bool,
-    path: &'static str,
-    title: &'static str,
-    reason: &'static str,
-}
-
-const fn step(is_done: bool, path: &'static str, title: &'static str, reason: &'static str) -> Step {
-    Step { is_done, path, title, reason }
-}
-
 /// Returns the checklist for an admin, or nothing once there is a backup and a snapshot schedule. The cluster must be ready.
 pub async fn render(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Result<Markup, PageError> {
     let has_backup = schedules.exposures.iter().any(|exposure| exposure.recovery_point.is_some());
@@ -36,17 +25,28 @@ pub async fn render(page: &Page, schedules: &v1::ScheduleStatusResponse) -> Resu
     let has_address = !client.floating_addresses().await?.is_empty();
     let first = v1::ListAccountsRequest { page_size: ACCOUNTS_MAX, ..Default::default() };
     let has_user = client.list_accounts(first).await?.accounts.iter().any(|account| account.uid.is_some());
+    // Whether each step is done, the page on which to do it, its title, and the reason for it.
     let steps = [
-        step(has_user, "/users/groups", "Create groups and users", "Optional: make a group for each department."),
-        step(has_address, "/addresses", "Add an address", "Optional: SMB shares, for Windows and macOS, need one."),
-        step(has_export, "/exports", "Export a directory", "Optional: it becomes a share for SMB, NFS or mounts."),
-        step(has_schedule, "/schedules", "Schedule snapshots", "They bring back a deleted file at once."),
-        step(!sites.is_empty(), "/sites", "Add a site", "It is the bucket or directory that stores the backups."),
-        step(has_kit, "/sites", "Save its recovery kit", "It restores the backups if the cluster is lost."),
-        step(!schedules.policies.is_empty(), "/policies", "Create a policy", "It says what is backed up, and when."),
-        step(has_backup, "/policies", "Run the first backup", "Later ones upload only what has changed."),
+        (has_user, "/users/groups", "Create groups and users", "Optional: make a group for each department."),
+        (has_address, "/addresses", "Add an address", "Optional: SMB shares, for Windows and macOS, need one."),
+        (has_export, "/exports", "Export a directory", "Optional: it becomes a share for SMB, NFS or mounts."),
+        (has_schedule, "/schedules", "Schedule snapshots", "They bring back a deleted file at once."),
+        (!sites.is_empty(), "/sites", "Add a site", "It is the bucket or directory that stores the backups."),
+        (has_kit, "/sites", "Save its recovery kit", "It restores the backups if the cluster is lost."),
+        (!schedules.policies.is_empty(), "/policies", "Create a policy", "It says what is backed up, and when."),
+        (has_backup, "/policies", "Run the first backup", "Later ones upload only what has changed."),
     ];
-    let list = html! { ol #checklist { @for step in &steps { (item(step)) } } };
+    let list = html! {
+        ol #checklist {
+            @for (is_done, path, title, reason) in steps {
+                @if is_done {
+                    li { (title) " " (ui::badge(Tone::Good, "done")) }
+                } @else {
+                    li { a href=(path) { (title) } ". " span.muted { (reason) } }
+                }
+            }
+        }
+    };
     Ok(html! { (ui::card("Get started", list)) @if is_empty { (recovery()) } })
 }
 
@@ -59,16 +59,4 @@ fn recovery() -> Markup {
         a.button href="/recover" { "Recover a cluster" }
     };
     ui::card("Recover from a backup", body)
-}
-
-fn item(step: &Step) -> Markup {
-    html! {
-        li {
-            @if step.is_done {
-                (step.title) " " (ui::badge(Tone::Good, "done"))
-            } @else {
-                a href=(step.path) { (step.title) } ". " span.muted { (step.reason) }
-            }
-        }
-    }
 }

@@ -23,10 +23,6 @@ impl Inventory {
         self.policies.iter().find(|policy| policy.id == id).ok_or_else(missing)
     }
 
-    pub fn policy_named(&self, name: &str) -> Option<&Policy> {
-        self.policies.iter().find(|policy| policy.spec.name == name)
-    }
-
     /// Returns a link to a policy's page.
     pub fn policy_link(&self, id: PolicyId) -> Markup {
         match self.policy(id) {

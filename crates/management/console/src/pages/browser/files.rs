@@ -29,7 +29,8 @@ pub async fn show(page: Page) -> PageResult {
     if location.source != Source::Live && page.may("Namespace/ReadDirectory") {
         listing.mark_deleted(&page, &location, &from).await?;
     }
-    let names = Box::pin(owners(&page, &listing)).await?;
+    let (uids, gids) = owners(&listing);
+    let names = Box::pin(Names::fetch(&page, uids, gids)).await?;
     let is_directory = listing.found.attributes.kind == FileKind::Directory;
     let buttons = html! {
         (versions_button(&page, &location))
@@ -60,14 +61,10 @@ pub async fn show(page: Page) -> PageResult {
     Ok(page.render_with(title, buttons, body))
 }
 
-async fn owners(page: &Page, listing: &Listing) -> Result<Names, PageError> {
-    let (mut uids, mut gids) =
-        (BTreeSet::from([listing.found.attributes.uid]), BTreeSet::from([listing.found.attributes.gid]));
-    for (_, entry) in &listing.entries {
-        uids.insert(entry.attributes.uid);
-        gids.insert(entry.attributes.gid);
-    }
-    Names::fetch(page, uids, gids).await
+/// Returns the UIDs and the GIDs in a listing.
+fn owners(listing: &Listing) -> (BTreeSet<u32>, BTreeSet<u32>) {
+    let entries = listing.entries.iter().map(|(_, entry)| entry).chain([&listing.found]);
+    entries.map(|entry| (entry.attributes.uid, entry.attributes.gid)).unzip()
 }
 
 fn missing(page: &Page, location: &Location, error: &PageError) -> Response {

@@ -132,7 +132,7 @@ fn controls(fields: &Fields, addresses: &[String]) -> Markup {
         (address_advice(addresses))
         div.fields {
             (fields.required("name", "Name", "Also the name of the SMB share. A final `$` hides it from lists."))
-            div { (picker::control(fields)) (picker::choices()) }
+            (picker::control(fields))
         }
         h3 { "Who has access" }
         p.muted {

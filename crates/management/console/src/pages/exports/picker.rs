@@ -16,17 +16,14 @@ const CHOICES_MAX: usize = 500;
 /// The levels of a missing path that are tried before the root is shown instead.
 const LEVELS_MAX: usize = 8;
 
+/// Returns the control, and the place for its choices.
 pub fn control(fields: &Fields) -> Markup {
     let input = html! {
         input name="path" value=(fields.exact("path")) autocomplete="off" spellcheck="false" required
             data-picker=(PATH) data-target="directories";
     };
-    ui::field("Directory", "Such as `/finance`. It is created if it is missing.", input)
-}
-
-/// The place for the choices.
-pub fn choices() -> Markup {
-    html! { div #directories {} }
+    let field = ui::field("Directory", "Such as `/finance`. It is created if it is missing.", input);
+    html! { div { (field) div #directories {} } }
 }
 
 /// Lists the subdirectories of the path, or of its nearest ancestor that exists.
@@ -34,7 +31,7 @@ pub async fn show(page: Page) -> PageResult {
     let typed = RelativePath::parse(&page.query("path").unwrap_or_default()).map_err(PageError::invalid)?;
     let client = page.client().await?;
     let (path, lin) = Box::pin(nearest_directory(&client, typed)).await?;
-    let Subdirectories { names, has_more } = Box::pin(subdirectories(&client, lin)).await?;
+    let (names, has_more) = Box::pin(subdirectories(&client, lin)).await?;
     let choices = html! {
         div.actions {
             span.muted { "In " (ui::name(&path.absolute())) ":" }
@@ -47,12 +44,8 @@ pub async fn show(page: Page) -> PageResult {
     Ok(web::html(choices))
 }
 
-struct Subdirectories {
-    names: Vec<Name>,
-    has_more: bool,
-}
-
-async fn subdirectories(client: &Client, lin: Lin) -> Result<Subdirectories, PageError> {
+/// Returns the names of the first subdirectories, and whether there may be more.
+async fn subdirectories(client: &Client, lin: Lin) -> Result<(Vec<Name>, bool), PageError> {
     let mut names = Vec::new();
     let mut after: Option<Name> = None;
     let mut read = 0;
@@ -64,7 +57,7 @@ async fn subdirectories(client: &Client, lin: Lin) -> Result<Subdirectories, Pag
         if !has_more || read >= ENTRIES_MAX || names.len() > CHOICES_MAX {
             let has_more = has_more || names.len() > CHOICES_MAX;
             names.truncate(CHOICES_MAX);
-            return Ok(Subdirectories { names, has_more });
+            return Ok((names, has_more));
         }
     }
 }

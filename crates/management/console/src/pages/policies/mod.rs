@@ -45,7 +45,7 @@ async fn list(page: Page) -> PageResult {
     let statuses = statuses(&page).await?;
     let rows = html! {
         @for status in &statuses {
-            @if let Some(policy) = inventory.policy_named(&status.name) {
+            @if let Some(policy) = inventory.policies.iter().find(|policy| policy.spec.name == status.name) {
                 tr {
                     td { (inventory.policy_link(policy.id)) }
                     td { (ui::states(status)) }
