@@ -51,12 +51,9 @@ pub async fn edit(page: Page, Path(id): Path<u64>) -> PageResult {
     Ok(editor.render(&editor.spec().map(Draft::of).unwrap_or_default(), &Errors::new(), None))
 }
 
-pub async fn create(page: Page, Form(controls): Form<Controls>) -> PageResult {
-    Editor::open(page, None).await?.submit(controls).await
-}
-
-pub async fn update(page: Page, Path(id): Path<u64>, Form(controls): Form<Controls>) -> PageResult {
-    Editor::open(page, Some(id)).await?.submit(controls).await
+/// Changes the policy that the path names, or creates one if it names none.
+pub async fn submit(page: Page, id: Option<Path<u64>>, Form(controls): Form<Controls>) -> PageResult {
+    Editor::open(page, id.map(|Path(id)| id)).await?.submit(controls).await
 }
 
 impl Editor {

@@ -25,12 +25,9 @@ const ROWS_MAX: usize = 400;
 /// A site that is down must not hold up the rest of the preview for long.
 const SITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub async fn of_new(page: Page, Form(controls): Form<Controls>) -> PageResult {
-    Ok(web::html(preview(&Editor::open(page, None).await?, controls).await))
-}
-
-pub async fn of_existing(page: Page, Path(id): Path<u64>, Form(controls): Form<Controls>) -> PageResult {
-    Ok(web::html(preview(&Editor::open(page, Some(id)).await?, controls).await))
+/// Previews changes to the policy that the path names, or a new policy if it names none.
+pub async fn show(page: Page, id: Option<Path<u64>>, Form(controls): Form<Controls>) -> PageResult {
+    Ok(web::html(preview(&Editor::open(page, id.map(|Path(id)| id)).await?, controls).await))
 }
 
 async fn preview(editor: &Editor, controls: Controls) -> Markup {
