@@ -149,6 +149,12 @@ impl Page {
         }
     }
 
+    /// Returns a form that reloads the page with the query parameter `key`.
+    pub fn search(&self, key: &str, label: &str) -> Markup {
+        let input = html! { input name=(key) value=(self.query_text(key)) placeholder=(label) aria-label=(label); };
+        html! { div.toolbar { form.actions { (input) button { "Search" } } } }
+    }
+
     /// Returns the hidden field that every form with the method POST needs.
     pub fn csrf(&self) -> Markup {
         html! { input type="hidden" name=(CSRF_FIELD) value=(self.session.csrf_token); }

@@ -17,19 +17,13 @@ const QUESTION: &str = "End this client's connection? All of its files are close
 
 /// The list does not refresh itself, because asking for a file recalls its leases.
 pub async fn list(page: Page) -> PageResult {
-    let path = page.query_text("path");
-    let request = v1::ListOpenFilesRequest { path: unescape(&path).into(), local: false };
+    let request = v1::ListOpenFilesRequest { path: unescape(&page.query_text("path")).into(), local: false };
     let found = page.client().await?.open_files(request).await?;
     let rows = html! { @for file in found.files.iter().take(ROWS_MAX) { (row(&page, file)) } };
     let unreachable = format!("The SMB clients of these nodes are missing: {}.", found.unreachable_nodes.join(", "));
     let empty = ui::empty("No open files", "Clients of NFS version 3 do not open files, so they never appear here.");
     let body = html! {
-        div.toolbar {
-            form.actions {
-                input name="path" value=(path) placeholder="File or directory" aria-label="File or directory";
-                button { "Search" }
-            }
-        }
+        (page.search("path", "File or directory"))
         @if !found.unreachable_nodes.is_empty() { (ui::alert(Tone::Warn, unreachable)) }
         (ui::table_or(&["Path", "User", "Client", "Mode", ""], rows, empty))
         @if found.truncated || found.files.len() > ROWS_MAX { p.muted { "There are more. Search for a directory." } }

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use client::{Client, ClientError, LastLink};
+use client::{Client, ClientError};
 use futures::future::join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
 use maud::{Markup, html};
@@ -73,16 +73,13 @@ pub async fn directories(page: Page) -> PageResult {
     let location = Location::parse(Source::Live, &page.query("path").unwrap_or_default())?;
     let path = location.file_path()?;
     let client = page.client().await?;
-    let directory = client.resolve(&path, LastLink::Follow, None).await?;
-    if directory.kind != FileKind::Directory {
-        return Err(PageError::invalid(format!("{path} is not a directory.")));
-    }
+    let directory = super::exports::directory(&client, &path).await?;
     let mut usage = Usage::default();
-    let walk = page.clock().timeout(MEASURE_TIMEOUT, Box::pin(usage.measure(&client, directory.lin))).await;
+    let walk = page.clock().timeout(MEASURE_TIMEOUT, Box::pin(usage.measure(&client, directory))).await;
     let is_complete = walk.ok().transpose()?.is_some();
     let mut unmeasured = Vec::new();
     if !is_complete {
-        unmeasured = client.read_entries(directory.lin, usage.last.as_ref(), ROWS_MAX as u32, None).await?.0;
+        unmeasured = client.read_entries(directory, usage.last.as_ref(), ROWS_MAX as u32, None).await?.0;
     }
     let body = html! {
         div.toolbar { (location.breadcrumbs("/space")) }

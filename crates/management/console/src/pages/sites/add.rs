@@ -56,6 +56,13 @@ async fn submit(page: &Page, fields: &Fields) -> Result<(Site, RecoveryKit), Pag
     Ok((added, recovery_kit))
 }
 
+pub fn identity_controls(fields: &Fields) -> Markup {
+    let hint = "The S3 secret key, the Azure account key or Google's JSON key. If empty, each node uses its own role.";
+    let key_id = fields.input("key_id", "Access key ID", "Only for S3.");
+    html! { div.fields { (key_id) (form::secret("secret", "Secret", hint)) } }
+}
+
+/// Parses the values of [`identity_controls`].
 pub fn identity(provider: Option<Provider>, fields: &Fields) -> Result<Option<SiteIdentity>, PageError> {
     let identity = match (provider, fields.optional("key_id"), fields.optional("secret")) {
         (None, None, None) => return Ok(None),
@@ -73,16 +80,11 @@ pub fn identity(provider: Option<Provider>, fields: &Fields) -> Result<Option<Si
 pub fn card(page: &Page, fields: &Fields) -> Markup {
     let url_hint =
         "`s3://bucket/prefix`, `az://container/prefix`, `gs://bucket/prefix`, or `file:///path` on every node.";
-    let secret_hint =
-        "The S3 secret key, the Azure account key or Google's JSON key. If empty, each node uses its own role.";
     let passphrase_hint =
         format!("At least {} characters. It opens the backups, as the kit does.", repo::PASSPHRASE_LENGTH_MIN);
     let controls = html! {
         div.fields { (fields.required("name", "Name", "")) (fields.required("url", "URL", url_hint)) }
-        div.fields {
-            (fields.input("key_id", "Access key ID", "Only for S3."))
-            (form::secret("secret", "Secret", secret_hint))
-        }
+        (identity_controls(fields))
         div.fields {
             (fields.input("endpoint", "Endpoint", "The URL of a compatible or private service."))
             (fields.input("region", "Region", "Only for S3. If empty, `us-east-1`."))

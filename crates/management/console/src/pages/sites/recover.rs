@@ -7,7 +7,7 @@ use repo::RecoveryKit;
 use types::SiteCredentials;
 use wire::v1::{self, start_restore_request};
 
-use crate::form::{self, Fields};
+use crate::form::Fields;
 use crate::{Page, PageError, PageResult, ui};
 
 pub const PATH: &str = "/recover";
@@ -60,18 +60,13 @@ async fn start(page: &Page, fields: &Fields) -> Result<v1::Job, PageError> {
 fn render(page: &Page, fields: &Fields) -> Response {
     let question = "Start the recovery? Unless it is a rehearsal, the old cluster can no longer back up to the site.";
     let kit_hint = "It is never stored or logged, and the nodes keep its key only until the recovery ends.";
-    let secret_hint =
-        "The S3 secret key, the Azure account key or Google's JSON key. If empty, each node uses its own role.";
     let body = html! {
         form.card method="post" enctype="multipart/form-data" action=(PATH) data-confirm=(question) {
             (page.csrf())
             (fields.error())
             p { "This restores the newest backups and the configuration into an empty cluster. Add the nodes that the data needs first." }
             (ui::field("Recovery kit", kit_hint, html! { input type="file" name="kit" required; }))
-            div.fields {
-                (fields.input("key_id", "Access key ID", "Only for S3."))
-                (form::secret("secret", "Secret", secret_hint))
-            }
+            (super::add::identity_controls(fields))
             (fields.checkbox("instant", "Serve at once, and download the file data in the background"))
             (fields.checkbox("rehearse", "Only rehearse: never write to the site, and leave it with its owner"))
             (fields.checkbox("new_authority", "The lost cluster was compromised: reject its certificates, passwords and share links"))

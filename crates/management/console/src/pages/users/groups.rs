@@ -85,7 +85,7 @@ async fn render_list(page: &Page, fields: &Fields) -> PageResult {
         (super::id_controls(fields, "Group ID"))
     };
     let body = html! {
-        (super::search(page))
+        (page.search("filter", "Part of a name"))
         (ui::table(&["Name", "Members", "#Group ID", ""], html! { @for group in &listed.groups { (row(group)) } }))
         (super::pager(page, PATH, &listed.next_page_token))
         (fields.card(page, &NEW_GROUP, controls))

@@ -101,7 +101,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
         (id_controls(fields, "User ID"))
     };
     let body = html! {
-        (search(page))
+        (page.search("filter", "Part of a name"))
         @if listed.accounts.is_empty() && !page.query_text("filter").is_empty() {
             (ui::empty("No user matches", html! { a href="/users" { "Show all users" } }))
         } @else if listed.accounts.is_empty() {
@@ -173,23 +173,12 @@ fn id_choice(fields: &Fields) -> v1::IdChoice {
     }
 }
 
-/// Selects the page of a list that the query of [`search`] or [`pager`] names.
+/// Selects the page of a list that the query of the search form or [`pager`] names.
 fn list_request(page: &Page) -> v1::ListAccountsRequest {
     v1::ListAccountsRequest {
         page_size: ROWS_PER_PAGE,
         page_token: page.query_text("page"),
         filter: page.query_text("filter"),
-    }
-}
-
-fn search(page: &Page) -> Markup {
-    html! {
-        div.toolbar {
-            form.actions {
-                input name="filter" value=(page.query_text("filter")) placeholder="Part of a name" aria-label="Part of a name";
-                button { "Search" }
-            }
-        }
     }
 }
 
