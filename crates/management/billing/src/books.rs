@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use types::{Condition, Record, RecordUpdate, Stored};
 use wire::{Failure, v1};
 
-use crate::ledger::{Credit, Ledger, Rates};
+use crate::ledger::{Credit, Ledger};
 use crate::month::{Month, TIME_MAX};
 use crate::pricing::{Pricing, Reference};
 use crate::ranks::RANKS;
@@ -93,12 +93,6 @@ impl Books {
         month < stored.map_or_else(|| self.month(), |meter| Month::of(meter.value.until))
     }
 
-    pub fn rates(&self) -> Rates<'_> {
-        let settings = &self.settings;
-        let Meter { usage, nodes, .. } = &self.meter;
-        Rates { settings, prices: self.pricing.prices(settings), usage, nodes }
-    }
-
     /// Bills the time up to `now`. An earlier time changes nothing.
     pub fn advance(&mut self, now: i64) {
         let now = now.min(TIME_MAX).max(self.meter.until);
@@ -174,12 +168,11 @@ impl Books {
 
     fn accrue(&mut self, seconds: u64) {
         let month = self.month();
-        let mut ledger = self.ledgers.remove(&month).unwrap_or_default();
-        ledger.accrue(&self.rates(), seconds);
+        let ledger = self.ledgers.entry(month).or_default();
+        ledger.accrue(&self.settings, &self.pricing, &self.meter, seconds);
         if seconds > 0 {
             ledger.record_history(self.meter.until, &self.meter.usage);
         }
-        self.ledgers.insert(month, ledger);
         self.meter.months.insert(month);
     }
 

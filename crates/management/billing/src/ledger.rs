@@ -6,7 +6,9 @@ use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use types::{Rank, Record};
 
+use crate::books::Meter;
 use crate::excerpt;
+use crate::pricing::Pricing;
 use crate::ranks::{ByRank, RANKS};
 use crate::sample::{LentNode, Space, Usage};
 use crate::settings::Settings;
@@ -110,23 +112,16 @@ impl Terms {
     }
 }
 
-/// Everything that determines what accrues in each second.
-pub struct Rates<'a> {
-    pub settings: &'a Settings,
-    pub prices: ByRank<Decimal>,
-    pub usage: &'a Usage,
-    pub nodes: &'a [LentNode],
-}
-
 impl Ledger {
-    /// Adds `seconds` of usage. With 0 seconds, it only adds the lines that accrue from now on.
-    pub fn accrue(&mut self, rates: &Rates<'_>, seconds: u64) {
+    /// Adds `seconds` at the meter's sample. With 0 seconds, it only adds the lines that accrue from now on.
+    pub fn accrue(&mut self, settings: &Settings, pricing: &Pricing, meter: &Meter, seconds: u64) {
+        let prices = pricing.prices(settings);
         let over_time = |bytes: u64| u128::from(bytes) * u128::from(seconds);
         self.owners.values_mut().flat_map(|account| &mut account.charges).for_each(|charge| charge.current = None);
-        for (&uid, owned) in rates.usage {
+        for (&uid, owned) in &meter.usage {
             let account = self.account(uid);
             for rank in RANKS.into_iter().filter(|&rank| owned.of(rank) > 0) {
-                let price = rates.prices.of(rank);
+                let price = prices.of(rank);
                 let bytes = owned.of(rank);
                 let new = Charge { rank, price, ..Charge::default() };
                 let charge = line(&mut account.charges, new, |charge| charge.rank == rank && charge.price == price);
@@ -135,8 +130,8 @@ impl Ledger {
             }
         }
         self.lendings.iter_mut().for_each(|lending| lending.current = None);
-        for node in rates.nodes {
-            let terms = Terms::new(rates.settings, node);
+        for node in &meter.nodes {
+            let terms = Terms::new(settings, node);
             let space = node.space();
             let new = Lending { terms: terms.clone(), ..Lending::default() };
             let lending = line(&mut self.lendings, new, |lending| lending.terms == terms);
@@ -144,7 +139,7 @@ impl Ledger {
             lending.used_byte_seconds = lending.used_byte_seconds.saturating_add(over_time(space.used));
             lending.current = Some(space);
         }
-        self.tidy(rates.settings);
+        self.tidy(settings);
     }
 
     /// Removes the lines that never accrued, and copies the settings.

@@ -45,7 +45,7 @@ impl<'a> Statement<'a> {
     pub fn new(books: &'a Books, month: Month, ledger: Cow<'a, Ledger>) -> Self {
         let projected = (books.settings.enabled && month == books.month()).then(|| {
             let mut projected = ledger.clone().into_owned();
-            projected.accrue(&books.rates(), month.end().abs_diff(books.meter.until));
+            projected.accrue(&books.settings, &books.pricing, &books.meter, month.end().abs_diff(books.meter.until));
             projected
         });
         Self { books, month, ledger, projected }
