@@ -3,7 +3,6 @@
 //! A [`Server`] bounds its connections and adds security headers to every response. Its content security policy allows
 //! neither inline scripts nor inline styles, and nothing from another origin.
 
-mod admission;
 mod document;
 mod download;
 pub mod format;
@@ -11,8 +10,7 @@ pub mod name;
 mod server;
 mod tls;
 
-pub use admission::Admission;
 pub use document::{STYLESHEET_PATH, asset, document, html, stylesheet};
 pub use download::Download;
-pub use server::{Peer, Server};
+pub use server::{Admission, Peer, Server};
 pub use tls::{Tls, TlsError};

@@ -20,7 +20,7 @@ use runtime::{Clock, OnError, Tasks};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tower::ServiceExt as _;
 
-use crate::{Admission, Tls};
+use crate::Tls;
 
 /// For the TLS handshake, and for the head of each request. It therefore also closes idle connections.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,6 +50,24 @@ const DEFAULT_HEADERS: [(HeaderName, &str); 5] = [
 /// The client's address. Handlers find it in the request extensions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer(pub SocketAddr);
+
+/// How a listener treats the connections from an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// They are closed at once.
+    Denied,
+    /// The limit for one peer applies.
+    Limited,
+    /// Only the listener's total applies, because the address stands for many clients.
+    Unlimited,
+}
+
+impl Admission {
+    /// Limits every address but loopback, from which tunnels and local proxies connect.
+    pub const fn unless_loopback(address: IpAddr) -> Self {
+        if address.to_canonical().is_loopback() { Self::Unlimited } else { Self::Limited }
+    }
+}
 
 /// The settings of a listener.
 #[derive(Clone, Debug)]

@@ -15,7 +15,8 @@ use tokio_rustls::TlsAcceptor;
 #[debug("Tls({fingerprint})")]
 pub struct Tls {
     pub(crate) acceptor: TlsAcceptor,
-    fingerprint: String,
+    /// The SHA-256 digest of the leaf certificate in hexadecimal, as browsers show it.
+    pub fingerprint: String,
 }
 
 /// A certificate or key that cannot be used.
@@ -39,16 +40,17 @@ fn invalid(what: &'static str, reason: impl ToString) -> TlsError {
 }
 
 impl Tls {
-    /// Parses a PEM certificate chain, leaf first, and a PEM private key.
+    /// Reads a PEM certificate chain, leaf first, and a PEM private key. Blocks the calling thread.
     ///
     /// # Errors
-    /// Either is malformed, or they do not match.
-    pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, TlsError> {
-        let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>();
+    /// Either is unreadable or malformed, or they do not match.
+    pub fn load(files: &Files, certificate: &Path, key: &Path) -> Result<Self, TlsError> {
+        let (chain, key) = (files.read(certificate)?, files.read(key)?);
+        let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<Vec<_>, _>>();
         let chain = chain.map_err(|error| invalid("certificate", error))?;
         let leaf = chain.first().ok_or_else(|| invalid("certificate", "no PEM certificate found"))?;
         let fingerprint = hex::encode(ring::digest::digest(&ring::digest::SHA256, leaf));
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| invalid("key", error))?;
+        let key = PrivateKeyDer::from_pem_slice(&key).map_err(|error| invalid("key", error))?;
         let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
@@ -56,13 +58,9 @@ impl Tls {
         Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), fingerprint })
     }
 
-    /// Reads the files for [`Self::from_pem`]. Blocks.
-    pub fn load(files: &Files, certificate: &Path, key: &Path) -> Result<Self, TlsError> {
-        Self::from_pem(&files.read(certificate)?, &files.read(key)?)
-    }
-
     /// Reads a certificate and key from one file, which is first created with a self-signed certificate for `host` if it
-    /// does not exist. Keeping the file keeps the exceptions that users have added to their browsers valid. Blocks.
+    /// does not exist. Keeping the file keeps the exceptions that users have added to their browsers valid.
+    /// Blocks the calling thread.
     pub fn self_signed(files: &Files, path: &Path, host: &str) -> Result<Self, TlsError> {
         if !files.exists(path)? {
             let generated = rcgen::generate_simple_self_signed(vec![host.to_owned()]);
@@ -70,10 +68,5 @@ impl Tls {
             files.write_atomic(path, [cert.pem(), signing_key.serialize_pem()].concat().as_bytes(), 0o600)?;
         }
         Self::load(files, path, path)
-    }
-
-    /// Returns the SHA-256 digest of the leaf certificate in hexadecimal, as browsers show it.
-    pub fn fingerprint(&self) -> &str {
-        &self.fingerprint
     }
 }
