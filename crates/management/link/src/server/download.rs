@@ -84,14 +84,14 @@ impl Transfer {
 
     /// Reads in a task, because gateway operations must not be cancelled along with their connection.
     async fn read(&self, chunk: &Range<u64>) -> Result<(Stat, Vec<Bytes>), Abort> {
-        let gateway = Arc::clone(&self.server.gateway);
+        let gateway = Arc::clone(&self.server.context.gateway);
         let node = Node::head(self.file.attributes.lin);
         let offset = chunk.start;
         let length = (chunk.end - chunk.start) as u32;
         let permit = Arc::clone(&self.server.reads).acquire_owned().await.map_err(|_| Abort::Stopping)?;
         let (sender, receiver) = oneshot::channel();
         let read = async move { gateway.unrestricted_access().await?.read(node, offset, length).await };
-        self.server.gateway.tasks().spawn("share", OnError::Log, async move {
+        self.server.context.gateway.tasks().spawn("share", OnError::Log, async move {
             // The visitor may have gone.
             let _ = sender.send(Box::pin(read).await);
             drop(permit);

@@ -81,19 +81,17 @@ impl Listener {
 
     /// Serves links until `tasks` shuts down, and then stores the remaining figures.
     pub fn spawn(self, context: Context, tasks: &Tasks) {
-        let Context { state, gateway, connections: slots, auditor, clock, seed } = context;
+        let clock = context.clock.clone();
         let counter = Counter::default();
         let connections = tasks.child("share");
         let shutdown = tasks.shutdown();
-        let mut flusher = Flusher::new(counter.clone(), state.clone(), clock.clone(), seed);
+        let mut flusher = Flusher::new(counter.clone(), context.state.clone(), clock.clone(), context.seed.clone());
         let reads = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let config = self.config.clone();
-        let server =
-            Arc::new(Server { config: self.config, state, gateway, reads, auditor, clock: clock.clone(), counter });
+        let http = web::Server { connections: context.connections.clone(), tls: self.tls };
+        let server = Arc::new(Server { config: self.config, context, reads, counter });
         let router: Router = web::stylesheet::<Arc<Server>>().fallback(get(handle)).with_state(server);
-        let socket = self.socket;
-        let http = web::Server { connections: slots, tls: self.tls };
-        let serving = http.serve_with(move |peer| config.admission(peer), socket, router, connections.clone());
+        let serving = http.serve_with(move |peer| config.admission(peer), self.socket, router, connections.clone());
         connections.spawn("listener", OnError::Exit, serving);
         tasks.spawn("share figures", OnError::Exit, async move {
             shutdown.unless_cancelled(Box::pin(flusher.run())).await;
@@ -109,12 +107,9 @@ impl Listener {
 /// What requests share.
 struct Server {
     config: Config,
-    state: ReplicatedState,
-    gateway: Arc<Gateway>,
+    context: Context,
     /// Bounds the reads in progress, which can outlive their connections.
     reads: Arc<Semaphore>,
-    auditor: Arc<dyn Auditor>,
-    clock: Clock,
     counter: Counter,
 }
 
@@ -122,9 +117,9 @@ impl Server {
     /// Finds what a visit asks for, in the current state.
     async fn find(&self, visit: &Arc<Visit>) -> Result<Option<Found>, ClusterError> {
         let visit = Arc::clone(visit);
-        let (state, clock) = (self.state.clone(), self.clock.clone());
+        let (state, clock) = (self.context.state.clone(), self.context.clock.clone());
         let find = move |view| visit.find(&view, &*state.directory(&view)?, current_time(&view, &clock));
-        self.state.recalling(|| self.state.read(find.clone())).await
+        self.context.state.recalling(|| self.context.state.read(find.clone())).await
     }
 
     fn count(&self, visit: &Visit, counts: Counts) {
@@ -166,12 +161,8 @@ async fn handle(
             let response = Arc::clone(&server).respond(Arc::new(visit), &method, &headers).await;
             if response.status() == StatusCode::NOT_FOUND {
                 let reason = "the link is unknown or has ended, or lacks the path";
-                server.auditor.observe(Observation::denial(
-                    Principal::Anonymous,
-                    Some(peer.ip()),
-                    "share link",
-                    reason,
-                ));
+                let denial = Observation::denial(Principal::Anonymous, Some(peer.ip()), "share link", reason);
+                server.context.auditor.observe(denial);
             }
             response
         }
