@@ -257,10 +257,22 @@ fn describe_applied(applied: Option<u64>) -> String {
 }
 
 fn leader_hint(leader: Option<NodeId>) -> String {
-    leader.map_or_else(|| "the leader is node {node}".to_owned(), |node| format!("node {node} does"))
+    leader.map_or_else(|| "no leader is known".to_owned(), |node| format!("the leader is node {node}"))
 }
 
 /// Converts a fatal openraft error.
 pub(crate) fn stopped(fatal: &Fatal) -> ConsensusError {
     ConsensusError::Stopped { reason: fatal.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn follower_names_the_leader_if_it_knows_one() {
+        let message = |leader| ConsensusError::NotLeader { leader }.to_string();
+        assert_eq!(message(None), "this node is not the leader; no leader is known");
+        assert_eq!(message(Some(NodeId(3))), "this node is not the leader; the leader is node 3");
+    }
 }
