@@ -10,6 +10,6 @@ mod timekeeper;
 
 pub use clock_report::{ClockMonitor, ClockTracker};
 pub use lock_lease::LockLeaseMonitor;
-pub(crate) use ticks::{Pace, QUARANTINE_TICKS};
+pub(crate) use ticks::{QUARANTINE_TICKS, Stopwatch};
 pub use ticks::{Ticker, tick_period};
 pub use timekeeper::Timekeeper;

@@ -35,17 +35,18 @@ pub fn tick_period(lease_seconds: u32) -> Duration {
 pub struct Ticker {
     state: ReplicatedState,
     quarantined_orphans: Gauge,
-    pace: Pace,
+    period: Duration,
+    stopwatch: Stopwatch<u64>,
 }
 
 impl Ticker {
     /// Creates the task. Ticks continue while `quarantined_orphans` is positive.
-    pub const fn new(state: ReplicatedState, period: Duration, quarantined_orphans: Gauge) -> Self {
-        Self { state, quarantined_orphans, pace: Pace::new(period) }
+    pub fn new(state: ReplicatedState, period: Duration, quarantined_orphans: Gauge) -> Self {
+        Self { state, quarantined_orphans, period, stopwatch: Stopwatch::default() }
     }
 
     fn poll_interval(&self) -> Duration {
-        (self.pace.period / POLLS_PER_TICK).max(POLL_INTERVAL_MIN)
+        (self.period / POLLS_PER_TICK).max(POLL_INTERVAL_MIN)
     }
 }
 
@@ -59,12 +60,12 @@ impl Task for Ticker {
         let has_freed = !state.read_local(move |view| view.freed(node, None, 1)).await?.is_empty();
         let has_quarantined = has_freed || self.quarantined_orphans.get() > 0;
         if !is_leader && !has_quarantined {
-            self.pace.seen = None;
+            self.stopwatch = Stopwatch::default();
             return Ok(self.poll_interval());
         }
         let (ticks, has_sessions) =
             state.read_local(|view| Ok::<_, ClusterError>((view.ticks(), !view.sessions(None, 1)?.is_empty()))).await?;
-        if (has_sessions || has_quarantined) && self.pace.is_due(ticks, clock.now()) {
+        if (has_sessions || has_quarantined) && self.stopwatch.elapsed(ticks, self.period, clock.now()).is_some() {
             state.propose(Operation::Tick { after: ticks }).await?;
             if is_leader {
                 close_expired_sessions(state).await?;
@@ -79,26 +80,18 @@ impl Task for Ticker {
     }
 }
 
-/// Limits a replicated counter to one increment per period.
-pub(crate) struct Pace {
-    period: Duration,
-    seen: Option<(u64, Instant)>,
-}
+/// Measures how long this node has observed the current value of a replicated counter.
+#[derive(Default)]
+pub(crate) struct Stopwatch<T>(Option<(T, Instant)>);
 
-impl Pace {
-    pub const fn new(period: Duration) -> Self {
-        Self { period, seen: None }
-    }
-
-    /// Returns whether the counter has been observed at `ticks` for a full period.
-    pub fn is_due(&mut self, ticks: u64, now: Instant) -> bool {
-        match self.seen {
-            Some((seen, since)) if seen == ticks => now.duration_since(since) >= self.period,
-            _ => {
-                self.seen = Some((ticks, now));
-                false
-            }
-        }
+impl<T: Copy + PartialEq> Stopwatch<T> {
+    /// Returns how long the counter has been observed at `value`, once that is at least `period`.
+    pub fn elapsed(&mut self, value: T, period: Duration, now: Instant) -> Option<Duration> {
+        let Some((_, since)) = self.0.filter(|(seen, _)| *seen == value) else {
+            self.0 = Some((value, now));
+            return None;
+        };
+        Some(now.duration_since(since)).filter(|elapsed| *elapsed >= period)
     }
 }
 
@@ -128,27 +121,27 @@ mod tests {
     #[test]
     fn tick_is_due_after_full_period() {
         let start = Clock::real().now();
-        let mut pace = Pace::new(PERIOD);
-        assert!(!pace.is_due(7, start));
-        assert!(!pace.is_due(7, start + PERIOD - MOMENT));
-        assert!(pace.is_due(7, start + PERIOD));
-        assert!(!pace.is_due(8, start + PERIOD), "the period restarts");
-        assert!(pace.is_due(8, start + 2 * PERIOD));
+        let mut stopwatch = Stopwatch::<u64>::default();
+        assert!(stopwatch.elapsed(7, PERIOD, start).is_none());
+        assert!(stopwatch.elapsed(7, PERIOD, start + PERIOD - MOMENT).is_none());
+        assert!(stopwatch.elapsed(7, PERIOD, start + PERIOD).is_some());
+        assert!(stopwatch.elapsed(8, PERIOD, start + PERIOD).is_none(), "the period restarts");
+        assert!(stopwatch.elapsed(8, PERIOD, start + 2 * PERIOD).is_some());
     }
 
     #[test]
     fn leader_change_never_shortens_lease() {
         let start = Clock::real().now();
-        let mut old = Pace::new(PERIOD);
-        let mut new = Pace::new(PERIOD);
-        assert!(!old.is_due(1, start));
-        assert!(!new.is_due(1, start + PERIOD - MOMENT), "takes over just before the next tick");
-        assert!(!new.is_due(1, start + PERIOD + MOMENT));
+        let mut old = Stopwatch::<u64>::default();
+        let mut new = Stopwatch::<u64>::default();
+        assert!(old.elapsed(1, PERIOD, start).is_none());
+        assert!(new.elapsed(1, PERIOD, start + PERIOD - MOMENT).is_none(), "takes over just before the next tick");
+        assert!(new.elapsed(1, PERIOD, start + PERIOD + MOMENT).is_none());
         // The deposed leader's tick still commits, and the new leader restarts its wait.
-        assert!(old.is_due(1, start + PERIOD + MOMENT));
-        assert!(!new.is_due(2, start + PERIOD + 2 * MOMENT));
-        assert!(!new.is_due(2, start + 2 * PERIOD));
-        assert!(new.is_due(2, start + 2 * PERIOD + 2 * MOMENT));
+        assert!(old.elapsed(1, PERIOD, start + PERIOD + MOMENT).is_some());
+        assert!(new.elapsed(2, PERIOD, start + PERIOD + 2 * MOMENT).is_none());
+        assert!(new.elapsed(2, PERIOD, start + 2 * PERIOD).is_none());
+        assert!(new.elapsed(2, PERIOD, start + 2 * PERIOD + 2 * MOMENT).is_some());
     }
 
     #[test]

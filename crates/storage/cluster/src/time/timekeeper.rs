@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use types::{Operation, Timestamp};
 use wire::v1;
 
-use super::clock_report;
+use super::{Stopwatch, clock_report};
 use crate::net::Survey;
 use crate::{ClusterError, ReplicatedState};
 
@@ -34,17 +34,23 @@ const RESTART_DELAY: Duration = Duration::from_millis(1);
 pub struct Timekeeper {
     state: ReplicatedState,
     survey: Survey,
-    stopwatch: Stopwatch,
+    stopwatch: Stopwatch<Timestamp>,
+    /// When the voters were last asked about a jump.
+    surveyed: Option<Instant>,
 }
 
 impl Timekeeper {
     /// Creates the task.
     pub fn new(state: ReplicatedState, survey: Survey) -> Self {
-        Self { state, survey, stopwatch: Stopwatch::default() }
+        Self { state, survey, stopwatch: Stopwatch::default(), surveyed: None }
     }
 
-    /// Returns whether every voter responds and confirms the jump.
-    async fn is_confirmed(&self, jump: TimeJump) -> Result<bool, ClusterError> {
+    /// Returns whether every voter responds and confirms the jump. Returns false if they have been asked too recently.
+    async fn is_confirmed(&mut self, jump: TimeJump, now: Instant) -> Result<bool, ClusterError> {
+        if self.surveyed.is_some_and(|surveyed| now.duration_since(surveyed) < SURVEY_INTERVAL) {
+            return Ok(false);
+        }
+        self.surveyed = Some(now);
         let nodes = self.survey.nodes().await?;
         let mut voters = nodes.iter().filter(|node| node.role() == v1::NodeRole::Voter).peekable();
         let confirms = |voter: &v1::NodeStatus| voter.clock.is_some_and(|report| clock_report::confirms(&report, jump));
@@ -58,6 +64,7 @@ impl Task for Timekeeper {
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         if !self.state.consensus.is_leader() {
             self.stopwatch = Stopwatch::default();
+            self.surveyed = None;
             return Ok(POLL_INTERVAL);
         }
         let read = |view: View| Ok::<_, ClusterError>((view.next_lock_end()?, view));
@@ -73,8 +80,7 @@ impl Task for Timekeeper {
             self.state.propose(Operation::CountTime { after, length_ms: 0 }).await?;
         } else if let Some(jump) = jump
             && may_be_outage
-            && self.stopwatch.is_survey_due(clock.now())
-            && self.is_confirmed(jump).await?
+            && self.is_confirmed(jump, clock.now()).await?
         {
             tracing::info!(
                 from = jump.from.seconds,
@@ -94,37 +100,6 @@ impl Task for Timekeeper {
     fn on_error(&self, error: &ClusterError) -> Duration {
         tracing::info!(%error, "failed to record elapsed time");
         POLL_INTERVAL
-    }
-}
-
-/// Measures how long the leader has observed the current total.
-#[derive(Default)]
-struct Stopwatch {
-    seen: Option<(Timestamp, Instant)>,
-    /// When the voters were last asked about a jump.
-    surveyed: Option<Instant>,
-}
-
-impl Stopwatch {
-    fn is_survey_due(&mut self, now: Instant) -> bool {
-        let is_due = self.surveyed.is_none_or(|surveyed| now.duration_since(surveyed) >= SURVEY_INTERVAL);
-        if is_due {
-            self.surveyed = Some(now);
-        }
-        is_due
-    }
-
-    /// Returns how long `counted` has been observed, once that is at least `interval`.
-    fn elapsed(&mut self, counted: Timestamp, interval: Duration, now: Instant) -> Option<Duration> {
-        match self.seen {
-            Some((seen, since)) if seen == counted => {
-                Some(now.duration_since(since)).filter(|elapsed| *elapsed >= interval)
-            }
-            _ => {
-                self.seen = Some((counted, now));
-                None
-            }
-        }
     }
 }
 

@@ -26,7 +26,7 @@ use types::{ConsistencyCheck, Divergence, NodeId, Operation};
 use wire::v1;
 
 use crate::net::Survey;
-use crate::time::Pace;
+use crate::time::Stopwatch;
 use crate::{ClusterError, ReplicatedState};
 
 /// Long enough for all nodes to scan their range. Each check costs an idle cluster one sync per node.
@@ -85,16 +85,13 @@ impl StateSamples {
 }
 
 /// State that is reset when the node stops being the leader.
+#[derive(Default)]
 struct LeaderState {
-    pace: Pace,
+    stopwatch: Stopwatch<u64>,
     tried_transfer: bool,
 }
 
 impl LeaderState {
-    const fn new() -> Self {
-        Self { pace: Pace::new(CHECK_INTERVAL), tried_transfer: false }
-    }
-
     /// Returns whether to transfer leadership now. Tries only once per term of office, since no other node may be able
     /// to lead.
     fn should_transfer(&mut self, is_outvoted: bool) -> bool {
@@ -119,9 +116,10 @@ impl Task for ConsistencyChecker {
             let samples = Arc::clone(&self.samples);
             blocking(move || samples.record(compared)).await;
         }
+        let mut is_due = |index| self.leader.stopwatch.elapsed(index, CHECK_INTERVAL, clock.now()).is_some();
         if consensus.status().members.len() < 2 || !consensus.is_leader() {
-            self.leader = LeaderState::new();
-        } else if self.samples.samples().pop().is_none_or(|newest| self.leader.pace.is_due(newest.index, clock.now())) {
+            self.leader = LeaderState::default();
+        } else if self.samples.samples().pop().is_none_or(|newest| is_due(newest.index)) {
             self.check().await?;
         }
         Ok(POLL_INTERVAL)
@@ -130,8 +128,8 @@ impl Task for ConsistencyChecker {
 
 impl ConsistencyChecker {
     /// Creates the task, which publishes its samples in `samples`.
-    pub const fn new(state: ReplicatedState, survey: Survey, samples: Arc<StateSamples>) -> Self {
-        Self { state, survey, samples, leader: LeaderState::new() }
+    pub fn new(state: ReplicatedState, survey: Survey, samples: Arc<StateSamples>) -> Self {
+        Self { state, survey, samples, leader: LeaderState::default() }
     }
 
     /// Evaluates the previous check and proposes the next.

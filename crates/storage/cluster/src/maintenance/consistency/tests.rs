@@ -68,9 +68,9 @@ fn later_majority_resolves_tie() {
 
 #[test]
 fn divergent_leader_transfers_leadership_once() {
-    let mut leader = LeaderState::new();
+    let mut leader = LeaderState::default();
     assert!(!leader.should_transfer(false));
     assert!(leader.should_transfer(true));
     assert!(!leader.should_transfer(true), "no other node took over");
-    assert!(LeaderState::new().should_transfer(true), "it had diverged before it was elected");
+    assert!(LeaderState::default().should_transfer(true), "it had diverged before it was elected");
 }
