@@ -13,8 +13,8 @@ use control::{Task, optional};
 use namespace::{ExtentSearch, UncodedBlock, View};
 use runtime::Clock;
 use types::{
-    BlockId, ClusterRole, Condition, Digest, ErasureCheck, ErrorKind, Lin, Operation, PgId, Pool, PoolId,
-    PoolOperation, RecordUpdate, Revision, Timestamp, WritePriority,
+    BlockId, ClusterRole, Condition, ErasureCheck, ErrorKind, Lin, Operation, PgId, Pool, PoolId, PoolOperation,
+    RecordUpdate, Revision, Timestamp, WritePriority,
 };
 
 use super::batch::{BATCH_BYTES, Batch, Candidate};
@@ -70,24 +70,30 @@ pub struct ConverterContext {
 /// The task that keeps blocks in the form that their pool's setting asks for.
 pub struct Converter {
     context: ConverterContext,
-    /// The blocks to move next, by the pool that they are in.
-    batches: BTreeMap<PoolId, Batch>,
+    pass: Pass,
     /// Counts batches, to spread them over the placement groups.
     turn: u64,
-    /// The time that this pass has spent on moves and the pauses after them.
-    moving: Duration,
-    /// The pools for which this pass has found no destination.
-    stalled: BTreeSet<PoolId>,
-    /// For each pool name, the number of consecutive batches for which this pass has found no room.
-    refusals: BTreeMap<String, u32>,
     /// For each pool name, why the last batch found no room.
     waiting: BTreeMap<String, String>,
-    /// The last error of this pass, other than a lack of space.
-    failure: Option<ClusterError>,
     /// What the last complete pass over the files started from.
     examined: Option<Inputs>,
     /// The earliest state time at which one of those files is due.
     due: Option<Timestamp>,
+}
+
+/// The state that each pass starts afresh.
+#[derive(Default)]
+struct Pass {
+    /// The blocks to move next, by the pool that they are in.
+    batches: BTreeMap<PoolId, Batch>,
+    /// The time spent on moves and the pauses after them.
+    moving: Duration,
+    /// The pools for which there is no destination.
+    stalled: BTreeSet<PoolId>,
+    /// For each pool name, the number of consecutive batches that found no room.
+    refusals: BTreeMap<String, u32>,
+    /// The last error, other than a lack of space.
+    failure: Option<ClusterError>,
 }
 
 /// What a pass over the files depends on, apart from the time.
@@ -103,20 +109,8 @@ struct Inputs {
 
 impl Converter {
     /// Creates the task.
-    pub const fn new(context: ConverterContext) -> Self {
-        let moving = Duration::ZERO;
-        Self {
-            context,
-            batches: BTreeMap::new(),
-            turn: 0,
-            moving,
-            stalled: BTreeSet::new(),
-            refusals: BTreeMap::new(),
-            waiting: BTreeMap::new(),
-            failure: None,
-            examined: None,
-            due: None,
-        }
+    pub fn new(context: ConverterContext) -> Self {
+        Self { context, pass: Pass::default(), turn: 0, waiting: BTreeMap::new(), examined: None, due: None }
     }
 
     fn is_leader(&self) -> bool {
@@ -139,10 +133,10 @@ impl Converter {
             for (block, pg, share) in page.blocks {
                 let Some(pool) = groups.get(&pg) else { continue };
                 let bytes = u64::from(share) * u64::from(pool.data_shards());
-                self.add(pool.id, block, None, bytes, false, clock).await;
+                self.add(pool.id, block, Candidate { digest: None, bytes }, false, clock).await;
             }
             after = page.next;
-            if after.is_none() || groups.values().all(|pool| self.stalled.contains(&pool.id)) {
+            if after.is_none() || groups.values().all(|pool| self.pass.stalled.contains(&pool.id)) {
                 break;
             }
         }
@@ -213,7 +207,8 @@ impl Converter {
                 return Ok(false);
             }
             for UncodedBlock { block, digest, length, pool, policy, .. } in page.due {
-                self.add(pool, block, Some(digest), length.into(), policy.needs_backup(), clock).await;
+                let candidate = Candidate { digest: Some(digest), bytes: length.into() };
+                self.add(pool, block, candidate, policy.needs_backup(), clock).await;
             }
             rest = page.rest;
         }
@@ -228,17 +223,9 @@ impl Converter {
         self.context.state.update_if_current(update).await
     }
 
-    async fn add(
-        &mut self,
-        pool: PoolId,
-        block: BlockId,
-        digest: Option<Digest>,
-        bytes: u64,
-        is_backed_up: bool,
-        clock: &Clock,
-    ) {
-        let batch = self.batches.entry(pool).or_default();
-        batch.add(block, Candidate { digest, bytes }, is_backed_up);
+    async fn add(&mut self, pool: PoolId, block: BlockId, candidate: Candidate, is_backed_up: bool, clock: &Clock) {
+        let batch = self.pass.batches.entry(pool).or_default();
+        batch.add(block, candidate, is_backed_up);
         if batch.bytes >= BATCH_BYTES {
             self.flush(pool, clock).await;
         }
@@ -246,22 +233,22 @@ impl Converter {
 
     /// Moves the batch of a pool. A failure leaves its blocks for the next pass, and does not hold back the others.
     async fn flush(&mut self, pool: PoolId, clock: &Clock) {
-        let Some(batch) = self.batches.remove(&pool) else { return };
-        if self.stalled.contains(&pool) || !self.is_leader() {
+        let Some(batch) = self.pass.batches.remove(&pool) else { return };
+        if self.pass.stalled.contains(&pool) || !self.is_leader() {
             return;
         }
         let started = clock.now();
         let least = transfer_time(batch.bytes, self.context.bytes_per_second);
         let reclaim = Box::pin(self.move_batch(pool, batch)).await.unwrap_or_else(|error| {
             tracing::info!(%pool, %error, "failed to convert blocks; retrying later");
-            self.failure = Some(error);
+            self.pass.failure = Some(error);
             Duration::ZERO
         });
         let worked = clock.now() - started;
         let settings = self.context.state.read_local(|view| recovery_settings(&view)).await.unwrap_or_default();
         let pause = self.context.activity.pause(worked, settings.share_percent).min(INTERVAL_MAX);
         clock.sleep(pause.max(reclaim).max(least.saturating_sub(worked))).await;
-        self.moving += clock.now() - started;
+        self.pass.moving += clock.now() - started;
     }
 
     /// The destination follows from the current settings, which may have changed since the batch was begun. Returns
@@ -273,7 +260,7 @@ impl Converter {
         self.turn += 1;
         // The pool is new or nodes are down, which other alerts report.
         let Ok(group) = choose_group(&topology, target, self.turn) else {
-            self.stalled.insert(pool);
+            self.pass.stalled.insert(pool);
             return Ok(Duration::ZERO);
         };
         let is_saving = saves_space(source, target);
@@ -290,7 +277,7 @@ impl Converter {
             return Ok(Duration::ZERO);
         }
         moved?;
-        self.refusals.remove(&source.name());
+        self.pass.refusals.remove(&source.name());
         self.waiting.remove(&source.name());
         self.report_waiting().await?;
         Ok(if bytes_max < LOW_SPACE_BYTES { RECLAIM_PAUSE } else { Duration::ZERO })
@@ -298,10 +285,10 @@ impl Converter {
 
     fn record_refusal(&mut self, source: &Pool, error: &ClusterError, refusals_max: u32) {
         self.waiting.insert(source.name(), error.to_string());
-        let refusals = self.refusals.entry(source.name()).or_default();
+        let refusals = self.pass.refusals.entry(source.name()).or_default();
         *refusals += 1;
         if *refusals >= refusals_max {
-            self.stalled.insert(source.id);
+            self.pass.stalled.insert(source.id);
         }
     }
 
@@ -313,12 +300,12 @@ impl Converter {
     /// Reports what waits for space, and returns the pause until the next pass or, after that pause, the pass's failure.
     async fn end_pass(&mut self, reading: Duration, clock: &Clock) -> Result<Duration, ClusterError> {
         if self.is_leader() {
-            self.waiting.retain(|pool, _| self.refusals.contains_key(pool));
+            self.waiting.retain(|pool, _| self.pass.refusals.contains_key(pool));
             self.report_waiting().await?;
         }
-        let is_blocked = self.failure.is_some() || !self.stalled.is_empty() || !self.refusals.is_empty();
+        let is_blocked = self.pass.failure.is_some() || !self.pass.stalled.is_empty() || !self.pass.refusals.is_empty();
         let pause = (reading * IDLE_FACTOR).clamp(if is_blocked { RETRY_INTERVAL } else { INTERVAL }, INTERVAL_MAX);
-        let Some(failure) = self.failure.take() else { return Ok(pause) };
+        let Some(failure) = self.pass.failure.take() else { return Ok(pause) };
         clock.sleep(pause).await;
         Err(failure)
     }
@@ -345,11 +332,7 @@ impl Task for Converter {
         };
         let Some((inputs, now)) = self.context.state.read_local(work).await? else { return Ok(INTERVAL) };
         let started = clock.now();
-        self.batches.clear();
-        self.stalled.clear();
-        self.moving = Duration::ZERO;
-        self.refusals.clear();
-        self.failure = None;
+        self.pass = Pass::default();
         self.retire(clock).await?;
         if self.examined.take().is_none_or(|before| before != inputs) || self.due.is_some_and(|due| due <= now) {
             self.due = None;
@@ -357,10 +340,10 @@ impl Task for Converter {
             self.convert(clock).await?;
         }
         self.examined = Some(inputs);
-        while let Some(&pool) = self.batches.keys().next() {
+        while let Some(&pool) = self.pass.batches.keys().next() {
             self.flush(pool, clock).await;
         }
-        let reading = (clock.now() - started).saturating_sub(self.moving);
+        let reading = (clock.now() - started).saturating_sub(self.pass.moving);
         self.end_pass(reading, clock).await
     }
 }
