@@ -26,7 +26,7 @@ pub(crate) fn assess(
     }
     let mut used: Vec<&Pool> = topology.pools.iter().filter(|pool| has_blocks(topology, pool)).collect();
     if used.is_empty() {
-        used.extend(topology.pools.iter().find(|pool| pool.id == PoolId::DEFAULT));
+        used.extend(topology.pool(PoolId::DEFAULT));
     }
     let nodes = used.iter().map(|pool| trusted.survivable_losses(pool)).min().flatten();
     let locations = used.iter().map(|pool| trusted.survivable_locations(pool)).min().flatten();

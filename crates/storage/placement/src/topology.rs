@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use types::{Constraint, Distances, GroupUsage, Labels, NodeId, PgId, PlacementGroup, Pool, VolumeId, WritePriority};
+use types::{
+    Constraint, Distances, GroupUsage, Labels, NodeId, PgId, PlacementGroup, Pool, PoolId, VolumeId, WritePriority,
+};
 
 /// What should happen to the replicas on a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,6 +119,11 @@ impl Topology {
     /// Returns the usage of a placement group.
     pub fn usage_of(&self, pg: PgId) -> &GroupUsage {
         self.usage.get(&pg).unwrap_or(&EMPTY)
+    }
+
+    /// Returns the pool with this ID.
+    pub fn pool(&self, id: PoolId) -> Option<&Pool> {
+        self.pools.iter().find(|pool| pool.id == id)
     }
 
     /// Returns the placement groups of a pool.

@@ -46,8 +46,7 @@ pub async fn pool_space(state: &ReplicatedState, survey: &Survey, lin: Lin) -> R
     let nodes = survey.last_known().await?;
     let read = move |view: View| {
         let topology = with_space(read_topology(&view)?, &nodes);
-        let id = view.pool_for(lin)?;
-        let Some(pool) = topology.pools.iter().find(|pool| pool.id == id) else { return Ok(Space::default()) };
+        let Some(pool) = topology.pool(view.pool_for(lin)?) else { return Ok(Space::default()) };
         let space = topology.effective_space(pool);
         // Reporting no free space makes mounts keep writes out of their change logs.
         let free_bytes = if refuses_writes(&topology, pool) { 0 } else { space.free_bytes };

@@ -18,8 +18,8 @@ use types::{
 };
 
 use super::batch::{BATCH_BYTES, Batch, Candidate};
+use super::choose_group;
 use super::waiting::{self, Waiting};
-use super::{choose_group, find_pool};
 use crate::balance::{observe, recovery_settings};
 use crate::data::{BlockMover, MoveTarget};
 use crate::net::Survey;
@@ -255,7 +255,7 @@ impl Converter {
     /// the time that the volumes need to reclaim space before the next batch.
     async fn move_batch(&mut self, pool: PoolId, batch: Batch) -> Result<Duration, ClusterError> {
         let topology = observe(&self.context.state, &self.context.survey).await?;
-        let Some(source) = find_pool(&topology, pool) else { return Ok(Duration::ZERO) };
+        let Some(source) = topology.pool(pool) else { return Ok(Duration::ZERO) };
         let Some(target) = destination(&topology.pools, source, batch.is_backed_up) else { return Ok(Duration::ZERO) };
         self.turn += 1;
         // The pool is new or nodes are down, which other alerts report.

@@ -15,7 +15,7 @@ mod waiting;
 pub use converter::{BackedUp, Converter, ConverterContext};
 use placement::Topology;
 pub(crate) use settings::requested_policy;
-use types::{BlockLocation, ErrorKind, PgId, PlacementGroup, Pool, PoolId, WritePriority};
+use types::{BlockLocation, ErrorKind, PgId, PlacementGroup, Pool, WritePriority};
 pub use waiting::alerts;
 use wire::{ErrorCode, Failure};
 
@@ -40,15 +40,10 @@ pub async fn heal(
 ) -> Result<(), ClusterError> {
     let topology = observe(state, survey).await?;
     let group = topology.groups.iter().find(|group| group.id == pg);
-    let pool = group.and_then(|group| find_pool(&topology, group.pool));
-    let pool = pool.and_then(|pool| find_pool(&topology, pool.owner()));
+    let pool = group.and_then(|group| topology.pool(topology.pool(group.pool)?.owner()));
     let moved = || Failure::new(ErrorKind::Unavailable, ErrorCode::BlockMoved, "the block moved while it was healed");
     let pg = choose_group(&topology, pool.ok_or_else(moved)?, block.id.sequence)?.id;
     if Box::pin(mover.replace(from, pg, block)).await? { Ok(()) } else { Err(moved().into()) }
-}
-
-fn find_pool(topology: &Topology, id: PoolId) -> Option<&Pool> {
-    topology.pools.iter().find(|pool| pool.id == id)
 }
 
 /// Returns one of the writable groups of a pool. Consecutive turns go through all that have enough room, or else the most.

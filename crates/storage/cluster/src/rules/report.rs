@@ -7,7 +7,7 @@ use namespace::{InheritedRule, StoredContent, View};
 use placement::Topology;
 use types::{
     BlockId, BlockLocation, Constraint, FileExtent, Labels, Lin, NodeId, PgId, PlacementCheck, PlacementGroup,
-    PlacementRule, Pool, PoolId, Replica, SnapshotId, VolumeId,
+    PlacementRule, PoolId, Replica, SnapshotId, VolumeId,
 };
 use wire::{AlertCode, v1};
 
@@ -174,7 +174,7 @@ impl<'a> Report<'a> {
     }
 
     fn rule(&self, rule: InheritedRule) -> Result<v1::PlacementRule, ClusterError> {
-        let pool = self.pool(rule);
+        let pool = self.topology.pool(rule.pool);
         let check = self.checks.get(&rule.directory);
         let constraint = pool.map(|pool| pool.constraint.clone()).unwrap_or_default();
         let shortfall = pool.and_then(|pool| self.topology.shortfall(pool));
@@ -198,7 +198,8 @@ impl<'a> Report<'a> {
 
     fn explain(&self, lin: Lin, layout: &Layout, failed: &BTreeSet<VolumeId>) -> Result<v1::Explanation, ClusterError> {
         let rule = self.view.rule_for(lin)?;
-        let constraint = rule.and_then(|rule| self.pool(rule)).map(|pool| pool.constraint.clone()).unwrap_or_default();
+        let pool = rule.and_then(|rule| self.topology.pool(rule.pool));
+        let constraint = pool.map(|pool| pool.constraint.clone()).unwrap_or_default();
         let mut held = BTreeMap::<NodeId, (u64, u64)>::new();
         let mut misplaced_bytes = 0;
         let mut coded_bytes = BTreeMap::<String, u64>::new();
@@ -262,10 +263,6 @@ impl<'a> Report<'a> {
             spare = spare.min(group.spare_members(sources));
         }
         Ok(spare)
-    }
-
-    fn pool(&self, rule: InheritedRule) -> Option<&Pool> {
-        self.topology.pools.iter().find(|pool| pool.id == rule.pool)
     }
 
     /// Returns whether every replica of a group is where a constraint allows it.

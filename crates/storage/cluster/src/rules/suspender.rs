@@ -6,9 +6,8 @@
 use std::time::Duration;
 
 use control::Task;
-use placement::Topology;
 use runtime::Clock;
-use types::{Condition, PlacementCheck, PlacementRule, PoolId, RecordUpdate};
+use types::{Condition, PlacementCheck, PlacementRule, Pool, RecordUpdate};
 
 use crate::balance::observe;
 use crate::net::Survey;
@@ -38,7 +37,9 @@ impl Task for RuleSuspender {
         }
         let topology = observe(&self.state, &self.survey).await?;
         for stored in rules {
-            let is_suspended = !accepts_writes(&topology, stored.value.pool);
+            // One writable group suffices, because a writer tries them in turn.
+            let is_writable = |pool: &Pool| topology.groups_of(pool).any(|group| topology.is_writable(pool, group));
+            let is_suspended = !topology.pool(stored.value.pool).is_some_and(is_writable);
             if is_suspended == stored.value.is_suspended {
                 continue;
             }
@@ -53,10 +54,4 @@ impl Task for RuleSuspender {
         }
         Ok(INTERVAL)
     }
-}
-
-/// One writable group suffices, because a writer tries them in turn.
-fn accepts_writes(topology: &Topology, pool: PoolId) -> bool {
-    let pool = topology.pools.iter().find(|known| known.id == pool);
-    pool.is_some_and(|pool| topology.groups_of(pool).any(|group| topology.is_writable(pool, group)))
 }
