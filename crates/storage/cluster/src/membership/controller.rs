@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use types::{Condition, Distances, Labels, Node, NodeId, Operation, RecordUpdate, Registration, RoundTrips, VolumeId};
 use wire::v1;
 
-use super::plan::{Observation, PLACEMENT_GROUPS, Pool, RaftMember, Step, next_step};
+use super::plan::{Observation, PLACEMENT_GROUPS, RaftMember, Step, next_step};
 use super::{Disposition, NodeState, NodeStates};
 use crate::net::{Peers, Survey, node_id, reliable_volumes, working_volumes};
 use crate::{ClusterError, ReplicatedState};
@@ -103,7 +103,7 @@ impl MembershipController {
                 members: status.members.iter().cloned().map(member).collect(),
                 last_log: status.last_log.unwrap_or_default(),
                 is_settled,
-                pool: if view.pools()?.is_empty() { Pool::Missing } else { Pool::Formed },
+                has_pool: !view.pools()?.is_empty(),
                 in_use: volumes_needed(&view)?,
                 retiring: nodes.iter().flat_map(|node| states.of(node.id).retiring.clone()).collect(),
                 nodes,

@@ -31,7 +31,8 @@ pub struct Observation {
     pub last_log: u64,
     /// Whether the leader and the voters have been the same for a while.
     pub is_settled: bool,
-    pub pool: Pool,
+    /// Whether the first pool exists.
+    pub has_pool: bool,
     /// Volumes that placement groups depend on.
     pub in_use: BTreeSet<VolumeId>,
     /// Volumes that are to be removed.
@@ -67,13 +68,6 @@ impl RaftMember {
     }
 }
 
-/// Whether the first pool exists.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pool {
-    Formed,
-    Missing,
-}
-
 /// An action of the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -90,8 +84,7 @@ pub enum Step {
 
 /// Returns the next action, if any.
 pub fn next_step(observed: &Observation) -> Option<Step> {
-    let choose_voters: fn(&Observation) -> Option<Step> =
-        if observed.pool == Pool::Formed { voters::next_step } else { bootstrap };
+    let choose_voters: fn(&Observation) -> Option<Step> = if observed.has_pool { voters::next_step } else { bootstrap };
     let steps = [update_address, add_learner, remove_learner, choose_voters, remove_volume, remove_node];
     steps.iter().find_map(|step| step(observed))
 }
@@ -183,7 +176,7 @@ pub(super) mod tests {
             members,
             last_log: 1000,
             is_settled: true,
-            pool: Pool::Missing,
+            has_pool: false,
             in_use: BTreeSet::new(),
             retiring: BTreeSet::new(),
         }
@@ -200,7 +193,7 @@ pub(super) mod tests {
                     let member = now.members.iter_mut().find(|member| member.node == *node).unwrap();
                     member.vote = Vote::Voter;
                 }
-                Step::FormPool { .. } => now.pool = Pool::Formed,
+                Step::FormPool { .. } => now.has_pool = true,
                 _ => panic!("{step:?}"),
             }
             steps.push(step);
@@ -256,7 +249,7 @@ pub(super) mod tests {
     fn node_is_removed_only_without_replicas_and_vote() {
         let members = [(1, Vote::Voter), (5, Vote::Learner)];
         let mut now = observed(&[1, 5], members.map(|(id, vote)| raft_member(id, vote, 1000)).to_vec());
-        (now.pool, now.in_use) = (Pool::Formed, node(5).volumes.into_iter().collect());
+        (now.has_pool, now.in_use) = (true, node(5).volumes.into_iter().collect());
         now.members[1].mode = Mode::Removing;
         assert_eq!(next_step(&now), None);
         now.in_use.clear();
