@@ -51,11 +51,9 @@ impl PreviousBlocks {
         let nodes = self.online_nodes();
         let mut holders = Vec::new();
         for page in digests.chunks(DIGESTS_MAX) {
-            let responses = join_all(nodes.iter().map(|node| self.find_on(*node, page))).await;
+            let responses = self.find(&nodes, page).await?;
             let mut found = vec![Vec::new(); page.len()];
             for (&node, response) in nodes.iter().zip(responses) {
-                let response = response.unwrap_or_default();
-                check_indexed(node, &response)?;
                 for (holders, has_block) in found.iter_mut().zip(response.found) {
                     holders.extend(has_block.then_some(node));
                 }
@@ -96,9 +94,7 @@ impl PreviousBlocks {
     /// # Errors
     /// A node is still indexing its previous volumes, and cannot count them yet.
     pub async fn stored_bytes(&self) -> Result<u64, ClusterError> {
-        let nodes = self.online_nodes();
-        let responses = join_all(nodes.iter().map(|node| self.find_on(*node, &[]))).await;
-        total_bytes(&nodes, responses, |response| response.stored_bytes)
+        Ok(self.find(&self.online_nodes(), &[]).await?.iter().map(|response| response.stored_bytes).sum())
     }
 
     /// Returns the bytes that [`Self::remove`] would free on all online nodes.
@@ -109,15 +105,18 @@ impl PreviousBlocks {
         let nodes = self.online_nodes();
         let mut bytes = 0;
         for page in digests.chunks(DIGESTS_MAX) {
-            let responses = join_all(nodes.iter().map(|node| self.find_on(*node, page))).await;
-            bytes += total_bytes(&nodes, responses, |response| response.found_bytes)?;
+            bytes += self.find(&nodes, page).await?.iter().map(|response| response.found_bytes).sum::<u64>();
         }
         Ok(bytes)
     }
 
     fn online_nodes(&self) -> Vec<NodeId> {
-        let others = self.peers.others().into_iter().map(|node| node.id).filter(|node| self.peers.is_online(*node));
-        self.peers.by_nearness(others.chain([self.node]))
+        self.peers.by_nearness(self.peers.online_others().into_iter().chain([self.node]))
+    }
+
+    /// Returns the response of each node.
+    async fn find(&self, nodes: &[NodeId], page: &[Digest]) -> Result<Vec<peer::FindPreviousResponse>, ClusterError> {
+        check_indexed(nodes, join_all(nodes.iter().map(|node| self.find_on(*node, page))).await)
     }
 
     async fn find_on(&self, node: NodeId, digests: &[Digest]) -> Option<peer::FindPreviousResponse> {
@@ -196,26 +195,15 @@ impl PreviousBlocks {
     }
 }
 
-fn check_indexed(node: NodeId, response: &peer::FindPreviousResponse) -> Result<(), ClusterError> {
-    if response.indexing {
-        let text = format!("node {node} is still indexing the blocks on its previous volumes");
-        return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::VolumeNotOpen, text).into());
-    }
-    Ok(())
-}
-
-fn total_bytes(
+/// Fails if a node is still indexing. A node that has not responded gets an empty response.
+fn check_indexed(
     nodes: &[NodeId],
     responses: Vec<Option<peer::FindPreviousResponse>>,
-    bytes_of: fn(&peer::FindPreviousResponse) -> u64,
-) -> Result<u64, ClusterError> {
-    let mut bytes = 0;
-    for (&node, response) in nodes.iter().zip(responses) {
-        let response = response.unwrap_or_default();
-        check_indexed(node, &response)?;
-        bytes += bytes_of(&response);
-    }
-    Ok(bytes)
+) -> Result<Vec<peer::FindPreviousResponse>, ClusterError> {
+    let responses: Vec<_> = responses.into_iter().map(Option::unwrap_or_default).collect();
+    let Some((node, _)) = nodes.iter().zip(&responses).find(|(_, found)| found.indexing) else { return Ok(responses) };
+    let text = format!("node {node} is still indexing the blocks on its previous volumes");
+    Err(Failure::new(ErrorKind::Unavailable, ErrorCode::VolumeNotOpen, text).into())
 }
 
 /// Returns the block if `copy` is a whole copy of it, or the last missing shard. Any other intact shard is added to
@@ -261,9 +249,9 @@ mod tests {
     fn stored_bytes_are_unknown_while_a_node_is_indexing() {
         let response = |indexing| Some(peer::FindPreviousResponse { indexing, stored_bytes: 7, ..Default::default() });
         let nodes = [1, 2, 3].map(NodeId);
-        let total = |responses| total_bytes(&nodes, responses, |response| response.stored_bytes);
-        assert_eq!(total(vec![response(false), None, response(false)]).unwrap(), 14);
-        let error = total(vec![response(false), None, response(true)]).unwrap_err();
+        let responses = check_indexed(&nodes, vec![response(false), None, response(false)]).unwrap();
+        assert_eq!(responses.iter().map(|response| response.stored_bytes).collect::<Vec<_>>(), [7, 0, 7]);
+        let error = check_indexed(&nodes, vec![response(false), None, response(true)]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unavailable);
     }
 

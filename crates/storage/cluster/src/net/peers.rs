@@ -81,6 +81,11 @@ impl Peers {
         self.registry.nodes().into_iter().filter(|node| node.id != self.node).collect()
     }
 
+    /// Returns those of [`Self::others`] that have responded recently.
+    pub(crate) fn online_others(&self) -> Vec<NodeId> {
+        self.others().into_iter().map(|node| node.id).filter(|node| self.is_online(*node)).collect()
+    }
+
     /// Returns whether `node` is this node or has responded recently.
     pub fn is_online(&self, node: NodeId) -> bool {
         node == self.node || (self.liveness.is_alive(node) && !self.registry.is_fenced(node))

@@ -110,7 +110,7 @@ impl Task for Repairer {
         let node = state.node;
         let after = pass.position(now);
         if after.is_none() {
-            pass.search.begin_pass(context.online_peers(), now);
+            pass.search.begin_pass(context.peers.online_others(), now);
         }
         if state.read_local(move |view| view.repairs(node, after, 1)).await?.is_empty() {
             return Ok(pass.end(now));
@@ -150,10 +150,6 @@ impl Task for Repairer {
 }
 
 impl RepairContext {
-    fn online_peers(&self) -> Vec<NodeId> {
-        self.peers.others().into_iter().map(|node| node.id).filter(|node| self.peers.is_online(*node)).collect()
-    }
-
     /// Returns `None` if the volume is not writable.
     async fn destination(&self, volume: Option<VolumeId>) -> Option<Destination<'_>> {
         let volume = volume.filter(|volume| self.volumes.is_writable(*volume))?;
