@@ -9,7 +9,7 @@ use blockstore::volumes::Volumes;
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
 use cluster::maintenance::{MetadataSpace, SpaceMeter, StateSamples};
 use cluster::membership::RevocationSync;
-use cluster::net::{Channels, PeerTransport, Peers, Registry, Survey};
+use cluster::net::{Channels, Peers, Registry, Survey};
 use cluster::secrets::Keyring;
 use cluster::status::NodeReporter;
 use cluster::time::ClockTracker;
@@ -231,7 +231,7 @@ fn assemble(
 
 async fn start_raft(daemon: &Arc<Daemon>, node: NodeId, peers: &Peers) -> Result<ReplicatedState, NodeError> {
     let Platform { tasks, clock, files, metrics, .. } = daemon.platform.clone();
-    let transport = Arc::new(PeerTransport::new(node, clock.clone(), peers.clone()));
+    let transport = Arc::new(peers.clone());
     let context = Context { tasks, clock: clock.clone(), files, metrics, transport };
     let state_damage = daemon.repair.state_damage.get().cloned();
     let cache_bytes = daemon.config.metadata.cache_bytes(&daemon.platform.files);

@@ -13,5 +13,4 @@ pub use peers::{Channels, Peers, Traffic, timed_out};
 pub use registry::Registry;
 pub use survey::{LocalStatus, Survey};
 pub(crate) use survey::{node_id, reliable_volumes, working_volumes};
-pub use transport::PeerTransport;
 pub(crate) use transport::is_from_peer;

@@ -58,9 +58,9 @@ pub struct Peers {
     pub liveness: Liveness,
     /// The measured links to the other nodes.
     pub links: Links,
-    node: NodeId,
+    pub(super) node: NodeId,
     channels: Arc<Channels>,
-    clock: Clock,
+    pub(super) clock: Clock,
 }
 
 impl Peers {

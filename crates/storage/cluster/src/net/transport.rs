@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{MessageKind, Transport, TransportError};
-use futures::FutureExt as _;
 use futures::future::{BoxFuture, Either};
-use runtime::Clock;
 use tonic::Status;
 use types::NodeId;
 use wire::data::Method as _;
@@ -22,85 +20,55 @@ const GROUP: u32 = 0;
 ///
 /// Addresses come from the registry rather than the Raft membership. Updating the membership needs a quorum, which
 /// could never form if two of three nodes changed address together.
-#[derive(derive_more::Constructor)]
-pub struct PeerTransport {
-    node: NodeId,
-    clock: Clock,
-    peers: Peers,
-}
-
-impl PeerTransport {
-    async fn exchange(
-        &self,
-        to: NodeId,
-        address: &str,
-        kind: MessageKind,
-        payload: Bytes,
-        deadline: Duration,
-    ) -> Result<Bytes, TransportError> {
-        let unreachable =
-            |reason: String| TransportError::Unreachable { node: to, address: address.to_owned(), reason };
-        let connection =
-            self.peers.channel_at(to, address, traffic(kind)).map_err(|error| unreachable(error.to_string()))?;
-        let message =
-            peer::RaftMessage { group: GROUP, from: self.node.0, to: to.0, kind: wire_kind(kind).into(), payload };
-        let exchange = match kind {
-            // These must not wait for the handshake of a data connection.
-            MessageKind::Heartbeat => Either::Left(message.over_grpc(&connection)),
-            _ => Either::Right(connection.call(message)),
-        };
-        let response = self.clock.timeout(deadline, exchange).await;
-        let no_response = |reason: String| TransportError::NoAnswer { node: to, address: address.to_owned(), reason };
-        match response {
-            Ok(Ok(reply)) => Ok(reply.into_inner().payload),
-            Ok(Err(status)) if never_connected(&status) => Err(unreachable(status.to_string())),
-            Ok(Err(status)) if is_from_peer(&status) => {
-                Err(TransportError::Rejected { node: to, reason: status.message().to_owned() })
-            }
-            Ok(Err(status)) => Err(no_response(status.to_string())),
-            Err(timed_out) => Err(no_response(timed_out.to_string())),
-        }
-    }
-}
-
-impl Transport for PeerTransport {
+impl Transport for Peers {
     fn send<'a>(
         &'a self,
         to: NodeId,
         address: &'a str,
         kind: MessageKind,
-        message: Bytes,
+        payload: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
-        async move {
-            let registered = self.peers.registry.node(to).map(|node| node.address);
-            self.exchange(to, registered.as_deref().unwrap_or(address), kind, message, deadline).await
-        }
-        .boxed()
+        Box::pin(async move {
+            let registered = self.registry.node(to).map(|node| node.address);
+            let address = registered.as_deref().unwrap_or(address);
+            let (traffic, wire_kind) = match kind {
+                MessageKind::Heartbeat => (Traffic::Urgent, peer::RaftKind::Message),
+                MessageKind::Replication => (Traffic::Log, peer::RaftKind::Message),
+                MessageKind::Forward => (Traffic::Log, peer::RaftKind::Forward),
+                MessageKind::Snapshot => (Traffic::Bulk, peer::RaftKind::Snapshot),
+            };
+            let unreachable =
+                |reason: String| TransportError::Unreachable { node: to, address: address.to_owned(), reason };
+            let connection = self.channel_at(to, address, traffic).map_err(|error| unreachable(error.to_string()))?;
+            let message =
+                peer::RaftMessage { group: GROUP, from: self.node.0, to: to.0, kind: wire_kind.into(), payload };
+            let exchange = match kind {
+                // These must not wait for the handshake of a data connection.
+                MessageKind::Heartbeat => Either::Left(message.over_grpc(&connection)),
+                _ => Either::Right(connection.call(message)),
+            };
+            let response = self.clock.timeout(deadline, exchange).await;
+            let no_response =
+                |reason: String| TransportError::NoAnswer { node: to, address: address.to_owned(), reason };
+            match response {
+                Ok(Ok(reply)) => Ok(reply.into_inner().payload),
+                Ok(Err(status)) if never_connected(&status) => Err(unreachable(status.to_string())),
+                Ok(Err(status)) if is_from_peer(&status) => {
+                    Err(TransportError::Rejected { node: to, reason: status.message().to_owned() })
+                }
+                Ok(Err(status)) => Err(no_response(status.to_string())),
+                Err(timed_out) => Err(no_response(timed_out.to_string())),
+            }
+        })
     }
 
     fn is_lost(&self, node: NodeId) -> bool {
-        self.peers.liveness.is_lost(node)
+        self.liveness.is_lost(node)
     }
 
     fn request_name(&self) -> Option<String> {
         RequestId::current().map(|name| name.to_string())
-    }
-}
-
-const fn traffic(kind: MessageKind) -> Traffic {
-    match kind {
-        MessageKind::Heartbeat => Traffic::Urgent,
-        MessageKind::Replication | MessageKind::Forward => Traffic::Log,
-        MessageKind::Snapshot => Traffic::Bulk,
-    }
-}
-
-const fn wire_kind(kind: MessageKind) -> peer::RaftKind {
-    match kind {
-        MessageKind::Heartbeat | MessageKind::Replication => peer::RaftKind::Message,
-        MessageKind::Forward => peer::RaftKind::Forward,
-        MessageKind::Snapshot => peer::RaftKind::Snapshot,
     }
 }
 
