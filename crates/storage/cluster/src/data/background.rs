@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use block::Encoded;
 use futures::future::{join_all, try_join_all};
-use types::{BlockId, ErrorKind, NodeId, OperationError, PlacementGroup, Replica, ReplicaSet, VolumeId, WritePriority};
+use types::{BlockId, ErrorKind, OperationError, PlacementGroup, Replica, ReplicaSet, VolumeId, WritePriority};
 use wire::{ErrorCode, Failure, peer};
 
 use super::{BlockWriter, Put, StoredBlock, invalid_block};
@@ -24,13 +24,6 @@ pub(super) struct CodedBlock {
     /// The ID from which the IDs of the shards are derived.
     pub id: BlockId,
     pub shards: Vec<Encoded>,
-}
-
-/// What one member of a coded group receives.
-struct Share<'a> {
-    member: &'a Replica,
-    put: Put,
-    priority: WritePriority,
 }
 
 impl BlockWriter {
@@ -84,12 +77,21 @@ impl BlockWriter {
             }
             let priority = if replaced.contains(&member.volume) { WritePriority::Replacement } else { priority };
             let put = Put { group: group.clone(), blocks: shards_at(blocks, member.shard) };
-            shares.push(Share { member, put, priority });
+            shares.push((put, member, priority));
         }
-        let asks: Vec<_> =
-            shares.iter().map(|share| self.ask_for_room(&share.put, share.member, share.priority)).collect();
+        let mut asks = Vec::new();
+        let mut writes = Vec::new();
+        for &(ref put, member, priority) in &shares {
+            let is_refused = put.blocks.is_empty() || excluded.contains(&member.node);
+            asks.push(self.ask_for_room(put, member, priority));
+            writes.push(async move {
+                if is_refused {
+                    return Err(ClusterError::from(OperationError::NoReplica { pg: group.id, node: member.node }));
+                }
+                self.write_replica(put, member, priority).await
+            });
+        }
         try_join_all(asks).await?;
-        let writes: Vec<_> = shares.iter().map(|share| self.write_share(share, &excluded)).collect();
         let responses = join_all(writes).await;
         let mut acknowledged = ReplicaSet::default();
         for (index, (member, response)) in group.replicas.iter().zip(responses).enumerate() {
@@ -100,14 +102,6 @@ impl BlockWriter {
             }
         }
         Ok(acknowledged)
-    }
-
-    async fn write_share(&self, share: &Share<'_>, excluded: &BTreeSet<NodeId>) -> Result<(), ClusterError> {
-        let node = share.member.node;
-        if share.put.blocks.is_empty() || excluded.contains(&node) {
-            return Err(OperationError::NoReplica { pg: share.put.group.id, node }.into());
-        }
-        self.write_replica(&share.put, share.member, share.priority).await
     }
 
     /// Fails only if a member that counts answers that the blocks do not fit.

@@ -92,11 +92,6 @@ impl BlockReader {
         Self { digest: Some(digest), ..self.clone() }
     }
 
-    /// Returns a reader for shards, which have digests of their own.
-    pub(super) fn expecting_any(&self) -> Self {
-        Self { digest: None, ..self.clone() }
-    }
-
     fn is_expected(&self, block: &v1::StoredBlock) -> bool {
         self.digest.is_none_or(|digest| block.digest[..] == digest.0)
     }
@@ -367,27 +362,22 @@ impl Sources {
         match found {
             Ok(Some(found)) => return Ok(Some(found)),
             Ok(None) => {}
-            Err(_) => record_failure(&mut failure, search_timeout().into()),
+            Err(_) => record_failure(&mut failure, no_answer("timed out searching other nodes for a stray replica")),
         }
         let responses = stream::iter(self.offline.clone()).then(&query);
         if let Some(found) = first_found(responses, &mut failure).await {
             return Ok(Some(found));
         }
         if let Some(node) = self.skipped.first() {
-            record_failure(&mut failure, offline_node_error(*node).into());
+            let text = format!("no reachable replica is intact; offline node {node} may hold a stray replica");
+            record_failure(&mut failure, no_answer(&text));
         }
         failure.map_or(Ok(None), Err)
     }
 }
 
-fn offline_node_error(node: NodeId) -> Failure {
-    let text = format!("no reachable replica is intact; offline node {node} may hold a stray replica");
-    Failure::new(ErrorKind::Unavailable, ErrorCode::NoAnswer, text)
-}
-
-fn search_timeout() -> Failure {
-    let text = "timed out searching other nodes for a stray replica";
-    Failure::new(ErrorKind::Unavailable, ErrorCode::NoAnswer, text)
+fn no_answer(text: &str) -> ClusterError {
+    Failure::new(ErrorKind::Unavailable, ErrorCode::NoAnswer, text).into()
 }
 
 async fn first_found(

@@ -95,7 +95,9 @@ struct ShardReader<'a> {
 impl<'a> ShardReader<'a> {
     fn new(reader: &BlockReader, group: &'a PlacementGroup, scheme: ErasureScheme, block: BlockId) -> Self {
         let overdue = reader.peers.liveness.overdue();
-        Self { reader: reader.expecting_any(), group, scheme, block, digest: reader.digest, overdue }
+        // Shards have digests of their own, so the expected one applies only to the block.
+        let mut reader = reader.clone();
+        Self { digest: reader.digest.take(), reader, group, scheme, block, overdue }
     }
 
     fn is_overdue(&self, index: u8) -> bool {

@@ -313,7 +313,10 @@ impl Tally {
             Some(failure) if self.active == 0 => Err(failure.into()),
             // Retrying does not help when the volumes are full.
             None if self.failed == 0 => {
-                Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, no_space_message(&last)).into())
+                let last = last.map(|failure| format!(" ({failure})")).unwrap_or_default();
+                let advice = "see `holdfast fs df`, then delete files or snapshots, or add capacity";
+                Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, format!("volumes are full: {advice}{last}"))
+                    .into())
             }
             _ => {
                 let rejected = OperationError::TooFewReplicas { block, acknowledged: self.active, needed: self.needed };
@@ -325,11 +328,6 @@ impl Tally {
             }
         }
     }
-}
-
-fn no_space_message(last: &Option<Failure>) -> String {
-    let last = last.as_ref().map(|failure| format!(" ({failure})")).unwrap_or_default();
-    format!("volumes are full: see `holdfast fs df`, then delete files or snapshots, or add capacity{last}")
 }
 
 #[cfg(test)]
