@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Authority, AuthorityCertificate, Keystore, KeystoreError, NextRoot, Roots, SecretText};
-use consensus::{Status, Vote};
+use consensus::Status;
 use control::Task;
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use futures::future::{BoxFuture, join_all};
@@ -131,7 +131,7 @@ impl Keyring {
 
     /// Returns whether a node votes, as far as this one knows.
     pub fn is_voter(&self, node: NodeId) -> bool {
-        is_voter(&self.state.consensus.status(), node)
+        self.state.consensus.status().voters().any(|voter| voter == node)
     }
 
     async fn send(&self, peer: &Node, secret: peer::Secret) -> Result<(), ClusterError> {
@@ -254,7 +254,7 @@ impl Task for KeySync {
             return Ok(self.delay);
         }
         // A learner wakes as soon as it is promoted, because voters need the CA key.
-        let promoted = state.consensus.wait_status(move |status: &Status| is_voter(status, node));
+        let promoted = state.consensus.wait_status(move |status: &Status| status.voters().any(|voter| voter == node));
         if let Ok(promoted) = clock.timeout(self.delay, promoted).await {
             promoted?;
             self.delay = DELAY_MIN;
@@ -267,8 +267,4 @@ impl Task for KeySync {
 fn issue_server(keystore: &Keystore, cluster: ClusterId) -> Result<Option<Vec<u8>>, KeystoreError> {
     let Some((authority, roots)) = keystore.authority(cluster)? else { return Ok(None) };
     Ok(Some(authority.issue_server(&roots)?.to_pem().expose().as_bytes().to_vec()))
-}
-
-fn is_voter(status: &Status, node: NodeId) -> bool {
-    status.members.iter().any(|member| member.node == node && member.vote == Vote::Voter)
 }

@@ -70,8 +70,14 @@ impl ReplicatedState {
         if let Some(rate) = self.action_rate.as_ref().filter(|_| !matches!(operation, Operation::OpenSession { .. })) {
             rate.admit(&principal, self.clock.now())?;
         }
-        if !matches!(principal, Principal::Node(_)) && is_mirrored(&operation) {
-            self.warn_if_standby()?;
+        if !matches!(principal, Principal::Node(_))
+            && is_mirrored(&operation)
+            && matches!(self.consensus.local_view()?.role()?, Some(ClusterRole::Standby { .. }))
+        {
+            wire::warning::add(
+                "this cluster is a standby, and keeps only its SMB addresses: the primary's next backup overwrites other changes \
+                 to exports, accounts, blocks, share links and quotas, so make them there too",
+            );
         }
         let follow_up = match Affected::by(&principal, &operation) {
             Some(affected) => Some(Box::pin(self.flush_affected(affected)).await?),
@@ -89,16 +95,6 @@ impl ReplicatedState {
             Box::pin(self.follow_up(follow_up)).await?;
         }
         Ok(outcome)
-    }
-
-    fn warn_if_standby(&self) -> Result<(), ClusterError> {
-        if matches!(self.consensus.local_view()?.role()?, Some(ClusterRole::Standby { .. })) {
-            wire::warning::add(
-                "this cluster is a standby, and keeps only its SMB addresses: the primary's next backup overwrites other changes \
-                 to exports, accounts, blocks, share links and quotas, so make them there too",
-            );
-        }
-        Ok(())
     }
 }
 

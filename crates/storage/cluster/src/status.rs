@@ -244,15 +244,12 @@ impl Records {
         })
     }
 
-    fn backlog(&self, node: NodeId) -> Option<&Backlog> {
-        self.backlogs.iter().find(|backlog| backlog.node == node)
-    }
-
     /// Adds what the replicated state knows about a node, even an offline one.
     fn annotate(&self, status: &mut v1::NodeStatus) {
         let node = node_id(status);
-        status.missing_replicas = self.backlog(node).map_or(0, |backlog| backlog.replicas);
-        status.missing_since = self.backlog(node).map(|backlog| backlog.since.into());
+        let backlog = self.backlogs.iter().find(|backlog| backlog.node == node);
+        status.missing_replicas = backlog.map_or(0, |backlog| backlog.replicas);
+        status.missing_since = backlog.map(|backlog| backlog.since.into());
         let replicas = self.groups.iter().filter_map(|group| group.replica_of(node));
         let backfilling = replicas.filter(|replica| replica.state != ReplicaState::Active).count();
         status.backfilling_groups = u32::try_from(backfilling).unwrap_or(u32::MAX);

@@ -9,7 +9,7 @@ use control::Task;
 use placement::Topology;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{Condition, Operation, PoolOperation, RecordUpdate};
+use types::{Condition, Operation, RecordUpdate};
 
 use super::observe::{Balanced, observe, read_topology};
 use crate::net::Survey;
@@ -38,17 +38,6 @@ impl Balancer {
     pub const fn new(state: ReplicatedState, survey: Survey) -> Self {
         Self { state, survey, idle: None }
     }
-
-    /// Proposes independent operations. A rejected one was planned for a state that has since changed.
-    async fn propose(&self, operations: &[PoolOperation]) -> Result<(), ClusterError> {
-        for batch in operations.chunks(BATCH_SIZE) {
-            let batch = batch.iter().cloned().map(Operation::Pool).collect();
-            for error in self.state.submit_all(batch).await?.into_iter().filter_map(Result::err) {
-                tracing::debug!(%error, "placement change was rejected");
-            }
-        }
-        Ok(())
-    }
 }
 
 impl Task for Balancer {
@@ -69,7 +58,13 @@ impl Task for Balancer {
         if !plan.operations.is_empty() {
             tracing::info!(changes = plan.operations.len(), move_bytes = plan.move_bytes, "changing placement");
             self.idle = None;
-            self.propose(&plan.operations).await?;
+            for batch in plan.operations.chunks(BATCH_SIZE) {
+                let batch = batch.iter().cloned().map(Operation::Pool).collect();
+                // The operations are independent. A rejected one was planned for a state that has since changed.
+                for error in self.state.submit_all(batch).await?.into_iter().filter_map(Result::err) {
+                    tracing::debug!(%error, "placement change was rejected");
+                }
+            }
             return Ok(PAUSE);
         }
         let fingerprint = topology.fingerprint();

@@ -29,13 +29,6 @@ pub(crate) enum Affected {
     DomainAccount(u32),
 }
 
-/// The requests that are sent to lease holders around one proposal.
-#[derive(Default)]
-struct Flushes {
-    before: Vec<Holders>,
-    after: FollowUp,
-}
-
 /// The requests that are sent to lease holders once a proposal has been committed.
 #[derive(Default)]
 pub(crate) struct FollowUp {
@@ -85,24 +78,26 @@ impl Affected {
         })
     }
 
-    /// Finds the holders. There are none if the resource does not exist, which the state machine then reports.
-    fn flushes(self, view: &View, now: Timestamp) -> Result<Flushes, ClusterError> {
-        let mut flushes = Flushes::default();
+    /// Finds the holders to flush before the proposal, and the requests that follow it. There are none if the resource does
+    /// not exist, which the state machine then reports.
+    fn flushes(self, view: &View, now: Timestamp) -> Result<(Vec<Holders>, FollowUp), ClusterError> {
+        let mut before = Vec::new();
+        let mut after = FollowUp::default();
         let mut users = Vec::new();
         let mut is_refreshed = true;
         match self {
             Self::Tree { root, flush_before, flush_after } => {
-                flushes.before.extend(flush_before.then_some(Holders::Below(root)));
-                flushes.after.flushed = flush_after.then_some(Holders::Below(root));
+                before.extend(flush_before.then_some(Holders::Below(root)));
+                after.flushed = flush_after.then_some(Holders::Below(root));
             }
             Self::Policy(policy) => {
                 if let Ok(policy) = view.policy(policy) {
                     let paths = policy.spec.definition.paths.into_iter().map(String::into_bytes).collect();
-                    flushes.before.push(Holders::OnPaths(paths));
+                    before.push(Holders::OnPaths(paths));
                 }
             }
             Self::Export(name) => {
-                flushes.before.extend(view.record::<Export>(&name)?.map(|export| Holders::Below(export.value.root)));
+                before.extend(view.record::<Export>(&name)?.map(|export| Holders::Below(export.value.root)));
             }
             Self::User(name) => {
                 users.extend(view.record::<User>(&name)?.map(|user| user.value.role.principal(user.name)));
@@ -115,11 +110,11 @@ impl Affected {
             }
             Self::DomainAccount(uid) => users = clients_running_as(view, uid, now)?,
         }
-        flushes.before.extend(users.iter().cloned().map(Holders::Of));
+        before.extend(users.iter().cloned().map(Holders::Of));
         if is_refreshed {
-            flushes.after.refreshed.extend(users.into_iter().map(Updated::User));
+            after.refreshed.extend(users.into_iter().map(Updated::User));
         }
-        Ok(flushes)
+        Ok((before, after))
     }
 }
 
@@ -134,7 +129,7 @@ impl ReplicatedState {
     /// Sends the flush requests that precede a proposal, and returns those for [`Self::follow_up`].
     pub(crate) async fn flush_affected(&self, affected: Affected) -> Result<FollowUp, ClusterError> {
         let now = control::wall_time(&self.clock);
-        let Flushes { before, after } = self.read(move |view: View| affected.flushes(&view, now)).await?;
+        let (before, after) = self.read(move |view: View| affected.flushes(&view, now)).await?;
         for holders in before {
             self.flush_holders(holders).await?;
         }

@@ -138,7 +138,8 @@ impl Task for DelayLimiter {
         if exhausted.is_empty() || !state.consensus.is_leader() {
             return Ok(INTERVAL);
         }
-        let sessions = state.read_local(move |view| sessions_to_recall(&view, &exhausted)).await?;
+        let is_exhausted = move |session: &SessionState| exhausted.contains(&Party::of(session));
+        let sessions = state.read_local(move |view| view.find_sessions(is_exhausted)).await?;
         let recall = |SessionState { id: session, label, .. }: SessionState| {
             tracing::warn!(%session, %label, "recalling all leases of a client that is slow to return them");
             state.propose_lease_operation(LeaseOperation::RecallSession(session))
@@ -156,10 +157,6 @@ fn oldest_recalls(view: &View) -> Result<Vec<(Party, Revision)>, StoreError> {
         oldest.extend(party.zip(recalls.iter().map(|recall| recall.issued).min()));
     }
     Ok(oldest)
-}
-
-fn sessions_to_recall(view: &View, parties: &[Party]) -> Result<Vec<SessionState>, StoreError> {
-    view.find_sessions(|session| parties.contains(&Party::of(session)))
 }
 
 #[cfg(test)]

@@ -188,16 +188,10 @@ impl ClusterView {
         view.all_lack_a_block(group.id, &nodes, REPAIRS_CHECKED_MAX)
     }
 
-    /// Counts the active replicas of a group that are on the given volumes.
-    fn active_on(group: &PlacementGroup, volumes: &BTreeSet<VolumeId>) -> usize {
+    /// Returns the nodes whose members of a group are active and on the given volumes.
+    fn active_on(group: &PlacementGroup, volumes: &BTreeSet<VolumeId>) -> Vec<NodeId> {
         let counts = |replica: &&Replica| replica.state == ReplicaState::Active && volumes.contains(&replica.volume);
-        group.replicas.iter().filter(counts).count()
-    }
-
-    /// Returns whether the active members of a group that are on the given volumes suffice for a read.
-    fn is_readable_on(group: &PlacementGroup, volumes: &BTreeSet<VolumeId>) -> bool {
-        let counts = |replica: &&Replica| replica.state == ReplicaState::Active && volumes.contains(&replica.volume);
-        group.spare_members(group.replicas.iter().filter(counts).map(|replica| replica.node)).is_some()
+        group.replicas.iter().filter(counts).map(|replica| replica.node).collect()
     }
 
     fn check_vote_can_move(&self) -> Result<(), ClusterError> {
@@ -222,7 +216,8 @@ impl ClusterView {
             // `sole_replicas` covers the single blocks of replicated groups.
             let has_shards =
                 group.scheme.is_some() && group.replicas.iter().any(|member| failed.contains(&member.volume));
-            let is_lost = (Self::active_on(group, failed) > 0 && !Self::is_readable_on(group, &working))
+            let is_unreadable = group.spare_members(Self::active_on(group, &working)).is_none();
+            let is_lost = (is_unreadable && !Self::active_on(group, failed).is_empty())
                 || (has_shards && Self::lacks_block_on(view, group, &working)?);
             lost += usize::from(is_lost);
         }
@@ -271,8 +266,8 @@ impl ClusterView {
             let replicas = self.pools.iter().find(|pool| pool.id == group.pool).map_or(0, |pool| pool.replicas);
             // Clients only read from a coded group.
             let serves = match group.scheme {
-                Some(_) => Self::is_readable_on(group, &volumes),
-                None => 2 * Self::active_on(group, &volumes) > usize::from(replicas),
+                Some(_) => group.spare_members(Self::active_on(group, &volumes)).is_some(),
+                None => 2 * Self::active_on(group, &volumes).len() > usize::from(replicas),
             };
             group.replica_of(self.node.id).is_some() && !serves
         };

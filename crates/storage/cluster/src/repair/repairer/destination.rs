@@ -42,7 +42,7 @@ impl Expected {
 /// The volume that receives a batch.
 pub struct Destination<'a> {
     volumes: &'a Volumes,
-    volume: VolumeId,
+    pub volume: VolumeId,
     /// Free space at the start, minus what is left to clients and minus reservations.
     free_bytes: AtomicI64,
 }
@@ -62,10 +62,6 @@ impl<'a> Destination<'a> {
             usage.available_bytes().saturating_sub(WritePriority::Repair.reserve_bytes(usage.capacity_bytes));
         let free_bytes = AtomicI64::new(i64::try_from(free_bytes).unwrap_or(i64::MAX));
         Ok(Self { volumes, volume, free_bytes })
-    }
-
-    pub const fn volume(&self) -> VolumeId {
-        self.volume
     }
 
     /// Makes a verified replica durable on the volume. Awaits `fetch` only if the volume lacks it and it fits.

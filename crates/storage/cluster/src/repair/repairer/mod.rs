@@ -125,7 +125,7 @@ impl Task for Repairer {
         };
         let digests = digest_search.digests(state, &batch.repairs, after, clock).await?;
         // A stray replica that is being deleted must not be counted as repaired.
-        let volume = destination.volume();
+        let volume = destination.volume;
         let _lock = context.removal_locks.lock(volume).await;
         let started = clock.now();
         let (blocks, fetched_bytes) = context.repair(&batch, &digests, &destination, pass.search.scope()).await;
