@@ -79,7 +79,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
         share_url: config.share_url(),
         format_level: crate::FORMAT_LEVEL,
     });
-    let reader = BlockReader::new(state.clone(), peers.clone(), volumes, clock.clone());
+    let reader = BlockReader::new(state.clone(), peers.clone(), volumes);
     let host = BackupHost { state, peers, reader, secrets, keyring };
     Ok(Arc::new(assemble(daemon, identity, keys, revocations, reporter, &host)))
 }
@@ -105,7 +105,7 @@ fn file_context(
         peers: peers.clone(),
         reader: reader.clone().with_cloud(Arc::new(tiering::CloudReader(Arc::clone(&cloud)))),
         reads: Arc::new(tiering::Reads::new(Arc::new(state.clone()), Arc::clone(&cloud), tasks.clone(), cache_bytes)),
-        writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(volumes), tasks.clone(), clock.clone()),
+        writer: BlockWriter::new(state.clone(), peers.clone(), Arc::clone(volumes), tasks.clone()),
         survey: Survey::new(state.clone(), peers.clone(), Arc::clone(reporter) as _),
         metadata_space: reporter.metadata_space.clone(),
         volumes: Arc::clone(volumes),

@@ -109,7 +109,7 @@ impl BlockWriter {
         if priority == WritePriority::Client || !member.state.counts_towards_quorum() {
             return Ok(());
         }
-        match self.clock.timeout(ASK_TIMEOUT, Box::pin(self.probe(put, member, priority))).await {
+        match self.state.clock.timeout(ASK_TIMEOUT, Box::pin(self.probe(put, member, priority))).await {
             Ok(Err(error)) if error.kind() == ErrorKind::NoSpace => {
                 let node =
                     self.peers.registry.node(member.node).map_or_else(|| member.node.to_string(), |node| node.name);

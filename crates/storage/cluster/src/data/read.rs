@@ -67,7 +67,6 @@ pub struct BlockReader {
     pub(super) state: ReplicatedState,
     pub(super) peers: Peers,
     volumes: Arc<Volumes>,
-    pub(super) clock: Clock,
     cloud: Option<Arc<dyn CloudSource>>,
     /// Replicas with another digest count as absent.
     pub(super) digest: Option<Digest>,
@@ -75,8 +74,8 @@ pub struct BlockReader {
 
 impl BlockReader {
     /// Creates a reader.
-    pub const fn new(state: ReplicatedState, peers: Peers, volumes: Arc<Volumes>, clock: Clock) -> Self {
-        Self { state, peers, volumes, clock, cloud: None, digest: None }
+    pub const fn new(state: ReplicatedState, peers: Peers, volumes: Arc<Volumes>) -> Self {
+        Self { state, peers, volumes, cloud: None, digest: None }
     }
 
     /// Returns a reader that also reads tiered blocks.
@@ -242,12 +241,12 @@ impl BlockReader {
                 () = self.goes_offline(node) => Err(timed_out(node).into()),
             }
         };
-        sources.within(scope).search(&self.clock, read).await
+        sources.within(scope).search(&self.state.clock, read).await
     }
 
     async fn goes_offline(&self, node: NodeId) {
         while self.peers.is_online(node) {
-            self.clock.sleep(ONLINE_CHECK_INTERVAL).await;
+            self.state.clock.sleep(ONLINE_CHECK_INTERVAL).await;
         }
     }
 

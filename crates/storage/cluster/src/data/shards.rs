@@ -34,7 +34,7 @@ impl BlockReader {
         let shards = ShardReader::new(self, group, scheme, id);
         let message = |(stored, digest)| v1::StoredBlock::from(&StoredBlock { id, digest, stored });
         if let Some(range) = range
-            && let Ok(Some(excerpt)) = self.clock.timeout(HEDGE_DELAY, Box::pin(shards.excerpt(range))).await
+            && let Ok(Some(excerpt)) = self.state.clock.timeout(HEDGE_DELAY, Box::pin(shards.excerpt(range))).await
         {
             return Ok(Some(message(excerpt)));
         }
@@ -163,7 +163,7 @@ impl<'a> ShardReader<'a> {
             if shards.len() + running.len() < needed && scope != SearchScope::Replicas {
                 running.extend(absent.drain(..).map(|index| read(index, scope)));
             }
-            match self.reader.clock.timeout(HEDGE_DELAY, running.next()).await {
+            match self.reader.state.clock.timeout(HEDGE_DELAY, running.next()).await {
                 Ok(Some((_, _, Ok(Some((_, shard)))))) => shards.push(shard),
                 Ok(Some((index, asked, _))) if asked != scope => absent.push(index),
                 Ok(Some((_, _, Ok(None)))) => {}

@@ -95,14 +95,13 @@ pub struct BlockWriter {
     pub(super) peers: Peers,
     pub(super) volumes: Arc<Volumes>,
     tasks: Tasks,
-    pub(super) clock: Clock,
     in_flight: Arc<InFlight>,
 }
 
 impl BlockWriter {
     /// Creates a writer whose per-replica writes run in `tasks`.
-    pub fn new(state: ReplicatedState, peers: Peers, volumes: Arc<Volumes>, tasks: Tasks, clock: Clock) -> Self {
-        Self { state, peers, volumes, tasks, clock, in_flight: Arc::default() }
+    pub fn new(state: ReplicatedState, peers: Peers, volumes: Arc<Volumes>, tasks: Tasks) -> Self {
+        Self { state, peers, volumes, tasks, in_flight: Arc::default() }
     }
 
     /// Writes the blocks to all replicas and returns the replicas that acknowledged all of them.
@@ -122,7 +121,7 @@ impl BlockWriter {
         };
         QuorumWrite {
             tasks: &self.tasks,
-            clock: &self.clock,
+            clock: &self.state.clock,
             in_flight: &self.in_flight,
             needed,
             overdue: self.peers.liveness.overdue(),
@@ -164,7 +163,7 @@ impl BlockWriter {
             connection.call(peer::PutRequest { blocks, ..empty_request(&put.group, priority) }).await?;
             Ok(())
         };
-        self.clock.timeout(WRITE_TIMEOUT, write).await.map_err(|_| timed_out(replica.node))?
+        self.state.clock.timeout(WRITE_TIMEOUT, write).await.map_err(|_| timed_out(replica.node))?
     }
 }
 
