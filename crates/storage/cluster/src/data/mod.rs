@@ -2,7 +2,6 @@
 
 mod acknowledgements;
 mod background;
-mod digests;
 mod in_flight;
 mod mover;
 mod previous;
@@ -13,12 +12,11 @@ mod write;
 
 pub use acknowledgements::Acknowledgements;
 pub use background::priority_of;
-pub use digests::search_digests;
 pub use mover::BlockMover;
 pub(crate) use mover::MoveTarget;
 pub use previous::{PreviousBlocks, ReusedBlock};
 pub(crate) use read::SearchScope;
-pub use read::{BlockReader, CloudSource, to_message};
+pub use read::{BlockReader, CloudSource, search_digests, to_message};
 pub(crate) use shards::invalid_block;
 pub use uploads::{Uploads, VerifiedBlock, verify_blocks};
 pub use write::{BlockWriter, Put, StoredBlock};

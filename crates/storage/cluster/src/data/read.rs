@@ -25,6 +25,7 @@ use futures::future::BoxFuture;
 use futures::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use namespace::View;
 use runtime::Clock;
+use tokio::sync::oneshot;
 use types::{
     BlockId, BlockLocation, BlockPart, BlockRange, CloudCopy, Digest, ErrorKind, NodeId, OperationError, PgId,
     PlacementGroup,
@@ -392,6 +393,12 @@ async fn first_found(
         }
     }
     None
+}
+
+/// Runs [`View::search_digests`] on a blocking thread. Dropping the future cancels the search.
+pub async fn search_digests(view: View, blocks: Vec<BlockId>) -> Result<(), ClusterError> {
+    let (caller, _waiting) = oneshot::channel::<()>();
+    Ok(runtime::blocking(move || view.search_digests(blocks, || caller.is_closed())).await?)
 }
 
 /// Converts a locally read block to its protocol message.

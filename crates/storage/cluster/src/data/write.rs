@@ -29,6 +29,7 @@ use wire::{ErrorCode, Failure, InvalidMessage, peer, v1};
 
 use super::background::empty_request;
 use super::in_flight::{InFlight, ReplicaWrites};
+use super::invalid_block;
 use crate::net::{Peers, Traffic, timed_out};
 use crate::{ClusterError, ReplicatedState, rules};
 
@@ -52,6 +53,17 @@ impl StoredBlock {
     /// Prepares the block for writing to a volume as part of placement group `pg`.
     pub fn into_new(self, pg: PgId) -> NewBlock {
         NewBlock { id: self.id, pg, digest: self.digest, stored: self.stored }
+    }
+
+    /// Checks that the block both claims and has this digest (docs/protocols/storage-data.md#block-integrity).
+    pub(crate) async fn verify(&self, expected: Digest) -> Result<(), ClusterError> {
+        let Self { id, digest: found, stored } = self.clone();
+        let verified = if found == expected {
+            runtime::blocking(move || block::decode_shared(&stored, &expected).map(drop)).await
+        } else {
+            Err(block::BlockError::WrongDigest { expected, found })
+        };
+        Ok(verified.map_err(|error| invalid_block(id, &error))?)
     }
 }
 
