@@ -19,7 +19,7 @@ use runtime::blocking;
 use types::{ClusterId, Node, NodeId};
 use wire::{Failure, peer, v1};
 
-use crate::net::{Peers, Traffic, node_id};
+use crate::net::{Peers, Traffic};
 use crate::{ClusterError, ReplicatedState};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -174,10 +174,7 @@ impl Keyring {
             return Ok(());
         }
         for voter in self.peers.others() {
-            if self.is_voter(voter.id)
-                && matches!(self.has_authority_key(&voter).await, Ok(true))
-                && !self.is_voter(node)
-            {
+            if self.is_voter(voter.id) && self.has_authority_key(&voter).await && !self.is_voter(node) {
                 let keystore = self.keystore.clone();
                 blocking(move || keystore.remove_authority_key()).await?;
                 tracing::info!("deleted the CA key, which only voters keep");
@@ -187,13 +184,10 @@ impl Keyring {
         Ok(())
     }
 
-    async fn has_authority_key(&self, peer: &Node) -> Result<bool, ClusterError> {
-        let mut client = self.peers.channel(peer, Traffic::Urgent)?.cluster();
-        let response = self.peers.call(peer.id, FETCH_TIMEOUT, client.status(v1::ClusterStatusRequest {})).await?;
+    async fn has_authority_key(&self, peer: &Node) -> bool {
         // A node reports the key as missing only if it knows that it votes.
-        let own =
-            response.nodes.iter().find(|status| node_id(status) == peer.id && status.role() == v1::NodeRole::Voter);
-        Ok(own.is_some_and(|status| !status.missing_secrets.contains(&SharedSecret::Authority.to_string())))
+        let own = self.peers.status_of(peer, FETCH_TIMEOUT).await.filter(|own| own.role() == v1::NodeRole::Voter);
+        own.is_some_and(|status| !status.missing_secrets.contains(&SharedSecret::Authority.to_string()))
     }
 
     fn install_one(&self, view: &View, secret: &peer::Secret) -> Result<(), ClusterError> {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use runtime::Clock;
 use tonic::{Response, Status};
 use types::{ClusterId, ErrorKind, Node, NodeId, OperationError};
-use wire::{Authority, ChannelPool, ConnectError, Connection, ErrorCode, Failure, Identity};
+use wire::{Authority, ChannelPool, ConnectError, Connection, ErrorCode, Failure, Identity, v1};
 
-use super::{Links, Liveness, Registry};
+use super::{Links, Liveness, Registry, node_id};
 use crate::ClusterError;
 
 /// Connection pools, one per traffic class: a heartbeat queued behind 64 MiB of blocks would trigger an election.
@@ -133,6 +133,13 @@ impl Peers {
     pub fn connect(&self, node: NodeId, traffic: Traffic) -> Result<Connection, ClusterError> {
         let known = self.registry.node(node).ok_or(OperationError::NoNode { node })?;
         Ok(self.channel_at(node, &known.address, traffic)?)
+    }
+
+    /// Returns what a node reports about itself, if it responds in time.
+    pub(crate) async fn status_of(&self, node: &Node, timeout: Duration) -> Option<v1::NodeStatus> {
+        let mut client = self.channel(node, Traffic::Urgent).ok()?.cluster();
+        let response = self.call(node.id, timeout, client.status(v1::ClusterStatusRequest {})).await.ok()?;
+        response.nodes.into_iter().find(|status| node_id(status) == node.id)
     }
 
     /// Awaits an RPC to `node` and returns its response.

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use types::{Node, NodeId, VolumeId};
 use wire::v1;
 
-use super::{Peers, Traffic};
+use super::Peers;
 use crate::{ClusterError, ReplicatedState};
 
 /// A node that takes longer is reported as unreachable.
@@ -83,18 +83,12 @@ impl Survey {
             return self.query_local(Some(node)).await;
         }
         let unreachable = || v1::NodeStatus { node: Some(node.clone().into()), ..Default::default() };
-        let status = self.query_peer(node).await.unwrap_or_else(unreachable);
+        let status = self.peers.status_of(node, TIMEOUT).await.unwrap_or_else(unreachable);
         let mut last_known = self.last_known.lock();
         if status.reachable || !last_known.contains_key(&node.id) {
             last_known.insert(node.id, status.clone());
         }
         Ok(with_role(status, self.role(node.id)))
-    }
-
-    async fn query_peer(&self, node: &Node) -> Option<v1::NodeStatus> {
-        let mut client = self.peers.channel(node, Traffic::Urgent).ok()?.cluster();
-        let response = self.peers.call(node.id, TIMEOUT, client.status(v1::ClusterStatusRequest {})).await.ok()?;
-        response.nodes.into_iter().find(|status| node_id(status) == node.id)
     }
 
     fn role(&self, node: NodeId) -> v1::NodeRole {
