@@ -12,26 +12,20 @@ use wire::{Failure, invalid_setting};
 
 use crate::ReplicatedState;
 
-/// The directory that was read last.
+/// The directory that was read last, with the revision of its [`AccountsVersion`] if there was one.
 #[derive(Default)]
-pub(crate) struct DirectoryCache(Mutex<Option<Cached>>);
-
-struct Cached {
-    /// The revision of the [`AccountsVersion`], if there is one.
-    version: Option<Revision>,
-    directory: Arc<Directory>,
-}
+pub(crate) struct DirectoryCache(Mutex<Option<(Option<Revision>, Arc<Directory>)>>);
 
 impl DirectoryCache {
     fn get(&self, view: &View) -> Result<Arc<Directory>, StoreError> {
         let version = view.cached_record::<AccountsVersion>(AccountsVersion::NAME)?.map(|stored| stored.modified);
         // The lock is held while reading, so that concurrent requests do not each read every record.
         let mut cached = self.0.lock();
-        if let Some(current) = cached.as_ref().filter(|cached| cached.version == version) {
-            return Ok(Arc::clone(&current.directory));
+        if let Some((_, current)) = cached.as_ref().filter(|(known, _)| *known == version) {
+            return Ok(Arc::clone(current));
         }
         let directory = read_directory(view)?;
-        *cached = Some(Cached { version, directory: Arc::clone(&directory) });
+        *cached = Some((version, Arc::clone(&directory)));
         Ok(directory)
     }
 }

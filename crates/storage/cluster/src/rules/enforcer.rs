@@ -49,10 +49,6 @@ impl RuleEnforcer {
         Self { state, mover, bytes_per_second, cursor: String::new(), has_failed: false, unused_since: BTreeMap::new() }
     }
 
-    fn is_leader(&self) -> bool {
-        self.state.consensus.status().leader == Some(self.state.node)
-    }
-
     /// Walks the tree of a check. A failure to move some blocks does not keep the others from moving.
     async fn run(&mut self, check: Stored<PlacementCheck>, clock: &Clock) -> Result<(), ClusterError> {
         let root: Lin = check.name.parse().unwrap_or_default();
@@ -61,7 +57,7 @@ impl RuleEnforcer {
         // The blocks of an open file without a name stay where they are.
         let is_named = self.state.read_local(move |view| view.is_named(root)).await?;
         while is_named && !walk.is_finished() {
-            if !self.is_leader() {
+            if !self.state.consensus.is_leader() {
                 return Ok(());
             }
             error = self.advance(&mut walk, clock).await?.or(error);
@@ -149,7 +145,7 @@ impl Task for RuleEnforcer {
     type Error = ClusterError;
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
-        if !self.is_leader() {
+        if !self.state.consensus.is_leader() {
             return Ok(IDLE_INTERVAL);
         }
         let cursor = std::mem::take(&mut self.cursor);

@@ -45,9 +45,7 @@ type Suspects = BTreeMap<NodeId, Divergence>;
 
 /// This node's samples from the latest consistency checks.
 #[derive(Debug, Default)]
-pub struct StateSamples {
-    inner: Mutex<Samples>,
-}
+pub struct StateSamples(Mutex<Samples>);
 
 #[derive(Debug, Default)]
 struct Samples {
@@ -62,7 +60,7 @@ struct Samples {
 impl StateSamples {
     /// Returns the samples, oldest first.
     pub fn samples(&self) -> Vec<v1::StateSample> {
-        self.inner.lock().samples.iter().cloned().collect()
+        self.0.lock().samples.iter().cloned().collect()
     }
 
     /// Samples the state as of a consistency check. Blocks.
@@ -75,7 +73,7 @@ impl StateSamples {
             }
         };
         let written = Bytes::copy_from_slice(&view.digest());
-        let mut inner = self.inner.lock();
+        let mut inner = self.0.lock();
         inner.samples.push_back(v1::StateSample { index: view.applied_index(), written, rows });
         if inner.samples.len() > SAMPLES_MAX {
             inner.samples.pop_front();
@@ -159,7 +157,7 @@ impl ConsistencyChecker {
         replica_nodes: &BTreeSet<NodeId>,
     ) -> Result<ConsistencyCheck, ClusterError> {
         let (newest, from, at_end) = {
-            let inner = self.samples.inner.lock();
+            let inner = self.samples.0.lock();
             (inner.samples.back().cloned(), inner.next.clone(), inner.at_end)
         };
         // After a restart or a Raft snapshot install there is no local sample, so the range is repeated.
