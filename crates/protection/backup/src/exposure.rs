@@ -15,7 +15,7 @@ use types::{FileKind, Lin, PolicyTarget, Revision, TargetId, Timestamp};
 use wire::v1;
 
 use crate::continuous::{Journal, Point, active_policies};
-use crate::plan::{Item, Membership, Piece, is_within};
+use crate::plan::{Item, Membership, is_within};
 use crate::run::worker::diff::{Differ, Difference};
 use crate::sites::Verification;
 use crate::{BackupContext, PlanError};
@@ -211,11 +211,9 @@ impl Changes {
         let mut bytes = 0;
         differ.diff(Item::whole(lin), &mut |difference| {
             differs = true;
-            bytes += match difference {
-                Difference::Piece { piece: Piece::Block(extent), .. } => u64::from(extent.length),
-                Difference::Piece { piece: Piece::Inline { bytes, .. }, .. } => bytes.len() as u64,
-                _ => 0,
-            };
+            if let Difference::Piece { piece, .. } = difference {
+                bytes += piece.end() - piece.offset();
+            }
             Ok::<_, Failure>(())
         })?;
         if !differs {

@@ -54,7 +54,7 @@ pub use options::Options;
 pub use parity::ParityMonitor;
 pub use plan::{
     Item, Piece, Pieces, PlanError, PlanTotals, SpoolPosition, SpoolReader, Unit, UnitName, UnitOptions, UnitSpool,
-    inode_record, members,
+    inode_record, members, piece_fingerprint,
 };
 pub use prune::{Edit, Pruned};
 pub use ransomware::{dismiss as dismiss_ransomware_alert, incident as ransomware_incident};

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use control::optional;
 use namespace::{Failure, View};
 use policy::exclude::Excludes;
-use types::{Attributes, FileKind, Job, Lin, Name, PolicyTarget, SetDefinition};
+use types::{Attributes, FileKind, Job, Lin, Name, PolicyTarget, SetDefinition, Tail};
 
 use super::{Item, Piece, Pieces, PlanError};
 
@@ -251,7 +251,7 @@ fn is_cache(view: &View, directory: Lin) -> Result<bool, Failure> {
     let Some(tag) = optional(view.lookup(directory, &name))? else { return Ok(false) };
     let mut pieces = Pieces::new(view, Item { lin: tag.lin, from: 0, until: Some(TAG_SIGNATURE.len() as u64) })?;
     let mut header = Vec::new();
-    while let Some(Piece::Inline { offset, bytes }) = pieces.take()?
+    while let Some(Piece::Tail(Tail { offset, bytes })) = pieces.take()?
         && offset == header.len() as u64
     {
         header.extend_from_slice(&bytes);

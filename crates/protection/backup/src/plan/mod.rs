@@ -17,7 +17,7 @@ mod walk;
 
 pub use error::PlanError;
 pub use membership::{Membership, members};
-pub use pieces::{Piece, Pieces, inode_record};
+pub use pieces::{Piece, Pieces, inode_record, piece_fingerprint};
 pub use planner::{Comparison, PlanTotals, Planner};
 use replica_map::ReplicaMap;
 pub(crate) use roots::{is_within, path_of, resolve_roots};

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use namespace::{Failure, FileExtents, StoredContent, View};
-use types::{Extent, FileExtent, Lin, Tail};
+use types::{FileExtent, Lin, Tail};
 
 use super::Item;
 
@@ -13,19 +13,8 @@ const PAGE: usize = 1024;
 /// The first page of an item that ends before its file does. It may cover a single extent, so pages double from here.
 const FIRST_PAGE: usize = 4;
 
-/// A range of a file and the location of its bytes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Piece {
-    /// Bytes stored in the replicated state: inline file content, or a tail not yet written to a block.
-    Inline {
-        /// The file offset.
-        offset: u64,
-        /// The bytes.
-        bytes: Bytes,
-    },
-    /// A range of a block.
-    Block(Extent),
-}
+/// A range of a file and the location of its bytes. Inline file content is a tail at offset 0.
+pub type Piece = FileExtent;
 
 /// Returns the row that a repository has for an inode with these extended attributes.
 pub fn inode_record(file: &namespace::File, xattrs: Vec<(Bytes, Bytes)>) -> repo::InodeRecord {
@@ -38,21 +27,11 @@ pub fn inode_record(file: &namespace::File, xattrs: Vec<(Bytes, Bytes)>) -> repo
     repo::InodeRecord { kind, mode, uid, gid, nlink, size, atime, mtime, ctime, target, xattrs }
 }
 
-impl Piece {
-    /// Returns the file offset in bytes.
-    pub const fn offset(&self) -> u64 {
-        match self {
-            Self::Inline { offset, .. } => *offset,
-            Self::Block(extent) => extent.offset,
-        }
-    }
-
-    /// Returns what identifies its data in a repository: the length in bytes, the block's digest, and the offset in that block.
-    pub fn fingerprint(&self, keys: &repo::WriterKeys) -> (u64, repo::KeyedDigest, u32) {
-        match self {
-            Self::Inline { bytes, .. } => (bytes.len() as u64, keys.keyed(&block::digest(bytes)), 0),
-            Self::Block(extent) => (extent.length.into(), keys.keyed(&extent.digest), extent.block_offset),
-        }
+/// Returns what identifies a piece's data in a repository: the length in bytes, the block's digest, and the offset in that block.
+pub fn piece_fingerprint(piece: &Piece, keys: &repo::WriterKeys) -> (u64, repo::KeyedDigest, u32) {
+    match piece {
+        Piece::Tail(tail) => (tail.bytes.len() as u64, keys.keyed(&block::digest(&tail.bytes)), 0),
+        Piece::Block(extent) => (extent.length.into(), keys.keyed(&extent.digest), extent.block_offset),
     }
 }
 
@@ -78,7 +57,7 @@ impl Pieces {
         let mut next = None;
         match content {
             StoredContent::Inline(bytes) if item.covers(0) && !bytes.is_empty() => {
-                page.push_back(Piece::Inline { offset: 0, bytes });
+                page.push_back(Piece::Tail(Tail { offset: 0, bytes }));
             }
             StoredContent::Extents => next = Some(item.from),
             StoredContent::Inline(_)
@@ -121,16 +100,7 @@ impl Pieces {
         self.page_length = PAGE.min(2 * self.page_length);
         self.rows_read += extents.len() as u64;
         self.next = next.filter(|&next| self.item.until.is_none_or(|until| next < until));
-        self.page.extend(extents.into_iter().map(Piece::from).filter(|piece| self.item.covers(piece.offset())));
+        self.page.extend(extents.into_iter().filter(|piece| self.item.covers(piece.offset())));
         Ok(())
-    }
-}
-
-impl From<FileExtent> for Piece {
-    fn from(extent: FileExtent) -> Self {
-        match extent {
-            FileExtent::Block(extent) => Self::Block(extent),
-            FileExtent::Tail(Tail { offset, bytes }) => Self::Inline { offset, bytes },
-        }
     }
 }

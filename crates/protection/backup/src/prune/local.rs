@@ -8,7 +8,7 @@ use repo::{KeyedDigest, LocalBlock, LocalBlocks, WriterKeys};
 use types::{Lin, PolicyTarget, SnapshotId};
 
 use crate::BackupContext;
-use crate::plan::{Item, Piece, Pieces};
+use crate::plan::{Item, Piece, Pieces, piece_fingerprint};
 
 /// Looks in the base snapshots of a site's policies, which hold exactly their newest backups, in the live files, and then in
 /// further snapshots.
@@ -37,11 +37,13 @@ impl LocalBlocks for ClusterBlocks {
             let live = state.view().ok()?;
             let open = |snapshot: &SnapshotId| live.at(*snapshot).ok();
             let views = bases.iter().filter_map(open).chain([live.clone()]).chain(further.iter().filter_map(open));
-            views.filter_map(|view| piece_at(&view, lin, offset)).find(|piece| piece.fingerprint(&keys).1 == digest)
+            views
+                .filter_map(|view| piece_at(&view, lin, offset))
+                .find(|piece| piece_fingerprint(piece, &keys).1 == digest)
         };
         Box::pin(async move {
             match runtime::blocking(find).await? {
-                Piece::Inline { bytes, .. } => Some(LocalBlock::Inline(bytes)),
+                Piece::Tail(tail) => Some(LocalBlock::Inline(tail.bytes)),
                 Piece::Block(extent) => self.context.blocks.read(&extent).await.ok().map(LocalBlock::Stored),
             }
         })

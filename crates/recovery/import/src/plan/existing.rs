@@ -155,7 +155,7 @@ impl Existing {
         };
         let mut hash = ContentHash::default();
         while let Some(piece) = pieces.take()? {
-            let (length, digest, block_offset) = piece.fingerprint(&self.keys);
+            let (length, digest, block_offset) = backup::piece_fingerprint(&piece, &self.keys);
             hash.add(piece.offset(), length, &digest, block_offset);
         }
         Ok(hash.0.finalize() == content.0.finalize())

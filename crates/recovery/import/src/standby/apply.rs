@@ -16,7 +16,7 @@ use restore::Keyed;
 use runtime::FileError;
 use types::{
     Anchor, Attributes, Content, ErrorKind, Extent, FileKind, INLINE_LENGTH_MAX, ImportStep, Lin, Name, NewExtent,
-    OperationError, SnapshotId, StandbyStep,
+    OperationError, SnapshotId, StandbyStep, Tail,
 };
 
 use super::difference::{Difference, EntryChange, ExtentChange, FileChange, InodeChange, sorter};
@@ -249,12 +249,12 @@ impl SavedData {
                 Some(Piece::Block(Extent { offset, length, .. })) => {
                     page.steps.push(ImportStep::Standby(StandbyStep::RestoreExtent { lin, snapshot, offset, length }));
                 }
-                Some(Piece::Inline { offset: 0, bytes })
+                Some(Piece::Tail(Tail { offset: 0, bytes }))
                     if bytes.len() as u64 == size && bytes.len() <= INLINE_LENGTH_MAX =>
                 {
                     page.steps.push(Write { inline: Some(bytes), ..Write::default() }.into_step(lin));
                 }
-                Some(Piece::Inline { offset, bytes }) => {
+                Some(Piece::Tail(Tail { offset, bytes })) => {
                     let encoded = block::encode(&bytes)
                         .map_err(|error| ImportError::rejected(ErrorKind::Internal, error.to_string()))?;
                     page.tails.push(NewBlock { offset, key: placement(lin, None, size, offset), encoded });

@@ -93,5 +93,5 @@ pub fn piece_at(view: &View, lin: Lin, offset: u64) -> Result<Option<Piece>, Fai
 
 /// Returns whether the digests prove that a piece has the data of an extent at the same offset.
 pub fn is_same(piece: &Piece, saved: &ExtentRecord, keys: &WriterKeys) -> bool {
-    piece.fingerprint(keys) == (saved.length.into(), saved.digest, saved.block_offset)
+    backup::piece_fingerprint(piece, keys) == (saved.length.into(), saved.digest, saved.block_offset)
 }

@@ -81,7 +81,7 @@ impl Deduplicator {
     async fn try_find(&mut self, pieces: Vec<Option<Piece>>) -> Result<Option<Vec<Option<BlockRow>>>, WorkerError> {
         if let IndexState::Unopened(inline) = &mut self.index {
             for piece in pieces.iter().flatten() {
-                *inline += if let Piece::Inline { bytes, .. } = piece { bytes.len() } else { INLINE_LENGTH_MIN };
+                *inline += if let Piece::Tail(tail) = piece { tail.bytes.len() } else { INLINE_LENGTH_MIN };
             }
             if *inline >= INLINE_LENGTH_MIN {
                 self.index = self.open().await?;
@@ -135,7 +135,7 @@ impl Index {
 
 fn look_up(files: &[IndexFile], keys: &WriterKeys, piece: &Piece) -> Result<Option<BlockRow>, RepoError> {
     let (digest, length) = match piece {
-        Piece::Inline { bytes, .. } => (block::digest(bytes), bytes.len()),
+        Piece::Tail(tail) => (block::digest(&tail.bytes), tail.bytes.len()),
         Piece::Block(extent) => (extent.digest, extent.block_length as usize),
     };
     let digest = keys.keyed(&digest);

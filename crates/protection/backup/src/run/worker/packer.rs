@@ -130,7 +130,7 @@ impl Packer {
                         block.location.object = self.open(writer)?.reference(source);
                         Some(reference(&piece, block))
                     }
-                    (Piece::Inline { bytes, .. }, _) => Some(self.inline(&bytes, writer)?),
+                    (Piece::Tail(tail), _) => Some(self.inline(&tail.bytes, writer)?),
                     (Piece::Block(extent), Some(Content::Verified(codec, bytes))) => {
                         Some(self.block(size, &extent, codec, &bytes, writer)?)
                     }
@@ -228,7 +228,7 @@ impl Packer {
 /// Returns the extent that maps a piece to a block of an earlier job.
 const fn reference(piece: &Piece, BlockRow { digest, location }: BlockRow) -> ExtentRecord {
     let (length, block_offset) = match piece {
-        Piece::Inline { .. } => (location.plain_length, 0),
+        Piece::Tail(_) => (location.plain_length, 0),
         Piece::Block(extent) => (extent.length, extent.block_offset),
     };
     ExtentRecord { length, digest, block_offset, location }

@@ -185,7 +185,7 @@ pub(crate) fn find(
         differ.diff(*item, &mut |difference| {
             bytes += match &difference {
                 Difference::Piece { piece: Piece::Block(extent), .. } => u64::from(extent.block_length),
-                Difference::Piece { piece: Piece::Inline { bytes, .. }, .. } => bytes.len() as u64,
+                Difference::Piece { piece: Piece::Tail(tail), .. } => tail.bytes.len() as u64,
                 Difference::Inode { record: Some(record), .. } => {
                     record.xattrs.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum()
                 }
