@@ -10,8 +10,7 @@ use namespace::{Failure, StoredContent, View};
 use repo::{EntryRecord, InodeRecord};
 use types::{FileKind, Job, Lin, Name};
 
-use crate::plan::inode_record;
-use crate::plan::{Item, Membership, Piece, Pieces};
+use crate::plan::{Item, Membership, Piece, Pieces, inode_record};
 
 /// A change, which becomes one repository row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,10 +104,7 @@ impl Differ {
     ) -> Result<(), E> {
         let lin = item.lin;
         let now = member(&mut self.now, item)?;
-        let before = match &mut self.base {
-            Some(base) => member(base, item)?,
-            None => None,
-        };
+        let before = self.base.as_mut().map_or(Ok(None), |base| member(base, item))?;
         if item.has_metadata() {
             self.metadata(lin, before.as_ref(), now.as_ref(), emit)?;
         }
@@ -118,10 +114,7 @@ impl Differ {
         }
         let size = now.as_ref().map_or(0, |member| member.record.size);
         let mut now = pieces(self.now.view(), now, item);
-        let mut before = match &self.base {
-            Some(base) => pieces(base.view(), before, item),
-            None => Pieces::none(self.now.view(), lin),
-        };
+        let mut before = pieces(self.base.as_ref().unwrap_or(&self.now).view(), before, item);
         content(lin, size, &mut before, &mut now, &self.retries, emit)?;
         self.extents_read += before.rows_read() + now.rows_read();
         Ok(())
@@ -189,10 +182,7 @@ fn member(set: &mut Membership, item: Item) -> Result<Option<Member>, Failure> {
 }
 
 fn pieces(view: &View, member: Option<Member>, item: Item) -> Pieces {
-    match member {
-        Some(member) => Pieces::of_content(view, item, member.content),
-        None => Pieces::none(view, item.lin),
-    }
+    Pieces::of_content(view, item, member.map_or(StoredContent::Nothing, |member| member.content))
 }
 
 /// Merges the old and new pieces by offset.
@@ -205,23 +195,14 @@ fn content<E: From<Failure>>(
     emit: &mut impl FnMut(Difference) -> Result<(), E>,
 ) -> Result<(), E> {
     loop {
-        let next_before = before.peek()?.map(Piece::offset);
-        let Some(piece) = now.peek()? else {
-            let Some(offset) = next_before else { return Ok(()) };
+        let next = now.peek()?.map(Piece::offset);
+        while let Some(offset) = before.peek()?.map(Piece::offset).filter(|&old| next.is_none_or(|next| old < next)) {
             before.take()?;
             emit(Difference::PieceRemoved { lin, offset })?;
-            continue;
-        };
-        let offset = piece.offset();
-        if let Some(removed) = next_before.filter(|&removed| removed < offset) {
-            before.take()?;
-            emit(Difference::PieceRemoved { lin, offset: removed })?;
-            continue;
         }
-        let same_offset = next_before == Some(offset);
-        let old = if same_offset { before.take()? } else { None };
-        if let Some(piece) = now.take()?.filter(|piece| old.as_ref() != Some(piece) || retries.contains(&(lin, offset)))
-        {
+        let Some(piece) = now.take()? else { return Ok(()) };
+        let old = if before.peek()?.map(Piece::offset) == next { before.take()? } else { None };
+        if old.as_ref() != Some(&piece) || retries.contains(&(lin, piece.offset())) {
             emit(Difference::Piece { lin, size, piece })?;
         }
     }
