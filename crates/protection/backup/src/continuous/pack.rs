@@ -182,7 +182,6 @@ fn compare(
     };
     let comparison = Comparison { now: set()?, snapshot: to, base: Some((base()?, from.snapshot)) };
     let totals = Planner::between(view, comparison, &from.unreadable, units, &mut emit)?.run()?;
-    let roots = resolve_roots(&now, &definition.paths)?.into_iter();
-    let roots = roots.map(|root| RootRecord { lin: root.lin, path: root.path.into() }).collect();
+    let roots = resolve_roots(&now, &definition.paths)?;
     Ok((Point { snapshot: to, definition, lins: totals.lins_in_set(from.lins), unreadable: Vec::new() }, roots))
 }

@@ -2,37 +2,32 @@
 
 use control::optional;
 use namespace::{Failure, View};
+use repo::RootRecord;
 use types::{FileKind, Lin, Name};
 
 use super::PlanError;
 
-/// A policy's root path, resolved in one snapshot.
-pub(crate) struct Root {
-    pub(crate) path: String,
-    pub(crate) lin: Lin,
-    pub(crate) kind: FileKind,
-}
-
 /// Resolves absolute paths. Does not follow symbolic links, since any user could create one to redirect the backup.
-pub(crate) fn resolve_roots(view: &View, paths: &[String]) -> Result<Vec<Root>, PlanError> {
+pub(crate) fn resolve_roots(view: &View, paths: &[String]) -> Result<Vec<RootRecord>, PlanError> {
     paths.iter().map(|path| resolve(view, path)).collect()
 }
 
-fn resolve(view: &View, path: &str) -> Result<Root, PlanError> {
-    let mut at = Root { path: String::new(), lin: Lin::ROOT, kind: FileKind::Directory };
+fn resolve(view: &View, path: &str) -> Result<RootRecord, PlanError> {
+    let (mut lin, mut kind) = (Lin::ROOT, FileKind::Directory);
+    let mut at = String::new();
     let missing = |reason| PlanError::MissingRoot { path: path.to_owned(), reason };
     for component in types::path_components(path.as_bytes()) {
-        match at.kind {
+        match kind {
             FileKind::Directory => {}
-            FileKind::Symlink => return Err(missing(format!("{} is a symbolic link", at.path))),
-            _ => return Err(missing(format!("{} is not a directory", at.path))),
+            FileKind::Symlink => return Err(missing(format!("{at} is a symbolic link"))),
+            _ => return Err(missing(format!("{at} is not a directory"))),
         }
         let name = Name::new(component.to_vec()).map_err(|error| missing(error.to_string()))?;
-        let next = format!("{}/{name}", at.path);
-        let entry = optional(view.lookup(at.lin, &name))?.ok_or_else(|| missing(format!("{next} does not exist")))?;
-        at = Root { path: next, lin: entry.lin, kind: entry.kind };
+        at = format!("{at}/{name}");
+        let entry = optional(view.lookup(lin, &name))?.ok_or_else(|| missing(format!("{at} does not exist")))?;
+        (lin, kind) = (entry.lin, entry.kind);
     }
-    Ok(Root { path: path.to_owned(), ..at })
+    Ok(RootRecord { lin, path: path.to_owned().into() })
 }
 
 /// Returns a file's first path, for messages.

@@ -93,14 +93,14 @@ fn protection(
             time: Some(checkpoint.time.into()),
         })
     };
-    let joined = join(path);
-    let mut roots = policy.spec.definition.paths.iter();
+    let names: Vec<&[u8]> = path.iter().map(Name::as_bytes).collect();
+    let is_below = |root: &String| names.starts_with(&Vec::from_iter(types::path_components(root.as_bytes())));
     Ok(Some(v1::PathProtection {
         policy: policy.spec.name.clone(),
         site: site.name,
         url: site.url,
         state: state.into(),
-        partly: selected.is_some() && !roots.any(|root| is_below(&joined, root.as_bytes())),
+        partly: selected.is_some() && !policy.spec.definition.paths.iter().any(is_below),
         backup: base
             .zip(snapshot)
             .map(|((epoch, _), snapshot)| v1::PathBackup { backup: epoch.0, time: Some(snapshot.created.into()) }),
@@ -170,14 +170,4 @@ fn has_changed(now: &mut Membership, policy: &PolicyTarget, lin: Lin) -> Result<
             return Ok(policy.target.base_definition.as_ref() != Some(&policy.spec.definition));
         }
     }
-}
-
-/// Joins components into a path with a slash before each, so that `/` is empty.
-fn join(path: &[Name]) -> Vec<u8> {
-    path.iter().flat_map(|name| [b"/".as_slice(), name.as_bytes()]).flatten().copied().collect()
-}
-
-fn is_below(path: &[u8], root: &[u8]) -> bool {
-    let rest = path.strip_prefix(root.strip_suffix(b"/").unwrap_or(root));
-    rest.is_some_and(|rest| rest.first().is_none_or(|byte| *byte == b'/'))
 }

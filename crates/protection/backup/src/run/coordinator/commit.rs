@@ -227,8 +227,7 @@ impl Coordinator {
     async fn roots(&self, job: &Job) -> Result<Vec<RootRecord>, CoordinatorError> {
         let view = self.context.state.latest().await?;
         let job = job.clone();
-        let roots = runtime::blocking(move || resolve_roots(&view.at(job.snapshot)?, &job.definition.paths)).await?;
-        Ok(roots.into_iter().map(|root| RootRecord { lin: root.lin, path: root.path.into() }).collect())
+        Ok(runtime::blocking(move || resolve_roots(&view.at(job.snapshot)?, &job.definition.paths)).await?)
     }
 
     async fn put_configuration(&self, job: &Job) -> Result<repo::StateReference, CoordinatorError> {

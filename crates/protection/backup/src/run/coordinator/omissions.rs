@@ -25,9 +25,9 @@ impl Coordinator {
         let job = job.clone();
         runtime::blocking(move || {
             let view = view.at(job.snapshot)?;
-            for root in resolve_roots(&view, &job.definition.paths)? {
-                if root.kind == FileKind::Symlink {
-                    totals.warn(format!("{} is a symbolic link: the link is backed up, not its target", root.path));
+            for (path, root) in job.definition.paths.iter().zip(resolve_roots(&view, &job.definition.paths)?) {
+                if view.attributes(root.lin)?.kind == FileKind::Symlink {
+                    totals.warn(format!("{path} is a symbolic link: the link is backed up, not its target"));
                 }
             }
             for lin in files.into_iter().take(JobTotals::WARNINGS_MAX) {
