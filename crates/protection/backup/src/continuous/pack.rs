@@ -15,7 +15,7 @@ use types::{Lin, PolicyTarget, SetDefinition, SnapshotId};
 
 use super::record::Point;
 use super::writer::JournalError;
-use crate::plan::{Comparison, Membership, Piece, PlanError, Planner, Unit, UnitOptions, resolve_roots};
+use crate::plan::{Membership, Piece, PlanError, Planner, Unit, UnitOptions, resolve_roots};
 use crate::run::bandwidth::{Pacer, object_length};
 use crate::run::worker::diff::{Differ, Difference};
 use crate::run::worker::packer::{Loaded, Packed, Packer};
@@ -180,8 +180,8 @@ fn compare(
         Err(WorkerError::Tree(failure)) => Err(PlanError::Tree(failure)),
         found => found.map_err(|_| PlanError::Stopped),
     };
-    let comparison = Comparison { now: set()?, snapshot: to, base: Some((base()?, from.snapshot)) };
-    let totals = Planner::between(view, comparison, &from.unreadable, units, &mut emit)?.run()?;
+    let earlier = Some((base()?, from.snapshot));
+    let totals = Planner::between(view, earlier, (set()?, to), &from.unreadable, units, &mut emit)?.run()?;
     let roots = resolve_roots(&now, &definition.paths)?;
     Ok((Point { snapshot: to, definition, lins: totals.lins_in_set(from.lins), unreadable: Vec::new() }, roots))
 }

@@ -18,7 +18,7 @@ mod walk;
 pub use error::PlanError;
 pub use membership::{Membership, members};
 pub use pieces::{Piece, Pieces, inode_record, piece_fingerprint};
-pub use planner::{Comparison, PlanTotals, Planner};
+pub use planner::{PlanTotals, Planner};
 use replica_map::ReplicaMap;
 pub(crate) use roots::{is_within, path_of, resolve_roots};
 pub use spool::{SpoolPosition, SpoolReader, UnitSpool};

@@ -41,16 +41,6 @@ pub struct PlanTotals {
     pub lins_left: u64,
 }
 
-/// A set in a snapshot, and in the earlier snapshot that it is compared with.
-pub struct Comparison {
-    /// The set in the later snapshot.
-    pub now: Membership,
-    /// The later snapshot.
-    pub snapshot: SnapshotId,
-    /// The set in the earlier snapshot, and that snapshot; `None` for a full backup.
-    pub base: Option<(Membership, SnapshotId)>,
-}
-
 /// Plans one job, or one interval of a journal. All calls block.
 pub struct Planner<'a> {
     now: Membership,
@@ -94,14 +84,15 @@ impl<'a> Planner<'a> {
         emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
     ) -> Result<Self, PlanError> {
         let (now, base) = Membership::of_job(view, job, policy)?;
-        let comparison = Comparison { now, snapshot: job.snapshot, base: base.zip(job.base_snapshot) };
-        Self::between(view, comparison, &policy.target.base_unreadable, options, emit)
+        let base = base.zip(job.base_snapshot);
+        Self::between(view, base, (now, job.snapshot), &policy.target.base_unreadable, options, emit)
     }
 
-    /// Like [`Self::new`], for any two snapshots. `unreadable` are the extents that the base lacks.
+    /// Like [`Self::new`], for a set in any two snapshots. `unreadable` are the extents that the base lacks.
     pub fn between(
         view: &View,
-        Comparison { now, snapshot, base }: Comparison,
+        base: Option<(Membership, SnapshotId)>,
+        (now, snapshot): (Membership, SnapshotId),
         unreadable: &[(Lin, u64)],
         options: UnitOptions,
         emit: &'a mut dyn FnMut(Unit) -> Result<(), PlanError>,
