@@ -5,7 +5,6 @@
 
 use std::convert::Infallible;
 use std::num::NonZeroU64;
-use std::time::Duration;
 
 use control::{StateError, optional};
 use types::{ErrorKind, Fence, JobId, JobPhase, NodeId};
@@ -47,7 +46,9 @@ impl CoordinatorClient {
     pub(super) async fn wait_for_bandwidth(&self, bytes: u64) -> Result<(), WorkerError> {
         let clock = &self.context.clock;
         while let Some(limit) = self.bandwidth_limit().await? {
-            let wait = self.reserve(Reservation { job: self.job, bytes, limit }).await?;
+            let reservation = Reservation { job: self.job, bytes, limit };
+            let reserve = |work: Box<dyn Work>, _: Fence| async move { work.reserve(reservation).await };
+            let wait = self.call(reserve).await?.ok_or(WorkerError::Stopped)?;
             let changed = async {
                 while self.bandwidth_limit().await? == Some(limit) {
                     clock.sleep(self.options.poll).await;
@@ -67,10 +68,6 @@ impl CoordinatorClient {
         let id = self.job;
         let policy = self.context.state.read_local(move |view| view.policy(view.job(id)?.policy)).await?;
         Ok(policy.spec.bandwidth_limit.and_then(NonZeroU64::new))
-    }
-
-    async fn reserve(&self, reservation: Reservation) -> Result<Duration, WorkerError> {
-        self.call(|work, _| async move { work.reserve(reservation).await }).await?.ok_or(WorkerError::Stopped)
     }
 
     /// Sends a request to the current coordinator, retrying transient errors. Returns `None` once the job has stopped

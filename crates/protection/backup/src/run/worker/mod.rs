@@ -26,7 +26,7 @@ use repo::{MemberCodec, RepoError, Writer};
 use tokio::sync::{OnceCell, mpsc};
 use types::{Fence, Job, PolicyTarget};
 
-use crate::plan::{Membership, UnitName};
+use crate::plan::Membership;
 use crate::rpc::PullResponse;
 use crate::run::dedup::{Deduplicator, IndexCache, ResumedBlocks};
 use crate::sites::OpenRepository;
@@ -34,7 +34,6 @@ use crate::{BackupContext, Options};
 use diff::Differ;
 use packer::{Packed, Packer};
 use shared_blocks::SharedBlocks;
-use uploader::Uploader;
 
 /// One node's worker for one job.
 pub struct Worker {
@@ -54,7 +53,6 @@ pub struct Worker {
     /// Loaded when the worker first has something to pack.
     resumed: OnceCell<Option<Arc<ResumedBlocks>>>,
     repository: OpenRepository,
-    packed: HashSet<UnitName>,
     /// Set after retries for an offline replica were exhausted, so that later blocks do not wait again.
     replicas_offline: AtomicBool,
 }
@@ -104,7 +102,6 @@ impl Worker {
             tiers: policy.spec.tiers(),
             resumed: OnceCell::new(),
             repository,
-            packed: HashSet::new(),
             replicas_offline: AtomicBool::new(false),
             job,
         })
@@ -114,36 +111,31 @@ impl Worker {
     ///
     /// # Errors
     /// Packing, uploading or reporting failed. The coordinator requeues unreported units.
-    pub async fn run(mut self) -> Result<(), WorkerError> {
+    pub async fn run(self) -> Result<(), WorkerError> {
         let (sender, receiver) = mpsc::channel(1);
-        let tiers_to = self.tiers.then_some(self.repository.record.repository);
-        let uploader = Uploader { site: self.repository.site.clone(), client: self.client.clone(), tiers_to };
-        let client = self.client.clone();
-        let uploads = self.repository.record.settings.upload_concurrency;
-        let working = async { futures::try_join!(self.work(sender), uploader.run(receiver, uploads)) };
+        let working = async { futures::try_join!(self.work(sender), self.upload_all(receiver)) };
         tokio::select! {
             result = working => result.map(drop),
-            Err(error) = client.send_heartbeats() => Err(error),
+            Err(error) = self.client.send_heartbeats() => Err(error),
         }
     }
 
-    async fn work(&mut self, sender: mpsc::Sender<Packed>) -> Result<(), WorkerError> {
+    async fn work(&self, sender: mpsc::Sender<Packed>) -> Result<(), WorkerError> {
+        let mut packed = HashSet::new();
         for number in 0.. {
             let Some((fence, pulled)) = self.client.pull(number).await? else { return Ok(()) };
             match pulled {
-                PullResponse::Unit(unit) if self.packed.contains(&unit.name) => {
-                    // The unit was requeued and reassigned to this worker. Packing it again would duplicate row keys.
-                    self.complete(unit.name, &sender).await?;
-                }
                 PullResponse::Unit(unit) => {
                     let name = unit.name.clone();
-                    self.pack_unit(unit, self.writer(fence), &sender).await?;
-                    self.packed.insert(name.clone());
-                    self.complete(name, &sender).await?;
+                    // A requeued unit may be reassigned to this worker. Packing it again would duplicate row keys.
+                    if packed.insert(name.clone()) {
+                        self.pack_unit(unit, self.writer(fence), &sender).await?;
+                    }
+                    self.queue_upload(move |packer| packer.complete_unit(name), &sender).await?;
                 }
                 PullResponse::Later => self.context.clock.sleep(self.options.poll_for_work()).await,
                 PullResponse::Drain => {
-                    self.flush(&sender).await?;
+                    self.queue_upload(Packer::take, &sender).await?;
                     self.context.clock.sleep(self.options.poll).await;
                 }
                 PullResponse::Finished => return Ok(()),
@@ -152,21 +144,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Marks a unit as packed, and queues the object for upload if it is full.
-    async fn complete(&self, name: UnitName, sender: &mpsc::Sender<Packed>) -> Result<(), WorkerError> {
-        let complete = |packer: &mut Packer| {
-            packer.complete_unit(name);
-            packer.take_full()
-        };
-        self.take(complete, sender).await
-    }
-
-    /// Queues the pending output for upload, however small.
-    async fn flush(&self, sender: &mpsc::Sender<Packed>) -> Result<(), WorkerError> {
-        self.take(Packer::take, sender).await
-    }
-
-    async fn take(
+    /// Queues for upload the output that `take` returns, if any.
+    async fn queue_upload(
         &self,
         take: impl FnOnce(&mut Packer) -> Result<Option<Packed>, RepoError> + Send + 'static,
         sender: &mpsc::Sender<Packed>,

@@ -74,8 +74,6 @@ pub struct Packer {
     units: Vec<UnitName>,
     lins: u64,
     unreadable: Vec<(Lin, u64)>,
-    /// Objects are closed at this length, if that is below their capacity.
-    length_max: usize,
 }
 
 impl Packer {
@@ -102,7 +100,6 @@ impl Packer {
             units: Vec::new(),
             lins: 0,
             unreadable: Vec::new(),
-            length_max: usize::MAX,
         }
     }
 
@@ -146,19 +143,15 @@ impl Packer {
         Ok(())
     }
 
-    /// Closes objects once they reach `length` bytes, even if they are not full.
-    pub const fn limit_length(&mut self, length: usize) {
-        self.length_max = length;
-    }
-
-    /// Marks a unit as fully packed.
-    pub fn complete_unit(&mut self, unit: UnitName) {
+    /// Marks a unit as fully packed, and returns the pending output if its report is full.
+    pub fn complete_unit(&mut self, unit: UnitName) -> Result<Option<Packed>, RepoError> {
         self.units.push(unit);
+        self.take_full(usize::MAX)
     }
 
-    /// Returns the pending output if the object or its report is full.
-    pub fn take_full(&mut self) -> Result<Option<Packed>, RepoError> {
-        let full = self.open.as_ref().is_some_and(|open| open.is_full() || open.length() >= self.length_max)
+    /// Returns the pending output if the object or its report is full, or the object has reached `length_max` bytes.
+    pub fn take_full(&mut self, length_max: usize) -> Result<Option<Packed>, RepoError> {
+        let full = self.open.as_ref().is_some_and(|open| open.is_full() || open.length() >= length_max)
             || self.units.len() + self.unreadable.len() >= REPORTED_MAX;
         if full { self.take() } else { Ok(None) }
     }

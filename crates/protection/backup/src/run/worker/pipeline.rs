@@ -63,7 +63,8 @@ impl Worker {
         while let Some(batch) = found.recv().await {
             let duplicates = self.find_duplicates(&batch).await;
             let mut batch: Vec<_> = batch.into_iter().zip(duplicates).collect();
-            if let Some(resumed) = self.resumed().await? {
+            let load_resumed = || Box::pin(ResumedBlocks::load(&self.context, &self.job, &self.repository));
+            if let Some(resumed) = self.resumed.get_or_try_init(load_resumed).await?.clone() {
                 batch = runtime::blocking(move || find_resumed(&resumed, batch)).await?;
             }
             let reads = stream::iter(batch).map(|(difference, duplicate)| self.load_one(difference, duplicate));
@@ -71,11 +72,6 @@ impl Worker {
             sender.send(loaded).await.map_err(|_| WorkerError::Stopped)?;
         }
         Ok(())
-    }
-
-    async fn resumed(&self) -> Result<Option<Arc<ResumedBlocks>>, WorkerError> {
-        let load = || Box::pin(ResumedBlocks::load(&self.context, &self.job, &self.repository));
-        self.resumed.get_or_try_init(load).await.cloned()
     }
 
     /// Returns, for each difference, the block in the repository that already holds its data.
@@ -210,11 +206,10 @@ pub(crate) fn seal(
     length_max: usize,
 ) -> Result<Vec<Packed>, RepoError> {
     let mut packer = packer.lock();
-    packer.limit_length(length_max);
     let mut full = Vec::new();
     for loaded in batch {
         packer.add(loaded, writer)?;
-        full.extend(packer.take_full()?);
+        full.extend(packer.take_full(length_max)?);
     }
     Ok(full)
 }

@@ -3,35 +3,26 @@
 
 use futures::{StreamExt, TryStreamExt};
 use repo::SealedObject;
-use site::Site;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use types::{ObjectReport, RepositoryId};
+use types::ObjectReport;
 
 use super::packer::Packed;
-use super::{CoordinatorClient, WorkerError};
+use super::{Worker, WorkerError};
 use crate::rpc::Report;
 use crate::sites::{GrantedKey, TieringKey};
 
 /// Default uploads in flight: one is sent while the other awaits its response.
 const UPLOADS_DEFAULT: u32 = 2;
 
-/// Uploads a worker's objects.
-pub struct Uploader {
-    pub(super) site: Site,
-    pub(super) client: CoordinatorClient,
-    /// The repository, if the policy tiers.
-    pub(super) tiers_to: Option<RepositoryId>,
-}
-
-impl Uploader {
+impl Worker {
     /// Uploads and reports until the channel closes.
-    pub async fn run(self, packed: mpsc::Receiver<Packed>, uploads: Option<u32>) -> Result<(), WorkerError> {
-        let uploads = uploads.unwrap_or(UPLOADS_DEFAULT) as usize;
+    pub(super) async fn upload_all(&self, packed: mpsc::Receiver<Packed>) -> Result<(), WorkerError> {
+        let uploads = self.repository.record.settings.upload_concurrency.unwrap_or(UPLOADS_DEFAULT) as usize;
         let mut reports = ReceiverStream::new(packed).map(|packed| self.upload(packed)).buffered(uploads);
         while let Some(report) = reports.try_next().await? {
             let units = report.units.len() + report.object.as_ref().map_or(0, |object| object.units.len());
-            self.client.context.metrics.units.inc_by(units as u64);
+            self.context.metrics.units.inc_by(units as u64);
             self.client.report(report).await?;
         }
         Ok(())
@@ -39,8 +30,8 @@ impl Uploader {
 
     /// Lets the nodes read an object that they are to tier to (docs/protocols/protection-backups.md#tiering-keys).
     async fn grant_key(&self, object: &SealedObject) -> Result<(), WorkerError> {
-        let Some(repository) = self.tiers_to else { return Ok(()) };
-        let context = &self.client.context;
+        let context = &self.context;
+        let repository = self.repository.record.repository;
         let Some(key) = context.state.read(move |view| TieringKey::of(&view, repository)).await? else { return Ok(()) };
         Ok(GrantedKey::store(&*context.state, repository, &[object.wrap_key(&key.public, &context.seed)?]).await?)
     }
@@ -50,9 +41,11 @@ impl Uploader {
         let report = Report { units, lins, ..self.client.empty_report() };
         let Some(object) = object else { return Ok(report) };
         self.client.wait_for_bandwidth(object.bytes.len() as u64).await?;
-        self.site.put_same(&object.name, object.bytes.clone()).await?;
-        Box::pin(self.grant_key(&object)).await?;
-        let metrics = &self.client.context.metrics;
+        self.repository.site.put_same(&object.name, object.bytes.clone()).await?;
+        if self.tiers {
+            Box::pin(self.grant_key(&object)).await?;
+        }
+        let metrics = &self.context.metrics;
         metrics.objects.inc();
         metrics.uploaded_bytes.inc_by(object.bytes.len() as u64);
         metrics.entries.inc_by(lins);
