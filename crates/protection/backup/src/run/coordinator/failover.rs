@@ -1,19 +1,27 @@
-//! Finds a successor that holds the repository's keys.
+//! Moves a job to another coordinator, under the next fencing token.
 //!
-//! A job waits while the nodes that may have the keys are offline. It fails only if every node reports having none.
+//! A job moves when its coordinator is offline, lacks the repository's keys, or cannot upload a prepared commit. It waits
+//! while the nodes that may have the keys are offline, and fails only if every node reports having none.
+//!
+//! A job also moves when this node cannot use the site: it is unreachable, unmounted, or holds another repository. Site
+//! access differs between nodes, so the other live nodes are probed. The job fails only if all of them report a
+//! problem, and the error lists each one. The job waits while a live node has not responded.
 
 use std::pin::pin;
 
 use control::StateError;
 use futures::{FutureExt as _, StreamExt as _, stream};
-use tracing::warn;
+use tracing::{debug, warn};
 use types::{Job, JobOperation, NodeId, Site};
 
+use super::CoordinatorError;
 use crate::BackupContext;
-use crate::run::coordinator::CoordinatorError;
+use crate::rpc::PeerError;
 
 /// Nodes queried concurrently; enough to cover a small cluster.
 const CONCURRENT_QUERIES: usize = 8;
+/// Stops a job from circulating among nodes that pass the probe but fail on its real requests.
+const TAKEOVERS_MAX: u32 = 8;
 
 /// The result of searching for a node to coordinate a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +40,7 @@ pub async fn find_successor(context: &BackupContext, job: &Job) -> Result<Succes
     if context.repositories(&crate::Options::default()).keys(&site).await.is_ok() {
         return Ok(Successor::Node(context.node));
     }
-    Ok(first_with_keys(context, &site, others).await)
+    Ok(first_of(others, |node| has_keys(context, node, &site)).await)
 }
 
 /// Transfers a job whose prepared commit this node cannot upload to another live node, which may have better access to
@@ -47,7 +55,9 @@ pub async fn fail_over_commit(
     cause: CoordinatorError,
 ) -> Result<(), CoordinatorError> {
     let (site, others) = site_and_others(context, job).await?;
-    let Successor::Node(successor) = first_with_keys(context, &site, others).await else { return Err(cause) };
+    let Successor::Node(successor) = first_of(others, |node| has_keys(context, node, &site)).await else {
+        return Err(cause);
+    };
     transfer(context, job, successor).await?;
     warn!(job = %job.id, coordinator = %successor, error = %cause, "cannot upload the commit; transferred the job");
     Ok(())
@@ -55,21 +65,17 @@ pub async fn fail_over_commit(
 
 /// Returns the job's site and the other nodes in ring order after this one, so that repeated failovers visit every
 /// node.
-pub async fn site_and_others(context: &BackupContext, job: &Job) -> Result<(Site, Vec<NodeId>), CoordinatorError> {
+async fn site_and_others(context: &BackupContext, job: &Job) -> Result<(Site, Vec<NodeId>), CoordinatorError> {
     let state = context.state.clone();
     let site = job.site;
     let here = context.node;
     let read = move || {
-        let view = state.view().map_err(CoordinatorError::from)?;
+        let view = state.view()?;
         let mut others: Vec<_> = view.nodes()?.into_iter().map(|node| node.id).filter(|node| *node != here).collect();
         others.sort_unstable_by_key(|node| (*node < here, *node));
         Ok::<_, CoordinatorError>((view.site(site)?, others))
     };
     runtime::blocking(read).await
-}
-
-async fn first_with_keys(context: &BackupContext, site: &Site, others: Vec<NodeId>) -> Successor {
-    first_of(others, |node| has_keys(context, node, site)).await
 }
 
 /// Returns the first of `nodes` that has the keys. Queries run concurrently, so that timeouts do not add up.
@@ -93,7 +99,7 @@ async fn has_keys(context: &BackupContext, node: NodeId, site: &Site) -> Option<
         return None;
     }
     let answer = context.peers.has_keys(node, site.clone()).await;
-    answer.inspect_err(|error| tracing::debug!(error = %error, "cannot query a node's keys")).ok()
+    answer.inspect_err(|error| debug!(error = %error, "cannot query a node's keys")).ok()
 }
 
 /// Transfers a job to a node under the next fencing token.
@@ -103,6 +109,77 @@ async fn has_keys(context: &BackupContext, node: NodeId, site: &Site) -> Option<
 pub async fn transfer(context: &BackupContext, job: &Job, successor: NodeId) -> Result<(), StateError> {
     let take = JobOperation::TakeOver { job: job.id, fence: job.fence, coordinator: successor };
     context.state.propose(take).await.map(drop)
+}
+
+/// The reason why one node cannot use a site.
+#[derive(Debug, derive_more::Display)]
+#[display("node {node}: {reason}")]
+pub struct SiteProblem {
+    /// The node.
+    pub node: NodeId,
+    /// The problem that it reported.
+    pub reason: String,
+}
+
+/// Transfers a job to another node if `cause` is a site problem local to this one. The commit must not be prepared yet.
+///
+/// Returns the error to fail the job with, or `None` if the job was transferred or the probe was inconclusive. In the
+/// latter case the runner restarts the coordinator after a pause.
+pub async fn fail_over_site(
+    context: &BackupContext,
+    job: &Job,
+    cause: CoordinatorError,
+) -> Result<Option<CoordinatorError>, CoordinatorError> {
+    if !cause.is_site_problem() {
+        return Ok(Some(cause));
+    }
+    let (site, others) = site_and_others(context, job).await?;
+    let candidates = if job.takeovers < TAKEOVERS_MAX { others } else { Vec::new() };
+    let mut problems = vec![SiteProblem { node: context.node, reason: cause.problem() }];
+    let mut is_conclusive = true;
+    for node in candidates.into_iter().filter(|node| context.peers.is_alive(*node)) {
+        match probe_node(context, node, &site).await {
+            Ok(None) => {
+                transfer(context, job, node).await?;
+                warn!(job = %job.id, coordinator = %node, error = %cause, "cannot use the site; transferred the job");
+                return Ok(None);
+            }
+            Ok(Some(reason)) => problems.push(SiteProblem { node, reason }),
+            Err(error) => {
+                debug!(error = %error, "site probe failed");
+                is_conclusive = false;
+            }
+        }
+    }
+    if !is_conclusive {
+        warn!(job = %job.id, error = %cause, "waiting for other nodes to probe the site");
+    }
+    Ok(is_conclusive.then(|| CoordinatorError::site_unusable(&site, problems)))
+}
+
+/// Fails once the site has rejected the uploads of every live node: packing the same units again would not help.
+///
+/// # Errors
+/// [`CoordinatorError::SiteUnusable`] with each node's reason, or the state cannot be read.
+pub async fn check_rejections(
+    context: &BackupContext,
+    job: &Job,
+    rejections: Vec<SiteProblem>,
+) -> Result<(), CoordinatorError> {
+    let (site, others) = site_and_others(context, job).await?;
+    let mut live = others.into_iter().filter(|node| context.peers.is_alive(*node)).chain([context.node]);
+    if live.all(|node| rejections.iter().any(|rejection| rejection.node == node)) {
+        return Err(CoordinatorError::site_unusable(&site, rejections));
+    }
+    Ok(())
+}
+
+/// Returns why a node cannot coordinate a job for the site, or `None` if it can.
+async fn probe_node(context: &BackupContext, node: NodeId, site: &Site) -> Result<Option<String>, PeerError> {
+    if !context.peers.has_keys(node, site.clone()).await? {
+        return Ok(Some("no keys for the repository".to_owned()));
+    }
+    context.peers.site_problem(node, site.clone()).await
 }
 
 #[cfg(test)]
