@@ -96,10 +96,8 @@ impl Dispatcher {
 
     /// Assigns a worker its next unit, waiting briefly if the planner has none yet.
     pub async fn pull(&self, pull: PullRequest) -> Result<PullResponse, PeerError> {
-        self.check_fence(pull.fence)?;
-        self.touch(pull.worker);
-        let next = self.next(pull).await;
-        let ticket = match next {
+        self.admit(pull.worker, pull.fence)?;
+        let ticket = match self.next(pull).await {
             Next::Unit(ticket) => ticket,
             Next::Later => return Ok(PullResponse::Later),
             Next::Drain => return Ok(PullResponse::Drain),
@@ -133,8 +131,7 @@ impl Dispatcher {
     /// # Errors
     /// The fencing token does not match, or the proposal failed. The worker should retry.
     pub async fn report(&self, report: Report) -> Result<(), PeerError> {
-        self.check_fence(report.fence)?;
-        self.touch(report.worker);
+        self.admit(report.worker, report.fence)?;
         let mut units = report.units;
         if let Some(object) = &report.object {
             let operation = JobOperation::Report { job: self.job, fence: self.fence, object: object.clone() };
@@ -179,11 +176,6 @@ impl Dispatcher {
         queues.requeue(|worker| is_offline(worker.node) || !last_seen.contains_key(&worker))
     }
 
-    fn touch(&self, worker: WorkerId) {
-        let now = self.context.clock.now();
-        self.state.lock().last_seen.insert(worker, now);
-    }
-
     /// Returns a unit that has exceeded its failure limit, with the latest failure reason.
     pub fn failing_unit(&self) -> Option<(UnitName, String)> {
         let state = self.state.lock();
@@ -198,12 +190,8 @@ impl Dispatcher {
 
     /// Returns the nodes whose latest upload the site rejected.
     pub fn rejections(&self) -> Vec<SiteProblem> {
-        self.state
-            .lock()
-            .rejections
-            .iter()
-            .map(|(node, reason)| SiteProblem { node: *node, reason: reason.clone() })
-            .collect()
+        let rejections = self.state.lock().rejections.clone();
+        rejections.into_iter().map(|(node, reason)| SiteProblem { node, reason }).collect()
     }
 
     /// Returns whether every unit is done.
@@ -228,8 +216,11 @@ impl Dispatcher {
         JobTotals { units_done, units, ..state.totals.clone() }
     }
 
-    fn check_fence(&self, given: Fence) -> Result<(), PeerError> {
+    /// Checks the fencing token of a request, and notes that its worker is alive.
+    fn admit(&self, worker: WorkerId, given: Fence) -> Result<(), PeerError> {
         if given == self.fence {
+            let now = self.context.clock.now();
+            self.state.lock().last_seen.insert(worker, now);
             return Ok(());
         }
         let reason = format!("job {} has fencing token {}, not {given}", self.job, self.fence);

@@ -165,7 +165,7 @@ impl Queues {
         for name in names {
             let was_assigned = self.assigned.remove(name).is_some();
             self.failures.remove(name);
-            if was_assigned || self.remove_waiting(name) {
+            if was_assigned || self.waiting.values_mut().any(|queue| queue.remove(name)) {
                 self.done += 1;
             } else if !self.plan_complete {
                 self.reported_before.insert(name.clone());
@@ -201,10 +201,6 @@ impl Queues {
     /// Returns the number of waiting and of assigned units.
     pub fn lengths(&self) -> (usize, usize) {
         (self.waiting.values().map(|queue| queue.units.len()).sum(), self.assigned.len())
-    }
-
-    fn remove_waiting(&mut self, name: &UnitName) -> bool {
-        self.waiting.values_mut().any(|queue| queue.remove(name))
     }
 }
 
