@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use namespace::View;
 use repo::{KeyedDigest, LocalBlock, LocalBlocks, WriterKeys};
-use types::{Lin, PolicyTarget, SnapshotId};
+use types::{Lin, PolicyTarget, Snapshot, SnapshotId};
 
 use crate::BackupContext;
 use crate::plan::{Item, Piece, Pieces, piece_fingerprint};
@@ -21,9 +21,9 @@ pub struct ClusterBlocks {
 
 impl ClusterBlocks {
     /// Each of the `further` snapshots costs a search for every block that has not been found before it.
-    pub fn new(context: BackupContext, keys: WriterKeys, policies: &[PolicyTarget], further: Vec<SnapshotId>) -> Self {
+    pub fn new(context: BackupContext, keys: WriterKeys, policies: &[PolicyTarget], further: &[Snapshot]) -> Self {
         let bases = policies.iter().filter_map(|policy| policy.target.base_snapshot).collect();
-        Self { context, keys, bases, further: further.into() }
+        Self { context, keys, bases, further: further.iter().map(|snapshot| snapshot.id).collect() }
     }
 }
 

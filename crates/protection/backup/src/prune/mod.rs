@@ -12,6 +12,7 @@ mod task;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use control::StateError;
 use control::job::Progress;
 use namespace::View;
 use repo::{
@@ -151,7 +152,8 @@ impl Maintainer {
     /// Returns what retention would decide for the backups of `spec.name` at the site `id`, oldest first, if the policy
     /// had these settings. Someone is waiting for it, so it neither retries nor waits for a prune.
     pub async fn preview_retention(&self, spec: PolicySpec, id: SiteId) -> Result<Vec<Decision>, MaintenanceError> {
-        let (record, policies) = self.read(move |view: &View| Ok((view.site(id)?, view.policies_at(id)?))).await?;
+        let read = move |view: View| Ok::<_, StateError>((view.site(id)?, view.policies_at(id)?));
+        let (record, policies) = self.context.state.read(read).await?;
         let Some(head) = &record.state.head else { return Ok(Vec::new()) };
         let open = self.context.repositories(&self.options.without_retries()).open(&record).await?;
         let site_head = SiteHead::new(&*self.context.state, &record, &open.site, &open.keys);
@@ -210,15 +212,11 @@ impl Maintainer {
         let Some(backup) = backups.into_iter().find(|backup| backup.epoch == epoch) else {
             return Err(MaintenanceError::NoBackup { site: session.record.name.clone(), epoch });
         };
-        let protected_after = self.read(move |view: &View| Ok(view.protected_after(&backup.policy)?)).await?;
+        let protected_after = self.context.state.read(move |view| view.protected_after(&backup.policy)).await?;
         if protected_after.is_some_and(|time| backup.snapshot_time > time) {
             return Err(MaintenanceError::Protected { epoch, reason: Reason::Minimum });
         }
         Ok(())
-    }
-
-    async fn snapshot_ids(&self) -> Result<Vec<types::SnapshotId>, MaintenanceError> {
-        self.read(|view: &View| Ok(view.snapshots()?.iter().map(|snapshot| snapshot.id).collect())).await
     }
 
     /// Marks, repacks and commits. Sweeps nothing.
@@ -251,15 +249,17 @@ impl Maintainer {
         };
         let (pruned, objects) = if rewrites {
             // A prune can download a block that it does not find. For healing, any snapshot may have the last copy.
-            let further = if purpose == Purpose::Healing { self.snapshot_ids().await? } else { Vec::new() };
-            let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies, further);
+            let state = &self.context.state;
+            let further =
+                if purpose == Purpose::Healing { state.read(|view| view.snapshots()).await? } else { Vec::new() };
+            let local = ClusterBlocks::new(self.context.clone(), lock.session.keys.clone(), &policies, &further);
             progress.begin_transfer("repacking", planned.bytes_uploaded);
             let mut second = tiered::second_recipient(lock.session).await?;
             let on_upload = |bytes| progress.set_bytes(bytes);
             let applied = Box::pin(prune.apply(lock.writer(), &local, second.as_mut(), &on_upload)).await?;
             // Before the commit, after which tiered blocks depend on them.
             let added = second.map(|second| second.added).unwrap_or_default();
-            GrantedKey::store(&*self.context.state, lock.session.record.repository, &added).await?;
+            GrantedKey::store(&**state, lock.session.record.repository, &added).await?;
             applied
         } else {
             // The commit is still needed, to release superseded runs and the leftovers of failed jobs.

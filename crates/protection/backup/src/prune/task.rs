@@ -20,62 +20,60 @@ const RETRY_INTERVAL: Duration = Duration::from_hours(1);
 /// The longest time for which an automatic prune waits for a failed backup to be resumed.
 const RESUMPTION_WAIT: Duration = Duration::from_hours(14 * 24);
 
-/// Since when each lock's holder has been offline.
-type Offline = BTreeMap<(SiteId, Fence), Instant>;
-
 struct MaintenanceTask {
     maintainer: Maintainer,
     tasks: Tasks,
-    offline: Offline,
+    /// Since when each lock's holder has been offline.
+    offline: BTreeMap<(SiteId, Fence), Instant>,
 }
 
 impl Task for MaintenanceTask {
     type Error = MaintenanceError;
 
     async fn step(&mut self, _: &Clock) -> Result<Duration, MaintenanceError> {
-        self.maintainer.pass(&mut self.offline, &self.tasks).await?;
-        Ok(self.maintainer.options.poll * 5)
-    }
-}
-
-impl Maintainer {
-    /// Starts the background task.
-    pub(crate) fn spawn(self, runner: &TaskRunner) {
-        let task = MaintenanceTask { maintainer: self, tasks: runner.tasks.clone(), offline: Offline::new() };
-        runner.spawn("maintenance", task);
-    }
-
-    async fn pass(&self, offline: &mut Offline, tasks: &Tasks) -> Result<(), MaintenanceError> {
-        let interval = self.options.prune_interval;
-        let (sites, due) = self.context.state.read_local(move |view| sites(&view, interval)).await?;
-        let node = self.context.node;
-        let now = self.context.clock.now();
-        let is_leader = self.context.state.is_leader();
-        let was_offline = std::mem::take(offline);
+        let maintainer = &self.maintainer;
+        let Maintainer { context, options, .. } = maintainer;
+        let interval = options.prune_interval;
+        let (sites, due) = context.state.read_local(move |view| sites(&view, interval)).await?;
+        let node = context.node;
+        let now = context.clock.now();
+        let is_leader = context.state.is_leader();
+        let was_offline = std::mem::take(&mut self.offline);
         for site in sites {
             match site.state.maintenance.as_deref() {
                 Some(lock) if lock.node == node => {
-                    if let Some(claim) = self.claim(site.id) {
-                        spawn(tasks, "release site", self.clone().release_abandoned(claim, site.clone(), lock.clone()));
+                    if let Some(claim) = maintainer.claim(site.id) {
+                        let release = Box::pin(maintainer.clone().release_abandoned(claim, site.clone(), lock.clone()));
+                        let shutdown = self.tasks.shutdown();
+                        let task = async move { shutdown.unless_cancelled(release).await.unwrap_or(Ok(())) };
+                        self.tasks.spawn("release site", OnError::Log, task);
                     }
                 }
-                Some(lock) if is_leader && !self.context.peers.is_alive(lock.node) => {
+                Some(lock) if is_leader && !context.peers.is_alive(lock.node) => {
                     let since = was_offline.get(&(site.id, lock.fence)).copied().unwrap_or(now);
-                    offline.insert((site.id, lock.fence), since);
-                    if now - since >= self.options.coordinator_grace {
-                        self.step(site.id, MaintenanceStep::TakeOver { fence: lock.fence, node }).await?;
+                    self.offline.insert((site.id, lock.fence), since);
+                    if now - since >= options.coordinator_grace {
+                        maintainer.step(site.id, MaintenanceStep::TakeOver { fence: lock.fence, node }).await?;
                     }
                 }
                 None if is_leader && due.contains(&site.id) => {
-                    let job = Prune::automatic(&site, self.options.prune_grace);
-                    if let Err(error) = self.context.jobs().start_scheduled(&job, RETRY_INTERVAL.min(interval)).await {
+                    let job = Prune::automatic(&site, options.prune_grace);
+                    if let Err(error) = context.jobs().start_scheduled(&job, RETRY_INTERVAL.min(interval)).await {
                         debug!(site = %site.name, %error, "cannot start the automatic prune");
                     }
                 }
                 _ => {}
             }
         }
-        Ok(())
+        Ok(options.poll * 5)
+    }
+}
+
+impl Maintainer {
+    /// Starts the background task.
+    pub(crate) fn spawn(self, runner: &TaskRunner) {
+        let task = MaintenanceTask { maintainer: self, tasks: runner.tasks.clone(), offline: BTreeMap::new() };
+        runner.spawn("maintenance", task);
     }
 
     /// Completes the commit of an interrupted operation and releases its lock. If this node cannot, the next one tries.
@@ -133,10 +131,4 @@ fn awaits_resumption(view: &View, site: SiteId) -> Result<bool, StoreError> {
     let first_failure = view.resumable_jobs(site)?.first().and_then(|job| job.finished);
     let is_recent = first_failure.is_some_and(|time| view.state_time() < time.plus(RESUMPTION_WAIT));
     Ok(is_recent && !SiteSpace::of(view, site)?.has_refused())
-}
-
-fn spawn(tasks: &Tasks, name: &str, task: impl Future<Output = Result<(), MaintenanceError>> + Send + 'static) {
-    let shutdown = tasks.shutdown();
-    let task = Box::pin(task);
-    tasks.spawn(name, OnError::Log, async move { shutdown.unless_cancelled(task).await.unwrap_or(Ok(())) });
 }

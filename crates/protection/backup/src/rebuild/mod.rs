@@ -15,6 +15,7 @@ pub use job::{Rebuild, RebuildKeys, Rebuilder};
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use control::StateError;
 use control::job::Progress;
 use namespace::View;
 use repo::names::BOOTSTRAP_NAME;
@@ -74,7 +75,8 @@ impl Maintainer {
         key: Option<KeyObject>,
         progress: &Progress,
     ) -> Result<RebuildReport, MaintenanceError> {
-        let (record, sites) = self.read(move |view: &View| Ok((view.site(site)?, view.sites()?))).await?;
+        let read = move |view: View| Ok::<_, StateError>((view.site(site)?, view.sites()?));
+        let (record, sites) = self.context.state.read(read).await?;
         let mut sources = Vec::new();
         let mut problems = Vec::new();
         for kit in kits {
@@ -152,7 +154,7 @@ impl Maintainer {
         let is_lost = !has_commits && (record.state.head.is_some() || !has_bootstrap);
         if is_lost {
             let target = record.id;
-            let mut policies = self.read(move |view: &View| Ok(view.policies_at(target)?)).await?;
+            let mut policies = self.context.state.read(move |view| view.policies_at(target)).await?;
             policies.retain(|policy| policy.target.base.is_some());
             let note = |known: &mut Verification| {
                 known.lost_policies.extend(policies.iter().map(|policy| policy.spec.name.clone()));
@@ -188,7 +190,7 @@ impl Copying<'_> {
         let (inventory, policies) = Box::pin(self.inventory()).await?;
         let record = self.lock.session.record.clone();
         let site = record.id;
-        self.lost = self.maintainer.read(move |view: &View| Ok(Verification::of(view, &record)?.lost)).await?;
+        self.lost = self.lock.session.state().read(move |view| Verification::of(&view, &record)).await?.lost;
         self.lost.extend(Box::pin(inventory.list_objects()).await?.lost.into_keys());
         let damaged = Box::pin(self.damaged_backups()).await?;
         let missing = missing_backups(&self.sources, inventory.backups(), &damaged, &policies)?;

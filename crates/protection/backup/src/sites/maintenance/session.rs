@@ -62,17 +62,13 @@ impl Maintainer {
         is_free.then(|| Claim { maintainer: self.clone(), site })
     }
 
-    /// Proposes a step, with retries, and returns the lock afterwards.
-    pub(crate) async fn step(
-        &self,
-        site: SiteId,
-        step: MaintenanceStep,
-    ) -> Result<Option<Box<Maintenance>>, StateError> {
+    /// Proposes a step, with retries, and returns the site's state afterwards.
+    pub(crate) async fn step(&self, site: SiteId, step: MaintenanceStep) -> Result<SiteState, StateError> {
         let propose = || self.context.state.propose(JobOperation::Maintain { site, step: step.clone() });
         let retry = self.options.retry(&self.context.clock);
         match retry.run("propose a maintenance step", StateError::kind, propose).await? {
-            Outcome::Site(site) => Ok(site.state.maintenance),
-            _ => Ok(None),
+            Outcome::Site(site) => Ok(site.state),
+            _ => Ok(SiteState::default()),
         }
     }
 
@@ -109,15 +105,6 @@ impl Maintainer {
     async fn pause(&self) {
         self.context.clock.sleep(self.options.poll).await;
     }
-
-    /// Reads the latest state on a blocking thread.
-    pub(crate) async fn read<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&View) -> Result<T, MaintenanceError> + Send + 'static,
-    ) -> Result<T, MaintenanceError> {
-        let view = self.context.state.latest().await?;
-        runtime::blocking(move || read(&view)).await
-    }
 }
 
 impl ClaimedSite {
@@ -126,7 +113,7 @@ impl ClaimedSite {
         let Maintainer { context, options, .. } = maintainer;
         let node = context.node;
         let started = context.clock.now();
-        let record = maintainer.read(move |view: &View| Ok(view.site(id)?)).await?;
+        let record = context.state.read(move |view| view.site(id)).await?;
         let claim = loop {
             match maintainer.claim(id) {
                 Some(claim) => break claim,
@@ -172,8 +159,8 @@ impl ClaimedSite {
         self.check_owner().await?;
         let id = self.record.id;
         let repository = self.record.repository;
-        let read = move |view: &View| Ok((view.site(id)?.state, view.policies_at(id)?));
-        let (state, policies) = self.maintainer().read(read).await?;
+        let read = move |view: View| Ok::<_, StateError>((view.site(id)?.state, view.policies_at(id)?));
+        let (state, policies) = self.state().read(read).await?;
         let known = state.head.as_ref().map(|head| head.name.as_str());
         let newest = repo::newest_commit(&self.site, repository, &self.keys).await?;
         let head = self.site_head().read::<MaintenanceError>(state.head.as_ref()).await;
@@ -182,7 +169,7 @@ impl ClaimedSite {
             _ => false,
         };
         if newest.as_deref() != known && !is_recovered {
-            let (now, _) = self.maintainer().read(read).await?;
+            let (now, _) = self.state().read(read).await?;
             if now.head == state.head && !now.has_pending_commit() {
                 return Err(MaintenanceError::UnexpectedHead { site: self.record.name.clone() });
             }
@@ -200,7 +187,7 @@ impl ClaimedSite {
         let node = maintainer.context.node;
         let started = maintainer.context.clock.now();
         loop {
-            match maintainer.step(self.record.id, MaintenanceStep::Lock { node }).await? {
+            match maintainer.step(self.record.id, MaintenanceStep::Lock { node }).await?.maintenance {
                 Some(lock) if lock.node == node && lock.ticket.is_none() => {
                     return Ok(Lock { session: self, fence: lock.fence, epoch: lock.epoch });
                 }
@@ -260,8 +247,8 @@ impl Lock<'_> {
     /// [`MaintenanceError::LockLost`], or the state cannot be read.
     pub async fn state(&self) -> Result<(SiteState, Vec<Job>), MaintenanceError> {
         let id = self.session.record.id;
-        let read = move |view: &View| Ok((view.site(id)?.state, view.open_jobs()?));
-        let (state, mut jobs) = self.session.maintainer().read(read).await?;
+        let read = move |view: View| Ok::<_, StateError>((view.site(id)?.state, view.open_jobs()?));
+        let (state, mut jobs) = self.session.state().read(read).await?;
         if state.maintenance.as_ref().is_none_or(|lock| lock.fence != self.fence) {
             return Err(MaintenanceError::LockLost { site: self.session.record.name.clone() });
         }
@@ -272,7 +259,7 @@ impl Lock<'_> {
     /// Keeps later jobs from resuming those that have failed (docs/protocols/protection-repository.md#resumed-backups).
     pub async fn forget_failed_jobs(&self) -> Result<(), MaintenanceError> {
         let id = self.session.record.id;
-        let jobs = self.session.maintainer().read(move |view: &View| Ok(view.resumable_jobs(id)?)).await?;
+        let jobs = self.session.state().read(move |view| view.resumable_jobs(id)).await?;
         for job in jobs.into_iter().filter(|job| job.epoch <= self.epoch) {
             let step = JobOperation::ForgetObjects { job: job.id, rows_max: ROWS_PER_STEP };
             while self.session.state().propose(step.clone()).await? != Outcome::Remaining(0) {}
@@ -288,18 +275,13 @@ impl Lock<'_> {
 
     /// Takes an epoch for a new backup. Later names have it.
     pub async fn next_epoch(&mut self) -> Result<Epoch, MaintenanceError> {
-        let maintainer = self.session.maintainer();
-        let id = self.session.record.id;
-        let step = JobOperation::Maintain { site: id, step: MaintenanceStep::NextEpoch { fence: self.fence } };
-        let propose = || maintainer.context.state.propose(step.clone());
-        let retry = maintainer.options.retry(&maintainer.context.clock);
-        match retry.run("take an epoch", StateError::kind, propose).await? {
-            Outcome::Site(site) if site.state.maintenance.as_ref().is_some_and(|lock| lock.fence == self.fence) => {
-                self.epoch = site.state.epoch;
-                Ok(self.epoch)
-            }
-            _ => Err(MaintenanceError::LockLost { site: self.session.record.name.clone() }),
+        let record = &self.session.record;
+        let state = self.session.maintainer().step(record.id, MaintenanceStep::NextEpoch { fence: self.fence }).await?;
+        if state.maintenance.is_none_or(|lock| lock.fence != self.fence) {
+            return Err(MaintenanceError::LockLost { site: record.name.clone() });
         }
+        self.epoch = state.epoch;
+        Ok(self.epoch)
     }
 
     /// Commits a change to the head's manifest. Starts over if a backup commits first.
@@ -323,8 +305,8 @@ impl Lock<'_> {
             self.session.check_owner().await?;
             // Everything that the commit references must have gone to the same repository as the commit will.
             maintainer.context.repositories(&maintainer.options).open_site(record).await?;
-            let lock = maintainer.step(record.id, MaintenanceStep::PrepareCommit { fence: self.fence, ticket }).await?;
-            match lock.filter(|lock| lock.fence == self.fence) {
+            let step = MaintenanceStep::PrepareCommit { fence: self.fence, ticket };
+            match maintainer.step(record.id, step).await?.maintenance.filter(|lock| lock.fence == self.fence) {
                 Some(lock) if lock.ticket.is_some() => return maintainer.complete_commit(record, &lock).await,
                 Some(_) => maintainer.pause().await,
                 None => return Err(MaintenanceError::LockLost { site: record.name.clone() }),
