@@ -55,15 +55,9 @@ pub(super) struct Uploaded {
 
 impl Packing<'_> {
     pub fn new_packer(&self, sequence: Arc<AtomicU64>) -> SharedPacker {
-        let seed = self.context.seed.clone();
-        let packer = Packer::new(
-            self.connection,
-            self.policy.target.set,
-            self.journal.anchor,
-            self.options.objects,
-            seed,
-            sequence,
-        );
+        let Self { context, options, connection, policy, journal } = *self;
+        let seed = context.seed.clone();
+        let packer = Packer::new(connection, policy.target.set, journal.anchor, options.objects, seed, sequence);
         Arc::new(Mutex::new(packer))
     }
 

@@ -86,9 +86,9 @@ impl Journal {
         context.state.update(&target.to_string(), By::NODE, change).await
     }
 
-    /// Records that the site holds everything up to `position`.
-    pub fn advance(&mut self, position: Position) {
-        *self = Self { position: Some(position), ..Self::default() };
+    /// Returns the record of a site that holds everything up to `position`, with no interval in progress.
+    pub fn at(position: Option<Position>) -> Self {
+        Self { position, ..Self::default() }
     }
 
     /// Returns the position, if it is a later recovery point than the policy's newest backup.

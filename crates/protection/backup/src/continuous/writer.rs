@@ -173,7 +173,7 @@ impl Writer {
         let is_due = seen.has_changes && !seen.site.is_read_only();
         let (Some(from), Some(period), true) = (&seen.from, seen.policy.spec.continuous, is_due) else {
             self.unchanged_at = seen.time;
-            let settled = Journal { position: seen.ahead.clone(), ..Journal::default() };
+            let settled = Journal::at(seen.ahead.clone());
             if settled == seen.record {
                 return Ok(None);
             }
@@ -185,9 +185,7 @@ impl Writer {
         let record = Journal { prepared: None, unprotected_since, ..seen.record.clone() };
         self.replace(&seen.record, record.clone()).await?;
         match Box::pin(self.pack(&seen, from, period)).await? {
-            (position, None) => {
-                self.replace(&record, Journal { position: Some(position), ..Journal::default() }).await?;
-            }
+            (position, None) => self.replace(&record, Journal::at(Some(position))).await?,
             (position, Some((name, bytes))) => {
                 let prepared = Prepared { name, bytes, position };
                 self.replace(&record, Journal { prepared: Some(prepared.clone()), ..record.clone() }).await?;
@@ -249,30 +247,20 @@ impl Writer {
         let connection = Box::pin(self.connect(site)).await?;
         Box::pin(self.check(&connection)).await?;
         repo::mirror::put(&connection.site, &prepared.name, prepared.bytes.clone()).await.map_err(RepoError::from)?;
-        let confirm = |record: &mut Journal| {
-            let is_current = record.prepared.as_ref() == Some(prepared);
-            if is_current {
-                record.advance(prepared.position.clone());
-            }
-            is_current
-        };
-        if !Journal::update(&self.context, self.target, confirm).await? {
-            return Err(JournalError::Superseded);
-        }
+        let is_prepared = |record: &Journal| record.prepared.as_ref() == Some(prepared);
+        self.replace_if(is_prepared, Journal::at(Some(prepared.position.clone()))).await?;
         self.context.metrics.journal_intervals.inc();
         Ok(())
     }
 
     /// Replaces the record, provided that its position and its prepared entry are still those of `seen`.
     async fn replace(&self, seen: &Journal, new: Journal) -> Result<(), JournalError> {
-        let replace = |record: &mut Journal| {
-            let is_current = (&record.position, &record.prepared) == (&seen.position, &seen.prepared);
-            if is_current {
-                record.clone_from(&new);
-            }
-            is_current
-        };
-        if Journal::update(&self.context, self.target, replace).await? { Ok(()) } else { Err(JournalError::Superseded) }
+        self.replace_if(|record| (&record.position, &record.prepared) == (&seen.position, &seen.prepared), new).await
+    }
+
+    async fn replace_if(&self, check: impl Fn(&Journal) -> bool + Sync, new: Journal) -> Result<(), JournalError> {
+        let replace = |record: &mut Journal| check(record).then(|| record.clone_from(&new));
+        Journal::update(&self.context, self.target, replace).await?.ok_or(JournalError::Superseded)
     }
 
     async fn take_snapshot(&self) -> Result<Snapshot, JournalError> {
