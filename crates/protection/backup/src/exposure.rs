@@ -56,26 +56,16 @@ impl ExposureCache {
         let mut policies = active_policies(view)?;
         policies.sort_by_key(|policy| (policy.spec.name.clone(), policy.target.site));
         self.0.lock().retain(|target, _| policies.iter().any(|policy| policy.target_id() == *target));
-        policies
-            .iter()
-            .map(|policy| describe(view, policy, now, |point| self.changes(view, policy, point, detail)))
-            .collect()
-    }
-
-    fn changes(
-        &self,
-        view: &View,
-        policy: &PolicyTarget,
-        point: Option<&Point>,
-        detail: Detail,
-    ) -> Result<Changes, PlanError> {
-        let inputs = (view.last_change(), policy.clone(), point.cloned(), detail);
-        if let Some((_, changes)) = self.0.lock().get(&policy.target_id()).filter(|(before, _)| *before == inputs) {
-            return Ok(*changes);
-        }
-        let changes = Changes::since(view, policy, point, Lin::ROOT, detail)?;
-        self.0.lock().insert(policy.target_id(), (inputs, changes));
-        Ok(changes)
+        let changes = |policy: &PolicyTarget, point: Option<&Point>| -> Result<Changes, PlanError> {
+            let inputs = (view.last_change(), policy.clone(), point.cloned(), detail);
+            if let Some((_, changes)) = self.0.lock().get(&policy.target_id()).filter(|(before, _)| *before == inputs) {
+                return Ok(*changes);
+            }
+            let changes = Changes::since(view, policy, point, Lin::ROOT, detail)?;
+            self.0.lock().insert(policy.target_id(), (inputs, changes));
+            Ok(changes)
+        };
+        policies.iter().map(|policy| describe(view, policy, now, |point| changes(policy, point))).collect()
     }
 }
 

@@ -6,7 +6,6 @@
 //! A [`ReadKey`] record says that the nodes should hold
 //! it. Each node fetches the key while the record exists, and deletes it afterwards.
 
-use auth::Keystore;
 use namespace::{StoreError, View};
 use repo::{PrivateKey, ReaderKeys, Secret};
 use serde::{Deserialize, Serialize};
@@ -31,11 +30,5 @@ impl ReadKey {
         let key = auth::Secret::new(<[u8; 32]>::try_from(bytes).ok()?);
         let keys = ReaderKeys::derive(PrivateKey::new(Secret::new(*key.expose())));
         (keys.writer.fingerprint() == site.keys_fingerprint).then_some(key)
-    }
-
-    /// Reads a key. A damaged file counts as missing, so that it is fetched again. Blocks.
-    pub fn stored(keystore: &Keystore, repository: RepositoryId) -> Option<PrivateKey> {
-        let read = keystore.read_key(repository).inspect_err(|error| tracing::warn!(%error, "cannot read a read key"));
-        Some(PrivateKey::new(Secret::new(*read.ok()??.expose())))
     }
 }

@@ -210,8 +210,11 @@ impl Keys for Secrets {
         WriterKeys::from_bytes(keys.ok()??.expose())
     }
 
+    /// A damaged file counts as missing, so that it is fetched again.
     fn read_key(&self, repository: RepositoryId) -> Option<repo::PrivateKey> {
-        ReadKey::stored(&self.keystore, repository)
+        let key =
+            self.keystore.read_key(repository).inspect_err(|error| tracing::warn!(%error, "cannot read a read key"));
+        Some(repo::PrivateKey::new(repo::Secret::new(*key.ok()??.expose())))
     }
 
     /// A damaged file counts as missing, so that it is fetched again.
