@@ -9,7 +9,7 @@ use namespace::{Failure, View};
 use types::{Lin, Snapshot, SnapshotId};
 
 use super::changes::{self, Replacement};
-use super::sample::{Fingerprint, Sample, first_extents, read_profile};
+use super::sample::{Fingerprint, Sample, first_extents, has_data_only_in, read_profile};
 use super::signature::Profile;
 use crate::BlockSource;
 
@@ -114,10 +114,13 @@ impl Analyst {
                     continue 'search;
                 }
             }
-            match clean.checked_sub(1).and_then(|index| snapshots.get(index)) {
-                Some(previous) if has_emptied(view, previous.id, candidate.id, victims).await? => clean -= 1,
-                _ => break,
+            // The candidate may have caught a victim after its data was removed, but before the ciphertext was written.
+            let originals = victims.iter().map(|victim| victim.original).collect();
+            let Some(previous) = clean.checked_sub(1).and_then(|index| snapshots.get(index)) else { break };
+            if !has_data_only_in(view, previous.id, candidate.id, originals).await? {
+                break;
             }
+            clean -= 1;
         }
         Ok(snapshots.get(clean))
     }
@@ -153,21 +156,4 @@ pub fn baselines(snapshots: &[Snapshot], dense: usize) -> Vec<(usize, &Snapshot)
         distance <= dense || distance.is_power_of_two() || index == 0
     };
     snapshots.iter().enumerate().rev().filter(is_chosen).collect()
-}
-
-/// Returns whether `to` caught a victim after its data was removed, but before the ciphertext was written.
-async fn has_emptied(view: &View, from: SnapshotId, to: SnapshotId, victims: &[Replacement]) -> Result<bool, Failure> {
-    let view = view.clone();
-    let originals: Vec<_> = victims.iter().map(|victim| victim.original).collect();
-    runtime::blocking(move || {
-        let older = view.at(from)?;
-        let newer = view.at(to)?;
-        for lin in originals {
-            if Sample::of(&newer, lin)?.is_none() && Sample::of(&older, lin)?.is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    })
-    .await
 }

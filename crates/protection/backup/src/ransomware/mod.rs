@@ -33,7 +33,7 @@ use self::changes::Replacement;
 use self::evidence::{Evidence, Victim, printable};
 use self::incident::{Dismissal, Incident, Onset};
 pub use self::incident::{Findings, dismiss, incident};
-use self::sample::Sample;
+use self::sample::has_data_only_in;
 use crate::BackupContext;
 use crate::prune::Edit;
 use crate::sites::maintenance::session::ClaimedSite;
@@ -241,18 +241,7 @@ impl Scene {
         let Some(compared) = compared else { return Ok(false) };
         let victims = self.findings.onsets.values().flat_map(|onset| &onset.victims);
         let files = Vec::from_iter(victims.filter(|victim| victim.clean < best).map(|victim| victim.file));
-        let view = self.view.clone();
-        runtime::blocking(move || {
-            let older = view.at(compared)?;
-            let newer = view.at(best)?;
-            for file in files {
-                if Sample::of(&newer, file)?.is_some() && Sample::of(&older, file)?.is_none() {
-                    return Ok(false);
-                }
-            }
-            Ok(true)
-        })
-        .await
+        Ok(!has_data_only_in(&self.view, best, compared, files).await?)
     }
 }
 

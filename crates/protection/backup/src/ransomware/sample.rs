@@ -2,7 +2,7 @@
 
 use control::optional;
 use namespace::{Failure, StoredContent, View};
-use types::{FileExtent, Lin, Tail};
+use types::{FileExtent, Lin, SnapshotId, Tail};
 
 use super::signature::{Compressibility, HEAD_LENGTH, Profile, SAMPLE_LENGTH_MIN};
 use crate::{BlockExcerpt, BlockSource};
@@ -36,6 +36,26 @@ impl Sample {
         }
         Ok(Some(Self::Known(head.profile())))
     }
+}
+
+/// Returns whether any of `files` has a sample in the snapshot `with`, but none in `without`.
+pub async fn has_data_only_in(
+    view: &View,
+    with: SnapshotId,
+    without: SnapshotId,
+    files: Vec<Lin>,
+) -> Result<bool, Failure> {
+    let view = view.clone();
+    runtime::blocking(move || {
+        let (with, without) = (view.at(with)?, view.at(without)?);
+        for lin in files {
+            if Sample::of(&without, lin)?.is_none() && Sample::of(&with, lin)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    })
+    .await
 }
 
 /// Returns the extents that hold the start of a file. Inline data becomes a tail.
