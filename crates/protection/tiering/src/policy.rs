@@ -68,11 +68,6 @@ impl Scope {
         let sets = targets.iter().map(set).collect();
         Ok(Some(Self { sites, roots, definition: spec.definition.clone(), snapshot, changed_by, sets }))
     }
-
-    fn scan(&self) -> Scan {
-        let filter = Filter { definition: self.definition.clone(), changed_by: Some(self.changed_by) };
-        Scan::new(self.roots.clone(), None).filtered(filter)
-    }
 }
 
 /// Returns those of a policy's roots that exist. Blocks.
@@ -90,7 +85,8 @@ impl Tiering {
     /// Tiers about `bytes` of the files of a policy, the least recently used first.
     pub(crate) async fn tier_coldest(&self, spec: &PolicySpec, bytes: u64) -> Result<u64, ClusterError> {
         let Some(scope) = self.scope(spec).await? else { return Ok(0) };
-        let mut scan = scope.scan();
+        let filter = Filter { definition: scope.definition, changed_by: Some(scope.changed_by) };
+        let mut scan = Scan::new(scope.roots, None).filtered(filter);
         let mut coldest = BTreeSet::new();
         while let Some(batch) = scan.next(&*self.state).await? {
             for (lin, used) in self.state.read_local(move |view| last_uses(&view, &batch)).await? {

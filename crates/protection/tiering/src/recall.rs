@@ -6,7 +6,7 @@ use cluster::ClusterError;
 use futures::stream::{self, StreamExt as _};
 use namespace::{MisplacedBlock, PlacementWalk, View};
 use placement::{PlacementKey, PlacementMap};
-use types::{BlockId, ErasurePolicy, ErrorKind, Lin, PgId, PlacementRule, PoolId, SnapshotId};
+use types::{BlockId, CloudCopy, ErasurePolicy, ErrorKind, Lin, PgId, PlacementRule, PoolId, SnapshotId};
 use wire::{ErrorCode, Failure};
 
 use crate::scan::{LocatedExtent, Scan};
@@ -32,14 +32,12 @@ struct RecallItem {
 }
 
 impl RecallItem {
+    fn new(block: BlockId, length: u64, lin: Lin, offset: u64) -> Self {
+        Self { block, length, lin, offset, is_coded: false }
+    }
+
     fn of(found: &LocatedExtent) -> Self {
-        Self {
-            block: found.extent.block,
-            length: found.length(),
-            lin: found.lin,
-            offset: found.extent.offset,
-            is_coded: false,
-        }
+        Self::new(found.extent.block, found.length(), found.lin, found.extent.offset)
     }
 
     /// The block is in the backup that is being recovered, so a single parity shard suffices too.
@@ -114,12 +112,10 @@ impl Tiering {
         let mut after = None;
         loop {
             let page = self.state.read(move |view| view.tiered_blocks(after, PAGE)).await?;
-            let mut items = Vec::new();
-            for (block, copy) in page.blocks {
-                let offset = block.sequence.wrapping_mul(BATCH_BYTES);
-                items.push(RecallItem { block, length: copy.length.into(), lin: Lin::ROOT, offset, is_coded: false });
-            }
-            self.recall_blocks(items, progress, damage).await?;
+            let item = |(block, copy): (BlockId, CloudCopy)| {
+                RecallItem::new(block, copy.length.into(), Lin::ROOT, block.sequence.wrapping_mul(BATCH_BYTES))
+            };
+            self.recall_blocks(page.blocks.into_iter().map(item).collect(), progress, damage).await?;
             after = page.next;
             if after.is_none() {
                 return Ok(());
@@ -139,13 +135,7 @@ impl Tiering {
             let step = move |view: View| view.misplaced_blocks(&mut walk).map(|found| (found, walk));
             let found;
             (found, walk) = self.state.read(step).await?;
-            let item = |MisplacedBlock { block, length, lin, offset, .. }| RecallItem {
-                block,
-                length: length.into(),
-                lin,
-                offset,
-                is_coded: false,
-            };
+            let item = |at: MisplacedBlock| RecallItem::new(at.block, at.length.into(), at.lin, at.offset);
             self.recall_blocks(found.into_iter().map(item).collect(), progress, damage).await?;
         }
         Ok(())
