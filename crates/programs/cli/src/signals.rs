@@ -29,12 +29,7 @@ impl Signals {
     /// Installs the signal handlers. `force_exit` is called if the command does not receive a signal or does not exit
     /// in time.
     pub fn watch(force_exit: impl FnOnce(Signal) + Send + 'static) -> Result<Self, CliError> {
-        let watch = |kind| unix::signal(kind).map_err(|source| CliError::Start { source });
-        let signals = OsSignals {
-            interrupt: watch(SignalKind::interrupt())?,
-            terminate: watch(SignalKind::terminate())?,
-            hangup: if dies_on_hangup() { Some(watch(SignalKind::hangup())?) } else { None },
-        };
+        let signals = StopSignals::watch()?;
         // Capacity 1: a free slot shows that the previous signal was received.
         let (sender, receiver) = mpsc::channel(1);
         // Separate from the command's tasks, which are awaited on shutdown.
@@ -69,8 +64,8 @@ impl Signals {
     }
 }
 
-/// Returns false if SIGHUP is ignored, as under `nohup`, or if that is unknown. A handler would undo that.
-pub fn dies_on_hangup() -> bool {
+/// Returns false if SIGHUP is ignored, as under `nohup`, or if that is unknown.
+fn dies_on_hangup() -> bool {
     let status = Files::real().read(Path::new("/proc/self/status")).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -78,30 +73,58 @@ pub fn dies_on_hangup() -> bool {
     ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 0)
 }
 
-struct OsSignals {
+/// The signals that end a command or a mount.
+pub struct StopSignals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
-    /// Counts as SIGTERM, but only as the first signal: a terminal that closes sends several.
-    hangup: Option<unix::Signal>,
+    hangup: unix::Signal,
+    /// Set under `nohup`, and after the first signal: a terminal that closes sends several hangups, which must not abort
+    /// the cleanup.
+    ignores_hangup: bool,
+    /// How many signals other than hangups have arrived.
+    requests: u32,
 }
 
-impl OsSignals {
-    async fn next(&mut self) -> Signal {
-        let hangup = self.hangup.take();
-        tokio::select! {
-            Some(()) = async move { hangup?.recv().await } => Signal::Terminate,
-            _ = self.interrupt.recv() => Signal::Interrupt,
-            _ = self.terminate.recv() => Signal::Terminate,
+impl StopSignals {
+    pub fn watch() -> Result<Self, CliError> {
+        let watch = |kind| unix::signal(kind).map_err(|source| CliError::Start { source });
+        // Read first, because watching a signal replaces its disposition.
+        let ignores_hangup = !dies_on_hangup();
+        Ok(Self {
+            interrupt: watch(SignalKind::interrupt())?,
+            terminate: watch(SignalKind::terminate())?,
+            hangup: watch(SignalKind::hangup())?,
+            ignores_hangup,
+            requests: 0,
+        })
+    }
+
+    /// Waits for the next signal. SIGHUP is reported as SIGTERM. Cancel-safe.
+    pub async fn recv(&mut self) -> Signal {
+        let request = tokio::select! {
+            _ = self.interrupt.recv() => Some(Signal::Interrupt),
+            _ = self.terminate.recv() => Some(Signal::Terminate),
+            _ = self.hangup.recv(), if !self.ignores_hangup => None,
+        };
+        self.ignores_hangup = true;
+        self.requests += u32::from(request.is_some());
+        request.unwrap_or(Signal::Terminate)
+    }
+
+    /// Waits for the second SIGINT or SIGTERM of this process. Cancel-safe.
+    pub async fn repeated(&mut self) {
+        while self.requests < 2 {
+            self.recv().await;
         }
     }
 
     /// Forwards signals to the command. Returns the first signal once the process is overdue to exit.
     async fn forward(mut self, command: &mpsc::Sender<Signal>) -> Signal {
         let clock = Clock::real();
-        let first = self.next().await;
+        let first = self.recv().await;
         match deliver(first, command, &clock).await {
             Delivery::Received => {
-                if let Ok(second) = clock.timeout(GRACE, self.next()).await {
+                if let Ok(second) = clock.timeout(GRACE, self.recv()).await {
                     deliver(second, command, &clock).await;
                 }
                 clock.sleep(EXIT_TIMEOUT).await;

@@ -9,7 +9,6 @@ use client::{Client, Options};
 use fuse::{Mount, MountOptions};
 use runtime::{Clock, Files, OnError};
 use serde_json::json;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use types::LeaseMode;
 use vfs::{FrontEnd, Vfs};
 
@@ -17,7 +16,7 @@ use super::unmount::Unmount;
 use crate::config::ClusterOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::signals::dies_on_hangup;
+use crate::signals::StopSignals;
 use crate::ui::output::{Output, notify};
 
 /// How often a mount asks for the addresses of the nodes and the roots of the CA.
@@ -76,7 +75,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let mut signals = StopSignals::watch()?;
     let (vfs, is_export_read_only) = tokio::select! {
         connected = Box::pin(connect(invocation, timeout, strongest_lease)) => connected?,
-        () = signals.recv() => return Ok(()),
+        _ = signals.recv() => return Ok(()),
     };
     let mount_point = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
     vfs.stop_after_loss(format!("{} on {}", mount_point.display(), this_process()), rescue_dir.clone());
@@ -202,52 +201,10 @@ pub async fn serve(
     let _ = output.flush();
     tokio::select! {
         result = mount.unmounted() => return result.map_err(CliError::from),
-        () = signals.recv() => {}
+        _ = signals.recv() => {}
     }
     mount.detach(signals.repeated()).await;
     Ok(())
-}
-
-/// The signals that end a mount.
-pub struct StopSignals {
-    interrupt: Signal,
-    terminate: Signal,
-    hangup: Signal,
-    ignores_hangup: bool,
-    /// How many signals have arrived. Hangups do not count: a terminal that closes sends several, which must not abort
-    /// the final flush.
-    requests: u32,
-}
-
-impl StopSignals {
-    pub fn watch() -> Result<Self, CliError> {
-        let watch = |kind| signal(kind).map_err(|source| CliError::Start { source });
-        // Read first, because watching a signal replaces its disposition.
-        let ignores_hangup = !dies_on_hangup();
-        Ok(Self {
-            interrupt: watch(SignalKind::interrupt())?,
-            terminate: watch(SignalKind::terminate())?,
-            hangup: watch(SignalKind::hangup())?,
-            ignores_hangup,
-            requests: 0,
-        })
-    }
-
-    pub async fn recv(&mut self) {
-        let is_request = tokio::select! {
-            _ = self.interrupt.recv() => true,
-            _ = self.terminate.recv() => true,
-            _ = self.hangup.recv(), if !self.ignores_hangup => false,
-        };
-        self.requests += u32::from(is_request);
-    }
-
-    /// Waits for the second `SIGINT` or `SIGTERM` of this process. Cancel-safe.
-    pub async fn repeated(&mut self) {
-        while self.requests < 2 {
-            self.recv().await;
-        }
-    }
 }
 
 fn timeout(input: &str) -> Result<Duration, String> {

@@ -11,8 +11,8 @@ use std::time::Duration;
 use runtime::Clock;
 use vfs::{Backlog, Vfs};
 
-use super::mount::StopSignals;
 use crate::error::CliError;
+use crate::signals::StopSignals;
 use crate::ui::output::{Format, notify};
 use crate::ui::text;
 

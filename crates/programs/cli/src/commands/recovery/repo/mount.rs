@@ -6,9 +6,10 @@ use clap::Args;
 use fuse::Mount;
 
 use super::open::BackupsOptions;
-use crate::commands::files::mount::{StopSignals, serve};
+use crate::commands::files::mount::serve;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::signals::StopSignals;
 
 /// Arguments of `repo mount`.
 #[derive(Debug, Args)]
@@ -29,7 +30,7 @@ impl Arguments {
         let mut signals = StopSignals::watch()?;
         let (repository, backups) = tokio::select! {
             opened = Box::pin(source.open(&invocation.output)) => opened?,
-            () = signals.recv() => return Ok(()),
+            _ = signals.recv() => return Ok(()),
         };
         let mount = Mount::backups(repository, backups, &path, allow_other, &invocation.tasks)?;
         serve(mount, &path, None, &mut signals, &mut invocation.output).await
