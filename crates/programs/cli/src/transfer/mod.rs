@@ -14,4 +14,4 @@ pub use inheritance::Inheritance;
 pub use local::source::read_stream;
 pub use remove::Remover;
 pub use settings::Settings;
-pub use upload::{Report, SyncOptions, SyncReport, TreeSync, Upload, write_all};
+pub use upload::{Report, SyncOptions, SyncReport, TreeSync, Upload, write_stream};

@@ -11,7 +11,7 @@ mod links;
 mod sync;
 mod tally;
 
-pub use large::write_all;
+pub use large::write_stream;
 pub use sync::{SyncOptions, SyncReport, TreeSync};
 pub use tally::Report;
 
@@ -218,8 +218,8 @@ impl Upload {
         let session = self.session.clone();
         let progress = Arc::clone(&self.tally.progress);
         let tasks = self.tasks.clone();
-        let path = origin.path.clone();
-        let copy = async move { large::copy(&session, &tasks, path, target, &progress).await };
+        let pieces = source::read_large(&tasks, origin.path.clone(), origin.bytes);
+        let copy = async move { write_stream(&session, &tasks, pieces, target, &progress).await };
         self.in_flight.push_back(InFlight::Large(origin, Pending::start(&self.tasks, "upload a file", copy)));
         Ok(())
     }

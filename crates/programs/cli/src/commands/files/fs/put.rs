@@ -4,8 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use clap::Args;
-use client::Session;
-use runtime::Tasks;
 use serde_json::json;
 use types::{Create, FileKind};
 
@@ -13,11 +11,10 @@ use super::destination::{Destination, Location};
 use super::{new_inode_in, path, try_each_path};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::transfer::{Inheritance, Report, Upload, read_stream, write_all};
+use crate::transfer::{Inheritance, Report, Upload, read_stream, write_stream};
 use crate::ui::output::Output;
 use crate::ui::progress::Progress;
-use crate::ui::summary;
-use crate::ui::text;
+use crate::ui::{summary, text};
 
 /// Arguments of `fs put`.
 #[derive(Debug, Args)]
@@ -38,14 +35,20 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let progress = Arc::new(Progress::new("uploaded", &invocation.output));
     progress.set_total(total_size(from));
     let inheritance = Inheritance::read(session.client(), destination.parent()).await?;
-    let upload = Upload::new(session.clone(), invocation.tasks.clone(), Arc::clone(&progress)).inheriting(inheritance);
     let tasks = invocation.tasks.clone();
-    let warnings = Arc::clone(&progress);
-    let mut put = Put { session, tasks, upload, destination, recursive: arguments.recursive, progress };
+    let mut upload = Upload::new(session.clone(), tasks.clone(), Arc::clone(&progress)).inheriting(inheritance);
     let mut streamed = 0;
-    let put_one = async |source: &OsString| put.source(source).await.map(|bytes| streamed += bytes);
-    let failed = try_each_path(from, put_one, |error| warnings.warn(error)).await?;
-    let Put { session, upload, progress, .. } = put;
+    let put_one = async |source: &OsString| -> Result<(), CliError> {
+        if source != "-" {
+            return put_local(&mut upload, Path::new(source), &destination, arguments.recursive).await;
+        }
+        let Location { parent, name } = destination.locate(None, FileKind::File)?;
+        let inode = new_inode_in(session.client(), parent, FileKind::File, 0o644).await?;
+        let target = Create { replace: true, ..Create::new(parent, name, inode) };
+        streamed += write_stream(&session, &tasks, read_stream(&tasks), target, &progress).await?.size;
+        Ok(())
+    };
+    let failed = try_each_path(from, put_one, |error| progress.warn(error)).await?;
     let mut report = upload.finish().await?;
     report.copied.files += from.iter().filter(|source| *source == "-").count() as u64;
     report.copied.bytes += streamed;
@@ -74,55 +77,16 @@ fn total_size(sources: &[OsString]) -> Option<u64> {
     sources.iter().map(size).sum()
 }
 
-/// Shared state for uploading several sources to one destination.
-struct Put {
-    session: Session,
-    tasks: Tasks,
-    upload: Upload,
-    destination: Destination,
-    recursive: bool,
-    progress: Arc<Progress>,
-}
-
-impl Put {
-    /// Uploads one source and returns the number of bytes read from standard input.
-    async fn source(&mut self, source: &OsString) -> Result<u64, CliError> {
-        if source == "-" {
-            return self.standard_input().await;
-        }
-        let source = Path::new(source);
-        match (is_directory(source)?, self.recursive) {
-            (true, false) => {
-                let message = format!("{} is a directory: use --recursive", source.display());
-                return Err(CliError::usage(message));
-            }
-            (true, true) => put_directory(&mut self.upload, source, &self.destination).await?,
-            (false, _) => {
-                let location = self.destination.locate(source.file_name().map(OsStrExt::as_bytes), FileKind::File)?;
-                self.upload.file(source, location.parent, location.name).await?;
-            }
-        }
-        Ok(0)
+/// Uploads a local file or directory.
+async fn put_local(upload: &mut Upload, source: &Path, to: &Destination, recursive: bool) -> Result<(), CliError> {
+    if !source.symlink_metadata().map_err(|error| CliError::local("read", source, error))?.is_dir() {
+        let Location { parent, name } = to.locate(source.file_name().map(OsStrExt::as_bytes), FileKind::File)?;
+        return upload.file(source, parent, name).await;
     }
-
-    async fn standard_input(&self) -> Result<u64, CliError> {
-        let Location { parent, name } = self.destination.locate(None, FileKind::File)?;
-        let inode = new_inode_in(self.session.client(), parent, FileKind::File, 0o644).await?;
-        let mut writer = self.session.write_file(Create { replace: true, ..Create::new(parent, name, inode) });
-        let tasks = &self.tasks;
-        let mut pieces = read_stream(tasks);
-        match write_all(&mut writer, &mut pieces, &tasks.shutdown(), &self.progress).await {
-            Ok(()) => Ok(writer.finish().await?.size),
-            Err(error) => {
-                writer.abandon().await;
-                Err(error)
-            }
-        }
+    if !recursive {
+        return Err(CliError::usage(format!("{} is a directory: use --recursive", source.display())));
     }
-}
-
-async fn put_directory(upload: &mut Upload, source: &Path, destination: &Destination) -> Result<(), CliError> {
-    match (destination, source_name(source)) {
+    match (to, source_name(source)) {
         // `put -r . /here`: the source has no name, so its contents go into the directory.
         (Destination::Into(directory), None) => upload.entries(source.to_owned(), *directory).await,
         (destination, name) => {
@@ -137,11 +101,6 @@ fn source_name(source: &Path) -> Option<&[u8]> {
     let bytes = source.as_os_str().as_bytes();
     let ends_in_dot = bytes == b"." || bytes.ends_with(b"/.") || bytes.ends_with(b"/./");
     source.file_name().filter(|_| !ends_in_dot).map(OsStrExt::as_bytes)
-}
-
-fn is_directory(path: &Path) -> Result<bool, CliError> {
-    let metadata = path.symlink_metadata().map_err(|error| CliError::local("read", path, error))?;
-    Ok(metadata.is_dir())
 }
 
 fn show(report: &Report, output: &mut Output) -> Result<(), CliError> {
