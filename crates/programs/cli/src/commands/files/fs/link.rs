@@ -3,7 +3,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use clap::Args;
-use client::{LastLink, Session};
+use client::LastLink;
 use types::{Change, Create, FileKind, NewInode};
 
 use super::destination::{Destination, Location};
@@ -29,22 +29,14 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let destination = Destination::find(session.client(), &link).await?;
     let last = types::path_components(arguments.target.as_bytes()).next_back();
     // Any non-directory type works here: neither kind of link can be a directory.
-    let location = destination.locate(last, FileKind::Symlink)?;
-    let change = match arguments.symbolic {
-        true => symbolic(&arguments.target, location),
-        false => hard(&session, &arguments.target, location).await?,
+    let Location { parent, name } = destination.locate(last, FileKind::Symlink)?;
+    let change = if arguments.symbolic {
+        let target = Bytes::copy_from_slice(arguments.target.as_bytes());
+        Change::Create(Create::new(parent, name, NewInode { target, ..new_inode(FileKind::Symlink, 0o777) }))
+    } else {
+        let lin = session.client().resolve(&path(&arguments.target)?, LastLink::Keep, None).await?.lin;
+        Change::Link { lin, parent, name }
     };
     session.execute_one("create the link", change).await.map_err(CliError::at(&link))?;
     Ok(session.close().await?)
-}
-
-fn symbolic(target: &OsString, location: Location) -> Change {
-    let target = Bytes::copy_from_slice(target.as_bytes());
-    let inode = NewInode { target, ..new_inode(FileKind::Symlink, 0o777) };
-    Change::Create(Create::new(location.parent, location.name, inode))
-}
-
-async fn hard(session: &Session, target: &OsString, location: Location) -> Result<Change, CliError> {
-    let found = session.client().resolve(&path(target)?, LastLink::Keep, None).await?;
-    Ok(Change::Link { lin: found.lin, parent: location.parent, name: location.name })
 }

@@ -2,11 +2,10 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal as _, Write as _};
 
 use clap::Args;
-use client::{Client, FilePath, Session};
-use runtime::{Tasks, blocking};
-use types::{Attributes, Change, ErrorKind, FileKind, Removal};
+use client::FilePath;
+use runtime::blocking;
+use types::{Change, ErrorKind, FileKind, Removal};
 
-use super::destination::Location;
 use super::{for_each_path, path};
 use crate::error::CliError;
 use crate::invocation::Invocation;
@@ -36,45 +35,40 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let asks = arguments.recursive && !arguments.yes && !invocation.has_export();
     let settings = if asks { Box::pin(Settings::list(session.client())).await? } else { Settings::default() };
     for_each_path(&arguments.paths, invocation.output.format(), async |text| {
-        match Target::find(session.client(), text).await {
-            Err(error) if arguments.force && error.exit() == ErrorKind::NotFound.into() => Ok(()),
-            target => {
-                let target = target?;
-                Box::pin(target.confirm(session.client(), &settings)).await?;
-                remove(&session, &invocation.tasks, target, arguments.recursive).await
-            }
+        // As in POSIX, the empty path does not exist.
+        if arguments.force && text.is_empty() {
+            return Ok(());
         }
+        let path = path(text)?;
+        let (parent, name, found) = match session.client().resolve_entry(&path).await {
+            Err(error) if arguments.force && error.kind() == ErrorKind::NotFound => return Ok(()),
+            entry => entry?,
+        };
+        if let Some(affected) = Box::pin(settings.describe(session.client(), &name, found.lin)).await? {
+            confirm(&path, &affected).await?;
+        }
+        let mut remover = Remover::new(&session, &invocation.tasks);
+        if found.kind != FileKind::Directory {
+            remover.add(Change::Remove { parent, name, expect: Removal::NotDirectory }).await?;
+        } else if arguments.recursive {
+            remover.tree(found.lin, parent, name).await.map_err(CliError::at(&path))?;
+        } else {
+            return Err(CliError::usage(format!("{path} is a directory: use --recursive")));
+        }
+        remover.flush().await.map_err(CliError::at(&path))
     })
     .await?;
     Ok(session.close().await?)
 }
 
-/// An existing entry to remove.
-struct Target {
-    path: FilePath,
-    location: Location,
-    found: Attributes,
-}
-
-impl Target {
-    async fn find(client: &Client, text: &OsString) -> Result<Self, CliError> {
-        let path = path(text)?;
-        let (parent, name, found) = client.resolve_entry(&path).await?;
-        Ok(Self { path, location: Location { parent, name }, found })
+/// Asks whether to remove a directory, given the settings that would end with it.
+async fn confirm(path: &FilePath, affected: &str) -> Result<(), CliError> {
+    let warning = format!("{path} has {affected}");
+    if streams::simulated().is_some() || !io::stdin().is_terminal() {
+        return Err(CliError::usage(format!("{warning}: use --yes to remove it")));
     }
-
-    /// Asks whether to go on, if any of `settings` is on this directory or beneath it.
-    async fn confirm(&self, client: &Client, settings: &Settings) -> Result<(), CliError> {
-        let Some(affected) = settings.describe(client, &self.location.name, self.found.lin).await? else {
-            return Ok(());
-        };
-        let warning = format!("{} has {affected}", self.path);
-        if streams::simulated().is_some() || !io::stdin().is_terminal() {
-            return Err(CliError::usage(format!("{warning}: use --yes to remove it")));
-        }
-        let is_confirmed = blocking(move || ask(&format!("{warning}. Remove it?"))).await.unwrap_or(false);
-        if is_confirmed { Ok(()) } else { Err(CliError::usage(format!("{} was not removed", self.path))) }
-    }
+    let is_confirmed = blocking(move || ask(&format!("{warning}. Remove it?"))).await.unwrap_or(false);
+    if is_confirmed { Ok(()) } else { Err(CliError::usage(format!("{path} was not removed"))) }
 }
 
 fn ask(question: &str) -> io::Result<bool> {
@@ -82,17 +76,4 @@ fn ask(question: &str) -> io::Result<bool> {
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
-}
-
-async fn remove(session: &Session, tasks: &Tasks, target: Target, recursive: bool) -> Result<(), CliError> {
-    let Target { path, location: Location { parent, name }, found } = target;
-    let mut remover = Remover::new(session, tasks);
-    match found.kind {
-        FileKind::Directory if recursive => remover.tree(found.lin, parent, name).await.map_err(CliError::at(&path))?,
-        FileKind::Directory => {
-            return Err(CliError::usage(format!("{path} is a directory: use --recursive")));
-        }
-        _ => remover.add(Change::Remove { parent, name, expect: Removal::NotDirectory }).await?,
-    }
-    remover.flush().await.map_err(CliError::at(&path))
 }
