@@ -5,14 +5,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::{Args, Subcommand};
-use client::{Client, FilePath, LastLink, printable};
+use client::{Client, printable};
 use runtime::Clock;
 use serde_json::{Value, json};
-use types::{Constraint, Lin, Rank};
+use types::{Constraint, Rank};
 use wire::{ErrorCode, v1};
 
+use super::fs::resolve;
 use crate::commands::cluster::labels;
 use crate::commands::examples;
 use crate::error::CliError;
@@ -97,13 +97,13 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let client = invocation.connect().await?;
     let rules = match command {
         Command::Set { path, constraint, best_effort, wait } => {
-            let rule = client.set_rule(resolve(&client, &path).await?, constraint.into(), best_effort).await?;
+            let rule = client.set_rule(resolve(&client, &path, None).await?.1, constraint.into(), best_effort).await?;
             warn_of_unknown_labels(&client, &rule, invocation.output.format()).await;
             vec![if wait { wait_until_met(&client, rule).await? } else { rule }]
         }
         Command::List => client.rules().await?,
         Command::Show { path } => {
-            let found = client.explain(resolve(&client, &path).await?, None).await?;
+            let found = client.explain(resolve(&client, &path, None).await?.1, None).await?;
             return invocation.output.result(explanation_lines(&found).join("\n"), &explanation_value(&found));
         }
         Command::Delete { path } => return delete(&client, &path).await,
@@ -122,7 +122,7 @@ async fn delete(client: &Client, path: &OsStr) -> Result<(), CliError> {
     let listed = existing.or_else(|| rules.iter().find(|rule| is_wanted(&rule.former_path)));
     let directory = match listed {
         Some(rule) => rule.directory,
-        None => resolve(client, path).await?.0,
+        None => resolve(client, path, None).await?.1.get(),
     };
     client.unset_rule(v1::UnsetRuleRequest { directory }).await?;
     Ok(())
@@ -150,11 +150,6 @@ async fn warn_of_unknown_labels(client: &Client, rule: &v1::PlacementRule, forma
             warn(format, &format!("no node has the {label} {name}"));
         }
     }
-}
-
-async fn resolve(client: &Client, path: &OsStr) -> Result<Lin, CliError> {
-    let path = FilePath::new(Bytes::copy_from_slice(path.as_bytes()))?;
-    Ok(client.resolve(&path, LastLink::Follow, None).await?.lin)
 }
 
 async fn wait_until_met(client: &Client, mut rule: v1::PlacementRule) -> Result<v1::PlacementRule, CliError> {

@@ -1,11 +1,9 @@
 //! `holdfast quota`: manages user, group and directory quotas.
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
 
-use bytes::Bytes;
 use clap::{Args, Subcommand};
-use client::{Client, FilePath, LastLink, NamedQuota, printable};
+use client::{Client, NamedQuota, printable};
 use serde_json::{Value, json};
 use types::{Account, Limits, Quota, QuotaState};
 
@@ -92,10 +90,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 impl Target {
     async fn account(&self, client: &Client) -> Result<Account, CliError> {
         match (&self.path, &self.user, &self.group) {
-            (Some(path), ..) => {
-                let path = FilePath::new(Bytes::copy_from_slice(path.as_bytes()))?;
-                Ok(Account::Directory(client.resolve(&path, LastLink::Follow, None).await?.lin))
-            }
+            (Some(path), ..) => Ok(Account::Directory(super::fs::resolve(client, path, None).await?.1)),
             (_, Some(user), _) => accounts::resolve_user(client, user).await.map(Account::User),
             (.., Some(group)) => accounts::resolve_group(client, group).await.map(Account::Group),
             (None, None, None) => Err(CliError::usage("specify a directory, --user or --group")),
@@ -164,6 +159,7 @@ fn value(NamedQuota { quota, path }: &NamedQuota) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use types::Lin;
 
     use super::*;

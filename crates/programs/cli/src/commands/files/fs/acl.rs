@@ -1,6 +1,6 @@
 //! `holdfast fs acl`: shows and changes who may use a file.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
@@ -58,7 +58,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
 }
 
 /// Parses a path for the `Permissions` service, which knows no exports.
-pub fn cluster_path(text: &OsString, invocation: &Invocation) -> Result<Bytes, CliError> {
+pub fn cluster_path(text: &OsStr, invocation: &Invocation) -> Result<Bytes, CliError> {
     if invocation.has_export() {
         return Err(CliError::usage("this command is for admins: run it without an export, and give the full path"));
     }

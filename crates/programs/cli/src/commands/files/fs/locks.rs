@@ -1,11 +1,11 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use client::{FilePath, LastLink, NamedLock};
+use client::{FilePath, NamedLock};
 use serde_json::{Value, json};
 use types::{Lock, LockKind, LockRange};
 
-use super::{for_each_path, path};
+use super::{for_each_path, resolve};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::text;
@@ -22,8 +22,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let client = invocation.connect().await?;
     let mut rows = Vec::new();
     let done = for_each_path(&arguments.paths, invocation.output.format(), async |text| {
-        let path = path(text)?;
-        let lin = client.resolve(&path, LastLink::Follow, None).await?.lin;
+        let (path, lin) = resolve(&client, text, None).await?;
         let locks = client.locks(lin).await.map_err(CliError::at(&path))?;
         rows.extend(locks.iter().map(|lock| (cells(&path, lock), value(&path, lock))));
         Ok(())

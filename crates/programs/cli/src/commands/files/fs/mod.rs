@@ -24,12 +24,12 @@ mod stat;
 mod sync;
 mod tier;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use client::{Client, ClientError, FilePath, Session};
+use client::{Client, ClientError, FilePath, LastLink, Session};
 use types::{FileKind, Lin, NewInode, SnapshotId, SnapshotState};
 
 pub use self::tier::print_moved;
@@ -249,8 +249,15 @@ impl At {
 }
 
 /// Parses a cluster path from the command line.
-fn path(text: &OsString) -> Result<FilePath, CliError> {
+fn path(text: &OsStr) -> Result<FilePath, CliError> {
     Ok(FilePath::new(Bytes::copy_from_slice(text.as_bytes()))?)
+}
+
+/// Parses a cluster path from the command line, and resolves it, following symbolic links.
+pub async fn resolve(client: &Client, text: &OsStr, at: Option<SnapshotId>) -> Result<(FilePath, Lin), CliError> {
+    let path = path(text)?;
+    let lin = client.resolve(&path, LastLink::Follow, at).await?.lin;
+    Ok((path, lin))
 }
 
 /// Returns an empty inode owned by the effective user and group.

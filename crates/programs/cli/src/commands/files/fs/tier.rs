@@ -3,12 +3,12 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use client::{Client, FilePath, LastLink, printable};
+use client::{Client, FilePath, printable};
 use serde_json::json;
 use types::{Lin, SiteId, SnapshotId};
 use wire::v1;
 
-use super::{At, for_each_path, path};
+use super::{At, for_each_path, resolve};
 use crate::commands::cluster::job;
 use crate::commands::protection::tiering_keys::{Needed, TieringKeyOptions};
 use crate::error::CliError;
@@ -92,12 +92,6 @@ pub async fn set_pin(arguments: PinArguments, pin: bool, invocation: &mut Invoca
         output.summary(line, &value)
     })
     .await
-}
-
-async fn resolve(client: &Client, text: &OsString, at: Option<SnapshotId>) -> Result<(FilePath, Lin), CliError> {
-    let path = path(text)?;
-    let lin = client.resolve(&path, LastLink::Follow, at).await?.lin;
-    Ok((path, lin))
 }
 
 fn request(lin: Lin, snapshot: Option<SnapshotId>) -> v1::MoveFilesRequest {
