@@ -7,15 +7,6 @@ use crate::error::CliError;
 use crate::ui::output::{Format, Output};
 use crate::ui::text;
 
-/// The listing format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Style {
-    /// Names only.
-    Short,
-    /// Like `ls -l`.
-    Long,
-}
-
 /// One file in a listing.
 pub struct ListEntry<'a> {
     pub path: &'a [u8],
@@ -29,16 +20,16 @@ pub struct ListEntry<'a> {
 }
 
 impl ListEntry<'_> {
-    /// Prints the entry.
-    pub fn show(&self, style: Style, output: &mut Output) -> Result<(), CliError> {
+    /// Prints the name, or with `long` the columns of `ls -l`.
+    pub fn show(&self, long: bool, output: &mut Output) -> Result<(), CliError> {
         if output.format() == Format::Json {
             return output.result("", &self.value());
         }
-        if style == Style::Long {
+        if long {
             output.bytes(text::long(self.attributes, self.device).as_bytes())?;
         }
         output.name(self.name)?;
-        if let (Style::Long, Some(target)) = (style, self.target) {
+        if let Some(target) = self.target.filter(|_| long) {
             output.bytes(b" -> ")?;
             output.name(target)?;
         }

@@ -9,7 +9,7 @@ use super::{At, for_each_path, path};
 use crate::accounts::prefetch;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::listing::{self, ListEntry, Style};
+use crate::ui::listing::{self, ListEntry};
 use crate::ui::output::{Format, Output};
 
 /// Inodes per describe request.
@@ -35,15 +35,14 @@ struct Lister<'a> {
     client: Client,
     output: &'a mut Output,
     snapshot: Option<SnapshotId>,
-    style: Style,
+    long: bool,
 }
 
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let reading = arguments.at.open("fs ls", invocation).await?;
     let client = reading.client.clone();
     let snapshot = reading.snapshot;
-    let style = if arguments.long { Style::Long } else { Style::Short };
-    let mut lister = Lister { client, output: &mut invocation.output, snapshot, style };
+    let mut lister = Lister { client, output: &mut invocation.output, snapshot, long: arguments.long };
     for_each_path(&arguments.paths, lister.output.format(), async |text| {
         let path = path(text)?;
         let found = lister.client.resolve(&path, LastLink::Follow, snapshot).await?;
@@ -52,12 +51,12 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
                 true => lister.client.describe(found.lin, Parts::default(), snapshot).await?.device,
                 false => None,
             };
-            if style == Style::Long {
+            if lister.long {
                 prefetch(&lister.client, &[found.uid], &[found.gid]).await;
             }
             let path = path.as_bytes();
             let attributes = &found;
-            return ListEntry { path, name: path, attributes, target: None, device }.show(style, lister.output);
+            return ListEntry { path, name: path, attributes, target: None, device }.show(lister.long, lister.output);
         }
         if arguments.recursive {
             lister.tree(path, found.lin).await
@@ -82,7 +81,7 @@ impl Lister<'_> {
         loop {
             let (entries, more) = self.client.read_directory(lin, after.as_ref(), self.snapshot).await?;
             let details = self.fetch_details(&entries).await?;
-            if self.style == Style::Long {
+            if self.long {
                 let files = entries.iter().filter_map(|entry| entry.attributes.as_ref());
                 let (uids, gids): (Vec<_>, Vec<_>) = files.map(|file| (file.uid, file.gid)).unzip();
                 prefetch(&self.client, &uids, &gids).await;
@@ -95,7 +94,7 @@ impl Lister<'_> {
                     let device = detail.and_then(|inode| inode.device);
                     let path = child.as_bytes();
                     let name = name.as_bytes();
-                    ListEntry { path, name, attributes, target, device }.show(self.style, self.output)?;
+                    ListEntry { path, name, attributes, target, device }.show(self.long, self.output)?;
                 }
                 if *kind == FileKind::Directory {
                     on_subdirectory(child, *lin);
@@ -110,7 +109,7 @@ impl Lister<'_> {
 
     /// Fetches the inodes of symbolic links and devices, if the output includes their targets and device numbers.
     async fn fetch_details(&self, entries: &[Entry]) -> Result<BTreeMap<Lin, Inode>, CliError> {
-        if self.style == Style::Short && self.output.format() == Format::Text {
+        if !self.long && self.output.format() == Format::Text {
             return Ok(BTreeMap::new());
         }
         let needs_details = |entry: &&Entry| entry.kind == FileKind::Symlink || entry.kind.is_device();

@@ -11,7 +11,7 @@ use types::{FileKind, Lin};
 use super::open::BackupOptions;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::listing::{self, ListEntry, Style};
+use crate::ui::listing::{self, ListEntry};
 use crate::ui::output::{Output, warn};
 
 /// Arguments of `repo ls`.
@@ -32,15 +32,14 @@ pub struct Arguments {
 struct Lister<'a> {
     backup: Backup,
     output: &'a mut Output,
-    style: Style,
+    long: bool,
 }
 
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let (_, backup) =
             self.source.for_path(self.paths.first().map(|path| path.as_bytes())).open(&invocation.output).await?;
-        let style = if self.long { Style::Long } else { Style::Short };
-        let mut lister = Lister { backup, output: &mut invocation.output, style };
+        let mut lister = Lister { backup, output: &mut invocation.output, long: self.long };
         if self.paths.is_empty() {
             for root in lister.backup.info().roots.clone() {
                 lister.show(&root.path, &root.path, root.lin).await?;
@@ -98,7 +97,7 @@ impl Lister<'_> {
         let attributes = record.attributes(lin);
         let target = (record.kind == FileKind::Symlink).then_some(&record.target[..]);
         let device = record.device();
-        ListEntry { path, name, attributes: &attributes, target, device }.show(self.style, self.output)?;
+        ListEntry { path, name, attributes: &attributes, target, device }.show(self.long, self.output)?;
         if self.backup.info().unreadable.contains(&lin) {
             let warning = format!("{}: contents missing from this partial backup", printable(path));
             warn(self.output.format(), &warning);
