@@ -81,6 +81,11 @@ impl Output {
         self.line(format_table(headings, Vec::from_iter(rows).iter()))
     }
 
+    /// Like [`Self::text_table`], after an empty line. Writes nothing if there are no rows.
+    pub fn section(&mut self, headings: &[&str], rows: Vec<Vec<String>>) -> Result<(), CliError> {
+        if rows.is_empty() { Ok(()) } else { self.line(format!("\n{}", format_table(headings, rows.iter()))) }
+    }
+
     /// Writes raw bytes.
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         self.out.write_all(bytes).map_err(error)

@@ -33,7 +33,7 @@ use crate::commands::recovery::import::standby;
 use crate::config::AdminIdentity;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Format, notify};
+use crate::ui::output::notify;
 use crate::ui::text;
 
 /// Polling interval of `cluster status --wait`.
@@ -295,10 +295,7 @@ async fn wait_until_ready(client: &Client) -> Result<v1::ClusterStatus, CliError
 }
 
 fn show_status(status: &v1::ClusterStatus, invocation: &mut Invocation) -> Result<(), CliError> {
-    if invocation.output.format() == Format::Json {
-        return invocation.output.result("", &value(status));
-    }
-    invocation.output.line(summary(status))?;
+    invocation.output.result(summary(status), &value(status))?;
     let rows = status.nodes.iter().map(|node| cells(node, status));
     invocation.output.text_table(&["NODE", "ID", "ADDRESS", "ROLE", "STATE", "DATA", "DISK USED", "CAPACITY"], rows)?;
     health::lines(&status.alerts, status)

@@ -5,7 +5,7 @@ use wire::v1;
 
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::{Format, Output};
+use crate::ui::output::Output;
 
 pub async fn run(to: Option<u32>, invocation: &mut Invocation) -> Result<(), CliError> {
     let client = invocation.connect().await?;
@@ -21,10 +21,8 @@ pub async fn run(to: Option<u32>, invocation: &mut Invocation) -> Result<(), Cli
 fn show(status: &v1::ClusterStatus, output: &mut Output) -> Result<(), CliError> {
     let level = status.format_level;
     let supported = status.supported_format_level();
-    if output.format() == Format::Json {
-        return output.result("", &json!({ "format_level": level, "supported_level": supported }));
-    }
-    output.line(format!("the cluster is at format level {level}"))?;
+    let value = json!({ "format_level": level, "supported_level": supported });
+    output.result(format!("the cluster is at format level {level}"), &value)?;
     output.text_table(&["NODE", "RELEASE", "SUPPORTED LEVEL"], status.nodes.iter().map(cells))?;
     output.line(match supported {
         None => "the level cannot be raised while a node is offline".to_owned(),

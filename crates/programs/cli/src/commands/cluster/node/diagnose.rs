@@ -8,7 +8,6 @@ use wire::{Numbered as _, v1};
 use crate::commands::cluster::labels::{self, LabelOptions};
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::Format;
 
 /// Arguments of `node diagnose`.
 #[derive(Debug, Args)]
@@ -36,11 +35,8 @@ pub async fn run(Arguments { node, token, labels }: Arguments, invocation: &mut 
         Some(token) => client.diagnose_candidate(token, labels.into()).await?,
         None => client.diagnose_member(node, labels.into()).await?,
     };
-    if invocation.output.format() == Format::Json {
-        return invocation.output.result("", &value(&report));
-    }
     invocation.output.text_table(&["CRITERION", "VALUE", "RANK"], report.criteria.iter().map(cells))?;
-    invocation.output.line(conclusion(&report, is_candidate))
+    invocation.output.result(conclusion(&report, is_candidate), &value(&report))
 }
 
 fn rank(number: i32) -> Option<Rank> {

@@ -9,16 +9,13 @@ use crate::ui::text;
 
 /// Prints one row for each policy and site.
 pub fn print(exposures: &[Exposure], output: &mut Output) -> Result<(), CliError> {
-    if exposures.is_empty() {
-        return Ok(());
-    }
     let row = |of: &Exposure| {
         let mode = if of.continuous { "continuous" } else { "backups" };
         let point = text::time_of(of.recovery_point).map_or_else(|| "none".to_owned(), text::time);
         vec![of.policy.clone(), of.site.clone(), mode.to_owned(), point, summary(of)]
     };
-    output.result("", &Value::Null)?;
-    output.text_table(&["EXPOSURE", "SITE", "PROTECTION", "RECOVERY POINT", "UNPROTECTED"], exposures.iter().map(row))
+    let headings = ["EXPOSURE", "SITE", "PROTECTION", "RECOVERY POINT", "UNPROTECTED"];
+    output.section(&headings, exposures.iter().map(row).collect())
 }
 
 /// Describes the unprotected changes in a few words.

@@ -44,7 +44,6 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
     let failures = alerts.iter().filter(|alert| alert.is_failure());
     let subjects: Vec<_> = failures.map(|alert| client::printable(alert.key().as_bytes()).to_string()).collect();
     let v1::ScheduleStatusResponse { policies, snapshot_schedules, exposures } = schedules;
-    let sections = [("policy", &policies), ("snapshot schedule", &snapshot_schedules)];
     if output.format() == Format::Json {
         let values = |statuses: &[_]| is_known.then(|| statuses.iter().map(value).collect::<Vec<_>>());
         let site_records = if jobs.is_empty() { Vec::new() } else { client.sites().await? };
@@ -64,11 +63,13 @@ pub async fn run(invocation: &mut Invocation) -> Result<(), CliError> {
         output.result("", &value)?;
     } else {
         print_cluster(&cluster, &alerts, output)?;
-        cluster::pool::erasure_lines(&pools).into_iter().try_for_each(|line| output.result(line, &Value::Null))?;
+        cluster::pool::erasure_lines(&pools).into_iter().try_for_each(|line| output.line(line))?;
         for job in &jobs {
             output.line(job::status_line(job))?;
         }
-        sections.iter().try_for_each(|(kind, statuses)| print_section(kind, statuses, output))?;
+        for (kind, statuses) in [("POLICY", &policies), ("SNAPSHOT SCHEDULE", &snapshot_schedules)] {
+            output.section(&[&[kind][..], &COLUMNS].concat(), statuses.iter().map(cells).collect())?;
+        }
         exposure::print(&exposures, output)?;
         repositories::print(&sites, output)?;
         tiering::print(&tiered, output)?;
@@ -80,17 +81,8 @@ fn print_cluster(cluster: &v1::ClusterStatus, alerts: &[v1::Alert], output: &mut
     let health = cluster.health_name();
     let online = cluster.nodes.iter().filter(|node| node.reachable).count();
     let members = text::count(cluster.nodes.len() as u64, "node", "nodes");
-    let summary = format!("Cluster {}: {health}, {online} of {members} up", cluster.cluster);
-    output.result(summary, &Value::Null)?;
-    cluster::health::lines(alerts, cluster).into_iter().try_for_each(|line| output.result(line, &Value::Null))
-}
-
-fn print_section(kind: &str, statuses: &[v1::ScheduleStatus], output: &mut Output) -> Result<(), CliError> {
-    if statuses.is_empty() {
-        return Ok(());
-    }
-    output.result("", &Value::Null)?;
-    output.text_table(&[&[kind.to_uppercase().as_str()][..], &COLUMNS].concat(), statuses.iter().map(cells))
+    output.line(format!("Cluster {}: {health}, {online} of {members} up", cluster.cluster))?;
+    cluster::health::lines(alerts, cluster).into_iter().try_for_each(|line| output.line(line))
 }
 
 /// Returns the name and [`COLUMNS`] of a schedule, with times in its time zone.

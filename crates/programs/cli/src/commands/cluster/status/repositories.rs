@@ -16,18 +16,14 @@ use crate::ui::text;
 const PASS_DAYS: u64 = 30;
 
 pub fn print(sites: &[v1::SiteVerification], output: &mut Output) -> Result<(), CliError> {
-    if sites.is_empty() {
-        return Ok(());
-    }
-    output.result("", &Value::Null)?;
     let headings = ["SITE", "STATUS", "VERIFICATION", "LAST VERIFIED", "ALL DATA READ SINCE", "LAST DRILL"];
-    output.text_table(&headings, sites.iter().map(cells))?;
+    output.section(&headings, sites.iter().map(cells).collect())?;
     for site in sites {
         if let Some(note) = slow_pass(site) {
-            output.result(note, &Value::Null)?;
+            output.line(note)?;
         }
         for message in site.damaged_files.iter().map(file_line) {
-            output.result(format!("! {}: {message}", site.site), &Value::Null)?;
+            output.line(format!("! {}: {message}", site.site))?;
         }
     }
     Ok(())

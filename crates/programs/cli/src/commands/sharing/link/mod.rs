@@ -151,10 +151,7 @@ fn show(share: &v1::Share, output: &mut Output) -> Result<(), CliError> {
     output.result(lines.join("\n"), &text::merged(value(share), tables))?;
     for (heading, table) in [("CONTENT", &share.contents), ("REGION", &share.regions)] {
         let rows = table.iter().map(|(key, counts)| [vec![printable(key.as_bytes())], count_cells(*counts)].concat());
-        if !table.is_empty() {
-            output.line("")?;
-            output.text_table(&[heading, "VIEWS", "DOWNLOADS", "SENT"], rows)?;
-        }
+        output.section(&[heading, "VIEWS", "DOWNLOADS", "SENT"], rows.collect())?;
     }
     Ok(())
 }

@@ -99,11 +99,7 @@ fn print_slots(slots: &[v1::Slot], output: &mut Output) -> Result<(), CliError> 
         let row = |booking| [vec![slot.id.clone()], booking_cells(booking)].concat();
         bookings.extend(slot.bookings.iter().map(row));
     }
-    if bookings.is_empty() {
-        return Ok(());
-    }
-    output.line("")?;
-    output.text_table(&[["ID"].as_slice(), &BOOKING_HEADINGS].concat(), bookings.into_iter())
+    output.section(&[["ID"].as_slice(), &BOOKING_HEADINGS].concat(), bookings)
 }
 
 fn cells(slot: &v1::Slot) -> Vec<String> {
