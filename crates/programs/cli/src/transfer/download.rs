@@ -121,7 +121,7 @@ impl Download {
                         Err(error) => self.handle_error(&path, error)?,
                     },
                     // Outside a snapshot, a file can be removed after it was listed.
-                    Err(failure) => self.failed(&path, &failure),
+                    Err(failure) => self.failed(&format!("{path}: {failure}")),
                 }
             }
             match next {
@@ -249,17 +249,13 @@ impl Download {
         }
         match error {
             // This error already includes the path.
-            CliError::Target(error @ TargetError::Entry { .. }) => self.count_failed(&error),
-            error => self.failed(path, &error),
+            CliError::Target(error @ TargetError::Entry { .. }) => self.failed(&error),
+            error => self.failed(&format_args!("{path}: {error}")),
         }
         Ok(())
     }
 
-    fn failed(&mut self, path: &RelativePath, error: &impl std::fmt::Display) {
-        self.count_failed(&format_args!("{path}: {error}"));
-    }
-
-    fn count_failed(&mut self, text: &impl std::fmt::Display) {
+    fn failed(&mut self, text: &impl std::fmt::Display) {
         self.ends.progress.warn(text);
         self.report.failed += 1;
     }

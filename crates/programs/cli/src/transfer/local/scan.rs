@@ -58,15 +58,7 @@ pub struct ScannedEntry {
 }
 
 /// Hard-linked files seen so far, so that their contents are read only once.
-#[derive(Clone, Default)]
-pub struct SeenFiles(Arc<Mutex<HashSet<FileId>>>);
-
-impl SeenFiles {
-    /// Records a file and returns whether it is new.
-    fn insert(&self, id: FileId) -> bool {
-        self.0.lock().insert(id)
-    }
-}
+pub type SeenFiles = Arc<Mutex<HashSet<FileId>>>;
 
 /// Scans a window of directories. Reads the small files for which `is_needed` holds, given their directory's index.
 pub fn scan(
@@ -129,7 +121,7 @@ fn names(path: &Path) -> Result<Vec<OsString>, CliError> {
 
 fn load(path: &Path, seen_files: &SeenFiles, is_needed: impl Fn(&NewInode) -> bool) -> Result<LocalInode, CliError> {
     let mut inode = source::inspect(path)?;
-    if inode.link_id.is_none_or(|id| seen_files.insert(id)) && is_needed(&inode.inode) {
+    if inode.link_id.is_none_or(|id| seen_files.lock().insert(id)) && is_needed(&inode.inode) {
         source::read(path, &mut inode)?;
     }
     Ok(inode)

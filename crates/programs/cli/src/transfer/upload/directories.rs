@@ -38,12 +38,10 @@ pub async fn create_all(
     // Without privileges, a directory must stay writable until it is filled.
     let owner_bits = if is_unprivileged(session) { 0o700 } else { 0 };
     let create = |NewDirectory { parent, name, inode, inheritance, .. }: &NewDirectory| {
-        let parent = *parent;
-        let name = name.clone();
         let mut inode = inode.clone();
         inheritance.apply_to_copy(&mut inode);
         inode.mode |= owner_bits;
-        Change::Create(Create::new(parent, name, inode))
+        Change::Create(Create::new(*parent, name.clone(), inode))
     };
     let results = session.execute(new.iter().map(create).collect()).await?;
     let mut created = Vec::new();

@@ -1,6 +1,5 @@
 //! Hard links in an upload. They are created last, once the first name of each file exists.
 
-use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 
 use client::{CHANGES_MAX, Session};
@@ -29,13 +28,9 @@ pub struct PendingLink {
 impl Links {
     /// Registers a file for upload. Returns false if it was already registered.
     pub fn register(&mut self, id: FileId) -> bool {
-        match self.uploaded.entry(id) {
-            Entry::Vacant(vacant) => {
-                vacant.insert(None);
-                true
-            }
-            Entry::Occupied(_) => false,
-        }
+        let is_new = !self.is_registered(id);
+        self.uploaded.entry(id).or_default();
+        is_new
     }
 
     pub fn is_registered(&self, id: FileId) -> bool {

@@ -52,7 +52,7 @@ pub struct Upload {
     links: Links,
     seen_files: SeenFiles,
     /// What the files and directories that are uploaded by name inherit.
-    inheritance: Inheritance,
+    pub inheritance: Inheritance,
 }
 
 /// The source of a file in flight, kept to report its result.
@@ -76,7 +76,7 @@ impl Upload {
         Self {
             session,
             tasks,
-            tally: Tally::new(progress),
+            tally: Tally { progress, report: Report::default() },
             batch: Vec::new(),
             origins: Vec::new(),
             batch_bytes: 0,
@@ -85,11 +85,6 @@ impl Upload {
             seen_files: SeenFiles::default(),
             inheritance: Inheritance::default(),
         }
-    }
-
-    /// Makes the copies inherit from the directory that they are uploaded into.
-    pub fn inheriting(self, inheritance: Inheritance) -> Self {
-        Self { inheritance, ..self }
     }
 
     /// Uploads a single non-directory file.

@@ -20,11 +20,9 @@ use types::{AttributeChanges, Change, Content, ErrorKind, FileKind, Lin, Name, N
 use super::directories::{self, Directory, NewDirectory, is_unprivileged, times_of};
 use super::{InFlight, Report, Upload, WINDOW};
 use crate::error::CliError;
-use crate::transfer::Inheritance;
-use crate::transfer::Remover;
-use crate::transfer::Settings;
 use crate::transfer::local::scan::{Scanned, ScannedEntry, scan};
 use crate::transfer::local::source::{self, Body, LocalInode};
+use crate::transfer::{Inheritance, Remover, Settings};
 use crate::ui::output::Output;
 use crate::ui::text;
 

@@ -4,11 +4,11 @@ use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
+use restore::Counts;
 use types::{ErrorKind, FileKind};
 use wire::Failure;
 
 use crate::ui::progress::Progress;
-use restore::Counts;
 
 /// The result of an upload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,10 +28,6 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub fn new(progress: Arc<Progress>) -> Self {
-        Self { progress, report: Report::default() }
-    }
-
     /// Counts a created inode.
     pub fn created(&mut self, kind: FileKind, bytes: u64) {
         self.progress.add_file();

@@ -34,9 +34,9 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     destination.check_count(from.len())?;
     let progress = Arc::new(Progress::new("uploaded", &invocation.output));
     progress.set_total(total_size(from));
-    let inheritance = Inheritance::read(session.client(), destination.parent()).await?;
     let tasks = invocation.tasks.clone();
-    let mut upload = Upload::new(session.clone(), tasks.clone(), Arc::clone(&progress)).inheriting(inheritance);
+    let mut upload = Upload::new(session.clone(), tasks.clone(), Arc::clone(&progress));
+    upload.inheritance = Inheritance::read(session.client(), destination.parent()).await?;
     let mut streamed = 0;
     let put_one = async |source: &OsString| -> Result<(), CliError> {
         if source != "-" {
