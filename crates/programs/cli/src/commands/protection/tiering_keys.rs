@@ -33,22 +33,12 @@ pub struct Needed {
 pub struct TieringKeyOptions {
     /// For tiering, take the site's key from this recovery kit instead of using the passphrase (repeatable)
     #[arg(long, value_name = "FILE")]
-    kit: Vec<PathBuf>,
+    pub kit: Vec<PathBuf>,
     #[command(flatten)]
-    passphrase: PassphraseSource,
-}
-
-impl From<PassphraseSource> for TieringKeyOptions {
-    fn from(passphrase: PassphraseSource) -> Self {
-        Self { kit: Vec::new(), passphrase }
-    }
+    pub passphrase: PassphraseSource,
 }
 
 impl TieringKeyOptions {
-    pub fn from_kits(kit: Vec<PathBuf>) -> Self {
-        Self { kit, ..Self::default() }
-    }
-
     /// Grants the keys of what is backed up of a policy's files, if it tiers. Its later backups grant their own.
     pub async fn grant_for(&self, spec: &PolicySpec, client: &Client, format: Format) -> Result<(), CliError> {
         if !spec.tiers() {

@@ -28,6 +28,7 @@ use self::file::{Declarations, SiteEntry, Source};
 use crate::commands::protection::policy;
 use crate::commands::protection::settings::{Fields, is_set, policy_fields, snapshot_schedule_fields};
 use crate::commands::protection::site::{self, SiteSpec};
+use crate::commands::protection::tiering_keys::TieringKeyOptions;
 use crate::commands::recovery::repo;
 use crate::commands::sharing::user;
 use crate::error::CliError;
@@ -353,7 +354,7 @@ async fn execute(
         (Desired::Undeclared, _) | (_, Action::Unchanged) => {}
         (Desired::Policy { mut spec, sites, modified }, action) => {
             spec.sites = policy::site_ids(client, &sites).await?;
-            let tiering_keys = crate::commands::protection::tiering_keys::TieringKeyOptions::from(passphrase.clone());
+            let tiering_keys = TieringKeyOptions { kit: Vec::new(), passphrase: passphrase.clone() };
             Box::pin(tiering_keys.grant_for(&spec, client, invocation.output.format())).await?;
             match action {
                 Action::Create => drop(client.create_policy(spec).await?),

@@ -133,7 +133,8 @@ pub async fn add(
     passphrase: &PassphraseSource,
 ) -> Result<Site, CliError> {
     let credentials = options.credentials(&spec.url.parse()?)?;
-    let cluster = cluster_id(client).await?;
+    let cluster = client.status().await?.cluster.parse::<ClusterId>();
+    let cluster = cluster.map_err(|_| CliError::usage("the node does not belong to a cluster yet"))?;
     let passphrase = passphrase.read(Prompt::Confirm).await?;
     let name = name.to_owned();
     let SiteSpec { url, organization, location, settings } = spec;
@@ -161,27 +162,15 @@ pub async fn update(client: &Client, site: &Site, spec: SiteSpec, options: &Site
     }
     let credentials =
         if options.specifies_credentials() { options.credentials(&url)? } else { options.proxy_credentials() };
-    send_update(client, site, spec, &credentials).await
+    send_update(client, site, spec, credentials).await
 }
 
-async fn send_update(
-    client: &Client,
-    site: &Site,
-    spec: SiteSpec,
-    credentials: &Credentials,
-) -> Result<Site, CliError> {
+async fn send_update(client: &Client, site: &Site, spec: SiteSpec, credentials: Credentials) -> Result<Site, CliError> {
+    let SiteSpec { organization, location, settings, .. } = spec;
     let request = v1::UpdateSiteRequest {
-        site: Some(
-            Site {
-                organization: spec.organization,
-                location: spec.location,
-                settings: Box::new(spec.settings),
-                ..site.clone()
-            }
-            .into(),
-        ),
+        site: Some(Site { organization, location, settings: Box::new(settings), ..site.clone() }.into()),
         update_mask: Some(wire::mask(&["organization", "location", "settings"])),
-        credentials: Some(credentials.clone().into()),
+        credentials: Some(credentials.into()),
     };
     Ok(client.update_site(request).await?)
 }
@@ -209,7 +198,7 @@ async fn run_update(name: &str, options: &SiteOptions, invocation: &mut Invocati
                            --credentials-file and --instance-role)";
             return Err(CliError::usage(message));
         }
-        send_update(&client, &site, spec, &credentials).await?
+        send_update(&client, &site, spec, credentials).await?
     } else {
         update(&client, &site, spec, options).await?
     };
@@ -236,11 +225,6 @@ async fn run_add(Add { name, url, options, passphrase }: Add, invocation: &mut I
         name = added.name
     );
     invocation.output.result(line, &value(&added))
-}
-
-async fn cluster_id(client: &Client) -> Result<ClusterId, CliError> {
-    let text = client.status().await?.cluster;
-    text.parse().map_err(|_| CliError::usage("the node does not belong to a cluster yet"))
 }
 
 async fn remove(name: &str, invocation: &mut Invocation) -> Result<(), CliError> {

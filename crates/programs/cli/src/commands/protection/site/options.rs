@@ -112,29 +112,16 @@ impl AccessOptions {
 
 impl From<AccessOptions> for SiteOptions {
     fn from(options: AccessOptions) -> Self {
-        let AccessOptions {
-            endpoint,
-            allow_http,
-            region,
-            account,
-            ca_file,
-            proxy,
-            credentials_file,
-            profile,
-            checksum,
-            ..
-        } = options;
-        let credentials_file = credentials_file.into_iter().next();
         Self {
-            endpoint,
-            allow_http,
-            region,
-            account,
-            ca_file,
-            proxy,
-            credentials_file,
-            profile,
-            checksum,
+            endpoint: options.endpoint,
+            allow_http: options.allow_http,
+            region: options.region,
+            account: options.account,
+            ca_file: options.ca_file,
+            proxy: options.proxy,
+            credentials_file: options.credentials_file.into_iter().next(),
+            profile: options.profile,
+            checksum: options.checksum,
             ..Self::default()
         }
     }

@@ -79,7 +79,8 @@ impl Rebuild {
             return Err(CliError::usage("the job is detached"));
         }
         let needed = Needed { roots: vec![types::Lin::ROOT], snapshot: None, tiered_only: true };
-        TieringKeyOptions::from_kits(self.kit.clone()).grant(&[types::SiteId(site.site)], &needed, client, format).await
+        let keys = TieringKeyOptions { kit: self.kit.clone(), passphrase: PassphraseSource::default() };
+        keys.grant(&[types::SiteId(site.site)], &needed, client, format).await
     }
 
     async fn request(&self, client: &Client) -> Result<v1::RebuildRequest, CliError> {

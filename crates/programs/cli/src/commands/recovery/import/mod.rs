@@ -55,7 +55,7 @@ pub async fn restore(
     let key = repository.private_key().map(|private| (repository.id(), private.clone()));
     let mut request = source.repository.grant(key, scope).await?;
     for other in all.iter().filter(|other| other.repository.id() != repository.id()) {
-        request.fallbacks.push(other.options.fallback().await?);
+        request.fallbacks.push(other.options.access_to(None).await?);
     }
     let job = client.start_restore(request).await?;
     Box::pin(job::follow(&job, detach, &client, &mut invocation.output)).await

@@ -54,7 +54,7 @@ pub async fn recover(arguments: Recover, invocation: &mut Invocation) -> Result<
     };
     let mut fallbacks = Vec::new();
     for other in answering.into_iter().filter_map(|index| others.get(index)) {
-        fallbacks.push(other.fallback().await?);
+        fallbacks.push(other.access_to(None).await?);
     }
     let options = others.remove(newest);
     let adopt = !arguments.no_adopt;

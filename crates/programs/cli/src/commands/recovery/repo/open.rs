@@ -200,15 +200,10 @@ impl RepositoryOptions {
         Ok(StartRestoreRequest { url, settings, repository, private_key, credentials, scope, ..Default::default() })
     }
 
-    /// Lets the nodes read the blocks that a job's own repository has lost from this one.
-    pub async fn fallback(&self) -> Result<RepositoryGrant, CliError> {
-        self.access_to(None).await
-    }
-
-    async fn access_to(&self, key: Option<(RepositoryId, PrivateKey)>) -> Result<RepositoryGrant, CliError> {
+    /// Like [`Self::grant`], without a scope. A job reads the blocks that its own repository has lost through such grants.
+    pub async fn access_to(&self, key: Option<(RepositoryId, PrivateKey)>) -> Result<RepositoryGrant, CliError> {
         if self.at_commit.is_some() || self.access.version_at.is_some() {
-            let message =
-                "--at-commit and --version-at apply only to restores into a local directory; see --at".to_owned();
+            let message = "--at-commit and --version-at apply only to restores into a local directory; see --at";
             return Err(CliError::usage(message));
         }
         let kit = self.kit()?.map(read_kit).transpose()?;
