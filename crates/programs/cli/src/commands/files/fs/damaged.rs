@@ -2,6 +2,7 @@
 
 use clap::Args;
 use client::{Client, printable};
+use serde::Serialize;
 use serde_json::{Value, json};
 use wire::v1;
 
@@ -18,7 +19,7 @@ pub struct Arguments {
     accept_loss: bool,
 }
 
-#[derive(Default)]
+#[derive(Default, Serialize)]
 struct Totals {
     files: u64,
     /// The files with blocks that have not been given up.
@@ -35,13 +36,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         Box::pin(give_up(&client, &mut totals)).await?;
     }
     Box::pin(list(&client, &mut totals, output)).await?;
-    let value = json!({
-        "files": totals.files,
-        "unresolved_files": totals.unresolved_files,
-        "given_up_blocks": totals.given_up_blocks,
-        "kept_blocks": totals.kept_blocks,
-    });
-    output.result(totals.summary(), &value)?;
+    output.result(totals.summary(), &json!(totals))?;
     match totals.unresolved_files {
         0 => Ok(()),
         findings => Err(CliError::DamageFound { findings }),

@@ -45,6 +45,11 @@ struct Drill<'a> {
     session: &'a Session,
     tasks: &'a Tasks,
     output: &'a Output,
+    totals: Totals,
+}
+
+#[derive(Default)]
+struct Totals {
     paths: u64,
     bytes: u64,
     /// Paths that were verified against their digests only, because the cluster no longer has their snapshot.
@@ -62,22 +67,11 @@ impl Arguments {
                 None => Box::pin(options.named_site()).await?,
             };
             let site = site.ok_or_else(|| CliError::usage("a drill needs --kit or --site"))?;
-            let tasks = &invocation.tasks;
-            let output = &invocation.output;
-            let failures = Vec::new();
-            let mut drill = Drill {
-                arguments: &self,
-                session: &session,
-                tasks,
-                output,
-                paths: 0,
-                bytes: 0,
-                uncompared: 0,
-                failures,
-            };
+            let (tasks, output) = (&invocation.tasks, &invocation.output);
+            let mut drill = Drill { arguments: &self, session: &session, tasks, output, totals: Totals::default() };
             let result = Box::pin(drill.run(&options, &site)).await;
             drill.note(&site.url, result)?;
-            let Drill { paths, bytes, uncompared, failures, .. } = drill;
+            let Totals { paths, bytes, uncompared, failures } = drill.totals;
             let failure = failures.first().map(|first| match failures.len() {
                 1 => first.clone(),
                 count => format!("{first}; and {} more", count - 1),
@@ -111,7 +105,7 @@ impl Drill<'_> {
         }
         let mut names = BTreeSet::new();
         let newest: Vec<_> = repository.backups().iter().filter(|backup| names.insert(&backup.policy)).collect();
-        if newest.is_empty() && self.failures.is_empty() {
+        if newest.is_empty() && self.totals.failures.is_empty() {
             return Err(CliError::NoMatch { what: format!("backups at site {} yet", site.name) });
         }
         let journals = Box::pin(repository.journals()).await?;
@@ -185,9 +179,9 @@ impl Drill<'_> {
         let place = if without_journal.is_some() { "the journal after backup" } else { "backup" };
         let mut checks = checks.buffer_unordered(CHECKS_MAX);
         while let Some((item, result)) = checks.next().await {
-            self.paths += 1;
-            self.uncompared += u64::from(snapshot.is_none());
-            self.bytes += item.range.end - item.range.start;
+            self.totals.paths += 1;
+            self.totals.uncompared += u64::from(snapshot.is_none());
+            self.totals.bytes += item.range.end - item.range.start;
             let subject = format!("{} in {place} {}", printable(&item.path.absolute()), info.epoch);
             match result {
                 Ok(Some(difference)) => self.fail(format!("{subject}: {difference}")),
@@ -212,7 +206,7 @@ impl Drill<'_> {
 
     fn fail(&mut self, failure: String) {
         warn(self.output.format(), &failure);
-        self.failures.push(failure);
+        self.totals.failures.push(failure);
     }
 }
 

@@ -24,14 +24,6 @@ pub struct Arguments {
     duckdb: bool,
 }
 
-/// What the site stores, referenced or not.
-#[derive(Default)]
-struct Stored {
-    objects: u64,
-    bytes: u64,
-    data_bytes: u64,
-}
-
 impl Arguments {
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         let (repository, backups) = self.source.open(&invocation.output).await?;
@@ -42,7 +34,7 @@ impl Arguments {
             let dir = url.strip_prefix("file://").unwrap_or(url);
             return invocation.output.bytes(repository.duckdb_statements(dir).as_bytes());
         }
-        let Stored { objects, bytes, data_bytes } = stored(repository.site()).await?;
+        let (objects, bytes, data_bytes) = stored(repository.site()).await?;
         let count = repository.backups().len() as u64;
         let mut lines = vec![format!(
             "{}; {} stored in {}: {} of data, {} of metadata",
@@ -87,18 +79,19 @@ impl Arguments {
     }
 }
 
-async fn stored(site: &Site) -> Result<Stored, CliError> {
-    let mut stored = Stored::default();
+/// Returns the number of objects at a site, referenced or not, their bytes, and the bytes of the data objects.
+async fn stored(site: &Site) -> Result<(u64, u64, u64), CliError> {
+    let (mut objects, mut bytes, mut data_bytes) = (0, 0, 0);
     let mut after = None;
     loop {
         let page = site.list("", after.as_deref(), site.page_max()).await?;
         for object in &page {
-            stored.objects += 1;
-            stored.bytes += object.size;
-            stored.data_bytes += if object.name.starts_with(DATA_PREFIX) { object.size } else { 0 };
+            objects += 1;
+            bytes += object.size;
+            data_bytes += if object.name.starts_with(DATA_PREFIX) { object.size } else { 0 };
         }
         if page.len() < site.page_max() {
-            return Ok(stored);
+            return Ok((objects, bytes, data_bytes));
         }
         after = page.last().map(|object| object.name.clone());
     }
