@@ -61,12 +61,17 @@ fn time(backup: &v1::RetainedBackup) -> Timestamp {
     backup.time.and_then(|time| time.try_into().ok()).unwrap_or_default()
 }
 
-fn cells(site: &str, backup: &v1::RetainedBackup) -> Vec<String> {
-    let state = match backup.files_unreadable {
+/// Returns the STATE column of a backup.
+pub fn state(files_unreadable: u64, is_held: bool, purge_time: Option<Timestamp>) -> String {
+    let state = match files_unreadable {
         0 => "complete".to_owned(),
         files => format!("partial ({files} unreadable)"),
     };
-    let deleted = text::time_of(backup.purge_time).map(|time| format!(", deleted, purged after {}", text::time(time)));
+    let deleted = purge_time.map(|time| format!(", deleted, purged after {}", text::time(time)));
+    state + if is_held { ", held" } else { "" } + &deleted.unwrap_or_default()
+}
+
+fn cells(site: &str, backup: &v1::RetainedBackup) -> Vec<String> {
     let paths: Vec<_> = backup.paths.iter().map(|path| printable(path)).collect();
     vec![
         backup.backup.to_string(),
@@ -74,7 +79,7 @@ fn cells(site: &str, backup: &v1::RetainedBackup) -> Vec<String> {
         backup.policy.clone(),
         text::time(time(backup)),
         text::bytes(backup.bytes_uploaded),
-        state + if backup.held { ", held" } else { "" } + &deleted.unwrap_or_default(),
+        state(backup.files_unreadable, backup.held, text::time_of(backup.purge_time)),
         paths.join(" "),
     ]
 }

@@ -1,7 +1,7 @@
 //! `holdfast backup`: runs, lists, holds and deletes backups.
 
 pub mod copies;
-mod list;
+pub mod list;
 
 use clap::Subcommand;
 use serde_json::{Value, json};

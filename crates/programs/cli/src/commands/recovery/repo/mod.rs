@@ -24,6 +24,7 @@ use types::{Epoch, Timestamp};
 
 use self::open::{RepositoryOptions, deleted_backups_hint, warn_about_damage, warn_about_suspects};
 use crate::commands::examples;
+use crate::commands::protection::backup::list::state;
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::ui::output::notify;
@@ -170,13 +171,8 @@ async fn list(options: &RepositoryOptions, invocation: &mut Invocation) -> Resul
     repository.lost().first().map_or(Ok(()), |lost| Err(lost.error().into()))
 }
 
-fn root_paths(backup: &BackupInfo) -> String {
-    let paths: Vec<_> = backup.roots.iter().map(|root| client::printable(&root.path)).collect();
-    paths.join(" ")
-}
-
 fn backup_cells(backup: &BackupInfo, locked_until: Option<Timestamp>, purge_time: Option<Timestamp>) -> Vec<String> {
-    let deleted = purge_time.map(|time| format!(", deleted, purged after {}", text::time(time)));
+    let paths: Vec<_> = backup.roots.iter().map(|root| client::printable(&root.path)).collect();
     let cells = [
         backup.epoch.to_string(),
         backup.policy.clone(),
@@ -184,13 +180,9 @@ fn backup_cells(backup: &BackupInfo, locked_until: Option<Timestamp>, purge_time
         backup.base.as_ref().map_or_else(|| "-".to_owned(), Epoch::to_string),
         text::bytes(backup.totals.bytes_uploaded),
         backup.totals.objects.to_string(),
-        match backup.unreadable.len() {
-            0 => "complete".to_owned(),
-            files => format!("partial ({files} unreadable)"),
-        } + if backup.held { ", held" } else { "" }
-            + &deleted.unwrap_or_default(),
+        state(backup.unreadable.len() as u64, backup.held, purge_time),
         backup.origin.map_or_else(|| "-".to_owned(), |origin| origin.uuid.to_string()),
-        root_paths(backup),
+        paths.join(" "),
     ];
     cells.into_iter().chain(locked_until.map(text::time)).collect()
 }
