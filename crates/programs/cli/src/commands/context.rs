@@ -50,24 +50,21 @@ pub enum Command {
 }
 
 pub fn run(command: Command, invocation: &mut Invocation) -> Result<(), CliError> {
-    let contexts = match command {
-        Command::List => invocation.cluster.contexts()?,
-        Command::Show { name } => {
-            let found: Vec<_> =
-                invocation.cluster.contexts()?.into_iter().filter(|(other, ..)| *other == name).collect();
-            if found.is_empty() {
-                return Err(CliError::NotFound { what: "context", name });
-            }
-            found
-        }
-        Command::Import { file } => {
-            let name = import(&file, invocation)?;
-            invocation.cluster.contexts()?.into_iter().filter(|(other, ..)| *other == name).collect()
-        }
+    let only = match command {
+        Command::List => None,
+        Command::Show { name } => Some(name),
+        Command::Import { file } => Some(import(&file, invocation)?),
         Command::Use { name } => return invocation.cluster.set_current(&name),
         Command::Delete { name } => return invocation.cluster.remove(&name),
     };
-    let rows: Vec<_> = contexts.iter().map(|entry| (cells(entry), value(entry))).collect();
+    let mut contexts = invocation.cluster.contexts()?;
+    if let Some(name) = only {
+        contexts.retain(|(other, ..)| *other == name);
+        if contexts.is_empty() {
+            return Err(CliError::NotFound { what: "context", name });
+        }
+    }
+    let rows: Vec<_> = contexts.iter().map(row).collect();
     invocation.output.table(&["", "NAME", "CLUSTER", "ENDPOINTS"], &rows)
 }
 
@@ -93,16 +90,8 @@ fn import(file: &Path, invocation: &Invocation) -> Result<String, CliError> {
     Ok(user)
 }
 
-fn cells((name, context, is_current): &(String, Context, bool)) -> Vec<String> {
+fn row((name, Context { cluster, endpoints, .. }, is_current): &(String, Context, bool)) -> (Vec<String>, Value) {
     let star = if *is_current { "*" } else { "" };
-    vec![star.to_owned(), name.clone(), context.cluster.clone(), context.endpoints.join(" ")]
-}
-
-fn value((name, context, is_current): &(String, Context, bool)) -> Value {
-    json!({
-        "name": name,
-        "cluster": context.cluster,
-        "endpoints": context.endpoints,
-        "current": *is_current,
-    })
+    let value = json!({ "name": name, "cluster": cluster, "endpoints": endpoints, "current": is_current });
+    (vec![star.to_owned(), name.clone(), cluster.clone(), endpoints.join(" ")], value)
 }
