@@ -161,11 +161,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Init { bootstrap_expect, name, labels } => init(bootstrap_expect, &name, labels, invocation).await,
         Command::Join { token, labels } => join(token, labels, invocation).await,
         Command::Status { wait, check } => {
-            let client = if wait { wait_for_node(invocation).await? } else { invocation.connect().await? };
-            let status = if wait { wait_until_ready(&client).await? } else { client.status().await? };
-            if wait {
-                invocation.update_context(&client).await;
-            }
+            let status =
+                if wait { wait_until_ready(invocation).await? } else { invocation.connect().await?.status().await? };
             show_status(&status, invocation)?;
             if check && status.health() != v1::ClusterHealth::Healthy {
                 return Err(CliError::Unhealthy { subjects: format!("cluster ({})", status.health_name()) });
@@ -283,14 +280,15 @@ async fn wait_for_node(invocation: &Invocation) -> Result<Client, CliError> {
 }
 
 /// Polls until the cluster is ready.
-async fn wait_until_ready(client: &Client) -> Result<v1::ClusterStatus, CliError> {
-    let clock = Clock::real();
+async fn wait_until_ready(invocation: &Invocation) -> Result<v1::ClusterStatus, CliError> {
+    let client = wait_for_node(invocation).await?;
     loop {
         let status = client.status().await?;
         if status.ready {
+            invocation.update_context(&client).await;
             return Ok(status);
         }
-        clock.sleep(POLL_INTERVAL).await;
+        Clock::real().sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -342,26 +340,16 @@ fn cells(node: &v1::NodeStatus, status: &v1::ClusterStatus) -> Vec<String> {
 }
 
 fn state(node: &v1::NodeStatus) -> String {
-    let secrets = match &node.missing_secrets[..] {
-        [] => None,
-        missing => Some(format!("missing secrets: {}", missing.join(", "))),
-    };
-    let failed = match node.failed_volumes.len() {
-        0 => None,
-        count => {
-            Some(format!("{count} of {} volumes failed", node.node.as_ref().map_or(0, |record| record.volumes.len())))
-        }
-    };
-    let missing = match node.missing_replicas {
-        0 => None,
-        count => Some(text::count(count, "missing replica", "missing replicas")),
-    };
-    let diverged = node.diverged.then(|| "state diverged".to_owned());
-    match (node.reachable, [secrets, failed, missing, diverged].into_iter().flatten().collect::<Vec<_>>()) {
-        (false, _) => node.health_name().to_owned(),
-        (true, problems) if problems.is_empty() => node.health_name().to_owned(),
-        (true, problems) => problems.join("; "),
-    }
+    let v1::NodeStatus { missing_secrets, failed_volumes, missing_replicas, .. } = node;
+    let volumes = node.node.as_ref().map_or(0, |record| record.volumes.len());
+    let problems = [
+        (!missing_secrets.is_empty()).then(|| format!("missing secrets: {}", missing_secrets.join(", "))),
+        (!failed_volumes.is_empty()).then(|| format!("{} of {volumes} volumes failed", failed_volumes.len())),
+        (*missing_replicas > 0).then(|| text::count(*missing_replicas, "missing replica", "missing replicas")),
+        node.diverged.then(|| "state diverged".to_owned()),
+    ];
+    let problems: Vec<_> = problems.into_iter().flatten().collect();
+    if node.reachable && !problems.is_empty() { problems.join("; ") } else { node.health_name().to_owned() }
 }
 
 /// Formats a percentage, rounded down so that a nearly full disk is not shown as full.
