@@ -150,10 +150,8 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     let format = invocation.output.format();
     let exports = match command {
         Command::Create(arguments) => {
-            vec![
-                with_address(arguments.patch.address, &client, format, Box::pin(create(arguments, &client, format)))
-                    .await?,
-            ]
+            let ip = arguments.patch.address;
+            vec![with_address(ip, &client, format, Box::pin(create(arguments, &client, format))).await?]
         }
         Command::Update(arguments) => {
             let ip = arguments.patch.address;
@@ -179,13 +177,13 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
 }
 
 /// Changes an export after creating its floating address, if that is new and another one tells its subnet and interface.
-async fn with_address<E: Into<CliError>>(
+async fn with_address(
     ip: Option<IpAddr>,
     client: &Client,
     format: Format,
-    change: impl Future<Output = Result<v1::Export, E>>,
+    change: impl Future<Output = Result<v1::Export, CliError>>,
 ) -> Result<v1::Export, CliError> {
-    let Some(ip) = ip else { return change.await.map_err(Into::into) };
+    let Some(ip) = ip else { return change.await };
     let existing = client.floating_addresses().await?;
     let is_new = existing.iter().all(|other| address::ip(&other.address) != Some(ip));
     let like = |other: &v1::Address| {
@@ -193,9 +191,9 @@ async fn with_address<E: Into<CliError>>(
         let address = format!("{ip}/{}", subnet.prefix_length());
         Some(v1::CreateAddressRequest { address, interface: other.interface.clone(), validate_only: false })
     };
-    let Some(request) = existing.iter().find_map(like) else { return change.await.map_err(Into::into) };
+    let Some(request) = existing.iter().find_map(like) else { return change.await };
     let v1::Address { address, interface, .. } = client.create_address(request).await?;
-    let result = change.await.map_err(Into::into);
+    let result = change.await;
     if result.is_ok() || client.delete_address(v1::DeleteAddressRequest { address: address.clone() }).await.is_err() {
         notify(format, &format!("Created address {address} on {interface}."));
     }

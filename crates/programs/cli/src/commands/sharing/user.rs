@@ -414,16 +414,6 @@ pub async fn resolve_run_as(client: &Client, text: Option<&str>) -> Result<Optio
     Ok(Some(Box::pin(accounts::resolve_credentials(client, text)).await?.to_string()))
 }
 
-/// Fetches the names for credentials in their text form.
-async fn prefetch_run_as(client: &Client, texts: Vec<&String>) {
-    let (mut uids, mut gids) = (Vec::new(), Vec::new());
-    for Credentials { uid, gid, groups } in texts.into_iter().filter_map(|text| text.parse::<Credentials>().ok()) {
-        uids.push(uid);
-        gids.extend(groups.into_iter().chain([gid]));
-    }
-    accounts::prefetch(client, &uids, &gids).await;
-}
-
 async fn renew(
     name: Option<String>,
     output: Option<PathBuf>,
@@ -508,8 +498,13 @@ fn seconds(input: &str) -> Result<u64, String> {
 }
 
 async fn print(rows: Vec<Row>, client: &Client, output: &mut Output) -> Result<(), CliError> {
-    let pinned: Vec<_> = rows.iter().filter_map(|row| row.role.as_ref()?.run_as.as_ref()).collect();
-    prefetch_run_as(client, pinned).await;
+    let (mut uids, mut gids) = (Vec::new(), Vec::new());
+    let pinned = |row: &Row| row.role.as_ref()?.run_as.as_ref()?.parse::<Credentials>().ok();
+    for Credentials { uid, gid, groups } in rows.iter().filter_map(pinned) {
+        uids.push(uid);
+        gids.extend(groups.into_iter().chain([gid]));
+    }
+    accounts::prefetch(client, &uids, &gids).await;
     let rows: Vec<_> = rows.iter().map(|row| (row.cells(), row.value())).collect();
     output.table(&HEADINGS, &rows)
 }

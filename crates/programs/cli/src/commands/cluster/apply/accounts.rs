@@ -65,14 +65,10 @@ pub async fn plan_groups(
     for (name, entry) in &declared.group {
         let current = existing.iter().find(|group| group.name == *name).map(|group| group.gid);
         let gid = entry.get_ref().gid;
+        let invalid = |reason: String| source.entry_error("group", name, entry, reason);
         match current {
             Some(current) if gid.is_some_and(|gid| gid != current) => {
-                return Err(source.entry_error(
-                    "group",
-                    name,
-                    entry,
-                    format!("its GID is {current}, and cannot change"),
-                ));
+                return Err(invalid(format!("its GID is {current}, and cannot change")));
             }
             Some(_) => {}
             None => drop(pending.groups.insert(name.clone())),

@@ -50,14 +50,6 @@ pub struct Arguments {
     options: SiteOptions,
 }
 
-/// What a run still has to create.
-struct Missing {
-    /// The tables of an `apply` file.
-    tables: Vec<String>,
-    /// The name of the policy, whether or not it exists.
-    policy: String,
-}
-
 pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<(), CliError> {
     let location = arguments.url.parse::<site::Location>()?;
     let url = location.to_string();
@@ -78,12 +70,12 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         arguments.options.resolve(&url)?;
         arguments.options.credentials(&location)?;
     }
-    let missing = find_missing(&arguments.path.0, &url, &sites, &client).await?;
-    Box::pin(create(&missing, &arguments, &client, invocation)).await?;
+    let (tables, policy) = find_missing(&arguments.path.0, &url, &sites, &client).await?;
+    Box::pin(create(tables, &arguments, &client, invocation)).await?;
     let advice = "Schedules are in UTC. `holdfast policy update` and `holdfast snapshot schedule update` change them.";
     invocation.output.line(advice)?;
     flush(invocation)?;
-    Box::pin(back_up(missing.policy, existing.map(|site| site.id), &client, invocation)).await
+    Box::pin(back_up(policy, existing.map(|site| site.id), &client, invocation)).await
 }
 
 /// Verifies the kit of an existing site in `file`, or writes it there if the site has none yet.
@@ -111,7 +103,8 @@ async fn ensure_kit(
     invocation.output.line(format!("= kit {}: opens the repository", file.display()))
 }
 
-async fn find_missing(path: &str, url: &str, sites: &[Site], client: &Client) -> Result<Missing, CliError> {
+/// Returns an `apply` file with what is still to be created, and the name of the policy, whether or not it exists.
+async fn find_missing(path: &str, url: &str, sites: &[Site], client: &Client) -> Result<(String, String), CliError> {
     let mut tables = Vec::new();
     let existing = sites.iter().find(|site| site.url == url);
     let site_name = if let Some(site) = existing {
@@ -137,7 +130,7 @@ async fn find_missing(path: &str, url: &str, sites: &[Site], client: &Client) ->
                 spec.name
             )));
         }
-        return Ok(Missing { tables, policy: spec.name.clone() });
+        return Ok((tables.concat(), spec.name.clone()));
     }
     let name = unused_name(POLICY_NAME, |name| policies.iter().any(|policy| policy.spec.name == name));
     tables.push(format!(
@@ -145,7 +138,7 @@ async fn find_missing(path: &str, url: &str, sites: &[Site], client: &Client) ->
         quoted(&site_name),
         quoted(path)
     ));
-    Ok(Missing { tables, policy: name })
+    Ok((tables.concat(), name))
 }
 
 /// Returns `base`, or else the first of `base-2`, `base-3` and so on that is not taken.
@@ -165,12 +158,12 @@ fn quoted(text: &str) -> String {
 
 /// Prints the missing resources with their settings, and creates them.
 async fn create(
-    missing: &Missing,
+    tables: String,
     arguments: &Arguments,
     client: &Client,
     invocation: &mut Invocation,
 ) -> Result<(), CliError> {
-    let source = Source::generated("protect", missing.tables.concat());
+    let source = Source::generated("protect", tables);
     let mut declared = source.parse()?;
     let has_new_site = !declared.site.is_empty();
     for entry in declared.site.values_mut() {

@@ -37,7 +37,10 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         let mut lines = lines(&path, &inode);
         let mut value = value(&path, &inode);
         let tiering = client.file_tiering(found.lin, snapshot).await?;
-        lines.extend(tiering_lines(&tiering));
+        if tiering.tiered_bytes > 0 {
+            lines.push(format!("tiered  {}, read from a site on demand", text::bytes(tiering.tiered_bytes)));
+        }
+        lines.extend(tiering.pinned.then(|| "pinned  never tiered".to_owned()));
         value = text::merged(value, json!({ "tiered_bytes": tiering.tiered_bytes, "pinned": tiering.pinned }));
         match client.explain(found.lin, snapshot).await {
             Ok(placement) => {
@@ -51,12 +54,6 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
         output.result(lines.join("\n"), &value)
     })
     .await
-}
-
-fn tiering_lines(tiering: &wire::v1::FileTiering) -> impl Iterator<Item = String> + use<> {
-    let tiered = format!("tiered  {}, read from a site on demand", text::bytes(tiering.tiered_bytes));
-    let lines = [(tiering.tiered_bytes > 0, tiered), (tiering.pinned, "pinned  never tiered".to_owned())];
-    lines.into_iter().filter_map(|(is_shown, line)| is_shown.then_some(line))
 }
 
 fn value(path: &FilePath, inode: &Inode) -> Value {
