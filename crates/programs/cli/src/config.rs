@@ -145,14 +145,11 @@ impl ClusterOptions {
         if !is_dir_name {
             return Err(CliError::usage(format!("invalid context name {name:?}")));
         }
-        match Configuration::read(&self.file()?)?.contexts.contains_key(name) {
-            true => Err(CliError::Exists {
-                what: "context",
-                name: name.to_owned(),
-                advice: "choose another name with --name",
-            }),
-            false => Ok(()),
+        if Configuration::read(&self.file()?)?.contexts.contains_key(name) {
+            let advice = "choose another name with --name";
+            return Err(CliError::Exists { what: "context", name: name.to_owned(), advice });
         }
+        Ok(())
     }
 
     /// Saves credentials as a new context and makes it current. The credential files are written first, so that the
@@ -315,14 +312,10 @@ impl ClusterOptions {
         let file = self.file()?;
         let mut configuration = Configuration::read(&file)?;
         let Some(name) = self.context.clone().or_else(|| configuration.current.clone()) else { return Ok(()) };
-        let found = configuration.contexts.get_mut(&name).filter(|context| context.cluster == cluster);
-        match found.filter(|context| context.endpoints != addresses) {
-            Some(context) => {
-                context.endpoints = addresses.to_vec();
-                configuration.write(&file)
-            }
-            None => Ok(()),
-        }
+        let is_outdated = |context: &&mut Context| context.cluster == cluster && context.endpoints != addresses;
+        let Some(context) = configuration.contexts.get_mut(&name).filter(is_outdated) else { return Ok(()) };
+        context.endpoints = addresses.to_vec();
+        configuration.write(&file)
     }
 
     /// Adds new nodes to the context and drops former ones, keeping its order. A context that lists none of the nodes'
@@ -342,15 +335,8 @@ impl ClusterOptions {
         if let Some(file) = &self.config {
             return Ok(file.clone());
         }
-        let dir = match std::env::var_os("XDG_CONFIG_HOME").filter(|dir| !dir.is_empty()) {
-            Some(dir) => PathBuf::from(dir),
-            None => {
-                let home = std::env::var_os("HOME").filter(|dir| !dir.is_empty());
-                let missing = || CliError::usage("$HOME is not set: specify --config");
-                PathBuf::from(home.ok_or_else(missing)?).join(".config")
-            }
-        };
-        Ok(dir.join("holdfast/config.toml"))
+        let dir = user_directory("XDG_CONFIG_HOME", ".config");
+        Ok(dir.ok_or_else(|| CliError::usage("$HOME is not set: specify --config"))?.join("holdfast/config.toml"))
     }
 }
 
@@ -422,6 +408,12 @@ impl Configuration {
             node.socket.display()
         )))
     }
+}
+
+/// Returns the XDG base directory that `variable` names, or else `default` in the user's home.
+pub fn user_directory(variable: &str, default: &str) -> Option<PathBuf> {
+    let read = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    read(variable).or_else(|| Some(read("HOME")?.join(default)))
 }
 
 /// Returns whether commands without a context reach a node on this machine.

@@ -13,7 +13,7 @@ use types::LeaseMode;
 use vfs::{FrontEnd, Vfs};
 
 use super::unmount::Unmount;
-use crate::config::ClusterOptions;
+use crate::config::{ClusterOptions, user_directory};
 use crate::error::CliError;
 use crate::invocation::Invocation;
 use crate::signals::StopSignals;
@@ -111,12 +111,10 @@ fn check_mount_point(path: &Path) -> Result<(), CliError> {
 
 /// Returns the absolute path of the rescue directory, which need not exist yet.
 fn rescue_directory(chosen: Option<PathBuf>, mount_point: &Path) -> Result<PathBuf, CliError> {
-    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let directory = match chosen {
         Some(directory) => directory,
         None if rustix::process::geteuid().is_root() => PathBuf::from("/var/lib/holdfast-rescue"),
-        None => variable("XDG_STATE_HOME")
-            .or_else(|| variable("HOME").map(|home| home.join(".local/state")))
+        None => user_directory("XDG_STATE_HOME", ".local/state")
             .ok_or_else(|| CliError::usage("$HOME is not set: specify --rescue-dir"))?
             .join("holdfast/rescue"),
     };
