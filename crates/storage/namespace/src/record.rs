@@ -30,7 +30,7 @@ pub fn write(tx: &mut Transaction<'_>, write: &RecordWrite) -> Result<(), Failur
 }
 
 /// Reads a record that the state machine maintains itself.
-pub fn get<R: Record>(rows: &impl Rows, name: &str) -> Result<Option<R>, Failure> {
+pub fn get<R: Record>(rows: &dyn Rows, name: &str) -> Result<Option<R>, Failure> {
     let row = rows.row::<Records>(&RecordKey { kind: R::KIND.to_owned(), name: name.to_owned() })?;
     Ok(row.and_then(|row| serde_json::from_slice(&row.value).ok()))
 }
@@ -62,7 +62,7 @@ fn violation(condition: Condition, current: Option<&RecordRow>) -> Option<Condit
 }
 
 /// Returns the cluster's format level. A crate above this one owns the record.
-pub fn format_level(rows: &impl Rows) -> Result<u32, StoreError> {
+pub fn format_level(rows: &dyn Rows) -> Result<u32, StoreError> {
     #[derive(serde::Deserialize)]
     struct Levels {
         level: u32,

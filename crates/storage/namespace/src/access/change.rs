@@ -10,7 +10,6 @@ use types::{
 use super::{Guard, Need, Protected};
 use crate::error::Failure;
 use crate::schema::keys::EntryKey;
-use crate::storage::database::Rows;
 use crate::storage::history::ReadPoint;
 use crate::storage::transaction::Transaction;
 use crate::storage::tree;
@@ -30,7 +29,7 @@ pub fn authorize_change(tx: &mut Transaction<'_>, subject: &Subject, change: &Ch
     foreign.map_or(Ok(change), |block| Err(OperationError::StaleBlock { block }.into()))
 }
 
-impl<R: Rows> Guard<'_, R> {
+impl Guard<'_> {
     #[deny(clippy::wildcard_enum_match_arm)]
     fn change(&self, change: &mut Change, now: Timestamp) -> Result<(), Failure> {
         let who = &self.subject.credentials;

@@ -35,7 +35,7 @@ pub type Target<'a> = (Lin, Option<&'a Name>);
 /// Fails with [`OperationError::Leased`] if another session's lease covers a target. `keep_shared` denotes a read. Adds the
 /// rows that it reads to `cost`.
 pub fn check_targets<'a>(
-    rows: &impl Rows,
+    rows: &dyn Rows,
     accessor: Accessor,
     targets: impl IntoIterator<Item = Target<'a>>,
     keep_shared: bool,
@@ -71,7 +71,7 @@ pub fn check_targets<'a>(
 }
 
 /// Returns the directories whose leases cover an inode.
-pub fn covering_directories(rows: &impl Rows, lin: Lin) -> Result<Vec<Lin>, Failure> {
+pub fn covering_directories(rows: &dyn Rows, lin: Lin) -> Result<Vec<Lin>, Failure> {
     match version::<Inodes>(rows, ReadPoint::Head, &lin)?.map(|inode| inode.row) {
         Some(inode) if inode.kind == FileKind::Directory => Ok(vec![lin]),
         Some(inode) if inode.nlink <= LEASED_LINKS_MAX => {

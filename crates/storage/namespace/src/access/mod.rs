@@ -59,8 +59,8 @@ pub struct Protected {
 }
 
 /// Checks the accesses of one subject to one version of the file system.
-pub struct Guard<'a, R> {
-    rows: &'a R,
+pub struct Guard<'a> {
+    rows: &'a dyn Rows,
     point: ReadPoint,
     /// Whether that is the head, or the snapshot that a standby serves in its place.
     is_current: bool,
@@ -71,9 +71,14 @@ pub struct Guard<'a, R> {
     session: Option<SessionId>,
 }
 
-impl<'a, R: Rows> Guard<'a, R> {
+impl<'a> Guard<'a> {
     /// Fails for a snapshot that is hidden from clients, unless a standby serves it.
-    pub fn new(rows: &'a R, point: ReadPoint, subject: &'a Subject, cost: &'a Cell<usize>) -> Result<Self, Failure> {
+    pub fn new(
+        rows: &'a dyn Rows,
+        point: ReadPoint,
+        subject: &'a Subject,
+        cost: &'a Cell<usize>,
+    ) -> Result<Self, Failure> {
         let mut is_current = true;
         if let ReadPoint::At(revision) = point {
             let id = SnapshotId(revision.0);
@@ -188,13 +193,7 @@ impl<'a, R: Rows> Guard<'a, R> {
 type Admits<'a> = &'a dyn Fn(Lin) -> Result<bool, Failure>;
 
 /// Returns whether `lin` is `root`, or has a link beneath it.
-pub fn is_beneath(
-    rows: &impl Rows,
-    point: ReadPoint,
-    lin: Lin,
-    root: Lin,
-    cost: &Cell<usize>,
-) -> Result<bool, Failure> {
+pub fn is_beneath(rows: &dyn Rows, point: ReadPoint, lin: Lin, root: Lin, cost: &Cell<usize>) -> Result<bool, Failure> {
     PathSearch { lin, has_one_link: false, root }.run(rows, point, cost, &|_| Ok(true))
 }
 
@@ -209,7 +208,7 @@ struct PathSearch {
 
 impl PathSearch {
     /// Returns whether `lin` is `root`, or has a link beneath it whose directories up to and including `root` are all admitted.
-    fn run(self, rows: &impl Rows, point: ReadPoint, cost: &Cell<usize>, admits: Admits<'_>) -> Result<bool, Failure> {
+    fn run(self, rows: &dyn Rows, point: ReadPoint, cost: &Cell<usize>, admits: Admits<'_>) -> Result<bool, Failure> {
         let Self { lin, has_one_link, root } = self;
         if lin == root {
             return Ok(true);

@@ -48,8 +48,8 @@ enum Found {
 }
 
 /// One pass over an extent table, shared by searches sorted by start key.
-struct SharedScan<'a, R> {
-    rows: &'a R,
+struct SharedScan<'a> {
+    rows: &'a dyn Rows,
     family: Family,
     /// The rows read so far and the mappings they use.
     read: BTreeMap<Vec<u8>, Option<MappingKey>>,
@@ -57,7 +57,7 @@ struct SharedScan<'a, R> {
     reached: Vec<u8>,
 }
 
-impl<R: Rows> SharedScan<'_, R> {
+impl SharedScan<'_> {
     /// Searches a key range for a use of a mapping, decrementing `left` per row.
     fn find(&mut self, mapping: MappingKey, range: &KeyRange, left: &mut usize) -> Result<Found, StoreError> {
         let known = self.read.range(range.start.clone()..);

@@ -29,7 +29,7 @@ pub enum Imported {
 }
 
 /// Returns the location of a block, or `None` if it is dead or unpublished.
-pub fn location_of(rows: &impl Rows, block: BlockId) -> Result<Option<BlockLocation>, StoreError> {
+pub fn location_of(rows: &dyn Rows, block: BlockId) -> Result<Option<BlockLocation>, StoreError> {
     match rows.row::<Blocks>(&block)? {
         Some(pg) => Ok(Some(BlockLocation::Replicas { pg, id: block })),
         None => rows.row::<Locations>(&block),

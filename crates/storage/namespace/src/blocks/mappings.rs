@@ -34,7 +34,7 @@ pub struct Use {
 }
 
 /// Iterates over the block extents in a key range: first the head, then the history.
-pub fn uses(rows: &impl Rows, range: KeyRange) -> impl Iterator<Item = Result<Use, StoreError>> + '_ {
+pub fn uses(rows: &dyn Rows, range: KeyRange) -> impl Iterator<Item = Result<Use, StoreError>> + '_ {
     let families = [Extents::FAMILY, Extents::HISTORY];
     families.into_iter().flat_map(move |family| {
         rows.scan(family, range.clone()).filter_map(move |pair| decoded(family, pair).transpose())
@@ -55,7 +55,7 @@ pub fn decoded(family: Family, pair: Result<Pair, StoreError>) -> Result<Option<
 }
 
 /// Returns the first extent that uses a mapping.
-pub fn first_use(rows: &impl Rows, mapping: MappingKey, block_length: u32) -> Result<Option<Use>, StoreError> {
+pub fn first_use(rows: &dyn Rows, mapping: MappingKey, block_length: u32) -> Result<Option<Use>, StoreError> {
     let uses_mapping = |found: &Result<Use, _>| found.as_ref().map_or(true, |found| found.mapping == mapping);
     uses(rows, mapping.range(block_length)).find(uses_mapping).transpose()
 }

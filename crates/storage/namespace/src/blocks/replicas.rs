@@ -41,7 +41,7 @@ pub fn check_count<T>(blocks: &[T]) -> Result<(), OperationError> {
 }
 
 /// Returns the blocks of one placement group in a node's repair queue.
-pub fn queued_repairs(rows: &impl Rows, node: NodeId, pg: PgId) -> impl Iterator<Item = Result<BlockId, StoreError>> {
+pub fn queued_repairs(rows: &dyn Rows, node: NodeId, pg: PgId) -> impl Iterator<Item = Result<BlockId, StoreError>> {
     let queues = (0..=REPLICAS_MAX).map(move |replicas_left| KeyRange::prefix(repair_prefix(node, replicas_left, pg)));
     queues.flat_map(move |queue| rows.rows::<Repairs>(queue)).map(|row| row.map(|(key, _)| key.block))
 }

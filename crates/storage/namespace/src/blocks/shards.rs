@@ -23,7 +23,7 @@ pub struct LiveBlock {
 }
 
 /// Resolves an ID on a volume. Returns `None` if no live block needs it.
-pub fn live_block(rows: &impl Rows, stored: BlockId) -> Result<Option<LiveBlock>, StoreError> {
+pub fn live_block(rows: &dyn Rows, stored: BlockId) -> Result<Option<LiveBlock>, StoreError> {
     if let Some(pg) = rows.row::<Blocks>(&stored)? {
         return Ok(Some(LiveBlock { block: stored, pg }));
     }
@@ -35,7 +35,7 @@ pub fn live_block(rows: &impl Rows, stored: BlockId) -> Result<Option<LiveBlock>
 
 /// Returns the live block that `stored` is part of, if a member that `is_member` selects must store exactly that part.
 pub fn assigned_block(
-    rows: &impl Rows,
+    rows: &dyn Rows,
     stored: BlockId,
     is_member: impl Fn(&Replica) -> bool,
 ) -> Result<Option<LiveBlock>, StoreError> {

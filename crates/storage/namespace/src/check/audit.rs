@@ -9,12 +9,11 @@ use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, Named};
 use crate::schema::rows::AuditCounts;
 use crate::schema::tables::{AuditClasses, AuditLog, Names, Policies, Quotas, Sites, SnapshotSchedules, Table};
-use crate::storage::database::Rows;
 use crate::storage::genesis::GENESIS;
 use crate::storage::meta;
 use crate::storage::read::Read as _;
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that records lie between the pruned range and the current revision, and match the counters.
     pub(super) fn audit(&mut self) -> Result<(), StoreError> {
         Class::ALL.into_iter().try_for_each(|class| self.audit_class(class))?;

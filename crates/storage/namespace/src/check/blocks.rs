@@ -16,11 +16,10 @@ use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, MappingKey};
 use crate::schema::rows::{BlockExtentRow, SearchRow, SearchTable};
 use crate::schema::tables::{Blocks, Extents, Locations, Pgs, References, Searches, Versioned as _};
-use crate::storage::database::Rows;
 use crate::storage::meta;
 use crate::storage::read::Read as _;
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that exactly the blocks used by extents are live, and that each has one mapping or lists all of them.
     pub(super) fn blocks(&mut self) -> Result<(), StoreError> {
         let rows = self.rows;

@@ -8,18 +8,18 @@ use crate::schema::keys::KeyRange;
 use crate::storage::database::{Direction, Pairs, Rows};
 
 /// Fails every read with [`StoreError::Cancelled`] once `cancelled` is set.
-pub struct Cancellable<'a, R> {
-    pub rows: &'a R,
+pub struct Cancellable<'a> {
+    pub rows: &'a dyn Rows,
     pub cancelled: &'a AtomicBool,
 }
 
-impl<R> Cancellable<'_, R> {
+impl Cancellable<'_> {
     fn poll(&self) -> Result<(), StoreError> {
         if self.cancelled.load(Ordering::Relaxed) { Err(StoreError::Cancelled) } else { Ok(()) }
     }
 }
 
-impl<R: Rows> Rows for Cancellable<'_, R> {
+impl Rows for Cancellable<'_> {
     fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
         self.poll()?;
         self.rows.visit(family, key, visitor)

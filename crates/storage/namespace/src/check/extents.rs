@@ -26,14 +26,14 @@ struct ContentState {
 }
 
 impl ContentState {
-    fn of(rows: &impl Rows, content: ContentKey) -> Result<Self, StoreError> {
+    fn of(rows: &dyn Rows, content: ContentKey) -> Result<Self, StoreError> {
         let inode = version::<Inodes>(rows, ReadPoint::Head, &content.lin)?;
         let inode = inode.filter(|inode| inode.row.body == Body::Extents(content.since));
         Ok(Self { content, truncations: Truncations::of(rows, content)?, inode, tail_length: 0 })
     }
 }
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that extents lie within their file and do not overlap, and that any extent without a file is an orphan.
     pub(super) fn extents(&mut self) -> Result<(), StoreError> {
         let mut before: Option<(ContentState, u64)> = None;

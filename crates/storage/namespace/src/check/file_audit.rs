@@ -9,11 +9,10 @@ use crate::schema::family::Family;
 use crate::schema::keys::{EventBlockKey, Key as _, Stream, SummaryKey};
 use crate::schema::rows::StreamCounts;
 use crate::schema::tables::EventSummaries;
-use crate::storage::database::Rows;
 use crate::storage::meta::{self, PROGRESS_KEY};
 use crate::storage::read::Read as _;
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     pub(super) fn file_audit(&mut self) -> Result<(), StoreError> {
         let progress = meta::progress(self.rows)?;
         for stream in Stream::ALL {

@@ -13,14 +13,13 @@ use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, Key as _, KeyRange};
 use crate::schema::rows::InodeRow;
 use crate::schema::tables::{Changes, Entries, Extents, Inodes, Links, Versioned, Xattrs};
-use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, Version, split_history_key, version};
 use crate::storage::read::{Read as _, decode_key, decode_row};
 
 /// A backup would miss such a change.
 const NOT_FLAGGED: &str = "change is not flagged in the change index";
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that everything created, removed or changed since the oldest live snapshot is flagged.
     pub(super) fn flags(&mut self) -> Result<(), StoreError> {
         let oldest = self.live.first().map(|oldest| Revision(oldest.0));

@@ -6,12 +6,11 @@ use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange};
 use crate::schema::tables::{Inodes, Opens, SessionHandle, Sessions};
 use crate::session::handles::HANDLES_MAX;
-use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::meta;
 use crate::storage::read::Read as _;
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that handles refer to existing inodes, appear in both indexes, and match each session's count.
     pub(super) fn handles(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Opens>(KeyRange::all()) {

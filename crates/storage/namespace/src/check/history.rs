@@ -16,14 +16,13 @@ use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, DeadKey, Key as _, KeyRange};
 use crate::schema::rows::{ChangedRow, Stamped, revision_and_rest};
 use crate::schema::tables::{Changes, Deadlist, Entries, Extents, Inodes, Links, Snapshots, Versioned, Xattrs};
-use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, Version, history_key, split_history_key, version};
 use crate::storage::read::{Read as _, decode_key, decode_row};
 
 /// Families that hold dead rows. Tombstones of removed LINs are in the change index instead.
 const HISTORIES: [Family; 5] = [Inodes::HISTORY, Entries::HISTORY, Links::HISTORY, Extents::HISTORY, Xattrs::HISTORY];
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that each change index row belongs to a live inode or is a tombstone on a deadlist.
     pub(super) fn changes(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Changes>(KeyRange::all()) {

@@ -18,7 +18,7 @@ pub struct InodeVersions {
 }
 
 impl InodeVersions {
-    pub fn of(rows: &impl Rows, lin: Lin) -> Result<Self, StoreError> {
+    pub fn of(rows: &dyn Rows, lin: Lin) -> Result<Self, StoreError> {
         let mut versions = Vec::new();
         for pair in rows.scan(Inodes::HISTORY, KeyRange::prefix(lin.encode())) {
             let (key, value) = pair?;

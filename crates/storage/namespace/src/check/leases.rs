@@ -10,12 +10,11 @@ use crate::schema::rows::HeldLeases;
 use crate::schema::tables::{Cooldowns, Inodes, Leases, Recalls, SessionLease, Sessions};
 use crate::session::change_log::RESERVATIONS_MAX;
 use crate::session::leases::{HELD_MAX, HOLDERS_MAX};
-use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, version, versions};
 use crate::storage::meta;
 use crate::storage::read::Read as _;
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that leases are compatible, on linked directories, in both indexes, and match the counters.
     pub(super) fn leases(&mut self) -> Result<(), StoreError> {
         let mut found = HeldLeases::default();

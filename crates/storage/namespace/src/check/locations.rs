@@ -10,10 +10,9 @@ use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange};
 use crate::schema::tables::{Blocks, Locations, Sites, Tiered};
-use crate::storage::database::Rows;
 use crate::storage::read::Read as _;
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that each moved block is somewhere. In `checksum`, the block takes the place of its replicas.
     pub(super) fn locations(&mut self, checksum: &mut SetChecksum) -> Result<(), StoreError> {
         let mut usage = BTreeMap::<SiteId, TieredUsage>::new();

@@ -8,12 +8,11 @@ use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, LockKey};
 use crate::schema::tables::{Inodes, Locked, Locks, Sessions};
 use crate::session::locks::{LOCKS_OF_FILE_MAX, LOCKS_OF_SESSION_MAX, has_locks, held_lock};
-use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::meta;
 use crate::storage::read::Read as _;
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that each lock is on an existing inode, is indexed under its session, and neither overlaps its owner's
     /// other locks nor conflicts with another live lock.
     pub(super) fn locks(&mut self) -> Result<(), StoreError> {

@@ -68,14 +68,14 @@ pub struct CheckReport {
 }
 
 /// Checks all invariants and returns the first inconsistencies found.
-pub fn check(rows: &impl Rows) -> Result<Vec<Inconsistency>, StoreError> {
+pub fn check(rows: &dyn Rows) -> Result<Vec<Inconsistency>, StoreError> {
     let mut checker = Checker::new(rows);
     run(&mut checker)?;
     Ok(checker.inconsistencies)
 }
 
 /// Like [`check`], but reports an undecodable row as an inconsistency, and stops soon after `cancelled` is set.
-pub fn fsck(rows: &impl Rows, cancelled: &AtomicBool) -> Result<CheckReport, StoreError> {
+pub fn fsck(rows: &dyn Rows, cancelled: &AtomicBool) -> Result<CheckReport, StoreError> {
     let rows = Cancellable { rows, cancelled };
     let mut checker = Checker::new(&rows);
     let is_complete = match run(&mut checker) {
@@ -92,7 +92,7 @@ pub fn fsck(rows: &impl Rows, cancelled: &AtomicBool) -> Result<CheckReport, Sto
     Ok(CheckReport { inconsistencies: checker.inconsistencies, total: checker.total, is_complete })
 }
 
-fn run<R: Rows>(checker: &mut Checker<'_, R>) -> Result<(), StoreError> {
+fn run(checker: &mut Checker<'_>) -> Result<(), StoreError> {
     checker.live = crate::snapshot::live_ids(checker.rows)?;
     checker.gid_tracking = meta::progress(checker.rows)?.quotas.gid_tracking;
     checker.inodes()?;
@@ -138,8 +138,8 @@ fn count<T>(mut rows: impl Iterator<Item = Result<T, StoreError>>) -> Result<u64
     rows.try_fold(0, |count, row| row.map(|_| count + 1))
 }
 
-struct Checker<'a, R> {
-    rows: &'a R,
+struct Checker<'a> {
+    rows: &'a dyn Rows,
     inconsistencies: Vec<Inconsistency>,
     total: u64,
     /// The inodes that count toward their groups.
@@ -154,8 +154,8 @@ struct Checker<'a, R> {
     live: Vec<SnapshotId>,
 }
 
-impl<'a, R: Rows> Checker<'a, R> {
-    fn new(rows: &'a R) -> Self {
+impl<'a> Checker<'a> {
+    fn new(rows: &'a dyn Rows) -> Self {
         Self {
             rows,
             inconsistencies: Vec::new(),

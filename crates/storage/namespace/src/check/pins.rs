@@ -8,11 +8,10 @@ use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, PinKey};
 use crate::schema::tables::{AuditLog, Pins, Sessions, Snapshots};
 use crate::snapshot::pins::PINS_MAX;
-use crate::storage::database::Rows;
 use crate::storage::meta;
 use crate::storage::read::Read as _;
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that pins and session rows agree, and that a live session's pinned snapshots are live.
     pub(super) fn pins(&mut self) -> Result<(), StoreError> {
         let ticks = meta::progress(self.rows)?.ticks;

@@ -12,7 +12,6 @@ use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, QuotaAncestorKey};
 use crate::schema::rows::{AccountUsage, GidTracking, InodeRow, ProgressRow, QuotaCounts};
 use crate::schema::tables::{Inodes, QuotaAncestors, Quotas, Recounts, Scopes, Usages};
-use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, version};
 use crate::storage::read::Read as _;
 use crate::storage::{meta, tree};
@@ -24,7 +23,7 @@ const NO_DIRECTORY: &str = "directory does not exist or is unlinked";
 /// Usage computed from the inodes, per user, per tracked group, and per directory that has or had a quota.
 pub type Sums = BTreeMap<Account, AccountUsage>;
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Adds an inode to its accounts and checks its scope.
     pub fn account_inode(&mut self, lin: Lin, inode: &InodeRow) -> Result<(), StoreError> {
         let used = inode.charge().used();

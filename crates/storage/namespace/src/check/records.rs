@@ -9,11 +9,10 @@ use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, NameKey, Named, PolicyJobKey};
 use crate::schema::tables::{Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Pools, Sites, Snapshots, Table};
-use crate::storage::database::Rows;
 use crate::storage::meta;
 use crate::storage::read::Read as _;
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that the name index and the named records agree in both directions.
     pub(super) fn names(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Names>(KeyRange::all()) {

@@ -11,11 +11,10 @@ use crate::schema::family::Family;
 use crate::schema::keys::{GroupBlockKey, Key as _, KeyRange, RepairKey, UnderReplicatedKey};
 use crate::schema::rows::MissingRow;
 use crate::schema::tables::{Backlogs, Blocks, Freed, GroupBlocks, GroupUsages, Pgs, Repairs, UnderReplicated};
-use crate::storage::database::Rows;
 use crate::storage::meta;
 use crate::storage::read::Read as _;
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that a freed replica belongs to a dead block and is not also queued for repair.
     pub(super) fn freed(&mut self) -> Result<(), StoreError> {
         let ticks = meta::progress(self.rows)?.ticks;

@@ -9,11 +9,10 @@ use crate::schema::keys::{Key as _, KeyRange};
 use crate::schema::rows::SessionRow;
 use crate::schema::tables::{Blocks, CachedResult, Sessions};
 use crate::session::{GAPS_MAX, WINDOW};
-use crate::storage::database::Rows;
 use crate::storage::meta;
 use crate::storage::read::Read as _;
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks that leases were renewed in the past and that published ranges are sorted, disjoint and above the block
     /// mark.
     pub(super) fn sessions(&mut self) -> Result<(), StoreError> {

@@ -11,12 +11,11 @@ use crate::schema::keys::{ChangedKey, ContentKey, EntryKey, Key as _, KeyRange, 
 use crate::schema::rows::{Body, EntryRow, InodeRow, ProgressRow, xattr_length};
 use crate::schema::tables::{Changes, Entries, Inodes, Links, Xattrs};
 use crate::session::handles::is_open;
-use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, Version, version, versions};
 use crate::storage::read::Read as _;
 use crate::storage::{meta, tree};
 
-impl<R: Rows> Checker<'_, R> {
+impl Checker<'_> {
     /// Checks each inode's counts, change index row and revision, and the total usage.
     pub(super) fn inodes(&mut self) -> Result<(), StoreError> {
         let ProgressRow { revision: last, usage: counted, .. } = meta::progress(self.rows)?;

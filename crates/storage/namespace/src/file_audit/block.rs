@@ -92,7 +92,7 @@ pub fn count_open(counts: &mut StreamCounts, events: &[FileEvent]) {
 }
 
 /// Reads the events of a stream's open block, oldest first.
-pub fn read_open(rows: &impl Rows, stream: Stream, counts: StreamCounts) -> Result<Vec<FileEvent>, StoreError> {
+pub fn read_open(rows: &dyn Rows, stream: Stream, counts: StreamCounts) -> Result<Vec<FileEvent>, StoreError> {
     let mut events: Vec<FileEvent> = Vec::new();
     while let Some(slot) = u8::try_from(events.len()).ok().filter(|slot| *slot < counts.open) {
         let key = SlotKey { stream, slot };
@@ -102,12 +102,12 @@ pub fn read_open(rows: &impl Rows, stream: Stream, counts: StreamCounts) -> Resu
 }
 
 /// Reads one row of an open block, which has at least one event. Returns `None` if it is missing or malformed.
-pub fn read_part(rows: &impl Rows, key: SlotKey) -> Result<Option<Vec<FileEvent>>, StoreError> {
+pub fn read_part(rows: &dyn Rows, key: SlotKey) -> Result<Option<Vec<FileEvent>>, StoreError> {
     Ok(rows.row::<OpenEvents>(&key)?.as_ref().and_then(unpack).filter(|events| !events.is_empty()))
 }
 
 /// Reads the events of the sealed block that ends with the revision `last`, oldest first.
-pub fn read_sealed(rows: &impl Rows, stream: Stream, last: Revision) -> Result<Vec<FileEvent>, StoreError> {
+pub fn read_sealed(rows: &dyn Rows, stream: Stream, last: Revision) -> Result<Vec<FileEvent>, StoreError> {
     let key = EventBlockKey { stream, last };
     let block = rows.row::<EventBlocks>(&key)?.ok_or_else(|| corrupt(&key, "block of events is missing"))?;
     unpack(&block).ok_or_else(|| corrupt(&key, "block of events is malformed"))

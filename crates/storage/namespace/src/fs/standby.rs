@@ -57,12 +57,12 @@ pub fn perform(tx: &mut Transaction<'_>, step: &StandbyStep) -> Result<Outcome, 
 }
 
 /// Returns the cluster's role, unless it is a primary.
-pub fn role(rows: &impl Rows) -> Result<Option<ClusterRole>, Failure> {
+pub fn role(rows: &dyn Rows) -> Result<Option<ClusterRole>, Failure> {
     record::get(rows, ClusterRole::NAME)
 }
 
 /// Returns the snapshot that the clients of a standby read.
-pub fn served(rows: &impl Rows) -> Result<Option<SnapshotId>, Failure> {
+pub fn served(rows: &dyn Rows) -> Result<Option<SnapshotId>, Failure> {
     Ok(match role(rows)? {
         Some(ClusterRole::Standby { served, .. }) => served,
         _ => None,

@@ -41,7 +41,7 @@ enum Remaining {
 pub struct Truncations(Vec<(Revision, u64)>);
 
 impl Truncations {
-    pub fn of(rows: &impl Rows, content: ContentKey) -> Result<Self, StoreError> {
+    pub fn of(rows: &dyn Rows, content: ContentKey) -> Result<Self, StoreError> {
         let truncations = rows.rows::<Orphans>(KeyRange::prefix(content.encode()));
         Ok(Self(truncations.map(|row| row.map(|(key, row)| (key.death, row.from))).collect::<Result<_, _>>()?))
     }

@@ -109,7 +109,7 @@ const fn fits(amount: AccountUsage, room: AccountUsage) -> bool {
 
 /// Returns the unused shares of a quota, by session.
 pub fn shares_of(
-    rows: &impl Rows,
+    rows: &dyn Rows,
     ticks: u64,
     account: Account,
     quota: &QuotaRow,
@@ -125,7 +125,7 @@ pub fn shares_of(
 }
 
 /// Decides a request. A node calls this on a view, and proposes the request only if it changes something.
-pub fn plan(rows: &impl Rows, progress: &ProgressRow, request: &AllowanceRequest) -> Result<Plan, Failure> {
+pub fn plan(rows: &dyn Rows, progress: &ProgressRow, request: &AllowanceRequest) -> Result<Plan, Failure> {
     let session = request.session;
     let row = rows.row::<Sessions>(&session)?.filter(|row| !row.has_expired(progress.ticks));
     let held = row.ok_or(OperationError::NoSession { session })?.leases.allowance;
@@ -144,14 +144,14 @@ pub fn plan(rows: &impl Rows, progress: &ProgressRow, request: &AllowanceRequest
 }
 
 /// Extends an allowance to a place.
-struct Planner<'a, R> {
-    rows: &'a R,
+struct Planner<'a> {
+    rows: &'a dyn Rows,
     progress: &'a ProgressRow,
     session: SessionId,
     place: &'a Place,
 }
 
-impl<R: Rows> Planner<'_, R> {
+impl Planner<'_> {
     /// Adds a share of each quota of the place, or of none.
     fn extend(&self, allowance: &mut AllowanceRow) -> Result<Coverage, Failure> {
         let mut reservations = Vec::new();

@@ -24,7 +24,7 @@ pub const QUOTA_LEVEL_MAX: u8 = 64;
 
 /// Returns the depth of the deepest quota in a directory's subtree, relative to its parent: 1 for the directory itself,
 /// 0 if there is none.
-pub fn quota_depth(rows: &impl Rows, directory: Lin) -> Result<u8, StoreError> {
+pub fn quota_depth(rows: &dyn Rows, directory: Lin) -> Result<u8, StoreError> {
     let range = KeyRange::prefix(directory.encode());
     match rows.walk(Family::QuotaAncestor, range, Direction::Reverse).next().transpose()? {
         Some((key, _)) => Ok(decode_key::<QuotaAncestorKey>(Family::QuotaAncestor, &key)?.levels.saturating_add(1)),

@@ -53,7 +53,7 @@ pub fn pool_for_new_blocks(rule: Option<InheritedRule>) -> PoolId {
 }
 
 /// Returns whether some rule assigns a pool.
-pub fn names_pool(rows: &impl Rows, pool: PoolId) -> Result<bool, StoreError> {
+pub fn names_pool(rows: &dyn Rows, pool: PoolId) -> Result<bool, StoreError> {
     for row in rows.rows::<Records>(RecordKey::range(PlacementRule::KIND, "")) {
         if serde_json::from_slice::<PlacementRule>(&row?.1.value).is_ok_and(|rule| rule.pool == pool) {
             return Ok(true);
@@ -66,7 +66,7 @@ pub fn names_pool(rows: &impl Rows, pool: PoolId) -> Result<bool, StoreError> {
 pub struct Ancestry(Vec<Lin>);
 
 impl Ancestry {
-    pub fn of(rows: &impl Rows, lin: Lin) -> Result<Self, StoreError> {
+    pub fn of(rows: &dyn Rows, lin: Lin) -> Result<Self, StoreError> {
         let mut found = vec![lin];
         let mut seen = BTreeSet::from([lin]);
         let mut next = 0;
@@ -82,7 +82,7 @@ impl Ancestry {
     }
 
     /// Returns the nearest rule.
-    pub fn rule(&self, rows: &impl Rows) -> Result<Option<InheritedRule>, StoreError> {
+    pub fn rule(&self, rows: &dyn Rows) -> Result<Option<InheritedRule>, StoreError> {
         for &directory in &self.0 {
             let row = rows.row::<Records>(&record_key::<PlacementRule>(directory))?;
             if let Some(rule) = row.and_then(|row| serde_json::from_slice(&row.value).ok()) {
@@ -94,12 +94,12 @@ impl Ancestry {
 }
 
 /// Returns the directories that link to an inode now.
-pub fn parents(rows: &impl Rows, lin: Lin) -> Result<Vec<Lin>, StoreError> {
+pub fn parents(rows: &dyn Rows, lin: Lin) -> Result<Vec<Lin>, StoreError> {
     tree::links(rows, ReadPoint::Head, lin).take(LINKS_MAX).map(|link| link.map(|(parent, _)| parent)).collect()
 }
 
 /// Returns the directory of an inode's newest link among those that only snapshots see.
-pub fn last_parent(rows: &impl Rows, lin: Lin) -> Result<Option<Lin>, StoreError> {
+pub fn last_parent(rows: &dyn Rows, lin: Lin) -> Result<Option<Lin>, StoreError> {
     let mut newest = None;
     for pair in rows.scan(Links::HISTORY, KeyRange::prefix(lin.encode())).take(LINKS_MAX) {
         let (key, _) = pair?;

@@ -34,7 +34,7 @@ enum Released {
 }
 
 /// Returns whether any session has the inode open.
-pub fn is_open(rows: &impl Rows, lin: Lin) -> Result<bool, StoreError> {
+pub fn is_open(rows: &dyn Rows, lin: Lin) -> Result<bool, StoreError> {
     Ok(rows.rows::<Opens>(KeyRange::prefix(lin.encode())).next().transpose()?.is_some())
 }
 

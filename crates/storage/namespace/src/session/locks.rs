@@ -163,7 +163,7 @@ impl Transaction<'_> {
 }
 
 /// Returns all locks of one kind on a file, including those of dead sessions.
-pub fn locks_on(rows: &impl Rows, lin: Lin, kind: LockKind) -> Result<Vec<(LockKey, LockRow)>, StoreError> {
+pub fn locks_on(rows: &dyn Rows, lin: Lin, kind: LockKind) -> Result<Vec<(LockKey, LockRow)>, StoreError> {
     rows.rows::<Locks>(KeyRange::prefix(locks_of_file(lin, kind))).collect()
 }
 
@@ -200,7 +200,7 @@ const fn check_limits(owner: LockOwner, of_file: u64, of_session: u64) -> Result
 }
 
 /// Returns whether a session's locks are in effect: it exists and its lease has not expired.
-pub fn has_locks(rows: &impl Rows, ticks: u64, session: SessionId) -> Result<bool, StoreError> {
+pub fn has_locks(rows: &dyn Rows, ticks: u64, session: SessionId) -> Result<bool, StoreError> {
     Ok(rows.row::<Sessions>(&session)?.is_some_and(|session| !session.has_expired(ticks)))
 }
 

@@ -249,7 +249,7 @@ fn modify(tx: &mut Transaction<'_>, id: SnapshotId, change: impl FnOnce(&mut Sna
 }
 
 /// Reads the live snapshots, oldest first (at most 10,000).
-pub fn live_ids(rows: &impl Rows) -> Result<Vec<SnapshotId>, StoreError> {
+pub fn live_ids(rows: &dyn Rows) -> Result<Vec<SnapshotId>, StoreError> {
     let snapshots = rows.rows::<Snapshots>(KeyRange::all());
     let live = snapshots.filter(|row| row.as_ref().map_or(true, |(_, row)| row.snapshot.state == SnapshotState::Live));
     live.map(|row| row.map(|(id, _)| id)).collect()

@@ -40,22 +40,18 @@ type BorrowedPair<'a> = (&'a [u8], &'a [u8]);
 /// An iterator over the rows of one family.
 pub type Pairs<'a> = Box<dyn Iterator<Item = Result<Pair, StoreError>> + 'a>;
 
-/// Raw read access to a database, a snapshot of it, or a transaction.
+/// Raw read access to a database, a snapshot of it, or a transaction. Queries take `&dyn Rows`, so that each is compiled
+/// once.
 pub trait Rows {
     /// Passes a row's value to `visitor` without copying it, if the row exists. The visitor must not read other rows.
     fn visit(&self, family: Family, key: &[u8], visitor: &mut dyn FnMut(&[u8])) -> Result<(), StoreError>;
     /// Iterates over a range in either direction.
     fn walk(&self, family: Family, range: KeyRange, direction: Direction) -> Pairs<'_>;
 
-    /// Looks up a row, and returns what `parse` makes of its value.
-    fn get_with<T>(&self, family: Family, key: &[u8], parse: impl Fn(&[u8]) -> T) -> Result<Option<T>, StoreError> {
-        let mut parsed = None;
-        self.visit(family, key, &mut |value| parsed = Some(parse(value)))?;
-        Ok(parsed)
-    }
-
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.get_with(family, key, <[u8]>::to_vec)
+        let mut found = None;
+        self.visit(family, key, &mut |value| found = Some(value.to_vec()))?;
+        Ok(found)
     }
 
     /// Iterates over a range in ascending key order.

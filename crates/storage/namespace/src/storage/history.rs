@@ -16,7 +16,7 @@ use crate::schema::keys::{Key, KeyRange};
 use crate::schema::rows::Stamped;
 use crate::schema::tables::{Table, Versioned};
 use crate::storage::database::{Direction, Pair, Rows};
-use crate::storage::read::{decode_key, decode_row};
+use crate::storage::read::{Read as _, decode_key, decode_row};
 
 /// The version of the file system to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ type Keyed<T> = Result<KeyAndVersion<T>, StoreError>;
 
 /// Returns the version of a key visible at `point`.
 pub fn version<T: Versioned>(
-    rows: &impl Rows,
+    rows: &dyn Rows,
     point: ReadPoint,
     key: &T::Key,
 ) -> Result<Option<Version<T>>, StoreError> {
@@ -56,18 +56,18 @@ pub fn version<T: Versioned>(
 }
 
 /// Iterates over the visible versions in a range, in ascending key order.
-pub fn versions<'a, T: Versioned + 'a>(rows: &'a impl Rows, point: ReadPoint, range: KeyRange) -> Versions<'a, T> {
+pub fn versions<'a, T: Versioned + 'a>(rows: &'a dyn Rows, point: ReadPoint, range: KeyRange) -> Versions<'a, T> {
     Box::new(scan_versions::<T>(rows, point, range, Direction::Forward).filter_map(visible::<T>))
 }
 
 /// Iterates over the visible versions in a range, in descending key order.
-pub fn versions_down<'a, T: Versioned + 'a>(rows: &'a impl Rows, point: ReadPoint, range: KeyRange) -> Versions<'a, T> {
+pub fn versions_down<'a, T: Versioned + 'a>(rows: &'a dyn Rows, point: ReadPoint, range: KeyRange) -> Versions<'a, T> {
     Box::new(scan_versions::<T>(rows, point, range, Direction::Reverse).filter_map(visible::<T>))
 }
 
 /// Returns the visible version with the largest key in a range.
 pub fn last_version<T: Versioned>(
-    rows: &impl Rows,
+    rows: &dyn Rows,
     point: ReadPoint,
     range: KeyRange,
 ) -> Result<Option<KeyAndVersion<T>>, StoreError> {
@@ -83,7 +83,7 @@ fn visible<T: Versioned>(scanned: Scanned<T>) -> Option<Keyed<T>> {
 
 /// Iterates over all rows in a range, visible or not, so that callers can bound their work.
 pub fn scan_versions<'a, T: Versioned + 'a>(
-    rows: &'a impl Rows,
+    rows: &'a dyn Rows,
     point: ReadPoint,
     range: KeyRange,
     direction: Direction,

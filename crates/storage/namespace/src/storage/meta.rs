@@ -19,7 +19,7 @@ pub const PROGRESS_KEY: &[u8] = b"progress";
 pub const CONSISTENCY_CHECK_KEY: &[u8] = b"consistency_check";
 
 /// Returns the validated format version, or `None` for a new store.
-pub fn format(rows: &impl Rows) -> Result<Option<u32>, StoreError> {
+pub fn format(rows: &dyn Rows) -> Result<Option<u32>, StoreError> {
     checked(rows.get(Family::Meta, FORMAT_KEY)?)
 }
 
@@ -41,7 +41,7 @@ fn checked(value: Option<Vec<u8>>) -> Result<Option<u32>, StoreError> {
 }
 
 /// Reads the progress row.
-pub fn progress(rows: &impl Rows) -> Result<ProgressRow, StoreError> {
+pub fn progress(rows: &dyn Rows) -> Result<ProgressRow, StoreError> {
     let value = rows
         .get(Family::Meta, PROGRESS_KEY)?
         .ok_or_else(|| StoreError::corrupt(Family::Meta.name(), PROGRESS_KEY, "row is missing"))?;
@@ -49,7 +49,7 @@ pub fn progress(rows: &impl Rows) -> Result<ProgressRow, StoreError> {
 }
 
 /// Reads the last consistency check, or the default if there has been none.
-pub fn last_consistency_check(rows: &impl Rows) -> Result<LastConsistencyCheck, StoreError> {
+pub fn last_consistency_check(rows: &dyn Rows) -> Result<LastConsistencyCheck, StoreError> {
     let value = rows.get(Family::Meta, CONSISTENCY_CHECK_KEY)?;
     value.map_or_else(
         || Ok(LastConsistencyCheck::default()),

@@ -9,6 +9,13 @@ use crate::storage::database::Rows;
 
 /// Typed access to unversioned tables.
 pub trait Read: Rows {
+    /// Looks up a row, and returns what `parse` makes of its value.
+    fn get_with<T>(&self, family: Family, key: &[u8], parse: impl Fn(&[u8]) -> T) -> Result<Option<T>, StoreError> {
+        let mut parsed = None;
+        self.visit(family, key, &mut |value| parsed = Some(parse(value)))?;
+        Ok(parsed)
+    }
+
     /// Looks up one row.
     fn row<T: Table>(&self, key: &T::Key) -> Result<Option<T::Row>, StoreError> {
         let key = key.encode();

@@ -24,6 +24,7 @@ use crate::storage::history::history_key;
 use crate::storage::link_hints::LinkHints;
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
 use crate::storage::overlay::Overlay;
+use crate::storage::read::Read as _;
 
 /// Bytes written after which the batch closes at the end of the entry. Small requests can write a lot: `chmod` rewrites
 /// a file's inline data.

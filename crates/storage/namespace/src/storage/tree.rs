@@ -16,62 +16,58 @@ use crate::storage::history::{
 const PATH_LENGTH_MAX: usize = 4096;
 
 /// Loads an inode, or fails if it does not exist.
-pub fn inode(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<Version<Inodes>, Failure> {
+pub fn inode(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Version<Inodes>, Failure> {
     Ok(version::<Inodes>(rows, point, &lin)?.ok_or(OperationError::NoInode { lin })?)
 }
 
 /// Loads an inode that must be a directory.
-pub fn directory(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<InodeRow, Failure> {
+pub fn directory(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<InodeRow, Failure> {
     let row = inode(rows, point, lin)?.row;
     if row.kind == FileKind::Directory { Ok(row) } else { Err(OperationError::NotDirectory { lin }.into()) }
 }
 
 /// Loads an inode that must be a regular file.
-pub fn file(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<InodeRow, Failure> {
+pub fn file(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<InodeRow, Failure> {
     Ok(inode(rows, point, lin)?.row.expect_file(lin)?)
 }
 
 /// Looks up a directory entry.
-pub fn entry(rows: &impl Rows, point: ReadPoint, key: &EntryKey) -> Result<Option<EntryRow>, StoreError> {
+pub fn entry(rows: &dyn Rows, point: ReadPoint, key: &EntryKey) -> Result<Option<EntryRow>, StoreError> {
     Ok(version::<Entries>(rows, point, key)?.map(|version| version.row))
 }
 
 /// Looks up a directory entry, or fails if it does not exist.
-pub fn existing_entry(rows: &impl Rows, point: ReadPoint, key: &EntryKey) -> Result<EntryRow, Failure> {
+pub fn existing_entry(rows: &dyn Rows, point: ReadPoint, key: &EntryKey) -> Result<EntryRow, Failure> {
     let missing = || OperationError::NoEntry { parent: key.parent, name: key.name.to_string() };
     Ok(entry(rows, point, key)?.ok_or_else(missing)?)
 }
 
 /// Iterates over an inode's links as (parent, name), ordered by parent.
-pub fn links<'a>(
-    rows: &'a impl Rows,
-    point: ReadPoint,
-    lin: Lin,
-) -> impl Iterator<Item = Result<(Lin, Name), StoreError>> + 'a {
+pub fn links(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> impl Iterator<Item = Result<(Lin, Name), StoreError>> {
     let range = KeyRange::prefix(lin.encode());
     versions::<Links>(rows, point, range).map(|row| row.map(|(LinkKey { parent, name, .. }, _)| (parent, name)))
 }
 
 /// Returns the parent of an inode's first link; `None` for the root and for unlinked inodes.
-pub fn parent(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin>, StoreError> {
+pub fn parent(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin>, StoreError> {
     Ok(links(rows, point, lin).next().transpose()?.map(|(parent, _)| parent))
 }
 
 /// Iterates over the parents of an inode's links. For a directory that has been visited before, this takes one lookup. So it does
 /// for a new file, if the caller knows that it `has_one_link`.
-pub fn parents<'a>(
-    rows: &'a impl Rows,
+pub fn parents(
+    rows: &dyn Rows,
     point: ReadPoint,
     lin: Lin,
     has_one_link: bool,
-) -> Result<impl Iterator<Item = Result<Lin, StoreError>> + 'a, StoreError> {
+) -> Result<impl Iterator<Item = Result<Lin, StoreError>>, StoreError> {
     let hinted = hinted_parent(rows, point, lin, has_one_link)?;
     let scanned = hinted.is_none().then(|| links(rows, point, lin)).into_iter().flatten();
     Ok(hinted.map(Ok).into_iter().chain(scanned.map(|link| link.map(|(parent, _)| parent))))
 }
 
 /// Like [`parent`], for an inode that is known to be a directory. Leaves a hint for the next call.
-pub fn parent_of_directory(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin>, StoreError> {
+pub fn parent_of_directory(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Option<Lin>, StoreError> {
     if let Some(parent) = hinted_parent(rows, point, lin, true)? {
         return Ok(Some(parent));
     }
@@ -82,13 +78,13 @@ pub fn parent_of_directory(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Resu
     Ok(Some(parent))
 }
 
-fn hinted_parent(rows: &impl Rows, point: ReadPoint, lin: Lin, has_one_link: bool) -> Result<Option<Lin>, StoreError> {
+fn hinted_parent(rows: &dyn Rows, point: ReadPoint, lin: Lin, has_one_link: bool) -> Result<Option<Lin>, StoreError> {
     let Some(link) = rows.link_hints().and_then(|hints| hints.get(lin, has_one_link)) else { return Ok(None) };
     Ok(version::<Links>(rows, point, &link)?.map(|_| link.parent))
 }
 
 /// Returns the path components from the root to a directory, or `None` if they exceed `PATH_MAX`.
-pub fn path_components(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<Option<Vec<Name>>, StoreError> {
+pub fn path_components(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<Option<Vec<Name>>, StoreError> {
     let mut names = Vec::new();
     let mut length = 0;
     let mut above = lin;
@@ -105,12 +101,12 @@ pub fn path_components(rows: &impl Rows, point: ReadPoint, lin: Lin) -> Result<O
 }
 
 /// Iterates over the extents that overlap `from.offset..end`, including orphans.
-pub fn stored_extents<'a>(
-    rows: &'a impl Rows,
+pub fn stored_extents(
+    rows: &dyn Rows,
     point: ReadPoint,
     from: ExtentKey,
     end: u64,
-) -> Result<Versions<'a, Extents>, StoreError> {
+) -> Result<Versions<'_, Extents>, StoreError> {
     let first = extent_across(rows, point, from)?.map_or(from, |(key, _)| key);
     let end = ExtentKey { offset: end.max(first.offset), ..from };
     Ok(versions::<Extents>(rows, point, KeyRange::all().from(&first).until(&end)))
@@ -118,7 +114,7 @@ pub fn stored_extents<'a>(
 
 /// Returns the extent, possibly an orphan, that starts before an offset and ends after it.
 pub fn extent_across(
-    rows: &impl Rows,
+    rows: &dyn Rows,
     point: ReadPoint,
     at: ExtentKey,
 ) -> Result<Option<KeyAndVersion<Extents>>, StoreError> {
@@ -134,12 +130,12 @@ pub fn extent_across(
 
 /// Iterates over all extent rows from an offset on, visible or not, so that the caller can bound its work. Returns
 /// `None` if finding the first row takes more than `limit` steps back.
-pub fn scan_extents<'a>(
-    rows: &'a impl Rows,
+pub fn scan_extents(
+    rows: &dyn Rows,
     point: ReadPoint,
     from: ExtentKey,
     limit: usize,
-) -> Result<Option<impl Iterator<Item = Scanned<Extents>> + 'a>, StoreError> {
+) -> Result<Option<impl Iterator<Item = Scanned<Extents>>>, StoreError> {
     let content = KeyRange::prefix(from.content.encode());
     let mut before = scan_versions::<Extents>(rows, point, content.clone().until(&from), Direction::Reverse);
     let mut first = from;
@@ -161,11 +157,7 @@ pub fn scan_extents<'a>(
 }
 
 /// Iterates over an inode's extended attributes in name order.
-pub fn xattrs<'a>(
-    rows: &'a impl Rows,
-    point: ReadPoint,
-    lin: Lin,
-) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> + 'a {
+pub fn xattrs(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> {
     let range = KeyRange::prefix(lin.encode());
     versions::<Xattrs>(rows, point, range).map(|row| row.map(|(XattrKey { name, .. }, version)| (name, version.row)))
 }

@@ -365,12 +365,12 @@ impl From<Body> for StoredContent {
 }
 
 /// Iterates over the live extents that overlap `from.offset..end`.
-pub(super) fn live_extents<'a>(
-    rows: &'a impl Rows,
+pub(super) fn live_extents(
+    rows: &dyn Rows,
     point: ReadPoint,
     from: ExtentKey,
     end: u64,
-) -> Result<impl Iterator<Item = Result<KeyAndVersion<Extents>, StoreError>> + 'a, StoreError> {
+) -> Result<impl Iterator<Item = Result<KeyAndVersion<Extents>, StoreError>>, StoreError> {
     let truncations = Truncations::of(rows, from.content)?;
     let alive = move |(key, version): &KeyAndVersion<Extents>| !truncations.hides(point, key.offset, version.revision);
     Ok(tree::stored_extents(rows, point, from, end)?.filter(move |row| row.as_ref().map_or(true, &alive)))
