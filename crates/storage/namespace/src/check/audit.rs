@@ -10,7 +10,6 @@ use crate::schema::keys::{Key as _, KeyRange, Named};
 use crate::schema::rows::AuditCounts;
 use crate::schema::tables::{AuditClasses, AuditLog, Names, Policies, Quotas, Sites, SnapshotSchedules, Table};
 use crate::storage::genesis::GENESIS;
-use crate::storage::meta;
 use crate::storage::read::Read as _;
 
 impl Checker<'_> {
@@ -22,7 +21,6 @@ impl Checker<'_> {
     }
 
     fn audit_class(&mut self, class: Class) -> Result<(), StoreError> {
-        let newest = meta::progress(self.rows)?.revision;
         let counts = self.rows.row::<AuditClasses>(&class)?.unwrap_or_default();
         let mut found = AuditCounts { records: 0, bytes: 0, ..counts };
         for row in self.rows.rows::<AuditLog>(KeyRange::all()) {
@@ -30,7 +28,7 @@ impl Checker<'_> {
             if Class::of(&record) == class {
                 found.records += 1;
                 found.bytes += length(revision, &record);
-                let is_retained = counts.searched < revision && revision <= newest;
+                let is_retained = counts.searched < revision && revision <= self.progress.revision;
                 self.expect(is_retained, Family::Audit, &revision.encode(), "revision is pruned or in the future");
             }
         }

@@ -16,7 +16,6 @@ use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, MappingKey};
 use crate::schema::rows::{BlockExtentRow, SearchRow, SearchTable};
 use crate::schema::tables::{Blocks, Extents, Locations, Pgs, References, Searches, Versioned as _};
-use crate::storage::meta;
 use crate::storage::read::Read as _;
 
 impl Checker<'_> {
@@ -64,9 +63,7 @@ impl Checker<'_> {
                 checksum.add(&mapping.block.encode());
             }
         }
-        let counted = meta::progress(self.rows)?.searches;
-        let reason = format!("found {searches} pending searches, counter says {counted}");
-        self.expect(counted == searches, Family::Meta, meta::PROGRESS_KEY, reason);
+        self.expect_count("pending searches", searches, self.progress.searches);
         Ok(())
     }
 

@@ -12,7 +12,6 @@ use crate::schema::rows::{Body, ExtentRow, end_of};
 use crate::schema::tables::{Extents, Inodes, Orphans, TailLengths};
 use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, Version, version, versions};
-use crate::storage::meta;
 use crate::storage::read::Read as _;
 
 /// State cached while scanning the extents of one content generation.
@@ -75,9 +74,7 @@ impl Checker<'_> {
         }
         self.tail_lengths_have_extents()?;
         let orphans = count(self.rows.rows::<Orphans>(KeyRange::all()))?;
-        let counted = meta::progress(self.rows)?.orphans;
-        let reason = format!("found {orphans} orphan ranges, counter says {counted}");
-        self.expect(counted == orphans, Family::Meta, meta::PROGRESS_KEY, reason);
+        self.expect_count("orphan ranges", orphans, self.progress.orphans);
         Ok(())
     }
 

@@ -9,17 +9,16 @@ use crate::schema::family::Family;
 use crate::schema::keys::{EventBlockKey, Key as _, Stream, SummaryKey};
 use crate::schema::rows::StreamCounts;
 use crate::schema::tables::EventSummaries;
-use crate::storage::meta::{self, PROGRESS_KEY};
+use crate::storage::meta::PROGRESS_KEY;
 use crate::storage::read::Read as _;
 
 impl Checker<'_> {
     pub(super) fn file_audit(&mut self) -> Result<(), StoreError> {
-        let progress = meta::progress(self.rows)?;
         for stream in Stream::ALL {
-            let counts = file_audit::current(&progress).counts(stream);
+            let counts = file_audit::current(&self.progress).counts(stream);
             let mut found = self.sealed_events(stream, counts.pruned)?;
             let open = block::read_open(self.rows, stream, counts)?;
-            let is_ordered = follow(&open, found.newest) && counts.newest <= progress.revision;
+            let is_ordered = follow(&open, found.newest) && counts.newest <= self.progress.revision;
             self.expect(is_ordered, Family::Meta, PROGRESS_KEY, "open file events are out of order");
             block::count_open(&mut found, &open);
             let reason = format!("file audit contains {found:?}, counters say {counts:?}");

@@ -7,7 +7,6 @@ use crate::schema::keys::{Key as _, KeyRange};
 use crate::schema::tables::{Inodes, Opens, SessionHandle, Sessions};
 use crate::session::handles::HANDLES_MAX;
 use crate::storage::history::{ReadPoint, version};
-use crate::storage::meta;
 use crate::storage::read::Read as _;
 
 impl Checker<'_> {
@@ -21,11 +20,10 @@ impl Checker<'_> {
             let indexed = self.rows.row::<SessionHandle>(&open.reversed())?.is_some();
             self.expect(indexed, Family::Open, &key, "handle is missing from the session index");
         }
-        let last = meta::progress(self.rows)?.revision;
         for row in self.rows.rows::<SessionHandle>(KeyRange::all()) {
             let (handle_key, _) = row?;
             // The session row may be gone: an ended session's handles are released in steps.
-            let was_opened = handle_key.session.0 <= last.0;
+            let was_opened = handle_key.session.0 <= self.progress.revision.0;
             self.expect(was_opened, Family::SessionHandle, &handle_key.encode(), "session id is in the future");
             let indexed = self.rows.row::<Opens>(&handle_key.reversed())?.is_some();
             self.expect(indexed, Family::SessionHandle, &handle_key.encode(), "handle is missing from the inode index");

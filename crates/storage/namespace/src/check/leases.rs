@@ -33,7 +33,7 @@ impl Checker<'_> {
                 self.expect(indexed, Family::Lease, &key, "lease is missing from the session index");
             }
         }
-        let counted = meta::progress(self.rows)?.leases.held == found;
+        let counted = self.progress.leases.held == found;
         self.expect(counted, Family::Meta, meta::PROGRESS_KEY, format!("lease count is wrong: found {found:?}"));
         for row in self.rows.rows::<SessionLease>(KeyRange::all()) {
             let (key, _) = row?;
@@ -48,7 +48,6 @@ impl Checker<'_> {
 
     /// Checks each session's lease counts, and that its reserved LINs are unused and will not be allocated.
     fn session_leases(&mut self) -> Result<(), StoreError> {
-        let last = meta::progress(self.rows)?.revision;
         for row in self.rows.rows::<Sessions>(KeyRange::all()) {
             let (id, session) = row?;
             let mut found = HeldLeases::default();
@@ -61,7 +60,7 @@ impl Checker<'_> {
             // A session may have taken them over from an older one.
             let mut above = Lin::ROOT.0;
             for (start, end) in session.leases.reserved {
-                valid &= above < start && start < end && end - 1 <= last.0;
+                valid &= above < start && start < end && end - 1 <= self.progress.revision.0;
                 let lins = KeyRange::all().from(&Lin(start)).until(&Lin(end));
                 valid = valid && versions::<Inodes>(self.rows, ReadPoint::Head, lins).next().transpose()?.is_none();
                 above = end;
@@ -83,7 +82,7 @@ impl Checker<'_> {
             };
             self.expect(has_holder, Family::Recall, &key.encode(), "recalled lease does not exist");
         }
-        let counted = meta::progress(self.rows)?.leases.outstanding == found;
+        let counted = self.progress.leases.outstanding == found;
         self.expect(counted, Family::Meta, meta::PROGRESS_KEY, format!("recall count is wrong: found {found}"));
         for row in self.rows.rows::<Cooldowns>(KeyRange::all()) {
             let (directory, cooldown) = row?;

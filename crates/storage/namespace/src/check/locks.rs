@@ -9,14 +9,12 @@ use crate::schema::keys::{Key as _, KeyRange, LockKey};
 use crate::schema::tables::{Inodes, Locked, Locks, Sessions};
 use crate::session::locks::{LOCKS_OF_FILE_MAX, LOCKS_OF_SESSION_MAX, has_locks, held_lock};
 use crate::storage::history::{ReadPoint, version};
-use crate::storage::meta;
 use crate::storage::read::Read as _;
 
 impl Checker<'_> {
     /// Checks that each lock is on an existing inode, is indexed under its session, and neither overlaps its owner's
     /// other locks nor conflicts with another live lock.
     pub(super) fn locks(&mut self) -> Result<(), StoreError> {
-        let ticks = meta::progress(self.rows)?.ticks;
         // Live locks of the current file and kind; adjacent in key order and bounded in number.
         let mut live: Vec<(LockKey, HeldLock)> = Vec::new();
         // The previous lock, and the file's lock count including those of dead sessions.
@@ -39,7 +37,7 @@ impl Checker<'_> {
             self.expect(disjoint, Family::Lock, &bytes, "lock overlaps or adjoins another of the same owner");
             before = Some((key, lock));
             live.retain(|(other, _)| same_file(other));
-            if has_locks(self.rows, ticks, owner.session)? {
+            if has_locks(self.rows, self.progress.ticks, owner.session)? {
                 let no_conflict =
                     live.iter().all(|(other, held_lock)| other.owner == owner || compatible(*held_lock, lock));
                 self.expect(no_conflict, Family::Lock, &bytes, "lock conflicts with another lock");
@@ -51,10 +49,9 @@ impl Checker<'_> {
 
     /// Checks the session index and each session's lock count.
     fn locked(&mut self) -> Result<(), StoreError> {
-        let last = meta::progress(self.rows)?.revision;
         for row in self.rows.rows::<Locked>(KeyRange::all()) {
             let (key, _) = row?;
-            let was_opened = key.session.0 <= last.0;
+            let was_opened = key.session.0 <= self.progress.revision.0;
             self.expect(was_opened, Family::Locked, &key.encode(), "session id is in the future");
             let any = self.rows.rows::<Locks>(KeyRange::prefix(key.locks())).next().is_some();
             self.expect(any, Family::Locked, &key.encode(), "session has no such lock");

@@ -34,7 +34,7 @@ use self::quotas::Sums;
 use self::set_checksum::SetChecksum;
 use crate::error::StoreError;
 use crate::schema::family::Family;
-use crate::schema::rows::{GidTracking, Usage};
+use crate::schema::rows::{ProgressRow, Usage};
 use crate::schema::tables::{Entries, Extents, Inodes, Links, Xattrs};
 use crate::storage::database::Rows;
 use crate::storage::meta;
@@ -94,7 +94,7 @@ pub fn fsck(rows: &dyn Rows, cancelled: &AtomicBool) -> Result<CheckReport, Stor
 
 fn run(checker: &mut Checker<'_>) -> Result<(), StoreError> {
     checker.live = crate::snapshot::live_ids(checker.rows)?;
-    checker.gid_tracking = meta::progress(checker.rows)?.quotas.gid_tracking;
+    checker.progress = meta::progress(checker.rows)?;
     checker.inodes()?;
     checker.accounts()?;
     checker.quota_ancestors()?;
@@ -142,8 +142,7 @@ struct Checker<'a> {
     rows: &'a dyn Rows,
     inconsistencies: Vec<Inconsistency>,
     total: u64,
-    /// The inodes that count toward their groups.
-    gid_tracking: GidTracking,
+    progress: ProgressRow,
     /// Total usage of the inodes scanned.
     usage: Usage,
     /// Usage of the inodes scanned, per account.
@@ -160,7 +159,7 @@ impl<'a> Checker<'a> {
             rows,
             inconsistencies: Vec::new(),
             total: 0,
-            gid_tracking: GidTracking::Off,
+            progress: ProgressRow::default(),
             usage: Usage::default(),
             sums: Sums::new(),
             dead: SetChecksum::default(),
@@ -180,5 +179,11 @@ impl<'a> Checker<'a> {
         if !ok {
             self.report(family, key, reason);
         }
+    }
+
+    /// Checks a counter of the progress row.
+    fn expect_count(&mut self, what: &str, found: u64, counted: u64) {
+        let reason = format!("found {found} {what}, counter says {counted}");
+        self.expect(found == counted, Family::Meta, meta::PROGRESS_KEY, reason);
     }
 }

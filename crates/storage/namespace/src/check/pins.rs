@@ -8,20 +8,18 @@ use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, PinKey};
 use crate::schema::tables::{AuditLog, Pins, Sessions, Snapshots};
 use crate::snapshot::pins::PINS_MAX;
-use crate::storage::meta;
 use crate::storage::read::Read as _;
 
 impl Checker<'_> {
     /// Checks that pins and session rows agree, and that a live session's pinned snapshots are live.
     pub(super) fn pins(&mut self) -> Result<(), StoreError> {
-        let ticks = meta::progress(self.rows)?.ticks;
         for row in self.rows.rows::<Pins>(KeyRange::all()) {
             let (key, _) = row?;
             let bytes = key.encode();
             let session = self.rows.row::<Sessions>(&key.session)?;
             let listed = session.as_ref().is_some_and(|session| session.pins.contains(&key.snapshot));
             self.expect(listed, Family::Pin, &bytes, "pin is missing from the session row");
-            let is_expired = session.is_none_or(|session| session.has_expired(ticks));
+            let is_expired = session.is_none_or(|session| session.has_expired(self.progress.ticks));
             let is_live = self.live.binary_search(&key.snapshot).is_ok();
             self.expect(is_expired || is_live, Family::Pin, &bytes, "pinned snapshot is not live");
         }

@@ -28,7 +28,7 @@ impl Checker<'_> {
     pub fn account_inode(&mut self, lin: Lin, inode: &InodeRow) -> Result<(), StoreError> {
         let used = inode.charge().used();
         self.add(Account::User(inode.uid), used);
-        if self.gid_tracking.includes(lin) {
+        if self.progress.quotas.gid_tracking.includes(lin) {
             self.add(Account::Group(inode.gid), used);
         }
         let mut above = BTreeSet::new();
@@ -78,7 +78,6 @@ impl Checker<'_> {
 
     /// Returns the directories with enforced quotas in a scope chain. Cycles are reported elsewhere.
     fn enforced(&self, scope: Option<Lin>) -> Result<BTreeSet<Lin>, StoreError> {
-        let counts = meta::progress(self.rows)?.quotas;
         let mut visited = BTreeSet::new();
         let mut enforced = BTreeSet::new();
         let mut next = scope;
@@ -86,7 +85,7 @@ impl Checker<'_> {
             && visited.insert(lin)
         {
             let quota = self.rows.row::<Quotas>(&Account::Directory(lin))?;
-            if quota.is_some_and(|quota| quota.is_counted(counts)) {
+            if quota.is_some_and(|quota| quota.is_counted(self.progress.quotas)) {
                 enforced.insert(lin);
             }
             next = self.rows.row::<Scopes>(&lin)?;
@@ -98,7 +97,7 @@ impl Checker<'_> {
     /// directories.
     pub fn accounts(&mut self) -> Result<(), StoreError> {
         let mut sums = std::mem::take(&mut self.sums);
-        let counts = meta::progress(self.rows)?.quotas;
+        let counts = self.progress.quotas;
         let has_stale_scopes = counts.recounts > 0 || counts.unlinked > 0;
         for row in self.rows.rows::<Usages>(KeyRange::all()) {
             let (account, used) = row?;
@@ -136,7 +135,7 @@ impl Checker<'_> {
     }
 
     fn counts(&mut self, unlinked: u64) -> Result<(), StoreError> {
-        let ProgressRow { revision: last, quotas: recorded, .. } = meta::progress(self.rows)?;
+        let ProgressRow { revision: last, quotas: recorded, .. } = self.progress;
         let QuotaCounts { recounting_since, gid_tracking, .. } = recorded;
         let mut found = QuotaCounts { recounting_since, gid_tracking, unlinked, ..QuotaCounts::default() };
         for row in self.rows.rows::<Quotas>(KeyRange::all()) {

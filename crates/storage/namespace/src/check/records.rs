@@ -53,7 +53,7 @@ impl Checker<'_> {
             Named::Fingerprint => match self.rows.row::<Nodes>(&NodeId(number))? {
                 Some(node) => Some(node.key_fingerprint),
                 // The tombstone of a removed node.
-                None => (1..=meta::progress(self.rows)?.last_ids.node).contains(&number).then(|| key.name.clone()),
+                None => (1..=self.progress.last_ids.node).contains(&number).then(|| key.name.clone()),
             },
             // Checked with the audit log.
             Named::Request => Some(key.name.clone()),
@@ -68,9 +68,8 @@ impl Checker<'_> {
 
     /// Checks that no node or job has an id that its sequence could allocate again.
     pub(super) fn sequential_ids(&mut self) -> Result<(), StoreError> {
-        let last = meta::progress(self.rows)?.last_ids;
-        self.ids_up_to::<Nodes>(last.node, |id| id.0)?;
-        self.ids_up_to::<Jobs>(last.job, |id| id.0)
+        self.ids_up_to::<Nodes>(self.progress.last_ids.node, |id| id.0)?;
+        self.ids_up_to::<Jobs>(self.progress.last_ids.job, |id| id.0)
     }
 
     fn ids_up_to<T: Table>(&mut self, last: u64, number: fn(&T::Key) -> u64) -> Result<(), StoreError> {
@@ -172,13 +171,8 @@ impl Checker<'_> {
     /// Checks that the last consistency check was requested by an applied entry.
     pub(super) fn consistency_check(&mut self) -> Result<(), StoreError> {
         let requested = meta::last_consistency_check(self.rows)?.index;
-        let applied = meta::progress(self.rows)?.index;
-        self.expect(
-            requested <= applied,
-            Family::Meta,
-            meta::CONSISTENCY_CHECK_KEY,
-            "consistency check index is beyond the applied index",
-        );
+        let reason = "consistency check index is beyond the applied index";
+        self.expect(requested <= self.progress.index, Family::Meta, meta::CONSISTENCY_CHECK_KEY, reason);
         Ok(())
     }
 }

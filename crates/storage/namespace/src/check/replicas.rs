@@ -11,13 +11,11 @@ use crate::schema::family::Family;
 use crate::schema::keys::{GroupBlockKey, Key as _, KeyRange, RepairKey, UnderReplicatedKey};
 use crate::schema::rows::MissingRow;
 use crate::schema::tables::{Backlogs, Blocks, Freed, GroupBlocks, GroupUsages, Pgs, Repairs, UnderReplicated};
-use crate::storage::meta;
 use crate::storage::read::Read as _;
 
 impl Checker<'_> {
     /// Checks that a freed replica belongs to a dead block and is not also queued for repair.
     pub(super) fn freed(&mut self) -> Result<(), StoreError> {
-        let ticks = meta::progress(self.rows)?.ticks;
         for row in self.rows.rows::<Freed>(KeyRange::all()) {
             let (key, freed) = row?;
             let block = key.replica.block;
@@ -31,7 +29,7 @@ impl Checker<'_> {
             );
             let in_use = live_block(self.rows, block)?.is_some();
             self.expect(!in_use, Family::Freed, &key.encode(), "freed replica belongs to a live block");
-            let is_past = key.replica.since <= ticks.max(1);
+            let is_past = key.replica.since <= self.progress.ticks.max(1);
             self.expect(is_past, Family::Freed, &key.encode(), "freed at a future tick");
         }
         Ok(())

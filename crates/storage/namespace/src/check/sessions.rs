@@ -9,18 +9,16 @@ use crate::schema::keys::{Key as _, KeyRange};
 use crate::schema::rows::SessionRow;
 use crate::schema::tables::{Blocks, CachedResult, Sessions};
 use crate::session::{GAPS_MAX, WINDOW};
-use crate::storage::meta;
 use crate::storage::read::Read as _;
 
 impl Checker<'_> {
     /// Checks that leases were renewed in the past and that published ranges are sorted, disjoint and above the block
     /// mark.
     pub(super) fn sessions(&mut self) -> Result<(), StoreError> {
-        let ticks = meta::progress(self.rows)?.ticks;
         for row in self.rows.rows::<Sessions>(KeyRange::all()) {
             let (id, session) = row?;
             let key = id.encode();
-            let is_past = session.renewed <= ticks;
+            let is_past = session.renewed <= self.progress.ticks;
             self.expect(is_past, Family::Session, &key, "lease renewed at a future tick");
             let mut above = session.block_mark;
             let mut valid = session.published.len() <= GAPS_MAX;
@@ -47,7 +45,6 @@ impl Checker<'_> {
 
     /// Checks that each live block has a valid id that its session cannot publish again.
     pub(super) fn claimed(&mut self) -> Result<(), StoreError> {
-        let last = meta::progress(self.rows)?.revision;
         // A session's blocks are adjacent, and its row can be large, so load it once.
         let mut before: Option<(SessionId, Option<SessionRow>)> = None;
         for row in self.rows.rows::<Blocks>(KeyRange::all()) {
@@ -59,7 +56,12 @@ impl Checker<'_> {
             };
             let claimed = session.as_ref().is_none_or(|session| session.has_claimed(block.sequence));
             self.expect(claimed, Family::Block, &key, "session could publish the block again");
-            self.expect(block.session.0 <= last.0, Family::Block, &key, "session id is in the future");
+            self.expect(
+                block.session.0 <= self.progress.revision.0,
+                Family::Block,
+                &key,
+                "session id is in the future",
+            );
             self.expect(block.sequence < u64::MAX, Family::Block, &key, "block sequence number is out of range");
             before = Some((block.session, session));
         }

@@ -18,7 +18,7 @@ use crate::storage::{meta, tree};
 impl Checker<'_> {
     /// Checks each inode's counts, change index row and revision, and the total usage.
     pub(super) fn inodes(&mut self) -> Result<(), StoreError> {
-        let ProgressRow { revision: last, usage: counted, .. } = meta::progress(self.rows)?;
+        let ProgressRow { revision: last, usage: counted, .. } = self.progress;
         for row in versions::<Inodes>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (lin, inode) = row?;
             self.inode(lin, &inode.row)?;
