@@ -2,7 +2,7 @@
 
 use types::BLOCK_LENGTH_MAX;
 
-use super::{Checker, INODE_NOT_UPDATED, count};
+use super::{Checker, INODE_NOT_UPDATED};
 use crate::error::StoreError;
 use crate::fs::tails::ROW_LENGTH_MAX;
 use crate::fs::truncate::Truncations;
@@ -12,7 +12,7 @@ use crate::schema::rows::{Body, ExtentRow, end_of};
 use crate::schema::tables::{Extents, Inodes, Orphans, TailLengths};
 use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, Version, version, versions};
-use crate::storage::read::Read as _;
+use crate::storage::read::{Read as _, count};
 
 /// State cached while scanning the extents of one content generation.
 struct ContentState {

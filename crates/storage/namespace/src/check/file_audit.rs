@@ -2,7 +2,7 @@
 
 use types::{FileEvent, Revision};
 
-use super::{Checker, count};
+use super::Checker;
 use crate::error::StoreError;
 use crate::file_audit::{self, block, summary};
 use crate::schema::family::Family;
@@ -10,7 +10,7 @@ use crate::schema::keys::{EventBlockKey, Key as _, Stream, SummaryKey};
 use crate::schema::rows::StreamCounts;
 use crate::schema::tables::EventSummaries;
 use crate::storage::meta::PROGRESS_KEY;
-use crate::storage::read::Read as _;
+use crate::storage::read::{Read as _, count};
 
 impl Checker<'_> {
     pub(super) fn file_audit(&mut self) -> Result<(), StoreError> {

@@ -6,14 +6,13 @@
 use types::{Lin, Revision};
 
 use super::Checker;
-use super::history::revision_of;
 use crate::error::StoreError;
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, Key as _, KeyRange};
 use crate::schema::rows::InodeRow;
 use crate::schema::tables::{Changes, Entries, Extents, Inodes, Links, Versioned, Xattrs};
-use crate::storage::history::{ReadPoint, Version, split_history_key, version};
+use crate::storage::history::{Version, revision_of, split_history_key};
 use crate::storage::read::{Read as _, decode_key, decode_row};
 
 /// A backup would miss such a change.
@@ -94,7 +93,7 @@ impl Checker<'_> {
                 continue;
             }
             let lin: Lin = decode_key(Inodes::HISTORY, split_history_key::<Inodes>(&key)?.0)?;
-            let Some(inode) = version::<Inodes>(self.rows, ReadPoint::Head, &lin)? else { continue };
+            let Some(inode) = self.head_inode(lin)? else { continue };
             let flagged = self.bits(lin)?.contains(difference(&old.row, &inode.row));
             self.expect(flagged, Inodes::HISTORY, &key, NOT_FLAGGED);
         }
@@ -151,7 +150,7 @@ impl Checker<'_> {
 
     /// Returns a LIN's flags, or all flags if its inode or index row is missing, which other checks report.
     fn bits(&self, lin: Lin) -> Result<ChangeFlags, StoreError> {
-        let Some(inode) = version::<Inodes>(self.rows, ReadPoint::Head, &lin)? else { return Ok(ChangeFlags::ALL) };
+        let Some(inode) = self.head_inode(lin)? else { return Ok(ChangeFlags::ALL) };
         let row = self.rows.row::<Changes>(&ChangedKey { revision: inode.row.changed, lin })?;
         Ok(row.map_or(ChangeFlags::ALL, |row| ChangeFlags::from_bits(row.flags)))
     }

@@ -1,13 +1,12 @@
 //! Checks that the two open handle indexes agree.
 
-use super::{Checker, count};
+use super::Checker;
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange};
-use crate::schema::tables::{Inodes, Opens, SessionHandle, Sessions};
+use crate::schema::tables::{Opens, SessionHandle, Sessions};
 use crate::session::handles::HANDLES_MAX;
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::read::Read as _;
+use crate::storage::read::{Read as _, count};
 
 impl Checker<'_> {
     /// Checks that handles refer to existing inodes, appear in both indexes, and match each session's count.
@@ -15,7 +14,7 @@ impl Checker<'_> {
         for row in self.rows.rows::<Opens>(KeyRange::all()) {
             let (open, _) = row?;
             let key = open.encode();
-            let exists = version::<Inodes>(self.rows, ReadPoint::Head, &open.lin)?.is_some();
+            let exists = self.head_inode(open.lin)?.is_some();
             self.expect(exists, Family::Open, &key, "inode does not exist");
             let indexed = self.rows.row::<SessionHandle>(&open.reversed())?.is_some();
             self.expect(indexed, Family::Open, &key, "handle is missing from the session index");

@@ -11,16 +11,12 @@ use super::inode_versions::InodeVersions;
 use super::set_checksum::bucket_of;
 use super::{Checker, INODE_NOT_UPDATED};
 use crate::error::StoreError;
-use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, DeadKey, Key as _, KeyRange};
-use crate::schema::rows::{ChangedRow, Stamped, revision_and_rest};
-use crate::schema::tables::{Changes, Deadlist, Entries, Extents, Inodes, Links, Snapshots, Versioned, Xattrs};
-use crate::storage::history::{ReadPoint, Version, history_key, split_history_key, version};
+use crate::schema::rows::{ChangedRow, Stamped};
+use crate::schema::tables::{Changes, Deadlist, Inodes, Snapshots, Versioned};
+use crate::storage::history::{HISTORIES, ReadPoint, Version, history_key, revision_of, split_history_key, version};
 use crate::storage::read::{Read as _, decode_key, decode_row};
-
-/// Families that hold dead rows. Tombstones of removed LINs are in the change index instead.
-const HISTORIES: [Family; 5] = [Inodes::HISTORY, Entries::HISTORY, Links::HISTORY, Extents::HISTORY, Xattrs::HISTORY];
 
 impl Checker<'_> {
     /// Checks that each change index row belongs to a live inode or is a tombstone on a deadlist.
@@ -45,9 +41,8 @@ impl Checker<'_> {
 
     /// Returns the inode of a change index row. The tombstone of a LIN that has been created again has none.
     pub(super) fn inode_of(&self, key: ChangedKey, row: ChangedRow) -> Result<Option<Version<Inodes>>, StoreError> {
-        let is_tombstone = ChangeFlags::from_bits(row.flags).contains(ChangeFlags::REMOVED);
-        let inode = version::<Inodes>(self.rows, ReadPoint::Head, &key.lin)?;
-        Ok(inode.filter(|inode| !is_tombstone || inode.row.changed <= key.revision))
+        let inode = self.head_inode(key.lin)?;
+        Ok(inode.filter(|inode| !row.is_tombstone() || inode.row.changed <= key.revision))
     }
 
     /// Checks that old versions are valid and do not overlap in time, and that the owning inode was updated at each
@@ -159,12 +154,6 @@ impl Checker<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns a versioned row's revision: its birth in the head, its death in the history.
-pub(super) fn revision_of(family: Family, key: &[u8], value: &[u8]) -> Result<Revision, StoreError> {
-    let revision = revision_and_rest(value).map(|(revision, _)| revision);
-    revision.map_err(|reason| StoreError::corrupt(family.name(), key, reason))
 }
 
 /// Returns a tombstone's key in deadlist form, with the LIN's creation as its birth.

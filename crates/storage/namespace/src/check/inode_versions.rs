@@ -2,12 +2,11 @@
 
 use types::{Lin, Revision, SnapshotId};
 
-use super::history::revision_of;
 use crate::error::StoreError;
 use crate::schema::keys::{Key as _, KeyRange};
 use crate::schema::tables::{Inodes, Versioned as _};
 use crate::storage::database::Rows;
-use crate::storage::history::{ReadPoint, split_history_key, version};
+use crate::storage::history::{ReadPoint, revision_of, split_history_key, version};
 
 /// All versions of one inode: at most one per snapshot, plus the head.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! Checks directory leases, their recalls and the LINs that sessions have reserved.
 
-use types::{FileKind, LeaseMode, Lin};
+use types::{LeaseMode, Lin};
 
 use super::Checker;
 use crate::error::StoreError;
@@ -10,7 +10,7 @@ use crate::schema::rows::HeldLeases;
 use crate::schema::tables::{Cooldowns, Inodes, Leases, Recalls, SessionLease, Sessions};
 use crate::session::change_log::RESERVATIONS_MAX;
 use crate::session::leases::{HELD_MAX, HOLDERS_MAX};
-use crate::storage::history::{ReadPoint, version, versions};
+use crate::storage::history::{ReadPoint, versions};
 use crate::storage::meta;
 use crate::storage::read::Read as _;
 
@@ -21,8 +21,7 @@ impl Checker<'_> {
         for row in self.rows.rows::<Leases>(KeyRange::all()) {
             let (directory, lease) = row?;
             let key = directory.encode();
-            let inode = version::<Inodes>(self.rows, ReadPoint::Head, &directory)?;
-            let is_linked = inode.is_some_and(|inode| inode.row.kind == FileKind::Directory && inode.row.nlink > 0);
+            let is_linked = self.is_linked_directory(directory)?;
             self.expect(is_linked, Family::Lease, &key, "directory does not exist");
             let holders_max = if lease.mode == LeaseMode::Exclusive { 1 } else { HOLDERS_MAX };
             let is_compatible = (1..=holders_max).contains(&lease.holders.len());

@@ -2,14 +2,13 @@
 
 use types::HeldLock;
 
-use super::{Checker, count};
+use super::Checker;
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, LockKey};
-use crate::schema::tables::{Inodes, Locked, Locks, Sessions};
+use crate::schema::tables::{Locked, Locks, Sessions};
 use crate::session::locks::{LOCKS_OF_FILE_MAX, LOCKS_OF_SESSION_MAX, has_locks, held_lock};
-use crate::storage::history::{ReadPoint, version};
-use crate::storage::read::Read as _;
+use crate::storage::read::{Read as _, count};
 
 impl Checker<'_> {
     /// Checks that each lock is on an existing inode, is indexed under its session, and neither overlaps its owner's
@@ -28,7 +27,7 @@ impl Checker<'_> {
             let same_file = |other: &LockKey| (other.owner.lin, other.owner.kind) == (owner.lin, owner.kind);
             of_file = if before.is_some_and(|(before, _)| same_file(&before)) { of_file + 1 } else { 1 };
             self.expect(of_file <= LOCKS_OF_FILE_MAX, Family::Lock, &bytes, "file exceeds the lock limit");
-            let exists = version::<Inodes>(self.rows, ReadPoint::Head, &owner.lin)?.is_some();
+            let exists = self.head_inode(owner.lin)?.is_some();
             self.expect(exists, Family::Lock, &bytes, "inode does not exist");
             let listed = self.rows.row::<Locked>(&owner.locked())?.is_some();
             self.expect(listed, Family::Lock, &bytes, "lock is missing from the session index");

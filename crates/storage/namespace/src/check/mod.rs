@@ -27,7 +27,7 @@ mod tree;
 
 use std::sync::atomic::AtomicBool;
 
-use types::SnapshotId;
+use types::{Lin, SnapshotId};
 
 use self::cancel::Cancellable;
 use self::quotas::Sums;
@@ -37,6 +37,7 @@ use crate::schema::family::Family;
 use crate::schema::rows::{ProgressRow, Usage};
 use crate::schema::tables::{Entries, Extents, Inodes, Links, Xattrs};
 use crate::storage::database::Rows;
+use crate::storage::history::{ReadPoint, Version, version};
 use crate::storage::meta;
 
 /// Maximum number of inconsistencies reported.
@@ -133,11 +134,6 @@ fn run(checker: &mut Checker<'_>) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Counts rows, stopping at the first error. A failed iterator may repeat its error forever.
-fn count<T>(mut rows: impl Iterator<Item = Result<T, StoreError>>) -> Result<u64, StoreError> {
-    rows.try_fold(0, |count, row| row.map(|_| count + 1))
-}
-
 struct Checker<'a> {
     rows: &'a dyn Rows,
     inconsistencies: Vec<Inconsistency>,
@@ -165,6 +161,10 @@ impl<'a> Checker<'a> {
             dead: SetChecksum::default(),
             live: Vec::new(),
         }
+    }
+
+    fn head_inode(&self, lin: Lin) -> Result<Option<Version<Inodes>>, StoreError> {
+        version::<Inodes>(self.rows, ReadPoint::Head, &lin)
     }
 
     fn report(&mut self, family: Family, key: &[u8], reason: impl ToString) {

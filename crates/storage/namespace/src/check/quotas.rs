@@ -11,8 +11,8 @@ use crate::quota::ancestor_index::{QUOTA_LEVEL_MAX, quota_depth};
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, QuotaAncestorKey};
 use crate::schema::rows::{AccountUsage, GidTracking, InodeRow, ProgressRow, QuotaCounts};
-use crate::schema::tables::{Inodes, QuotaAncestors, Quotas, Recounts, Scopes, Usages};
-use crate::storage::history::{ReadPoint, version};
+use crate::schema::tables::{QuotaAncestors, Quotas, Recounts, Scopes, Usages};
+use crate::storage::history::ReadPoint;
 use crate::storage::read::Read as _;
 use crate::storage::{meta, tree};
 
@@ -120,7 +120,7 @@ impl Checker<'_> {
         let mut unlinked = 0;
         for row in self.rows.rows::<Scopes>(KeyRange::all()) {
             let (lin, scope) = row?;
-            let inode = version::<Inodes>(self.rows, ReadPoint::Head, &lin)?;
+            let inode = self.head_inode(lin)?;
             unlinked += u64::from(inode.as_ref().is_some_and(|inode| inode.row.nlink == 0));
             let exists = inode.is_some() || self.has_usage(lin)?;
             let exists = exists && (self.is_linked_directory(scope)? || self.has_usage(scope)?);
@@ -206,8 +206,8 @@ impl Checker<'_> {
         Ok(self.rows.row::<QuotaAncestors>(&QuotaAncestorKey { directory, levels, child })?.is_some())
     }
 
-    fn is_linked_directory(&self, lin: Lin) -> Result<bool, StoreError> {
-        let inode = version::<Inodes>(self.rows, ReadPoint::Head, &lin)?;
+    pub(super) fn is_linked_directory(&self, lin: Lin) -> Result<bool, StoreError> {
+        let inode = self.head_inode(lin)?;
         Ok(inode.is_some_and(|inode| inode.row.kind == FileKind::Directory && inode.row.nlink > 0))
     }
 }

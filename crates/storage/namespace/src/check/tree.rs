@@ -8,11 +8,11 @@ use crate::error::StoreError;
 use crate::fs::truncate::{Truncations, XATTRS};
 use crate::schema::family::Family;
 use crate::schema::keys::{ChangedKey, ContentKey, EntryKey, Key as _, KeyRange, LinkKey, XattrKey};
-use crate::schema::rows::{Body, EntryRow, InodeRow, ProgressRow, xattr_length};
+use crate::schema::rows::{Body, EntryRow, InodeRow, ProgressRow};
 use crate::schema::tables::{Changes, Entries, Inodes, Links, Xattrs};
 use crate::session::handles::is_open;
 use crate::storage::history::{ReadPoint, Version, version, versions};
-use crate::storage::read::Read as _;
+use crate::storage::read::{Read as _, count};
 use crate::storage::{meta, tree};
 
 impl Checker<'_> {
@@ -35,36 +35,17 @@ impl Checker<'_> {
         let key = lin.encode();
         self.usage.inodes += 1;
         self.account_inode(lin, inode)?;
-        let mut links = 0;
-        for link in tree::links(self.rows, ReadPoint::Head, lin) {
-            link?;
-            links += 1;
-        }
-        match inode.kind {
-            FileKind::Directory => self.directory(lin, inode, links)?,
-            _ => self.expect(
-                links == inode.nlink,
-                Family::Inode,
-                &key,
-                format!("link count is wrong: found {links} links"),
-            ),
+        let links = count(tree::links(self.rows, ReadPoint::Head, lin))?;
+        if inode.kind == FileKind::Directory {
+            self.directory(lin, inode, links)?;
+        } else if links != u64::from(inode.nlink) {
+            self.report(Family::Inode, &key, format!("link count is wrong: found {links} links"));
         }
         let referenced = links > 0 || lin == Lin::ROOT || is_open(self.rows, lin)?;
         self.expect(referenced, Family::Inode, &key, "inode has no links and no open handles");
         self.usage.bytes = self.usage.bytes.wrapping_add(inode.charge().bytes);
-        let mut xattrs = 0;
-        let mut length = 0;
-        for xattr in tree::xattrs(self.rows, ReadPoint::Head, lin) {
-            let (name, value) = xattr?;
-            xattrs += 1;
-            length += xattr_length(&name, &value);
-        }
-        self.expect(
-            xattrs == u64::from(inode.xattrs),
-            Family::Inode,
-            &key,
-            format!("xattr count is wrong: found {xattrs}"),
-        );
+        let (xattrs, length) = tree::xattr_totals(self.rows, ReadPoint::Head, lin)?;
+        self.expect(xattrs == inode.xattrs, Family::Inode, &key, format!("xattr count is wrong: found {xattrs}"));
         let reason = format!("xattr length is wrong: found {length}");
         self.expect(length == inode.xattrs_length, Family::Inode, &key, reason);
         if let Some(reason) = validate(inode) {
@@ -73,7 +54,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn directory(&mut self, lin: Lin, inode: &InodeRow, links: u32) -> Result<(), StoreError> {
+    fn directory(&mut self, lin: Lin, inode: &InodeRow, links: u64) -> Result<(), StoreError> {
         let key = lin.encode();
         let mut entries = 0;
         let mut subdirectories = 0;
@@ -94,7 +75,7 @@ impl Checker<'_> {
             &key,
             format!("link count is wrong: found {subdirectories} subdirectories"),
         );
-        let names = u32::from(lin != Lin::ROOT);
+        let names = u64::from(lin != Lin::ROOT);
         self.expect(links == names, Family::Inode, &key, format!("directory has {links} parent links"));
         Ok(())
     }
@@ -104,9 +85,9 @@ impl Checker<'_> {
         for row in versions::<Entries>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (EntryKey { parent, name }, entry) = row?;
             let key = EntryKey { parent, name: name.clone() }.encode();
-            let kind = version::<Inodes>(self.rows, ReadPoint::Head, &entry.row.lin)?.map(|inode| inode.row.kind);
+            let kind = self.head_inode(entry.row.lin)?.map(|inode| inode.row.kind);
             self.expect(kind == Some(entry.row.kind), Family::Dentry, &key, "inode is missing or of a different kind");
-            let directory = version::<Inodes>(self.rows, ReadPoint::Head, &parent)?;
+            let directory = self.head_inode(parent)?;
             let directory = directory.filter(|inode| inode.row.kind == FileKind::Directory);
             self.expect(directory.is_some(), Family::Dentry, &key, "parent is not a directory");
             let updated = directory.is_none_or(|inode| entry.revision <= inode.revision);
@@ -148,7 +129,7 @@ impl Checker<'_> {
         for row in versions::<Links>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (LinkKey { lin, parent, name }, link) = row?;
             let key = LinkKey { lin, parent, name: name.clone() }.encode();
-            let inode = version::<Inodes>(self.rows, ReadPoint::Head, &lin)?;
+            let inode = self.head_inode(lin)?;
             self.expect(inode.is_some(), Family::Link, &key, "inode does not exist");
             let entry = tree::entry(self.rows, ReadPoint::Head, &EntryKey { parent, name })?;
             let named = inode.as_ref().is_none_or(|inode| entry == Some(EntryRow { lin, kind: inode.row.kind }));
@@ -164,7 +145,7 @@ impl Checker<'_> {
         for row in versions::<Xattrs>(self.rows, ReadPoint::Head, KeyRange::all()) {
             let (XattrKey { lin, name }, xattr) = row?;
             let key = XattrKey { lin, name }.encode();
-            let inode = version::<Inodes>(self.rows, ReadPoint::Head, &lin)?;
+            let inode = self.head_inode(lin)?;
             let truncations = Truncations::of(self.rows, ContentKey { lin, since: XATTRS })?;
             let is_orphan = truncations.death(0, xattr.revision).is_some();
             self.expect(inode.is_some() != is_orphan, Family::Xattr, &key, "inode does not exist");

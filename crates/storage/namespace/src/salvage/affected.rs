@@ -12,7 +12,6 @@ use super::put;
 use crate::blocks::mappings::uses;
 use crate::error::StoreError;
 use crate::fs::truncate::XATTRS;
-use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{ContentKey, EntryKey, ExtentKey, Key as _, KeyRange};
 use crate::schema::rows::{Body, end_of};
@@ -98,8 +97,7 @@ impl Stores<'_> {
     fn recover_inodes(&self, affected: &mut Affected) -> Result<(), StoreError> {
         for row in self.copy.rows::<Changes>(KeyRange::all()) {
             let (key, change) = row?;
-            let is_removed = ChangeFlags::from_bits(change.flags).contains(ChangeFlags::REMOVED);
-            if is_removed || self.recover(Family::Inode, &key.lin.encode())? {
+            if change.is_tombstone() || self.recover(Family::Inode, &key.lin.encode())? {
                 continue;
             }
             if self.is_directory(key.lin)? {
@@ -167,8 +165,7 @@ impl Stores<'_> {
     fn count_xattrs(&self, gap: &KeyRange, affected: &mut Affected) -> Result<(), StoreError> {
         for row in versions::<Inodes>(self.copy, ReadPoint::Head, lins_of(gap)) {
             let (lin, inode) = row?;
-            let mut xattrs = tree::xattrs(self.copy, ReadPoint::Head, lin);
-            if xattrs.try_fold(0_u32, |count, xattr| xattr.map(|_| count + 1))? < inode.row.xattrs {
+            if tree::xattr_totals(self.copy, ReadPoint::Head, lin)?.0 < inode.row.xattrs {
                 affected.xattrs.insert(lin);
             }
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use types::{Account, BlockId, BlockLocation, GroupUsage, Lin, PgId, Revision, SnapshotId};
 
 use super::affected::{Stores, Unreadable};
-use super::{HISTORIES, clear, delete, put};
+use super::{clear, delete, put};
 use crate::audit::{Class, length};
 use crate::blocks::mappings::uses;
 use crate::error::StoreError;
@@ -16,16 +16,14 @@ use crate::schema::family::Family;
 use crate::schema::keys::{
     ChangedKey, DeadKey, EntryKey, GroupBlockKey, Key as _, KeyRange, LinkKey, MappingKey, Named, UnderReplicatedKey,
 };
-use crate::schema::rows::{
-    AuditCounts, ChangedRow, EntryRow, ExtentRow, Present, Stamped, Usage, encode, revision_and_rest,
-};
+use crate::schema::rows::{AuditCounts, ChangedRow, EntryRow, ExtentRow, Present, Stamped, Usage, encode};
 use crate::schema::tables::{
     AuditClasses, AuditLog, Blocks, Changes, Deadlist, Entries, Extents, GroupBlocks, GroupUsages, Inodes, Links,
     Locations, Names, Pgs, Quotas, References, Scopes, Searches, Snapshots, Table, TailLengths, Tiered,
     UnderReplicated, Usages,
 };
 use crate::storage::database::{Database, Direction, Rows as _};
-use crate::storage::history::{ReadPoint, Version, split_history_key, version, versions};
+use crate::storage::history::{HISTORIES, ReadPoint, Version, revision_of, split_history_key, version, versions};
 use crate::storage::read::{Read as _, decode_key, decode_row};
 use crate::storage::transaction::{ApplyState, Transaction};
 use crate::storage::{meta, tree};
@@ -212,15 +210,11 @@ fn complete_change_index(store: &Database) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn is_tombstone(row: ChangedRow) -> bool {
-    ChangeFlags::from_bits(row.flags).contains(ChangeFlags::REMOVED)
-}
-
 /// Replaces all tombstones. That of a removed inode follows every snapshot that sees it, as the death of its last version does.
 fn rebuild_tombstones(store: &Database) -> Result<(), StoreError> {
     for row in store.rows::<Changes>(KeyRange::all()) {
         let (key, row) = row?;
-        if is_tombstone(row) {
+        if row.is_tombstone() {
             delete(store, Family::Changed, &key.encode())?;
         }
     }
@@ -250,16 +244,14 @@ fn rebuild_deadlists(store: &Database) -> Result<(), StoreError> {
     for family in HISTORIES {
         for pair in store.scan(family, KeyRange::all()) {
             let (key, value) = pair?;
-            let corrupt = |reason: String| StoreError::corrupt(family.name(), &key, reason);
-            let (death, _) = revision_and_rest(&value).map_err(corrupt)?;
             // All history keys end in the same way.
             let (head_key, birth) = split_history_key::<Inodes>(&key)?;
-            list(family, head_key, birth, death)?;
+            list(family, head_key, birth, revision_of(family, &key, &value)?)?;
         }
     }
     for row in store.rows::<Changes>(KeyRange::all()) {
         let (key, row) = row?;
-        if is_tombstone(row) {
+        if row.is_tombstone() {
             list(Family::Changed, &key.encode(), Revision(key.lin.0), key.revision)?;
         }
     }

@@ -23,6 +23,7 @@ use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::schema::rows::ProgressRow;
 use crate::storage::database::{Database, Direction, Rows as _};
+use crate::storage::history::HISTORIES;
 use crate::storage::meta;
 use crate::{Applied, View};
 
@@ -50,9 +51,6 @@ const REPAIRABLE: [Family; 14] = [
     Family::Audit,
     Family::AuditClass,
 ];
-/// The families whose lost rows can be traced to snapshots.
-const HISTORIES: [Family; 5] =
-    [Family::InodeHistory, Family::DentryHistory, Family::LinkHistory, Family::ExtentHistory, Family::XattrHistory];
 
 /// A read-only handle to a checkpoint, or to the store of a stopped node. All methods block.
 pub struct ClosedStore {

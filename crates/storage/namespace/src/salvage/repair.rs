@@ -18,7 +18,7 @@ use crate::error::{Failure, StoreError};
 use crate::schema::change_flags::ChangeFlags;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange};
-use crate::schema::rows::{Body, ChangedRow, InodeRow, Stamped, encode, xattr_length};
+use crate::schema::rows::{Body, ChangedRow, InodeRow, Stamped, encode};
 use crate::schema::tables::{
     Blocks, Changes, Deadlist, Entries, Inodes, Jobs, Locations, Opens, Orphans, Pgs, Pins, References, Scopes,
     Searches, SessionHandle, Sessions, Sites, Snapshots, Usages,
@@ -185,13 +185,8 @@ fn recount_versions(store: &Database, lin: Lin) -> Result<(), StoreError> {
 
 /// Corrects an inode's counts of extended attributes, entries and subdirectories.
 fn recount(store: &Database, lin: Lin, point: ReadPoint, inode: &mut InodeRow) -> Result<(), StoreError> {
-    let recorded = std::mem::take(&mut inode.xattrs);
-    inode.xattrs_length = 0;
-    for xattr in tree::xattrs(store, point, lin) {
-        let (name, value) = xattr?;
-        inode.xattrs += 1;
-        inode.xattrs_length += xattr_length(&name, &value);
-    }
+    let recorded = inode.xattrs;
+    (inode.xattrs, inode.xattrs_length) = tree::xattr_totals(store, point, lin)?;
     if inode.xattrs < recorded {
         // A lost ACL may have denied what the mode allows.
         inode.mode &= !0o077;

@@ -12,11 +12,16 @@ use std::iter::Peekable;
 use types::Revision;
 
 use crate::error::StoreError;
+use crate::schema::family::Family;
 use crate::schema::keys::{Key, KeyRange};
-use crate::schema::rows::Stamped;
+use crate::schema::rows::{Stamped, revision_and_rest};
 use crate::schema::tables::{Table, Versioned};
 use crate::storage::database::{Direction, Pair, Rows};
 use crate::storage::read::{Read as _, decode_key, decode_row};
+
+/// The families that hold dead rows. Tombstones of removed LINs are in the change index instead.
+pub const HISTORIES: [Family; 5] =
+    [Family::InodeHistory, Family::DentryHistory, Family::LinkHistory, Family::ExtentHistory, Family::XattrHistory];
 
 /// The version of the file system to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,6 +126,12 @@ fn old_version<T: Versioned>(pair: Result<Pair, StoreError>, at: Revision) -> St
     let old: Version<T> = decode_row(T::HISTORY, &key, &value)?;
     let is_visible = old.revision > at;
     Ok((head_key.to_vec(), is_visible.then_some(Stamped { revision: birth, row: old.row })))
+}
+
+/// Returns a versioned row's revision: its birth in the head, its death in the history.
+pub fn revision_of(family: Family, key: &[u8], value: &[u8]) -> Result<Revision, StoreError> {
+    let revision = revision_and_rest(value).map(|(revision, _)| revision);
+    revision.map_err(|reason| StoreError::corrupt(family.name(), key, reason))
 }
 
 /// Splits a history key into the head key and the birth revision.

@@ -38,6 +38,11 @@ pub trait Read: Rows {
 
 impl<R: Rows + ?Sized> Read for R {}
 
+/// Counts rows, stopping at the first error. A failed iterator may repeat its error forever.
+pub fn count<T>(mut rows: impl Iterator<Item = Result<T, StoreError>>) -> Result<u64, StoreError> {
+    rows.try_fold(0, |count, row| row.map(|_| count + 1))
+}
+
 /// Decodes a stored key, reporting failure as corruption.
 pub fn decode_key<K: Key>(family: Family, key: &[u8]) -> Result<K, StoreError> {
     K::decode(key).ok_or_else(|| StoreError::corrupt(family.name(), key, "malformed key"))

@@ -24,7 +24,7 @@ use crate::storage::history::history_key;
 use crate::storage::link_hints::LinkHints;
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
 use crate::storage::overlay::Overlay;
-use crate::storage::read::Read as _;
+use crate::storage::read::{Read as _, count};
 
 /// Bytes written after which the batch closes at the end of the entry. Small requests can write a lot: `chmod` rewrites
 /// a file's inline data.
@@ -343,8 +343,7 @@ impl<'a> Transaction<'a> {
         if let Some(sessions) = self.sessions {
             return Ok(sessions);
         }
-        let sessions =
-            self.overlay.scan(Family::Session, KeyRange::all()).try_fold(0, |count, row| row.map(|_| count + 1))?;
+        let sessions = count(self.overlay.scan(Family::Session, KeyRange::all()))?;
         self.sessions = Some(sessions);
         Ok(sessions)
     }

@@ -5,7 +5,7 @@ use types::{BLOCK_LENGTH_MAX, FileKind, Lin, Name, OperationError};
 
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::{EntryKey, ExtentKey, Key as _, KeyRange, LinkKey, XattrKey};
-use crate::schema::rows::{EntryRow, InodeRow, end_of};
+use crate::schema::rows::{EntryRow, InodeRow, end_of, xattr_length};
 use crate::schema::tables::{Entries, Extents, Inodes, Links, Xattrs};
 use crate::storage::database::{Direction, Rows};
 use crate::storage::history::{
@@ -160,4 +160,11 @@ pub fn scan_extents(
 pub fn xattrs(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> {
     let range = KeyRange::prefix(lin.encode());
     versions::<Xattrs>(rows, point, range).map(|row| row.map(|(XattrKey { name, .. }, version)| (name, version.row)))
+}
+
+/// Counts an inode's extended attributes, and sums their lengths.
+pub fn xattr_totals(rows: &dyn Rows, point: ReadPoint, lin: Lin) -> Result<(u32, u64), StoreError> {
+    xattrs(rows, point, lin).try_fold((0, 0), |(count, length), xattr| {
+        xattr.map(|(name, value)| (count + 1, length + xattr_length(&name, &value)))
+    })
 }

@@ -59,7 +59,7 @@ use crate::storage::database::{Database, DbSnapshot, Rows as _};
 use crate::storage::hasher::RowHasher;
 use crate::storage::history::ReadPoint;
 use crate::storage::meta;
-use crate::storage::read::Read as _;
+use crate::storage::read::{Read as _, count};
 
 /// An immutable view of the store, at the head or at a snapshot.
 ///
@@ -217,11 +217,7 @@ impl View {
 
     /// Returns the row count of each family. Reads every row.
     pub fn row_counts(&self) -> Result<Vec<(Family, u64)>, StoreError> {
-        let count = |family| {
-            let mut rows = self.rows.scan(family, KeyRange::all());
-            rows.try_fold(0, |count, row| row.map(|_| count + 1)).map(|count| (family, count))
-        };
-        Family::ALL.into_iter().map(count).collect()
+        Family::ALL.into_iter().map(|family| Ok((family, count(self.rows.scan(family, KeyRange::all()))?))).collect()
     }
 
     /// Returns a hash of all rows, which is equal on all nodes at the same log index. Reads every row.

@@ -24,6 +24,7 @@ use types::{
 };
 
 use self::quota::{INODE_ALLOWANCE, NAME_CHARGE};
+use crate::schema::change_flags::ChangeFlags;
 use crate::schema::time::StateTime;
 
 /// The first byte of every row.
@@ -274,7 +275,7 @@ impl BlockExtentRow {
 /// A change index row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangedRow {
-    /// The bits of [`crate::ChangeFlags`].
+    /// The bits of [`ChangeFlags`].
     pub flags: u8,
     /// The session that created the file or last changed its data.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
@@ -285,6 +286,13 @@ pub struct ChangedRow {
     /// The revision at which a standby created the LIN again, if a snapshot saw its earlier inode. That one has a tombstone.
     #[serde(default, skip_serializing_if = "types::encoding::is_default")]
     pub recreated: Option<Revision>,
+}
+
+impl ChangedRow {
+    /// Returns whether the row stands for a removed inode.
+    pub fn is_tombstone(self) -> bool {
+        ChangeFlags::from_bits(self.flags).contains(ChangeFlags::REMOVED)
+    }
 }
 
 /// A snapshot and its internal state.
