@@ -9,7 +9,6 @@ mod changes;
 mod digests;
 mod erasure;
 mod file_audit;
-mod labels;
 mod leases;
 mod locations;
 mod locks;

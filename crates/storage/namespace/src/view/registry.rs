@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use types::{
-    Job, JobId, JobPhase, Node, NodeId, ObjectReport, OperationError, PgId, PlacementGroup, Policy, PolicyId,
-    PolicyTarget, Pool, PoolId, RecordKind, SessionId, Site, SiteId, Snapshot, SnapshotId, TargetId, Timestamp,
+    Distances, Job, JobId, JobPhase, Labels, Node, NodeId, ObjectReport, OperationError, PgId, PlacementGroup, Policy,
+    PolicyId, PolicyTarget, Pool, PoolId, Record, RecordKind, RoundTrips, SessionId, Site, SiteId, Snapshot,
+    SnapshotId, TargetId, Timestamp,
 };
 
 use super::View;
@@ -94,6 +95,25 @@ impl View {
         let key = NameKey { named: Named::Fingerprint, name: fingerprint.to_owned() };
         let Some(id) = self.rows.row::<Names>(&key)? else { return Ok(None) };
         self.rows.row::<Nodes>(&NodeId(id))
+    }
+
+    /// Returns the labels of every registered node; the default for a node that has declared none.
+    pub fn node_labels(&self) -> Result<BTreeMap<NodeId, Labels>, StoreError> {
+        self.record_of_each_node()
+    }
+
+    /// Returns the round trips that the registered nodes have published.
+    pub fn distances(&self) -> Result<Distances, StoreError> {
+        self.record_of_each_node::<RoundTrips>().map(Distances)
+    }
+
+    fn record_of_each_node<R: Record + Default>(&self) -> Result<BTreeMap<NodeId, R>, StoreError> {
+        let mut records = BTreeMap::new();
+        for node in self.nodes()? {
+            let stored = self.record::<R>(&node.id.to_string())?;
+            records.insert(node.id, stored.map(|stored| stored.value).unwrap_or_default());
+        }
+        Ok(records)
     }
 
     /// Returns all pools.
