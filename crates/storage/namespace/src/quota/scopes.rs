@@ -307,10 +307,8 @@ impl Transaction<'_> {
     /// Recounts up to `limit` entries of one directory and returns how many.
     fn recount_directory(&mut self, directory: Lin, row: &RecountRow, limit: usize) -> Result<usize, Failure> {
         let scope = self.scope_in(directory)?;
-        let mut range = KeyRange::prefix(directory.encode());
-        if let Some(name) = &row.after {
-            range = range.after(&EntryKey { parent: directory, name: name.clone() });
-        }
+        let after = row.after.clone().map(|name| EntryKey { parent: directory, name });
+        let range = KeyRange::prefix(directory.encode()).after_cursor(after);
         let entries: Vec<_> =
             versions::<Entries>(self, ReadPoint::Head, range).take(limit).collect::<Result<_, _>>()?;
         for (_, entry) in &entries {

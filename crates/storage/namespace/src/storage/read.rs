@@ -5,7 +5,7 @@ use crate::schema::family::Family;
 use crate::schema::keys::{Key, KeyRange};
 use crate::schema::rows;
 use crate::schema::tables::Table;
-use crate::storage::database::Rows;
+use crate::storage::database::{Direction, Rows};
 
 /// Typed access to unversioned tables.
 pub trait Read: Rows {
@@ -29,7 +29,16 @@ pub trait Read: Rows {
 
     /// Iterates over a key range.
     fn rows<T: Table>(&self, range: KeyRange) -> impl Iterator<Item = Result<(T::Key, T::Row), StoreError>> {
-        self.scan(T::FAMILY, range).map(|pair| {
+        self.walk_rows::<T>(range, Direction::Forward)
+    }
+
+    /// Iterates over a key range in either direction.
+    fn walk_rows<T: Table>(
+        &self,
+        range: KeyRange,
+        direction: Direction,
+    ) -> impl Iterator<Item = Result<(T::Key, T::Row), StoreError>> {
+        self.walk(T::FAMILY, range, direction).map(|pair| {
             let (key, value) = pair?;
             Ok((decode_key(T::FAMILY, &key)?, decode_row(T::FAMILY, &key, &value)?))
         })

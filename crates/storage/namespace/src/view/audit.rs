@@ -5,11 +5,10 @@ use types::{AuditRecord, AuditTruncation, Revision};
 use super::View;
 use crate::audit::Class;
 use crate::error::StoreError;
-use crate::schema::family::Family;
 use crate::schema::keys::{KeyRange, NameKey, Named};
 use crate::schema::tables::{AuditClasses, AuditLog, Names};
-use crate::storage::database::{Direction, Rows as _};
-use crate::storage::read::{Read as _, decode_key, decode_row};
+use crate::storage::database::Direction;
+use crate::storage::read::Read as _;
 
 /// The audit log. Always read at the head.
 impl View {
@@ -20,12 +19,7 @@ impl View {
         limit: usize,
     ) -> Result<Vec<(Revision, AuditRecord)>, StoreError> {
         let range = before.map_or_else(KeyRange::all, |before| KeyRange::all().until(&before));
-        let rows = self.rows.walk(Family::Audit, range, Direction::Reverse).take(limit);
-        rows.map(|row| {
-            let (key, value) = row?;
-            Ok((decode_key(Family::Audit, &key)?, decode_row(Family::Audit, &key, &value)?))
-        })
-        .collect()
+        self.rows.walk_rows::<AuditLog>(range, Direction::Reverse).take(limit).collect()
     }
 
     /// Returns up to `limit` records after a revision, oldest first.

@@ -131,11 +131,11 @@ impl View {
         limit: usize,
     ) -> Result<Vec<ChangeCursor>, StoreError> {
         let range = KeyRange { start: Vec::new(), end: Some(next_key(&last.0.encode())) };
-        let range = after.map_or(range.clone(), |cursor| range.after(&cursor.0));
+        let range = range.after_cursor(after.map(|cursor| cursor.0));
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(self.list::<Changes>(range, None, limit)?.into_iter().map(|(key, _)| ChangeCursor(key)).collect())
+        self.rows.rows::<Changes>(range).take(limit).map(|row| row.map(|(key, _)| ChangeCursor(key))).collect()
     }
 
     /// Returns the parent of a directory and the revision that gave it its present name, unless it has none.
@@ -150,7 +150,7 @@ impl View {
         after: Option<ChangeCursor>,
         limit: usize,
     ) -> Result<ChangePage, StoreError> {
-        let range = after.map_or_else(KeyRange::all, |cursor| KeyRange::all().after(&cursor.0.lin));
+        let range = KeyRange::all().after_cursor(after.map(ChangeCursor::lin));
         let mut page = ChangePage::default();
         for row in versions::<Inodes>(&*self.rows, ReadPoint::At(to), range).take(limit) {
             let (lin, _) = row?;
@@ -168,10 +168,7 @@ impl View {
         limit: usize,
     ) -> Result<ChangePage, StoreError> {
         let first = ChangedKey { revision: base.next(), lin: Lin(0) };
-        let mut range = KeyRange::all().from(&first);
-        if let Some(cursor) = after {
-            range = range.after(&cursor.0);
-        }
+        let range = KeyRange::all().from(&first).after_cursor(after.map(|cursor| cursor.0));
         let mut page = ChangePage::default();
         let rows = self.rows.rows::<Changes>(range).take(limit).collect::<Result<Vec<_>, _>>()?;
         let ahead = self.with_read_ahead(rows.iter().map(|(key, _)| key.lin));

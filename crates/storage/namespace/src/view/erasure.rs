@@ -9,7 +9,7 @@ use crate::blocks::mappings::{Use, decoded};
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, next_key};
-use crate::schema::tables::{Locations, Pgs};
+use crate::schema::tables::Pgs;
 use crate::storage::database::Rows as _;
 use crate::storage::read::Read as _;
 
@@ -96,7 +96,7 @@ impl View {
         after: Option<BlockId>,
         is_wanted: impl Fn(PgId) -> bool,
     ) -> Result<MovedPage, StoreError> {
-        let rows = self.list::<Locations>(KeyRange::all(), after.as_ref(), PAGE_ROWS)?;
+        let rows = self.moved(after, PAGE_ROWS)?;
         let mut page = MovedPage { blocks: Vec::new(), next: rows.get(PAGE_ROWS - 1).map(|(block, _)| *block) };
         for (block, location) in rows {
             if let BlockLocation::Replicas { pg, id } = location

@@ -7,12 +7,11 @@ use types::{Actor, FileEvent, FileEventFilter, Lin, Revision, SessionId, Timesta
 use super::View;
 use crate::error::StoreError;
 use crate::file_audit::{self, block, summary};
-use crate::schema::family::Family;
 use crate::schema::keys::{KeyRange, OpenKey, Stream, SummaryKey};
 use crate::schema::rows::{FileAuditRow, SummaryRow};
 use crate::schema::tables::{EventSummaries, Opens, SessionHandle};
-use crate::storage::database::{Direction, Rows as _};
-use crate::storage::read::{Read as _, decode_key, decode_row};
+use crate::storage::database::Direction;
+use crate::storage::read::Read as _;
 
 /// The most blocks of each stream that are unpacked for one page.
 const BLOCKS_PER_PAGE_MAX: usize = 1000;
@@ -123,13 +122,10 @@ impl View {
     ) -> impl Iterator<Item = Result<(SummaryKey, SummaryRow), StoreError>> {
         let all = SummaryKey::after(stream, pruned);
         let boundary = SummaryKey { stream, last: before };
-        let across = self.rows.scan(Family::AuditClass, all.clone().from(&boundary)).take(1);
+        let across = self.rows.rows::<EventSummaries>(all.clone().from(&boundary)).take(1);
         let older = Some(all.until(&boundary)).filter(|range| !range.is_empty());
-        let older = older.map(|range| self.rows.walk(Family::AuditClass, range, Direction::Reverse));
-        across.chain(older.into_iter().flatten()).map(|pair| {
-            let (key, value) = pair?;
-            Ok((decode_key(Family::AuditClass, &key)?, decode_row(Family::AuditClass, &key, &value)?))
-        })
+        let older = older.map(|range| self.rows.walk_rows::<EventSummaries>(range, Direction::Reverse));
+        across.chain(older.into_iter().flatten())
     }
 
     /// Returns up to `limit` changes, reads and denials after a revision, oldest first. It is empty at the end.
@@ -161,7 +157,7 @@ impl View {
 
     /// Returns up to `limit` open handles after the given one, ordered by inode and session.
     pub fn open_handles(&self, after: Option<(Lin, SessionId)>, limit: usize) -> Result<Vec<OpenHandle>, StoreError> {
-        let range = after.map_or_else(KeyRange::all, |(lin, session)| KeyRange::all().after(&OpenKey { lin, session }));
+        let range = KeyRange::all().after_cursor(after.map(|(lin, session)| OpenKey { lin, session }));
         let handles = self.rows.rows::<Opens>(range).take(limit).map(|row| {
             let (open, _) = row?;
             let actor = self.rows.row::<SessionHandle>(&open.reversed())?.and_then(|handle| handle.opener);

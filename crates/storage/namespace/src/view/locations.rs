@@ -46,7 +46,7 @@ impl View {
         after: Option<Lin>,
         is_wanted: impl Fn(&BlockLocation) -> Result<bool, StoreError>,
     ) -> Result<CandidatePage, StoreError> {
-        let range = after.map_or_else(KeyRange::all, |lin| KeyRange::all().after(&lin));
+        let range = KeyRange::all().after_cursor(after);
         let mut files = BTreeSet::new();
         let mut next: Option<Lin> = None;
         for family in [Extents::FAMILY, Extents::HISTORY] {
@@ -91,10 +91,18 @@ impl View {
 
     /// Returns the tiered blocks among the next `limit` moved blocks after `after`.
     pub fn tiered_blocks(&self, after: Option<BlockId>, limit: usize) -> Result<TieredPage, StoreError> {
-        let rows = self.list::<Locations>(KeyRange::all(), after.as_ref(), limit)?;
+        let rows = self.moved(after, limit)?;
         let next = rows.last().map(|(block, _)| *block).filter(|_| rows.len() == limit);
         let blocks = rows.iter().filter_map(|(block, location)| Some((*block, location.cloud()?.clone()))).collect();
         Ok(TieredPage { blocks, next })
+    }
+
+    pub(super) fn moved(
+        &self,
+        after: Option<BlockId>,
+        limit: usize,
+    ) -> Result<Vec<(BlockId, BlockLocation)>, StoreError> {
+        self.rows.rows::<Locations>(KeyRange::all().after_cursor(after)).take(limit).collect()
     }
 
     /// Returns the usage of each site that has tiered blocks.

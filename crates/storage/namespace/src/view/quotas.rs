@@ -22,8 +22,7 @@ impl View {
 
     /// Returns up to `limit` quotas after `after`: directories first, then groups, then users, each in id order.
     pub fn quotas(&self, after: Option<Account>, limit: usize) -> Result<Vec<Quota>, StoreError> {
-        let range = after.map_or_else(KeyRange::all, |account| KeyRange::all().after(&account));
-        let rows = self.rows.rows::<Quotas>(range).take(limit);
+        let rows = self.rows.rows::<Quotas>(KeyRange::all().after_cursor(after)).take(limit);
         rows.map(|row| row.and_then(|(account, row)| self.with_usage(account, row))).collect()
     }
 

@@ -240,7 +240,8 @@ impl View {
     /// Returns up to `limit` of a running or resumable job's upload objects in name order, starting after `after`.
     pub fn job_objects(&self, job: JobId, after: Option<&str>, limit: usize) -> Result<Vec<ObjectReport>, StoreError> {
         let after = after.map(|name| JobObjectKey { job, name: name.to_owned() });
-        self.list::<JobObjects>(KeyRange::prefix(job.encode()), after.as_ref(), limit).map(values)
+        let rows = self.rows.rows::<JobObjects>(KeyRange::prefix(job.encode()).after_cursor(after));
+        rows.take(limit).map(|row| row.map(|(_, report)| report)).collect()
     }
 
     /// Returns the first ended job that still has object rows to delete.
@@ -329,8 +330,8 @@ impl View {
 
     /// Returns up to `limit` unclosed sessions, oldest first, starting after `after`.
     pub fn sessions(&self, after: Option<SessionId>, limit: usize) -> Result<Vec<SessionState>, StoreError> {
-        let rows = self.list::<Sessions>(KeyRange::all(), after.as_ref(), limit)?;
-        Ok(rows.into_iter().map(|(id, row)| SessionState::new(id, row, self.progress.ticks)).collect())
+        let rows = self.rows.rows::<Sessions>(KeyRange::all().after_cursor(after)).take(limit);
+        rows.map(|row| row.map(|(id, row)| SessionState::new(id, row, self.progress.ticks))).collect()
     }
 
     /// Returns the unclosed sessions that satisfy a condition, oldest first.
@@ -387,20 +388,4 @@ impl View {
     pub(super) fn all<T: Table>(&self) -> Result<Vec<T::Row>, StoreError> {
         self.rows.rows::<T>(KeyRange::all()).map(|row| row.map(|(_, row)| row)).collect()
     }
-
-    pub(super) fn list<T: Table>(
-        &self,
-        range: KeyRange,
-        after: Option<&T::Key>,
-        limit: usize,
-    ) -> Result<Listed<T>, StoreError> {
-        let range = after.map_or(range.clone(), |key| range.after(key));
-        self.rows.rows::<T>(range).take(limit).collect()
-    }
-}
-
-type Listed<T> = Vec<(<T as Table>::Key, <T as Table>::Row)>;
-
-fn values<K, R>(rows: Vec<(K, R)>) -> Vec<R> {
-    rows.into_iter().map(|(_, row)| row).collect()
 }

@@ -54,8 +54,8 @@ impl View {
         limit: usize,
     ) -> Result<Vec<FreedReplica>, StoreError> {
         let after = after.map(|replica| FreedKey { node, replica });
-        let rows = self.list::<Freed>(KeyRange::prefix(node.encode()), after.as_ref(), limit)?;
-        Ok(rows.into_iter().map(|(key, _)| key.replica).collect())
+        let rows = self.rows.rows::<Freed>(KeyRange::prefix(node.encode()).after_cursor(after)).take(limit);
+        rows.map(|row| row.map(|(key, _)| key.replica)).collect()
     }
 
     /// Returns a drained or removed node with a non-empty deletion queue, and up to `limit` of its entries. Such a node may never
@@ -77,11 +77,9 @@ impl View {
     /// Returns up to `limit` entries of a node's repair queue, most urgent first, starting after `after`.
     pub fn repairs(&self, node: NodeId, after: Option<Repair>, limit: usize) -> Result<Vec<Repair>, StoreError> {
         let after = after.map(|Repair { replicas_left, pg, block }| RepairKey { node, replicas_left, pg, block });
-        let rows = self.list::<Repairs>(KeyRange::prefix(node.encode()), after.as_ref(), limit)?;
-        Ok(rows
-            .into_iter()
-            .map(|(RepairKey { replicas_left, pg, block, .. }, _)| Repair { replicas_left, pg, block })
-            .collect())
+        let rows = self.rows.rows::<Repairs>(KeyRange::prefix(node.encode()).after_cursor(after)).take(limit);
+        let repair = |RepairKey { replicas_left, pg, block, .. }| Repair { replicas_left, pg, block };
+        rows.map(|row| row.map(|(key, _)| repair(key))).collect()
     }
 
     /// Returns the given blocks that the state expects on a node's volume. Replicas on a volume other than the assigned
@@ -226,8 +224,8 @@ impl View {
         after: Option<BlockId>,
         limit: usize,
     ) -> Result<Vec<(BlockId, u32)>, StoreError> {
-        let rows = self.list::<GroupBlocks>(GroupBlockKey::range(pg, after), None, limit)?;
-        Ok(rows.into_iter().map(|(key, length)| (key.block, length)).collect())
+        let rows = self.rows.rows::<GroupBlocks>(GroupBlockKey::range(pg, after)).take(limit);
+        rows.map(|row| row.map(|(key, length)| (key.block, length))).collect()
     }
 
     /// Returns the length in bytes of a block before compression, or `None` if it is not a live block of the group.

@@ -139,10 +139,8 @@ impl View {
     /// Returns up to `limit` directory entries in byte order, starting after `after`.
     pub fn read_directory(&self, lin: Lin, after: Option<&Name>, limit: usize) -> Result<Vec<DirectoryEntry>, Failure> {
         tree::directory(&*self.rows, self.point, lin)?;
-        let mut range = KeyRange::prefix(lin.encode());
-        if let Some(name) = after {
-            range = range.after(&EntryKey { parent: lin, name: name.clone() });
-        }
+        let after = after.map(|name| EntryKey { parent: lin, name: name.clone() });
+        let range = KeyRange::prefix(lin.encode()).after_cursor(after);
         let entries = versions::<Entries>(&*self.rows, self.point, range).take(limit).map(|row| {
             let (key, version) = row?;
             Ok(DirectoryEntry { name: key.name, lin: version.row.lin, kind: version.row.kind })
@@ -242,10 +240,7 @@ impl View {
         bytes_max: usize,
     ) -> Result<(Vec<(Bytes, Bytes)>, bool), Failure> {
         tree::inode(&*self.rows, self.point, lin)?;
-        let mut range = KeyRange::prefix(lin.encode());
-        if let Some(name) = after {
-            range = range.after(&XattrKey { lin, name: name.clone() });
-        }
+        let range = KeyRange::prefix(lin.encode()).after_cursor(after.map(|name| XattrKey { lin, name: name.clone() }));
         let mut page = Vec::new();
         let mut bytes = 0;
         for row in versions::<Xattrs>(&*self.rows, self.point, range) {
@@ -327,8 +322,7 @@ impl View {
 
     /// Returns up to `limit` existing LINs in ascending order, starting after `after`.
     pub fn lins(&self, after: Option<Lin>, limit: usize) -> Result<Vec<Lin>, Failure> {
-        let range = after.map_or_else(KeyRange::all, |lin| KeyRange::all().after(&lin));
-        let lins = versions::<Inodes>(&*self.rows, self.point, range).take(limit);
+        let lins = versions::<Inodes>(&*self.rows, self.point, KeyRange::all().after_cursor(after)).take(limit);
         Ok(lins.map(|row| row.map(|(lin, _)| lin)).collect::<Result<_, _>>()?)
     }
 }

@@ -37,6 +37,14 @@ impl KeyRange {
         self
     }
 
+    /// Narrows the range to the page after `cursor`. The first page has no cursor.
+    pub fn after_cursor(self, cursor: Option<impl Key>) -> Self {
+        match cursor {
+            Some(key) => self.after(&key),
+            None => self,
+        }
+    }
+
     /// Ends the range before `key`.
     pub fn until(mut self, key: &impl Key) -> Self {
         self.end = Some(key.encode());

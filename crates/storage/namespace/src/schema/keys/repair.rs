@@ -14,8 +14,7 @@ pub struct GroupBlockKey {
 impl GroupBlockKey {
     /// Returns the range of a group's blocks, starting after `after`.
     pub fn range(pg: PgId, after: Option<BlockId>) -> KeyRange {
-        let all = KeyRange::prefix(pg.encode());
-        after.map_or(all.clone(), |block| all.after(&Self { pg, block }))
+        KeyRange::prefix(pg.encode()).after_cursor(after.map(|block| Self { pg, block }))
     }
 }
 
