@@ -11,15 +11,6 @@ use crate::error::StoreError;
 use crate::schema::tables::{Pgs, Sessions};
 use crate::storage::read::Read as _;
 
-/// The blocks that a session can still publish.
-#[derive(Clone, Copy)]
-enum Publishable {
-    /// The session has ended or expired.
-    None,
-    /// Blocks from this sequence number on.
-    From(u64),
-}
-
 /// Block liveness.
 impl View {
     /// Returns whether the head or any snapshot uses a block. Such a block is never freed.
@@ -39,7 +30,7 @@ impl View {
 
     /// Returns [`Self::may_be_published`] as a function of the sequence number, to test many blocks of one session.
     pub fn publishable_in(&self, session: SessionId) -> Result<impl Fn(u64) -> bool + use<>, StoreError> {
-        let has_ended = matches!(self.publishable(session)?, Publishable::None);
+        let has_ended = self.first_publishable(session)?.is_none();
         let session = self.rows.row::<Sessions>(&session)?;
         Ok(move |sequence| !has_ended && session.as_ref().is_none_or(|session| !session.has_claimed(sequence)))
     }
@@ -65,15 +56,11 @@ impl View {
         let mut sessions = BTreeMap::new();
         let mut orphaned = Vec::new();
         for &block in blocks {
-            let publishable = match sessions.get(&block.session) {
+            let first = match sessions.get(&block.session) {
                 Some(&known) => known,
-                None => *sessions.entry(block.session).or_insert(self.publishable(block.session)?),
+                None => *sessions.entry(block.session).or_insert(self.first_publishable(block.session)?),
             };
-            let over = match publishable {
-                Publishable::None => true,
-                Publishable::From(mark) => block.sequence < mark,
-            };
-            if over && live_block(&*self.rows, block)?.is_none() {
+            if first.is_none_or(|first| block.sequence < first) && live_block(&*self.rows, block)?.is_none() {
                 orphaned.push(block);
             }
         }
@@ -111,13 +98,14 @@ impl View {
         Ok(stray)
     }
 
-    fn publishable(&self, session: SessionId) -> Result<Publishable, StoreError> {
+    /// Returns the first sequence number that a session can still publish, or `None` if it has ended or expired.
+    fn first_publishable(&self, session: SessionId) -> Result<Option<u64>, StoreError> {
         // A session's id is the revision that opened it.
         let known = session.0 <= self.progress.revision.0;
         Ok(match self.rows.row::<Sessions>(&session)? {
-            Some(row) if !row.has_expired(self.progress.ticks) => Publishable::From(row.block_mark),
-            None if !known => Publishable::From(0),
-            Some(_) | None => Publishable::None,
+            Some(row) if !row.has_expired(self.progress.ticks) => Some(row.block_mark),
+            None if !known => Some(0),
+            Some(_) | None => None,
         })
     }
 }

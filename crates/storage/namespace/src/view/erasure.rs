@@ -9,6 +9,7 @@ use crate::blocks::mappings::{Use, decoded};
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, next_key};
+use crate::schema::rows::BlockExtentRow;
 use crate::schema::tables::Pgs;
 use crate::storage::database::Rows as _;
 use crate::storage::read::Read as _;
@@ -75,16 +76,8 @@ impl View {
                 && let Some(group) = self.rows.row::<Pgs>(&pg)?
                 && let Some(&policy) = policies.get(&group.pool)
             {
-                let lin = mapping.content.lin;
-                let length = row.block_length;
-                found.push(UncodedBlock {
-                    lin,
-                    block: row.block,
-                    digest: row.digest,
-                    length,
-                    pool: group.pool,
-                    policy,
-                });
+                let BlockExtentRow { block, digest, block_length: length, .. } = row;
+                found.push(UncodedBlock { lin: mapping.content.lin, block, digest, length, pool: group.pool, policy });
             }
         }
         Ok((found, rest))

@@ -36,8 +36,17 @@ impl View {
         tree::inode(&*self.rows, ReadPoint::Head, lin)?;
         let mut locks = Vec::new();
         for kind in [LockKind::Range, LockKind::Whole] {
-            locks.extend(self.locks_of_kind(lin, kind)?);
+            for (key, row) in locks_on(&*self.rows, lin, kind)? {
+                let session = key.owner.session;
+                if has_locks(&*self.rows, self.progress.ticks, session)? {
+                    let label = self.rows.row::<Sessions>(&session)?.map(|session| session.label);
+                    locks.push(NamedLock { held: held_lock(&key, &row), label: label.unwrap_or_default() });
+                }
+            }
         }
+        locks.sort_by_key(|NamedLock { held, .. }| {
+            (held.lock.kind == LockKind::Whole, held.lock.range.start, held.session)
+        });
         Ok(locks)
     }
 
@@ -47,18 +56,5 @@ impl View {
         let mut files = rows.map(|row| row.map(|(key, _)| key.lin)).collect::<Result<Vec<_>, _>>()?;
         files.dedup();
         Ok(files)
-    }
-
-    fn locks_of_kind(&self, lin: Lin, kind: LockKind) -> Result<Vec<NamedLock>, StoreError> {
-        let mut locks = Vec::new();
-        for (key, row) in locks_on(&*self.rows, lin, kind)? {
-            let session = key.owner.session;
-            if has_locks(&*self.rows, self.progress.ticks, session)? {
-                let label = self.rows.row::<Sessions>(&session)?.map(|session| session.label);
-                locks.push(NamedLock { held: held_lock(&key, &row), label: label.unwrap_or_default() });
-            }
-        }
-        locks.sort_by_key(|named| (named.held.lock.range.start, named.held.session));
-        Ok(locks)
     }
 }

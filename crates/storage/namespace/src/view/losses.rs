@@ -17,7 +17,7 @@ const PAGE_FILES: usize = 128;
 /// A page ends once it has this many blocks. A file lists at most twice as many.
 const PAGE_BLOCKS: usize = 100_000;
 
-/// Tells which blocks of a view are lost. The methods block.
+/// Tells which blocks of a view are lost. Its methods block the calling thread.
 pub struct Losses {
     view: View,
     /// The groups whose complete members do not suffice for a read.

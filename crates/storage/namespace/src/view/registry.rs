@@ -53,22 +53,19 @@ pub struct SessionState {
 
 impl SessionState {
     fn new(id: SessionId, row: SessionRow, ticks: u64) -> Self {
-        let has_expired = row.has_expired(ticks);
-        let SessionRow { label, opened, used, low_water, block_mark, locks, owner, leases, is_fenced, address, .. } =
-            row;
         Self {
             id,
-            label,
-            low_water,
-            block_mark,
-            locks,
-            opened,
-            log: leases.next,
-            used,
-            has_expired,
-            is_fenced,
-            owner,
-            address,
+            has_expired: row.has_expired(ticks),
+            label: row.label,
+            low_water: row.low_water,
+            block_mark: row.block_mark,
+            locks: row.locks,
+            opened: row.opened,
+            log: row.leases.next,
+            used: row.used,
+            is_fenced: row.is_fenced,
+            owner: row.owner,
+            address: row.address,
         }
     }
 }

@@ -165,8 +165,9 @@ impl View {
                 // A block missing on all other nodes is in the first one's repair queue.
                 Some(&first) => {
                     for block in queued_repairs(&*self.rows, first, group.id) {
-                        let key = UnderReplicatedKey { pg: group.id, block: block?, node };
-                        count += u64::from(self.is_sole_replica(key, node, &others)?);
+                        let missing = self.nodes_missing(group.id, block?)?;
+                        let is_sole = !missing.contains(&node) && others.iter().all(|other| missing.contains(other));
+                        count += u64::from(is_sole);
                         if count >= limit as u64 {
                             break;
                         }
@@ -198,18 +199,6 @@ impl View {
             }
         }
         Ok(false)
-    }
-
-    fn is_sole_replica(&self, key: UnderReplicatedKey, node: NodeId, others: &[NodeId]) -> Result<bool, StoreError> {
-        let is_missing = |node| {
-            Ok::<_, StoreError>(self.rows.row::<UnderReplicated>(&UnderReplicatedKey { node, ..key })?.is_some())
-        };
-        for other in others {
-            if !is_missing(*other)? {
-                return Ok(false);
-            }
-        }
-        Ok(!is_missing(node)?)
     }
 
     /// Returns the usage of each placement group that has blocks or a backfill.

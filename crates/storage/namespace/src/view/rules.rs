@@ -8,7 +8,7 @@ use crate::error::StoreError;
 use crate::rules::{Ancestry, InheritedRule, last_parent, parents, pool_for_new_blocks, pool_of};
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, next_key};
-use crate::schema::rows::{EntryRow, Stamped};
+use crate::schema::rows::{BlockExtentRow, EntryRow, Stamped};
 use crate::schema::tables::{Pgs, Pools, References};
 use crate::storage::database::{Pair, Rows as _};
 use crate::storage::read::{Read as _, decode_row};
@@ -157,10 +157,8 @@ impl View {
                 BlockLocation::Lost => false,
             };
             if is_misplaced {
-                let offset = mapping.start;
-                let block = row.block;
-                let length = row.block_length;
-                misplaced.push(MisplacedBlock { lin, offset, block, digest: row.digest, length, pool });
+                let BlockExtentRow { block, digest, block_length: length, .. } = row;
+                misplaced.push(MisplacedBlock { lin, offset: mapping.start, block, digest, length, pool });
             }
         }
         Ok(misplaced)

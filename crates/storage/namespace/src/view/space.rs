@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{PgId, Revision, SnapshotId};
 
 use super::View;
-use crate::blocks::location::location_of;
 use crate::blocks::mappings::{Use, decoded, uses};
 use crate::error::StoreError;
 use crate::fs::truncate::Truncations;
@@ -86,7 +85,7 @@ impl View {
         let mut step = Step { view: self, walk, snapshots, bases: self.base_snapshots()?, rows_left: rows };
         while step.rows_left > 0 {
             let next = match step.walk.stage {
-                Stage::History => step.count_history().map(|()| Stage::Orphans)?,
+                Stage::History => step.count_extents(Extents::HISTORY, KeyRange::all()).map(|()| Stage::Orphans)?,
                 Stage::Orphans => step.count_orphans().map(|()| Stage::Freed)?,
                 Stage::Freed => step.count_freed().map(|()| Stage::Finished)?,
                 Stage::Finished => break,
@@ -123,10 +122,6 @@ impl Step<'_> {
         self.rows_left = self.rows_left.saturating_sub(rows);
     }
 
-    fn count_history(&mut self) -> Result<(), StoreError> {
-        self.count_extents(Extents::HISTORY, KeyRange::all())
-    }
-
     /// Counts the extents that truncations of large files have left in the head.
     fn count_orphans(&mut self) -> Result<(), StoreError> {
         let view = self.view;
@@ -154,7 +149,7 @@ impl Step<'_> {
             self.charge(ROWS_PER_EXTENT);
             if let Some(extent) = decoded(family, Ok(pair))?
                 && let Some(holders) = self.holders(&extent)?
-                && location_of(&*view.rows, extent.row.block)?.is_some_and(|location| location.pg().is_some())
+                && view.block_location(extent.row.block)?.is_some_and(|location| location.pg().is_some())
             {
                 self.add(extent.row.block_length.into(), &holders);
             }

@@ -204,7 +204,10 @@ impl View {
         }
         let content = match inode.body {
             Body::Extents(since) => ContentKey { lin, since },
-            Body::Inline(bytes) => return Ok(seek_inline(offset, what, bytes.len() as u64)),
+            Body::Inline(bytes) if what == Seek::Data && offset < bytes.len() as u64 => {
+                return Ok(SeekResult::Found(offset));
+            }
+            Body::Inline(bytes) => return Ok(seek_past_data(offset.max(bytes.len() as u64), what)),
             _ => return Ok(SeekResult::NotFound),
         };
         let truncations = Truncations::of(&*self.rows, content)?;
@@ -332,16 +335,6 @@ const fn seek_past_data(end: u64, what: Seek) -> SeekResult {
     match what {
         Seek::Data => SeekResult::NotFound,
         Seek::Hole => SeekResult::Found(end),
-    }
-}
-
-/// Seeks in a file with `inline` bytes of data followed by a hole.
-const fn seek_inline(offset: u64, what: Seek, inline: u64) -> SeekResult {
-    match what {
-        Seek::Data if offset < inline => SeekResult::Found(offset),
-        Seek::Data => SeekResult::NotFound,
-        Seek::Hole if offset < inline => SeekResult::Found(inline),
-        Seek::Hole => SeekResult::Found(offset),
     }
 }
 
