@@ -52,7 +52,7 @@ const REPAIRABLE: [Family; 14] = [
     Family::AuditClass,
 ];
 
-/// A read-only handle to a checkpoint, or to the store of a stopped node. All methods block.
+/// A read-only handle to a checkpoint, or to the store of a stopped node. All methods block the calling thread.
 pub struct ClosedStore {
     database: Arc<Database>,
 }
@@ -84,11 +84,8 @@ impl ClosedStore {
     /// # Errors
     /// See [`StoreError::damage`].
     pub fn verify(&self) -> Result<(), StoreError> {
-        Family::ALL.into_iter().try_for_each(|family| self.verify_family(family))
-    }
-
-    fn verify_family(&self, family: Family) -> Result<(), StoreError> {
-        self.database.scan(family, KeyRange::all()).try_for_each(|pair| pair.map(drop))
+        let mut pairs = Family::ALL.into_iter().flat_map(|family| self.database.scan(family, KeyRange::all()));
+        pairs.try_for_each(|pair| pair.map(drop))
     }
 
     /// Returns the apply position.
@@ -102,9 +99,8 @@ impl ClosedStore {
     /// # Errors
     /// The copy cannot be written.
     pub fn salvage(&self, dir: &Path) -> Result<Salvaged, StoreError> {
-        let mut output = Output { database: Database::open(dir)?, batch: WriteBatch::default() };
-        let unreadable = self.copy_families(&mut output)?;
-        let copy = &output.database;
+        let copy = &Database::open(dir)?;
+        let unreadable = self.copy_families(copy)?;
         let describe = |family: &Family| format!("Some rows of the table `{}`.", family.name());
         let unusable =
             Salvaged { is_usable: false, has_diverged: false, losses: unreadable.keys().map(describe).collect() };
@@ -135,19 +131,25 @@ impl ClosedStore {
         Ok(if is_usable { Salvaged { is_usable, has_diverged, losses } } else { unusable })
     }
 
-    fn copy_families(&self, output: &mut Output) -> Result<Unreadable, StoreError> {
+    fn copy_families(&self, copy: &Database) -> Result<Unreadable, StoreError> {
         let mut unreadable = Unreadable::new();
+        let mut batch = WriteBatch::default();
         for family in Family::ALL {
-            if let Some(gap) = self.copy_family(family, output)? {
+            if let Some(gap) = self.copy_family(family, copy, &mut batch)? {
                 unreadable.insert(family, gap);
             }
         }
-        output.write()?;
+        copy.write(batch)?;
         Ok(unreadable)
     }
 
-    /// Copies a family from both ends, and returns the range that could not be read.
-    fn copy_family(&self, family: Family, output: &mut Output) -> Result<Option<KeyRange>, StoreError> {
+    /// Copies a family from both ends, and returns the range that could not be read. Leaves the last rows in `batch`.
+    fn copy_family(
+        &self,
+        family: Family,
+        copy: &Database,
+        batch: &mut WriteBatch,
+    ) -> Result<Option<KeyRange>, StoreError> {
         let mut gap = KeyRange::all();
         for direction in [Direction::Forward, Direction::Reverse] {
             let mut rows = self.database.walk(family, gap.clone(), direction);
@@ -158,7 +160,10 @@ impl ClosedStore {
                     Some(Err(error)) => return Err(error),
                     None => return Ok(None),
                 };
-                output.put(family, &key, &value)?;
+                batch.put_cf(copy.family(family), &key, &value);
+                if batch.size_in_bytes() >= BATCH_BYTES {
+                    copy.write(std::mem::take(batch))?;
+                }
                 match direction {
                     Direction::Forward => gap.start = key,
                     Direction::Reverse => gap.end = Some(key),
@@ -230,21 +235,4 @@ fn delete(store: &Database, family: Family, key: &[u8]) -> Result<(), StoreError
     let mut batch = WriteBatch::default();
     batch.delete_cf(store.family(family), key);
     store.write(batch)
-}
-
-/// The store that receives the copy.
-struct Output {
-    database: Database,
-    batch: WriteBatch,
-}
-
-impl Output {
-    fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        self.batch.put_cf(self.database.family(family), key, value);
-        if self.batch.size_in_bytes() < BATCH_BYTES { Ok(()) } else { self.write() }
-    }
-
-    fn write(&mut self) -> Result<(), StoreError> {
-        self.database.write(std::mem::take(&mut self.batch))
-    }
 }
