@@ -8,6 +8,7 @@ use super::Checker;
 use crate::error::StoreError;
 use crate::schema::family::Family;
 use crate::schema::keys::{Key as _, KeyRange, NameKey, Named, PolicyJobKey};
+use crate::schema::rows::SnapshotRow;
 use crate::schema::tables::{Jobs, Names, Nodes, Pgs, Policies, PolicyJobs, Pools, Sites, Snapshots, Table};
 use crate::storage::meta;
 use crate::storage::read::Read as _;
@@ -20,25 +21,11 @@ impl Checker<'_> {
             let matches = self.name_of(&key, number)?.as_ref() == Some(&key.name);
             self.expect(matches, Family::Name, &key.encode(), "no record has this name");
         }
-        for row in self.rows.rows::<Snapshots>(KeyRange::all()) {
-            let (id, row) = row?;
-            if row.snapshot.state == SnapshotState::Live {
-                self.found_by_name((Named::Snapshot, row.snapshot.name), id.0, Family::Snapshot)?;
-            }
-        }
-        for row in self.rows.rows::<Sites>(KeyRange::all()) {
-            let (id, site) = row?;
-            self.found_by_name((Named::Site, site.name), id.0, Family::Site)?;
-        }
-        for row in self.rows.rows::<Policies>(KeyRange::all()) {
-            let (id, policy) = row?;
-            self.found_by_name((Named::Policy, policy.spec.name), id.0, Family::Policy)?;
-        }
-        for row in self.rows.rows::<Nodes>(KeyRange::all()) {
-            let (id, node) = row?;
-            self.found_by_name((Named::Fingerprint, node.key_fingerprint), id.0, Family::Node)?;
-        }
-        Ok(())
+        let live_name = |row: SnapshotRow| (row.snapshot.state == SnapshotState::Live).then_some(row.snapshot.name);
+        self.found_by_name::<Snapshots>(Named::Snapshot, live_name)?;
+        self.found_by_name::<Sites>(Named::Site, |site| Some(site.name))?;
+        self.found_by_name::<Policies>(Named::Policy, |policy| Some(policy.spec.name))?;
+        self.found_by_name::<Nodes>(Named::Fingerprint, |node| Some(node.key_fingerprint))
     }
 
     /// Returns the name of the record that an index row points to.
@@ -60,9 +47,16 @@ impl Checker<'_> {
         })
     }
 
-    fn found_by_name(&mut self, (named, name): (Named, String), id: u64, family: Family) -> Result<(), StoreError> {
-        let found = self.rows.row::<Names>(&NameKey { named, name })?;
-        self.expect(found == Some(id), family, &id.to_be_bytes(), "record is missing from the name index");
+    /// Checks that the name index points to each named record of a table. Its keys must be big-endian ids.
+    fn found_by_name<T: Table>(&mut self, named: Named, name: fn(T::Row) -> Option<String>) -> Result<(), StoreError> {
+        for row in self.rows.rows::<T>(KeyRange::all()) {
+            let (id, row) = row?;
+            let Some(name) = name(row) else { continue };
+            let key = id.encode();
+            let is_indexed =
+                self.rows.row::<Names>(&NameKey { named, name })?.is_some_and(|id| key == id.to_be_bytes());
+            self.expect(is_indexed, T::FAMILY, &key, "record is missing from the name index");
+        }
         Ok(())
     }
 
@@ -115,18 +109,14 @@ impl Checker<'_> {
     /// Checks reference counts: a policy references its base snapshot, an open job its own snapshot and its base.
     fn needed_snapshots(&mut self) -> Result<(), StoreError> {
         let mut needed: BTreeMap<SnapshotId, u32> = BTreeMap::new();
+        let mut need = |id: SnapshotId| *needed.entry(id).or_default() += 1;
         for row in self.rows.rows::<Policies>(KeyRange::all()) {
-            row?.1
-                .targets
-                .iter()
-                .filter_map(|target| target.base_snapshot)
-                .for_each(|id| *needed.entry(id).or_default() += 1);
+            row?.1.targets.iter().filter_map(|target| target.base_snapshot).for_each(&mut need);
         }
         for row in self.rows.rows::<Jobs>(KeyRange::all()) {
             let (_, job) = row?;
             if !job.is_finished() {
-                let both = [Some(job.snapshot), job.base_snapshot];
-                both.into_iter().flatten().for_each(|id| *needed.entry(id).or_default() += 1);
+                job.base_snapshot.into_iter().chain([job.snapshot]).for_each(&mut need);
             }
         }
         for row in self.rows.rows::<Snapshots>(KeyRange::all()) {
@@ -146,15 +136,11 @@ impl Checker<'_> {
     pub(super) fn replicas(&mut self) -> Result<(), StoreError> {
         for row in self.rows.rows::<Pgs>(KeyRange::all()) {
             let (id, group) = row?;
-            self.expect(
-                self.rows.row::<Pools>(&group.pool)?.is_some(),
-                Family::Pg,
-                &id.encode(),
-                "pool does not exist",
-            );
+            let pool = self.rows.row::<Pools>(&group.pool)?;
+            self.expect(pool.is_some(), Family::Pg, &id.encode(), "pool does not exist");
             let has_active = group.replicas.iter().any(|replica| replica.state.counts_towards_quorum());
             self.expect(has_active, Family::Pg, &id.encode(), "no active replica");
-            let scheme = self.rows.row::<Pools>(&group.pool)?.and_then(|pool| Some(pool.shards?.scheme));
+            let scheme = pool.and_then(|pool| Some(pool.shards?.scheme));
             let counted = group.replicas.iter().filter(|replica| replica.state.counts_towards_quorum());
             let shards: BTreeSet<u8> = counted.map(|replica| replica.shard).collect();
             let has_shards = scheme.is_none_or(|scheme| shards.into_iter().eq(0..scheme.shards()));
