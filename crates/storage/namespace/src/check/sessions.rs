@@ -84,12 +84,8 @@ impl Checker<'_> {
             };
             let claimed = session.as_ref().is_none_or(|session| session.has_claimed(block.sequence));
             self.expect(claimed, Family::Block, &key, "session could publish the block again");
-            self.expect(
-                block.session.0 <= self.progress.revision.0,
-                Family::Block,
-                &key,
-                "session id is in the future",
-            );
+            let was_opened = block.session.0 <= self.progress.revision.0;
+            self.expect(was_opened, Family::Block, &key, "session id is in the future");
             self.expect(block.sequence < u64::MAX, Family::Block, &key, "block sequence number is out of range");
             before = Some((block.session, session));
         }

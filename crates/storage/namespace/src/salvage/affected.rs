@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{BlockId, FileKind, Lin, Revision, SnapshotId};
 
-use super::put;
 use crate::blocks::mappings::uses;
 use crate::error::StoreError;
 use crate::fs::truncate::XATTRS;
@@ -70,7 +69,7 @@ impl Stores<'_> {
             return Ok(true);
         }
         match self.damaged.get(family, key) {
-            Ok(Some(value)) => put(self.copy, family, key, &value).map(|()| true),
+            Ok(Some(value)) => self.copy.put(family, key, &value).map(|()| true),
             Err(error) if error.damage().is_none() => Err(error),
             _ => Ok(false),
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use types::{Account, BlockId, BlockLocation, GroupUsage, Lin, PgId, Revision, SnapshotId};
 
 use super::affected::{Stores, Unreadable};
-use super::{clear, delete, put};
+use super::clear;
 use crate::audit::{Class, length};
 use crate::blocks::mappings::uses;
 use crate::error::StoreError;
@@ -93,11 +93,11 @@ pub fn rebuild(store: &Database, unreadable: &Unreadable) -> Result<Vec<String>,
 }
 
 pub fn put_row<T: Table>(store: &Database, key: &T::Key, row: &T::Row) -> Result<(), StoreError> {
-    put(store, T::FAMILY, &key.encode(), &encode(row))
+    store.put(T::FAMILY, &key.encode(), &encode(row))
 }
 
 fn put_missing(store: &Database, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-    if store.get(family, key)?.is_some() { Ok(()) } else { put(store, family, key, value) }
+    if store.get(family, key)?.is_some() { Ok(()) } else { store.put(family, key, value) }
 }
 
 /// Registers every block that a row names. One that no row names belonged to files that have lost their extents.
@@ -146,7 +146,7 @@ fn recount_groups(store: &Database) -> Result<(), StoreError> {
             usage.missing.entry(node).or_default().insert(length);
         }
         if usage == GroupUsage::default() {
-            delete(store, Family::GroupUsage, &pg.encode())?;
+            store.delete(Family::GroupUsage, &pg.encode())?;
         } else {
             put_row::<GroupUsages>(store, &pg, &usage)?;
         }
@@ -187,7 +187,7 @@ fn complete_references(store: &Database) -> Result<(), StoreError> {
         let mapping = mapping?;
         let key = [FIRST_MAPPING, mapping.block.encode().as_slice()].concat();
         match store.get(Family::Meta, &key)?.and_then(|first| MappingKey::decode(&first)) {
-            None => put(store, Family::Meta, &key, &mapping.encode())?,
+            None => store.put(Family::Meta, &key, &mapping.encode())?,
             Some(first) if first != mapping => {
                 put_row::<References>(store, &first, &Present)?;
                 put_row::<References>(store, &mapping, &Present)?;
@@ -215,7 +215,7 @@ fn rebuild_tombstones(store: &Database) -> Result<(), StoreError> {
     for row in store.rows::<Changes>(KeyRange::all()) {
         let (key, row) = row?;
         if row.is_tombstone() {
-            delete(store, Family::Changed, &key.encode())?;
+            store.delete(Family::Changed, &key.encode())?;
         }
     }
     let tombstone = ChangedRow { flags: ChangeFlags::ALL.bits(), ..ChangedRow::default() };
@@ -319,7 +319,7 @@ fn recount_audit_log(store: &Database, gap: &KeyRange) -> Result<String, StoreEr
     for row in store.rows::<Names>(KeyRange::prefix([Named::Request as u8])) {
         let (key, revision) = row?;
         if store.row::<AuditLog>(&Revision(revision))?.is_none() {
-            delete(store, Family::Name, &key.encode())?;
+            store.delete(Family::Name, &key.encode())?;
         }
     }
     Ok(format!("{lost} records of the audit log, after revision {after} and up to revision {until}."))

@@ -4,7 +4,6 @@ use types::Revision;
 
 use super::affected::Stores;
 use super::derived::{count_records, put_row};
-use super::{delete, put};
 use crate::audit::Class;
 use crate::error::StoreError;
 use crate::file_audit::{block, summary};
@@ -34,7 +33,7 @@ pub fn rebuild(stores: &Stores<'_>) -> Result<String, StoreError> {
             }
         }
     }
-    put(stores.copy, Family::Meta, PROGRESS_KEY, &encode(&progress))?;
+    stores.copy.put(Family::Meta, PROGRESS_KEY, &encode(&progress))?;
     let loss = match has_lost {
         true => "Some events of the file audit.",
         false => "The counters and summaries of the audit logs. They were rebuilt.",
@@ -60,7 +59,7 @@ fn recover_stream(stores: &Stores<'_>, stream: Stream, recorded: StreamCounts) -
     for row in store.rows::<EventSummaries>(SummaryKey::after(stream, Revision::default())) {
         let (key, _) = row?;
         if !stores.recover(Family::AuditClass, &EventBlockKey { stream, last: key.last }.encode())? {
-            delete(store, Family::AuditClass, &key.encode())?;
+            store.delete(Family::AuditClass, &key.encode())?;
         }
     }
     let mut found = summarize_blocks(store, stream, recorded.pruned)?;

@@ -222,17 +222,5 @@ fn is_repairable(family: Family, unreadable: &Unreadable) -> bool {
 }
 
 fn clear(store: &Database, family: Family, range: KeyRange) -> Result<(), StoreError> {
-    store.scan(family, range).try_for_each(|pair| delete(store, family, &pair?.0))
-}
-
-fn put(store: &Database, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-    let mut batch = WriteBatch::default();
-    batch.put_cf(store.family(family), key, value);
-    store.write(batch)
-}
-
-fn delete(store: &Database, family: Family, key: &[u8]) -> Result<(), StoreError> {
-    let mut batch = WriteBatch::default();
-    batch.delete_cf(store.family(family), key);
-    store.write(batch)
+    store.scan(family, range).try_for_each(|pair| store.delete(family, &pair?.0))
 }

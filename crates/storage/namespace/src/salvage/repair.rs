@@ -11,7 +11,7 @@ use types::{
 };
 
 use super::affected::Affected;
-use super::{clear, delete, derived, put, report};
+use super::{clear, derived, report};
 use crate::backup::{job, policy};
 use crate::blocks::mappings::{first_use, uses};
 use crate::error::{Failure, StoreError};
@@ -134,7 +134,7 @@ fn replace_directory(store: &Database, lin: Lin, changed: Revision) -> Result<()
     let nlink = if is_linked { 2 } else { 0 };
     let now = progress.time.now;
     let row = InodeRow { mode: 0o700, nlink, atime: now, mtime: now, ctime: now, changed, ..genesis::root() };
-    put(store, Family::Inode, &lin.encode(), &encode(&Stamped { revision, row }))
+    store.put(Family::Inode, &lin.encode(), &encode(&Stamped { revision, row }))
 }
 
 /// Deletes the handles, locks and pending truncations of a file, which are counted elsewhere.
@@ -164,7 +164,7 @@ fn remove_file(store: &Database, lin: Lin, parents: &mut BTreeSet<Lin>) -> Resul
             // The key of a link is a LIN followed by the key of its entry, which has the same birth.
             let entry = link.get(size_of::<u64>()..).unwrap_or_default();
             parents.extend(entry.get(..size_of::<u64>()).and_then(Lin::decode));
-            delete(store, entries, entry)?;
+            store.delete(entries, entry)?;
         }
     }
     BY_FILE.into_iter().try_for_each(|family| clear(store, family, rows.clone()))
@@ -177,7 +177,7 @@ fn recount_versions(store: &Database, lin: Lin) -> Result<(), StoreError> {
             let mut inode: Version<Inodes> = decode_row(family, &key, &value)?;
             let birth = if family == Family::Inode { inode.revision } else { split_history_key::<Inodes>(&key)?.1 };
             recount(store, lin, ReadPoint::At(birth), &mut inode.row)?;
-            put(store, family, &key, &encode(&inode))?;
+            store.put(family, &key, &encode(&inode))?;
         }
     }
     Ok(())
@@ -207,9 +207,9 @@ fn update_change_index(store: &Database, removed: &BTreeSet<Lin>, changed: &BTre
     for row in store.rows::<Changes>(KeyRange::all()) {
         let (key, row) = row?;
         if removed.contains(&key.lin) {
-            delete(store, Family::Changed, &key.encode())?;
+            store.delete(Family::Changed, &key.encode())?;
         } else if changed.contains(&key.lin) {
-            put(store, Family::Changed, &key.encode(), &encode(&ChangedRow { flags: row.flags | any_change, ..row }))?;
+            store.put(Family::Changed, &key.encode(), &encode(&ChangedRow { flags: row.flags | any_change, ..row }))?;
         }
     }
     Ok(())
@@ -221,7 +221,7 @@ fn prune_deadlists(store: &Database) -> Result<(), StoreError> {
         let (dead, _) = row?;
         let key = if dead.family == Family::Changed { dead.key.clone() } else { history_key(&dead.key, dead.birth) };
         if store.get(dead.family, &key)?.is_none() {
-            delete(store, Family::Deadlist, &dead.encode())?;
+            store.delete(Family::Deadlist, &dead.encode())?;
         }
     }
     Ok(())
@@ -234,15 +234,15 @@ fn mark_key(block: BlockId) -> Vec<u8> {
 /// Marks the blocks that an extent or a pending search names, and deletes the references that neither does.
 fn mark_used_blocks(store: &Database) -> Result<(), StoreError> {
     for found in uses(store, KeyRange::all()) {
-        put(store, Family::Meta, &mark_key(found?.row.block), &[])?;
+        store.put(Family::Meta, &mark_key(found?.row.block), &[])?;
     }
     for row in store.rows::<Searches>(KeyRange::all()) {
-        put(store, Family::Meta, &mark_key(row?.0.block), &[])?;
+        store.put(Family::Meta, &mark_key(row?.0.block), &[])?;
     }
     for row in store.rows::<References>(KeyRange::all()) {
         let (mapping, _) = row?;
         if store.row::<Searches>(&mapping)?.is_none() && first_use(store, mapping, types::BLOCK_LENGTH_MAX)?.is_none() {
-            delete(store, Family::Reference, &mapping.encode())?;
+            store.delete(Family::Reference, &mapping.encode())?;
         }
     }
     Ok(())
@@ -255,8 +255,8 @@ fn forget_unused_blocks(store: &Database) -> Result<(), StoreError> {
     for row in store.rows::<Locations>(KeyRange::all()) {
         let (block, location) = row?;
         match (&location, is_used(block)?) {
-            (BlockLocation::Replicas { id, .. }, true) => put(store, Family::Meta, &mark_key(*id), &[])?,
-            (BlockLocation::Replicas { .. }, false) => delete(store, Family::Location, &block.encode())?,
+            (BlockLocation::Replicas { id, .. }, true) => store.put(Family::Meta, &mark_key(*id), &[])?,
+            (BlockLocation::Replicas { .. }, false) => store.delete(Family::Location, &block.encode())?,
             (_, false) => transact(store, |tx| {
                 tx.release_location(block, &location, FreedReplica::NO_QUARANTINE).map_err(Failure::Store)
             })?,
@@ -269,7 +269,7 @@ fn forget_unused_blocks(store: &Database) -> Result<(), StoreError> {
             && let Some(group) = store.row::<Pgs>(&pg)?
         {
             transact(store, |tx| tx.leave_group(block, &group).map(drop).map_err(Failure::Store))?;
-            delete(store, Family::Block, &block.encode())?;
+            store.delete(Family::Block, &block.encode())?;
         }
     }
     clear(store, Family::Meta, KeyRange::prefix(MARK))
@@ -281,7 +281,7 @@ fn prune_scopes(store: &Database) -> Result<(), StoreError> {
         let (lin, _) = row?;
         let has_usage = store.row::<Usages>(&Account::Directory(lin))?.is_some();
         if !has_usage && store.get(Family::Inode, &lin.encode())?.is_none() {
-            delete(store, Family::Scope, &lin.encode())?;
+            store.delete(Family::Scope, &lin.encode())?;
         }
     }
     Ok(())

@@ -2,16 +2,12 @@
 
 use std::path::Path;
 
-use rocksdb::WriteBatch;
-
 use crate::storage::database::Database;
 use crate::{Family, StoreError};
 
 /// Writes a raw row into a closed store.
 pub fn put_row(dir: &Path, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
     let database = Database::open(dir)?;
-    let mut batch = WriteBatch::default();
-    batch.put_cf(database.family(family), key, value);
-    database.write(batch)?;
+    database.put(family, key, value)?;
     database.flush()
 }

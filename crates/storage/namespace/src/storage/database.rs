@@ -196,6 +196,20 @@ impl Database {
         self.db.write_opt(batch, &options).map_err(|cause| self.error("writing a batch", cause))
     }
 
+    /// Writes one row, outside of any transaction.
+    pub fn put(&self, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        let mut batch = WriteBatch::default();
+        batch.put_cf(self.family(family), key, value);
+        self.write(batch)
+    }
+
+    /// Deletes one row, outside of any transaction.
+    pub fn delete(&self, family: Family, key: &[u8]) -> Result<(), StoreError> {
+        let mut batch = WriteBatch::default();
+        batch.delete_cf(self.family(family), key);
+        self.write(batch)
+    }
+
     /// Returns a number that grows with every write, at the moment when the write becomes visible to new snapshots.
     pub fn sequence(&self) -> u64 {
         self.db.latest_sequence_number()

@@ -97,6 +97,7 @@ impl View {
         Ok(TieredPage { blocks, next })
     }
 
+    /// Returns the locations of the next `limit` moved blocks after `after`.
     pub(super) fn moved(
         &self,
         after: Option<BlockId>,
