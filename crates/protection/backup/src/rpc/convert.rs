@@ -76,7 +76,8 @@ fn decode_unit(unit: proto::WorkUnit) -> Result<Unit, InvalidMessage> {
         return Err(InvalidMessage::Missing { field: "items" });
     }
     let items = unit.items.into_iter().map(|proto::WorkItem { lin, start, end }| match end {
-        Some(value) if value <= start => Err(InvalidMessage::Range { field: "end", value }),
+        // The empty range at offset 0 is valid: it stands for a file's metadata alone.
+        Some(value) if start > 0 && value <= start => Err(InvalidMessage::Range { field: "end", value }),
         _ => Ok(Item { lin: Lin(lin), from: start, until: end }),
     });
     Ok(Unit::new(items.collect::<Result<_, _>>()?, unit.bytes, unit.preferred_node.map(NodeId)))
@@ -211,6 +212,13 @@ mod tests {
         }
         let wait = Duration::from_micros(1_500_001);
         assert_eq!(decode_wait(encode_wait(wait)), Ok(wait));
+    }
+
+    #[test]
+    fn unit_with_only_the_metadata_of_a_file_round_trips() {
+        let metadata = Item { lin: Lin(8), from: 0, until: Some(0) };
+        let response = PullResponse::Unit(Unit::new(vec![metadata], 0, None));
+        assert_eq!(proto::PullResponse::from(response.clone()).try_into(), Ok(response));
     }
 
     #[test]
