@@ -93,8 +93,7 @@ impl ServiceGenerator for Services {
             }}
 
             pub mod {module}_client {{
-                {doc}
-                #[derive(Clone, Debug)]
+                {doc}#[derive(Clone, Debug)]
                 pub struct {name}Client(crate::rpc::Client);
 
                 impl {name}Client {{
@@ -108,8 +107,7 @@ impl ServiceGenerator for Services {
             pub mod {module}_server {{
                 pub const SERVICE_NAME: &str = "{full_name}";
 
-                {doc}
-                #[tonic::async_trait]
+                {doc}#[tonic::async_trait]
                 pub trait {name}: Send + Sync + 'static {{
                     {declarations}
                 }}
