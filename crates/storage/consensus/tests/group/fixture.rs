@@ -335,7 +335,7 @@ pub fn image(from: &Path) -> TempDir {
 pub fn names(dir: &Path) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
     for entry in Files::real().list(dir).unwrap() {
-        if entry.kind.is_dir() { found.extend(names(&entry.path)) } else { drop(found.insert(entry.path)) }
+        found.extend(if entry.kind.is_dir() { names(&entry.path) } else { BTreeSet::from([entry.path]) });
     }
     found
 }
