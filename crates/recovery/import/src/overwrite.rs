@@ -46,6 +46,8 @@ pub async fn compare(
 }
 
 async fn take_snapshot(context: &ImportContext) -> Result<Undo, ImportError> {
+    // The comparison may have taken long enough for mounts to buffer more.
+    context.host.flush_holders().await?;
     let name = undo_snapshot_name("restore", &context.seed);
     match context.state.propose(Operation::Change(Change::CreateSnapshot { name })).await? {
         Outcome::Snapshot(snapshot) => Ok(Undo { snapshot: snapshot.id, name: snapshot.name }),

@@ -168,6 +168,8 @@ impl Rollback {
     /// Prepares for the first change: exempts the session from quotas, since it adds files before it removes others,
     /// and takes the undo snapshot unless an earlier attempt has.
     pub(crate) async fn prepare(&self, session: &Session, state: &ReplicatedState) -> Result<(), JobError> {
+        // Mounts may have buffered more changes during the comparison, and the undo snapshot must include them.
+        state.flush_holders(self.holders()).await.map_err(Failure::from)?;
         state
             .propose(Operation::Quota(QuotaOperation::Exempt { session: session.id() }))
             .await

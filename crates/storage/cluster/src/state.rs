@@ -79,7 +79,8 @@ impl ReplicatedState {
                  to exports, accounts, blocks, share links and quotas, so make them there too",
             );
         }
-        let follow_up = match Affected::by(&principal, &operation) {
+        // Scheduled work must not wait for clients, and jobs flush at the points that they choose.
+        let follow_up = match Affected::by(&operation).filter(|_| !matches!(principal, Principal::Node(_))) {
             Some(affected) => Some(Box::pin(self.flush_affected(affected)).await?),
             None => None,
         };

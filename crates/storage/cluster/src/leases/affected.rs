@@ -1,5 +1,5 @@
-//! Decides which lease holders must be flushed before and after an administrator's operation or a job's snapshot
-//! (docs/protocols/access.md). Every such proposal passes through here, so no handler or job can forget that.
+//! Decides which lease holders must be flushed before and after an administrator's operation
+//! (docs/protocols/access.md). Every proposal on behalf of a user passes through here, so no handler can forget that.
 //!
 //! A holder buffers changes, and caches its quotas and the settings of its export and user. It is flushed before an operation, so
 //! that a snapshot contains its changes and new settings reject none of them, and afterwards, so that it stops using the old settings.
@@ -7,7 +7,7 @@
 use namespace::View;
 use types::{
     Account, Action, Change, DomainMember, Export, JobOperation, Lin, LocalUser, Operation, PlacementRule, PolicyId,
-    Principal, QuotaOperation, Record as _, RecordUpdate, Snapshot, Timestamp, User,
+    Principal, QuotaOperation, Record as _, RecordUpdate, Timestamp, User,
 };
 
 use super::{Holders, Updated};
@@ -38,18 +38,15 @@ pub(crate) struct FollowUp {
 
 impl Affected {
     /// Returns `None` for an operation that concerns no holder, or whose conflicts the state machine detects by itself.
-    pub(crate) fn by(principal: &Principal, operation: &Operation) -> Option<Self> {
+    pub(crate) fn by(operation: &Operation) -> Option<Self> {
         let quota = |account: &Account, flush_before| {
             let root = if let Account::Directory(directory) = account { *directory } else { Lin::ROOT };
             Some(Self::Tree { root, flush_before, flush_after: true })
         };
         match operation {
-            // The journal of a continuous backup takes its snapshots on a schedule.
-            Operation::Change(Change::CreateSnapshot { name }) if !name.starts_with(Snapshot::JOURNAL_PREFIX) => {
+            Operation::Change(Change::CreateSnapshot { .. }) => {
                 Some(Self::Tree { root: Lin::ROOT, flush_before: true, flush_after: false })
             }
-            // Scheduled work must not wait for clients, and jobs flush at the points that they choose.
-            _ if matches!(principal, Principal::Node(_)) => None,
             Operation::Job(JobOperation::Start { policy, .. }) => Some(Self::Policy(*policy)),
             // The first flush brings the usage up to date. What a holder has not sent by then stays covered by its allowance.
             Operation::Quota(QuotaOperation::Set { account, .. }) => quota(account, true),
