@@ -309,7 +309,7 @@ impl Server {
 
     async fn flush(&self) -> Result<(), Problem> {
         leases::wait_for_cached_writes().await;
-        Box::pin(self.vfs.flush_all()).await.map_err(cannot("commit the clients' writes"))
+        self.vfs.flush_all().await.map_err(cannot("commit the clients' writes"))
     }
 
     async fn disconnect_blocked_hosts(&self, old: &Settings, new: &Settings) {

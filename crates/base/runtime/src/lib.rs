@@ -18,6 +18,12 @@ mod seed;
 mod tasks;
 pub mod telemetry;
 
+/// Makes an `async fn` return a boxed future, which is compiled once, with the optimizations of its own crate.
+///
+/// Otherwise its body, and that of every `async fn` that it awaits, is compiled again in each crate that awaits it. So this
+/// belongs on the large entry points of the crates that the release profile optimizes fully. It costs one allocation per call.
+/// The function must not be generic, or have `'_` among its parameters.
+pub use async_recursion::async_recursion as boxed;
 pub use budget::{ByteBudget, BytePermit};
 pub use clock::{Clock, TimedOut, WallTime};
 pub use error_chain::error_chain;

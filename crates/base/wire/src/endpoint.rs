@@ -104,6 +104,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// Fails if the address or TLS configuration is invalid, or the peer is unreachable.
+    #[runtime::boxed]
     pub async fn connect(&self) -> Result<Connection, ConnectError> {
         let prepared = self.prepare()?;
         let channel = match self.clone() {

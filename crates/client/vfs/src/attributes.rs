@@ -72,6 +72,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `ESTALE` if the inode or its snapshot has been deleted.
+    #[runtime::boxed]
     pub async fn stat(&self, node: Node) -> Result<Stat> {
         // Sampled first: if write-back completes during the request, the response may predate it.
         let pending = self.open_file(node).and_then(|file| file.pending());
@@ -222,6 +223,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `EROFS` in a snapshot; `EDQUOT` or `EFBIG` for a size or owner that exceeds a limit.
+    #[runtime::boxed]
     pub async fn set_attributes(self: &Arc<Self>, node: Node, changes: AttributeChanges) -> Result<Stat> {
         self.change_attributes(node, None, changes).await
     }
@@ -366,7 +368,7 @@ impl Vfs {
         }
         if mode != current {
             let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
-            Box::pin(self.set_attributes(node, changes)).await?;
+            self.set_attributes(node, changes).await?;
         }
         Ok(mode != current)
     }

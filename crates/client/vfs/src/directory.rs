@@ -109,6 +109,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `ENOTDIR`, or `ESTALE` if the directory has been deleted.
+    #[runtime::boxed]
     pub async fn list(&self, directory: Node, after: Option<&Name>, limit: u32) -> Result<(Vec<DirectoryEntry>, bool)> {
         if directory.view == View::SnapshotList {
             return Ok((self.list_snapshots(directory.lin, after).await?, false));

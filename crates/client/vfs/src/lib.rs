@@ -119,6 +119,7 @@ impl Vfs {
     ///
     /// # Errors
     /// The session cannot be opened.
+    #[runtime::boxed]
     pub async fn new(
         client: Client,
         label: String,
@@ -173,6 +174,7 @@ impl Vfs {
     ///
     /// # Errors
     /// Changes could not be committed, now or earlier, or the cluster is unreachable.
+    #[runtime::boxed]
     pub async fn shutdown(self: &Arc<Self>) -> Result<()> {
         self.sessions.begin_close();
         let is_committed = !self.has_uncommitted();

@@ -100,6 +100,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `ENOENT`, `ENOTDIR`, or `ESTALE` if the directory has been deleted.
+    #[runtime::boxed]
     pub async fn lookup(&self, parent: Node, name: &Name) -> Result<Stat> {
         if parent.view == View::SnapshotList {
             return self.lookup_snapshot(parent.lin, name).await;
@@ -215,6 +216,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `EEXIST`, `EDQUOT`, or `EROFS` in a snapshot.
+    #[runtime::boxed]
     pub async fn create(self: &Arc<Self>, parent: Node, name: Name, new: NewFile) -> Result<Stat> {
         let create = self.prepare_create(parent, name, new).await?;
         match self.log_create(create.clone()).await {
@@ -297,6 +299,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `EEXIST`; `EPERM` for a directory; `EXDEV` from a snapshot or across directory quotas.
+    #[runtime::boxed]
     pub async fn link(self: &Arc<Self>, node: Node, parent: Node, name: Name) -> Result<Stat> {
         let parent = parent.writable()?;
         let lin = node.writable().map_err(|_| Errno::XDEV)?;
@@ -339,6 +342,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `ENOENT`, `ENOTEMPTY`, `EISDIR` or `ENOTDIR`.
+    #[runtime::boxed]
     pub async fn remove(self: &Arc<Self>, parent: Node, name: Name, expect: Removal) -> Result<()> {
         let parent = parent.writable()?;
         let name = self.unaliased(Node::head(parent), name).await?;
@@ -369,6 +373,7 @@ impl Vfs {
     ///
     /// # Errors
     /// Those of the system call; `EXDEV` across directory quotas.
+    #[runtime::boxed]
     pub async fn rename(self: &Arc<Self>, from: (Node, Name), to: (Node, Name), mode: RenameMode) -> Result<Renamed> {
         let from_parent = from.0.writable()?;
         let to_parent = to.0.writable()?;

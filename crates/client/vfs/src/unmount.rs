@@ -26,7 +26,7 @@ impl Vfs {
         self.sessions.begin_close();
         while self.has_uncommitted() {
             // A failure is either retried, or recorded as a loss.
-            let _ = Box::pin(self.flush_all()).await;
+            let _ = self.flush_all().await;
             if self.has_uncommitted() {
                 self.clock.sleep(RETRY_DELAY).await;
             }

@@ -66,6 +66,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `EEXIST` or `ENODATA` according to `mode`; `EINVAL` for a malformed ACL; `E2BIG` above 64 KiB.
+    #[runtime::boxed]
     pub async fn set_xattr(
         self: &Arc<Self>,
         node: Node,

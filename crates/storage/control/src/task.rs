@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use runtime::{Clock, OnError, Shutdown, TaskReporter, Tasks, error_chain};
 use tokio::time::Instant;
@@ -44,19 +45,16 @@ pub struct TaskRunner {
 
 impl TaskRunner {
     /// Runs `task` until shutdown, and records the outcomes of its steps in [`Tasks::reports`]. A panic stops the process.
-    pub fn spawn(&self, name: &str, mut task: impl Task) {
+    pub fn spawn(&self, name: &str, task: impl Task) {
+        self.spawn_boxed(name, Box::new(task));
+    }
+
+    fn spawn_boxed(&self, name: &str, mut task: Box<dyn BoxedTask>) {
         let shutdown = self.tasks.shutdown();
         let clock = self.clock.clone();
         let mut reporter = self.tasks.reporter(name, clock.clone());
         self.tasks.spawn(name, OnError::Exit, async move {
-            while let Some(result) = shutdown.unless_cancelled(Box::pin(task.step(&clock))).await {
-                let delay = match result {
-                    Ok(delay) => {
-                        reporter.succeeded();
-                        delay
-                    }
-                    Err(error) => task.on_error(&error).max(backoff(reporter.failed(&error.to_string()))),
-                };
+            while let Some(delay) = shutdown.unless_cancelled(task.reported_step(&clock, &mut reporter)).await {
                 shutdown.unless_cancelled(clock.sleep(delay)).await;
             }
         });
@@ -65,6 +63,21 @@ impl TaskRunner {
     /// Returns a supervisor without children. It starts the child of a key at most once per `restart_pause`.
     pub fn supervisor<K>(&self, restart_pause: Duration) -> Supervisor<K> {
         Supervisor { runner: self.clone(), restart_pause, children: BTreeMap::new() }
+    }
+}
+
+/// A [`Task`] as a trait object, so that the loop around it is compiled once.
+trait BoxedTask: Send {
+    /// Runs one step, reports its outcome, and returns the delay before the next.
+    fn reported_step<'a>(&'a mut self, clock: &'a Clock, reporter: &'a mut TaskReporter) -> BoxFuture<'a, Duration>;
+}
+
+impl<T: Task> BoxedTask for T {
+    fn reported_step<'a>(&'a mut self, clock: &'a Clock, reporter: &'a mut TaskReporter) -> BoxFuture<'a, Duration> {
+        Box::pin(async move {
+            let result = self.step(clock).await.inspect(|_| reporter.succeeded());
+            result.unwrap_or_else(|error| self.on_error(&error).max(backoff(reporter.failed(&error.to_string()))))
+        })
     }
 }
 

@@ -226,7 +226,7 @@ impl State {
                 };
             }
         };
-        let stat = Box::pin(self.vfs.stat(node)).await?;
+        let stat = self.vfs.stat(node).await?;
         Ok(Ok(Found { attr: self.attr(&stat).await?, name_ttl: Duration::ZERO, location: None, stat }))
     }
 
@@ -249,14 +249,14 @@ impl State {
         let new = self.with_umask(new);
         let created = match self.is_temporary_directory(&name) {
             true => Box::pin(self.vfs.create_temporary(parent, name.clone(), new)).await,
-            false => self.change(None, Box::pin(self.vfs.create(parent, name.clone(), new))).await,
+            false => self.change(None, self.vfs.create(parent, name.clone(), new)).await,
         };
         self.found(parent, &name, created.map_err(in_removed_directory)?).await
     }
 
     async fn link(&self, ino: INodeNo, parent: INodeNo, name: Name) -> Result<Found> {
         let parent = self.node(parent)?;
-        let stat = self.change(None, Box::pin(self.vfs.link(self.node(ino)?, parent, name.clone()))).await?;
+        let stat = self.change(None, self.vfs.link(self.node(ino)?, parent, name.clone())).await?;
         self.found(parent, &name, stat).await
     }
 
@@ -264,7 +264,7 @@ impl State {
         let source = (from.parent, self.stored_name(from.parent, &from.name).await?);
         let target = (to.parent, self.stored_name(to.parent, &to.name).await?);
         let is_respelled = target.1 != to.name;
-        let renamed = self.change(None, Box::pin(self.vfs.rename(source, target, mode))).await?;
+        let renamed = self.change(None, self.vfs.rename(source, target, mode)).await?;
         let is_move = from.parent != to.parent;
         let exchanged = (mode == RenameMode::Exchange).then_some((renamed.target, from));
         for (lin, location) in std::iter::once((renamed.source, to)).chain(exchanged) {

@@ -96,7 +96,7 @@ impl State {
             if stat.attributes.kind != FileKind::File || !self.retries.contains(thread) {
                 return Ok(stat);
             }
-            match Box::pin(self.vfs.open(stat.node, OpenMode::Write)).await {
+            match self.vfs.open(stat.node, OpenMode::Write).await {
                 Ok((stat, handle)) => {
                     self.retries.0.lock().remove(&thread);
                     let pinned = self.opened(stat.clone(), handle, OFlags::RDONLY);

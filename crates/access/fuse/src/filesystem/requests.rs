@@ -36,7 +36,7 @@ impl Filesystem {
         serve!(self.caller(request).changing(), reply, |fs| {
             let parent = fs.node(parent)?;
             let name = fs.stored_name(parent, &name?).await?;
-            fs.change(None, Box::pin(fs.vfs.remove(parent, name, expect))).await
+            fs.change(None, fs.vfs.remove(parent, name, expect)).await
         });
     }
 }

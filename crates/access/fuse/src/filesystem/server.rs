@@ -85,7 +85,7 @@ impl State {
             return result;
         }
         let name = self.stored_xattr_name(node, name).await?;
-        self.change(Some(node), Box::pin(self.vfs.set_xattr(node, name, value, mode, by))).await
+        self.change(Some(node), self.vfs.set_xattr(node, name, value, mode, by)).await
     }
 
     /// Returns the attribute that holds a named stream, which may have been stored as a Mac spells it.
@@ -108,7 +108,7 @@ impl State {
             return Ok(name.clone());
         }
         for spelling in [name.clone()].into_iter().chain(others) {
-            match Box::pin(self.vfs.lookup(parent, &spelling)).await {
+            match self.vfs.lookup(parent, &spelling).await {
                 Err(error) if error.0 == Errno::NOENT => {}
                 result => return result.map(|_| spelling),
             }

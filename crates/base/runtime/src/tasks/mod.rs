@@ -149,10 +149,14 @@ impl Tasks {
     where
         F: Future<Output: TaskOutput> + Send + 'static,
     {
+        self.spawn_boxed(name, on_error, Box::pin(future));
+    }
+
+    /// Takes a trait object so that this and Tokio's task code are not compiled again for every caller.
+    fn spawn_boxed<T: TaskOutput + 'static>(&self, name: &str, on_error: OnError, future: BoxFuture<'static, T>) {
         let registration = Registration::new(&self.group, name, on_error);
         let span = registration.span();
         let task = async move { registration.finish(AssertUnwindSafe(future).catch_unwind().await) };
-        // Without `boxed`, Tokio's task code is compiled, and `Send` proved throughout it, for every caller.
         tokio::spawn(task.boxed().instrument(span));
     }
 

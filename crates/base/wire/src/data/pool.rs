@@ -88,7 +88,7 @@ impl Pool {
         let permit = self.in_use.try_acquire().ok()?;
         let stream = match self.take_idle() {
             Some(stream) => stream,
-            None if self.should_connect(length) => Box::pin(self.connect()).await?,
+            None if self.should_connect(length) => self.connect().await?,
             None => return None,
         };
         Some(Reserved { pool: self, stream, _permit: permit })
@@ -109,6 +109,7 @@ impl Pool {
         (state.misses == 0 || length >= LONG_REQUEST) && state.connect_after.is_none_or(|time| time <= self.clock.now())
     }
 
+    #[runtime::boxed]
     async fn connect(&self) -> Option<Stream> {
         let handshake = async {
             match &self.peer {

@@ -46,6 +46,7 @@ impl BlockUse {
 
 impl Client {
     /// Fetches blocks, or ranges of blocks, from one placement group. `used_by` is needed for published blocks.
+    #[runtime::boxed]
     pub(crate) async fn fetch_blocks(
         &self,
         parts: &[BlockPart],

@@ -69,6 +69,7 @@ impl Session {
     }
 
     /// Stores encoded blocks, starting `first` groups after each block's preferred placement group.
+    #[runtime::boxed]
     pub(crate) async fn put_encoded(
         &self,
         blocks: Vec<EncodedBlock>,

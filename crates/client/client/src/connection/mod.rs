@@ -68,6 +68,7 @@ impl Client {
     ///
     /// # Errors
     /// Returns the last endpoint's [`ClientError::Connect`] if none is reachable.
+    #[runtime::boxed]
     pub async fn connect(options: Options) -> Result<Self, ClientError> {
         let Options { endpoints, retry_timeout, no_quorum_timeout, clock, seed, tasks } = options;
         let no_quorum_timeout = no_quorum_timeout.unwrap_or(retry_timeout);

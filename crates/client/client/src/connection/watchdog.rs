@@ -49,6 +49,7 @@ impl Watchdog {
     }
 
     /// Completes only if the node at index `watched` stops serving while another one serves.
+    #[runtime::boxed]
     pub async fn watch(&self, endpoints: &[Endpoint], watched: usize) -> Alternative {
         let started = self.clock.now();
         if endpoints.len() < 2 {

@@ -22,6 +22,7 @@ impl Session {
     ///
     /// # Errors
     /// `NotFound` if the file does not exist; `InvalidRequest` if it is not a regular file.
+    #[runtime::boxed]
     pub async fn append(&self, lin: Lin, bytes: Bytes) -> Result<u64, ClientError> {
         let length = bytes.len() as u64;
         if let Some(appended) = self.append_to_tail(lin, &bytes).await? {

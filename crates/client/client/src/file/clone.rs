@@ -27,6 +27,7 @@ impl Session {
     /// # Errors
     /// `NotFound` if a file does not exist; `InvalidRequest` if one is not a regular file or the range cannot be
     /// cloned. A prefix of the range may have been cloned by then.
+    #[runtime::boxed]
     pub async fn clone_range(&self, mut clone: CloneRange) -> Result<(), ClientError> {
         while clone.length > 0 {
             let done = match self.execute_one(CLONE, Change::Clone(clone.clone())).await {
@@ -67,6 +68,7 @@ impl Session {
     /// `NotFound` if the source does not exist; `InvalidRequest` if it is not a regular file; `AlreadyExists` if the
     /// name is in use and `replace` is not set; [`ClientError::CloneConflict`] if the source changed during every
     /// attempt.
+    #[runtime::boxed]
     pub async fn clone_file(
         &self,
         from: Lin,

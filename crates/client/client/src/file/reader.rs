@@ -189,6 +189,7 @@ impl FileReader {
     ///
     /// # Errors
     /// Fails if a block is unavailable or damaged, or if the file was truncated during the read.
+    #[runtime::boxed]
     pub async fn next(&mut self) -> Result<Option<Piece>, ClientError> {
         loop {
             if let Some(piece) = self.ready.pop_front() {

@@ -40,6 +40,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails if blocks cannot be stored or the outcome is unknown.
+    #[runtime::boxed]
     pub async fn create_small_files(&self, files: Vec<SmallFile>) -> Result<Vec<ChangeResult>, ClientError> {
         let mut results: Vec<Option<ChangeResult>> = files.iter().map(|_| None).collect();
         let files = files.into_iter().enumerate();

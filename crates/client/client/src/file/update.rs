@@ -186,6 +186,7 @@ impl Session {
     }
 
     /// Stores each update in blocks, starting `first` groups after its preferred placement group.
+    #[runtime::boxed]
     async fn store(&self, updates: Vec<FileUpdate>, chunking: Chunking, first: u32) -> Result<Vec<Form>, ClientError> {
         if updates.is_empty() {
             return Ok(Vec::new());

@@ -37,6 +37,7 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound` if an entry does not exist.
+    #[runtime::boxed]
     pub async fn lookup(
         &self,
         start: Lin,
@@ -57,6 +58,7 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound` if it does not exist.
+    #[runtime::boxed]
     pub async fn describe(&self, lin: Lin, parts: Parts, at: Option<SnapshotId>) -> Result<Inode, ClientError> {
         let action = "stat";
         let results = self.describe_all(&[lin], parts, at).await?;
@@ -115,6 +117,7 @@ impl Client {
     }
 
     /// Reads a non-empty prefix of the requested inodes.
+    #[runtime::boxed]
     async fn describe_page(
         &self,
         request: v1::DescribeRequest,
@@ -212,6 +215,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::list_extents`].
+    #[runtime::boxed]
     pub async fn list_extents_up_to(
         &self,
         lin: Lin,

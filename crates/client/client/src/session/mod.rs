@@ -140,6 +140,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if no node responds or the cluster is still bootstrapping.
+    #[runtime::boxed]
     pub async fn open_session(&self, label: &str) -> Result<Session, ClientError> {
         let request = v1::OpenSessionRequest { label: label.to_owned() };
         let opened = call!(self, "open a session", namespace.open_session(request)).await?;
@@ -224,6 +225,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails if no node responds within the retry timeout, in which case the outcome is unknown.
+    #[runtime::boxed]
     pub async fn execute(&self, changes: Vec<Change>) -> Result<Vec<ChangeResult>, ClientError> {
         let mut results = Vec::with_capacity(changes.len());
         let batches = batches(changes).map_err(|source| ClientError::InvalidResponse { action: EXECUTE, source })?;

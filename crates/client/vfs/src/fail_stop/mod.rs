@@ -327,6 +327,7 @@ impl Vfs {
     }
 
     /// Like [`Self::rescue_uncommitted`], and then waits up to `limit` for the cluster to hear of all rescues and conflicts.
+    #[runtime::boxed]
     pub async fn rescue_and_report(&self, limit: Duration) {
         let Some(stop) = self.fail_stop.get() else { return };
         self.rescue_uncommitted().await;

@@ -172,6 +172,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `ESTALE` if the file has been deleted; `ENFILE` above 65,536 open files; `EROFS` for writing once the mount has stopped.
+    #[runtime::boxed]
     pub async fn open(self: &Arc<Self>, node: Node, mode: OpenMode) -> Result<(Stat, FileHandle)> {
         let Ok(lin) = node.writable() else {
             return Ok((self.stat(node).await?, FileHandle::new(node, None)));
@@ -209,7 +210,7 @@ impl Vfs {
                 Ok((stat, handle))
             }
             Err(error) => {
-                Box::pin(self.release(&handle)).await;
+                self.release(&handle).await;
                 Err(error)
             }
         }
@@ -247,6 +248,7 @@ impl Vfs {
     ///
     /// # Errors
     /// As [`Vfs::create`].
+    #[runtime::boxed]
     pub async fn create_and_open(
         self: &Arc<Self>,
         parent: Node,
@@ -268,6 +270,7 @@ impl Vfs {
     }
 
     /// Releases a handle and its locks. Call [`Vfs::flush`] first to learn about write errors.
+    #[runtime::boxed]
     pub async fn release(self: &Arc<Self>, handle: &FileHandle) {
         let Some(file) = &handle.file else { return };
         // A failure has been logged, and nobody is left to report it to.

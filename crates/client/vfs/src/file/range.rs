@@ -25,6 +25,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `EDQUOT` or `EFBIG` if the new size exceeds a limit.
+    #[runtime::boxed]
     pub async fn fallocate(
         self: &Arc<Self>,
         handle: &FileHandle,
@@ -70,6 +71,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `EOPNOTSUPP` if the range is not aligned to 4 KiB: copy by reading and writing instead.
+    #[runtime::boxed]
     pub async fn clone_range(
         self: &Arc<Self>,
         from: (&FileHandle, u64),

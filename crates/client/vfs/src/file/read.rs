@@ -119,6 +119,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `EIO` if no intact replica is reachable.
+    #[runtime::boxed]
     pub async fn read(self: &Arc<Self>, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<Bytes>> {
         let result = match self.stat(handle.node).await {
             Ok(stat) => self.read_version(handle, &stat, offset, length).await,
@@ -138,6 +139,7 @@ impl Vfs {
     ///
     /// # Errors
     /// As [`Self::read`].
+    #[runtime::boxed]
     pub async fn read_version(
         self: &Arc<Self>,
         handle: &FileHandle,

@@ -229,6 +229,7 @@ impl Vfs {
     /// # Errors
     /// `EDQUOT`, `ENOSPC`, or the error of an earlier write-back; `EFBIG` beyond the maximum file size; `EROFS` once
     /// the mount has stopped; `EACCES` for a blocked user.
+    #[runtime::boxed]
     pub async fn write(self: &Arc<Self>, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Result<()> {
         self.write_unless(handle, mode, data, || false).await.map(drop)
     }

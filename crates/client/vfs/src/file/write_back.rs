@@ -106,6 +106,7 @@ impl Vfs {
     ///
     /// # Errors
     /// Any write to the file has failed since the handle was opened: `EDQUOT`, `ENOSPC` or `EIO`.
+    #[runtime::boxed]
     pub async fn flush(self: &Arc<Self>, handle: &FileHandle) -> Result<()> {
         if let Some(file) = &handle.file {
             self.write_back(file).await?;
@@ -120,6 +121,7 @@ impl Vfs {
     ///
     /// # Errors
     /// As [`Self::flush`] and [`Self::sync_directory`].
+    #[runtime::boxed]
     pub async fn sync(self: &Arc<Self>, handle: &FileHandle) -> Result<()> {
         let Some(file) = &handle.file else { return Ok(()) };
         let written = self.write_back_for(file, Purpose::Sync).await;
@@ -498,6 +500,7 @@ impl Vfs {
     ///
     /// # Errors
     /// Those of [`Self::sync`].
+    #[runtime::boxed]
     pub async fn flush_all(self: &Arc<Self>) -> Result<()> {
         self.flush_all_for(Purpose::Flush).await
     }

@@ -16,7 +16,7 @@ pub struct Inheritance {
 impl Inheritance {
     pub async fn read(client: &Client, directory: Lin) -> Result<Self, ClientError> {
         let parts = client::Parts { xattrs: true, content: false };
-        Ok(Self::of(&Box::pin(client.describe(directory, parts, None)).await?))
+        Ok(Self::of(&client.describe(directory, parts, None).await?))
     }
 
     pub fn of(Inode { attributes, xattrs, .. }: &Inode) -> Self {

@@ -235,7 +235,7 @@ impl Copying<'_> {
             let mut extents = Box::pin(backup.extents()).await?;
             while let Some(row) = Box::pin(extents.next()).await? {
                 let is_lost = row.extent.is_some_and(|extent| self.lost.contains(&extent.location.object));
-                if is_lost && Box::pin(backup.inode(row.lin)).await?.is_some() {
+                if is_lost && backup.inode(row.lin).await?.is_some() {
                     damaged.insert(info.epoch);
                     break;
                 }

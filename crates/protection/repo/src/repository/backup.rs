@@ -188,6 +188,7 @@ impl Backup {
     ///
     /// # Errors
     /// A site request failed. A damaged run fails only the reads that need it.
+    #[runtime::boxed]
     pub async fn prefetch(&self) -> Result<(), RepoError> {
         let runs = self.runs.references().iter().filter(|run| run.table != Table::Blocks);
         // Only very large tables have more runs than that, and a lookup needs few of those.
@@ -241,11 +242,13 @@ impl Backup {
     }
 
     /// Looks up an inode.
+    #[runtime::boxed]
     pub async fn inode(&self, lin: Lin) -> Result<Option<InodeRow>, RepoError> {
         self.rows(&[lin.0], Access::Lookup).await?.next().await
     }
 
     /// Returns the [versions](RowStream::next_versions) of an inode up to this backup.
+    #[runtime::boxed]
     pub async fn inode_versions(&self, lin: Lin) -> Result<Vec<InodeRow>, RepoError> {
         Ok(self.rows(&[lin.0], Access::Lookup).await?.next_versions().await?.unwrap_or_default())
     }
@@ -256,6 +259,7 @@ impl Backup {
     }
 
     /// Lists a directory in name order, from the first name that is not below `from`. The earlier entries are not read.
+    #[runtime::boxed]
     pub async fn directory_from(&self, directory: Lin, from: &[u8]) -> Result<RowStream<EntryRow>, RepoError> {
         let key = [self.visibility.set.0, directory.0];
         let readers = self.runs.open_runs(&self.shared, Table::Entries, &key, &|_| true).await?;
@@ -268,6 +272,7 @@ impl Backup {
     }
 
     /// Looks up a directory entry.
+    #[runtime::boxed]
     pub async fn entry(&self, directory: Lin, name: &Name) -> Result<Option<EntryRow>, RepoError> {
         let mut entries = self.directory_from(directory, name.as_bytes()).await?;
         Ok(entries.next().await?.filter(|entry| entry.name == *name))
@@ -284,6 +289,7 @@ impl Backup {
     }
 
     /// Lists a file's extents in offset order.
+    #[runtime::boxed]
     pub async fn extents_of(&self, lin: Lin) -> Result<RowStream<ExtentRow>, RepoError> {
         self.rows(&[lin.0], Access::Lookup).await
     }
@@ -297,6 +303,7 @@ impl Backup {
     ///
     /// # Errors
     /// [`RepoError::UnknownObject`], or as for [`Backup::inodes`].
+    #[runtime::boxed]
     pub async fn object(&self, number: ObjectNumber) -> Result<Arc<ObjectRow>, RepoError> {
         Ok(self.cached(number).await?.row)
     }
@@ -344,6 +351,7 @@ impl Backup {
     ///
     /// # Errors
     /// [`RepoError::Damaged`] or [`RepoError::NeedsPrivateKey`].
+    #[runtime::boxed]
     pub async fn member(
         &self,
         slot: &OpenedSlot,
@@ -354,6 +362,7 @@ impl Backup {
     }
 
     /// Fetches, decrypts and verifies one block. A [`crate::BlockReader`] reads many with fewer requests.
+    #[runtime::boxed]
     pub async fn block(&self, location: &Location, digest: &KeyedDigest) -> Result<Bytes, RepoError> {
         self.member(&self.slot(location).await?, location, digest).await
     }

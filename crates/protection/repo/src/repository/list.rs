@@ -156,6 +156,7 @@ impl Repository<Opened> {
     ///
     /// # Errors
     /// [`RepoError::NoCommit`], or as for [`Repository::list`].
+    #[runtime::boxed]
     pub async fn list_at(self, number: u64) -> Result<Repository<Listed>, RepoError> {
         let mut sizes = mirror::list(&self.shared.site, COMMITS_PREFIX).await?;
         sizes.retain(|name, _| CommitName::parse(name).is_some_and(|name| name.number == number));

@@ -78,6 +78,7 @@ impl Repository<Opened> {
     /// # Errors
     /// [`RepoError::NoRepository`]; [`RepoError::Foreign`] for the kit of another repository; the secret is wrong; no
     /// key object is intact; or a site request failed.
+    #[runtime::boxed]
     pub async fn open(site: &Site, unlock: Unlock) -> Result<Self, RepoError> {
         let headers = Headers::fetch(site).await?;
         let repository = match unlock {
@@ -93,6 +94,7 @@ impl Repository<Opened> {
     }
 
     /// Opens a repository and reads its head, concurrently if `unlock` is a kit.
+    #[runtime::boxed]
     pub async fn open_head(site: &Site, unlock: Unlock) -> Result<Repository<Listed>, RepoError> {
         let Unlock::Kit(kit) = unlock else { return Self::open(site, unlock).await?.list().await };
         let repository = Self::with_kit(site, kit);

@@ -80,6 +80,7 @@ impl Repository<Listed> {
     ///
     /// # Errors
     /// A site request failed, or the directory is unusable. Unrecoverable runs are reported in [`Rebuilt::failure`].
+    #[runtime::boxed]
     pub async fn rebuild(mut self, options: &RebuildOptions) -> Result<(Self, Vec<Rebuilt>), RepoError> {
         let Some(head) = self.state.head.clone() else { return Ok((self, Vec::new())) };
         let damaged = self.damaged_runs(&head).await?;

@@ -74,6 +74,7 @@ impl BlockCache {
     }
 
     /// Returns a verified block. Concurrent calls for one block share a request.
+    #[runtime::boxed]
     pub async fn block(&self, backup: &Backup, location: Location, digest: KeyedDigest) -> Result<Bytes, RepoError> {
         let load = async {
             let is_bundled = location.is_bundled();
@@ -100,7 +101,7 @@ impl BlockCache {
         let backup = backup.clone();
         self.tasks.spawn("read ahead", OnError::Log, async move {
             // The read that needs the block tries again and reports the error.
-            drop(Box::pin(cache.block(&backup, location, digest)).await);
+            drop(cache.block(&backup, location, digest).await);
             cache.prefetching.lock().remove(&digest);
         });
     }

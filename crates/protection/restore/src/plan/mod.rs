@@ -51,6 +51,7 @@ pub struct Plan {
 impl Plan {
     /// Resolves a selection. A full restore scans the `entries` table; a partial one reads only the row groups it
     /// needs.
+    #[runtime::boxed]
     pub async fn build(
         source: &Source,
         selection: &Selection,

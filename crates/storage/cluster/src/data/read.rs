@@ -101,6 +101,7 @@ impl BlockReader {
     ///
     /// # Errors
     /// The block is deleted, temporarily unavailable, corrupt or lost.
+    #[runtime::boxed]
     pub async fn read(&self, pg: PgId, part: BlockPart) -> Result<v1::StoredBlock, ClusterError> {
         let id = part.id;
         let mut failure = None;

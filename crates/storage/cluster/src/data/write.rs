@@ -120,6 +120,7 @@ impl BlockWriter {
     ///
     /// # Errors
     /// Fewer than a write quorum of active replicas acknowledged, or are allowed by the pool's placement rule.
+    #[runtime::boxed]
     pub async fn replicate(&self, put: Put) -> Result<ReplicaSet, ClusterError> {
         self.replicate_with(put, WritePriority::Client).await
     }

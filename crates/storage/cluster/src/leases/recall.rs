@@ -26,6 +26,7 @@ impl ReplicatedState {
     ///
     /// # Errors
     /// Raft failed, or a holder is slow ([`OperationError::Leased`]). Some requests may have been applied.
+    #[runtime::boxed]
     pub(crate) async fn propose_recalling(
         &self,
         mut requests: Vec<Request>,

@@ -48,6 +48,7 @@ impl Handle {
     ///
     /// # Errors
     /// [`ConsensusError::maybe_applied`] reports whether the requests may have been applied.
+    #[runtime::boxed]
     pub async fn propose(&self, requests: Vec<Request>) -> Result<Vec<RequestResult>, ConsensusError> {
         self.member.propose(requests).await
     }
@@ -59,6 +60,7 @@ impl Handle {
     ///
     /// # Errors
     /// No leader was found or no progress was made before the deadline, or consensus has stopped.
+    #[runtime::boxed]
     pub async fn read(&self) -> Result<View, ConsensusError> {
         self.read_after(&self.quorum_reads).await
     }
@@ -202,6 +204,7 @@ impl Handle {
     /// # Errors
     /// The message is malformed or misaddressed, or consensus has stopped. The transport reports this to the sender as
     /// [`crate::TransportError::Rejected`].
+    #[runtime::boxed]
     pub async fn serve(&self, message: Bytes) -> Result<Bytes, ConsensusError> {
         self.member.serve(message).await
     }

@@ -91,6 +91,7 @@ pub struct Stopped {
 
 impl Stopped {
     /// Performs the first half of [`start`].
+    #[runtime::boxed]
     pub async fn open(options: Options, context: Context) -> Result<Self, ConsensusError> {
         let config = config(&options)?;
         let context = Context { tasks: context.tasks.child("consensus"), ..context };
@@ -109,6 +110,7 @@ impl Stopped {
     }
 
     /// Joins the protocol.
+    #[runtime::boxed]
     pub async fn start(self) -> Result<Handle, ConsensusError> {
         start_with_flush(self, |store| Arc::new(move || store.flush())).await
     }

@@ -39,6 +39,7 @@ impl Session {
     /// and releases blocks that are mostly overwritten. Errors are only logged.
     ///
     /// If there is nothing to do, this costs one listing for each cluster of ranges and no commit.
+    #[runtime::boxed]
     pub async fn defragment(&self, lin: Lin, mut written: Vec<Range<u64>>) {
         written.sort_by_key(|range| range.start);
         let mut spans = spans(&written);

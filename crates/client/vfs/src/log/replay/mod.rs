@@ -408,7 +408,7 @@ impl Replay {
     /// Creates a clone of `source`, or an empty file. Returns the file of an earlier attempt whose response was lost, if any.
     async fn create_copy(&self, source: Option<Lin>, create: &Create) -> Result<Attributes, ClientError> {
         let created = match source {
-            Some(source) => Box::pin(self.session.clone_file(source, None, create.clone())).await,
+            Some(source) => self.session.clone_file(source, None, create.clone()).await,
             None => self.session.execute_on_inode(ACTION, Change::Create(create.clone())).await,
         };
         let taken = match created {

@@ -42,16 +42,16 @@ impl Unmount<'_> {
             () = self.report_until_stalled() => Some((io::ErrorKind::TimedOut, "the cluster has stopped accepting them")),
         };
         if let Some((kind, reason)) = gave_up {
-            Box::pin(self.vfs.rescue_and_report(REPORT_WAIT)).await;
+            self.vfs.rescue_and_report(REPORT_WAIT).await;
             let source = io::Error::new(kind, format!("{reason}; look for the rest in the rescue directory"));
             return Err(CliError::local("commit all changes of", self.path, source));
         }
         let closed = tokio::select! {
-            result = Box::pin(self.vfs.shutdown()) => result.map_err(|error| io::Error::from(error.0)),
+            result = self.vfs.shutdown() => result.map_err(|error| io::Error::from(error.0)),
             () = signals.repeated() => Err(io::ErrorKind::Interrupted.into()),
         };
         // A signal may have cut the shutdown short while rescued changes were still only in memory.
-        Box::pin(self.vfs.rescue_and_report(REPORT_WAIT)).await;
+        self.vfs.rescue_and_report(REPORT_WAIT).await;
         closed.map_err(|source| CliError::local("commit all changes and close the session of", self.path, source))
     }
 

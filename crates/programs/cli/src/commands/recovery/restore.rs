@@ -224,7 +224,7 @@ pub fn outcome(report: &Report, if_partial: &'static str) -> Result<(), CliError
 async fn run_with_progress(plan: &Plan, target: LocalTarget, progress: &Progress) -> Result<Report, RestoreError> {
     let clock = Clock::real();
     let state = Arc::new(restore::Progress::default());
-    let mut running = Box::pin(restore::run(plan, target, Arc::clone(&state)));
+    let mut running = restore::run(plan, target, Arc::clone(&state));
     // Computing the total reads the tables a second time, so do it concurrently and only if progress is visible.
     let mut counting = progress.is_visible().then(|| Box::pin(plan.summary()));
     loop {

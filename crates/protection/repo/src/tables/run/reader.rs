@@ -87,6 +87,7 @@ impl RunReader {
         mirror::read_either(&reference.name().to_string(), log, open).await
     }
 
+    #[runtime::boxed]
     async fn open_copy(
         site: &Site,
         copy: String,
@@ -177,6 +178,7 @@ impl RunReader {
         mirror::read_either(&self.name, &self.log, read).await
     }
 
+    #[runtime::boxed]
     async fn rows_of_copy(
         self: Arc<Self>,
         copy: String,
