@@ -53,7 +53,7 @@ class Cluster:
 
     def start(self, number, port, metrics_port):
         directory = self.node(number)
-        directory.mkdir()
+        directory.mkdir(exist_ok=True)
         nfs = f'[nfs]\nlisten = "127.0.0.1:{free_ports(1)[0]}"\n' if self.nfs else ""
         (directory / "holdfastd.toml").write_text(
             f'data_dir = "data"\nvolumes = ["volume"]\n'

@@ -3,7 +3,7 @@
 //! `scripts/make-fixture` writes two files for a release into `fixtures/`. The archive has a repository, a node that was
 //! killed, and the trees that were stored in them. The JSON file has commands, and what they must print or restore. Version 0.1.0
 //! promised only its repository. Later fixtures also have three nodes. Those of 0.2.0 are at format level 1, and must be refused.
-//! To open them, the tests write the raise into their logs, as release 0.3.0 would.
+//! `0.2.0-raised.txz` has the three nodes of 0.2.0 after release 0.3.0 has raised their level and converted a password.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -129,11 +129,6 @@ fn assert_refused(cluster: &mut Cluster, advice: &str) {
     assert!(!status.unwrap().success() && log.contains(advice), "{log}");
 }
 
-fn raise_to_level_2() -> RecordWrite {
-    let value = Some(r#"{"level":2}"#.into());
-    RecordWrite { kind: "format level".into(), name: "cluster".into(), condition: Condition::Present, value }
-}
-
 /// Returns the steps of release 0.2.0 under `key`, without those that expect format level 1 or a removed command.
 fn steps_after_raise(key: &str) -> Value {
     let all: Value = serde_json::from_slice(&fs::read(fixture("0.2.0.json")).unwrap()).unwrap();
@@ -153,12 +148,14 @@ fn node_of_release_0_2_0_is_refused_until_its_upgrade_is_finished() {
     assert_refused(&mut cluster, "run release 0.3.0 on every node");
     assert_eq!(vote(), before, "Raft has started, and the only voter has elected itself");
 
-    offline_raft::commit(cluster.dir(), 1, raise_to_level_2());
+    // Release 0.3.0 cannot be stopped reliably between the raise and the conversion, so the test writes both.
+    let (kind, name, value) = ("format level".into(), "cluster".into(), Some(r#"{"level":2}"#.into()));
+    offline_raft::commit(&dir, RecordWrite { kind, name, condition: Condition::Present, value });
     assert_refused(&mut cluster, "still has console passwords");
 
     // Release 0.3.0 deletes the record when it converts the password.
     let (kind, name) = ("console password".into(), "test-viewer".into());
-    offline_raft::commit(cluster.dir(), 1, RecordWrite { kind, name, condition: Condition::Present, value: None });
+    offline_raft::commit(&dir, RecordWrite { kind, name, condition: Condition::Present, value: None });
     cluster.node(1).start().unwrap();
     cluster.wait_until_ready().unwrap();
     run_steps(&cluster.cli(1), &dir, &steps_after_raise("node"));
@@ -166,14 +163,13 @@ fn node_of_release_0_2_0_is_refused_until_its_upgrade_is_finished() {
 
 #[test]
 fn new_node_replays_a_log_that_began_at_level_1_to_the_same_digest() {
-    let mut cluster = prepare_three(&fixture("0.2.0.txz"));
-    offline_raft::commit(cluster.dir(), 3, raise_to_level_2());
+    let mut cluster = prepare_three(&fixture("0.2.0-raised.txz"));
     start_three(&mut cluster);
     run_steps(&cluster.cli(1), cluster.dir(), &steps_after_raise("cluster"));
 
     cluster.node(4).start().unwrap();
     cluster.join(4, 1).unwrap();
-    // The first node's state continues the one that release 0.2.0 left.
+    // The first node's state continues the one that releases 0.2.0 and 0.3.0 left.
     let [first, .., new] = cluster.nodes() else { panic!("the cluster has four nodes") };
     eventually("equal digests", || {
         let digest = first.metric("holdfast_raft_state_digest");
