@@ -22,7 +22,7 @@ pub mod telemetry;
 ///
 /// Otherwise its body, and that of every `async fn` that it awaits, is compiled again in each crate that awaits it. So this
 /// belongs on the large entry points of the crates that the release profile optimizes fully. It costs one allocation per call.
-/// The function must not be generic, or have `'_` among its parameters.
+/// A function with `self: &Arc<Self>` or `'_` among its parameters has to return a `BoxFuture` by hand.
 pub use async_recursion::async_recursion as boxed;
 pub use budget::{ByteBudget, BytePermit};
 pub use clock::{Clock, TimedOut, WallTime};

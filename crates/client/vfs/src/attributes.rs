@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use client::Parts;
+use futures::future::BoxFuture;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use rustix::io::Errno;
@@ -223,9 +224,8 @@ impl Vfs {
     ///
     /// # Errors
     /// `EROFS` in a snapshot; `EDQUOT` or `EFBIG` for a size or owner that exceeds a limit.
-    #[runtime::boxed]
-    pub async fn set_attributes(self: &Arc<Self>, node: Node, changes: AttributeChanges) -> Result<Stat> {
-        self.change_attributes(node, None, changes).await
+    pub fn set_attributes(self: &Arc<Self>, node: Node, changes: AttributeChanges) -> BoxFuture<'_, Result<Stat>> {
+        Box::pin(async move { self.change_attributes(node, None, changes).await })
     }
 
     /// Like [`Self::set_attributes`], through an open file (`ftruncate(2)`).

@@ -44,6 +44,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
 use client::Client;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use runtime::{Clock, OnError, Tasks};
@@ -174,19 +175,21 @@ impl Vfs {
     ///
     /// # Errors
     /// Changes could not be committed, now or earlier, or the cluster is unreachable.
-    #[runtime::boxed]
-    pub async fn shutdown(self: &Arc<Self>) -> Result<()> {
-        self.sessions.begin_close();
-        let is_committed = !self.has_uncommitted();
-        let flushed = self.flush_all().await;
-        let discarded = self.local.lock().losses.first().map_or(Ok(()), Err);
-        self.rescue_and_report(fail_stop::FINAL_REPORT_WAIT).await;
-        self.report_reads().await;
-        let closed = self.sessions.close().await;
-        // A client whose export or user is gone cannot return its handles or its session. Those expire, which costs no data.
-        let is_harmless = |error: Error| is_committed && error.0 == Errno::ACCESS;
-        let excuse = |result: Result<()>| result.or_else(|error| if is_harmless(error) { Ok(()) } else { Err(error) });
-        excuse(flushed).and(discarded).and(excuse(closed))
+    pub fn shutdown(self: &Arc<Self>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.sessions.begin_close();
+            let is_committed = !self.has_uncommitted();
+            let flushed = self.flush_all().await;
+            let discarded = self.local.lock().losses.first().map_or(Ok(()), Err);
+            self.rescue_and_report(fail_stop::FINAL_REPORT_WAIT).await;
+            self.report_reads().await;
+            let closed = self.sessions.close().await;
+            // A client whose export or user is gone cannot return its handles or its session. Those expire, which costs no data.
+            let is_harmless = |error: Error| is_committed && error.0 == Errno::ACCESS;
+            let excuse =
+                |result: Result<()>| result.or_else(|error| if is_harmless(error) { Ok(()) } else { Err(error) });
+            excuse(flushed).and(discarded).and(excuse(closed))
+        })
     }
 
     /// Returns the capacity and usage of the file system, or of the tightest quota that applies to a directory. A server's

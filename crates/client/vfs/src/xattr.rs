@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rustix::io::Errno;
 use types::{Acl, AttributeChanges, Attributes, Change, Credentials, Lin, XattrMode};
 
@@ -66,22 +67,23 @@ impl Vfs {
     ///
     /// # Errors
     /// `EEXIST` or `ENODATA` according to `mode`; `EINVAL` for a malformed ACL; `E2BIG` above 64 KiB.
-    #[runtime::boxed]
-    pub async fn set_xattr(
-        self: &Arc<Self>,
+    pub fn set_xattr<'a>(
+        self: &'a Arc<Self>,
         node: Node,
         name: Bytes,
         value: Bytes,
         mode: XattrMode,
-        by: &Credentials,
-    ) -> Result<()> {
-        let lin = node.writable()?;
-        // A write drops `security.capability`, so earlier writes must commit first.
-        self.write_back_node(node).await;
-        if name == Acl::ACCESS {
-            return self.set_access_acl(lin, &Acl::decode(&value).ok_or(Errno::INVAL)?, by).await;
-        }
-        self.commit_xattr(lin, Change::SetXattr { lin, name, value, mode }).await
+        by: &'a Credentials,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let lin = node.writable()?;
+            // A write drops `security.capability`, so earlier writes must commit first.
+            self.write_back_node(node).await;
+            if name == Acl::ACCESS {
+                return self.set_access_acl(lin, &Acl::decode(&value).ok_or(Errno::INVAL)?, by).await;
+            }
+            self.commit_xattr(lin, Change::SetXattr { lin, name, value, mode }).await
+        })
     }
 
     /// Removes an extended attribute.

@@ -15,6 +15,9 @@
 //! The restore of a path consists of stage 2 alone, with new LINs. To [`overwrite`] files, it first compares them.
 //! A [`standby`] follows the repository after stage 2, and runs the adoption and stage 4 when it is promoted.
 
+// Proving that the future of a restore job is `Send` exceeds the default.
+#![recursion_limit = "256"]
+
 mod cleanup;
 mod configure;
 mod context;

@@ -2,7 +2,6 @@
 //! spellings of names.
 
 use std::collections::BTreeSet;
-use std::pin::Pin;
 
 use bytes::Bytes;
 use fuser::INodeNo;
@@ -31,7 +30,7 @@ impl State {
     pub(super) async fn change<T>(
         &self,
         target: Option<Node>,
-        change: Pin<Box<impl Future<Output = Result<T>>>>,
+        change: impl Future<Output = Result<T>> + Unpin,
     ) -> Result<T> {
         if self.is_for_server { self.vfs.durably(target, change).await } else { change.await }
     }

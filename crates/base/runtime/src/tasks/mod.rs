@@ -144,7 +144,6 @@ impl Tasks {
     }
 
     /// Spawns a task. Tasks are never aborted, so it must watch [`Tasks::shutdown`] itself.
-    #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
     pub fn spawn<F>(&self, name: &str, on_error: OnError, future: F)
     where
         F: Future<Output: TaskOutput> + Send + 'static,
@@ -153,6 +152,7 @@ impl Tasks {
     }
 
     /// Takes a trait object so that this and Tokio's task code are not compiled again for every caller.
+    #[expect(clippy::disallowed_methods, reason = "this is the approved wrapper")]
     fn spawn_boxed<T: TaskOutput + 'static>(&self, name: &str, on_error: OnError, future: BoxFuture<'static, T>) {
         let registration = Registration::new(&self.group, name, on_error);
         let span = registration.span();

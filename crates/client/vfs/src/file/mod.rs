@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::StoredContent;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::sync::watch;
@@ -172,48 +173,49 @@ impl Vfs {
     ///
     /// # Errors
     /// `ESTALE` if the file has been deleted; `ENFILE` above 65,536 open files; `EROFS` for writing once the mount has stopped.
-    #[runtime::boxed]
-    pub async fn open(self: &Arc<Self>, node: Node, mode: OpenMode) -> Result<(Stat, FileHandle)> {
-        let Ok(lin) = node.writable() else {
-            return Ok((self.stat(node).await?, FileHandle::new(node, None)));
-        };
-        if mode == OpenMode::Write {
-            self.ensure_writable()?;
-        }
-        if self.open_files.lock().len() >= OPEN_FILES_MAX {
-            return Err(Errno::NFILE.into());
-        }
-        let file = self.add_handle(lin, true);
-        let mut handle = FileHandle::new(node, Some(Arc::clone(&file)));
-        let opened = async {
-            if mode == OpenMode::Write {
-                Box::pin(self.detect_revocation(lin)).await?;
-                self.own(lin).await;
-            }
-            let pending = file.pending();
-            let attributes = match self.attributes_while_covered(lin) {
-                Some(attributes) => attributes,
-                None => Box::pin(self.open_in_cluster(&file, &mut handle, mode)).await?,
+    pub fn open(self: &Arc<Self>, node: Node, mode: OpenMode) -> BoxFuture<'_, Result<(Stat, FileHandle)>> {
+        Box::pin(async move {
+            let Ok(lin) = node.writable() else {
+                return Ok((self.stat(node).await?, FileHandle::new(node, None)));
             };
-            self.allowance.forget_file(lin, attributes.owner());
-            let mut stat = self.stat_of(node, attributes).await?;
-            pending.inspect(|pending| pending.apply_to(&mut stat.attributes));
-            Ok(stat)
-        };
-        match opened.await {
-            Ok(stat) => {
-                // A replay that the open has waited for concerns only the earlier handles.
-                handle.failures_at_open = file.writes.lock().failures;
+            if mode == OpenMode::Write {
+                self.ensure_writable()?;
+            }
+            if self.open_files.lock().len() >= OPEN_FILES_MAX {
+                return Err(Errno::NFILE.into());
+            }
+            let file = self.add_handle(lin, true);
+            let mut handle = FileHandle::new(node, Some(Arc::clone(&file)));
+            let opened = async {
                 if mode == OpenMode::Write {
-                    handle.allow_mappings();
+                    Box::pin(self.detect_revocation(lin)).await?;
+                    self.own(lin).await;
                 }
-                Ok((stat, handle))
+                let pending = file.pending();
+                let attributes = match self.attributes_while_covered(lin) {
+                    Some(attributes) => attributes,
+                    None => Box::pin(self.open_in_cluster(&file, &mut handle, mode)).await?,
+                };
+                self.allowance.forget_file(lin, attributes.owner());
+                let mut stat = self.stat_of(node, attributes).await?;
+                pending.inspect(|pending| pending.apply_to(&mut stat.attributes));
+                Ok(stat)
+            };
+            match opened.await {
+                Ok(stat) => {
+                    // A replay that the open has waited for concerns only the earlier handles.
+                    handle.failures_at_open = file.writes.lock().failures;
+                    if mode == OpenMode::Write {
+                        handle.allow_mappings();
+                    }
+                    Ok((stat, handle))
+                }
+                Err(error) => {
+                    self.release(&handle).await;
+                    Err(error)
+                }
             }
-            Err(error) => {
-                self.release(&handle).await;
-                Err(error)
-            }
-        }
+        })
     }
 
     /// Returns a file's attributes, if nobody can delete it without this client registering it first.
@@ -248,49 +250,51 @@ impl Vfs {
     ///
     /// # Errors
     /// As [`Vfs::create`].
-    #[runtime::boxed]
-    pub async fn create_and_open(
+    pub fn create_and_open(
         self: &Arc<Self>,
         parent: Node,
         name: Name,
         new: NewFile,
-    ) -> Result<(Stat, FileHandle)> {
-        let mut create = self.prepare_create(parent, name, new).await?;
-        create.open = true;
-        if let Some(stat) = self.log_create(create.clone()).await {
+    ) -> BoxFuture<'_, Result<(Stat, FileHandle)>> {
+        Box::pin(async move {
+            let mut create = self.prepare_create(parent, name, new).await?;
+            create.open = true;
+            if let Some(stat) = self.log_create(create.clone()).await {
+                let file = self.add_handle(stat.node.lin, true);
+                // The lease may have been recalled just now.
+                self.register_unless_covered(&file);
+                return Ok(created(stat, parent, file, self.clock.now()));
+            }
+            let stat = Box::pin(self.commit_create(create)).await?;
             let file = self.add_handle(stat.node.lin, true);
-            // The lease may have been recalled just now.
-            self.register_unless_covered(&file);
-            return Ok(created(stat, parent, file, self.clock.now()));
-        }
-        let stat = Box::pin(self.commit_create(create)).await?;
-        let file = self.add_handle(stat.node.lin, true);
-        *file.registered_in.lock() = Some(self.sessions.id());
-        Ok(created(stat, parent, file, self.clock.now()))
+            *file.registered_in.lock() = Some(self.sessions.id());
+            Ok(created(stat, parent, file, self.clock.now()))
+        })
     }
 
     /// Releases a handle and its locks. Call [`Vfs::flush`] first to learn about write errors.
-    #[runtime::boxed]
-    pub async fn release(self: &Arc<Self>, handle: &FileHandle) {
-        let Some(file) = &handle.file else { return };
-        // A failure has been logged, and nobody is left to report it to.
-        let _ = self.write_back(file).await;
-        file.is_new.fetch_and(!handle.is_creator, Ordering::SeqCst);
-        // Giving up during an outage would leak the locks until the session ends.
-        while self.unlock_handle(handle).await.is_err_and(|error| error.0 == Errno::IO)
-            && self.sessions.ensure_open().is_ok()
-        {
-            self.clock.sleep(CLEANUP_RETRY_DELAY).await;
-        }
-        let mut open_files = self.open_files.lock();
-        let is_last = file.handles.fetch_sub(1, Ordering::SeqCst) == 1;
-        // Closing frees the space of a removed file, and forgets write errors.
-        let is_worth_keeping =
-            file.registered_in.lock().is_some() && !file.is_unlinked_here() && file.writes.lock().failures == 0;
-        if is_last && !is_worth_keeping {
-            self.unregister(file);
-            open_files.remove(&file.lin);
-        }
+    pub fn release<'a>(self: &'a Arc<Self>, handle: &'a FileHandle) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Some(file) = &handle.file else { return };
+            // A failure has been logged, and nobody is left to report it to.
+            let _ = self.write_back(file).await;
+            file.is_new.fetch_and(!handle.is_creator, Ordering::SeqCst);
+            // Giving up during an outage would leak the locks until the session ends.
+            while self.unlock_handle(handle).await.is_err_and(|error| error.0 == Errno::IO)
+                && self.sessions.ensure_open().is_ok()
+            {
+                self.clock.sleep(CLEANUP_RETRY_DELAY).await;
+            }
+            let mut open_files = self.open_files.lock();
+            let is_last = file.handles.fetch_sub(1, Ordering::SeqCst) == 1;
+            // Closing frees the space of a removed file, and forgets write errors.
+            let is_worth_keeping =
+                file.registered_in.lock().is_some() && !file.is_unlinked_here() && file.writes.lock().failures == 0;
+            if is_last && !is_worth_keeping {
+                self.unregister(file);
+                open_files.remove(&file.lin);
+            }
+        })
     }
 
     /// Appends the registration of a file to the log, unless the cluster has it.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use client::{ClientError, Parts, Piece};
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
@@ -119,45 +120,52 @@ impl Vfs {
     ///
     /// # Errors
     /// `EIO` if no intact replica is reachable.
-    #[runtime::boxed]
-    pub async fn read(self: &Arc<Self>, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<Bytes>> {
-        let result = match self.stat(handle.node).await {
-            Ok(stat) => self.read_version(handle, &stat, offset, length).await,
-            Err(error) => Err(error),
-        };
-        match (result, &handle.inline) {
-            // Another client has deleted the file before the cluster learned that it is open.
-            (Err(error), Some(bytes)) if error.0 == Errno::STALE => {
-                let start = bytes.len().min(usize::try_from(offset).unwrap_or(usize::MAX));
-                Ok(vec![bytes.slice(start..bytes.len().min(start + length as usize))])
+    pub fn read<'a>(
+        self: &'a Arc<Self>,
+        handle: &'a FileHandle,
+        offset: u64,
+        length: u32,
+    ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
+        Box::pin(async move {
+            let result = match self.stat(handle.node).await {
+                Ok(stat) => self.read_version(handle, &stat, offset, length).await,
+                Err(error) => Err(error),
+            };
+            match (result, &handle.inline) {
+                // Another client has deleted the file before the cluster learned that it is open.
+                (Err(error), Some(bytes)) if error.0 == Errno::STALE => {
+                    let start = bytes.len().min(usize::try_from(offset).unwrap_or(usize::MAX));
+                    Ok(vec![bytes.slice(start..bytes.len().min(start + length as usize))])
+                }
+                (result, _) => result,
             }
-            (result, _) => result,
-        }
+        })
     }
 
     /// Like [`Self::read`], and returns data that is at least as new as `stat`, up to its size.
     ///
     /// # Errors
     /// As [`Self::read`].
-    #[runtime::boxed]
-    pub async fn read_version(
-        self: &Arc<Self>,
-        handle: &FileHandle,
-        stat: &Stat,
+    pub fn read_version<'a>(
+        self: &'a Arc<Self>,
+        handle: &'a FileHandle,
+        stat: &'a Stat,
         offset: u64,
         length: u32,
-    ) -> Result<Vec<Bytes>> {
-        self.check_locks(handle)?;
-        if let Some(file) = &handle.file {
-            self.accesses.record_read(file.lin, self.clock.now());
-            // Only the cluster knows where appends land.
-            if file.has_uncommitted_appends() {
-                self.write_back(file).await?;
-                let stat = self.stat(handle.node).await?;
-                return self.read_range(handle, &stat, offset, length).await;
+    ) -> BoxFuture<'a, Result<Vec<Bytes>>> {
+        Box::pin(async move {
+            self.check_locks(handle)?;
+            if let Some(file) = &handle.file {
+                self.accesses.record_read(file.lin, self.clock.now());
+                // Only the cluster knows where appends land.
+                if file.has_uncommitted_appends() {
+                    self.write_back(file).await?;
+                    let stat = self.stat(handle.node).await?;
+                    return self.read_range(handle, &stat, offset, length).await;
+                }
             }
-        }
-        self.read_range(handle, stat, offset, length).await
+            self.read_range(handle, stat, offset, length).await
+        })
     }
 
     async fn read_range(

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use client::{Piece, UPDATE_RANGES_MAX};
+use futures::future::BoxFuture;
 use rustix::io::Errno;
 use tokio::time::Instant;
 use types::{AttributeChanges, Attributes, Headroom, Lin, SessionId, Timestamp};
@@ -229,9 +230,13 @@ impl Vfs {
     /// # Errors
     /// `EDQUOT`, `ENOSPC`, or the error of an earlier write-back; `EFBIG` beyond the maximum file size; `EROFS` once
     /// the mount has stopped; `EACCES` for a blocked user.
-    #[runtime::boxed]
-    pub async fn write(self: &Arc<Self>, handle: &FileHandle, mode: WriteMode, data: &[u8]) -> Result<()> {
-        self.write_unless(handle, mode, data, || false).await.map(drop)
+    pub fn write<'a>(
+        self: &'a Arc<Self>,
+        handle: &'a FileHandle,
+        mode: WriteMode,
+        data: &'a [u8],
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { self.write_unless(handle, mode, data, || false).await.map(drop) })
     }
 
     /// Like [`Self::write`], but returns `false` without writing if the write `is_withdrawn` once it has room.

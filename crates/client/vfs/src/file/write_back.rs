@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::{ClientError, FileUpdate, Piece, Published, Session};
+use futures::future::BoxFuture;
 use runtime::OnError;
 use rustix::io::Errno;
 use tokio::sync::oneshot;
@@ -106,28 +107,30 @@ impl Vfs {
     ///
     /// # Errors
     /// Any write to the file has failed since the handle was opened: `EDQUOT`, `ENOSPC` or `EIO`.
-    #[runtime::boxed]
-    pub async fn flush(self: &Arc<Self>, handle: &FileHandle) -> Result<()> {
-        if let Some(file) = &handle.file {
-            self.write_back(file).await?;
-            if self.is_smb_server() {
-                self.commit_logged(handle).await?;
+    pub fn flush<'a>(self: &'a Arc<Self>, handle: &'a FileHandle) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if let Some(file) = &handle.file {
+                self.write_back(file).await?;
+                if self.is_smb_server() {
+                    self.commit_logged(handle).await?;
+                }
             }
-        }
-        self.check(handle)
+            self.check(handle)
+        })
     }
 
     /// Makes all writes to the file, and all earlier changes of this client, durable on a quorum (`fsync(2)`).
     ///
     /// # Errors
     /// As [`Self::flush`] and [`Self::sync_directory`].
-    #[runtime::boxed]
-    pub async fn sync(self: &Arc<Self>, handle: &FileHandle) -> Result<()> {
-        let Some(file) = &handle.file else { return Ok(()) };
-        let written = self.write_back_for(file, Purpose::Sync).await;
-        let logged =
-            if self.is_smb_server() { self.commit_logged(handle).await } else { self.sync_log(file.lin).await };
-        written.and(self.check(handle)).and(logged)
+    pub fn sync<'a>(self: &'a Arc<Self>, handle: &'a FileHandle) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let Some(file) = &handle.file else { return Ok(()) };
+            let written = self.write_back_for(file, Purpose::Sync).await;
+            let logged =
+                if self.is_smb_server() { self.commit_logged(handle).await } else { self.sync_log(file.lin).await };
+            written.and(self.check(handle)).and(logged)
+        })
     }
 
     /// Makes all earlier changes of this client durable, except writes to files that are still open.
@@ -500,9 +503,8 @@ impl Vfs {
     ///
     /// # Errors
     /// Those of [`Self::sync`].
-    #[runtime::boxed]
-    pub async fn flush_all(self: &Arc<Self>) -> Result<()> {
-        self.flush_all_for(Purpose::Flush).await
+    pub fn flush_all(self: &Arc<Self>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.flush_all_for(Purpose::Flush).await })
     }
 
     /// Like [`Self::flush_all`], but does not wait for write-throughs.

@@ -45,7 +45,7 @@ struct Restore {
 ///
 /// # Errors
 /// The repository or the target became unusable. Failures of single files go in the report instead.
-#[runtime::boxed]
+#[runtime::boxed(?Send)]
 pub async fn run(plan: &Plan, target: LocalTarget, progress: Arc<Progress>) -> Result<Report, RestoreError> {
     let restore = Arc::new(Restore {
         reader: BlockReader::new(plan.backup.clone(), plan.options.fallbacks.clone(), plan.options.reads),

@@ -144,10 +144,11 @@ struct Sources {
 /// Merges the footers of an epoch's objects and uploads the resulting runs, numbered from `writer.sequence`.
 ///
 /// A retry must start at an unused sequence number: salts are random, so the same name would get different bytes.
-pub async fn coalesce(
-    context: CoalesceContext<'_>,
+#[runtime::boxed]
+pub async fn coalesce<'a>(
+    context: CoalesceContext<'a>,
     writer: Writer,
-    objects: &[ObjectReport],
+    objects: &'a [ObjectReport],
     options: CoalesceOptions,
 ) -> Result<Coalesced, RepoError> {
     let mut summaries = Vec::new();
