@@ -339,6 +339,11 @@ fn link_acts_as_its_creator_is_now() {
             "user create laptop --role client --export finance --run-as 2002:100",
         ]);
         let links = ["bob", "laptop"].map(|user| Link::create(cli, &format!("--context {user} link create /reports")));
+        // Owning the shared directory must not make up for losing the path to it.
+        cli.ok("--context bob fs mkdir /own");
+        let owners = Link::create(cli, "--context bob link create /own");
+        let admins = Link::create(cli, "link create /finance/own");
+        cli.ok("fs mv /finance/own /finance/reports/renamed");
         for (file, export, uid) in
             [("moved", "other", 2002), ("repinned", "finance", 2003), ("original", "finance", 2002)]
         {
@@ -362,6 +367,8 @@ fn link_acts_as_its_creator_is_now() {
         ] {
             cli.ok(command);
             assert_eq!(links.each_ref().map(|link| link.get("").status), expected, "after {command}");
+            assert_eq!(owners.get("").status, expected[0], "the owner's link after {command}");
+            assert_eq!(admins.get("").status, 200, "the admin's link after {command}");
         }
         assert_eq!(cli.json(&format!("link show {}", links[1].id))["state"], "denied");
     });
