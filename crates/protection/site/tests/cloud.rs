@@ -144,6 +144,20 @@ async fn only_the_stores_own_error_code_means_that_an_object_is_missing() {
 }
 
 #[tokio::test]
+async fn web_page_instead_of_a_range_is_retried_but_a_whole_object_is_not() {
+    let store = ObjectStore::gcs();
+    let proxy = FaultProxy::start(&store.endpoint);
+    let site = connect(&store, &proxy.endpoint(), |_| ());
+    site.put_new("objects/a", Bytes::from_static(b"content")).await.unwrap();
+    let mut pages = vec!["<html>Sign in</html>", "\n<!DOCTYPE html><title>Sign in</title>"];
+    proxy.set(move |_| pages.pop().map_or(Action::Forward, |page| Action::Reply(Response::new(200, page))));
+    assert_eq!(site.get_range("objects/a", 0..3).await.unwrap(), "con");
+
+    proxy.set(|_| Action::Reply(Response::new(200, "content")));
+    assert_eq!(site.get_range("objects/a", 0..3).await.unwrap_err().kind(), ErrorKind::InvalidRequest);
+}
+
+#[tokio::test]
 async fn permanent_errors_say_what_to_fix_and_are_not_retried() {
     let store = ObjectStore::gcs();
     let proxy = FaultProxy::start(&store.endpoint);

@@ -65,6 +65,10 @@ fn problems_of_backups_and_tasks_are_sent() {
         put(&cli, "data", 300_000);
         cli.ok("policy create p /data --site near");
         wait_for_info(&cli, "backup_waiting", "first backup of policy p");
+        cli.ok("policy pause p");
+        wait_for_info(&cli, "backup_waiting", "Policy p is paused");
+        assert!(!cli.run_json("status").text().contains("backup run p`"), "a paused policy is advised to run");
+        cli.ok("policy resume p");
         cli.ok("policy update p --continuous 1s");
         webhook.wait_for("firing", "protection_lagging p at near");
         cli.ok("backup run p");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use sim::cluster::patient::eventually;
-use sim::cluster::{Cli, Cluster, Runtime, simulate, sleep};
+use sim::cluster::{Cli, Cluster, PASSPHRASE, Runtime, simulate, sleep};
 use types::{Create, FileKind, Lin, Name, NewInode};
 
 use super::runbooks::{lin, shell};
@@ -200,6 +200,38 @@ fn lone_node_on_an_older_data_directory_deletes_nothing_until_the_loss_is_accept
         start(&mut cluster, &[1]);
         put(&cli, "new");
         assert!(!is_reported_as_reverted(&cli));
+    });
+}
+
+#[test]
+fn older_data_directory_writes_no_backup() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1).with_variables(&[("HOLDFAST_PASSPHRASE", PASSPHRASE.to_owned())]);
+        fs::create_dir(cli.dir().join("bucket")).unwrap();
+        put(&cli, "early");
+        cli.all_ok(&[
+            "site add cloud file://DIR/bucket",
+            "repo kit cloud --output DIR/kit",
+            "policy create p / --site cloud",
+            "backup run p",
+        ]);
+        stop(&mut cluster, &[1]);
+        copy(&cluster, "n1/data", "old-data");
+        start(&mut cluster, &[1]);
+        cli.ok(&format!("fs mkdir -p {}", "/directory".repeat(100)));
+        stop(&mut cluster, &[1]);
+        copy(&cluster, "n1/data", "right-data");
+
+        copy(&cluster, "old-data", "n1/data");
+        start(&mut cluster, &[1]);
+        eventually("the alert", || is_reported_as_reverted(&cli));
+        cli.fails("backup run p", "metadata_reverted");
+
+        stop(&mut cluster, &[1]);
+        copy(&cluster, "right-data", "n1/data");
+        start(&mut cluster, &[1]);
+        cli.ok("backup run p");
     });
 }
 

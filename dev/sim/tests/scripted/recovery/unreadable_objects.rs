@@ -31,8 +31,12 @@ fn status_reports_what_an_instant_recovery_cannot_recall() {
 #[test]
 fn advice_of_an_incomplete_recovery_fetches_the_missing_file() {
     simulate(|| {
-        let (_cluster, old) =
-            start_old(&["fs mkdir /d", "fs put DIR/block /d/lost", "policy create p --site cloud /d", "backup run p"]);
+        let (_cluster, old) = start_old(&[
+            "fs mkdir /d",
+            "fs put DIR/block /d/lost",
+            "policy create p --site cloud /d --keep-last 1",
+            "backup run p",
+        ]);
         let lost = contents(&old.dir().join("bucket/objects"));
         old.all_ok(&["fs put DIR/passphrase /d/intact", "backup run p"]);
         lost.keys().for_each(|object| fs::remove_file(object).unwrap());
@@ -46,6 +50,8 @@ fn advice_of_an_incomplete_recovery_fetches_the_missing_file() {
         new.fails("cluster recover --kit DIR/kit", advice);
         // The newest backup then lacks the file.
         new.ok("backup run p");
+        assert_eq!(new.rows("backup list --policy p").len(), 2, "the only backup with the file has expired");
+        new.finds("status", "holdfast policy resume");
         new.ok(&advice.replace("KIT", "DIR/kit").replace("NUMBER", "2").replace("PATH", "/d/lost"));
         assert!(new.bytes("fs cat /d/lost") == fs::read(old.dir().join("block")).unwrap());
     });
