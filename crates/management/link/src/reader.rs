@@ -4,6 +4,8 @@
 //! so symbolic links are not followed and `.snapshot` does not exist. One view serves all lookups, so no rename comes between.
 //! What a mount may have changed without telling the cluster yet fails with [`OperationError::Leased`], for the caller to recall.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use namespace::{Accessor, Failure, File, Need, View};
 use types::{Acl, Attributes, FileKind, Lin, Name, OperationError, Permissions, Subject};
@@ -37,10 +39,30 @@ impl<'a> Reader<'a> {
         self.subject.root
     }
 
-    /// Checks that an inode is inside the subject's export, and readable.
+    /// Checks that an inode is inside the subject's export, reachable by path, and readable.
     pub fn check_root(&self, root: &Attributes) -> Result<(), Failure> {
         self.view.authorize(&self.subject, root.lin, Need::Attributes)?;
+        self.check_reachable(root.lin)?;
         self.check_readable(root)
+    }
+
+    /// Checks that the subject may search every directory on some path from the export's root to an inode.
+    /// [`View::authorize`] waives that for the inode's owner, whose link would then outlast the loss of access to the export.
+    fn check_reachable(&self, lin: Lin) -> Result<(), Failure> {
+        let may_search = |directory| unless_rejected(self.view.authorize_entry(&self.subject, directory, Need::Search));
+        let mut pending = vec![lin];
+        let mut visited = BTreeSet::new();
+        while let Some(next) = pending.pop() {
+            if next == self.subject.root {
+                return Ok(());
+            }
+            for (parent, _) in self.view.links(next)? {
+                if visited.insert(parent) && may_search(parent)?.is_some() {
+                    pending.push(parent);
+                }
+            }
+        }
+        Err(OperationError::AccessDenied { lin }.into())
     }
 
     /// Returns the readable file or directory at a path beneath `root`.
