@@ -15,7 +15,8 @@ use crate::patch::{Negated, patch};
 patch! {
     /// Changes to the settings of an export, other than its name, its directory and the lists of who has access.
     ExportPatch for Export {
-        /// Admit clients only from these networks [default: client certificates and SMB users from anywhere]
+        /// Admit clients only from these networks, which replace any earlier list; an export without a list admits client
+        /// certificates and SMB users from anywhere
         #[arg(long, value_name = "CIDR", value_delimiter = ',')]
         clients: Vec<Network> => clients,
             opposite "no-clients" "Remove all networks: admit client certificates and SMB users from anywhere";
