@@ -197,6 +197,13 @@ impl Configurer<'_> {
                 "policy {name:?} is paused, because the standby did not follow it: restore its files with `holdfast restore \
                  --to-cluster`, then run `holdfast policy resume {name}`"
             ));
+        } else if self.job.report.failed > 0 && !spec.schedule.paused {
+            // Policies can overlap, so the backups of any of them may be the only ones with the missing files.
+            spec.schedule.paused = true;
+            self.job.warn(format!(
+                "policy {name:?} is paused, so that its backups do not expire: restore the files that were left out, or \
+                 keep their backup with `holdfast backup hold`, then run `holdfast policy resume {name}`"
+            ));
         }
         self.add(format!("policy {name:?}"), Operation::Register(Registration::CreatePolicy(spec))).await?;
         let policies = state.read(|view| view.policies()).await?;

@@ -77,7 +77,8 @@ pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(),
             *advice = format!(
                 "the recovery is incomplete: see `holdfast job show {name}`, keep its backup with \
                  `holdfast backup hold NUMBER --site SITE`, fetch what has become readable with `{REFETCH_COMMAND}` \
-                 (with `--at TIME` instead of `--backup` if the job says \"as of TIME\"), then run `holdfast job dismiss {name}`"
+                 (with `--at TIME` instead of `--backup` if the job says \"as of TIME\"), then run \
+                 `holdfast policy resume POLICY` for each policy that it paused, and `holdfast job dismiss {name}`"
             );
         }
     }
