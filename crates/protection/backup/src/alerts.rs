@@ -112,16 +112,25 @@ fn of_schedule(status: &ScheduleStatus) -> Vec<v1::Alert> {
 fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<v1::Alert> {
     let v1::Exposure { policy, site, .. } = exposure;
     let subject = format!("{policy} at {site}");
+    let status = schedules.iter().find(|status| status.is_policy() && status.schedule.name == *policy);
+    let is_paused = status.is_some_and(|status| status.schedule.spec.paused);
+    // The other alerts advise a backup, which would lack the files that are still to be restored.
+    if is_paused && (exposure.problem.is_none() || exposure.recovery_point.is_none()) {
+        let remedy = format!(
+            "If a promotion or a recovery has paused it, restore its missing files first. Then run `holdfast policy \
+             resume {policy}`."
+        );
+        let alert = AlertCode::BackupWaiting.alert(policy, format!("Policy {policy} is paused."));
+        return Some(v1::Alert { subject, remedy, ..alert });
+    }
     if let Some(problem) = &exposure.problem {
         return Some(
             AlertCode::ProtectionLagging.alert(&subject, format!("Policy {policy} at site {site}: {problem}.")),
         );
     }
-    let spec = &schedules.iter().find(|status| status.is_policy() && status.schedule.name == *policy)?.schedule.spec;
+    let spec = &status?.schedule.spec;
     let summary = if exposure.recovery_point.is_none() {
         format!("Waiting for the first backup of policy {policy} at site {site}.")
-    } else if spec.paused {
-        format!("Policy {policy} is paused. If a promotion has paused it, restore its files before you run it.")
     } else if exposure.changed && !exposure.continuous && spec.expression.is_none() {
         // Such a policy is never overdue, however old its backup is.
         format!("Policy {policy} has changes that site {site} lacks, and no schedule.")
