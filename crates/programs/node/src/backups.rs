@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use backup::jobs::Rebuilder;
 use backup::sites::Secrets;
-use backup::{BlockExcerpt, BlockReadError, BlockSource, PeerError, Peers, Work, WorkClient};
+use backup::{BlockExcerpt, BlockReadError, BlockSource, PeerError, Peers, Sites, Work, WorkClient};
 use bytes::Bytes;
 use cluster::data::BlockReader;
 use cluster::net::Traffic;
@@ -16,6 +16,7 @@ use control::secrets::SharedSecret;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use runtime::{Clock, Files};
+use site::{Operation, Site, SiteError};
 use types::{BlockLocation, BlockPart, BlockRange, ErrorKind, Extent, NodeId};
 use wire::{Connection, ErrorCode, Failure, peer, v1};
 
@@ -89,6 +90,22 @@ impl Peers for BackupHost {
 
     fn is_alive(&self, node: NodeId) -> bool {
         self.peers.is_online(node)
+    }
+}
+
+impl Sites for BackupHost {
+    /// Opens no site while the metadata is reverted. The right metadata would take a commit made now for another cluster's.
+    fn open(&self, record: &types::Site) -> Result<Site, SiteError> {
+        let (kind, reason) = match self.state.view().and_then(|view| cluster::gc::revert_alert(&view)) {
+            Ok(None) => return self.secrets.open(record),
+            Ok(Some(alert)) => {
+                let reason = format!("no site is used while the alert {} is raised: see `holdfast status`", alert.code);
+                (ErrorKind::Conflict, reason)
+            }
+            Err(error) => (ErrorKind::Unavailable, error.to_string()),
+        };
+        let (site, name) = (record.url.clone(), "objects".to_owned());
+        Err(SiteError::Request { site, name, operation: Operation::List, kind, reason })
     }
 }
 

@@ -60,7 +60,12 @@ pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkServ
     while let Some(result) = shutdown.unless_cancelled(register()).await {
         match result {
             Ok(Outcome::Incarnation(incarnation)) => {
-                return start(&member, incarnation, restorer, scratch_dir, &service);
+                // A backup that is due must not open its site before reverted metadata has been noticed.
+                match shutdown.unless_cancelled(Box::pin(member.revert_guard.check())).await {
+                    Some(Ok(())) => return start(&member, incarnation, restorer, scratch_dir, &service),
+                    Some(Err(error)) => tracing::info!(%error, "failed to check the volumes' revisions; retrying"),
+                    None => return,
+                }
             }
             Ok(other) => tracing::error!(?other, "unexpected outcome of registering the incarnation"),
             Err(error) => tracing::info!(%error, "failed to register the incarnation; retrying"),
@@ -87,7 +92,7 @@ fn start(member: &Arc<Member>, incarnation: Incarnation, restorer: Restorer, dir
         peers: host.clone(),
         blocks: host.clone(),
         keys: host.secrets.clone(),
-        sites: host.secrets.clone(),
+        sites: host.clone(),
         clock: platform.clock.clone(),
         seed: platform.seed.clone(),
         files: platform.files.clone(),
