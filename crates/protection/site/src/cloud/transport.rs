@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures::stream;
-use http::header::AUTHORIZATION;
-use http::{HeaderValue, Method};
+use http::header::{AUTHORIZATION, RANGE};
+use http::{HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt as _;
 use object_store::ClientOptions;
 use object_store::client::{
@@ -142,17 +142,28 @@ impl Transport {
         let body = body.collect().await.map_err(|error| Fault::new(Class::Transient, error.to_string()))?.to_bytes();
         let body =
             if head.method == Method::PUT && body.len() > CHUNK_LENGTH { progress.upload(body) } else { body.into() };
+        let is_ranged = head.headers.contains_key(RANGE);
         let request = self.client(url).await?.request(head.method, url.clone()).headers(head.headers).body(body);
         let mut response = request.send().await?;
         let mut body = progress.download(&mut response).await?;
         if !response.status().is_success() {
             return Err(Fault::from_response(response.status(), response.headers(), &String::from_utf8_lossy(&body)));
         }
+        // A store that ignores ranges sends the object instead, which `object_store` rejects for good.
+        if is_ranged && response.status() == StatusCode::OK && is_web_page(&body) {
+            return Err(Fault::new(Class::Transient, "the response is a web page: check --endpoint and any proxy"));
+        }
         if head.extensions.get::<listing::EncodeKeys>().is_some() {
             body = listing::encode_keys(&String::from_utf8_lossy(&body)).into_bytes();
         }
         Ok(http::Response::from(response).map(|_| body.into()))
     }
+}
+
+fn is_web_page(body: &[u8]) -> bool {
+    let text = body.trim_ascii_start();
+    let starts_with = |tag: &str| text.get(..tag.len()).is_some_and(|start| start.eq_ignore_ascii_case(tag.as_bytes()));
+    starts_with("<html") || starts_with("<!doctype html")
 }
 
 /// Whether a transfer has moved since it was last checked.
