@@ -7,11 +7,13 @@
 //! The cache never returns an older revision of an inode than any response has shown. Close-to-open consistency depends on
 //! that: `open` learns the current revision, and the reads that follow take the revision of their data from this cache.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
+use quick_cache::{DefaultHashBuilder, Lifecycle, UnitWeighter};
 use runtime::Clock;
 use tokio::time::Instant;
 use types::{Attributes, Lin, Name};
@@ -84,10 +86,33 @@ impl Invalidations {
     }
 }
 
+/// The newest revision of an inode that any response has shown.
+#[derive(Clone)]
+struct Newest {
+    attributes: Attributes,
+    /// When its request was sent. Unless that is set and fresh, the entry only keeps older revisions out.
+    sent: Option<Stamp>,
+    /// The sequence number of its arrival. Only a request that was sent before that can return an older revision.
+    arrival: u64,
+}
+
+/// Records when evicted entries had arrived. The responses that were in flight then can no longer be compared with
+/// them, so they must not be cached.
+#[derive(Clone)]
+struct Evictions(Arc<Invalidations>);
+
+impl Lifecycle<Node, Newest> for Evictions {
+    type RequestState = ();
+
+    fn on_evict(&self, _: &mut (), node: Node, evicted: Newest) {
+        self.0.bucket(node.lin).fetch_max(evicted.arrival, Ordering::SeqCst);
+    }
+}
+
 /// The attributes of inodes that no lease covers, and the latest lookups in such directories.
 pub struct AttributeCache {
-    /// The newest revision seen of each inode. An entry without a fresh stamp is not returned, but still keeps older ones out.
-    entries: Cache<Node, (Option<Stamp>, Attributes)>,
+    entries: Cache<Node, Newest, UnitWeighter, DefaultHashBuilder, Evictions>,
+    evictions: Evictions,
     /// Makes the comparison with an entry and its replacement atomic.
     updating: Mutex<()>,
     recent_lookups: Cache<(Lin, Name), (Stamp, Entry)>,
@@ -96,8 +121,11 @@ pub struct AttributeCache {
 
 impl AttributeCache {
     pub fn new(clock: &Clock) -> Self {
+        let evictions = Evictions(Arc::new(Invalidations::new(clock)));
+        let hasher = DefaultHashBuilder::default();
         Self {
-            entries: Cache::new(ENTRIES_MAX),
+            entries: Cache::with(ENTRIES_MAX, ENTRIES_MAX as u64, UnitWeighter, hasher, evictions.clone()),
+            evictions,
             updating: Mutex::default(),
             recent_lookups: Cache::new(RECENT_LOOKUPS_MAX),
             invalidations: Invalidations::new(clock),
@@ -127,32 +155,37 @@ impl AttributeCache {
 
     /// Returns whether an entry has been inserted within its time to live, even if it has been invalidated since.
     pub fn is_recent(&self, node: Node) -> bool {
-        let stamp = self.entries.peek(&node).and_then(|(stamp, _)| stamp);
+        let stamp = self.entries.peek(&node).and_then(|newest| newest.sent);
         stamp.is_some_and(|stamp| self.invalidations.clock.now() < stamp.time + CACHE_TTL)
     }
 
     pub fn get_stamped(&self, node: Node) -> Option<(Stamp, Attributes)> {
-        let (stamp, value) = self.entries.get(&node)?;
-        Some((stamp.filter(|stamp| self.is_fresh(node.lin, *stamp))?, value))
+        let Newest { attributes, sent, .. } = self.entries.get(&node)?;
+        Some((sent.filter(|sent| self.is_fresh(node.lin, *sent))?, attributes))
     }
 
     /// Caches the response to a request that was sent at `stamp`. Returns `false`, and does not, if a response with a newer
-    /// revision has overtaken it.
+    /// revision may have overtaken it.
     pub fn insert(&self, node: Node, stamp: Stamp, value: Attributes) -> bool {
         let _updating = self.updating.lock();
-        let is_newest = self.entries.peek(&node).is_none_or(|(_, cached)| cached.revision <= value.revision);
-        if is_newest {
-            self.entries.insert(node, (Some(stamp), value));
+        if self.entries.peek(&node).is_some_and(|newest| newest.attributes.revision > value.revision) {
+            return false;
         }
-        is_newest
+        let sent = self.evictions.0.is_unchanged(node.lin, stamp).then_some(stamp);
+        self.store(node, sent, value);
+        sent.is_some()
     }
 
     /// Records a response that is not to be cached here, so that no older revision of its inode is returned from now on.
     pub fn supersede(&self, node: Node, value: &Attributes) {
         let _updating = self.updating.lock();
-        if self.entries.peek(&node).is_none_or(|(_, cached)| cached.revision < value.revision) {
-            self.entries.insert(node, (None, value.clone()));
+        if self.entries.peek(&node).is_none_or(|newest| newest.attributes.revision < value.revision) {
+            self.store(node, None, value.clone());
         }
+    }
+
+    fn store(&self, node: Node, sent: Option<Stamp>, attributes: Attributes) {
+        self.entries.insert(node, Newest { attributes, sent, arrival: self.advance().sequence });
     }
 
     pub fn insert_lookup(&self, parent: Lin, name: &Name, sent: Stamp, entry: Entry) {
@@ -236,6 +269,28 @@ mod tests {
         clock.sleep(CACHE_TTL / 2).await;
         cache.insert(NODE, second, at_revision(1));
         assert_eq!(cache.get(NODE), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn older_revision_does_not_return_when_a_newer_one_has_been_evicted() {
+        let cache = AttributeCache::new(&Clock::real());
+        let mut others = (100..).map(Lin);
+        let mut list_other_files = || {
+            for lin in others.by_ref().take(2 * ENTRIES_MAX) {
+                assert!(cache.insert(Node::head(lin), cache.stamp(), attributes(lin, FileKind::File)));
+            }
+        };
+        // The entries that first fill the cache count as hot, and a scan would not evict them.
+        list_other_files();
+        let delayed = cache.stamp();
+        cache.insert(NODE, cache.stamp(), at_revision(2));
+        list_other_files();
+        assert!(!cache.is_recent(NODE), "it has been evicted");
+
+        assert!(!cache.insert(NODE, delayed, at_revision(1)));
+        assert_eq!(cache.get(NODE), None);
+        assert!(cache.insert(NODE, cache.stamp(), at_revision(2)));
+        assert_eq!(cache.get(NODE), Some(at_revision(2)));
     }
 
     #[tokio::test(start_paused = true)]
