@@ -129,10 +129,11 @@ pub enum CliError {
     /// `status` found problems, which it has printed.
     #[error("attention needed: {subjects}")]
     Unhealthy { subjects: String },
-    #[error("cannot read the passphrase: {reason}")]
-    Passphrase { reason: &'static str },
-    #[error("cannot read the passphrase: no terminal to prompt on; use {option} or ${variable}")]
-    NoTerminal { option: &'static str, variable: &'static str },
+    /// A passphrase or password is unusable. `what` names it, or its file.
+    #[error("cannot read {what}: {reason}")]
+    Passphrase { what: String, reason: &'static str },
+    #[error("cannot read the {noun}: no terminal to prompt on; use {option} or ${variable}")]
+    NoTerminal { noun: &'static str, option: &'static str, variable: &'static str },
     #[error("{} cannot use the site; see above", plural(*failed as u64, "node"))]
     SiteUnusable { failed: usize },
     /// SIGINT or SIGTERM was received.

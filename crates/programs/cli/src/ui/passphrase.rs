@@ -1,5 +1,5 @@
-//! Reads a passphrase from a file, the environment or the terminal. It is never an argument, because other processes
-//! can read those.
+//! Reads a passphrase or password from a file, the environment or the terminal. It is never an argument, because other
+//! processes can read those.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -16,20 +16,30 @@ use zeroize::Zeroizing;
 use crate::error::CliError;
 use crate::ui::streams;
 
-const PASSPHRASE: Secret = Secret { option: "--passphrase-file", variable: "HOLDFAST_PASSPHRASE" };
-const NEW_PASSPHRASE: Secret = Secret { option: "--new-passphrase-file", variable: "HOLDFAST_NEW_PASSPHRASE" };
-const SMTP_PASSWORD: Secret = Secret { option: "--smtp-password-file", variable: "HOLDFAST_SMTP_PASSWORD" };
-const DOMAIN_PASSWORD: Secret = Secret { option: "--password-file", variable: "HOLDFAST_SMB_PASSWORD" };
+const PASSPHRASE: Secret = Secret { noun: "passphrase", option: "--passphrase-file", variable: "HOLDFAST_PASSPHRASE" };
+const NEW_PASSPHRASE: Secret =
+    Secret { noun: "passphrase", option: "--new-passphrase-file", variable: "HOLDFAST_NEW_PASSPHRASE" };
+const SMTP_PASSWORD: Secret =
+    Secret { noun: "password", option: "--smtp-password-file", variable: "HOLDFAST_SMTP_PASSWORD" };
+const DOMAIN_PASSWORD: Secret =
+    Secret { noun: "password", option: "--password-file", variable: "HOLDFAST_SMB_PASSWORD" };
 /// Release 0.2.0 had the latter two.
 const PASSWORD_VARIABLES: [&str; 3] = ["HOLDFAST_PASSWORD", "HOLDFAST_CONSOLE_PASSWORD", "HOLDFAST_SMB_PASSWORD"];
 /// Anything longer is probably the wrong file.
 const LENGTH_MAX: usize = 4096;
 
-/// The option and the environment variable that supply a secret without a prompt.
+/// What messages call a secret, and the option and environment variable that supply it without a prompt.
 #[derive(Clone, Copy)]
 struct Secret {
+    noun: &'static str,
     option: &'static str,
     variable: &'static str,
+}
+
+impl Secret {
+    fn error(self, reason: &'static str) -> CliError {
+        CliError::Passphrase { what: format!("the {}", self.noun), reason }
+    }
 }
 
 /// The `--passphrase-file` option.
@@ -97,7 +107,7 @@ pub fn account_password_variable() -> Option<&'static str> {
 /// Reads a new password for an account.
 pub async fn read_account_password(file: Option<&Path>) -> Result<Zeroizing<String>, CliError> {
     let variable = account_password_variable().unwrap_or("HOLDFAST_PASSWORD");
-    read(file, Secret { option: "--password-file", variable }, "Password: ", Prompt::Confirm).await
+    read(file, Secret { noun: "password", option: "--password-file", variable }, "Password: ", Prompt::Confirm).await
 }
 
 async fn read(file: Option<&Path>, secret: Secret, label: &str, prompt: Prompt) -> Result<Zeroizing<String>, CliError> {
@@ -107,7 +117,7 @@ async fn read(file: Option<&Path>, secret: Secret, label: &str, prompt: Prompt) 
         (None, Err(_)) => from_terminal(open_terminal(), secret, label, prompt).await?,
     };
     match found.is_empty() {
-        true => Err(CliError::Passphrase { reason: "it is empty" }),
+        true => Err(secret.error("it is empty")),
         false => Ok(found),
     }
 }
@@ -115,11 +125,11 @@ async fn read(file: Option<&Path>, secret: Secret, label: &str, prompt: Prompt) 
 /// Reads a secret from the first line of a file.
 pub fn from_file(file: &Path) -> Result<Zeroizing<String>, CliError> {
     let bytes = Zeroizing::new(Files::real().read(file)?);
+    let error = |reason| CliError::Passphrase { what: format!("the secret in {}", file.display()), reason };
     if bytes.len() > LENGTH_MAX {
-        return Err(CliError::Passphrase { reason: "the file is too long" });
+        return Err(error("the file is too long"));
     }
-    let text =
-        std::str::from_utf8(&bytes).map_err(|_| CliError::Passphrase { reason: "the file is not valid UTF-8" })?;
+    let text = std::str::from_utf8(&bytes).map_err(|_| error("the file is not valid UTF-8"))?;
     Ok(first_line(text))
 }
 
@@ -140,32 +150,30 @@ async fn from_terminal(
     label: &str,
     prompt: Prompt,
 ) -> Result<Zeroizing<String>, CliError> {
-    let Secret { option, variable } = secret;
-    let terminal = Arc::new(terminal.ok_or(CliError::NoTerminal { option, variable })?);
-    let first = read_hidden(&terminal, label).await?;
-    if prompt == Prompt::Confirm && *read_hidden(&terminal, "Confirm passphrase: ").await? != *first {
-        return Err(CliError::Passphrase { reason: "the two entries do not match" });
+    let Secret { noun, option, variable } = secret;
+    let terminal = Arc::new(terminal.ok_or(CliError::NoTerminal { noun, option, variable })?);
+    let failed = |_: io::Error| secret.error("terminal I/O failed");
+    let first = read_hidden(&terminal, label).await.map_err(failed)?;
+    let again = format!("Confirm {noun}: ");
+    if prompt == Prompt::Confirm && *read_hidden(&terminal, &again).await.map_err(failed)? != *first {
+        return Err(secret.error("the two entries do not match"));
     }
     Ok(first)
 }
 
 /// Prompts with echo disabled. The line is read on a blocking thread, so that a signal can cancel the prompt.
-async fn read_hidden(terminal: &Arc<File>, label: &str) -> Result<Zeroizing<String>, CliError> {
+async fn read_hidden(terminal: &Arc<File>, label: &str) -> io::Result<Zeroizing<String>> {
     let guard = EchoGuard::new(terminal)?;
-    terminal.as_ref().write_all(label.as_bytes()).map_err(unreadable)?;
+    terminal.as_ref().write_all(label.as_bytes())?;
     let reading = Arc::clone(terminal);
     let line = blocking(move || {
         let mut line = Zeroizing::new(String::new());
         let read = BufReader::new(reading.as_ref().take(LENGTH_MAX as u64)).read_line(&mut line);
         read.map(|_| line)
     });
-    let line = line.await.map_err(unreadable)?;
+    let line = line.await?;
     drop(guard);
     Ok(first_line(&line))
-}
-
-fn unreadable(_: io::Error) -> CliError {
-    CliError::Passphrase { reason: "terminal I/O failed" }
 }
 
 /// Disables terminal echo until dropped, so that echo is restored even if the prompt is cancelled.
@@ -175,12 +183,12 @@ struct EchoGuard {
 }
 
 impl EchoGuard {
-    fn new(terminal: &Arc<File>) -> Result<Self, CliError> {
-        let original = tcgetattr(terminal.as_ref()).map_err(|errno| unreadable(errno.into()))?;
+    fn new(terminal: &Arc<File>) -> io::Result<Self> {
+        let original = tcgetattr(terminal.as_ref())?;
         let mut hidden = original.clone();
         hidden.local_modes.remove(LocalModes::ECHO);
         // Disable echo before the prompt appears, so that no input is ever displayed.
-        tcsetattr(terminal.as_ref(), OptionalActions::Flush, &hidden).map_err(|errno| unreadable(errno.into()))?;
+        tcsetattr(terminal.as_ref(), OptionalActions::Flush, &hidden)?;
         Ok(Self { terminal: Arc::clone(terminal), original })
     }
 }
@@ -213,7 +221,14 @@ mod tests {
     #[tokio::test]
     async fn without_a_terminal_the_advice_is_for_the_secret_that_is_missing() {
         let error = from_terminal(None, SMTP_PASSWORD, "", Prompt::Once).await.unwrap_err().to_string();
+        assert!(error.starts_with("cannot read the password: "), "{error}");
         assert!(error.ends_with("use --smtp-password-file or $HOLDFAST_SMTP_PASSWORD"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn unusable_file_is_named() {
+        let error = read(b"\xff").await.unwrap_err().to_string();
+        assert!(error.ends_with("/passphrase: the file is not valid UTF-8"), "{error}");
     }
 
     #[tokio::test]
