@@ -104,7 +104,8 @@ struct Evictions(Arc<Invalidations>);
 impl Lifecycle<Node, Newest> for Evictions {
     type RequestState = ();
 
-    fn on_evict(&self, _: &mut (), node: Node, evicted: Newest) {
+    // Unlike `on_evict`, this is not called when an entry is replaced.
+    fn before_evict(&self, _: &mut (), node: &Node, evicted: &mut Newest) {
         self.0.bucket(node.lin).fetch_max(evicted.arrival, Ordering::SeqCst);
     }
 }
