@@ -19,15 +19,18 @@
 
 mod decoder;
 mod encoder;
+mod feature;
 #[cfg(test)]
 mod tests;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+pub use self::feature::Feature;
+
 /// The newest format level that this release supports. Each level adds fields, variants or behaviour, which a cluster
 /// may use only when all of its nodes support that level.
-pub const FORMAT_LEVEL: u32 = 2;
+pub const FORMAT_LEVEL: u32 = 3;
 
 /// Why bytes cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -11,6 +11,7 @@ use std::time::Duration;
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
+use types::encoding::Feature;
 use types::{Action, Condition, ErrorKind, Node, NodeId, Principal, Record, RecordUpdate, Stored};
 use wire::{AlertCode, ErrorCode, Failure, v1};
 
@@ -45,6 +46,11 @@ impl Default for Levels {
 /// Returns the cluster's format level. It only grows, so a stale view errs on the safe side.
 pub fn current(view: &View) -> Result<u32, StoreError> {
     Ok(view.cached_record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default().level)
+}
+
+/// Returns whether the cluster's level allows a feature.
+pub fn is_enabled(view: &View, feature: Feature) -> Result<bool, StoreError> {
+    Ok(current(view)? >= feature.level())
 }
 
 /// Checks that a release whose newest level is `supported` may be a member of a cluster at `level`.

@@ -1,0 +1,24 @@
+//! The features that a cluster may use only from some format level (docs/protocols/base.md#format-growth).
+
+/// Something that nodes of an earlier release would not decode, or would ignore. Below its level, nodes withhold it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Replicated holds, which keep blocks from being deleted while the metadata may be wrong about them.
+    Holds,
+    /// The tokens that nodes register at each start, which tell a node from its clone or its earlier image.
+    StartTokens,
+    /// Access lists that are stored apart from the ACLs of files.
+    AccessLists,
+    /// Records of who created each account or set its password, and of deleted accounts.
+    AccountHistory,
+    /// A share of the file audit for each export.
+    FileAuditShares,
+}
+
+impl Feature {
+    /// Returns the lowest format level that has the feature.
+    pub const fn level(self) -> u32 {
+        // Everything up to level 2 is always available, because that is the lowest level which this release opens.
+        3
+    }
+}
