@@ -40,9 +40,7 @@ fn every_code_has_a_test() {
         let mut naming = functions.iter().filter(|function| literals.iter().any(|literal| function.contains(literal)));
         naming.any(|function| !is_sent || function.contains("\"firing\""))
     };
-    // While a release supports only one level, no cluster can be raised. scripts/upgrade builds the next level to see this alert.
-    let can_occur = |code: &&AlertCode| **code != AlertCode::UpgradeUnfinished || types::encoding::FORMAT_LEVEL > 2;
-    let untested: Vec<_> = AlertCode::ALL.iter().filter(can_occur).filter(|code| !is_tested(code)).collect();
+    let untested: Vec<_> = AlertCode::ALL.iter().filter(|code| !is_tested(code)).collect();
     assert!(untested.is_empty(), "no test provokes and receives {untested:?}");
 }
 

@@ -1,4 +1,4 @@
-//! The format levels that a node accepts. A raise needs two builds, so `scripts/upgrade` tests it.
+//! The format levels that a node accepts. `scripts/upgrade` tests a raise between two builds.
 
 use std::fs;
 use std::path::Path;
@@ -10,14 +10,14 @@ use types::encoding::FORMAT_LEVEL;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Writes the cluster's format level into the state store of a stopped node, as another release would have left it.
-fn plant_level(node: &Path, level: u32) {
+/// Writes a record of less than 128 bytes into the state store of a stopped node, as another release might have left it.
+pub(super) fn plant_record(node: &Path, kind: &str, name: &str, json: &str) {
     let stores = node.join("data/raft/state");
     let current = fs::read_to_string(stores.join("CURRENT")).unwrap();
-    let json = format!(r#"{{"level":{level}}}"#);
+    let key = format!("{kind}\0{name}\0");
     // Row version 1, the mask of all three fields, two revisions, and the length of the document.
     let row = [&[1_u8, 0b111, 1, 1, u8::try_from(json.len()).unwrap()][..], json.as_bytes()].concat();
-    damage::put_row(&stores.join(current.trim()), Family::Record, b"format level\0cluster\0", &row).unwrap();
+    damage::put_row(&stores.join(current.trim()), Family::Record, key.as_bytes(), &row).unwrap();
 }
 
 #[test]
@@ -36,11 +36,25 @@ fn node_runs_only_at_the_levels_that_it_supports() {
             [(2, FORMAT_LEVEL + 1, "upgrade Holdfast on this node"), (3, 1, "run release 0.3.0 on every node")]
         {
             cluster.node(node).terminate(DEADLINE).unwrap();
-            plant_level(cluster.node(node).dir(), level);
+            plant_record(cluster.node(node).dir(), "format level", "cluster", &format!(r#"{{"level":{level}}}"#));
             cluster.node(node).launch().unwrap();
             eventually("the node to exit", || !cluster.node(node).is_running());
             let failure = cluster.node(node).failure().unwrap();
             assert!(failure.message.contains(advice), "{failure}");
         }
+    });
+}
+
+#[test]
+fn raise_is_offered_until_it_is_made() {
+    simulate(|| {
+        let cluster = Cluster::start_prepared(1, |node| node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2")).unwrap();
+        cluster.form().unwrap();
+        let cli = cluster.cli(1);
+        assert!(cli.ok("status").contains("upgrade_unfinished"));
+        // The node declares its own level shortly after it has started.
+        eventually("the raise", || cli.try_ok(&format!("cluster upgrade --to {FORMAT_LEVEL}")).is_ok());
+        assert_eq!(cli.json("cluster upgrade")["format_level"], FORMAT_LEVEL);
+        assert!(!cli.ok("status").contains("upgrade_unfinished"));
     });
 }
