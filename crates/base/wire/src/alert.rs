@@ -1,5 +1,7 @@
 //! Every kind of alert, with its severity, risk and remedy. `docs/alerts.md` lists the same codes.
 
+use std::fmt::Display;
+
 use crate::v1::{self, Severity};
 
 macro_rules! alert_codes {
@@ -138,6 +140,9 @@ alert_codes! {
     JobFailed = "job_failed", Error,
         "The job's work is not done.",
         "See `holdfast job show SUBJECT`.";
+    CheckFailed = "check_failed", Error,
+        "Problems in that area are not reported.",
+        "Run `holdfast fsck`, and look for the cause in the log of the node.";
     TieringFailing = "tiering_failing", Error,
         "Local space is not freed, or tiered files cannot be read.",
         "Remove the cause; tiering retries by itself.";
@@ -274,6 +279,13 @@ impl v1::NotificationKind {
 }
 
 impl v1::Alert {
+    /// Returns the alerts that the check of an area, such as `quotas`, has found. If the check has failed, returns one alert
+    /// about that instead, so that the failure neither looks healthy nor hides the alerts of other areas.
+    pub fn of_check(area: &str, found: Result<impl IntoIterator<Item = Self>, impl Display>) -> Vec<Self> {
+        let failed = |error| AlertCode::CheckFailed.alert(area, format!("The check of {area} has failed: {error}."));
+        found.map_or_else(|error| vec![failed(error)], Vec::from_iter)
+    }
+
     /// Returns whether the alert is of this kind.
     pub fn is(&self, code: AlertCode) -> bool {
         self.code == code.name()

@@ -65,6 +65,8 @@ struct Evaluation {
     keys: BTreeSet<String>,
     /// The names of the members that have not reported on themselves.
     unreachable: BTreeSet<String>,
+    /// Whether every check has run. Otherwise an alert may be absent only because its check has failed.
+    is_complete: bool,
 }
 
 /// The result of the last two evaluations.
@@ -77,8 +79,8 @@ struct Agreed {
 
 impl Agreed {
     fn has_cleared(&self, key: &str, notice: &Notice) -> bool {
-        self.evaluations.iter().all(|Evaluation { keys, unreachable }| {
-            !keys.contains(key) && notice.reporter().is_none_or(|node| !unreachable.contains(node))
+        self.evaluations.iter().all(|Evaluation { keys, unreachable, is_complete }| {
+            *is_complete && !keys.contains(key) && notice.reporter().is_none_or(|node| !unreachable.contains(node))
         })
     }
 }
@@ -101,6 +103,7 @@ impl Notifier {
         let current = Evaluation {
             keys: status.alerts.iter().map(v1::Alert::key).collect(),
             unreachable: unreachable.filter_map(|node| Some(node.node.as_ref()?.name.clone())).collect(),
+            is_complete: !status.alerts.iter().any(|alert| alert.is(AlertCode::CheckFailed)),
         };
         let Some(previous) = self.previous.replace(current.clone()) else {
             self.unrecorded.lock().await.load().await;

@@ -16,7 +16,7 @@ use namespace::View;
 use notify::{History, Notifier, Role};
 use runtime::metrics::{Family, Gauge, Labels};
 use runtime::{Clock, Metrics};
-use types::{Timestamp, User};
+use types::{Stored, Timestamp, User};
 use wire::{AlertCode, Failure, JobName, v1};
 
 /// Long, because replacing the CA involves every node and client.
@@ -46,10 +46,14 @@ impl Alerts {
     /// Returns what can be said without reading the state, if this node's metadata is damaged.
     pub fn of_damage(&self) -> Option<v1::ClusterStatus> {
         let summary = format!("The metadata of node {} is damaged: {}.", self.name, self.state.consensus.damage()?);
-        let mut alerts = vec![AlertCode::MetadataDamaged.alert(&self.name, summary)];
+        Some(self.unknown_status(vec![AlertCode::MetadataDamaged.alert(&self.name, summary)]))
+    }
+
+    /// Returns a status without nodes and pools. The alerts say why they are unknown.
+    fn unknown_status(&self, mut alerts: Vec<v1::Alert>) -> v1::ClusterStatus {
         self.history.date(&mut alerts, wall_time(&self.clock));
         let raft = self.state.consensus.status();
-        Some(v1::ClusterStatus {
+        v1::ClusterStatus {
             cluster: self.identity.cluster.to_string(),
             answered_by: self.state.node.0,
             leader: raft.leader.map(types::NodeId::get),
@@ -57,11 +61,15 @@ impl Alerts {
             health: v1::ClusterHealth::Unavailable.into(),
             alerts,
             ..Default::default()
-        })
+        }
     }
 
     async fn collect(&self) -> Result<v1::ClusterStatus, ClusterError> {
-        let mut status = cluster_status(&self.state, &self.survey, &self.identity, Scope::AllNodes).await?;
+        let status = cluster_status(&self.state, &self.survey, &self.identity, Scope::AllNodes).await;
+        let mut status = status.unwrap_or_else(|error| {
+            self.of_damage()
+                .unwrap_or_else(|| self.unknown_status(v1::Alert::of_check("nodes", Err::<Vec<_>, _>(error))))
+        });
         let now = wall_time(&self.clock);
         let mut alerts = std::mem::take(&mut status.alerts);
         alerts.extend(status.nodes.iter().filter_map(|node| of_node_certificate(node, now)));
@@ -72,20 +80,9 @@ impl Alerts {
         let state = self.state.clone();
         let complete = move |view: View| {
             alerts.extend(of_repair_report(&repair_report));
-            alerts.extend(cluster::gc::revert_alert(&view)?);
-            alerts.extend(backup::alerts(&view, now, &cache).map_err(Failure::from)?);
-            alerts.extend(of_jobs(&view, now)?);
-            alerts.extend(import::alerts(&view, now)?);
-            alerts.extend(of_tiering(&view)?);
-            alerts.extend(crate::quota_alerts::alerts(&state, &view)?);
-            alerts.extend(cluster::erasure::alerts(&view)?);
-            alerts.extend(service::mount_losses::alerts(&view)?);
-            alerts.extend(rollback::missing_export_alerts(&view)?);
-            alerts.extend(address::alerts(&view)?);
-            alerts.extend(smb::alerts(&view)?);
-            alerts.extend(audit::retention_alert(&view.file_audit()?, now));
-            alerts.extend(view.records::<User>()?.iter().filter_map(|user| of_certificate(&user.value, now)));
-            notify::alerts(&view, &mut alerts)?;
+            alerts.extend(of_state(&state, &view, &cache, now));
+            let notifications = notify::alerts(&view, &mut alerts);
+            alerts.extend(v1::Alert::of_check("notifications", notifications.map(|()| None)));
             Ok::<_, ClusterError>(alerts)
         };
         status.alerts = self.state.read_local(complete).await?;
@@ -93,6 +90,28 @@ impl Alerts {
         status.alerts.sort_by_key(|alert| Reverse(alert.severity));
         Ok(status)
     }
+}
+
+/// Runs each check of the replicated state, whether or not the others succeed. Performs blocking I/O.
+fn of_state(state: &ReplicatedState, view: &View, cache: &backup::AlertCache, now: Timestamp) -> Vec<v1::Alert> {
+    let expiring =
+        |users: Vec<Stored<User>>| users.into_iter().filter_map(move |user| of_certificate(&user.value, now));
+    [
+        v1::Alert::of_check("holds", cluster::gc::revert_alert(view)),
+        backup::alerts(view, now, cache),
+        v1::Alert::of_check("jobs", of_jobs(view, now)),
+        v1::Alert::of_check("recoveries", import::alerts(view, now)),
+        v1::Alert::of_check("tiering", of_tiering(view)),
+        v1::Alert::of_check("quotas", crate::quota_alerts::alerts(state, view)),
+        v1::Alert::of_check("erasure coding", cluster::erasure::alerts(view)),
+        v1::Alert::of_check("mounts", service::mount_losses::alerts(view)),
+        v1::Alert::of_check("exports", rollback::missing_export_alerts(view)),
+        v1::Alert::of_check("addresses", address::alerts(view)),
+        v1::Alert::of_check("SMB shares", smb::alerts(view)),
+        v1::Alert::of_check("file events", view.file_audit().map(|audit| audit::retention_alert(&audit, now))),
+        v1::Alert::of_check("certificates", view.records().map(expiring)),
+    ]
+    .concat()
 }
 
 /// Backups are missing here, because their failures are those of their policies.

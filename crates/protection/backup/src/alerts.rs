@@ -49,7 +49,18 @@ impl AlertCache {
 }
 
 /// Returns the alerts at the wall clock time `now`. Blocks.
-pub fn alerts(view: &View, now: Timestamp, cache: &AlertCache) -> Result<Vec<v1::Alert>, StateError> {
+pub fn alerts(view: &View, now: Timestamp, cache: &AlertCache) -> Vec<v1::Alert> {
+    [
+        v1::Alert::of_check("schedules", of_schedules(view, now, cache)),
+        v1::Alert::of_check("sites", of_sites(view)),
+        v1::Alert::of_check("policies", of_policies(view)),
+        v1::Alert::of_check("ransomware", Findings::of(view).map(|findings| findings.alert())),
+        v1::Alert::of_check("files in no policy", cache.uncovered_files(view)),
+    ]
+    .concat()
+}
+
+fn of_schedules(view: &View, now: Timestamp, cache: &AlertCache) -> Result<Vec<v1::Alert>, StateError> {
     let schedules = ScheduleStatus::all(view, now)?;
     let mut alerts: Vec<_> = schedules.iter().flat_map(of_schedule).collect();
     match cache.exposures.exposures(view, now, Detail::Problems) {
@@ -60,7 +71,11 @@ pub fn alerts(view: &View, now: Timestamp, cache: &AlertCache) -> Result<Vec<v1:
             alerts.push(AlertCode::ProtectionLagging.alert("", summary));
         }
     }
-    alerts.extend(SiteHistory::deletion_alerts(view)?);
+    Ok(alerts)
+}
+
+fn of_sites(view: &View) -> Result<Vec<v1::Alert>, StateError> {
+    let mut alerts = SiteHistory::deletion_alerts(view)?;
     for site in view.sites()? {
         let history = SiteHistory::of(view, site.id)?;
         alerts.extend(history.object_lock_alert(&site));
@@ -74,6 +89,11 @@ pub fn alerts(view: &View, now: Timestamp, cache: &AlertCache) -> Result<Vec<v1:
             alerts.push(AlertCode::SiteDamaged.alert(&site.name, summary));
         }
     }
+    Ok(alerts)
+}
+
+fn of_policies(view: &View) -> Result<Vec<v1::Alert>, StateError> {
+    let mut alerts = Vec::new();
     for policy in view.policies()? {
         if policy.targets.iter().any(|target| target.released.is_some()) {
             let name = &policy.spec.name;
@@ -86,8 +106,6 @@ pub fn alerts(view: &View, now: Timestamp, cache: &AlertCache) -> Result<Vec<v1:
         let summary = format!("The minimum retention of policy {policy} falls at {:.0}.", utc(time));
         alerts.push(AlertCode::ProtectionLowered.alert(&format!("policy {policy}"), summary));
     }
-    alerts.extend(Findings::of(view)?.alert());
-    alerts.extend(cache.uncovered_files(view)?);
     Ok(alerts)
 }
 

@@ -203,7 +203,7 @@ pub async fn cluster_status(
         }
         status.alerts = alerts::of_nodes(&status, is_current);
         status.alerts.extend(alerts::of_divergence(&status.nodes, &divergent));
-        status.alerts.extend(crate::rules::alerts(&view)?);
+        status.alerts.extend(v1::Alert::of_check("placement rules", crate::rules::alerts(&view)));
         crate::health::assess(&mut status, &view)?;
         Ok::<_, ClusterError>(status)
     };

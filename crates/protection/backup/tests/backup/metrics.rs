@@ -104,7 +104,7 @@ async fn alerts_do_not_read_every_changed_file() {
     }
     let view = cluster.view();
     view.take_rows_read(namespace::Family::Link);
-    let alerts = backup::alerts(&view, view.state_time(), &backup::AlertCache::default()).unwrap();
+    let alerts = backup::alerts(&view, view.state_time(), &backup::AlertCache::default());
     assert!(alerts.iter().any(|alert| alert.code == "backup_waiting"), "{alerts:?}");
     let links = view.take_rows_read(namespace::Family::Link);
     assert!(links < 20, "{links} links were read");

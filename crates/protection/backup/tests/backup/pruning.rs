@@ -214,8 +214,7 @@ async fn interrupted_deletion_from_a_full_site_is_reported_until_it_is_repeated(
     let outage = Arc::new(Gate::closed(""));
     cluster.decorate_site(|inner| Arc::new(Gate::full("")).wrap(outage.wrap(inner)));
     let damage = || {
-        let alerts =
-            backup::alerts(&cluster.view(), cluster.view().state_time(), &backup::AlertCache::default()).unwrap();
+        let alerts = backup::alerts(&cluster.view(), cluster.view().state_time(), &backup::AlertCache::default());
         alerts.into_iter().find(|alert| alert.code == "site_damaged").map(|alert| alert.summary)
     };
 

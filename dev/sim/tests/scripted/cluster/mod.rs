@@ -16,4 +16,5 @@ mod rollbacks;
 mod runbooks;
 mod scrub;
 mod space;
+mod status;
 mod take_back;
