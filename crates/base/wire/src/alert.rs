@@ -185,6 +185,9 @@ alert_codes! {
     NoRedundancy = "no_redundancy", Warning,
         "The loss of one disk destroys data.",
         "Join more nodes. If one replica is intended, run `holdfast pool set SUBJECT --replicas 1`.";
+    TwoNodes = "two_nodes", Warning,
+        "The failure of either node interrupts service until it is back or an administrator acts.",
+        "Join a third node. If one of the two is lost for good, see docs/runbooks.md.";
     LocationEssential = "location_essential", Warning,
         "Files cannot be read while that location is down, and are lost with it.",
         "Add nodes in other locations, or choose more replicas or parity shards with `holdfast pool set`.";
@@ -238,6 +241,9 @@ alert_codes! {
         "Whoever has the site's credentials or controls a node can destroy its backups at once, despite soft delete.",
         "Use an S3 bucket with Object Lock and a default retention, or credentials that cannot delete or overwrite: \
          see docs/sites.md.";
+    DisksNotMirrored = "disks_not_mirrored", Info,
+        "The loss of any one disk destroys data, because replicas are kept only on different nodes.",
+        "Join more nodes, or put a single volume on a RAID mirror.";
     NoPolicy = "no_policy", Info,
         "These files are lost if the cluster is.",
         "See `holdfast policy create --help`.";

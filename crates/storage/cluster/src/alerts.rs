@@ -32,6 +32,7 @@ pub(crate) fn of_nodes(status: &v1::ClusterStatus, is_current: bool) -> Vec<v1::
         // Without a quorum most tasks fail, which is no problem of their own.
         alerts.extend(failing_tasks(node).filter(|_| is_current));
     }
+    alerts.extend(apparent_redundancy(status));
     alerts.extend(clocks(status));
     alerts.extend(releases(&status.nodes));
     alerts.extend(crate::format_level::alert(status));
@@ -81,6 +82,19 @@ fn quorum(status: &v1::ClusterStatus, is_current: bool) -> Option<v1::Alert> {
         return None;
     };
     Some(AlertCode::NoQuorum.alert("", summary))
+}
+
+/// Returns an alert for a layout that looks redundant but is not. Two nodes have a single voter, and a write needs both replicas.
+fn apparent_redundancy(status: &v1::ClusterStatus) -> Option<v1::Alert> {
+    match status.nodes.as_slice() {
+        joined if status.pools.is_empty() && joined.len() < status.bootstrap_expect as usize => None,
+        [lone] if lone.volumes.len() > 1 => {
+            let summary = "A second disk in the only node adds capacity, but no redundancy.";
+            Some(AlertCode::DisksNotMirrored.alert("", summary))
+        }
+        [_, _] => Some(AlertCode::TwoNodes.alert("", "The cluster has two nodes, so it stops when either fails.")),
+        _ => None,
+    }
 }
 
 fn membership(status: &v1::NodeStatus) -> Vec<v1::Alert> {

@@ -270,7 +270,8 @@ fn every_command_succeeds_and_prints_json() {
             let expanded = expanded.replace("WEBHOOK", &webhook.url);
             let arguments: Vec<&str> = std::iter::once("--json").chain(expanded.split(' ')).collect();
             let output = cluster.cli(node).run(&arguments);
-            let gives_advice = matches!(line, "site test cloud" | "cluster rotate-ca" | "node remove n2");
+            let gives_advice =
+                matches!(line, "site test cloud" | "cluster rotate-ca" | "cluster join TOKEN" | "node remove n2");
             let is_advice = |text: &&str| gives_advice && text.starts_with(r#"{"warning":"#);
             let complaint = output.stderr.lines().find(|text| !is_advice(text));
             assert_eq!((output.code, complaint), (Some(0), None), "{line}");

@@ -26,3 +26,23 @@ fn failed_check_is_reported_and_neither_hides_nor_resolves_other_alerts() {
         cli.run("status").assert_stdout("The check of mounts has failed").assert_stderr("check_failed");
     });
 }
+
+#[test]
+fn second_disk_and_second_node_say_what_they_do_not_survive() {
+    simulate(|| {
+        let cluster = Cluster::start_prepared(3, |node| node.configure(PROMPT_ALERTS).unwrap()).unwrap();
+        let cli = cluster.cli(1);
+        cli.all_ok(&["cluster init --bootstrap-expect 1", "cluster status --wait"]);
+        let webhook = Webhook::subscribe(&cli, "hook");
+        std::fs::create_dir(cluster.path("n1/second")).unwrap();
+        cli.exits(0, "disk add DIR/n1/second").assert_stderr("but no redundancy");
+        cli.run("status").assert_stdout("disks_not_mirrored");
+
+        let token = cli.ok("cluster token");
+        cluster.cli(2).exits(0, &["cluster", "join", token.trim()]).assert_stderr("it stops when either fails");
+        webhook.wait_for("firing", "two_nodes");
+        cli.run("status").assert_stdout("it stops when either fails");
+        cluster.join(3, 1).unwrap();
+        webhook.wait_for("resolved", "two_nodes");
+    });
+}

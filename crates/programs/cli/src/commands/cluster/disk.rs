@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use serde_json::{Value, json};
-use wire::v1;
+use wire::{AlertCode, v1};
 
 use crate::commands::cluster::drain::Drain;
 use crate::commands::examples;
 use crate::error::CliError;
 use crate::invocation::Invocation;
+use crate::ui::output::warn;
 use crate::ui::text;
 
 /// Disk commands.
@@ -54,19 +55,24 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
                 .output
                 .table(&["NODE", "DIRECTORY", "UUID", "STATE", "GROUPS", "DATA", "FREE", "CAPACITY"], &rows)
         }
-        Command::Add { dir } => {
-            invocation.cluster.select_local_node()?;
-            let dir = std::path::absolute(&dir).unwrap_or(dir).display().to_string();
-            let volume =
-                invocation.connect().await?.add_volume(v1::AddVolumeRequest { dir: dir.clone() }).await?.volume;
-            invocation
-                .output
-                .summary(format!("added disk {dir} as {volume}"), &json!({ "volume": volume, "directory": dir }))
-        }
+        Command::Add { dir } => add(dir, invocation).await,
         Command::Remove { node, disk, accept_loss, detach } => {
             retire(&node, disk, accept_loss, !detach, invocation).await
         }
     }
+}
+
+async fn add(dir: PathBuf, invocation: &mut Invocation) -> Result<(), CliError> {
+    invocation.cluster.select_local_node()?;
+    let dir = std::path::absolute(&dir).unwrap_or(dir).display().to_string();
+    let client = invocation.connect().await?;
+    let volume = client.add_volume(v1::AddVolumeRequest { dir: dir.clone() }).await?.volume;
+    // The disk has been added even if the status cannot be read.
+    let alerts = client.status().await.unwrap_or_default().alerts;
+    if let Some(alert) = alerts.iter().find(|alert| alert.is(AlertCode::DisksNotMirrored)) {
+        warn(invocation.output.format(), &format_args!("{} {}", alert.summary, alert.remedy));
+    }
+    invocation.output.summary(format!("added disk {dir} as {volume}"), &json!({ "volume": volume, "directory": dir }))
 }
 
 async fn retire(

@@ -24,7 +24,7 @@ use client::Client;
 use runtime::Clock;
 use serde_json::{Value, json};
 use types::Timestamp;
-use wire::v1;
+use wire::{AlertCode, v1};
 use zeroize::Zeroizing;
 
 use crate::commands::cluster::labels::LabelOptions;
@@ -33,7 +33,7 @@ use crate::commands::recovery::import::standby;
 use crate::config::AdminIdentity;
 use crate::error::CliError;
 use crate::invocation::Invocation;
-use crate::ui::output::notify;
+use crate::ui::output::{notify, warn};
 use crate::ui::text;
 
 /// Polling interval of `cluster status --wait`.
@@ -251,7 +251,11 @@ async fn join(token: String, labels: LabelOptions, invocation: &mut Invocation) 
     let client = invocation.connect().await?;
     let joined = client.join(token, Some(labels.into())).await?;
     // The join has succeeded even if the name cannot be looked up.
-    let name = client.status().await.unwrap_or_default().node_name(joined.node);
+    let status = client.status().await.unwrap_or_default();
+    if let Some(alert) = status.alerts.iter().find(|alert| alert.is(AlertCode::TwoNodes)) {
+        warn(invocation.output.format(), &format_args!("{} {}", alert.summary, alert.remedy));
+    }
+    let name = status.node_name(joined.node);
     let line = format!("joined cluster {} as node {name}", joined.cluster);
     invocation.output.result(line, &json!({ "node": joined.node, "name": name, "cluster": joined.cluster }))
 }
