@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use types::{
-    Constraint, Distances, GroupUsage, Labels, NodeId, PgId, PlacementGroup, Pool, PoolId, VolumeId, WritePriority,
+    Constraint, Distances, ErasureScheme, GroupUsage, Labels, NodeId, PgId, PlacementGroup, Pool, PoolId, VolumeId,
+    WritePriority,
 };
 
 /// What should happen to the replicas on a volume.
@@ -241,6 +242,30 @@ impl Topology {
         let held = (blocks * u128::from(pool.replicas)).saturating_mul(data).checked_div(raw).unwrap_or(blocks);
         let saved = u64::try_from(held.saturating_sub(blocks)).unwrap_or_default();
         Space { capacity_bytes: space.capacity_bytes.saturating_add(saved), ..space }
+    }
+
+    /// Returns how many bytes the online volumes lack for converting the coded blocks of `pool` to `scheme`, or to the pool's
+    /// replicas if that is `None`. The reserve for clients does not count as space. A conversion that frees space lacks none.
+    pub fn conversion_deficit(&self, pool: &Pool, scheme: Option<ErasureScheme>) -> u64 {
+        let members = scheme.map_or(pool.replicas, |scheme| scheme.shards().into());
+        let data_shards = scheme.map_or(1, |scheme| u64::from(scheme.data));
+        let nodes = self.nodes_of(pool);
+        let copies = u64::from(members).min(nodes.len() as u64);
+        let mut before = 0;
+        let mut after = 0;
+        for part in self.pools.iter().filter(|part| part.owner() == pool.id && part.shards.is_some()) {
+            let bytes: u64 = self.groups_of(part).map(|group| self.usage_of(group.id).live.bytes).sum();
+            before += bytes * u64::from(part.replicas);
+            after += bytes * u64::from(part.data_shards()) / data_shards * copies;
+        }
+        let Some(growth) = after.checked_sub(before).filter(|growth| *growth > 0) else { return 0 };
+        let room = |space: Space| space.room(WritePriority::Background);
+        let volumes = self.volumes.values().filter(|volume| volume.stays() && nodes.contains(&volume.node));
+        let total_room = volumes.filter_map(|volume| volume.space).map(room).fold(0, u64::saturating_add);
+        // The total can mislead, because a large node holds only one member of each block.
+        let target = Pool { replicas: members, ..pool.clone() };
+        let placeable = self.usable(&target, |space| room(space) + space.block_bytes).saturating_mul(copies);
+        growth.saturating_sub(total_room).max(after.saturating_sub(placeable))
     }
 
     /// Summarizes what determines each volume's share of the data. It does not change while a node restarts.

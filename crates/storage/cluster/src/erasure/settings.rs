@@ -1,5 +1,6 @@
 //! Checks a request to change the erasure coding of a pool.
 
+use placement::Topology;
 use types::{ErasurePolicy, ErasureScheme, ErrorKind, Pool};
 use wire::{ErrorCode, Failure, v1};
 
@@ -9,7 +10,7 @@ use crate::{ClusterError, ReplicatedState};
 
 const AFTER_SECONDS_MAX: u64 = 3650 * 86_400;
 
-/// Returns the policy that a pool has after the request; `None` is off. Rejects a new scheme that cannot be placed.
+/// Returns the policy that a pool has after the request; `None` is off. Rejects a change that lacks nodes or space.
 pub async fn requested_policy(
     state: &ReplicatedState,
     survey: &Survey,
@@ -22,6 +23,10 @@ pub async fn requested_policy(
         Some("off") => None,
         Some(text) => Some(text.parse::<ErasureScheme>().map_err(|error| invalid_setting(&error.to_string()))?),
     };
+    if scheme != before.map(|policy| policy.scheme) {
+        let replicas = request.replicas.map_or(pool.replicas, |count| count.try_into().unwrap_or(u16::MAX));
+        check_conversion(&observe(state, survey).await?, &Pool { replicas, ..pool.clone() }, scheme)?;
+    }
     let Some(scheme) = scheme else {
         if request.erasure_after.is_some() || request.erasure_without_backup == Some(true) {
             return Err(invalid_setting("these options need erasure coding: add a scheme, such as --erasure 4+2"));
@@ -36,13 +41,26 @@ pub async fn requested_policy(
     // The consent to go without a backup was given for one scheme.
     let unchanged = before.filter(|policy| policy.scheme == scheme);
     let without_backup = request.erasure_without_backup.or(unchanged.map(|policy| policy.without_backup));
-    if unchanged.is_none() {
-        let nodes = observe(state, survey).await?.eligible_nodes(&pool.constraint);
-        if nodes < scheme.shards().into() {
-            return Err(unplaceable(pool, scheme, nodes).into());
-        }
-    }
     Ok(Some(ErasurePolicy { scheme, after_seconds, without_backup: without_backup.unwrap_or_default() }))
+}
+
+fn check_conversion(topology: &Topology, pool: &Pool, scheme: Option<ErasureScheme>) -> Result<(), Failure> {
+    let nodes = topology.eligible_nodes(&pool.constraint);
+    if let Some(scheme) = scheme.filter(|scheme| nodes < usize::from(scheme.shards())) {
+        return Err(unplaceable(pool, scheme, nodes));
+    }
+    let deficit = topology.conversion_deficit(pool, scheme);
+    if deficit == 0 {
+        return Ok(());
+    }
+    let text = format!(
+        "converting pool {} to {} needs at least {} MiB more than its online disks have: add capacity with `holdfast disk add`, \
+         or delete files and snapshots",
+        pool.name(),
+        scheme.map_or_else(|| "replicas".to_owned(), |scheme| scheme.to_string()),
+        deficit.div_ceil(1 << 20),
+    );
+    Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, text))
 }
 
 fn unplaceable(pool: &Pool, scheme: ErasureScheme, nodes: usize) -> Failure {

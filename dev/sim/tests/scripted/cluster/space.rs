@@ -54,14 +54,12 @@ fn full_cluster_converts_its_way_out_and_never_fills_itself() {
         wait_until_stored(&cli, "the conversion to end", |bytes| bytes < 14 * UNIT);
 
         // 25 units of replicas do not fit.
-        cli.ok("pool set default --erasure off");
-        let alert = webhook.wait_for("firing", "conversion_waiting default:2+1");
-        assert!(alert["summary"].as_str().unwrap().contains("too little free space"), "{alert}");
+        cli.fails("pool set default --erasure off", "converting pool default to replicas needs at least");
         write_random(&cluster.path("small"), UNIT);
         cli.ok("fs put DIR/small /small");
         assert!(cli.bytes("fs cat /large") == fs::read(cluster.path("large")).unwrap());
         cli.ok("fs rm /large");
-        webhook.wait_for("resolved", "conversion_waiting default:2+1");
+        wait_for("the replicas to fit", DEADLINE, || cli.try_ok("pool set default --erasure off")).unwrap();
 
         assert_conversion_waits_for_one_full_volume(&mut cluster, &webhook);
     });
