@@ -249,15 +249,18 @@ impl Vfs {
         let lin = node.writable()?;
         // A later write-back would otherwise undo a truncation or overwrite the new mtime.
         self.write_back_node(node).await;
-        if let Some(mode) = changes.mode
-            && let Some(acl) = self.access_acl(node).await?
-        {
-            self.store_xattr(lin, Acl::ACCESS, Some(acl.with_mode(mode).encode())).await?;
-        }
+        let changes_acl = match changes.mode {
+            Some(mode) => self.access_acl(node).await?.is_some_and(|acl| acl.mode() != mode & 0o777),
+            None => false,
+        };
         let is_emptied = changes.size == Some(0);
-        let attributes = match self.log_attributes(lin, handle, changes.clone()).await {
-            Some(attributes) => Some(attributes),
-            None => Box::pin(self.commit_attributes(lin, handle, &changes)).await?,
+        let attributes = if changes_acl {
+            Box::pin(self.commit_mode_and_acl(lin, handle, &changes)).await?;
+            None
+        } else if let Some(logged) = self.log_attributes(lin, handle, changes.clone()).await {
+            Some(logged)
+        } else {
+            Box::pin(self.commit_attributes(lin, handle, &changes)).await?
         };
         if is_emptied {
             self.local.lock().losses.forget(lin);
@@ -265,6 +268,24 @@ impl Vfs {
         match attributes {
             Some(attributes) => self.stat_of(node, attributes).await,
             None => self.stat(node).await,
+        }
+    }
+
+    /// Leaves the ACL to the cluster, because the cached one may have entries that another client has just removed. Below format
+    /// level 3 the cluster changes only the mode, and this client then updates the ACL from a fresh copy.
+    async fn commit_mode_and_acl(
+        &self,
+        lin: Lin,
+        handle: Option<&FileHandle>,
+        changes: &AttributeChanges,
+    ) -> Result<()> {
+        self.commit_attributes(lin, handle, changes).await?;
+        let inode = self.fetch_inode(Node::head(lin), false).await?;
+        let mode = inode.attributes.mode & 0o777;
+        let acl = inode.xattrs.iter().find(|(name, _)| name == Acl::ACCESS).and_then(|(_, value)| Acl::decode(value));
+        match acl.filter(|acl| acl.mode() != mode) {
+            Some(acl) => self.store_xattr(lin, Acl::ACCESS, Some(acl.with_mode(mode).encode())).await,
+            None => Ok(()),
         }
     }
 

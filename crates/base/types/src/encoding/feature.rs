@@ -3,6 +3,8 @@
 /// Something that nodes of an earlier release would not decode, or would ignore. Below its level, nodes withhold it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
+    /// A change of the mode also updates the file's ACL, in the same operation.
+    AtomicChmod,
     /// Replicated holds, which keep blocks from being deleted while the metadata may be wrong about them.
     Holds,
     /// The tokens that nodes register at each start, which tell a node from its clone or its earlier image.

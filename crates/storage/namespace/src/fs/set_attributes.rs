@@ -1,15 +1,18 @@
 //! `setattr`, including truncation.
 
-use types::{AttributeChanges, FileKind, Lin, OperationError, Outcome};
+use types::encoding::Feature;
+use types::{Acl, AttributeChanges, FileKind, Lin, OperationError, Outcome};
 
 use super::inode::Cause;
 use super::write::truncated_inline;
 use crate::blocks::publish::check_length;
 use crate::error::Failure;
 use crate::schema::change_flags::ChangeFlags;
-use crate::schema::keys::ContentKey;
+use crate::schema::keys::{ContentKey, XattrKey};
 use crate::schema::rows::Body;
+use crate::schema::tables::Xattrs;
 use crate::schema::validate::check_times;
+use crate::storage::history::{ReadPoint, version};
 use crate::storage::inode::Inode;
 use crate::storage::transaction::Transaction;
 
@@ -30,6 +33,11 @@ pub fn set_attributes(tx: &mut Transaction<'_>, lin: Lin, changes: &AttributeCha
     if changes.uid.is_some() || changes.gid.is_some() {
         flags = flags | tx.drop_privileges(&mut inode, Cause::Chown)?;
     }
+    if let Some(mode) = changes.mode.filter(|_| inode.row.xattrs > 0)
+        && apply_mode_to_acl(tx, lin, mode)?
+    {
+        flags = flags | ChangeFlags::XATTRS;
+    }
     let row = &mut inode.row;
     row.mode = changes.mode.map_or(row.mode, |mode| mode & 0o7777);
     row.uid = changes.uid.unwrap_or(row.uid);
@@ -37,6 +45,19 @@ pub fn set_attributes(tx: &mut Transaction<'_>, lin: Lin, changes: &AttributeCha
     row.atime = changes.atime.unwrap_or(row.atime);
     row.mtime = changes.mtime.unwrap_or(row.mtime);
     Ok(Outcome::Inode(tx.save(inode, flags)?))
+}
+
+/// Gives the access ACL the permission bits of `mode`, as `acl(5)` specifies. Returns whether that has changed it. Its length
+/// stays the same.
+fn apply_mode_to_acl(tx: &mut Transaction<'_>, lin: Lin, mode: u32) -> Result<bool, Failure> {
+    if tx.format_level()? < Feature::AtomicChmod.level() {
+        return Ok(false);
+    }
+    let key = XattrKey { lin, name: Acl::ACCESS.into() };
+    let acl = version::<Xattrs>(tx, ReadPoint::Head, &key)?.and_then(|stored| Acl::decode(&stored.row));
+    let Some(acl) = acl.filter(|acl| acl.mode() != mode & 0o777) else { return Ok(false) };
+    tx.put_version::<Xattrs>(&key, acl.with_mode(mode).encode())?;
+    Ok(true)
 }
 
 /// Truncates a file, or extends it with a hole.
