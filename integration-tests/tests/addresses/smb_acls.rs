@@ -154,7 +154,7 @@ fn check_department(cli: &Cli, [ann, carl, eve, bob]: [Share<'_>; 4]) {
     let set = |user: Share<'_>, acl: &str| user.run("smbcacls", &["subdir/file", "--set", acl]);
     let before = ann.run("smbcacls", &["subdir/file", "--numeric"]).unwrap();
     assert!(set(carl, "ACL:HOLDFAST\\carl:ALLOWED/0/FULL").unwrap_err().contains(DENIED));
-    for acl in ["ACL:S-1-5-21-9-9-9-1000:ALLOWED/0/READ", "ACL:S-1-22-2-2000:DENIED/0/READ,ACL:S-1-5-11:ALLOWED/0/READ"]
+    for acl in ["ACL:S-1-5-21-9-9-9-1000:DENIED/0/READ", "ACL:S-1-22-2-2000:DENIED/0/READ,ACL:S-1-5-11:ALLOWED/0/READ"]
     {
         let refusal = set(ann, acl).unwrap_err();
         assert!(refusal.contains("NT_STATUS_INVALID_PARAMETER"), "{refusal}");

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use types::{Credentials, Trustee};
 use vfs::{AclUpdate, FileAcls, Vfs, WindowsAcls};
 
-use self::ndr::Descriptor;
+use self::ndr::{DACL_PROTECTED, Descriptor};
 use self::rights::{CHANGE_PERMISSIONS, INHERIT_ONLY, Scope, specific};
 use self::show::View;
 use self::sid::{Identity, Sids};
@@ -76,9 +76,10 @@ impl WindowsAcls for Sids {
     fn translate(&self, file: &FileAcls, value: &[u8], users: &[u32]) -> Result<Option<AclUpdate>, String> {
         let new = Descriptor::decode(value).ok_or_else(|| Refusal::Unsupported.to_string())?;
         let view = View { sids: self, file };
-        // Recent versions of macOS send a DACL without entries, which would lock everyone out.
+        // Recent versions of macOS send a DACL without entries, which would lock everyone out. Whoever means that disables
+        // inheritance too.
         let is_empty = new.dacl.as_ref().is_some_and(|dacl| dacl.aces.is_empty());
-        if is_empty || view.is_implied(&new) {
+        if (is_empty && new.control & DACL_PROTECTED == 0) || view.is_implied(&new) {
             return Ok(None);
         }
         let rights = Translator::new(self, file, users).translate(&new).map_err(|refusal| refusal.to_string())?;

@@ -4,6 +4,7 @@
 use super::sid::Sid;
 
 pub const DACL_PRESENT: u16 = 0x0004;
+pub const DACL_PROTECTED: u16 = 0x1000;
 pub const SELF_RELATIVE: u16 = 0x8000;
 /// The version, the same again as the selector of a union, and a pointer.
 const VERSION_1_HEADER: [u8; 8] = [1, 0, 1, 0, 0, 0, 2, 0];

@@ -15,6 +15,8 @@ pub const INHERIT: u8 = OBJECT_INHERIT | CONTAINER_INHERIT;
 pub const CHANGE_PERMISSIONS: u32 = 0x000c_0000;
 /// `SYNCHRONIZE`, `READ_CONTROL` and `FILE_READ_ATTRIBUTES`, which POSIX gives to whoever can reach a file.
 pub const INSPECT: u32 = 0x0012_0080;
+/// `FILE_ADD_FILE`, `FILE_ADD_SUBDIRECTORY` and `SYNCHRONIZE`.
+pub const CREATE_ENTRIES: u32 = 0x0010_0006;
 pub const FULL_CONTROL: u32 = 0x001f_01ff;
 const SET_GID: u32 = 0o2000;
 

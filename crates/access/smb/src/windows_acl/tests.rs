@@ -250,13 +250,10 @@ fn accounts_of_the_domain_become_users_or_groups() {
 fn acls_that_cannot_be_enforced_are_refused() {
     let directory = plain(true, 0o755);
     for (aces, reason) in [
-        (vec![allow("S-1-5-21-9-9-9-1000", 11, READ)], "S-1-5-21-9-9-9-1000 is no account"),
+        (vec![deny("S-1-5-21-9-9-9-1000", 11, READ)], "S-1-5-21-9-9-9-1000, which is no account"),
         (vec![deny("users", 0, 2), allow("finance", 0, MODIFY)], "denies the group"),
         (vec![deny("users", 0, 1), allow("carl", 0, READ)], "denies the group"),
         (vec![deny("users", 0, 1), allow("everyone", 0, READ)], "denies the group"),
-        (vec![allow("users", 1, READ)], "only some descendants"),
-        (vec![allow("users", 2, MODIFY), allow("users", 1, READ)], "only some descendants"),
-        (vec![allow("users", 7, READ)], "only some descendants"),
     ] {
         let refusal = set(&directory, &aces, &[]).unwrap_err();
         assert!(refusal.contains(reason), "{refusal}");
@@ -270,4 +267,57 @@ fn acls_that_cannot_be_enforced_are_refused() {
     ] {
         assert_eq!(shown(&set(&directory, &aces, &[]).unwrap()), aces);
     }
+}
+
+fn inherited(directory: &FileAcls, trustee: Trustee) -> String {
+    let default = directory.default.clone().unwrap();
+    granted(&FileAcls { mode: default.mode(), access: default, ..directory.clone() }, trustee)
+}
+
+#[test]
+fn default_acl_of_windows_server_lets_users_only_read() {
+    let aces = [
+        allow("S-1-5-18", 3, FULL),
+        allow("S-1-5-32-544", 3, FULL),
+        allow("creator", 11, 0x1000_0000),
+        allow("S-1-5-32-545", 3, READ),
+        allow("S-1-5-32-545", 2, 4),
+        allow("S-1-5-32-545", 2, 2),
+    ];
+    let directory = set(&plain(true, 0o777), &aces, &[]).unwrap();
+    let users = Trustee::Group(types::AUTHENTICATED_GID);
+    assert_eq!([granted(&directory, users), inherited(&directory, users)], ["r-x", "r-x"]);
+    assert_eq!(granted(&directory, Trustee::Everyone), "---");
+}
+
+#[test]
+fn descendants_inherit_only_what_windows_gives_to_all_of_them() {
+    for (aces, expected) in [
+        (vec![allow("carl", 1, READ)], "---"),
+        (vec![allow("carl", 2, READ)], "--x"),
+        (vec![allow("carl", 2, MODIFY), allow("carl", 1, READ)], "r-x"),
+        (vec![allow("carl", 7, READ)], "---"),
+        (vec![deny("carl", 5, CHANGES), allow("carl", 3, MODIFY)], "r-x"),
+    ] {
+        let directory = set(&plain(true, 0o777), &aces, &[]).unwrap();
+        assert_eq!(inherited(&directory, Trustee::User(CARL)), expected, "{aces:?}");
+    }
+}
+
+#[test]
+fn unknown_account_is_shown_but_admits_nobody() {
+    let aces = [allow("S-1-5-21-9-9-9-1000", 0, FULL)];
+    let file = set(&plain(false, 0o666), &aces, &[]).unwrap();
+    assert_eq!(file.mode, 0o600);
+    assert_eq!(shown(&file), aces);
+    let directory = set(&department(), &[allow("S-1-5-21-9-9-9-1000", 3, FULL)], &[]).unwrap();
+    assert_eq!(directory.mode, 0o2700);
+}
+
+#[test]
+fn empty_dacl_without_inheritance_leaves_only_the_owner() {
+    let empty = Descriptor { control: 0x9404, dacl: Some(Dacl { revision: 2, aces: Vec::new() }), sacl: None };
+    let value = empty.encode(&sid("ann"), &sid("users")).unwrap();
+    let update = sids().translate(&department(), &value, &[]).unwrap().unwrap();
+    assert_eq!(update.access, Acl::of_mode(0o700));
 }

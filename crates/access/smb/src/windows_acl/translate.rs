@@ -7,8 +7,8 @@ use vfs::FileAcls;
 
 use super::ndr::{Ace, Descriptor};
 use super::rights::{
-    CONTAINER_INHERIT, FULL_CONTROL, INHERIT, INHERIT_ONLY, NO_PROPAGATE, OBJECT_INHERIT, Rights, Scope, granted,
-    is_group, permissions_of, relevant, specific, without,
+    CONTAINER_INHERIT, CREATE_ENTRIES, FULL_CONTROL, INHERIT, INHERIT_ONLY, NO_PROPAGATE, OBJECT_INHERIT, Rights,
+    Scope, granted, is_group, permissions_of, relevant, specific, without,
 };
 use super::sid::{Identity, Sid, Sids};
 
@@ -17,12 +17,10 @@ use super::sid::{Identity, Sid, Sids};
 pub enum Refusal {
     #[display("it is malformed, or has a conditional or object entry: remove that")]
     Unsupported,
-    #[display("{_0} is no account of the cluster or its domain: remove its entry")]
+    #[display("it has a denial for {_0}, which is no account of the cluster or its domain: remove that entry")]
     UnknownSid(Sid),
     #[display("it denies the group {_0} what it allows others: deny users, or allow a smaller group")]
     GroupDenied(Sid),
-    #[display("{_0} inherits rights to only some descendants: apply them to all subfolders and files")]
-    PartlyInherited(Sid),
 }
 
 /// The rights in both POSIX ACLs of an inode.
@@ -40,6 +38,12 @@ struct Entry<'a> {
 }
 
 impl Entry<'_> {
+    /// Returns whether this is *Create files* or *Create folders* for a tree of folders, as a new Windows Server volume gives
+    /// to *Users*. POSIX cannot allow that without also allowing the deletion of other people's files.
+    const fn only_creates(self) -> bool {
+        !self.ace.is_deny && self.ace.flags & INHERIT == CONTAINER_INHERIT && self.ace.mask & !CREATE_ENTRIES == 0
+    }
+
     /// Memberships are not known here. The owner gets what any group does, since an owner can change the ACL anyway.
     fn applies_to(self, trustee: Trustee) -> bool {
         let is_user = matches!(trustee, Trustee::Owner | Trustee::User(_));
@@ -108,7 +112,7 @@ impl<'a> Translator<'a> {
         let access = self.entries(aces, Scope::Access)?;
         let inheritable = self.entries(aces, Scope::Default)?;
         Ok(Translation {
-            access: self.evaluate(&access, Scope::Access, |_| true)?,
+            access: self.evaluate(&access, Scope::Access, |entry| !entry.only_creates())?,
             default: if inheritable.is_empty() { None } else { Some(self.inherited(&inheritable)?) },
         })
     }
@@ -116,7 +120,12 @@ impl<'a> Translator<'a> {
     fn entries<'b>(&self, aces: &'b [Ace], scope: Scope) -> Result<Vec<Entry<'b>>, Refusal> {
         let mut entries = Vec::new();
         for ace in aces {
-            let identity = self.sids.identity(&ace.sid).ok_or_else(|| Refusal::UnknownSid(ace.sid.clone()))?;
+            let identity = match self.sids.identity(&ace.sid) {
+                Some(identity) => identity,
+                // It may be a group of the former server, whose members other entries let in.
+                None if ace.is_deny => return Err(Refusal::UnknownSid(ace.sid.clone())),
+                None => continue,
+            };
             let applies = match scope {
                 Scope::Access => ace.flags & INHERIT_ONLY == 0,
                 Scope::Default => self.file.is_directory && ace.flags & INHERIT != 0,
@@ -140,22 +149,19 @@ impl<'a> Translator<'a> {
         })
     }
 
-    /// One default ACL serves files and directories at every depth. Owners are exempt, since they can change it anyway.
+    /// One default ACL serves files and directories at every depth, so it gets only what all of them would inherit. Owners are
+    /// exempt, since they can change it anyway.
     fn inherited(&self, entries: &[Entry<'_>]) -> Result<Rights, Refusal> {
-        let is_owner = |entry: &Entry<'_>| [Trustee::Owner, Trustee::User(self.file.uid)].contains(&entry.trustee);
-        let of =
-            |flag: u8| self.evaluate(entries, Scope::Default, |entry| is_owner(entry) || entry.ace.flags & flag != 0);
-        let (files, directories) = (of(OBJECT_INHERIT)?, of(CONTAINER_INHERIT)?);
-        let data = |rights: &Rights, trustee| without(granted(rights, trustee), Permissions::EXECUTE);
-        let differs = |trustee| data(&files, trustee) != data(&directories, trustee);
-        let is_partial = |entry: &&Entry<'_>| {
-            let flags = entry.ace.flags;
-            !is_owner(entry) && (flags & NO_PROPAGATE != 0 || (flags & INHERIT != INHERIT && differs(entry.trustee)))
+        let reaches = |entry: &Entry<'_>, kind: u8| {
+            let is_owner = [Trustee::Owner, Trustee::User(self.file.uid)].contains(&entry.trustee);
+            is_owner || (entry.ace.flags & kind != 0 && (entry.ace.is_deny || entry.ace.flags & NO_PROPAGATE == 0))
         };
-        match entries.iter().find(is_partial) {
-            Some(entry) => Err(Refusal::PartlyInherited(entry.ace.sid.clone())),
-            None => Ok(directories),
+        let files = self.evaluate(entries, Scope::Default, |entry| reaches(entry, OBJECT_INHERIT))?;
+        let mut rights = self.evaluate(entries, Scope::Default, |entry| reaches(entry, CONTAINER_INHERIT))?;
+        for (trustee, permissions) in &mut rights {
+            *permissions = *permissions & (granted(&files, *trustee) | Permissions::EXECUTE);
         }
+        Ok(rights)
     }
 
     /// Returns what Windows would allow each trustee of `entries`, by those entries that count.
