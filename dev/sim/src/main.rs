@@ -68,6 +68,8 @@ enum Scenario {
     Random,
     /// Like random, with 15 s of faults rather than two minutes
     Brief,
+    /// Only those random runs that revert and clone nodes, and swap their disks
+    Images,
     /// Store and read 200 small files
     Store,
     /// Leave a cluster idle for a minute
@@ -81,6 +83,7 @@ impl Scenario {
         match self {
             Self::Random => sim::random(world, Length::Full, bug),
             Self::Brief => sim::random(world, Length::Brief, bug),
+            Self::Images => sim::images(world, bug),
             Self::Store => scenarios::store(world),
             Self::Idle => scenarios::idle(world),
             Self::Restart => scenarios::restart(world),
@@ -119,8 +122,9 @@ struct Totals {
 fn main() -> ExitCode {
     sim::end_on_closed_pipe();
     let arguments = Arguments::parse();
-    if arguments.plant.is_some() && !matches!(arguments.scenario, Scenario::Random | Scenario::Brief) {
-        eprintln!("error: --plant needs the scenario random or brief");
+    if arguments.plant.is_some() && !matches!(arguments.scenario, Scenario::Random | Scenario::Brief | Scenario::Images)
+    {
+        eprintln!("error: --plant needs the scenario random, brief or images");
         return ExitCode::from(EXIT_USAGE);
     }
     let seed = arguments.seed.unwrap_or_else(|| runtime::Seed::from_os().below(1_000_000_000_000));

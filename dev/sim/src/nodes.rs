@@ -36,6 +36,18 @@ struct Node {
     failure: RefCell<Option<Failure>>,
 }
 
+impl Node {
+    fn new(machine: Machine) -> Self {
+        Self {
+            machine,
+            variables: RefCell::default(),
+            running: RefCell::default(),
+            started: Cell::default(),
+            failure: RefCell::default(),
+        }
+    }
+}
+
 struct Running {
     process: Process<Exit>,
     stop: Shutdown,
@@ -49,24 +61,34 @@ impl Nodes {
     ///
     /// `tables` must not contain `[network]`, `[admin]` or `[confinement]`. The console is off unless it has `[console]`.
     pub fn prepare(world: &World, count: usize, tables: &str) -> Self {
+        world.record(format_args!("{count} nodes with {tables:?}"));
         Self::prepare_in(world, "", count, tables)
     }
 
     /// Like [`Nodes::prepare`]. `prefix` is empty or `DIRECTORY/`, and precedes the names of the machines, but not those of the nodes.
     pub(crate) fn prepare_in(world: &World, prefix: &str, count: usize, tables: &str) -> Self {
-        let node = |number: usize| Node {
-            machine: world.add_machine(&format!("{prefix}n{number}")),
-            variables: RefCell::default(),
-            running: RefCell::default(),
-            started: Cell::default(),
-            failure: RefCell::default(),
-        };
+        let node = |number: usize| Node::new(world.add_machine(&format!("{prefix}n{number}")));
         let nodes = Self { world: world.clone(), nodes: (1..=count).map(node).collect() };
         for index in 0..count {
             let text = configuration(nodes.machine(index), tables);
             std::fs::write(nodes.configuration(index), text).expect("the machine's directory is writable");
         }
         nodes
+    }
+
+    /// Adds the machine `name` with the configuration and the variables of a node, and returns it as the only node.
+    pub(crate) fn prepare_copy(&self, index: usize, name: &str) -> Self {
+        let node = Node { variables: self.node(index).variables.clone(), ..Node::new(self.world.add_machine(name)) };
+        let copy = Self { world: self.world.clone(), nodes: Rc::from([node]) };
+        std::fs::copy(self.configuration(index), copy.configuration(0)).expect("the machine's directory is writable");
+        copy
+    }
+
+    /// Replaces text in a node's configuration, which must contain it.
+    pub(crate) fn reconfigure(&self, index: usize, old: &str, new: &str) {
+        let text = std::fs::read_to_string(self.configuration(index)).expect("the node has a configuration");
+        assert!(text.contains(old), "the configuration lacks {old}");
+        std::fs::write(self.configuration(index), text.replace(old, new)).expect("the machine's directory is writable");
     }
 
     /// Returns the number of nodes.

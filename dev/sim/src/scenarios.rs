@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use client::{Client, ClientError};
+use client::{Client, ClientError, Session};
 use runtime::Clock;
 use types::{Create, FileKind, Lin, Name, NewInode};
 
@@ -77,15 +77,19 @@ fn write_files(world: &World, nodes: &Nodes, index: usize, files: Range<u64>) ->
     nodes.call(index, move |client| async move {
         let session = client.open_session("store").await?;
         for file in files {
-            let mut writer =
-                session.write_file(Create::new(Lin::ROOT, name(file), NewInode::new(FileKind::File, 0o644)));
-            Box::pin(writer.write(0, &content(&world, file))).await?;
-            Box::pin(writer.finish()).await?;
-            world.record(format_args!("stored file {file}"));
+            Box::pin(write_file(&world, &session, file)).await?;
             Clock::real().sleep(THINK_TIME).await;
         }
         session.close().await
     })
+}
+
+pub(crate) async fn write_file(world: &World, session: &Session, file: u64) -> Result<(), ClientError> {
+    let mut writer = session.write_file(Create::new(Lin::ROOT, name(file), NewInode::new(FileKind::File, 0o644)));
+    Box::pin(writer.write(0, &content(world, file))).await?;
+    Box::pin(writer.finish()).await?;
+    world.record(format_args!("stored file {file}"));
+    Ok(())
 }
 
 pub(crate) fn verify_files(world: &World, nodes: &Nodes, index: usize, files: Range<u64>) -> Result<(), Failure> {

@@ -7,3 +7,4 @@ pub(crate) mod linearizable;
 pub mod replicas;
 pub(crate) mod restorable;
 pub(crate) mod shared;
+pub(crate) mod survival;

@@ -2,11 +2,14 @@
 //!
 //! The checker writes incompressible probe files throughout the run, and looks for their bytes in the volumes' segments. It thus
 //! trusts no index. A removed block is not found, because its payload is punched out.
+//!
+//! The same probes and answers serve the checker of what the data survives.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
+use super::survival::{self, Inventory};
 use crate::cluster::Output;
 use crate::workloads::operator::{Operator, text};
 use crate::{Failure, Run, Workload};
@@ -15,6 +18,8 @@ const PATH: &str = "/probes";
 const STATUS: &str = "cluster status";
 /// Too large to be inline, and too small to be split or erasure-coded.
 const PROBE_BYTES: usize = 8 << 10;
+/// Large enough to be erasure-coded, and too small to be split.
+const LARGE_PROBE_BYTES: usize = 130 << 10;
 /// Segments are sampled at this distance.
 const STRIDE: usize = 256;
 const SAMPLE_BYTES: usize = 16;
@@ -33,6 +38,16 @@ pub struct Replicas {
     probes: BTreeMap<u64, Duration>,
     /// Since when all answers have been healthy. Each inspection restarts it.
     healthy_since: Option<Duration>,
+    /// Each inspection restarts it.
+    claim: Option<Claim>,
+}
+
+/// What all answers since some time have said that the data survives.
+#[derive(Clone, Copy)]
+struct Claim {
+    since: Duration,
+    /// The least number of nodes.
+    losses: u64,
 }
 
 impl Replicas {
@@ -45,7 +60,13 @@ impl Replicas {
             last_probe: 0,
             probes: BTreeMap::new(),
             healthy_since: None,
+            claim: None,
         }
+    }
+
+    /// Creates a checker that writes enough probes for a single short fault to affect some.
+    pub(crate) fn eager(run: &Run) -> Self {
+        Self { writer: Operator::new(run, "probes", Duration::from_secs(2)), ..Self::new(run) }
     }
 
     fn write_probes(&mut self, run: &Run) {
@@ -61,17 +82,46 @@ impl Replicas {
     /// Notes an answer, and inspects the disks if it is time.
     fn observe(&mut self, run: &Run, is_healthy: bool) -> Result<(), Failure> {
         let now = run.world.now();
-        self.healthy_since = is_healthy.then(|| self.healthy_since.unwrap_or(now));
+        self.healthy_since = is_healthy.then(|| self.healthy_since.unwrap_or(now).max(run.reverted_at()));
         let Some(since) = self.healthy_since.filter(|since| now >= *since + DETECTION_TIME) else { return Ok(()) };
         self.healthy_since = Some(now);
         self.inspect(run, since)
     }
 
-    /// Checks the probes that were written by `since`.
+    /// Notes how many nodes an answer allows to be lost, and inspects the disks if it is time.
+    fn observe_claim(&mut self, run: &Run, losses: Option<u64>) -> Result<(), Failure> {
+        let now = run.world.now();
+        let earlier = self.claim.take().filter(|claim| claim.since > run.reverted_at());
+        let Some(losses) = losses else { return Ok(()) };
+        let latest = Claim { since: now, losses };
+        // A higher claim starts anew, or a moment of degradation would excuse it.
+        let claim = earlier.filter(|claim| claim.losses >= losses).map_or(latest, |claim| Claim { losses, ..claim });
+        let is_due = now >= claim.since + survival::DETECTION_TIME;
+        self.claim = Some(if is_due { latest } else { claim });
+        if is_due { self.inspect_claim(run, claim) } else { Ok(()) }
+    }
+
+    fn inspect_claim(&self, run: &Run, claim: Claim) -> Result<(), Failure> {
+        // The status does not cover damage that nothing has read yet. Only one node has any.
+        let unknown = u64::from(run.world.trace().counts().contains_key("flipped-bit"));
+        let Some(losses) = claim.losses.checked_sub(unknown) else { return Ok(()) };
+        let inventory = Inventory::take(run);
+        for probe in self.written_by(claim.since) {
+            inventory.check(&format!("{PATH}/{probe}"), &content(probe), losses)?;
+        }
+        run.world.record(format_args!("the probes survive the loss of {losses} nodes"));
+        Ok(())
+    }
+
+    fn written_by(&self, time: Duration) -> impl Iterator<Item = u64> {
+        self.probes.iter().filter(move |(_, at)| **at <= time).map(|(probe, _)| *probe)
+    }
+
+    /// Checks the small probes that were written by `since`.
     fn inspect(&self, run: &Run, since: Duration) -> Result<(), Failure> {
-        let probes: Vec<u64> = self.probes.iter().filter(|(_, at)| **at <= since).map(|(probe, _)| *probe).collect();
+        let probes: Vec<u64> = self.written_by(since).filter(|probe| !is_large(*probe)).collect();
         let samples = samples(&probes);
-        let on_node = |index| found(&run.nodes.machine(index).dir().join("volume/segments"), &samples);
+        let on_node = |index| found(&run.segments(index), &samples);
         let nodes: Vec<_> = (0..run.nodes.count()).map(on_node).collect();
         for probe in &probes {
             let count = nodes.iter().filter(|held| held.contains(probe)).count();
@@ -86,13 +136,21 @@ impl Replicas {
     }
 }
 
+fn is_large(probe: u64) -> bool {
+    probe % 3 == 2
+}
+
 fn content(probe: u64) -> Vec<u8> {
     // Other workloads use small numbers as seeds.
-    testkit::noise(u64::MAX - probe, PROBE_BYTES)
+    testkit::noise(u64::MAX - probe, if is_large(probe) { LARGE_PROBE_BYTES } else { PROBE_BYTES })
 }
 
 fn is_healthy(status: &Output) -> bool {
     status.code == Some(0) && text(&status.last_row(), "health") == "healthy"
+}
+
+fn claimed_losses(status: &Output) -> Option<u64> {
+    status.rows().last()?.pointer("/survival/nodes")?.as_u64()
 }
 
 /// Returns the probe of each sample. Two samples hit each copy, so that a flipped bit, which only a scrub finds, hides none.
@@ -104,11 +162,11 @@ fn samples(probes: &[u64]) -> BTreeMap<Vec<u8>, u64> {
     samples
 }
 
-/// Returns the probes that the files in a directory contain.
-fn found(segments: &Path, samples: &BTreeMap<Vec<u8>, u64>) -> BTreeSet<u64> {
+/// Returns the probes that the segments contain.
+fn found(segments: &[PathBuf], samples: &BTreeMap<Vec<u8>, u64>) -> BTreeSet<u64> {
     let mut probes = BTreeSet::new();
-    for entry in std::fs::read_dir(segments).into_iter().flatten().flatten() {
-        let bytes = std::fs::read(entry.path()).unwrap_or_default();
+    for path in segments {
+        let bytes = std::fs::read(path).unwrap_or_default();
         probes.extend(bytes.chunks(STRIDE).filter_map(|chunk| samples.get(chunk.get(..SAMPLE_BYTES)?).copied()));
     }
     probes
@@ -125,8 +183,9 @@ impl Workload for Replicas {
 
     fn tick(&mut self, run: &Run) -> Result<(), Failure> {
         self.write_probes(run);
-        if let Some(result) = self.watcher.poll() {
+        if let Some(result) = self.watcher.poll_output() {
             self.observe(run, result.as_ref().is_ok_and(is_healthy))?;
+            self.observe_claim(run, result.as_ref().ok().and_then(claimed_losses))?;
         }
         if self.watcher.is_ready() {
             self.watcher.begin(STATUS, &[]);
@@ -140,7 +199,9 @@ impl Workload for Replicas {
         // The first answer may predate the detection of the last fault.
         self.watcher.repeat(STATUS, &[], is_healthy)?;
         run.world.advance(DETECTION_TIME);
-        self.watcher.repeat(STATUS, &[], is_healthy)?;
+        let status = self.watcher.repeat(STATUS, &[], is_healthy)?;
+        let losses = claimed_losses(&status).ok_or_else(|| Failure::new("survival", format!("none in {status}")))?;
+        self.inspect_claim(run, Claim { since: run.world.now(), losses })?;
         self.inspect(run, run.world.now())
     }
 
@@ -161,7 +222,7 @@ mod tests {
             let mut segment = [vec![0; offset], content(1)].concat();
             segment[STRIDE] ^= 1;
             std::fs::write(dir.path().join("segment"), segment).unwrap();
-            assert_eq!(found(dir.path(), &samples), BTreeSet::from([1]));
+            assert_eq!(found(&[dir.path().join("segment")], &samples), BTreeSet::from([1]));
         }
     }
 }

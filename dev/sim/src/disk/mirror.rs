@@ -90,9 +90,9 @@ impl Mirror {
         self.opened.clear();
     }
 
-    /// Replaces the real directory at `path` with that of the model. The files are new, so they carry no locks.
-    pub(super) fn write_out(&self, path: &Path) -> Result<()> {
-        let real = self.root.join(path);
+    /// Replaces the real directory at `path` below `root` with that of the model. The files are new, so they carry no locks.
+    pub(super) fn write_out(&self, root: &Path, path: &Path) -> Result<()> {
+        let real = root.join(path);
         if real.exists() {
             fs::remove_dir_all(&real)?;
         }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use runtime::{FileChange, FileHook, FileOperation, Seed, Space};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use self::mirror::Mirror;
 use crate::{Machine, Trace, World};
@@ -130,18 +131,27 @@ impl Drive {
         kill();
         let state = self.state.lock();
         for dir in [DATA, VOLUME] {
-            state.mirror.write_out(Path::new(dir)).expect(ACCESSIBLE);
+            state.mirror.write_out(self.machine.dir(), Path::new(dir)).expect(ACCESSIBLE);
         }
     }
 
-    /// Copies the files, as they were at the last [`Drive::crash`]. The node must not have started since.
+    /// Copies the files, as a kill would leave them now. The machine must have power.
     pub fn image(&self) -> Image {
-        Image(self.state.lock().mirror.clone())
+        let mut mirror = self.state.lock().mirror.clone();
+        mirror.adopt(Path::new("")).expect(ACCESSIBLE);
+        Image(mirror)
     }
 
-    /// Puts a directory back to an earlier state. The node must not be running.
+    /// Replaces a directory with that in an image of any drive. The node must not be running.
     pub fn put_back(&self, image: &Image, dir: &str) {
-        image.0.write_out(Path::new(dir)).expect(ACCESSIBLE);
+        image.0.write_out(self.machine.dir(), Path::new(dir)).expect(ACCESSIBLE);
+        self.reload();
+    }
+
+    /// Lets two directories trade places. The node must not be running.
+    pub fn swap(&self, dirs: [&str; 2]) {
+        let [first, second] = dirs.map(|dir| self.machine.dir().join(dir));
+        renameat_with(CWD, first, CWD, second, RenameFlags::EXCHANGE).expect(ACCESSIBLE);
         self.reload();
     }
 

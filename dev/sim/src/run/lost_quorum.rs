@@ -5,11 +5,11 @@
 use std::ops::Range;
 
 use client::{Client, ClientError};
-use types::{Create, FileKind, Lin, NewInode, SessionId};
+use types::{Lin, SessionId};
 
 use crate::checkers::consistent;
 use crate::disk::DATA;
-use crate::scenarios::{content, name, verify_files};
+use crate::scenarios::{name, verify_files, write_file};
 use crate::{Failure, Run, World};
 
 /// With three nodes, each has a replica of every block.
@@ -66,9 +66,7 @@ fn store(run: &Run, node: usize, files: Range<u64>) -> Result<Vec<Ids>, Failure>
 /// Uses a session for each file, as `holdfast fs put` does.
 async fn store_file(world: &World, client: &Client, file: u64) -> Result<Ids, ClientError> {
     let session = client.open_session("store").await?;
-    let mut writer = session.write_file(Create::new(Lin::ROOT, name(file), NewInode::new(FileKind::File, 0o644)));
-    Box::pin(writer.write(0, &content(world, file))).await?;
-    Box::pin(writer.finish()).await?;
+    Box::pin(write_file(world, &session, file)).await?;
     let steps = client.lookup(Lin::ROOT, &[name(file)], None).await?;
     let ids = Ids { session: session.id(), lin: steps.last().expect("a lookup returns its steps").lin };
     session.close().await?;

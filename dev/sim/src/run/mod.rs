@@ -1,12 +1,15 @@
 //! Random runs: a seed picks a cluster, workloads and faults. After the faults are healed, the workloads check their results.
 
+mod images;
 mod lost_quorum;
 mod plan;
 mod planted;
 mod random;
+mod twin;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +18,12 @@ use client::Client;
 use runtime::{Clock, Seed};
 use wire::{Authority, ClientTls, Endpoint, Identity, v1};
 
+pub use self::images::images;
 pub use self::plan::FAULT_NAMES;
 pub use self::planted::Bug;
 pub use self::random::{Length, random};
+use self::twin::Twin;
+use crate::disk::{VOLUME, files_below};
 use crate::{Drive, Failure, Image, Machine, Nodes, World};
 
 /// Workloads run at full speed from this long before a fault.
@@ -48,6 +54,8 @@ struct Shared {
     busy_until: Cell<Duration>,
     /// The delay of all disks that have no fault.
     disk_delay: Cell<Duration>,
+    twin: RefCell<Option<Twin>>,
+    reverted_at: Cell<Duration>,
 }
 
 /// Something that goes wrong for a while. Its methods run between steps, outside any process.
@@ -129,6 +137,8 @@ impl Run {
             claimed: RefCell::default(),
             busy_until: Cell::new(Duration::MAX),
             disk_delay: Cell::default(),
+            twin: RefCell::default(),
+            reverted_at: Cell::default(),
         };
         Ok(Self { world: world.clone(), nodes, seed: world.seed("faults"), shared: Rc::new(shared) })
     }
@@ -216,6 +226,24 @@ impl Run {
         image
     }
 
+    /// Puts directories of a node back to an image. The node must not be running.
+    pub fn revert(&self, node: usize, image: &Image, dirs: &[&str]) {
+        dirs.iter().for_each(|dir| self.drive(node).put_back(image, dir));
+        self.shared.reverted_at.set(self.world.now());
+    }
+
+    /// Returns when a node was last reverted, or its twin deleted. The cluster needs some time to notice either.
+    pub(crate) fn reverted_at(&self) -> Duration {
+        self.shared.reverted_at.get()
+    }
+
+    /// Returns the segments of a node and of its twin, in order for each volume.
+    pub(crate) fn segments(&self, node: usize) -> Vec<PathBuf> {
+        let machines = [self.nodes.machine(node).clone()].into_iter().chain(self.twin_of(node));
+        let files = machines.flat_map(|machine| files_below(&machine.dir().join(VOLUME)));
+        files.filter(|path| path.extension().is_some_and(|extension| extension == "segment")).collect()
+    }
+
     /// Restarts the nodes that have exited with an error and have no fault now, as a service manager would.
     ///
     /// # Errors
@@ -225,6 +253,8 @@ impl Run {
         self.world.check()?;
         for node in 0..self.nodes.count() {
             match self.nodes.failure(node) {
+                // The cluster may refuse it in favour of its twin.
+                Some(_) if self.twin_of(node).is_some() => {}
                 Some(failure) if !self.drive(node).has_failed_since(self.nodes.started(node)) => return Err(failure),
                 Some(_) if !self.shared.claimed.borrow().contains(&node) => self.reboot(node),
                 _ => {}

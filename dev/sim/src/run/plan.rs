@@ -20,6 +20,8 @@ pub const FAULT_NAMES: &[&str] = &[
     "blackout",
     "ca-rotation",
     "clock-jump",
+    "clone",
+    "clone-of-silent-node",
     "conflict-copy",
     "cut-link",
     "cut-off-client",
@@ -41,21 +43,28 @@ pub const FAULT_NAMES: &[&str] = &[
     "paused-mount",
     "power-loss",
     "prune",
+    "reverted-cluster",
+    "reverted-disks",
+    "reverted-memory",
+    "reverted-system-disk",
     "revoked-mount",
     "site-error",
     "slow-disk",
     "slow-link",
     "snapshot",
     STALL,
+    "swapped-disks",
     "takeover",
     "undo",
+    "wrong-site-bytes",
+    "wrong-site-status",
 ];
 
 /// The places in product code that can take a rare but legal path.
 pub(super) const FAULT_POINTS: &[&str] = &["dropped-idle-connection", "lost-response"];
 
 /// Creates a workload for a formed cluster.
-type NewWorkload = fn(&Run) -> Box<dyn Workload>;
+pub(super) type NewWorkload = fn(&Run) -> Box<dyn Workload>;
 
 /// The choices of one run.
 pub(super) struct Plan {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::lost_quorum;
 use super::plan::{self, FAULT_POINTS, Plan};
+use super::{images, lost_quorum};
 use crate::checkers::consistent;
 use crate::faults::OlderMetadata;
 use crate::world::STALL;
@@ -11,7 +11,7 @@ use crate::{Bug, Failure, Fault, Nodes, Run, Workload, World};
 
 const FAULT_TIME: Duration = Duration::from_secs(120);
 const BRIEF_FAULT_TIME: Duration = Duration::from_secs(15);
-const TICK: Duration = Duration::from_millis(100);
+pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Upper bounds of a fault's duration: within an election timeout, beyond it, and beyond a directory lease.
 const DURATIONS_MS: [u64; 3] = [1000, 8000, 30_000];
 /// Upper bounds of the delay of all disks. Slow ones widen the windows of races throughout a run.
@@ -40,13 +40,16 @@ struct Scheduled {
 /// # Errors
 /// A checker has found a broken promise, or a process has panicked.
 pub fn random(world: &World, length: Length, bug: Option<Bug>) -> Result<(), Failure> {
+    if length == Length::Full && world.seed("has-images").below(4) == 0 {
+        return images(world, bug);
+    }
     let seed = world.seed("plan");
     // This loses data by design, so it cannot share a run with the workloads.
     if seed.below(12) == 0 {
-        return lost_quorum::run(&form(world, lost_quorum::NODES, &plan::tables(&seed), bug)?);
+        return lost_quorum::run(&form(world, Nodes::prepare(world, lost_quorum::NODES, &plan::tables(&seed)), bug)?);
     }
     let Plan { nodes, tables, workloads, faults } = Plan::draw(world, &seed);
-    let run = form(world, nodes, &tables, bug)?;
+    let run = form(world, Nodes::prepare(world, nodes, &tables), bug)?;
     let mut workloads: Vec<_> = workloads.into_iter().map(|create| create(&run)).collect();
     workloads.iter_mut().try_for_each(|workload| workload.start(&run))?;
     let time = if length == Length::Full { FAULT_TIME } else { BRIEF_FAULT_TIME };
@@ -64,9 +67,7 @@ pub fn random(world: &World, length: Length, bug: Option<Bug>) -> Result<(), Fai
     if length == Length::Full && seed.below(4) == 0 { reclaim(&run, &mut workloads) } else { Ok(()) }
 }
 
-fn form(world: &World, count: usize, tables: &str, bug: Option<Bug>) -> Result<Run, Failure> {
-    world.record(format_args!("{count} nodes with {tables:?}"));
-    let nodes = Nodes::prepare(world, count, tables);
+pub(super) fn form(world: &World, nodes: Nodes, bug: Option<Bug>) -> Result<Run, Failure> {
     if let Some(bug) = bug {
         bug.prepare(&nodes);
     }

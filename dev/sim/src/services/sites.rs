@@ -1,6 +1,6 @@
 //! Sites. Buckets are in memory, and have latency and faults. Directories are real.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -36,6 +36,8 @@ struct Store {
     objects: Arc<Memory>,
     /// When each object was stored, in seconds since 1970. The times of real files are not repeatable.
     times: Mutex<BTreeMap<String, i64>>,
+    /// The objects for which a read has had a wrong answer.
+    misread: Mutex<BTreeSet<String>>,
 }
 
 /// How a request to a bucket fails.
@@ -45,6 +47,10 @@ pub enum SiteProblem {
     Error,
     /// A put or a deletion takes effect, but reports an error.
     LostReply,
+    /// A read reports an existing object as missing. No object gets more than one wrong answer.
+    WrongStatus,
+    /// A read returns a flipped bit, or other bytes of the right length. No object gets more than one wrong answer.
+    WrongBytes,
 }
 
 impl SiteProblem {
@@ -53,6 +59,8 @@ impl SiteProblem {
         match self {
             Self::Error => "site-error",
             Self::LostReply => "lost-site-reply",
+            Self::WrongStatus => "wrong-site-status",
+            Self::WrongBytes => "wrong-site-bytes",
         }
     }
 }
@@ -133,6 +141,25 @@ impl Connection {
         Err(SiteError::Store { site: self.url.clone(), name: name.to_owned(), operation, cause })
     }
 
+    async fn read(&self, name: &str, request: Reply<'_, Bytes>) -> Result<Bytes, SiteError> {
+        let bytes = request.await?;
+        if self.answers_wrongly(SiteProblem::WrongStatus, name) {
+            return Err(SiteError::NotFound { site: self.url.clone(), name: name.to_owned() });
+        }
+        Ok(if self.answers_wrongly(SiteProblem::WrongBytes, name) { garble(&self.shared.seed, &bytes) } else { bytes })
+    }
+
+    fn answers_wrongly(&self, problem: SiteProblem, name: &str) -> bool {
+        let percent = self.shared.injected.lock().get(&problem).copied().filter(|_| !self.is_directory);
+        let is_wrong = percent.is_some_and(|percent| self.shared.seed.below(100) < percent)
+            && self.store.misread.lock().insert(name.to_owned());
+        if is_wrong {
+            self.shared.trace.record(format_args!("a read of {name} gets a wrong answer"));
+            self.shared.trace.count(problem.name());
+        }
+        is_wrong
+    }
+
     async fn store_new(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
         let put = self.backend.put_new(name, bytes).await?;
         if put == Put::Created {
@@ -151,6 +178,16 @@ impl Connection {
     }
 }
 
+fn garble(seed: &Seed, bytes: &[u8]) -> Bytes {
+    let mut wrong = bytes.to_vec();
+    if seed.below(2) == 0 {
+        seed.fill(&mut wrong);
+    } else if let Some(byte) = wrong.get_mut(seed.below(bytes.len() as u64) as usize) {
+        *byte ^= 1;
+    }
+    wrong.into()
+}
+
 /// Converts virtual time to seconds since 1970, on a clock that never jumps.
 fn seconds(time: Duration) -> i64 {
     (EPOCH + time).as_secs().cast_signed()
@@ -162,11 +199,11 @@ impl Backend for Connection {
     }
 
     fn get<'a>(&'a self, name: &'a str) -> Reply<'a, Bytes> {
-        self.send(Operation::Get, name, self.backend.get(name))
+        self.send(Operation::Get, name, Box::pin(self.read(name, self.backend.get(name))))
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
-        self.send(Operation::GetRange, name, self.backend.get_range(name, range))
+        self.send(Operation::GetRange, name, Box::pin(self.read(name, self.backend.get_range(name, range))))
     }
 
     fn size<'a>(&'a self, name: &'a str) -> Reply<'a, u64> {

@@ -45,15 +45,24 @@ impl Operator {
 
     /// Returns the result of the command, once it has ended or is overdue. After an error, it may still take effect at any time.
     pub(crate) fn poll(&mut self) -> Option<Result<Output, Failure>> {
+        self.poll_output().map(|output| Ok(output?.into_result()?))
+    }
+
+    /// Like [`Self::poll`], with any exit code.
+    pub(crate) fn poll_output(&mut self) -> Option<Result<Output, Failure>> {
         let is_over = !self.running.as_ref()?.process().is_running() || self.run.world.now() >= self.due;
-        if is_over { self.interrupt() } else { None }
+        if is_over { Some(self.take()?.wait(Duration::ZERO)) } else { None }
     }
 
     /// Like [`Self::poll`], but kills the command if it is still running.
     pub(crate) fn interrupt(&mut self) -> Option<Result<Output, Failure>> {
+        Some(succeed(self.take()?, Duration::ZERO))
+    }
+
+    fn take(&mut self) -> Option<Command> {
         let command = self.running.take()?;
         self.due = self.run.world.now() + self.think_time * self.seed.below(200) as u32 / 100;
-        Some(succeed(command, Duration::ZERO))
+        Some(command)
     }
 
     /// Runs a command that must succeed.
@@ -96,7 +105,9 @@ impl Operator {
         let nodes = &self.run.nodes;
         let first = self.seed.below(nodes.count() as u64) as usize;
         let is_up = |index: &usize| nodes.is_running(*index) && nodes.machine(*index).is_powered();
-        let index = (first..nodes.count()).chain(0..first).find(is_up).unwrap_or(first);
+        // A node may be paused for as long as its twin runs, and nothing would be written meanwhile.
+        let has_no_twin = |index: &usize| self.run.twin_of(*index).is_none();
+        let index = (first..nodes.count()).chain(0..first).filter(has_no_twin).find(is_up).unwrap_or(first);
         let cli = Cli::new(&self.run.world, nodes.machine(index), nodes.socket(index));
         cli.with_input(input).start(&format!("--json {line}"))
     }
