@@ -16,7 +16,7 @@ const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Descri
     Placement/ChoosePools Shares/Create Shares/List Shares/Get Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot \
     Leases/ApplyLog Leases/PollRecalls Leases/Reset Leases/Headroom Leases/ReportLoss";
 const VIEWER: &str = "Cluster/Status Alerts/List Notifications/List Pools/List Exports/List Snapshots/List Sites/List \
-    Policies/Get Policies/List Schedules/Get Schedules/List Schedules/Status Snapshots/GetSpace \
+    Policies/Get Policies/List Schedules/Get Schedules/List Schedules/Status Snapshots/GetSpace Cluster/ListHolds \
     Exports/Get Sites/Get Snapshots/Get Quotas/Get Quotas/List Billing/Invoices Billing/Payouts Billing/Prices \
     Jobs/Get Jobs/List Jobs/Watch Backups/List Audit/List Console/CreateLink Catalog/ListRetained \
     Accounts/ListAccounts Accounts/ListGroups Accounts/GetSignInPolicy \

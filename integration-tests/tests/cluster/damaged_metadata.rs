@@ -78,6 +78,7 @@ fn lone_node_with_damaged_metadata_is_repaired_or_recovered() {
     shell(&cli, &check);
     assert_stored(&cli, "inline");
     cli.fails("fs cat /file", "file");
+    assert_eq!(cli.json("cluster holds")["id"], "metadata_repaired");
     eventually("the repository to be adopted", || cli.ok("audit").contains("site.adopt"));
     // The recovery below must find the new content.
     put(&cli, "file");

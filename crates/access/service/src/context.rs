@@ -6,7 +6,6 @@ use std::time::Duration;
 use blockstore::volumes::Volumes;
 use cluster::data::{Acknowledgements, BlockReader, BlockWriter, Uploads};
 use cluster::maintenance::MetadataSpace;
-use cluster::membership::skip_past_volumes;
 use cluster::net::{Peers, Survey};
 use cluster::repair::Activity;
 use cluster::{ClusterError, ReplicatedState};
@@ -82,9 +81,7 @@ impl FileContext {
         let (pools, nodes) =
             self.state.read(|view| Ok::<_, ClusterError>((view.pools()?.len(), view.nodes()?.len()))).await?;
         if pools > 0 {
-            let volumes = self.volumes.ids();
-            let skip = || skip_past_volumes(&self.state, &self.revert_guard, &self.volumes, &volumes);
-            Box::pin(self.is_formed.get_or_try_init(skip)).await?;
+            Box::pin(self.is_formed.get_or_try_init(|| self.revert_guard.check())).await?;
             return Ok(());
         }
         let expected = self.bootstrap_expect;

@@ -74,9 +74,12 @@ alert_codes! {
         "If another voter is intact, start it: the node then repairs itself. Otherwise back up what is readable, stop the \
          node and run `holdfastd --repair`: see docs/runbooks.md.";
     MetadataReverted = "metadata_reverted", Error,
-        "The later changes are missing. Their blocks are kept, so no block is deleted and removing files frees no space.",
-        "Stop the node and put its newest data directory back, which discards the changes made since this alert. If there \
-         is none, give up the missing files with `holdfast status --dismiss metadata_reverted`: see docs/runbooks.md.";
+        "The later changes are missing, but their blocks are kept. No backup runs, and removing older files frees no space.",
+        "If there is none, give up the missing files with `holdfast cluster holds --release metadata_reverted`: see \
+         docs/runbooks.md.";
+    BlocksHeld = "blocks_held", Warning,
+        "Removing older files frees no space. Erasure coding, tiering, balancing, prunes and the expiry of backups are paused.",
+        "Once you do not need the kept blocks, run `holdfast cluster holds --release SUBJECT`: see docs/runbooks.md.";
     BlocksCorrupt = "blocks_corrupt", Error,
         "These blocks have fewer replicas until they are repaired.",
         "Repair is automatic. Check the node's disks, and replace one that keeps failing.";

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +33,6 @@ pub struct Alerts {
     pub backup_cache: Arc<backup::AlertCache>,
     /// This node's name.
     pub name: String,
-    pub repair_report: PathBuf,
 }
 
 impl Alerts {
@@ -76,10 +74,8 @@ impl Alerts {
         let root = self.roots.borrow().current();
         alerts.extend(root.ok().and_then(|root| of_authority(root.expires(), now)));
         let cache = Arc::clone(&self.backup_cache);
-        let repair_report = self.repair_report.clone();
         let state = self.state.clone();
         let complete = move |view: View| {
-            alerts.extend(of_repair_report(&repair_report));
             alerts.extend(of_state(&state, &view, &cache, now));
             let notifications = notify::alerts(&view, &mut alerts);
             alerts.extend(v1::Alert::of_check("notifications", notifications.map(|()| None)));
@@ -97,7 +93,7 @@ fn of_state(state: &ReplicatedState, view: &View, cache: &backup::AlertCache, no
     let expiring =
         |users: Vec<Stored<User>>| users.into_iter().filter_map(move |user| of_certificate(&user.value, now));
     [
-        v1::Alert::of_check("holds", cluster::gc::revert_alert(view)),
+        v1::Alert::of_check("holds", control::hold::alerts(view)),
         backup::alerts(view, now, cache),
         v1::Alert::of_check("jobs", of_jobs(view, now)),
         v1::Alert::of_check("recoveries", import::alerts(view, now)),
@@ -126,16 +122,6 @@ fn of_jobs(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, ClusterError> 
         code.alert(&job.name, format!("Job {}: {}.", job.name, job.problems.join("; "))).since(job.end_time)
     };
     Ok(jobs.iter().filter(|job| !job.problems.is_empty()).map(alert).collect())
-}
-
-/// Returns an alert while the file exists in which `holdfastd --repair` has listed its losses. Performs blocking I/O.
-pub fn of_repair_report(report: &Path) -> Option<v1::Alert> {
-    let path = report.display();
-    report.exists().then(|| v1::Alert {
-        risk: "Some changes are lost, and the space of their blocks is not freed.".to_owned(),
-        remedy: format!("Restore the lost files or recover the cluster, and then delete {path}: see docs/runbooks.md."),
-        ..AlertCode::MetadataDamaged.alert("repair", format!("A repair of the metadata lost what {path} lists."))
-    })
 }
 
 fn of_tiering(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {

@@ -96,10 +96,11 @@ impl Peers for BackupHost {
 impl Sites for BackupHost {
     /// Opens no site while the metadata is reverted. The right metadata would take a commit made now for another cluster's.
     fn open(&self, record: &types::Site) -> Result<Site, SiteError> {
-        let (kind, reason) = match self.state.view().and_then(|view| cluster::gc::revert_alert(&view)) {
-            Ok(None) => return self.secrets.open(record),
-            Ok(Some(alert)) => {
-                let reason = format!("no site is used while the alert {} is raised: see `holdfast status`", alert.code);
+        let cause = control::hold::Cause::MetadataReverted;
+        let (kind, reason) = match self.state.peek(|view| cause.is_held(&view)) {
+            Ok(false) => return self.secrets.open(record),
+            Ok(true) => {
+                let reason = format!("no site is used during the hold {}: see `holdfast cluster holds`", cause.id());
                 (ErrorKind::Conflict, reason)
             }
             Err(error) => (ErrorKind::Unavailable, error.to_string()),

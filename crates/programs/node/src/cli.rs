@@ -78,7 +78,7 @@ pub struct Arguments {
     pub repair: bool,
     /// Keep the blocks of a lost cluster on the volumes for `holdfast cluster recover`, when creating or joining a new one
     ///
-    /// The recovery then reuses them instead of downloading them, and deletes the rest when it has succeeded. A member
+    /// The recovery then reuses them instead of downloading them, and `holdfast cluster holds` shows the rest. A member
     /// ignores the option. See docs/disaster-recovery.md.
     #[arg(long)]
     pub reuse_volumes: bool,

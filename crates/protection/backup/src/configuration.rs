@@ -92,6 +92,8 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     ("invitation", Recovery::Dropped),
     ("job", Recovery::Dropped),
     ("job report", Recovery::Dropped),
+    ("hold", Recovery::Dropped),
+    ("hold evidence", Recovery::Dropped),
     ("journal", Recovery::Dropped),
     ("mount losses", Recovery::Dropped),
     ("next authority", Recovery::Dropped),
@@ -113,7 +115,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (GrantedKey::KIND, Recovery::Dropped),
     ("tiering status", Recovery::Dropped),
     ("unfenced site", Recovery::Dropped),
-    ("volume doubt", Recovery::Dropped),
+    ("volume stamp", Recovery::Dropped),
     ("waiting conversion", Recovery::Dropped),
 ];
 

@@ -118,6 +118,7 @@ impl JobKind for Tier {
 
     async fn run(&self, tiering: &Tiering, progress: &Progress) -> Result<MoveReport, JobError> {
         let Self(tree) = self;
+        control::hold::require_none(&*tiering.state, "tiering").await?;
         progress.begin("scanning");
         progress.begin_transfer("tiering", tree.measure(tiering, false).await.map_err(Failure::from)?);
         let totals = Totals::default();

@@ -8,6 +8,7 @@ use std::time::Duration;
 use backup::sites::{GrantedKey, ReadKey, TieringKey};
 use cluster::ClusterError;
 use cluster::net::Survey;
+use control::hold::Hold;
 use control::job::{self, JobKind as _};
 use control::{By, Task};
 use namespace::{StoreError, View};
@@ -147,7 +148,9 @@ impl Task for TieringTask {
         }
         Box::pin(self.create_keys()).await?;
         let mut passes = vec![(Pass::Recovery, PolicySpec::default()), (Pass::Pins, PolicySpec::default())];
-        for spec in &policies {
+        // During a hold, tiering would free no space.
+        let is_held = self.tiering.state.read_local(|view| Hold::widest(&view)).await?.is_some();
+        for spec in policies.iter().filter(|_| !is_held) {
             passes
                 .extend(spec.tier_watermark.map(|percent| (Pass::Watermark(spec.name.clone(), percent), spec.clone())));
             passes.extend(spec.tier_after.map(|age| (Pass::Age(spec.name.clone(), age), spec.clone())));

@@ -223,6 +223,18 @@ impl BlockStore {
         .await
     }
 
+    /// Returns the total length of the records of those of `ids` that exist.
+    pub(crate) async fn stored_bytes(&self, ids: Vec<BlockId>) -> Result<u64, BlockStoreError> {
+        self.read(move |reader| {
+            let mut bytes = 0;
+            for id in ids {
+                bytes += reader.index.row(id)?.map_or(0, |row| row.record_length());
+            }
+            Ok(bytes)
+        })
+        .await
+    }
+
     /// Lists up to `limit` blocks of a placement group after `after`, in order, omitting quarantined and suspect ones.
     pub async fn ids(&self, pg: PgId, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, BlockStoreError> {
         self.read(move |reader| reader.ids(pg, after, limit)).await

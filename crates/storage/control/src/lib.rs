@@ -3,6 +3,7 @@
 //! Nothing here depends on Raft or the network, so code that builds on it can be tested without a cluster. The feature
 //! `test-fixtures` provides a `LocalCluster` for that.
 
+pub mod hold;
 pub mod job;
 #[cfg(any(test, feature = "test-fixtures"))]
 mod local;

@@ -86,6 +86,8 @@ pub struct Topology {
     pub usage: BTreeMap<PgId, GroupUsage>,
     /// The [`Topology::fingerprint`] with which rebalancing last ran to completion.
     pub balanced: Option<String>,
+    /// Whether nothing moves merely for balance, because a hold would keep its source from being freed.
+    pub is_balancing_paused: bool,
 }
 
 /// A pool has more replicas than eligible nodes.

@@ -5,8 +5,6 @@
 pub enum Feature {
     /// A change of the mode also updates the file's ACL, in the same operation.
     AtomicChmod,
-    /// Replicated holds, which keep blocks from being deleted while the metadata may be wrong about them.
-    Holds,
     /// The tokens that nodes register at each start, which tell a node from its clone or its earlier image.
     StartTokens,
     /// Access lists that are stored apart from the ACLs of files.

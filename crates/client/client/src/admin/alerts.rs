@@ -1,4 +1,4 @@
-//! Alerts and notifications.
+//! Alerts, holds and notifications.
 
 use wire::v1;
 
@@ -8,6 +8,11 @@ impl Client {
     /// Lists all alerts, most severe first.
     pub async fn alerts(&self) -> Result<Vec<v1::Alert>, ClientError> {
         Ok(call!(self, "list the alerts", alerts.list(v1::ListAlertsRequest {})).await?.alerts)
+    }
+
+    /// Lists the holds that keep blocks from being deleted.
+    pub async fn holds(&self) -> Result<Vec<v1::Hold>, ClientError> {
+        Ok(call!(self, "list the holds", cluster.list_holds(v1::ListHoldsRequest {})).await?.holds)
     }
 
     /// Lists all notifications by name.
@@ -31,5 +36,7 @@ impl Client {
         test_notification(TestNotificationRequest) -> TestNotificationResponse = notifications.test, "test the notification";
         /// Ends an alert that does not end by itself.
         dismiss_alert(DismissAlertRequest) -> DismissAlertResponse = alerts.dismiss, "dismiss the alert";
+        /// Releases a hold, which gives up the blocks that it keeps.
+        release_hold(ReleaseHoldRequest) -> ReleaseHoldResponse = cluster.release_hold, "release the hold";
     }
 }

@@ -15,8 +15,10 @@ const GUIDES: [(&str, &str); 3] = [
     ("disaster-recovery", include_str!("../../../../../docs/disaster-recovery.md")),
 ];
 /// The anchor of each runbook, and the alerts that it answers.
-const ANSWERS: [(&str, &[AlertCode]); 7] = [
+const ANSWERS: [(&str, &[AlertCode]); 9] = [
     ("lost-quorum", &[AlertCode::NoQuorum]),
+    ("an-older-data-directory", &[AlertCode::MetadataReverted]),
+    ("held-blocks", &[AlertCode::BlocksHeld]),
     ("damaged-metadata", &[AlertCode::MetadataDamaged]),
     ("lost-blocks", &[AlertCode::BlocksLost]),
     (

@@ -78,7 +78,7 @@ pub enum Command {
             long,
             value_name = "ALERT",
             conflicts_with = "path",
-            value_parser = ["ransomware_suspected", "changes_lost", "metadata_reverted"]
+            value_parser = ["ransomware_suspected", "changes_lost"]
         )]
         dismiss: Option<String>,
     },

@@ -6,7 +6,7 @@ use std::time::Duration;
 use backup::scheduler::Scheduler;
 use cluster::balance::{Backfiller, Balancer};
 use cluster::erasure::{Converter, ConverterContext};
-use cluster::gc::{FreedCollector, OrphanCollector, RemovalLocks, RevisionRecorder, UnlessReverted};
+use cluster::gc::{FreedCollector, HoldMeter, OnceChecked, OrphanCollector, RemovalLocks};
 use cluster::health::HealthMonitor;
 use cluster::leases::{DelayLimiter, RecallWatcher, Revoker};
 use cluster::maintenance::{BaseReleaser, Compactor, ConsistencyChecker, Housekeeper, Reopener, Scrubber};
@@ -25,7 +25,6 @@ use super::certificate::CertificateRenewer;
 use super::force::SiteFencer;
 use super::jobs;
 use super::previous::PreviousVolumes;
-use super::repair::HeldByReport;
 use crate::alerts::AlertMonitor;
 use crate::backups::VerifiedBackups;
 use crate::config::mebibytes;
@@ -163,11 +162,12 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
         OrphanCollector::new(state(), member.survey.clone(), volumes(), Arc::clone(&locks), tick, metrics, passes);
     runner.spawn("ticks", Ticker::new(state(), tick, orphans.quarantined()));
     runner.spawn("lock lease", LockLeaseMonitor::new(state()));
-    let orphans = UnlessReverted { guard: guard(), task: orphans };
-    runner.spawn("gc orphans", HeldByReport { report: DataDir::repair_report(&member.config.data_dir), task: orphans });
+    runner.spawn("volume stamps", guard());
+    runner.spawn("hold meter", HoldMeter { state: state(), volumes: volumes() });
+    runner.spawn("gc orphans", OnceChecked { guard: guard(), task: orphans });
     let deletions = runner.tasks.reporter("gc deletions", runner.clock.clone());
     let freed = FreedCollector::new(state(), volumes(), deletions);
-    runner.spawn("gc freed", UnlessReverted { guard: guard(), task: freed });
+    runner.spawn("gc freed", OnceChecked { guard: guard(), task: freed });
 
     let repair = RepairContext {
         state: state(),
@@ -193,7 +193,7 @@ fn spawn_storage(runner: &TaskRunner, member: &Member) {
     };
     runner.spawn("erasure coding", Converter::new(conversion));
     runner.spawn("volume monitor", VolumeMonitor::new(state(), volumes()));
-    runner.spawn("previous volumes", PreviousVolumes::new(state(), volumes(), member.identity.cluster));
+    runner.spawn("previous volumes", PreviousVolumes::new(state(), volumes(), member.config.name.clone()));
     for volume in member.volumes.ids() {
         spawn_volume(member, volume);
     }
@@ -208,13 +208,11 @@ pub fn spawn_volume(member: &Member, volume: VolumeId) {
     let losses = &member.losses;
     let bytes_per_second = mebibytes(blocks.compaction_mib_per_second);
     let name = |task: &str| format!("{task} {volume}");
-    let guard = || member.revert_guard.clone();
-    runner.spawn(&name("revision"), RevisionRecorder { guard: guard(), volume });
     runner.spawn(&name("compact"), Compactor { volumes: volumes(), volume, bytes_per_second });
     runner.spawn(&name("damage"), DamageReporter::new(state(), volumes(), losses.clone(), volume));
     runner.spawn(
         &name("reconcile"),
-        Reconciler::new(state(), volumes(), losses.clone(), guard(), volume, member.identity.cluster),
+        Reconciler::new(state(), volumes(), losses.clone(), volume, member.identity.cluster),
     );
     runner.spawn(&name("reopen"), Reopener::new(volumes(), volume));
     runner.spawn(&name("scrub"), Scrubber::new(volumes(), volume, crate::scrub::pace(member), member.activity.clone()));

@@ -12,13 +12,14 @@ use cluster::net::Peers;
 use cluster::{ClusterError, ReplicatedState};
 use consensus::Stopped;
 use control::Task;
+use control::hold::{Cause, Finding};
 use futures::future::join_all;
 use namespace::View;
 use runtime::Clock;
 use types::{ClusterId, NodeId, Principal, Stored};
 
 use crate::NodeError;
-use crate::daemon::{Daemon, Member};
+use crate::daemon::{Daemon, DataDir, Member};
 
 const MARKER: &[u8] = b"--force-new-cluster has been used, and is ignored until holdfastd has started without it\n";
 /// The delay before a site is tried again, and the longest that one delays the start.
@@ -47,8 +48,9 @@ pub async fn apply(daemon: &Arc<Daemon>, node: NodeId, raft: &mut Stopped, peers
     } else if raft.is_incomplete() {
         check_salvaged(daemon, raft.has_lost_state(), peers).await?;
     }
+    let finding = finding(daemon, raft.is_forcing()).await?;
     raft.force_new_group(|view| {
-        let mut operations = continue_alone(view, node)?;
+        let mut operations = continue_alone(view, node, finding)?;
         operations.extend(view.sites()?.iter().map(UnfencedSite::mark));
         Ok::<_, ClusterError>(operations)
     })
@@ -57,6 +59,17 @@ pub async fn apply(daemon: &Arc<Daemon>, node: NodeId, raft: &mut Stopped, peers
     daemon.blocking(|daemon| daemon.platform.files.write_atomic(&daemon.dir.force_marker(), MARKER, 0o600)).await?;
     tracing::warn!("forced a new cluster: all other nodes are fenced; continue with docs/runbooks.md");
     Ok(())
+}
+
+/// Returns the reason for the hold. `has_begun` says whether an earlier process has begun the change, as `--repair` does.
+async fn finding(daemon: &Arc<Daemon>, has_begun: bool) -> Result<Finding, NodeError> {
+    let name = &daemon.config.name;
+    let report = DataDir::repair_report(&daemon.config.data_dir);
+    let place = format!("{} on {name}", report.display());
+    if has_begun && daemon.blocking(move |daemon| daemon.platform.files.exists(&report)).await? {
+        return Ok(Finding { cause: Cause::MetadataRepaired, places: vec![place] });
+    }
+    Ok(Finding { cause: Cause::ClusterForced, places: vec![format!("node {name}")] })
 }
 
 async fn check(daemon: &Daemon, raft: &mut Stopped, peers: &Peers) -> Result<(), NodeError> {

@@ -57,13 +57,17 @@ pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkServ
             address: config.network.advertise.clone(),
         }))
     };
+    let mut reporter = background.reporter("start of jobs", platform.clock.clone());
     while let Some(result) = shutdown.unless_cancelled(register()).await {
         match result {
             Ok(Outcome::Incarnation(incarnation)) => {
                 // A backup that is due must not open its site before reverted metadata has been noticed.
-                match shutdown.unless_cancelled(Box::pin(member.revert_guard.check())).await {
+                match shutdown.unless_cancelled(member.revert_guard.check()).await {
                     Some(Ok(())) => return start(&member, incarnation, restorer, scratch_dir, &service),
-                    Some(Err(error)) => tracing::info!(%error, "failed to check the volumes' revisions; retrying"),
+                    Some(Err(error)) => {
+                        tracing::info!(%error, "failed to compare the volumes with the metadata; retrying");
+                        reporter.failed(&format!("the volumes cannot be compared with the metadata: {error}"));
+                    }
                     None => return,
                 }
             }

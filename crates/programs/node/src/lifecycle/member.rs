@@ -109,7 +109,12 @@ fn file_context(
         survey: Survey::new(state.clone(), peers.clone(), Arc::clone(reporter) as _),
         metadata_space: reporter.metadata_space.clone(),
         volumes: Arc::clone(volumes),
-        revert_guard: cluster::gc::RevertGuard::new(state.clone(), Arc::clone(volumes)),
+        revert_guard: cluster::gc::RevertGuard::new(
+            state.clone(),
+            Arc::clone(volumes),
+            daemon.config.name.clone(),
+            DataDir::repair_report(&daemon.config.data_dir),
+        ),
         acknowledgements: Acknowledgements::default(),
         uploads: Uploads::new(mebibytes(daemon.config.sessions.unpublished_mib)),
         activity: reporter.activity.clone(),
@@ -189,7 +194,6 @@ fn assemble(
         history: notify::History::default(),
         backup_cache: Arc::default(),
         name: config.name.clone(),
-        repair_report: DataDir::repair_report(&config.data_dir),
     };
     Member {
         identity,

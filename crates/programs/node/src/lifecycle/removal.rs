@@ -13,7 +13,7 @@ use auth::{IDENTITY_FILE, Identity, MembershipState};
 
 use super::file_access;
 use crate::NodeError;
-use crate::daemon::Daemon;
+use crate::daemon::{Daemon, DataDir};
 
 /// Stops everything but the admin socket.
 pub async fn leave(daemon: &Arc<Daemon>, identity: Identity) -> Result<(), NodeError> {
@@ -48,7 +48,7 @@ pub fn set_aside(daemon: &Daemon) -> Result<(), NodeError> {
     let positions =
         [dir.force_marker(), dir.clock(), dir.notified(), dir.syslog_position(), dir.file_syslog_position()];
     let membership = [dir.raft(), dir.raft_marker(), dir.keystore(), dir.tokens(), identity];
-    for path in positions.into_iter().chain(membership) {
+    for path in positions.into_iter().chain([DataDir::repair_report(dir.path())]).chain(membership) {
         let Some(name) = path.file_name() else { continue };
         if !files.exists(&path)? {
             continue;

@@ -4,10 +4,10 @@
 //! leadership, and executes itself again with a variable that makes it call [`consensus::heal`] first. Nothing records that
 //! intent: after a crash, the scrub that follows each start finds the damage again.
 //!
-//! `--repair` writes its report before it changes anything. While that file exists, no orphaned block is deleted.
+//! `--repair` writes its report before it changes anything. The next start then sets a hold.
 
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,8 +15,7 @@ use std::time::Duration;
 use auth::{IdentityFile, MembershipState};
 use cluster::ClusterError;
 use consensus::{ConsensusError, Salvage};
-use control::Task;
-use runtime::{Clock, Files, blocking};
+use runtime::Files;
 use types::NodeId;
 
 use super::member::raft_options;
@@ -26,8 +25,6 @@ use crate::daemon::{Daemon, DataDir};
 
 /// The environment variable that is set in a process that has been executed again in order to repair its metadata.
 pub const RESTART_VARIABLE: &str = "HOLDFAST_METADATA_DAMAGED";
-/// How often a suspended task checks whether the report of a repair still exists.
-const HOLD_INTERVAL: Duration = Duration::from_secs(5);
 
 const RECOVERY_COMMANDS: &str = "
   holdfastd --config node.toml --reuse-volumes    (or with --data-dir)
@@ -168,61 +165,10 @@ fn report(salvage: &Salvage, dir: &DataDir) -> String {
     };
     format!(
         "{found}\nLost:\n{}\n{start}. It ends all sessions, and any other node must join again.\n\
-         The blocks of lost files are kept until you delete {}.\n{}",
+         The blocks of lost files are kept until you release them: see `holdfast cluster holds`.\n\
+         This report is in {}.\n{}",
         salvage.losses.join("\n"),
         DataDir::repair_report(dir.path()).display(),
         recovery_steps(dir.path())
     )
-}
-
-/// Suspends a task while the report of a repair exists.
-pub struct HeldByReport<T> {
-    pub report: PathBuf,
-    pub task: T,
-}
-
-impl<T: Task> Task for HeldByReport<T> {
-    type Error = T::Error;
-
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, T::Error> {
-        let report = self.report.clone();
-        if blocking(move || report.exists()).await {
-            return Ok(HOLD_INTERVAL);
-        }
-        self.task.step(clock).await
-    }
-
-    fn on_error(&self, error: &T::Error) -> Duration {
-        self.task.on_error(error)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::alerts::of_repair_report;
-
-    struct Steps(u32);
-
-    impl Task for Steps {
-        type Error = ClusterError;
-
-        async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-            self.0 += 1;
-            Ok(Duration::ZERO)
-        }
-    }
-
-    #[tokio::test]
-    async fn report_holds_the_task_and_raises_the_alert_until_it_is_deleted() {
-        let dir = tempfile::tempdir().unwrap();
-        let report = DataDir::repair_report(dir.path());
-        let mut held = HeldByReport { report: report.clone(), task: Steps(0) };
-        Files::real().write_atomic(&report, b"Lost", 0o600).unwrap();
-        held.step(&Clock::real()).await.unwrap();
-        assert_eq!((held.task.0, of_repair_report(&report).is_some()), (0, true));
-        Files::real().remove(&report).unwrap();
-        held.step(&Clock::real()).await.unwrap();
-        assert_eq!((held.task.0, of_repair_report(&report).is_some()), (1, false));
-    }
 }

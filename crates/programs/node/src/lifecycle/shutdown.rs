@@ -2,11 +2,11 @@
 //!
 //! 1. Release the floating addresses. Stop NFS and share links, and commit their buffered writes and figures. Reject new requests,
 //!    signal the background tasks, and drain the requests in flight while Raft keeps running. Commit what is pending for the
-//!    audit log.
+//!    audit log, and stamp the volumes.
 //! 2. Transfer leadership, so that the other nodes need not wait for an election timeout.
 //! 3. Wait for the background tasks.
 //! 4. Close the listeners.
-//! 5. Record the applied revision on the volumes. Stop Raft, which makes the applied state durable.
+//! 5. Stop Raft, which makes the applied state durable.
 //! 6. Close the volumes.
 //! 7. Stop the metrics endpoint and all other tasks.
 //!
@@ -15,7 +15,6 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use runtime::Clock;
 use tokio::time::Instant;
 
@@ -35,8 +34,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(8);
 /// Only connections with aborted requests remain by then.
 const LISTENERS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Enough to write a small file to each volume, unless its disk hangs.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
+/// Enough for a commit and a small file on each volume, unless its disk hangs.
+const STAMP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shuts the node down.
 ///
@@ -58,6 +57,7 @@ pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
     drain_requests(daemon, &progress).await;
     if let Some(member) = &member {
         flush_observations(daemon, member).await;
+        stamp_volumes(member, &progress).await;
         transfer_leadership(member, &progress).await;
         progress.record(member.background.close(progress.at_most(BACKGROUND_TIMEOUT)).await);
     }
@@ -65,7 +65,6 @@ pub async fn run(daemon: &Daemon) -> Result<(), NodeError> {
         tracing::warn!(%stuck, "aborting open connections");
     }
     if let Some(member) = &member {
-        record_revision(member, &progress).await;
         progress.record(close(member, progress.remaining()).await);
     }
     progress.record(daemon.platform.tasks.close(progress.remaining()).await);
@@ -90,10 +89,10 @@ async fn flush_observations(daemon: &Daemon, member: &Member) {
 }
 
 /// Lets the next start notice a data directory that lacks even the last few seconds.
-async fn record_revision(member: &Member, progress: &Progress) {
-    let recording = join_all(member.volumes.ids().into_iter().map(|volume| member.revert_guard.record(volume)));
-    if progress.clock.timeout(progress.at_most(RECORD_TIMEOUT), recording).await.is_err() {
-        tracing::info!("timed out recording the revision on the volumes");
+async fn stamp_volumes(member: &Member, progress: &Progress) {
+    let stamped = progress.clock.timeout(progress.at_most(STAMP_TIMEOUT), member.revert_guard.stamp()).await;
+    if !matches!(stamped, Ok(Ok(()))) {
+        tracing::info!("the volumes may lack a stamp for the latest changes");
     }
 }
 

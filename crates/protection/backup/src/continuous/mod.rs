@@ -23,6 +23,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use control::hold::Cause;
 use control::{StateError, Supervisor, Task};
 use futures::FutureExt as _;
 use namespace::{Failure, StoreError, View};
@@ -56,7 +57,8 @@ impl Task for WriterTask {
 
 /// Returns the targets for which this node should run a writer, after cleaning up behind all others.
 async fn wanted_writers(context: &BackupContext) -> Result<Vec<TargetId>, StateError> {
-    if !context.state.is_leader() {
+    // A writer keeps its site open, so it would not notice that reverted metadata may use none.
+    if !context.state.is_leader() || context.state.peek(|view| Cause::MetadataReverted.is_held(&view))? {
         return Ok(Vec::new());
     }
     let read = |view: View| {

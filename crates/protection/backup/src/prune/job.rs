@@ -75,6 +75,7 @@ impl JobKind for Prune {
             progress.begin("marking");
             maintainer.prune_dry_run(self.site, self.grace).await?
         } else {
+            control::hold::require_none(&*maintainer.context.state, "prunes").await?;
             let purpose = if self.mode == Mode::Manual { Purpose::ManualPrune } else { Purpose::AutomaticPrune };
             maintainer.prune_for(purpose, self.site, self.grace, progress).await?
         };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use control::hold::Hold;
 use control::{Task, TaskRunner};
 use namespace::{StoreError, View};
 use runtime::{Clock, OnError, Tasks};
@@ -102,6 +103,9 @@ impl Maintainer {
 /// Returns all sites, and those that are due for a prune: idle, with something that expires, and not pruned for `interval`.
 fn sites(view: &View, interval: Duration) -> Result<(Vec<Site>, Vec<SiteId>), StoreError> {
     let sites = view.sites()?;
+    if Hold::widest(view)?.is_some() {
+        return Ok((sites, Vec::new()));
+    }
     // A prune in the future was before state time was set back.
     let is_old = |site: &&Site| {
         site.state.pruned.is_some_and(|pruned| !(pruned..pruned.plus(interval)).contains(&view.state_time()))

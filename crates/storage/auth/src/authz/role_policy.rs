@@ -57,6 +57,8 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Cluster/Status", Access::Monitor),
     rule("/holdfast.v1.Cluster/ListAddresses", Access::Authenticated),
     rule("/holdfast.v1.Cluster/RotateAuthority", Access::Admin),
+    rule("/holdfast.v1.Cluster/ListHolds", Access::Viewer),
+    rule("/holdfast.v1.Cluster/ReleaseHold", Access::Admin),
     rule("/holdfast.v1.Cluster/RaiseFormatLevel", Access::Admin),
     rule("/holdfast.v1.Cluster/AcceptTime", Access::Admin),
     rule("/holdfast.v1.Cluster/RewindTime", Access::Admin),

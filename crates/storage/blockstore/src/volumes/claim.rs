@@ -130,13 +130,13 @@ async fn content(store: BlockStore) -> Result<Content, BlockStoreError> {
 }
 
 impl BlockStore {
-    pub(super) async fn owner(&self) -> Option<ClusterId> {
+    async fn owner(&self) -> Option<ClusterId> {
         let (files, dir) = self.files_and_dir();
         let volume = self.volume();
         blocking(move || owner::read(&files, &dir, volume)).await
     }
 
-    pub(super) async fn set_owner(&self, cluster: ClusterId) -> Result<(), BlockStoreError> {
+    async fn set_owner(&self, cluster: ClusterId) -> Result<(), BlockStoreError> {
         let (files, dir) = self.files_and_dir();
         let volume = self.volume();
         Ok(blocking(move || owner::write(&files, &dir, volume, cluster)).await?)
@@ -247,10 +247,8 @@ mod tests {
         assert_eq!(volumes.find_previous(&digests).await, Some(vec![0, found[1], 0]));
         assert_eq!(volumes.previous_bytes().await, stored - found[0]);
 
-        volumes.delete_previous(THEIRS).await.unwrap();
-        assert!(volumes.has_previous(), "they were not reserved for this cluster");
-        volumes.reserve_previous(THEIRS).await.unwrap();
-        volumes.delete_previous(THEIRS).await.unwrap();
+        assert_eq!(volumes.previous_with_blocks().await.len(), 1);
+        volumes.delete_previous().await.unwrap();
         assert!(!volumes.has_previous() && fixture.dirs.iter().all(|dir| !dir.join("previous").exists()));
         volumes.close().await;
     }

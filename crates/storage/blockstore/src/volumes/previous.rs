@@ -7,12 +7,13 @@
 //!
 //! These blocks only save downloads, so a read that fails or hangs counts as a miss.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use block::erasure::{HEADER, Shard};
 use runtime::{FileError, Files, blocking};
-use types::{BlockId, BlockPart, ClusterId, Digest, VolumeId};
+use types::{BlockId, BlockPart, Digest, VolumeId};
 
 use super::{CLOSE_TIMEOUT, Opener, READ_TIMEOUT, VolumeError, Volumes, WRITE_TIMEOUT};
 use crate::format::identity;
@@ -279,26 +280,25 @@ impl Volumes {
         bytes
     }
 
-    /// Durably records that the previous volumes wait for the recovery of `cluster`.
-    ///
-    /// # Errors
-    /// A disk failed.
-    pub async fn reserve_previous(&self, cluster: ClusterId) -> Result<(), VolumeError> {
+    /// Returns the directories of the open previous volumes that are not known to be empty.
+    pub async fn previous_with_blocks(&self) -> BTreeMap<VolumeId, PathBuf> {
+        let mut dirs = BTreeMap::new();
         for previous in self.all_previous() {
-            previous.store.set_owner(cluster).await?;
+            let first = self.opener.clock.timeout(READ_TIMEOUT, previous.store.all_ids(None, 1)).await;
+            if !matches!(first, Ok(Ok(ids)) if ids.is_empty()) {
+                let (_, dir) = previous.store.files_and_dir();
+                dirs.insert(previous.store.volume(), dir);
+            }
         }
-        Ok(())
+        dirs
     }
 
-    /// Deletes the previous volumes that were reserved for `cluster`.
+    /// Deletes the open previous volumes.
     ///
     /// # Errors
     /// A disk failed. The next start opens what is left.
-    pub async fn delete_previous(&self, cluster: ClusterId) -> Result<(), VolumeError> {
+    pub async fn delete_previous(&self) -> Result<(), VolumeError> {
         for previous in self.all_previous() {
-            if previous.store.owner().await != Some(cluster) {
-                continue;
-            }
             self.previous.write().open.retain(|other| !Arc::ptr_eq(other, &previous));
             previous.store.close().await;
             let (files, path) = previous.store.files_and_dir();

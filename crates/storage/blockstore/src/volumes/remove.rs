@@ -48,6 +48,12 @@ impl Volumes {
         self.remove_from(found, ids).await
     }
 
+    /// Returns the bytes that removing these blocks from a volume would free.
+    pub async fn stored_bytes(&self, volume: VolumeId, ids: Vec<BlockId>) -> Result<u64, VolumeError> {
+        let found = &self.volume(volume)?;
+        self.with_read_timeout(found, found.store()?.stored_bytes(ids)).await
+    }
+
     async fn remove_from(&self, volume: &Volume, ids: &[BlockId]) -> Result<(), VolumeError> {
         let store = volume.store()?;
         let removed = match volume.check_responsive() {

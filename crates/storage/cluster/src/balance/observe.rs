@@ -1,5 +1,6 @@
 //! Gathers the input of the placement planner.
 
+use control::hold::Hold;
 use namespace::View;
 use placement::{Space, Topology, Volume};
 use serde::{Deserialize, Serialize};
@@ -65,6 +66,7 @@ pub(crate) fn read_topology(view: &View) -> Result<Topology, ClusterError> {
         groups: view.placement_groups()?,
         usage: view.group_usage()?,
         balanced: view.record::<Balanced>(Balanced::NAME)?.map(|stored| stored.value.fingerprint),
+        is_balancing_paused: Hold::widest(view)?.is_some(),
         ..Topology::default()
     };
     for node in view.nodes()? {

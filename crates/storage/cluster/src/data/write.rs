@@ -20,6 +20,7 @@ use std::time::Duration;
 use blockstore::NewBlock;
 use blockstore::volumes::{Volumes, WRITE_TIMEOUT};
 use bytes::Bytes;
+use control::hold::Hold;
 use runtime::{Clock, OnError, Tasks};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -142,7 +143,19 @@ impl BlockWriter {
         }
         .run(put, send)
         .await
-        .map_err(|error| rules::with_rule(error, &pool))
+        .map_err(|error| rules::with_rule(self.with_hold(error), &pool))
+    }
+
+    /// Names a hold in an error about full volumes, because deleting files may then free nothing.
+    fn with_hold(&self, error: ClusterError) -> ClusterError {
+        if error.kind() != ErrorKind::NoSpace {
+            return error;
+        }
+        let Some(hold) = self.state.peek(|view| view.records::<Hold>()).unwrap_or_default().pop() else { return error };
+        let failure = Failure::from(error);
+        let message =
+            format!("{}; the hold {} keeps unused blocks: see `holdfast cluster holds`", failure.message, hold.name);
+        Failure { message, ..failure }.into()
     }
 
     /// Returns a group's pool and the members that its constraint excludes, if the others are a write quorum.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use control::hold::Hold;
 use control::{Task, optional};
 use namespace::{ExtentSearch, UncodedBlock, View};
 use runtime::Clock;
@@ -326,6 +327,10 @@ impl Task for Converter {
             let has_work = has_shards || !view.records_after::<ErasureCheck>("", 1)?.is_empty();
             if !is_leader || (!has_work && view.records::<Waiting>()?.is_empty()) {
                 return Ok::<_, ClusterError>(None);
+            }
+            // A hold would keep the former replicas beside the shards.
+            if Hold::widest(&view)?.is_some() {
+                return Ok(None);
             }
             let search = view.record::<ErasureCheck>(ErasureCheck::ALL)?.map(|request| request.modified);
             Ok(Some((Inputs { term, last_change: view.last_change(), pools, search, backups }, view.state_time())))

@@ -6,13 +6,15 @@
 //!
 //! A freed replica stays readable for a quarantine period, for readers that listed a file's extents just before it
 //! changed. This is best effort: a nearly full volume deletes its freed replicas immediately, oldest first.
+//!
+//! A replica that a hold covers is acknowledged but not deleted. That makes it an orphan, which is collected after the release.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::{Removal, Volumes};
-use control::Task;
+use control::{Task, hold};
 use namespace::View;
 use runtime::{Clock, TaskReporter};
 use types::{BlockId, Change, FreedReplica, Operation};
@@ -86,9 +88,14 @@ impl Task for FreedCollector {
         if replicas.is_empty() {
             return Ok(if last.is_some() { Duration::ZERO } else { self.end_pass() });
         }
-        let Removal { removed, failure } = self.volumes.remove(blocks(&replicas)).await;
-        let removed: BTreeSet<BlockId> = removed.into_iter().collect();
-        replicas.retain(|replica| removed.contains(&replica.block));
+        let candidates = blocks(&replicas);
+        let unwanted = self.state.read_local(move |view| hold::not_held(&view, candidates)).await?;
+        let mut remaining = BTreeSet::from_iter(unwanted.iter().copied());
+        let Removal { removed, failure } = self.volumes.remove(unwanted).await;
+        for block in &removed {
+            remaining.remove(block);
+        }
+        replicas.retain(|replica| !remaining.contains(&replica.block));
         if !replicas.is_empty() {
             tracing::debug!(replicas = replicas.len(), "deleted freed replicas");
             self.state.propose(Operation::Change(Change::AcknowledgeFreed { node, replicas })).await?;

@@ -2,13 +2,16 @@
 //!
 //! `freed` deletes the replicas that the replicated state lists as freed. `orphans` finds those on the volumes that
 //! it does not list at all. Both wait out a quarantine first, except for the blocks of failed writes (`new_blocks`).
-//! `revert` suspends both while the metadata is older than the volumes.
+//! Neither deletes what a [hold](control::hold) covers. `revert` sets one if the metadata is older than the volumes.
 
 mod freed;
+mod hold_meter;
 mod new_blocks;
 mod orphans;
 mod revert;
 
 pub use freed::FreedCollector;
+pub use hold_meter::HoldMeter;
 pub use orphans::{OrphanCollector, RemovalLocks};
-pub use revert::{RevertGuard, RevisionRecorder, UnlessReverted, accept_revert, revert_alert};
+pub(crate) use revert::Stamp;
+pub use revert::{OnceChecked, RevertGuard};

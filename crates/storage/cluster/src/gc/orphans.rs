@@ -8,7 +8,8 @@
 //! (docs/protocols/storage-data.md#replica-moves) on a volume that is reachable, working and reconciled.
 //!
 //! A pass checks the blocks that were written since the last one, those of the placement groups that have or may have left, and
-//! those that an earlier pass could not decide on. It checks all blocks only after a volume is opened, and once a week.
+//! those that an earlier pass could not decide on. It checks all blocks only after a volume is opened or a hold is
+//! released, and once a week.
 //!
 //! Orphans enter quarantine, and are deleted once a later pass and a linearizable read both confirm that they are still
 //! unneeded. The quarantine and the blocks to check are in memory and bounded; a restart only delays deletion.
@@ -26,13 +27,14 @@ use std::time::Duration;
 use blockstore::volumes::Volumes;
 use blockstore::{BlockRanges, Selection};
 use control::Task;
+use control::hold::{self, Hold};
 use namespace::View;
 use parking_lot::Mutex;
 use runtime::metrics::{Counter, Gauge, Metrics};
 use runtime::{Clock, TaskReporter};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-use types::{BlockId, NodeId, PgId, PgVersion, PlacementGroup, Replica, ReplicaState, VolumeId};
+use types::{BlockId, NodeId, PgId, PgVersion, PlacementGroup, Replica, ReplicaState, Revision, VolumeId};
 
 use super::new_blocks::NewBlocks;
 use crate::membership::NodeStates;
@@ -82,6 +84,8 @@ pub struct OrphanCollector {
     retry_delay: Duration,
     /// The start of the last pass over all blocks.
     full_pass: Option<Instant>,
+    /// The highest [`Hold::through`] seen since the last release. Passes forget the blocks that it covers.
+    held: Option<Revision>,
     hosted: Hosted,
     versions: GroupVersions,
     pending: BTreeMap<VolumeId, Pending>,
@@ -110,6 +114,7 @@ impl Task for OrphanCollector {
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         self.check_new_blocks(clock).await;
+        self.follow_holds().await?;
         if self.has_move_ended().await? {
             self.retry_delay = RETRY_DELAY_MIN;
         } else if self.due.is_some_and(|due| clock.now() < due) {
@@ -158,6 +163,7 @@ impl OrphanCollector {
             due: None,
             retry_delay: RETRY_DELAY_MIN,
             full_pass: None,
+            held: None,
             hosted: Hosted::default(),
             versions: GroupVersions::default(),
             pending,
@@ -173,6 +179,18 @@ impl OrphanCollector {
     /// Returns the gauge of blocks in quarantine.
     pub fn quarantined(&self) -> Gauge {
         self.quarantined.clone()
+    }
+
+    /// Makes a pass over all blocks due if a hold has been released.
+    async fn follow_holds(&mut self) -> Result<(), ClusterError> {
+        let held = self.state.read_local(|view| Hold::widest(&view)).await?.map(|hold| hold.through);
+        if held < std::mem::replace(&mut self.held, held) {
+            self.due = None;
+            for volume in self.volumes.ids() {
+                self.pending.entry(volume).or_default().blocks = BlockRanges::all();
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether a placement group has left a local volume, and finished its backfill, since the last call.
@@ -298,10 +316,14 @@ impl OrphanCollector {
     async fn check_page(
         &mut self,
         volume: VolumeId,
-        page: Vec<BlockId>,
+        mut page: Vec<BlockId>,
         undecided: &mut Pending,
         now: Instant,
     ) -> Result<(), ClusterError> {
+        if let Some(hold) = self.state.read_local(|view| Hold::widest(&view)).await? {
+            self.held = self.held.max(Some(hold.through));
+            page.retain(|block| !hold.covers(*block));
+        }
         let read = move |view: View| {
             let unassigned = view.unassigned_blocks(volume, &page)?;
             let orphans = view.orphaned_blocks(&unassigned)?;
@@ -378,7 +400,8 @@ fn unneeded(
     blocks: &[BlockId],
     is_reliable: impl Fn(&Replica) -> bool,
 ) -> Result<Vec<BlockId>, ClusterError> {
-    Ok([view.orphaned_blocks(blocks)?, view.stray_replicas(volume, blocks, is_reliable)?].concat())
+    let unused = [view.orphaned_blocks(blocks)?, view.stray_replicas(volume, blocks, is_reliable)?].concat();
+    Ok(hold::not_held(view, unused)?)
 }
 
 /// The memberships of a node's volumes, each with its shard index.

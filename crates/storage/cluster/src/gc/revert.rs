@@ -1,12 +1,12 @@
-//! Stops garbage collection while the cluster runs on older metadata than its volumes have seen
+//! Sets a hold if the cluster runs on older metadata than its volumes have seen
 //! (docs/protocols/storage-cluster.md#reverted-metadata). Such metadata would take every newer block for an orphan.
 //!
-//! Each volume records the revision that its node has applied. A process compares that with the metadata before it
-//! collects garbage, skips revisions or records a revision itself. If the volume is ahead, the node commits a
-//! [`VolumeDoubt`], and only then skips revisions. After a crash between the two, the next start skips them.
+//! A node commits a revision as a volume's [`Stamp`], and then writes it to the volume. A crash thus leaves the volume behind the
+//! metadata, and never ahead. A process compares the two before it collects garbage or stamps again, so older metadata does not
+//! catch up with a volume merely by running.
 //!
-//! The doubt is part of the older metadata, and no volume's revision changes while it exists. It therefore survives
-//! restarts, and leaves no trace once the right data directory is back.
+//! If the volume is ahead, one update sets the hold and raises the stamp. The node then skips revisions, or its next start does.
+//! No volume is stamped during that hold, which therefore leaves no trace once the right data directory is back.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,233 +14,259 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::volumes::Volumes;
-use control::{By, StateError, Task};
+use control::hold::{Cause, Finding, Hold};
+use control::{By, Task};
+use futures::future::join_all;
 use namespace::{StoreError, View};
 use parking_lot::Mutex;
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
-use types::{Action, Condition, NodeId, Principal, Record, RecordUpdate, Revision, Stored, VolumeId};
-use wire::{AlertCode, v1};
+use types::{Condition, Record, RecordUpdate, Revision, VolumeId};
 
-use crate::membership::{later_session, skip_past};
+use crate::membership::{GAP, skip_to, unknown_session};
 use crate::{ClusterError, ReplicatedState};
 
-/// How often a volume's revision is brought up to date. A revert to a copy from the last such interval before a crash can go
-/// unnoticed.
-const RECORD_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the volumes are stamped while files or blocks change. A revert to a copy from the last such interval before a crash
+/// can go unnoticed.
+const STAMP_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a suspended collector asks whether it may continue.
 const SUSPENDED_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Says that the metadata is not known to include the revision on a volume. The record's name is the volume's ID.
-///
-/// A volume records no revision while its doubt exists. So the revision that created the doubt is the limit for the volume's,
-/// however far the metadata has advanced since.
+/// The highest revision on a volume that the metadata accounts for. The record's name is the volume's ID.
 #[derive(Serialize, Deserialize)]
-struct VolumeDoubt {
-    node: NodeId,
-    /// The volume's directory, for the alert.
-    dir: String,
-    /// Whether the volume has proved to be newer than the metadata. Otherwise it was not open when its node checked.
-    is_newer: bool,
+pub(crate) struct Stamp {
+    revision: Revision,
 }
 
-impl Record for VolumeDoubt {
-    const KIND: &'static str = "volume doubt";
+impl Record for Stamp {
+    const KIND: &'static str = "volume stamp";
 }
 
-/// Compares a node's volumes with the metadata, and keeps their revisions up to date. Clones share the results.
+impl Stamp {
+    /// The name of the record that applies to every volume.
+    const ALL: &'static str = "all";
+
+    /// Adds the write that accounts for up to `revision` on every volume. `update` must set a hold.
+    pub(crate) fn raise_all(update: RecordUpdate, revision: Revision) -> RecordUpdate {
+        update.put(Self::ALL, &Self { revision }, Condition::Any)
+    }
+
+    /// Adds the write that accounts for up to `revision` on one volume.
+    fn raise(
+        view: &View,
+        update: RecordUpdate,
+        volume: VolumeId,
+        revision: Revision,
+    ) -> Result<RecordUpdate, StoreError> {
+        let name = volume.to_string();
+        let stored = view.record::<Self>(&name)?;
+        let revision = stored.as_ref().map_or(revision, |stored| stored.value.revision.max(revision));
+        Ok(update.put(&name, &Self { revision }, Condition::as_read(stored.as_ref())))
+    }
+
+    fn of(view: &View, volume: VolumeId) -> Result<Revision, StoreError> {
+        let stamps = [view.record::<Self>(&volume.to_string())?, view.record::<Self>(Self::ALL)?];
+        Ok(stamps.into_iter().flatten().map(|stored| stored.value.revision).max().unwrap_or(Revision(0)))
+    }
+}
+
+/// What an open volume says about the history of the metadata.
+#[derive(Clone)]
+struct Evidence {
+    volume: VolumeId,
+    /// Its directory and node.
+    place: String,
+    /// The revision on the volume, or 0 if none is readable.
+    stamped: Revision,
+    /// The revision that opened a session which has blocks on the volume, and is later than the metadata.
+    unknown_session: Option<Revision>,
+    /// Whether the search for such a session has succeeded.
+    is_listed: bool,
+}
+
+/// Returns the update that sets a hold for the volumes that the metadata does not account for, if there are any.
+fn judge(view: &View, volumes: &[Evidence]) -> Result<RecordUpdate, StoreError> {
+    let mut is_reverted = Cause::MetadataReverted.is_held(view)?;
+    let mut unexplained = Vec::new();
+    for found in volumes {
+        let is_ahead = found.stamped > Stamp::of(view, found.volume)?;
+        // A more distant session follows a skip, as when an older copy has run before the right one was put back.
+        is_reverted |= is_ahead || found.unknown_session.is_some_and(|opened| opened.0 < view.revision().0 + GAP / 2);
+        if is_ahead || found.unknown_session.is_some() {
+            tracing::error!(place = found.place, "a volume is newer than the metadata; its blocks will be held");
+            unexplained.push(found);
+        }
+    }
+    let revisions = unexplained.iter().flat_map(|found| [Some(found.stamped), found.unknown_session]);
+    let Some(used) = revisions.flatten().max() else { return Ok(RecordUpdate::default()) };
+    let cause = if is_reverted { Cause::MetadataReverted } else { Cause::UnknownBlocks };
+    let places = unexplained.iter().map(|found| found.place.clone()).collect();
+    let hold = Finding { cause, places }.hold(view, Revision(used.0.saturating_add(GAP)))?;
+    unexplained.iter().try_fold(hold, |update, found| Stamp::raise(view, update, found.volume, found.stamped))
+}
+
+/// A summary of a node's data. While it stays the same, a new stamp would protect nothing more.
+#[derive(PartialEq, Eq)]
+struct Contents {
+    volumes: Vec<VolumeId>,
+    last_change: Revision,
+    /// Shows moves of blocks, which change no file.
+    block_bytes: u64,
+}
+
+/// Compares a node's volumes with the metadata, and stamps them. Clones share the results.
 #[derive(Clone)]
 pub struct RevertGuard {
     state: ReplicatedState,
     volumes: Arc<Volumes>,
-    /// The volumes that this process has checked, each with whether it was open then.
+    node_name: String,
+    repair_report: PathBuf,
+    /// The volumes that this process has checked, each with [`Evidence::is_listed`].
     checked: Arc<Mutex<BTreeMap<VolumeId, bool>>>,
     /// Admits one check at a time, so that revisions are skipped once.
     checking: Arc<Semaphore>,
+    /// The contents at the last stamp.
+    stamped: Arc<Mutex<Option<Contents>>>,
 }
 
 impl RevertGuard {
-    /// Creates the guard of a node that has just started.
-    pub fn new(state: ReplicatedState, volumes: Arc<Volumes>) -> Self {
-        Self { state, volumes, checked: Arc::default(), checking: Arc::new(Semaphore::new(1)) }
+    /// Creates the guard of a node that has just started. `repair_report` is where `holdfastd --repair` lists its losses.
+    pub fn new(state: ReplicatedState, volumes: Arc<Volumes>, node_name: String, repair_report: PathBuf) -> Self {
+        let checking = Arc::new(Semaphore::new(1));
+        Self { state, volumes, node_name, repair_report, checked: Arc::default(), checking, stamped: Arc::default() }
     }
 
-    /// Checks the volumes that are new to this process, or have opened since their check. It must precede any skip of
-    /// revisions, which would make older metadata look recent.
+    /// Checks the volumes that have opened since the last call. Afterwards no new session gets the ID of blocks on them.
     ///
     /// # Errors
     /// There is no leader.
+    #[runtime::boxed]
     pub async fn check(&self) -> Result<(), ClusterError> {
         let _permit = self.checking.acquire().await.expect("the semaphore is never closed");
-        let mut unchecked = self.unchecked();
-        if unchecked.is_empty() {
+        let evidence = self.gather().await?;
+        if evidence.is_empty() {
             return Ok(());
         }
-        // Without a readable revision, as on the volumes of release 0.3.0, the session of a block still proves one. The
-        // listing precedes the view below, which therefore includes every session of this history that it finds.
-        for Unchecked { volume, recorded, .. } in &mut unchecked {
-            if *recorded == Some(Revision(0)) {
-                let revision = self.state.latest().await?.revision();
-                let session = later_session(&self.volumes, &[*volume], revision).await;
-                *recorded = Some(Revision(session.map_or(0, |session| session.0)));
-            }
+        let checked: Vec<_> = evidence.iter().map(|found| (found.volume, found.is_listed)).collect();
+        let prepare = move |view: &View| judge(view, &evidence);
+        let plan = |update: RecordUpdate| Ok::<_, ClusterError>((update, ()));
+        <dyn control::State>::transact(&self.state, By::NODE, prepare, plan).await?;
+        self.hold_for_report().await?;
+        // After this read, collectors also find the holds in the local state.
+        if let Some(hold) = self.state.read(|view| Hold::widest(&view)).await? {
+            skip_to(&self.state, hold.through).await?;
         }
-        // One view serves all volumes, because the doubt about one advances the revision.
-        let view = self.state.latest().await?;
-        let mut update = RecordUpdate::default();
-        let mut newest = None;
-        for Unchecked { volume, dir, recorded } in &unchecked {
-            let name = volume.to_string();
-            let doubt = view.record::<VolumeDoubt>(&name)?;
-            let condition = Condition::as_read(doubt.as_ref());
-            let limit = doubt.as_ref().map_or(view.revision(), |doubt| doubt.created);
-            let was_newer = doubt.as_ref().is_some_and(|doubt| doubt.value.is_newer);
-            let is_newer = was_newer || recorded.is_some_and(|recorded| recorded > limit);
-            if is_newer {
-                tracing::error!(%volume, dir, "a volume is newer than the metadata; no block will be deleted");
-                newest = newest.max(*recorded);
-            }
-            if is_newer || recorded.is_none() {
-                let doubt = VolumeDoubt { node: self.state.node, dir: dir.clone(), is_newer };
-                update = update.put(&name, &doubt, condition);
-            } else if doubt.is_some() {
-                update = update.delete::<VolumeDoubt>(&name, condition);
-            }
-        }
-        if !update.writes.is_empty() {
-            self.state.propose(update).await?;
-            // Collectors look for doubts in the local state, which must have applied these.
-            let revision = self.state.latest().await?.revision();
-            if let Some(newest) = newest.filter(|newest| *newest > revision) {
-                skip_past(&self.state, revision, newest).await?;
-            }
-        }
-        self.checked.lock().extend(unchecked.iter().map(|checked| (checked.volume, checked.recorded.is_some())));
+        self.checked.lock().extend(checked);
         Ok(())
     }
 
-    fn unchecked(&self) -> Vec<Unchecked> {
-        let unchecked = |(volume, dir): (VolumeId, PathBuf)| {
-            let recorded = self.volumes.recorded_revision(volume).ok();
-            let is_checked = self.checked.lock().get(&volume) == Some(&recorded.is_some());
-            (!is_checked).then(|| Unchecked { volume, dir: dir.display().to_string(), recorded })
-        };
-        self.volumes.dirs().into_iter().filter_map(unchecked).collect()
-    }
-
-    /// Returns whether this node has checked its volumes, and no volume of any node is newer than the metadata.
-    async fn allows_deletion(&self) -> Result<bool, ClusterError> {
-        Ok(self.unchecked().is_empty() && self.state.read_local(|view| newer_volumes(&view)).await?.is_empty())
-    }
-
-    /// Records the applied revision on a volume, unless the metadata is in doubt. A failure is only logged: the
-    /// volume's earlier revision stays valid, and a failing disk has alerts of its own.
-    pub async fn record(&self, volume: VolumeId) {
-        if self.checked.lock().get(&volume) != Some(&true) {
-            return;
-        }
-        let read = move |view: View| {
-            let is_in_doubt =
-                view.record::<VolumeDoubt>(&volume.to_string())?.is_some() || !newer_volumes(&view)?.is_empty();
-            Ok::<_, StoreError>((!is_in_doubt).then(|| view.revision()))
-        };
-        let recording = async {
-            if let Some(revision) = self.state.read_local(read).await? {
-                self.volumes.record_revision(volume, revision).await?;
+    /// Returns the evidence of the open volumes that have not been checked in full.
+    async fn gather(&self) -> Result<Vec<Evidence>, ClusterError> {
+        let open = self.open_volumes();
+        self.checked.lock().retain(|volume, _| open.contains(volume));
+        let mut evidence = Vec::new();
+        for (volume, dir) in self.volumes.dirs() {
+            let Ok(stamped) = self.volumes.recorded_revision(volume) else { continue };
+            if self.checked.lock().get(&volume) == Some(&true) {
+                continue;
             }
-            Ok::<_, ClusterError>(())
-        };
-        if let Err(error) = recording.await {
-            tracing::debug!(%volume, %error, "failed to record the revision");
+            let place = format!("{} on {}", dir.display(), self.node_name);
+            let unlisted = Evidence { volume, place, stamped, unknown_session: None, is_listed: false };
+            evidence.push(match unknown_session(&self.state, &self.volumes, volume).await {
+                Ok(unknown_session) => Evidence { unknown_session, is_listed: true, ..unlisted },
+                // A failing disk must not stop the node's other work.
+                Err(ClusterError::Volume(_)) => unlisted,
+                Err(error) => return Err(error),
+            });
         }
+        Ok(evidence)
+    }
+
+    /// Release 0.3.0 set no hold after a repair, but kept orphans for as long as the report existed.
+    async fn hold_for_report(&self) -> Result<(), ClusterError> {
+        let report = self.repair_report.clone();
+        if runtime::blocking(move || report.exists()).await {
+            let places = vec![format!("{} on {}", self.repair_report.display(), self.node_name)];
+            let key = format!("repair report of node {}", self.state.node);
+            Finding { cause: Cause::MetadataRepaired, places }.hold_once(&self.state, key).await?;
+        }
+        Ok(())
+    }
+
+    fn open_volumes(&self) -> Vec<VolumeId> {
+        self.volumes.ids().into_iter().filter(|volume| self.volumes.recorded_revision(*volume).is_ok()).collect()
+    }
+
+    fn has_checked_all(&self) -> bool {
+        self.open_volumes().iter().all(|volume| self.checked.lock().contains_key(volume))
+    }
+
+    /// Stamps the checked volumes, if files or blocks have changed. A failed write is only logged: the volume's earlier revision
+    /// stays valid, and a failing disk has alerts of its own.
+    ///
+    /// # Errors
+    /// There is no leader.
+    #[runtime::boxed]
+    pub async fn stamp(&self) -> Result<(), ClusterError> {
+        let volumes: Vec<VolumeId> = self.checked.lock().keys().copied().collect();
+        let block_bytes = self.volumes.status().await.capacity.block_bytes;
+        let contents =
+            Contents { volumes: volumes.clone(), last_change: self.state.view()?.last_change(), block_bytes };
+        if volumes.is_empty() || self.stamped.lock().as_ref() == Some(&contents) {
+            return Ok(());
+        }
+        let Some(revision) = self.commit_stamps(volumes).await? else { return Ok(()) };
+        let writes = contents.volumes.iter().map(|volume| self.volumes.record_revision(*volume, revision));
+        for error in join_all(writes).await.into_iter().filter_map(Result::err) {
+            tracing::debug!(%error, "failed to stamp a volume");
+        }
+        *self.stamped.lock() = Some(contents);
+        Ok(())
+    }
+
+    /// Returns the revision that may be written to the volumes, or `None` while the metadata is reverted.
+    async fn commit_stamps(&self, volumes: Vec<VolumeId>) -> Result<Option<Revision>, ClusterError> {
+        let prepare = move |view: &View| -> Result<(RecordUpdate, Option<Revision>), StoreError> {
+            let mut update = RecordUpdate::default();
+            if Cause::MetadataReverted.is_held(view)? {
+                return Ok((update, None));
+            }
+            for volume in volumes {
+                update = Stamp::raise(view, update, volume, view.revision())?;
+            }
+            Ok((update, Some(view.revision())))
+        };
+        <dyn control::State>::transact(&self.state, By::NODE, prepare, Ok).await
     }
 }
 
-/// A volume that this process has yet to compare with the metadata.
-struct Unchecked {
-    volume: VolumeId,
-    dir: String,
-    /// The revision on the volume; `None` if it is not open.
-    recorded: Option<Revision>,
-}
-
-/// The task that checks one volume, and then keeps recording the applied revision on it.
-pub struct RevisionRecorder {
-    /// The node's guard.
-    pub guard: RevertGuard,
-    /// The volume to write to.
-    pub volume: VolumeId,
-}
-
-impl Task for RevisionRecorder {
+impl Task for RevertGuard {
     type Error = ClusterError;
 
     async fn step(&mut self, _: &Clock) -> Result<Duration, ClusterError> {
-        self.guard.check().await?;
-        self.guard.record(self.volume).await;
-        Ok(RECORD_INTERVAL)
+        self.check().await?;
+        self.stamp().await?;
+        Ok(STAMP_INTERVAL)
     }
 }
 
-/// Runs a task that deletes blocks only while the metadata is known to be as recent as the volumes.
-pub struct UnlessReverted<T> {
+/// Runs a task that deletes blocks only once the open volumes have been compared with the metadata.
+pub struct OnceChecked<T> {
     /// The node's guard.
     pub guard: RevertGuard,
     /// The collector to run.
     pub task: T,
 }
 
-impl<T: Task<Error = ClusterError>> Task for UnlessReverted<T> {
-    type Error = ClusterError;
+impl<T: Task> Task for OnceChecked<T> {
+    type Error = T::Error;
 
-    async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
-        if self.guard.allows_deletion().await? { self.task.step(clock).await } else { Ok(SUSPENDED_INTERVAL) }
+    async fn step(&mut self, clock: &Clock) -> Result<Duration, T::Error> {
+        if self.guard.has_checked_all() { self.task.step(clock).await } else { Ok(SUSPENDED_INTERVAL) }
     }
 
-    fn on_error(&self, error: &ClusterError) -> Duration {
+    fn on_error(&self, error: &T::Error) -> Duration {
         self.task.on_error(error)
     }
-}
-
-fn newer_volumes(view: &View) -> Result<Vec<Stored<VolumeDoubt>>, StoreError> {
-    let mut doubts = view.records::<VolumeDoubt>()?;
-    doubts.retain(|doubt| doubt.value.is_newer);
-    Ok(doubts)
-}
-
-/// Returns the alert `metadata_reverted` while some volume is newer than the metadata. Performs blocking I/O.
-///
-/// # Errors
-/// The state cannot be read.
-pub fn revert_alert(view: &View) -> Result<Option<v1::Alert>, ClusterError> {
-    let newer = newer_volumes(view)?;
-    if newer.is_empty() {
-        return Ok(None);
-    }
-    let nodes = view.nodes()?;
-    let place = |Stored { value: doubt, .. }: &Stored<VolumeDoubt>| {
-        let node = nodes.iter().find(|node| node.id == doubt.node);
-        format!("{} on {}", doubt.dir, node.map_or("a removed node", |node| &node.name))
-    };
-    let places: Vec<_> = newer.iter().map(place).collect();
-    let summary =
-        format!("The metadata is an older copy: these volumes have seen later changes: {}.", places.join(", "));
-    Ok(Some(AlertCode::MetadataReverted.alert("", summary)))
-}
-
-/// Gives up the changes that the metadata lacks, which ends the alert and lets garbage collection delete their blocks.
-///
-/// # Errors
-/// There is no leader.
-pub async fn accept_revert(state: &(dyn control::State + 'static), principal: Principal) -> Result<(), StateError> {
-    let delete_all = |doubts: Vec<Stored<VolumeDoubt>>| {
-        let mut update = RecordUpdate::default();
-        for doubt in doubts {
-            update = update.delete::<VolumeDoubt>(&doubt.name, Condition::Unchanged(doubt.modified));
-        }
-        Ok::<_, StateError>((update, ()))
-    };
-    let by = By::user(principal, Action::DismissAlert, AlertCode::MetadataReverted.name());
-    state.transact(by, newer_volumes, delete_all).await
 }

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use control::hold::Finding;
 use futures::future::join_all;
 use namespace::View;
 use runtime::Clock;
-use types::{Action, Node, NodeId, Operation, PoolOperation};
+use types::{Action, Node, NodeId, Operation, PoolOperation, Revision};
 use wire::peer;
 
 use super::{Health, Mode, NodeState, NodeStates, revision_gap};
 use crate::ClusterError;
+use crate::gc::Stamp;
 use crate::net::{Peers, Traffic, is_from_peer};
 
 /// Several rounds, so that a lost packet or a restart does not pass for a lost node.
@@ -35,11 +37,14 @@ pub async fn running_nodes(peers: &Peers, address: &str, clock: &Clock) -> Vec<S
     Vec::new()
 }
 
-/// Returns the operations that skip the revisions of the lost changes, fence all nodes but `survivor`, let that accept writes
-/// alone, and end all sessions. The controllers then remove the fenced nodes like any other whose data has been given up.
-pub fn continue_alone(view: &View, survivor: NodeId) -> Result<Vec<Operation>, ClusterError> {
+/// Returns the operations that hold the blocks of the lost changes and skip their revisions, fence all nodes but `survivor`, let
+/// that accept writes alone, and end all sessions. The controllers then remove the fenced nodes like any other whose data has been
+/// given up.
+pub fn continue_alone(view: &View, survivor: NodeId, finding: Finding) -> Result<Vec<Operation>, ClusterError> {
     let states = NodeStates::read(view)?;
-    let mut operations = revision_gap::skip(revision_gap::GAP);
+    let through = Revision(view.revision().0 + revision_gap::GAP);
+    let mut operations: Vec<Operation> = vec![Stamp::raise_all(finding.hold(view, through)?, through).into()];
+    operations.extend(revision_gap::skip(revision_gap::GAP));
     for node in view.nodes()? {
         let before = states.of(node.id).clone();
         if node.id == survivor {

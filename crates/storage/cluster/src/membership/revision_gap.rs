@@ -4,17 +4,15 @@
 //! and repositories outlive the metadata, and would take a new object for the old one with the same ID.
 
 use blockstore::volumes::Volumes;
-use futures::future::join_all;
 use types::{
     BlockId, Condition, Import, ImportLock, ImportStep, Operation, RecordUpdate, Revision, SessionId, VolumeId,
 };
 
-use crate::gc::RevertGuard;
 use crate::{ClusterError, ReplicatedState};
 
 /// Forty days of 5,000 operations a second. It cannot be much larger, because mounts need LINs below 2⁴⁴ to number the
 /// inodes of snapshots.
-pub(super) const GAP: u64 = 1 << 34;
+pub(crate) const GAP: u64 = 1 << 34;
 /// No cluster has issued such a session ID. Earlier releases let an admin store a block under any ID.
 const SESSION_MAX: u64 = 1 << 43;
 const LOCK: &str = "revision gap";
@@ -35,43 +33,35 @@ pub(super) fn skip(count: u64) -> Vec<Operation> {
     ]
 }
 
-/// Advances the metadata from `revision` to far beyond `used`, a later revision of the lost history.
-pub(crate) async fn skip_past(state: &ReplicatedState, revision: Revision, used: Revision) -> Result<(), ClusterError> {
-    for result in <dyn control::State>::submit_all(state, skip(used.0 - revision.0 + GAP)).await? {
-        result?;
-    }
-    Ok(())
-}
-
-/// Skips far past the sessions that have blocks on these volumes but are newer than the cluster's metadata. Ignores the
-/// volumes that cannot be listed. `guard` first checks the volumes, since it could not notice a revert after a skip.
-///
-/// # Errors
-/// There is no leader.
-pub async fn skip_past_volumes(
-    state: &ReplicatedState,
-    guard: &RevertGuard,
-    volumes: &Volumes,
-    ids: &[VolumeId],
-) -> Result<(), ClusterError> {
-    Box::pin(guard.check()).await?;
-    let mut revision = state.view()?.revision();
-    while let Some(session) = later_session(volumes, ids, revision).await {
-        // This read follows the listing, so it includes every session of this history that the listing has found.
-        revision = state.latest().await?.revision();
-        if session.0 <= revision.0 {
-            continue;
+/// Advances the metadata to at least `revision`.
+pub(crate) async fn skip_to(state: &ReplicatedState, revision: Revision) -> Result<(), ClusterError> {
+    let count = revision.0.saturating_sub(state.latest().await?.revision().0);
+    if count > 0 {
+        for result in <dyn control::State>::submit_all(state, skip(count)).await? {
+            result?;
         }
-        tracing::error!(%session, %revision, "a volume has blocks of a session that the metadata lacks; skipping its ID");
-        skip_past(state, revision, Revision(session.0)).await?;
-        revision = Revision(session.0 + GAP);
     }
     Ok(())
 }
 
-/// Returns some session after `revision` that has a block on one of the volumes.
-pub(crate) async fn later_session(volumes: &Volumes, ids: &[VolumeId], revision: Revision) -> Option<SessionId> {
-    let after = BlockId { session: SessionId(revision.0), sequence: u64::MAX };
-    let listings = join_all(ids.iter().map(|volume| volumes.list(*volume, Some(after), 1))).await;
-    listings.into_iter().flatten().flatten().map(|block| block.session).filter(|session| session.0 < SESSION_MAX).max()
+/// Returns the revision that opened a session which has blocks on the volume, but is later than the metadata. No such session is
+/// more than [`GAP`] later still.
+pub(crate) async fn unknown_session(
+    state: &ReplicatedState,
+    volumes: &Volumes,
+    volume: VolumeId,
+) -> Result<Option<Revision>, ClusterError> {
+    let mut unknown = None;
+    let mut after = state.view()?.revision();
+    loop {
+        let last = BlockId { session: SessionId(after.0), sequence: u64::MAX };
+        let next = volumes.list(volume, Some(last), 1).await?.first().map(|block| Revision(block.session.0));
+        let Some(opened) = next.filter(|opened| opened.0 < SESSION_MAX) else { return Ok(unknown) };
+        // This read follows the listing, so it includes every session of this history that the listing has found.
+        after = state.latest().await?.revision();
+        if opened > after {
+            unknown = Some(opened);
+            after = Revision(opened.0 + GAP);
+        }
+    }
 }

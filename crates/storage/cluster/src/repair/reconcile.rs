@@ -21,8 +21,6 @@ use runtime::Clock;
 use types::{ClusterId, VolumeId};
 
 use super::losses::{LossReporter, Report};
-use crate::gc::RevertGuard;
-use crate::membership::skip_past_volumes;
 use crate::{ClusterError, ReplicatedState};
 
 /// How often to check whether a pass is due.
@@ -39,7 +37,6 @@ pub struct Reconciler {
     state: ReplicatedState,
     volumes: Arc<Volumes>,
     losses: LossReporter,
-    revert_guard: RevertGuard,
     volume: VolumeId,
     cluster: ClusterId,
     pass: Option<Pass>,
@@ -60,11 +57,10 @@ impl Reconciler {
         state: ReplicatedState,
         volumes: Arc<Volumes>,
         losses: LossReporter,
-        revert_guard: RevertGuard,
         volume: VolumeId,
         cluster: ClusterId,
     ) -> Self {
-        Self { state, volumes, losses, revert_guard, volume, cluster, pass: None, has_recorded_rollback: false }
+        Self { state, volumes, losses, volume, cluster, pass: None, has_recorded_rollback: false }
     }
 
     async fn start_pass_if_due(&self, now_seconds: i64) -> Result<Option<Pass>, ClusterError> {
@@ -79,7 +75,6 @@ impl Reconciler {
         }
         // Catch up on blocks published while this node was offline.
         self.state.latest().await?;
-        skip_past_volumes(&self.state, &self.revert_guard, volumes, &[volume]).await?;
         // The pass consults the index, which does not know about deleted segment files.
         volumes.detect_lost_segments(volume).await?;
         if !volumes.is_reconciled(volume).await? {

@@ -17,8 +17,8 @@ use crate::workloads::operator::Operator;
 use crate::{Drive, Failure, Image, Run};
 
 const ALERT: &str = "metadata_reverted";
-/// A revert to an image from the last ten seconds before a crash may go unnoticed.
-const AGES_SECONDS: [u64; 2] = [12, 25];
+/// A revert to an image from the last two seconds before a crash may go unnoticed.
+const AGES_SECONDS: [u64; 2] = [4, 25];
 /// Enough for a session to expire, and for its blocks to pass the quarantine.
 const COLLECTION_TIME: Duration = Duration::from_secs(25);
 const THINK_TIME: Duration = Duration::from_millis(500);

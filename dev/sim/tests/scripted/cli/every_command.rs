@@ -305,6 +305,8 @@ fn every_command_succeeds_and_prints_json() {
         ran.extend(["address create", "address show", "address delete"].map(str::to_owned));
         // They need a domain controller; see `scripts/conformance --smb`.
         ran.extend(["smb join", "smb leave", "smb refresh"].map(str::to_owned));
+        // It prints nothing without a hold; see `cluster/rollbacks.rs`.
+        ran.insert("cluster holds".to_owned());
         // It needs a download; see `console/`.
         ran.insert("context import".to_owned());
         // It needs several sites; see `copies.rs`.

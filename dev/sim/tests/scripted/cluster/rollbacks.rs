@@ -6,12 +6,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
-use sim::cluster::patient::eventually;
+use sim::cluster::patient::{eventually, wait_for};
 use sim::cluster::{Cli, Cluster, PASSPHRASE, Runtime, simulate, sleep};
 use types::{Create, FileKind, Lin, Name, NewInode};
 
 use super::runbooks::{lin, shell};
-use crate::support::runbooks::{blocks, start, stop};
+use crate::support::runbooks::{assert_stored, blocks, start, stop};
 use crate::support::{PROMPT_ALERTS, Webhook, write_random};
 
 const DEADLINE: Duration = Duration::from_mins(2);
@@ -56,6 +56,25 @@ fn stored_files(cli: &Cli, node: usize) -> u64 {
 
 fn is_reported_as_reverted(cli: &Cli) -> bool {
     cli.run_json("status").text().contains("metadata_reverted")
+}
+
+/// Waits until there is only this hold, and it keeps the blocks of that many files.
+#[track_caller]
+fn until_held(cli: &Cli, id: &str, files: u64) {
+    let poll = || {
+        let holds = cli.run_json("cluster holds").rows();
+        let kept = |hold: &Value| hold["kept_bytes"].as_u64().map(|bytes| bytes / FILE_BYTES as u64);
+        let is_held = matches!(&holds[..], [hold] if hold["id"] == id && kept(hold) == Some(files));
+        if is_held { Ok(()) } else { Err(format!("{holds:?}")) }
+    };
+    wait_for(id, DEADLINE, poll).unwrap();
+}
+
+/// Runs the commands of the runbook.
+fn release(cli: &Cli, id: &str) {
+    let [commands] = blocks("Held blocks");
+    let shown = shell(cli, &[commands[0], &commands[1].replace("ID", id)]);
+    assert!(shown.contains(&format!("--release {id}")), "{shown}");
 }
 
 /// Copies the third node's disks while it is stopped, and then gives it another file.
@@ -159,8 +178,8 @@ fn lone_node_on_an_older_data_directory_deletes_nothing_until_the_loss_is_accept
         let webhook = Webhook::subscribe(&cli, "hook");
         put(&cli, "early");
         write_after_copy_in_open_session(&mut cluster);
-        // Only the periodic record of the revision precedes a crash.
-        sleep(Duration::from_secs(12));
+        // Only the periodic stamp precedes a crash.
+        sleep(Duration::from_secs(3));
         cli.ok("fs mkdir /last");
         let last_revision = lin(&cli, "/last");
         cluster.node(1).kill().unwrap();
@@ -169,15 +188,18 @@ fn lone_node_on_an_older_data_directory_deletes_nothing_until_the_loss_is_accept
         advance_without_volume(&mut cluster, last_revision + 10);
 
         start(&mut cluster, &[1]);
-        cli.ok("fs rm /early");
+        // The hold does not cover the block of this file.
+        put(&cli, "meanwhile");
+        cli.all_ok(&["fs rm /early", "fs rm /meanwhile"]);
         for _ in 0..2 {
             sleep(COLLECTION_TIME);
-            assert_eq!(stored_files(&cli, 1), 2, "a freed or an unknown block was deleted");
+            assert_eq!(stored_files(&cli, 1), 2, "exactly the blocks from before the hold must remain");
             stop(&mut cluster, &[1]);
             start(&mut cluster, &[1]);
         }
         let alert = webhook.wait_for("firing", "metadata_reverted");
         assert!(alert["summary"].as_str().unwrap().contains("n1/volume"), "{alert}");
+        until_held(&cli, "metadata_reverted", 2);
 
         stop(&mut cluster, &[1]);
         copy(&cluster, "right-data", "n1/data");
@@ -219,7 +241,7 @@ fn older_data_directory_writes_no_backup() {
         stop(&mut cluster, &[1]);
         copy(&cluster, "n1/data", "old-data");
         start(&mut cluster, &[1]);
-        cli.ok(&format!("fs mkdir -p {}", "/directory".repeat(100)));
+        cli.ok("fs mkdir /directory");
         stop(&mut cluster, &[1]);
         copy(&cluster, "n1/data", "right-data");
 
@@ -227,11 +249,87 @@ fn older_data_directory_writes_no_backup() {
         start(&mut cluster, &[1]);
         eventually("the alert", || is_reported_as_reverted(&cli));
         cli.fails("backup run p", "metadata_reverted");
+        put(&cli, "meanwhile");
 
         stop(&mut cluster, &[1]);
         copy(&cluster, "right-data", "n1/data");
         start(&mut cluster, &[1]);
         cli.ok("backup run p");
+        until_held(&cli, "unknown_blocks", 1);
+        cli.all_ok(&["policy update p --keep-last 1", "fs mkdir /more", "backup run p"]);
+        assert_eq!(cli.rows("repo list --kit DIR/kit").len(), 3, "a backup has expired during the hold");
+        cli.fails("repo prune cloud", "unknown_blocks");
+        release(&cli, "unknown_blocks");
+        cli.ok("repo prune cloud");
+
+        // The site now has backups that the older metadata does not know.
+        stop(&mut cluster, &[1]);
+        copy(&cluster, "old-data", "n1/data");
+        start(&mut cluster, &[1]);
+        until_held(&cli, "metadata_reverted", 1);
+        release(&cli, "metadata_reverted");
+        cli.all_ok(&["site adopt cloud --kit DIR/kit", "backup run p"]);
+    });
+}
+
+#[test]
+fn forced_cluster_keeps_the_blocks_of_lost_changes_even_when_it_is_full() {
+    simulate(|| {
+        let tables = format!("{PROMPT_ALERTS}{SHORT_LEASE}[blocks]\nreserve_mib = 1\ncapacity_mib = 24\n");
+        let mut cluster = Cluster::formed_with(3, &tables).unwrap();
+        let cli = cluster.cli(1);
+        let webhook = Webhook::subscribe(&cli, "hook");
+        copy(&cluster, "n1/data", "old-data");
+        put(&cli, "late");
+        eventually("the replica", || stored_files(&cli, 1) == 1);
+        stop(&mut cluster, &[1, 2, 3]);
+        copy(&cluster, "old-data", "n1/data");
+        cluster.node(1).start_with(&["--force-new-cluster"]).unwrap();
+        webhook.wait_for("firing", "blocks_held cluster_forced");
+        until_held(&cli, "cluster_forced", 1);
+
+        write_random(&cluster.path("large"), 25 << 20);
+        cli.fails("fs put large /large", "the hold cluster_forced");
+        cli.run("fs rm /large");
+        sleep(COLLECTION_TIME);
+        assert_eq!(stored_files(&cli, 1), 1);
+        release(&cli, "cluster_forced");
+        eventually("the unknown block to be deleted", || stored_files(&cli, 1) == 0);
+    });
+}
+
+#[test]
+fn recovery_on_reused_volumes_keeps_what_no_backup_has() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        fs::create_dir(cluster.path("bucket")).unwrap();
+        cli.add_site("file://DIR/bucket");
+        put(&cli, "early");
+        cli.all_ok(&["policy create p / --site cloud", "backup run p"]);
+        put(&cli, "late");
+        stop(&mut cluster, &[1]);
+        fs::rename(cluster.path("n1/data"), cluster.path("lost-data")).unwrap();
+        cluster.node(1).start_with(&["--reuse-volumes"]).unwrap();
+        cli.ok("cluster init --bootstrap-expect 1 --name recovered");
+        cluster.wait_until_ready().unwrap();
+        cli.ok("cluster recover --kit DIR/kit");
+        until_held(&cli, "volumes_reused", 1);
+
+        stop(&mut cluster, &[1]);
+        start(&mut cluster, &[1]);
+        sleep(Duration::from_secs(10));
+        shell(&cli, &["cp -a n1/volume/previous/* kept"]);
+        release(&cli, "volumes_reused");
+        eventually("the previous volume to be deleted", || !cluster.path("n1/volume/previous").exists());
+        assert!(cli.rows("cluster holds").is_empty());
+
+        // The other way on that the alert gives.
+        stop(&mut cluster, &[1]);
+        copy(&cluster, "lost-data", "n1/data");
+        copy(&cluster, "kept", "n1/volume");
+        start(&mut cluster, &[1]);
+        assert_stored(&cli, "late");
     });
 }
 
@@ -261,7 +359,6 @@ fn older_data_directories_on_all_nodes_stop_deletion_on_each() {
         let nodes = [1, 2, 3];
         nodes.into_iter().for_each(|node| copy(&cluster, &format!("n{node}/data"), &format!("old-{node}")));
         put(&cli, "late");
-        cli.ok(&format!("fs mkdir -p {}", "/late-too".repeat(50)));
         eventually("three replicas", || nodes.into_iter().all(|node| stored_files(&cli, node) == 1));
         stop(&mut cluster, &nodes);
         nodes.into_iter().for_each(|node| copy(&cluster, &format!("old-{node}"), &format!("n{node}/data")));

@@ -168,7 +168,11 @@ fn recover_from_volumes(cluster: &mut Cluster) {
     cli.finds("cluster recover --kit DIR/kit --instant", "omit --instant");
     let fetched = cli.json("cluster recover --kit DIR/kit")["bytes_fetched"].as_u64().unwrap();
     assert!((100_000..2 * MIB).contains(&fetched), "only the damaged file needs the site, not {fetched} bytes");
-    eventually("the remaining blocks to be released", || previous.iter().all(|dir| !dir.exists()));
+    // Each node that has blocks left sets or extends the hold.
+    eventually("the remaining blocks to be released", || {
+        cli.run("cluster holds --release volumes_reused");
+        previous.iter().all(|dir| !dir.exists())
+    });
     put(cluster, 2, "after-recovering");
     assert_readable(cluster, &[1, 2, 3]);
     cli.ok("fsck");

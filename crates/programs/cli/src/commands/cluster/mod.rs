@@ -8,6 +8,7 @@ pub mod drain;
 pub mod file_audit;
 pub mod fsck;
 pub mod health;
+mod holds;
 pub mod job;
 pub mod labels;
 pub mod node;
@@ -77,6 +78,16 @@ pub enum Command {
         /// Exit with 1 if the cluster is degraded or unavailable
         #[arg(long)]
         check: bool,
+    },
+    /// Show why unused blocks are being kept, how much they are, and how to go on
+    ///
+    /// The cluster sets a hold when its metadata may lack files whose blocks are still on the volumes, as after a rollback of a
+    /// system disk. The hold lasts until you release it.
+    #[command(after_help = examples(&["holdfast cluster holds", "holdfast cluster holds --release metadata_reverted"]))]
+    Holds {
+        /// Release this hold, and let the blocks that it keeps be deleted for good
+        #[arg(long, value_name = "ID")]
+        release: Option<String>,
     },
     /// Create one-time join tokens
     #[command(after_help = examples(&["holdfast cluster token --count 2"]))]
@@ -173,6 +184,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
             let tokens = invocation.connect().await?.create_tokens(count).await?;
             invocation.output.result(tokens.join("\n"), &json!({ "tokens": tokens }))
         }
+        Command::Holds { release } => holds::run(release, invocation).await,
         Command::Upgrade { to } => upgrade::run(to, invocation).await,
         Command::RotateCa { detach } => {
             let client = invocation.connect().await?;

@@ -18,15 +18,13 @@ impl Alerts for AdminService {
     async fn dismiss(&self, request: Request<v1::DismissAlertRequest>) -> RpcResult<v1::DismissAlertResponse> {
         let state = self.daemon.member()?.shared_state();
         let principal = principal(&request)?;
-        let [ransomware, losses, revert] =
-            [AlertCode::RansomwareSuspected, AlertCode::ChangesLost, AlertCode::MetadataReverted].map(AlertCode::name);
+        let [ransomware, losses] = [AlertCode::RansomwareSuspected, AlertCode::ChangesLost].map(AlertCode::name);
         let dismissed = match request.get_ref().code.as_str() {
             code if code == ransomware => backup::dismiss_ransomware_alert(&*state, principal).await,
             code if code == losses => mount_losses::dismiss(&*state, principal).await,
-            code if code == revert => cluster::gc::accept_revert(&*state, principal).await,
             _ => {
-                let others = "the other alerts end with their cause, or with `job dismiss`";
-                let message = format!("only {ransomware}, {losses} and {revert} can be dismissed: {others}");
+                let others = "the other alerts end with their cause, `job dismiss` or `cluster holds --release`";
+                let message = format!("only {ransomware} and {losses} can be dismissed: {others}");
                 return Err(invalid_setting(message).into());
             }
         };

@@ -99,6 +99,17 @@ impl Cluster for AdminService {
         Ok(Response::new(crate::rotation::start(self.daemon.member()?, principal(&request)?).await?))
     }
 
+    async fn list_holds(&self, _: Request<v1::ListHoldsRequest>) -> RpcResult<v1::ListHoldsResponse> {
+        let holds = self.daemon.member()?.state.read(|view| view.records::<control::hold::Hold>()).await?;
+        Ok(Response::new(v1::ListHoldsResponse { holds: holds.into_iter().map(|hold| hold.value.into()).collect() }))
+    }
+
+    async fn release_hold(&self, request: Request<v1::ReleaseHoldRequest>) -> RpcResult<v1::ReleaseHoldResponse> {
+        let (member, principal, v1::ReleaseHoldRequest { id }) = self.unpack(request)?;
+        control::hold::release(&member.state, principal, &id).await?;
+        Ok(Response::new(v1::ReleaseHoldResponse {}))
+    }
+
     async fn raise_format_level(
         &self,
         request: Request<v1::RaiseFormatLevelRequest>,
