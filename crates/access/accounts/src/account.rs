@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use namespace::{StoreError, View};
 use types::{LocalUser, Login, Record, Stored, Timestamp, User};
+use wire::{Failure, invalid_setting};
 
 /// A local account. It has an *identity*, a *role* or both.
 pub struct Account {
@@ -60,6 +61,17 @@ impl Account {
     /// Returns the role unless it has been revoked or has ended.
     pub fn active_role(&self, now: Timestamp) -> Option<&Stored<User>> {
         self.role.as_ref().filter(|user| user.value.is_active(now))
+    }
+}
+
+/// Fails if `name` differs from that of an account only in case. SMB and the sign-in would take the two for one.
+pub fn check_spelling<'a>(accounts: impl Iterator<Item = &'a Account>, name: &str) -> Result<(), Failure> {
+    let mut names = accounts.filter(|account| account.exists()).map(|account| account.name.as_str());
+    match names.find(|other| *other != name && other.eq_ignore_ascii_case(name)) {
+        Some(other) => {
+            Err(invalid_setting(format!("the name {name} differs from user {other} only in case: choose another")))
+        }
+        None => Ok(()),
     }
 }
 

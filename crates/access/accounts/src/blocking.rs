@@ -1,11 +1,12 @@
-//! Plans changes of the blocklist: the record of the users who are denied all access to files, for example during a
+//! Plans changes of the blocklist: the record of the users who are denied all files and their roles, for example during a
 //! ransomware attack.
 
 use cluster::ClusterError;
 use cluster::accounts::actor_filter;
 use namespace::SessionState;
-use types::{Action, BlockedUser, Blocklist, Credentials, Principal, RecordUpdate, UserRole};
+use types::{Action, BlockedUser, Blocklist, Credentials, Principal, RecordUpdate, User, UserRole};
 
+use super::account::Account;
 use super::catalog::{Catalog, unknown};
 use super::plan::invalid;
 
@@ -17,17 +18,18 @@ pub fn is_admin_mount(session: &SessionState) -> bool {
 }
 
 impl Catalog {
-    /// Returns the blocklist entry for `name`, which may be that of an account or a client certificate, or a UID.
+    /// Returns the blocklist entry for `name`, which may be that of an account or a certificate, or a UID.
     pub fn blocked_user(&self, name: &str) -> Result<BlockedUser, ClusterError> {
         let filter = actor_filter(&self.directory, name, "")?;
+        // The directory ignores case, but roles of earlier releases may differ from another account only in that.
+        if self.active_role(name).is_some() && filter.client.as_deref().is_some_and(|spelling| spelling != name) {
+            return Ok(BlockedUser { name: name.to_owned(), uid: None, since: self.now });
+        }
         // Root and nobody cannot be blocked: mounts and SMB servers make their own requests as these UIDs, so a block
         // would stop them for all their users.
         let Some(uid) = filter.uid.filter(|uid| ![0, Credentials::NOBODY.uid].contains(uid)) else {
-            return match self.role(name).map(|user| user.value.role) {
-                Some(UserRole::Client) => Ok(BlockedUser { name: name.to_owned(), uid: None, since: self.now }),
-                Some(role) => Err(invalid(format!(
-                    "user {name} has only the role {role}, which a block does not end: use `holdfast user revoke {name}`"
-                ))),
+            return match self.role(name) {
+                Some(_) => Ok(BlockedUser { name: name.to_owned(), uid: None, since: self.now }),
                 None if filter.uid.is_some() => Err(invalid(format!(
                     "user {name} is shared by all hosts, and cannot be blocked: block the host's certificate, or use \
                      `holdfast export update EXPORT --block ADDRESS`"
@@ -46,6 +48,7 @@ impl Catalog {
     /// Returns the writes that block a user. If the user is blocked already, the entry keeps its original time.
     pub fn blocking(&self, name: &str) -> Result<RecordUpdate, ClusterError> {
         let user = self.blocked_user(name)?;
+        self.check_other_admin(&user.name)?;
         let mut list = self.blocklist.clone();
         if !list.users.iter().any(|other| other.name == user.name && other.uid == user.uid) {
             if list.users.len() >= Blocklist::USERS_MAX {
@@ -55,6 +58,22 @@ impl Catalog {
             list.users.push(user.clone());
         }
         Ok(self.put_blocklist(RecordUpdate::default(), &list).audited(Action::BlockUser, user.name))
+    }
+
+    /// Fails if `name` is the only admin who can still sign in.
+    fn check_other_admin(&self, name: &str) -> Result<(), ClusterError> {
+        let is_usable = |account: &&Account| {
+            let admin = account.active_role(self.now).filter(|user| user.value.role == UserRole::Admin);
+            let has_certificate = |user: &User| user.keys.iter().any(|key| key.expires > self.now);
+            admin.is_some_and(|admin| account.login.is_some() || has_certificate(&admin.value))
+                && !self.blocklist.has_name(&account.name)
+        };
+        if self.accounts.values().filter(is_usable).map(|account| account.name.as_str()).eq([name]) {
+            return Err(invalid(format!(
+                "user {name} is the last admin: first create another with `holdfast user create NAME --role admin`"
+            )));
+        }
+        Ok(())
     }
 
     pub fn unblocking(&self, name: &str) -> Result<RecordUpdate, ClusterError> {
@@ -74,17 +93,15 @@ impl Catalog {
     /// Adds to `update` the write that takes a deleted account's name off the blocklist, so that a new account can use
     /// it. The UID stays blocked, since hosts and client certificates may still act as it.
     pub fn free_blocked_name(&self, update: RecordUpdate, name: &str) -> RecordUpdate {
-        if self.blocklist.find(None, Some(name)).is_none() {
+        if !self.blocklist.has_name(name) {
             return update;
         }
-        let renamed = |user: &BlockedUser| match user.name == name {
-            true => user.uid.map(|uid| BlockedUser { name: uid.to_string(), ..user.clone() }),
-            false => Some(user.clone()),
-        };
-        self.put_blocklist(update, &Blocklist { users: self.blocklist.users.iter().filter_map(renamed).collect() })
+        let mut list = self.blocklist.clone();
+        list.free_name(name);
+        self.put_blocklist(update, &list)
     }
 
-    fn put_blocklist(&self, update: RecordUpdate, list: &Blocklist) -> RecordUpdate {
+    pub fn put_blocklist(&self, update: RecordUpdate, list: &Blocklist) -> RecordUpdate {
         update.put(Blocklist::NAME, list, self.blocklist_version)
     }
 
@@ -92,8 +109,11 @@ impl Catalog {
     pub fn limits_of_block(&self, user: &BlockedUser, has_nfs: bool, admin_mounts: &[SessionState]) -> Vec<String> {
         let name = &user.name;
         let mut warnings = Vec::new();
-        if let Some(role) = self.active_role(name).map(|user| user.role).filter(|role| *role != UserRole::Client) {
-            warnings.push(format!("user {name} keeps the role {role}: end it with `holdfast user revoke {name}`"));
+        if self.active_role(name).is_some_and(|user| user.role == UserRole::Admin) {
+            warnings.push(format!(
+                "what {name} has created as an admin stays valid: see `holdfast user access {name}`, and end it with \
+                 `holdfast user revoke {name} --cascade`"
+            ));
         }
         let mut others = self.active_roles().filter(|other| other.name != *name).map(|other| &other.value);
         let has_unpinned = others.any(|other| other.role == UserRole::Client && other.run_as.is_none());

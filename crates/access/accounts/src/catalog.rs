@@ -37,6 +37,8 @@ pub struct Catalog {
     pub next_uid: Option<Stored<NextUid>>,
     /// The lowest UID or GID that may be allocated; see [`FirstId`].
     pub first_id: u32,
+    /// Everyone who may be making the change that is planned: its caller, and the certifiers of that.
+    pub acting_admins: Vec<String>,
     version: Condition,
 }
 
@@ -53,6 +55,7 @@ impl Catalog {
             former_ids: view.records()?,
             next_uid: view.record(NextUid::NAME)?,
             first_id: view.record::<FirstId>(FirstId::NAME)?.map_or(FirstId::DEFAULT.0, |first| first.value.0),
+            acting_admins: Vec::new(),
             version: Condition::as_read(view.record::<AccountsVersion>(AccountsVersion::NAME)?.as_ref()),
         })
     }

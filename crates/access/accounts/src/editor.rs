@@ -18,7 +18,7 @@ use super::account::Account;
 use super::blocking::is_admin_mount;
 use super::catalog::{Catalog, Who};
 use super::plan::{invalid, is_pinned};
-use crate::users::{Creation, caller, new_user, password_owner};
+use crate::users::{Creation, acting_admins, caller, new_user, password_owner};
 use crate::{AccountContext, passwords};
 
 /// The most attempts that `State::transact` makes to commit one change. Each has a request ID of its own, so a search
@@ -154,7 +154,7 @@ impl<'a> Editor<'a> {
         self.settle().await
     }
 
-    /// Blocks a user from accessing files, and ends the user's connections. Returns warnings about the access that the
+    /// Blocks a user from all files and from its role, and ends the user's connections. Returns warnings about the access that the
     /// block does not prevent.
     pub async fn block(&self, name: &str) -> Result<Vec<String>, ClusterError> {
         self.commit(|catalog| catalog.blocking(name)).await?;
@@ -216,6 +216,9 @@ impl<'a> Editor<'a> {
         passwords::check_rules(&account.name, &password)?;
         if let Some(Stored { value: user, .. }) = &new.owner {
             new.update = Box::pin(context.console_update(user, account.login.clone(), password.clone())).await?;
+        } else {
+            // A role that has ended can be extended, which must not bring back the former password.
+            new.update = passwords::removal(new.update, &account.name);
         }
         if account.identity.is_some() {
             new.smb_secret = Some(context.distribute_nt_hash(&password).await?);
@@ -246,13 +249,17 @@ impl<'a> Editor<'a> {
     }
 
     /// Commits the writes that `plan` derives from the current accounts. If an account changes in between, `plan` runs
-    /// again.
+    /// again. Fails with `Denied` if the caller has lost its access.
     async fn commit(
         &self,
         plan: impl Fn(&Catalog) -> Result<RecordUpdate, ClusterError> + Send + Sync,
     ) -> Result<(), ClusterError> {
-        let (replicated, now) = (self.context.state.clone(), self.context.now());
-        let read = move |view: &View| Catalog::read(&replicated, view, now);
+        let (replicated, caller, now) = (self.context.state.clone(), self.caller.clone(), self.context.now());
+        let read = move |view: &View| -> Result<Catalog, ClusterError> {
+            let mut catalog = Catalog::read(&replicated, view, now)?;
+            catalog.acting_admins = acting_admins(view, &caller, now)?;
+            Ok(catalog)
+        };
         let guarded = |catalog: Catalog| plan(&catalog).map(|update| (catalog.guard(update), ()));
         let state: &dyn State = &self.context.state;
         Box::pin(state.transact(By::principal(self.principal.clone()), read, guarded)).await?;

@@ -11,6 +11,7 @@ use types::{
 };
 use wire::{ErrorCode, Failure, invalid_setting, v1};
 
+use super::account::check_spelling;
 use super::catalog::{Catalog, unknown};
 use super::ids::{Allocation, Wish};
 use crate::users::revocation;
@@ -38,6 +39,7 @@ impl Catalog {
     ) -> Result<RecordUpdate, ClusterError> {
         let name = request.name.as_str();
         smb::check_user_name(name).map_err(invalid_setting)?;
+        check_spelling(self.accounts.values(), name)?;
         let has_identity = self.accounts.get(name).is_some_and(|account| account.identity.is_some());
         if has_identity || (request.role != 0 && self.active_role(name).is_some()) {
             return Err(exists("user", name));

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use auth::{Authority, Caller, KeyFingerprint, Roots};
 use cluster::ClusterError;
+use cluster::accounts::{blocklist, changed};
 use cluster::membership::close_sessions_without_owner;
 use control::secrets::FormerCluster;
 use namespace::View;
@@ -26,6 +27,7 @@ use wire::v1::create_user_request::End;
 use wire::v1::users_server::Users;
 use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, invalid_setting, v1};
 
+use crate::account::{Account, check_spelling};
 use crate::{AccountContext, AccountsService, passwords};
 
 /// The most admins in [`User::certified_by`], which bounds the size of the record.
@@ -86,7 +88,9 @@ impl Users for AccountsService {
         let user = User { exports, run_as, lifetime_seconds, ends, ..stored.value };
         let update = RecordUpdate::default().put(&name, &user, Condition::Unchanged(modified));
         let update = update.audited(Action::UpdateUser, summary(&user));
+        let now = context.now();
         let check = move |view: View| {
+            acting_admins(&view, &caller, now)?;
             if ends != stored.value.ends {
                 check_end(&view, &caller, &user)?;
             }
@@ -131,7 +135,9 @@ impl Users for AccountsService {
     async fn revoke(&self, request: Request<v1::RevokeUserRequest>) -> RpcResult<v1::RevokeUserResponse> {
         let context = self.0.context()?;
         let principal = principal(&request)?;
-        let own_name = user_name(&caller(&request)).map(str::to_owned);
+        let (caller, now) = (caller(&request), context.now());
+        let own_name = user_name(&caller).map(str::to_owned);
+        context.state.read(move |view| acting_admins(&view, &caller, now)).await?;
         let v1::RevokeUserRequest { name, cascade } = request.into_inner();
         let admin = name.clone();
         let mut wanted = vec![context.state.read(move |view| existing::<User>(&view, &name)).await?];
@@ -143,7 +149,8 @@ impl Users for AccountsService {
                 // a retry of the first.
                 let first = RequestId::current().filter(|_| response.revoked.is_empty());
                 let id = first.unwrap_or_else(|| RequestId::new(context.seed.u64(), 1));
-                id.scope(context.state.propose_for(principal.clone(), update.into())).await?;
+                // The new version of the accounts fails a change of one that the user has planned but not yet committed.
+                id.scope(context.state.propose_for(principal.clone(), changed(update).into())).await?;
                 response.revoked.push(message(user));
             }
             let admin = admin.clone();
@@ -247,8 +254,20 @@ pub fn certifiers(view: &View, name: &str, generation: u64, now: Timestamp) -> R
     if admin.has_ended(now) {
         return Err(denied(format!("the account of user {name:?} has ended")));
     }
+    if blocklist(view)?.has_name(name) {
+        return Err(denied(format!("user {name:?} is blocked: see `holdfast user unblock`")));
+    }
     admin.certified_by.push(admin.name);
     Ok(admin.certified_by)
+}
+
+/// Returns the [`certifiers`] of a caller, who has none on the admin socket.
+///
+/// A node checks certificates against a copy of the records that may lag. So every change of an account calls this on a
+/// current view, or an admin could undo a block in the moment after it.
+pub(super) fn acting_admins(view: &View, caller: &Caller, now: Timestamp) -> Result<Vec<String>, ClusterError> {
+    let Caller::User { name, generation, .. } = caller else { return Ok(Vec::new()) };
+    certifiers(view, name, *generation, now)
 }
 
 /// Adds `caller` and its own certifiers to the certifiers of `user`, for whom it obtains a certificate or sets a
@@ -393,6 +412,7 @@ impl Creation {
 /// Plans the creation of a user. A client with the same name as a file system account runs as that account's UID,
 /// unless it is given other IDs.
 fn creation(view: &View, caller: &Caller, mut user: User, now: Timestamp) -> Result<Creation, ClusterError> {
+    check_spelling(Account::read_all(view)?.values(), &user.name)?;
     check_exports(view, &user)?;
     if user.role == UserRole::Client && user.run_as.is_none() {
         let identity = view.record::<LocalUser>(&user.name)?.map(|stored| stored.value.run_as);

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::accounts::changed;
+use cluster::accounts::{blocklist, changed};
 use cluster::{ClusterError, format_level};
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use namespace::View;
@@ -62,9 +62,9 @@ struct Identity {
 }
 
 impl Identity {
-    /// Looks up an identity and its NT hash, ignoring the case of `name` as SMB does. Performs blocking I/O.
+    /// Looks up an identity and its NT hash. Performs blocking I/O.
     fn find(view: &View, secrets: &dyn SiteSecrets, name: &str) -> Result<Option<Self>, ClusterError> {
-        let Some(stored) = view.record::<LocalUser>(&name.to_ascii_lowercase())? else { return Ok(None) };
+        let Some(stored) = view.record::<LocalUser>(name)? else { return Ok(None) };
         let Some(id) = stored.value.secret else { return Ok(None) };
         Ok(Some(Self { stored, nt_hash: read_secret(secrets, SharedSecret::Smb(id))? }))
     }
@@ -162,8 +162,13 @@ impl AccountContext {
         let subjects = self.passwords.charge(&self.clock, &name, address)?;
         let (secrets, key) = (Arc::clone(&self.secrets), name.clone());
         let find = move |view: View| -> Result<_, ClusterError> {
-            let console = ConsoleLogin::find(&view, &*secrets, &key)?;
-            Identity::find(&view, &*secrets, &key).map(|identity| (console, identity))
+            // Both parts are looked up under one name, or another spelling would find the SMB password alone, and evade the
+            // one-time code. Names ignore case as in SMB, unless a role has exactly this one.
+            let key = if view.record::<User>(&key)?.is_some() { key } else { key.to_ascii_lowercase() };
+            let blocked = blocklist(&view)?;
+            let console = ConsoleLogin::find(&view, &*secrets, &key)?.filter(|_| !blocked.has_name(&key));
+            let is_free = |found: &Identity| blocked.find(Some(found.stored.value.run_as.uid), Some(&key)).is_none();
+            Ok((console, Identity::find(&view, &*secrets, &key)?.filter(is_free)))
         };
         let (console, identity) = self.state.read_local(find).await?;
         let console = console.filter(|console| console.user.is_active(self.now()));

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use auth::{Caller, Delegation};
+use cluster::accounts::blocklist;
 use cluster::{ClusterError, ReplicatedState};
 use control::wall_time;
 use namespace::{StoreError, View};
@@ -84,7 +85,7 @@ fn check_session(state: &ReplicatedState, name: &str, version: u64, clock: &Cloc
 /// Returns a user's login if the user is still valid, and `version` is still the ID of its secret.
 fn unchanged(view: &View, name: &str, version: u64, now: Timestamp) -> Result<Option<Stored<Login>>, ClusterError> {
     let account = Account::read(view, name)?;
-    let is_active = account.active_role(now).is_some();
+    let is_active = account.active_role(now).is_some() && !blocklist(view)?.has_name(name);
     Ok(account.login.filter(|login| is_active && login.value.secret == version))
 }
 
@@ -198,6 +199,10 @@ impl SmbPassword {
         let update = RecordUpdate::default().audited(Action::SetSmbPassword, &name);
         let current = context.state.read(move |view| view.record::<LocalUser>(&name)).await?;
         let current = current.filter(|found| found.value.secret == self.identity.value.secret).ok_or_else(outdated)?;
+        let blocked = context.state.read(|view| blocklist(&view)).await?;
+        if blocked.find(Some(current.value.run_as.uid), Some(&current.name)).is_some() {
+            return Err(outdated());
+        }
         context.commit_with_nt_hash(self.principal(), update, current, &new).await
     }
 }

@@ -14,7 +14,7 @@ pub struct Blocklist {
 /// A user who may not access files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockedUser {
-    /// The account's name. A client certificate with this name is blocked too.
+    /// The account's name. The role of this name is blocked too, with its certificates and console password.
     pub name: String,
     /// The account's UID, if it has one.
     pub uid: Option<u32>,
@@ -36,6 +36,19 @@ impl Blocklist {
     pub fn find(&self, uid: Option<u32>, client: Option<&str>) -> Option<&BlockedUser> {
         let by_certificate = self.users.iter().find(|user| client == Some(user.name.as_str()));
         by_certificate.or_else(|| self.users.iter().find(|user| uid.is_some() && user.uid == uid))
+    }
+
+    /// Returns whether the role of this name is blocked.
+    pub fn has_name(&self, name: &str) -> bool {
+        self.find(None, Some(name)).is_some()
+    }
+
+    /// Ends the block of a name, but not that of its UID, as which hosts and other certificates may still act.
+    pub fn free_name(&mut self, name: &str) {
+        self.users.retain(|user| user.name != name || user.uid.is_some());
+        for user in self.users.iter_mut().filter(|user| user.name == name) {
+            user.name = user.uid.unwrap_or_default().to_string();
+        }
     }
 }
 

@@ -5,13 +5,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use types::{ClusterId, Issuance, Stored, Timestamp, User, UserRole};
+use types::{Blocklist, ClusterId, Issuance, Revision, Stored, Timestamp, User, UserRole};
 
 use crate::KeyFingerprint;
 
 /// The users, as far as they decide which certificates are valid. Clones share the list.
 #[derive(Clone, Debug, Default)]
-pub struct Revocations(Arc<RwLock<HashMap<String, Stored<User>>>>);
+pub struct Revocations {
+    users: Arc<RwLock<HashMap<String, Stored<User>>>>,
+    blocklist: Arc<RwLock<(Revision, Blocklist)>>,
+}
 
 /// What a user's certificate asserts. Whoever has the CA key can assert anything but a key that is not theirs.
 pub(super) struct Claim<'a> {
@@ -28,6 +31,8 @@ pub(super) struct Claim<'a> {
 pub(super) enum Refusal {
     #[display("has been revoked")]
     Revoked,
+    #[display("is blocked: another admin, or root on a node, can run `holdfast user unblock`")]
+    Blocked,
     #[display(
         "has been revoked, or is newer than the backup that this cluster was recovered from: ask an administrator for a \
          new one"
@@ -47,7 +52,7 @@ pub(super) enum Refusal {
 impl Revocations {
     /// Stores those records that are newer than the known ones.
     pub fn extend(&self, users: impl IntoIterator<Item = Stored<User>>) {
-        let mut known = self.0.write();
+        let mut known = self.users.write();
         for user in users {
             if known.get(&user.name).is_none_or(|old| old.modified < user.modified) {
                 known.insert(user.name.clone(), user);
@@ -55,9 +60,17 @@ impl Revocations {
         }
     }
 
+    /// Stores the blocklist as it was at `revision`, unless a later one is known.
+    pub fn set_blocklist(&self, revision: Revision, list: Blocklist) {
+        let mut known = self.blocklist.write();
+        if known.0 <= revision {
+            *known = (revision, list);
+        }
+    }
+
     /// Returns whether a generation of a user is known to be revoked or past its end date.
     pub fn has_lost_access(&self, name: &str, generation: u64, now: Timestamp) -> bool {
-        let known = self.0.read();
+        let known = self.users.read();
         known
             .get(name)
             .is_some_and(|user| generation < user.value.first_valid_generation() || user.value.has_ended(now))
@@ -65,7 +78,7 @@ impl Revocations {
 
     /// Returns the generation that a certificate counts as in the cluster `own`.
     pub(super) fn check(&self, claim: &Claim<'_>, own: ClusterId, now: Timestamp) -> Result<u64, Refusal> {
-        let known = self.0.read();
+        let known = self.users.read();
         let is_own = claim.issued.cluster == own;
         let unknown = if is_own { Refusal::Unregistered } else { Refusal::NotInherited };
         let user = &known.get(claim.name).ok_or(unknown)?.value;
@@ -88,6 +101,10 @@ impl Revocations {
         // A former cluster may have renewed the certificate after its last backup.
         if is_own && now.seconds > key.expires.seconds {
             return Err(Refusal::NotRenewed);
+        }
+        // A client is refused when it is admitted to an export, with an error by which its mount recognizes a block.
+        if user.role != UserRole::Client && self.blocklist.read().1.has_name(claim.name) {
+            return Err(Refusal::Blocked);
         }
         Ok(generation)
     }

@@ -8,7 +8,7 @@ use control::Task;
 use namespace::View;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{NodeId, Operation, Principal, Timestamp, User, UserRole};
+use types::{NodeId, Operation, Principal, Timestamp, User};
 
 use crate::accounts::blocklist;
 use crate::{ClusterError, ReplicatedState};
@@ -37,15 +37,21 @@ impl RevocationSync {
 
     /// Brings the list up to the locally applied state.
     pub async fn refresh(&self) -> Result<(), ClusterError> {
-        self.list.extend(self.state.read_local(|view| view.records::<User>()).await?);
-        Ok(())
+        let list = self.list.clone();
+        self.state.read_local(move |view| copy_users(&view, &list)).await
     }
 
     /// Brings the list up to everything that has been committed.
     pub async fn catch_up(&self) -> Result<(), ClusterError> {
-        self.list.extend(self.state.read(|view| view.records::<User>()).await?);
-        Ok(())
+        let list = self.list.clone();
+        self.state.read(move |view| copy_users(&view, &list)).await
     }
+}
+
+fn copy_users(view: &View, list: &Revocations) -> Result<(), ClusterError> {
+    list.set_blocklist(view.revision(), blocklist(view)?);
+    list.extend(view.records::<User>()?);
+    Ok(())
 }
 
 impl Task for RevocationSync {
@@ -59,7 +65,7 @@ impl Task for RevocationSync {
 /// Who may have sessions.
 #[derive(PartialEq, Eq)]
 struct Owners {
-    /// The users that are revoked or past their end date, and the clients all of whose requests a block refuses.
+    /// The users that are revoked or past their end date, and those all of whose requests a block refuses.
     former_users: BTreeSet<String>,
     nodes: BTreeSet<NodeId>,
 }
@@ -69,7 +75,7 @@ impl Owners {
         let blocked = blocklist(view)?;
         let is_blocked = |user: &User| {
             let uid = user.run_as.as_ref().map(|pinned| pinned.uid);
-            user.role == UserRole::Client && blocked.find(uid, Some(user.name.as_str())).is_some()
+            blocked.find(uid, Some(user.name.as_str())).is_some()
         };
         let users = view.records::<User>()?.into_iter();
         let former = users.filter(|user| !user.value.is_active(now) || is_blocked(&user.value));
@@ -132,7 +138,7 @@ impl Task for SessionCloser {
 #[cfg(test)]
 mod tests {
     use control::LocalCluster;
-    use types::{BlockedUser, Blocklist, Condition, Credentials, RecordUpdate};
+    use types::{BlockedUser, Blocklist, Condition, Credentials, RecordUpdate, UserRole};
 
     use super::*;
 
@@ -167,6 +173,6 @@ mod tests {
         }
         let cluster = LocalCluster::default();
         cluster.apply(None, update.into()).unwrap();
-        assert_eq!(Vec::from_iter(Owners::read(&cluster.view(), now).unwrap().former_users), ["bob", "desk"]);
+        assert_eq!(Vec::from_iter(Owners::read(&cluster.view(), now).unwrap().former_users), ["ada", "bob", "desk"]);
     }
 }

@@ -161,8 +161,7 @@ impl Office {
         admin.all_ok(&["user block eve", "user unblock bob"]);
         assert_eq!(laptop.ok(&format!("{BOB} cat /plan")), "draft");
         laptop.fails(&format!("{EVE} ls /"), "blocked");
-        admin.all_ok(&["user unblock eve", "user create vera --role viewer"]);
-        admin.fails("user block vera", "holdfast user revoke vera");
+        admin.ok("user unblock eve");
         admin.fails("user block bobb", "there is no user");
         admin.fails("user block root", "--block ADDRESS");
         admin.fails("user block 65534", "--block ADDRESS");

@@ -1,5 +1,6 @@
 //! The attacks of each role in `SECURITY.md`.
 
+mod accounts;
 mod audit;
 mod clients;
 mod credentials;

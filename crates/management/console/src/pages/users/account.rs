@@ -102,7 +102,8 @@ async fn render(page: &Page, name: String, submitted: &Fields) -> PageResult {
     let groups = groups::local_names(page).await?;
     let action = url(&account.name);
     let question = format!("Delete user {}? Its connections and certificates end. Its files are kept.", account.name);
-    let block_question = format!("Block user {}? Its connections end, and it cannot access files.", account.name);
+    let block_question =
+        format!("Block user {}? Its connections end, and it can neither access files nor sign in.", account.name);
     let actions = html! {
         a.button href=(file_audit::url("user", &account.name)) { "File activity" }
         @if account.blocked {

@@ -122,7 +122,7 @@ pub async fn block(name: &str, blocked: bool, client: &Client, output: &mut Outp
         warn(output.format(), &printable(warning.as_bytes()));
     }
     let line = match blocked {
-        true => format!("blocked user {name} from all files, until `holdfast user unblock`"),
+        true => format!("blocked user {name} from all files and any role, until `holdfast user unblock`"),
         false => format!("unblocked user {name}"),
     };
     output.summary(line, &json!({ "name": name, "blocked": blocked }))

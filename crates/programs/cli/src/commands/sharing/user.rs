@@ -85,16 +85,16 @@ pub enum Command {
         /// The new setting [default: show the current one]
         setting: Option<Switch>,
     },
-    /// Block a user from all files, over SMB, NFS and mounts, and end its connections at once
+    /// Block a user from all files, from its role and from the console, and end its connections and share links at once
     ///
-    /// The account, its password and its files are kept, and so is a role other than client. To block a host, see `holdfast
+    /// The account, its password and its files are kept. The last admin cannot be blocked. To block a host, see `holdfast
     /// export update --block`.
     #[command(after_help = examples(&["holdfast user block bob"]))]
     Block {
         /// Name of a user or a client certificate, or a UID
         name: String,
     },
-    /// Let a blocked user access files again
+    /// End the block of a user
     #[command(after_help = examples(&["holdfast user unblock bob"]))]
     Unblock {
         /// Name of a user or a client certificate, or a UID
