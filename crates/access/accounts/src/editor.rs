@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use super::account::Account;
 use super::blocking::is_admin_mount;
 use super::catalog::{Catalog, Who};
-use super::plan::{invalid, is_pinned};
+use super::plan::invalid;
 use crate::users::{Creation, acting_admins, caller, new_user, password_owner};
 use crate::{AccountContext, passwords};
 
@@ -53,9 +53,11 @@ impl<'a> Editor<'a> {
     /// exists, it keeps its own password, because it may belong to another person.
     pub async fn create(&self, request: v1::CreateAccountRequest) -> Result<(), ClusterError> {
         let name = request.name.clone();
+        let may_reuse_uid = request.uid.is_some() || request.id_choice() == v1::IdChoice::Reuse;
         let result = Box::pin(self.try_create(request)).await;
         self.unless_repeated(result, &name, Action::CreateAccount).await?;
-        self.settle().await
+        // Mounts refuse the UID of a deleted account.
+        if may_reuse_uid { self.spread_blocklist().await } else { self.settle().await }
     }
 
     async fn try_create(&self, mut request: v1::CreateAccountRequest) -> Result<(), ClusterError> {
@@ -134,34 +136,24 @@ impl<'a> Editor<'a> {
         let name = account.map_or(name, |account| account.name.as_str());
         let result = self.commit(|catalog| catalog.deletion(name)).await;
         self.unless_repeated(result, name, Action::DeleteAccount).await?;
-        let uid = account.and_then(Account::uid);
-        let mut others = Vec::new();
-        for Stored { value: user, .. } in catalog.active_roles().filter(|user| user.name != name) {
-            if uid.is_some_and(|uid| is_pinned(user, uid)) || user.certified_by.iter().any(|admin| admin == name) {
-                others.push(user.name.as_str());
-            }
-        }
+        let certified = catalog
+            .active_roles()
+            .filter(|user| user.name != name && user.value.certified_by.iter().any(|admin| admin == name));
+        let others = Vec::from_iter(certified.map(|user| user.name.as_str()));
         if !others.is_empty() {
             wire::warning::add(&format!(
-                "these users run as {name} or were certified by it, and stay valid until `holdfast user revoke`: {}",
+                "these users were certified by {name}, and stay valid until `holdfast user revoke`: {}",
                 others.join(", ")
             ));
         }
-        let blocked = catalog.blocklist.find(None, Some(name));
-        if let Some(uid) = blocked.and_then(|user| user.uid) {
-            wire::warning::add(&format!("the UID of {name} stays blocked until `holdfast user unblock {uid}`"));
-        }
-        self.settle().await
+        self.enforce_blocks().await
     }
 
     /// Blocks a user from all files and from its role, and ends the user's connections. Returns warnings about the access that the
     /// block does not prevent.
     pub async fn block(&self, name: &str) -> Result<Vec<String>, ClusterError> {
         self.commit(|catalog| catalog.blocking(name)).await?;
-        // The blocked user's sessions are closed first. They can no longer answer, so the next step would wait for them
-        // in vain.
-        close_sessions_without_owner(&self.context.state, self.context.now()).await?;
-        self.spread_blocklist().await?;
+        self.enforce_blocks().await?;
         let catalog = self.read().await?;
         let exports = self.context.state.read(|view| view.records::<Export>()).await?;
         let has_nfs = exports.iter().any(|export| export.value.nfs);
@@ -176,6 +168,13 @@ impl<'a> Editor<'a> {
         self.commit(|catalog| catalog.unblocking(name)).await?;
         self.spread_blocklist().await?;
         Ok(Vec::from_iter((!was_blocked).then(|| format!("user {name} was not blocked"))))
+    }
+
+    /// Ends the connections of the users who have just been blocked or deleted.
+    async fn enforce_blocks(&self) -> Result<(), ClusterError> {
+        // Their sessions are closed first. They can no longer answer, so the next step would wait for them in vain.
+        close_sessions_without_owner(&self.context.state, self.context.now()).await?;
+        self.spread_blocklist().await
     }
 
     /// Waits until the new blocklist is enforced by the SMB servers, and by the mounts that answer their users from

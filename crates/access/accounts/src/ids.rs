@@ -98,9 +98,17 @@ impl Wish<'_> {
     fn choose(&self, kind: &str, former: &[(u32, &str)]) -> Result<Option<u32>, Failure> {
         let name = self.name;
         let last = former.iter().filter(|(_, former)| *former == name).map(|(id, _)| *id).max();
+        let previous_owner = former.iter().find(|(id, former)| self.id == Some(*id) && *former != name);
+        if let Some((id, other)) = previous_owner.filter(|_| self.choice == IdChoice::Unspecified) {
+            let message = format!(
+                "the deleted {kind} {other:?} had the ID {id}, and still has its files, permissions and audit history: choose \
+                 another ID, or add --reuse-id if {name:?} is the same {kind} under a new name"
+            );
+            return Err(Failure::new(ErrorKind::Conflict, ErrorCode::FormerAccount, message));
+        }
         match (self.id, self.choice, last) {
-            (Some(id), IdChoice::Unspecified, _) | (None, IdChoice::Reuse, Some(id)) => Ok(Some(id)),
-            (Some(_), ..) => Err(invalid_setting("give either an ID, --reuse-id or --new-id")),
+            (Some(_), IdChoice::New, _) => Err(invalid_setting("give either an ID or --new-id")),
+            (Some(id), ..) | (None, IdChoice::Reuse, Some(id)) => Ok(Some(id)),
             (None, IdChoice::New, _) | (None, IdChoice::Unspecified, None) => Ok(None),
             (None, IdChoice::Reuse, None) => {
                 Err(invalid_setting(format!("no deleted {kind} had the name {name:?}, so there is no ID to reuse")))

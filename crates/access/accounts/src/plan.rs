@@ -58,7 +58,9 @@ impl Catalog {
         let mut user = LocalUser { run_as: Credentials::new(id, primary), is_admin: request.file_admin, secret };
         self.join(&mut user, &request.groups)?;
         let role = if request.role == 0 { String::new() } else { format!(", role {}", request.role().name()) };
-        Ok(update.put(name, &user, Condition::Absent).audited(Action::CreateAccount, self.summary(name, &user) + &role))
+        let former = self.directory.user_name(id).map(|former| format!(", formerly {former}")).unwrap_or_default();
+        let event = self.summary(name, &user) + &role + &former;
+        Ok(update.put(name, &user, Condition::Absent).audited(Action::CreateAccount, event))
     }
 
     /// Plans a change of the memberships and rights of the local account `name`.

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use cluster::ClusterError;
-use cluster::accounts::blocklist;
 use cluster::leases::{Holders, Updated};
 use namespace::View;
 use policy::{CHECKED, ExportPatch};
@@ -130,7 +129,8 @@ impl Exports for ExportsService {
             pinned.as_ref().map(|subject| pinned_credentials(view, &name, subject)).transpose()
         })
         .await?;
-        let blocked = check(&context.files, |view| Ok::<_, ClusterError>(blocklist(view)?)).await?;
+        let state = context.files.state.clone();
+        let blocked_uids = check(&context.files, move |view| Ok(state.refused_uids(view)?)).await?;
         Ok(Response::new(v1::AttachResponse {
             root: root.0,
             read_only,
@@ -138,7 +138,7 @@ impl Exports for ExportsService {
             run_as,
             cluster: context.cluster.to_string(),
             addresses: service::node_addresses(&context.files.peers, &context.address),
-            blocked_uids: blocked.users.iter().filter_map(|user| user.uid).collect(),
+            blocked_uids,
             audit_reads,
         }))
     }

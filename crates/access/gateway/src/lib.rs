@@ -122,7 +122,8 @@ impl Gateway {
         let subject = export.subject(credentials.clone());
         let uses_handles = actor.origin.protocol == Protocol::Nfs;
         let complete = |view: namespace::View| {
-            let is_blocked = cluster::accounts::blocklist(&view)?.find(actor.origin.uid, None).is_some();
+            let is_retired = self.state.directory(&view)?.retired_uids().contains(&subject.credentials.uid);
+            let is_blocked = is_retired || cluster::accounts::blocklist(&view)?.find(actor.origin.uid, None).is_some();
             Ok::<_, ClusterError>((self.state.complete_subject(&view, subject, uses_handles)?, is_blocked))
         };
         let (subject, is_blocked) = self.state.peek(complete).map_err(errno)?;

@@ -58,6 +58,8 @@ pub struct Admission {
     pub address: Option<IpAddr>,
     /// The user, protocol and address that the file audit records for the request.
     pub attribution: Attribution,
+    /// The subject's UID, if its account has been deleted or disabled. [`Self::check_user`] then fails.
+    pub retired_uid: Option<u32>,
 }
 
 /// The caller of a request, with the export and credentials that its headers ask for. They have not been checked yet.
@@ -121,6 +123,9 @@ fn admit_with<'a, T>(
                     let mut admission = claim.admit_holder(view, holder)?;
                     let complete = |subject| state.complete_subject(view, subject, is_gateway);
                     admission.subject = admission.subject.take().map(complete).transpose()?;
+                    let directory = state.directory(view)?;
+                    let uid = admission.subject.as_ref().map(|subject| subject.credentials.uid);
+                    admission.retired_uid = uid.filter(|uid| directory.retired_uids().contains(uid));
                     let blocked = blocklist(view)?;
                     admission.check_certificate(&blocked)?;
                     check_user(&admission, &blocked)?;
@@ -276,7 +281,7 @@ impl Admission {
         list.find(None, self.attribution.actor.client()).map_or(Ok(()), |user| Err(blocked_user(&user.name)))
     }
 
-    /// Fails with `Denied` if the request is confined to an export and runs as a UID that is on the blocklist.
+    /// Fails with `Denied` if the request is confined to an export and runs as a UID that is blocked or retired.
     pub fn check_user(&self, list: &Blocklist) -> Result<(), ClusterError> {
         self.check_user_unless(list, |_| false)
     }
@@ -289,6 +294,11 @@ impl Admission {
 
     fn check_user_unless(&self, list: &Blocklist, is_recent: impl Fn(Timestamp) -> bool) -> Result<(), ClusterError> {
         let Some(subject) = &self.subject else { return Ok(()) };
+        if let Some(uid) = self.retired_uid {
+            return Err(blocked(format!(
+                "UID {uid} is blocked, because its account is deleted or disabled in the domain"
+            )));
+        }
         // Both UIDs are checked, because Samba sometimes acts as root on behalf of a user.
         let uids = [self.attribution.actor.origin.uid, Some(subject.credentials.uid)];
         let user = uids.into_iter().filter_map(|uid| list.find(uid, None)).find(|user| !is_recent(user.since));

@@ -4,7 +4,7 @@ use cluster::accounts::blocklist;
 use namespace::{Failure, StoreError, View};
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
-use types::{Credentials, Directory, Export, FormerId, Lin, Record, Subject, Timestamp, User, UserRole};
+use types::{Credentials, Directory, Export, Lin, Record, Subject, Timestamp, User, UserRole};
 use wire::v1::ShareState;
 
 use crate::reader::Reader;
@@ -118,9 +118,7 @@ pub fn authority(
     let pinned = client.and_then(|client| client.run_as);
     let subject = export.value.subject(pinned.unwrap_or_else(|| without_former_groups(credentials, accounts)));
     let uid = subject.credentials.uid;
-    let is_deleted =
-        accounts.credentials(uid).is_none() && view.record::<FormerId>(&FormerId::user_key(uid))?.is_some();
-    if is_deleted || blocked.find(Some(uid), None).is_some() {
+    if accounts.retired_uids().contains(&uid) || blocked.find(Some(uid), None).is_some() {
         return Ok(None);
     }
     Ok(Some(Subject { credentials: accounts.complete(subject.credentials), ..subject }))

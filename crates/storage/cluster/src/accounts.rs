@@ -48,6 +48,15 @@ impl ReplicatedState {
         self.directory_cache.get(view)
     }
 
+    /// Returns the UIDs that a mount must not serve from its caches: the blocked ones, and the lowest retired ones.
+    pub fn refused_uids(&self, view: &View) -> Result<Vec<u32>, StoreError> {
+        /// A large domain has more. The cluster still refuses the others.
+        const RETIRED_MAX: usize = 8192;
+        let mut uids = Vec::from_iter(blocklist(view)?.users.iter().filter_map(|user| user.uid));
+        uids.extend(self.directory(view)?.retired_uids().iter().take(RETIRED_MAX));
+        Ok(uids)
+    }
+
     /// Adds the account's groups to a subject. One that `uses_handles`, as NFS clients do, also skips ancestors.
     pub fn complete_subject(&self, view: &View, subject: Subject, uses_handles: bool) -> Result<Subject, StoreError> {
         let credentials = self.directory(view)?.complete(subject.credentials);

@@ -42,6 +42,7 @@ pub struct Directory {
     domain: Option<SmbDomain>,
     /// The local groups of the domain's users, by UID.
     domain_members: BTreeMap<u32, BTreeSet<u32>>,
+    retired: BTreeSet<u32>,
 }
 
 /// The names of users, or those of groups.
@@ -152,7 +153,7 @@ impl Directory {
 
     fn add_domain_account(&mut self, workgroup: &str, stored: Stored<DomainAccount>) {
         let Ok(id) = stored.name.parse::<u32>() else { return };
-        let DomainAccount { name, is_group, gid, groups, .. } = stored.value;
+        let DomainAccount { name, is_group, gid, groups, is_disabled } = stored.value;
         let name = format!("{workgroup}\\{name}");
         if is_group {
             self.groups.add(name, id);
@@ -161,15 +162,22 @@ impl Directory {
             let credentials = Credentials { uid: id, gid, groups };
             let is_admin = credentials.is_in_group(DOMAIN_ADMINS_GID);
             self.add_user(name, credentials, is_admin);
+            self.retired.extend(is_disabled.then_some(id));
         }
     }
 
     fn add_former(&mut self, former: &Stored<FormerId>) {
         if let Some(uid) = FormerId::uid(&former.name) {
             self.users.add_deleted(&former.value.name, uid);
+            self.retired.extend((!self.credentials.contains_key(&uid)).then_some(uid));
         } else if let Some(gid) = FormerId::gid(&former.name) {
             self.groups.add_deleted(&former.value.name, gid);
         }
+    }
+
+    /// Returns the UIDs of the users that have been deleted, or disabled in the domain. Nobody may act as them.
+    pub const fn retired_uids(&self) -> &BTreeSet<u32> {
+        &self.retired
     }
 
     /// Returns the UID that a name or number stands for.

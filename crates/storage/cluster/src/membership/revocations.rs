@@ -8,7 +8,7 @@ use control::Task;
 use namespace::View;
 use runtime::Clock;
 use tokio::time::Instant;
-use types::{NodeId, Operation, Principal, Timestamp, User};
+use types::{Directory, NodeId, Operation, Principal, Timestamp, User};
 
 use crate::accounts::blocklist;
 use crate::{ClusterError, ReplicatedState};
@@ -71,11 +71,12 @@ struct Owners {
 }
 
 impl Owners {
-    fn read(view: &View, now: Timestamp) -> Result<Self, ClusterError> {
+    fn read(view: &View, directory: &Directory, now: Timestamp) -> Result<Self, ClusterError> {
         let blocked = blocklist(view)?;
         let is_blocked = |user: &User| {
             let uid = user.run_as.as_ref().map(|pinned| pinned.uid);
             blocked.find(uid, Some(user.name.as_str())).is_some()
+                || uid.is_some_and(|uid| directory.retired_uids().contains(&uid))
         };
         let users = view.records::<User>()?.into_iter();
         let former = users.filter(|user| !user.value.is_active(now) || is_blocked(&user.value));
@@ -94,8 +95,9 @@ impl Owners {
 
 /// Closes the sessions of revoked, ended and blocked users and of removed nodes, which frees their locks, leases and open files.
 pub async fn close_sessions_without_owner(state: &ReplicatedState, now: Timestamp) -> Result<(), ClusterError> {
+    let replicated = state.clone();
     let find = move |view: View| {
-        let owners = Owners::read(&view, now)?;
+        let owners = Owners::read(&view, &*replicated.directory(&view)?, now)?;
         let orphaned = view.find_sessions(|session| session.owner.as_ref().is_some_and(|owner| owners.excludes(owner)));
         Ok::<_, ClusterError>(orphaned?)
     };
@@ -126,7 +128,8 @@ impl Task for SessionCloser {
             return Ok(INTERVAL);
         }
         let now = control::wall_time(clock);
-        let owners = self.state.read_local(move |view| Owners::read(&view, now)).await?;
+        let state = self.state.clone();
+        let owners = self.state.read_local(move |view| Owners::read(&view, &*state.directory(&view)?, now)).await?;
         if self.last_scan.as_ref().is_none_or(|(last, at)| *last != owners || clock.now() >= *at + RESCAN_INTERVAL) {
             close_sessions_without_owner(&self.state, now).await?;
             self.last_scan = Some((owners, clock.now()));
@@ -173,6 +176,9 @@ mod tests {
         }
         let cluster = LocalCluster::default();
         cluster.apply(None, update.into()).unwrap();
-        assert_eq!(Vec::from_iter(Owners::read(&cluster.view(), now).unwrap().former_users), ["ada", "bob", "desk"]);
+        assert_eq!(
+            Vec::from_iter(Owners::read(&cluster.view(), &Directory::default(), now).unwrap().former_users),
+            ["ada", "bob", "desk"]
+        );
     }
 }

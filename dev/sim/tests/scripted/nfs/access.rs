@@ -35,6 +35,25 @@ fn clients_are_confined_to_their_exports_and_permissions() {
 }
 
 #[test]
+fn uid_of_a_deleted_account_is_refused_and_keeps_its_name() {
+    simulate(|| {
+        let fixture = Fixture::new(1);
+        let home = fixture.export("home");
+        let (cli, bob) = (fixture.cluster.cli(1), fixture.client(1, 1001));
+        cli.all_ok(&["user create bob --uid 1001", "group create sales --gid 2001"]);
+        let file = bob.create(&home, "private", 0o600).unwrap();
+        cli.all_ok(&["user delete bob", "group delete sales"]);
+        assert_eq!(bob.read(&file), Err(NFS3ERR_ACCES));
+        cli.fails("user create dora --uid 1001", "the deleted user \"bob\"");
+        cli.fails("group create design --gid 2001", "the deleted group \"sales\"");
+        let events = cli.ok("audit --files --user bob");
+        assert!(events.contains("bob (deleted)"), "{events}");
+        cli.ok("user create robert --uid 1001 --reuse-id");
+        bob.read(&file).unwrap();
+    });
+}
+
+#[test]
 fn permissions_reflect_the_buffered_changes_of_a_lease_holder() {
     simulate(|| {
         let mut fixture = Fixture::new(1);

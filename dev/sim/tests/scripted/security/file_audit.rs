@@ -173,6 +173,8 @@ impl Office {
         laptop.fails("--context kiosk fs ls /", "blocked");
         assert!(paths(admin, "--user carl --action delete").is_empty());
         admin.ok(&format!("user unblock {uid}"));
+        laptop.fails("--context kiosk fs ls /", "is deleted");
+        admin.ok("user create carl --no-password --reuse-id");
         assert!(!laptop.run("--context kiosk fs ls /").stderr.contains("blocked"));
     }
 

@@ -22,7 +22,7 @@ pub struct Identity {
     #[arg(long, value_name = "GROUP")]
     primary_group: Option<String>,
     /// UID, such as the one that the user has on your Linux hosts [default: a new one, from 70000 on]
-    #[arg(long, conflicts_with_all = ["reuse_id", "new_id"])]
+    #[arg(long, conflicts_with = "new_id")]
     uid: Option<u32>,
     /// Let the user act as root in SMB shares that have --no-root-squash
     #[arg(long)]
@@ -40,7 +40,7 @@ pub struct Identity {
 /// The options for a name that a deleted user or group had.
 #[derive(Debug, Args)]
 pub struct FormerName {
-    /// Take over the ID of the deleted one of this name, and with it the files and permissions
+    /// Take over the ID of the deleted one of this name, or the given ID of another, and with it the files and permissions
     #[arg(long)]
     reuse_id: bool,
     /// Get a new ID although a deleted one had this name

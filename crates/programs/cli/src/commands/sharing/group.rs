@@ -23,7 +23,7 @@ pub enum Command {
         /// Group name
         name: String,
         /// GID, such as the one that the group has on your Linux hosts [default: a new one, from 70000 on]
-        #[arg(long, conflicts_with_all = ["reuse_id", "new_id"])]
+        #[arg(long, conflicts_with = "new_id")]
         gid: Option<u32>,
         #[command(flatten)]
         id: FormerName,

@@ -102,7 +102,7 @@ pub enum Command {
     },
     /// Delete a user, revoke its certificates and close its connections; its files are kept
     ///
-    /// Its UID is not allocated again. `holdfast user create NAME --reuse-id` gives the files back.
+    /// Its UID is refused from now on, and is not allocated again. `holdfast user create NAME --reuse-id` gives the files back.
     #[command(after_help = examples(&["holdfast user delete ann"]))]
     Delete {
         /// User name
