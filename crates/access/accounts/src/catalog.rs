@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::{ClusterError, ReplicatedState};
+use cluster::{ClusterError, ReplicatedState, format_level};
 use import::FirstId;
 use namespace::{StoreError, View};
+use types::encoding::Feature;
 use types::{
-    AccountsVersion, Blocklist, Condition, Directory, FormerId, LocalGroup, LocalUser, RecordUpdate, Stored, Timestamp,
-    UnknownAccount, User,
+    AccountHistory, AccountsVersion, Blocklist, Condition, Directory, FormerId, LocalGroup, LocalUser, RecordUpdate,
+    Stored, Timestamp, UnknownAccount, User,
 };
 
 use super::account::{Account, by_name};
@@ -34,6 +35,10 @@ pub struct Catalog {
     pub accounts: BTreeMap<String, Account>,
     pub groups: BTreeMap<String, Stored<LocalGroup>>,
     pub former_ids: Vec<Stored<FormerId>>,
+    /// By UID, in decimal.
+    pub histories: BTreeMap<String, Stored<AccountHistory>>,
+    /// Whether the format level allows `histories` to be written.
+    pub keeps_history: bool,
     pub next_uid: Option<Stored<NextUid>>,
     /// The lowest UID or GID that may be allocated; see [`FirstId`].
     pub first_id: u32,
@@ -53,6 +58,8 @@ impl Catalog {
             accounts: Account::read_all(view)?,
             groups: by_name(view)?,
             former_ids: view.records()?,
+            histories: by_name(view)?,
+            keeps_history: format_level::is_enabled(view, Feature::AccountHistory)?,
             next_uid: view.record(NextUid::NAME)?,
             first_id: view.record::<FirstId>(FirstId::NAME)?.map_or(FirstId::DEFAULT.0, |first| first.value.0),
             acting_admins: Vec::new(),

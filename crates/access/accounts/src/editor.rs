@@ -18,7 +18,7 @@ use super::account::Account;
 use super::blocking::is_admin_mount;
 use super::catalog::{Catalog, Who};
 use super::plan::invalid;
-use crate::users::{Creation, acting_admins, caller, new_user, password_owner};
+use crate::users::{Creation, acting_admins, caller, new_user, password_owner, user_name};
 use crate::{AccountContext, passwords};
 
 /// The most attempts that `State::transact` makes to commit one change. Each has a request ID of its own, so a search
@@ -159,6 +159,40 @@ impl<'a> Editor<'a> {
         let has_nfs = exports.iter().any(|export| export.value.nfs);
         let mounts = self.context.state.read(|view| view.find_sessions(is_admin_mount)).await?;
         Ok(catalog.limits_of_block(&catalog.blocked_user(name)?, has_nfs, &mounts))
+    }
+
+    /// Lists the accounts that the revoked `admin` has created or changed. With `cascade`, first ends the access that it
+    /// may have through them, except through the caller's.
+    pub(crate) async fn after_revocation(
+        self,
+        admin: &str,
+        cascade: bool,
+    ) -> Result<Vec<v1::AccessItem>, ClusterError> {
+        let spared = user_name(&self.caller).map(str::to_owned);
+        // The caller was checked before the revocation, which may have been its own.
+        let editor = Self { caller: Caller::Anonymous, ..self };
+        if cascade {
+            let commit = Box::pin(editor.commit(|catalog| Ok(catalog.cascade(admin, spared.as_deref()))));
+            RequestId::new(editor.context.seed.u64(), 1).scope(commit).await?;
+            editor.enforce_blocks().await?;
+        }
+        let catalog = editor.read().await?;
+        if catalog.accounts.get(admin).and_then(Account::uid).is_some() {
+            wire::warning::add(&match catalog.blocklist.has_name(admin) {
+                true => format!("the account {admin} is blocked until `holdfast user unblock {admin}`"),
+                false => format!(
+                    "user {admin} can still log in over SMB and use NFS: `holdfast user block {admin}` ends that"
+                ),
+            });
+        }
+        let unknown = catalog.count_without_history();
+        if cascade && unknown > 0 {
+            wire::warning::add(&format!(
+                "before format level 3, the cluster did not record who created an account or set its password. That \
+                 concerns {unknown} of them: look for account.create and account.passwd in `holdfast audit`"
+            ));
+        }
+        Ok(catalog.changed_by(admin))
     }
 
     /// Ends a block. Returns a warning if there was none.
@@ -306,6 +340,7 @@ impl NewPassword {
             let stored = catalog.identity(name)?;
             let user = LocalUser { secret: self.smb_secret, ..stored.value.clone() };
             update = update.put(name, &user, Condition::Unchanged(stored.modified));
+            update = catalog.note_password(update, user.run_as.uid);
         }
         Ok(update)
     }

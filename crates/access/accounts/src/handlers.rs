@@ -11,7 +11,7 @@ use wire::v1::accounts_server::Accounts;
 use wire::{Page, RpcResult, v1};
 
 use crate::catalog::Catalog;
-use crate::{AccountContext, Editor, listing};
+use crate::{AccountContext, Editor, access, listing};
 
 /// The most items in each list of a `ResolveRequest`.
 const RESOLVED_MAX: usize = 1000;
@@ -54,6 +54,11 @@ impl Accounts for AccountsService {
 
     async fn get_account(&self, request: Request<v1::AccountName>) -> RpcResult<v1::UserAccount> {
         self.describe_account(request.into_inner().name).await
+    }
+
+    async fn get_access(&self, request: Request<v1::AccountName>) -> RpcResult<v1::AccountAccess> {
+        let name = request.into_inner().name;
+        self.query_accounts(move |view, catalog| access::report(view, catalog, &name)).await
     }
 
     async fn list_accounts(&self, request: Request<v1::ListAccountsRequest>) -> RpcResult<v1::ListAccountsResponse> {

@@ -13,16 +13,20 @@
 //! | `account`, `catalog` | one account, and all the records that changes are based on |
 //! | `ids`, `plan` | the choice of IDs, and the writes of each change; both are pure |
 //! | `blocking` | the changes of the blocklist, and what a block leaves open; pure too |
+//! | `history` | which admins have given access to an account, and what the revocation of one ends |
+//! | `access` | the list of every way in that a user has |
 //! | `editor` | distributes secrets, commits, and waits for the effect |
 //! | `listing` | the responses |
 //! | `passwords` | hashes, one-time codes, the limit on failures, and the steps of a sign-in |
 
+mod access;
 mod account;
 mod blocking;
 mod catalog;
 mod context;
 mod editor;
 mod handlers;
+mod history;
 mod ids;
 mod listing;
 mod passwords;
@@ -32,5 +36,6 @@ mod users;
 pub use self::context::AccountContext;
 pub use self::editor::Editor;
 pub use self::handlers::AccountsService;
+pub use self::history::alerts;
 pub use self::passwords::{Passwords, PendingCode, SignInOutcome, SmbPassword};
 pub use self::users::{Invitation, certifiers};

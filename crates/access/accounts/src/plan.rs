@@ -59,6 +59,7 @@ impl Catalog {
         self.join(&mut user, &request.groups)?;
         let role = if request.role == 0 { String::new() } else { format!(", role {}", request.role().name()) };
         let former = self.directory.user_name(id).map(|former| format!(", formerly {former}")).unwrap_or_default();
+        let update = self.note_creation(update, id, request.role != 0);
         let event = self.summary(name, &user) + &role + &former;
         Ok(update.put(name, &user, Condition::Absent).audited(Action::CreateAccount, event))
     }
@@ -74,7 +75,7 @@ impl Catalog {
         user.is_admin = request.file_admin.unwrap_or(user.is_admin);
         self.leave(&mut user, &request.remove_groups)?;
         self.join(&mut user, &request.add_groups)?;
-        let update = self.repin(&stored.value.run_as, &user.run_as);
+        let update = self.note_change(self.repin(&stored.value.run_as, &user.run_as), user.run_as.uid, request)?;
         let update = update.put(name, &user, Condition::Unchanged(stored.modified));
         Ok(update.audited(Action::UpdateAccount, self.summary(name, &user) + reset))
     }
@@ -104,7 +105,7 @@ impl Catalog {
         let summary = self.summary(&name, &LocalUser { run_as, is_admin, secret: None });
         let member = DomainMember { domain_sid: self.directory.domain_sid().unwrap_or_default().to_owned(), groups };
         let update = self.repin(&before, &after).put(&uid.to_string(), &member, Condition::Any);
-        Ok(update.audited(Action::UpdateAccount, summary))
+        Ok(self.note_change(update, uid, request)?.audited(Action::UpdateAccount, summary))
     }
 
     /// Resolves the names of groups that a domain user is to join or leave, and adds the administrators if

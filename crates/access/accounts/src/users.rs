@@ -28,10 +28,10 @@ use wire::v1::users_server::Users;
 use wire::{ErrorCode, Failure, Numbered as _, Page, RequestId, RpcResult, invalid_setting, v1};
 
 use crate::account::{Account, check_spelling};
-use crate::{AccountContext, AccountsService, passwords};
+use crate::{AccountContext, AccountsService, Editor, passwords};
 
 /// The most admins in [`User::certified_by`], which bounds the size of the record.
-const CERTIFIERS_MAX: usize = 256;
+pub(super) const CERTIFIERS_MAX: usize = 256;
 /// The most rounds of a cascading revocation. It ends even if the affected users keep creating others; the response
 /// lists those that remain.
 const CASCADE_ROUNDS_MAX: usize = 8;
@@ -138,6 +138,7 @@ impl Users for AccountsService {
         let (caller, now) = (caller(&request), context.now());
         let own_name = user_name(&caller).map(str::to_owned);
         context.state.read(move |view| acting_admins(&view, &caller, now)).await?;
+        let editor = Editor::new(context, &request)?;
         let v1::RevokeUserRequest { name, cascade } = request.into_inner();
         let admin = name.clone();
         let mut wanted = vec![context.state.read(move |view| existing::<User>(&view, &name)).await?];
@@ -163,12 +164,7 @@ impl Users for AccountsService {
             }
         }
         context.revocations.refresh().await?;
-        let identity = context.state.read_local(move |view| view.record::<LocalUser>(&admin)).await?;
-        if let Some(Stored { name, .. }) = identity.filter(|identity| identity.value.secret.is_some()) {
-            wire::warning::add(&format!(
-                "user {name} can still log in over SMB: `holdfast user delete {name}` ends that"
-            ));
-        }
+        response.accounts = Box::pin(editor.after_revocation(&admin, cascade)).await?;
         Ok(Response::new(response))
     }
 
@@ -191,7 +187,7 @@ pub(super) fn caller<T>(request: &Request<T>) -> Caller {
     request.extensions().get::<Caller>().cloned().unwrap_or(Caller::Anonymous)
 }
 
-fn user_name(caller: &Caller) -> Option<&str> {
+pub(super) fn user_name(caller: &Caller) -> Option<&str> {
     match caller {
         Caller::User { name, .. } => Some(name),
         _ => None,
@@ -231,7 +227,11 @@ pub(super) fn password_owner(
 
 /// Returns the valid users that have `admin` among their certifiers, and the names of the nodes that `admin` has
 /// invited.
-fn admitted_by(view: &View, admin: &String, now: Timestamp) -> Result<(Vec<Stored<User>>, Vec<String>), ClusterError> {
+pub(super) fn admitted_by(
+    view: &View,
+    admin: &String,
+    now: Timestamp,
+) -> Result<(Vec<Stored<User>>, Vec<String>), ClusterError> {
     let mut users = view.records::<User>()?;
     users.retain(|user| user.value.is_active(now) && user.value.certified_by.contains(admin));
     let mut nodes = Vec::new();

@@ -22,8 +22,8 @@ mod text;
 mod time;
 
 pub use access::account::{
-    ADMINISTRATORS_GID, AUTHENTICATED_GID, AccountsVersion, BUILT_IN_GROUPS, DOMAIN_IDS, DomainAccount, DomainMember,
-    FormerId, LocalGroup, LocalUser, Login, SYSTEM_GID, SignInPolicy, USERS_GID,
+    ADMINISTRATORS_GID, AUTHENTICATED_GID, AccountHistory, AccountsVersion, BUILT_IN_GROUPS, DOMAIN_IDS, DomainAccount,
+    DomainMember, FormerId, LocalGroup, LocalUser, Login, SYSTEM_GID, SignInPolicy, USERS_GID,
 };
 pub use access::acl::{Acl, Grant, Trustee};
 pub use access::blocklist::{BlockedUser, Blocklist};

@@ -12,10 +12,10 @@ use runtime::Seed;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use types::{
-    Account, AccountsVersion, Blocklist, ClusterId, DomainAccount, DomainMember, Export, FloatingAddress, FormerId,
-    Job, Labels, Limits, Lin, LocalGroup, LocalUser, Login, PlacementRule, Policy, Pool, Quota, Record as _,
-    RecoverySettings, RemovedDirectory, RepositoryId, Revision, SignInPolicy, SmbDomain, SnapshotSchedule, Target,
-    User,
+    Account, AccountHistory, AccountsVersion, Blocklist, ClusterId, DomainAccount, DomainMember, Export,
+    FloatingAddress, FormerId, Job, Labels, Limits, Lin, LocalGroup, LocalUser, Login, PlacementRule, Policy, Pool,
+    Quota, Record as _, RecoverySettings, RemovedDirectory, RepositoryId, Revision, SignInPolicy, SmbDomain,
+    SnapshotSchedule, Target, User,
 };
 
 use crate::BackupContext;
@@ -54,6 +54,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (LocalGroup::KIND, Recovery::Copied),
     (DomainMember::KIND, Recovery::Copied),
     (FormerId::KIND, Recovery::Copied),
+    (AccountHistory::KIND, Recovery::Copied),
     (Login::KIND, Recovery::Copied),
     (SignInPolicy::KIND, Recovery::Copied),
     (SmbDomain::KIND, Recovery::Copied),

@@ -18,10 +18,11 @@ use wire::{ErrorCode, Failure};
 use zeroize::Zeroizing;
 
 use super::code::CodeKey;
-use super::stored::{ConsoleLogin, LoginSecret, NewLogin};
+use super::stored::{ConsoleLogin, LoginSecret, NewLogin, removal};
 use super::{Verified, check_rules, wrong_password};
 use crate::AccountContext;
 use crate::account::Account;
+use crate::history::has_one_password;
 
 /// How long a sign-in waits for the use of its code to be committed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -203,6 +204,10 @@ impl SmbPassword {
         if blocked.find(Some(current.value.run_as.uid), Some(&current.name)).is_some() {
             return Err(outdated());
         }
+        // The role has ended, if there is one. Extending it must not bring back the former password.
+        let uid = current.value.run_as.uid;
+        let is_shared = context.state.read(move |view| has_one_password(&view, uid)).await?;
+        let update = if is_shared { removal(update, &current.name) } else { update };
         context.commit_with_nt_hash(self.principal(), update, current, &new).await
     }
 }

@@ -43,6 +43,26 @@ impl Record for LocalUser {
     const KIND: &'static str = "SMB user";
 }
 
+/// Which admins have given access to an account. The name of its record is the UID, in decimal.
+///
+/// Each set includes those who had certified the admin, since they may have acted with its key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AccountHistory {
+    /// Who created it; `None` if that was before [`crate::encoding::Feature::AccountHistory`], or in the domain.
+    pub created_by: Option<BTreeSet<String>>,
+    /// Who last set its password. A change by the user does not count, because they could have made that too.
+    pub password_set_by: BTreeSet<String>,
+    /// Who has added it to a group, or made it a file admin.
+    pub promoted_by: BTreeSet<String>,
+    /// Whether that password was set for SMB and the console together.
+    pub has_one_password: bool,
+}
+
+impl Record for AccountHistory {
+    const KIND: &'static str = "account history";
+}
+
 /// A local group. Its record has its name, and each [`LocalUser`] lists its own memberships.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalGroup {

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Blocklist, ClusterId, Condition, Content, Export, FormerId, ImportLock, Lin, LocalGroup, LocalUser, Name, Record,
-    RecordUpdate, SnapshotId, Timestamp,
+    AccountHistory, Blocklist, ClusterId, Condition, Content, Export, FormerId, ImportLock, Lin, LocalGroup, LocalUser,
+    Name, Record, RecordUpdate, SnapshotId, Timestamp,
 };
 
 /// The role of a cluster that is not a primary. The record exists only together with [`ImportLock::RECOVERY`], and needs
@@ -41,8 +41,15 @@ impl ClusterRole {
     /// The name of the only record.
     pub const NAME: &'static str = "cluster";
     /// The kinds of records that a standby keeps equal to those of the primary's last backup, like its quotas.
-    pub const MIRRORED_KINDS: [&'static str; 6] =
-        [LocalGroup::KIND, LocalUser::KIND, FormerId::KIND, Blocklist::KIND, Export::KIND, "share link"];
+    pub const MIRRORED_KINDS: [&'static str; 7] = [
+        LocalGroup::KIND,
+        LocalUser::KIND,
+        FormerId::KIND,
+        AccountHistory::KIND,
+        Blocklist::KIND,
+        Export::KIND,
+        "share link",
+    ];
 
     /// Returns the update that gives a cluster this role, if its lock meets `lock` and its present role meets `role`.
     pub fn assume(&self, lock: Condition, role: Condition) -> RecordUpdate {

@@ -9,7 +9,7 @@ pub enum Feature {
     StartTokens,
     /// Access lists that are stored apart from the ACLs of files.
     AccessLists,
-    /// Records of who created each account or set its password, and of deleted accounts.
+    /// Records of who created each account or set its password.
     AccountHistory,
     /// A share of the file audit for each export.
     FileAuditShares,

@@ -1,5 +1,7 @@
 //! Accounts and groups.
 
+use std::collections::BTreeMap;
+
 use wire::v1;
 
 use crate::{Client, ClientError};
@@ -19,7 +21,33 @@ impl Client {
         Ok(all_pages!(self, action, accounts.list_groups(ListAccountsRequest { ..filter }).groups).groups)
     }
 
+    /// Lists every way in that a user has. It adds items of the kind `link`, and a `session` for each other connection on
+    /// which the user's UID has files open, to those of `Accounts.GetAccess`.
+    pub async fn user_access(&self, name: &str) -> Result<Vec<v1::AccessItem>, ClientError> {
+        let request = v1::AccountName { name: name.to_owned() };
+        let v1::AccountAccess { uid, principals, mut items } = self.get_access(request).await?;
+        let mut connections = BTreeMap::new();
+        for file in self.open_files(v1::ListOpenFilesRequest::default()).await?.files {
+            let actor = file.actor.filter(|actor| uid.is_some() && actor.uid == uid);
+            connections.extend(actor.map(|actor| (file.id, actor.description)));
+        }
+        connections.retain(|id, _| items.iter().all(|item| item.name != *id));
+        for (name, detail) in connections {
+            items.push(v1::AccessItem { kind: "session".to_owned(), name, detail, open: true });
+        }
+        for link in self.shares().await? {
+            // The link of a client belongs to the UID that it was made as; that of an admin to the owner of the file.
+            if principals.contains(&link.creator) || (Some(link.owner) == uid && link.creator.starts_with("client ")) {
+                let (detail, open) = (crate::printable(&link.path), link.state() == v1::ShareState::Active);
+                items.push(v1::AccessItem { kind: "link".to_owned(), name: link.id, detail, open });
+            }
+        }
+        Ok(items)
+    }
+
     rpcs! {
+        /// Returns the part of [`Self::user_access`] that follows from the accounts.
+        get_access(AccountName) -> AccountAccess = accounts.get_access, "list the access of the user";
         /// Creates a local account.
         create_account(CreateAccountRequest) -> UserAccount = accounts.create_account, "create the account";
         /// Changes the groups or rights of a local account, or resets its one-time code.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use backup::{Configuration, SHARE_LINK};
 use repo::{JournalCursor, Listed, Repository};
 use serde_json::{Map, Value, json};
-use types::{ClusterRole, RepositoryId};
+use types::{AccountHistory, ClusterRole, Record as _, RepositoryId};
 
 use crate::job::Source;
 use crate::prepare::{latest_configuration, read_configuration};
@@ -65,7 +65,7 @@ fn settings(configuration: &Configuration, repository: RepositoryId) -> Settings
         add(format!("the quota of {}", quota.account), label, json!(quota.limits), false);
     }
     for record in &configuration.records {
-        if ClusterRole::MIRRORED_KINDS.contains(&record.kind.as_str()) {
+        if ClusterRole::MIRRORED_KINDS.contains(&record.kind.as_str()) && record.kind != AccountHistory::KIND {
             let value = record.json().parse().unwrap_or_default();
             add(format!("{} {:?}", record.kind, record.name), None, value, record.kind == SHARE_LINK);
         }

@@ -79,6 +79,7 @@ const RULES: &[Rule] = &[
     rule("/holdfast.v1.Accounts/CreateAccount", Access::Admin),
     rule("/holdfast.v1.Accounts/UpdateAccount", Access::Admin),
     rule("/holdfast.v1.Accounts/GetAccount", Access::Admin),
+    rule("/holdfast.v1.Accounts/GetAccess", Access::Admin),
     rule("/holdfast.v1.Accounts/ListAccounts", Access::Viewer),
     rule("/holdfast.v1.Accounts/DeleteAccount", Access::Admin),
     rule("/holdfast.v1.Accounts/SetPassword", Access::Admin),

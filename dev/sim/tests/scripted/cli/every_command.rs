@@ -115,6 +115,7 @@ const STEPS: &[(usize, &str, &[&str])] = &[
     (1, "group create finance", &["gid", "members", "name"]),
     (1, "user create ann --group finance --password-file DIR/passphrase", &["groups", "has_password", "name", "uid"]),
     (1, "user update ann --file-admin", &["file_admin", "name", "role"]),
+    (1, "user access ann", &["detail", "kind", "name", "open"]),
     (1, "user block ann", &["blocked", "name"]),
     (1, "user unblock ann", &["blocked", "name"]),
     (1, "user require-code off", &["requires_code"]),

@@ -48,6 +48,12 @@ impl Office {
         self.request("POST /login", "content-type: application/x-www-form-urlencoded", &form)
     }
 
+    /// Returns the open items of `user access`, each as its kind and name.
+    fn ways_in(&self, name: &str) -> Vec<String> {
+        let open = self.root.rows(&format!("user access {name}")).into_iter().filter(|item| item["open"] == true);
+        open.map(|item| format!("{} {}", item["kind"].as_str().unwrap(), item["name"].as_str().unwrap())).collect()
+    }
+
     /// Returns the header with the cookie of a new session.
     fn session(&self, name: &str) -> String {
         let response = self.sign_in(name);
@@ -92,5 +98,74 @@ fn every_spelling_of_a_name_needs_its_code() {
         let page = office.sign_in("ADA");
         assert!(page.contains("?secret=") && !page.contains("no role"), "{page}");
         office.root.fails("user create Ada --role viewer", "only in case");
+    });
+}
+
+#[test]
+fn name_with_two_passwords_is_reported_until_an_admin_sets_one() {
+    simulate(|| {
+        let Office { root, .. } = &Office::start();
+        root.all_ok(&[
+            "user create vera --role viewer",
+            "user passwd vera --password-file DIR/password",
+            "user create vera --password-file DIR/password",
+        ]);
+        let status = root.ok("status");
+        assert!(status.contains("User vera may have") && !status.contains("User ada"), "{status}");
+        root.ok("user passwd vera --password-file DIR/password");
+        assert!(!root.ok("status").contains("two_passwords"));
+    });
+}
+
+#[test]
+fn cascade_ends_the_accounts_and_passwords_of_a_stolen_admin() {
+    simulate(|| {
+        let office = Office::start();
+        let Office { root, users, .. } = &office;
+        root.ok("group create finance");
+        for name in ["ann", "bob", "carl"] {
+            root.ok(&format!("user create {name} --password-file DIR/password"));
+        }
+        users.all_ok(&[
+            &as_user("ada", "user create deputy --role admin --output DIR/deputy"),
+            &as_user("deputy", "user create mole --password-file DIR/password"),
+            &as_user("ada", "user passwd ann --password-file DIR/password"),
+            &as_user("ada", "user passwd bob --password-file DIR/password"),
+            &as_user("ada", "group add finance carl"),
+            "user passwd bob --password-file DIR/password",
+        ]);
+        root.exits(0, "user revoke ada").assert_stderr("accounts, which remain valid: ann, mole");
+        let listed = root.ok("user revoke ada --cascade");
+        for line in ["mole: created by ada; it is blocked", "ann: password set by ada; it is removed"] {
+            assert!(listed.contains(line), "{listed}");
+        }
+        assert_eq!(office.ways_in("ada"), ["promoted carl"]);
+        for (name, is_blocked, has_password) in
+            [("ada", true, false), ("mole", true, false), ("ann", false, false), ("bob", false, true)]
+        {
+            let user = root.json(&format!("user show {name}"));
+            assert!(user["blocked"] == is_blocked && user["has_password"] == has_password, "{user}");
+        }
+    });
+}
+
+#[test]
+fn block_closes_every_way_in_that_is_listed() {
+    simulate(|| {
+        let office = Office::start();
+        office.root.all_ok(&[
+            "group create finance",
+            "user create bob --group finance --password-file DIR/password",
+            "export create finance /finance --allow group:finance=write",
+            "export create board /board --allow user:ada=write",
+            "user create laptop --role client --export finance --run-as bob --output DIR/laptop",
+        ]);
+        let link = office.users.json(&as_user("laptop", "link create /"));
+        let link = format!("link {}", link["id"].as_str().unwrap());
+        assert_eq!(office.ways_in("bob"), ["account bob", "export finance", "client laptop", "password smb", &link]);
+        let page = office.request("GET /users/accounts/bob", &office.session("ada"), "");
+        assert!(page.contains("write /finance, over mounts"), "{page}");
+        office.root.ok("user block bob");
+        assert_eq!(office.ways_in("bob"), [""; 0]);
     });
 }

@@ -99,6 +99,7 @@ async fn reset_code(page: &Page, name: String) -> Result<&'static str, PageError
 /// `submitted` is the form that was rejected, if any.
 async fn render(page: &Page, name: String, submitted: &Fields) -> PageResult {
     let account = page.client().await?.get_account(v1::AccountName { name }).await?;
+    let access = Box::pin(page.client().await?.user_access(&account.name)).await?;
     let groups = groups::local_names(page).await?;
     let action = url(&account.name);
     let question = format!("Delete user {}? Its connections and certificates end. Its files are kept.", account.name);
@@ -116,6 +117,7 @@ async fn render(page: &Page, name: String, submitted: &Fields) -> PageResult {
     let body = html! {
         nav.crumbs { a href="/users" { "All users" } " / " (ui::name(account.name.as_bytes())) }
         (overview(&account))
+        (access_card(&access))
         @if account.from_domain {
             (groups_card(page, &account, submitted, groups))
             p.muted { "Change the password and the other groups of this account in the domain." }
@@ -139,6 +141,20 @@ fn overview(account: &v1::UserAccount) -> Markup {
     let id = html! { @if let Some(uid) = account.uid { (uid) } @else { "none: the account only has a role" } };
     let facts = [("User ID", id), ("Groups", group_names(account)), ("Role", role)];
     html! { section.card { (ui::facts(&facts)) (super::badges(account)) } }
+}
+
+fn access_card(items: &[v1::AccessItem]) -> Markup {
+    let rows = html! {
+        @for item in items {
+            tr {
+                td { (item.kind) }
+                td { (ui::name(item.name.as_bytes())) }
+                td { @if item.open { "open" } @else { "closed" } }
+                td { (ui::name(item.detail.as_bytes())) }
+            }
+        }
+    };
+    html! { section.card { h2 { "Access" } (ui::table(&["Kind", "Name", "State", "Detail"], rows)) } }
 }
 
 fn groups_card(page: &Page, account: &v1::UserAccount, submitted: &Fields, mut groups: Vec<String>) -> Markup {

@@ -90,6 +90,7 @@ pub async fn revoke(page: Page, Path(name): Path<String>) -> PageResult {
             notice.push(format!("It may hold the keys of these {what}, which remain valid: {}.", names.join(", ")));
         }
     }
+    notice.extend(response.accounts.iter().map(|item| format!("Account {}: {}.", item.name, item.detail)));
     Ok(page.redirect(PATH, notice.join(" ")))
 }
 

@@ -128,6 +128,20 @@ pub async fn block(name: &str, blocked: bool, client: &Client, output: &mut Outp
     output.summary(line, &json!({ "name": name, "blocked": blocked }))
 }
 
+/// Lists every way in that a user has.
+pub async fn access(name: &str, client: &Client, output: &mut Output) -> Result<(), CliError> {
+    let row = |item: &v1::AccessItem| {
+        let cells = [item.kind.as_str(), &item.name, if item.open { "open" } else { "closed" }, &item.detail];
+        (cells.map(|text| printable(text.as_bytes())).to_vec(), access_value(item))
+    };
+    let items = client.user_access(name).await?;
+    output.table(&["KIND", "NAME", "STATE", "DETAIL"], &Vec::from_iter(items.iter().map(row)))
+}
+
+pub fn access_value(item: &v1::AccessItem) -> Value {
+    json!({ "kind": item.kind, "name": item.name, "open": item.open, "detail": item.detail })
+}
+
 /// Changes whether the console asks for one-time codes, or with `None` shows it.
 pub async fn require_code(wanted: Option<bool>, client: &Client, output: &mut Output) -> Result<(), CliError> {
     let v1::SignInPolicy { requires_code } = match wanted {

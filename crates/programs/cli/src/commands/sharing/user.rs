@@ -54,6 +54,12 @@ pub enum Command {
         /// User name
         name: String,
     },
+    /// List every way in that a user has: exports, passwords, role, certificates, sessions, links, and what it created as an admin
+    #[command(after_help = examples(&["holdfast user access bob"]))]
+    Access {
+        /// User name
+        name: String,
+    },
     /// Obtain a new certificate, which does not outlast the account; earlier ones remain valid until they expire
     #[command(after_help = examples(&["holdfast user renew", "holdfast user renew laptop --output laptop"]))]
     Renew {
@@ -111,12 +117,15 @@ pub enum Command {
     /// Revoke all certificates of a user, and end its connections, locks, join tokens, console logins and share links
     ///
     /// An admin may have kept the keys of the users that it created or renewed, and of the nodes that joined with its
-    /// tokens. Those are listed.
+    /// tokens, and the passwords that it set. Those are listed.
     #[command(after_help = examples(&["holdfast user revoke backup-bot", "holdfast user revoke mallory --cascade"]))]
     Revoke {
         /// User name
         name: String,
-        /// Also revoke the users that it created or renewed, directly or through other admins, except yourself
+        /// Also end what it created, directly or through other admins, except your own account
+        ///
+        /// Revokes the roles that it created or renewed, blocks its own account and those that it created, and removes the
+        /// passwords that it set.
         #[arg(long)]
         cascade: bool,
     },
@@ -203,6 +212,7 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
         Command::Renew { name, output } => Box::pin(renew(name, output, &client, invocation)).await,
         Command::List => Box::pin(list(&client, &mut invocation.output)).await,
         Command::Show { name } => Box::pin(show(name, &client, &mut invocation.output)).await,
+        Command::Access { name } => Box::pin(account::access(&name, &client, &mut invocation.output)).await,
         Command::Update(arguments) => Box::pin(update(arguments, &client, &mut invocation.output)).await,
         Command::Passwd { name, password_file, remove } => {
             let password = match remove {
@@ -304,8 +314,10 @@ impl Validity {
 
 async fn revoke(request: v1::RevokeUserRequest, client: &Client, invocation: &mut Invocation) -> Result<(), CliError> {
     let name = request.name.clone();
-    let v1::RevokeUserResponse { revoked, certified_users, invited_nodes } = client.revoke_user(request).await?;
-    let remaining = json!({ "certified_users": certified_users, "invited_nodes": invited_nodes });
+    let v1::RevokeUserResponse { revoked, certified_users, invited_nodes, accounts } =
+        client.revoke_user(request).await?;
+    let changed = Vec::from_iter(accounts.iter().map(account::access_value));
+    let remaining = json!({ "accounts": changed, "certified_users": certified_users, "invited_nodes": invited_nodes });
     // The caller may have revoked itself, so the table shows only what the response has.
     let row = |user: &v1::User| {
         let cells = std::iter::once(client::printable(user.name.as_bytes())).chain(role_cells(user));
@@ -313,7 +325,14 @@ async fn revoke(request: v1::RevokeUserRequest, client: &Client, invocation: &mu
     };
     let headings = ["NAME", "ROLE", "EXPORTS", "RUN AS", "EXPIRES", "ACCOUNT ENDS"];
     invocation.output.table(&headings, &Vec::from_iter(revoked.iter().map(row)))?;
+    for item in &accounts {
+        invocation.output.line(client::printable(format!("account {}: {}", item.name, item.detail).as_bytes()))?;
+    }
+    let open = accounts.into_iter().filter(|item| item.open && item.kind != "promoted");
+    let mut open = Vec::from_iter(open.map(|item| item.name));
+    open.dedup();
     let remedies = [
+        (open, "accounts, which remain valid", "set new passwords, or end all but your own with --cascade"),
         (certified_users, "users, which remain valid", "revoke them, or all but yourself with --cascade"),
         (invited_nodes, "nodes, which remain members", "remove any that you do not know with `holdfast node remove`"),
     ];

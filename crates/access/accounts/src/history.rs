@@ -1,0 +1,141 @@
+//! Records which admins have given access to each account, and plans what the revocation of one of them ends.
+
+use std::collections::BTreeSet;
+
+use cluster::{ClusterError, format_level};
+use namespace::{StoreError, View};
+use service::admission::denied;
+use types::encoding::Feature;
+use types::{AccountHistory, Action, BlockedUser, Condition, LocalUser, Login, RecordUpdate, Stored};
+use wire::{AlertCode, v1};
+
+use crate::access::item;
+use crate::account::Account;
+use crate::catalog::Catalog;
+use crate::users::CERTIFIERS_MAX;
+
+impl Catalog {
+    fn history(&self, uid: u32) -> AccountHistory {
+        self.histories.get(&uid.to_string()).map(|stored| stored.value.clone()).unwrap_or_default()
+    }
+
+    fn put_history(&self, update: RecordUpdate, uid: u32, history: &AccountHistory) -> RecordUpdate {
+        if self.keeps_history { update.put(&uid.to_string(), history, Condition::Any) } else { update }
+    }
+
+    fn admins(&self) -> BTreeSet<String> {
+        self.acting_admins.iter().cloned().collect()
+    }
+
+    /// Adds the write that notes who creates an account. A role that is created with it gets the same password.
+    pub fn note_creation(&self, update: RecordUpdate, uid: u32, has_role: bool) -> RecordUpdate {
+        let history =
+            AccountHistory { created_by: Some(self.admins()), has_one_password: has_role, ..Default::default() };
+        self.put_history(update, uid, &history)
+    }
+
+    /// Adds the write that notes who sets or removes a password.
+    pub fn note_password(&self, update: RecordUpdate, uid: u32) -> RecordUpdate {
+        let history = AccountHistory { password_set_by: self.admins(), has_one_password: true, ..self.history(uid) };
+        self.put_history(update, uid, &history)
+    }
+
+    /// Adds the write that notes who makes `request`, if that gives the account more rights.
+    pub fn note_change(
+        &self,
+        update: RecordUpdate,
+        uid: u32,
+        request: &v1::UpdateAccountRequest,
+    ) -> Result<RecordUpdate, ClusterError> {
+        if request.add_groups.is_empty() && request.file_admin != Some(true) {
+            return Ok(update);
+        }
+        let mut history = self.history(uid);
+        history.promoted_by.extend(self.admins());
+        if history.promoted_by.len() > CERTIFIERS_MAX {
+            return Err(denied(format!(
+                "over {CERTIFIERS_MAX} admins have changed this user: use the admin socket of a node"
+            )));
+        }
+        Ok(self.put_history(update, uid, &history))
+    }
+
+    /// Returns the number of local accounts whose creator is unknown.
+    pub fn count_without_history(&self) -> usize {
+        self.identities().filter(|user| self.history(user.value.run_as.uid).created_by.is_none()).count()
+    }
+
+    /// Lists the present accounts that `admin` has created or changed.
+    pub fn changed_by(&self, admin: &str) -> Vec<v1::AccessItem> {
+        let mut items = Vec::new();
+        let uids = self.histories.keys().filter_map(|key| key.parse::<u32>().ok());
+        for uid in uids.filter(|uid| !self.directory.retired_uids().contains(uid)) {
+            let Some(name) = self.directory.user_name(uid) else { continue };
+            let history = self.history(uid);
+            let is_open = self.blocklist.find(Some(uid), None).is_none();
+            if history.created_by.is_some_and(|admins| admins.contains(admin)) {
+                let state = if is_open { "it is still valid" } else { "it is blocked until `holdfast user unblock`" };
+                items.push(item("created", &name, format!("created by {admin}; {state}"), is_open));
+            }
+            if history.password_set_by.contains(admin) {
+                let is_set = self.identity(&name).is_ok_and(|user| user.value.secret.is_some());
+                let state = if is_set { "it is still valid" } else { "it is removed: see `holdfast user passwd`" };
+                items.push(item("set-password", &name, format!("password set by {admin}; {state}"), is_open && is_set));
+            }
+            if history.promoted_by.contains(admin) {
+                let detail = format!("added to groups by {admin}; check them with `holdfast user show`");
+                items.push(item("promoted", &name, detail, is_open));
+            }
+        }
+        items
+    }
+
+    /// Returns the writes that block the account of `admin` and those that it has created, and remove each SMB password
+    /// that it may know. The account `spared` is left alone.
+    pub fn cascade(&self, admin: &str, spared: Option<&str>) -> RecordUpdate {
+        let mut update = RecordUpdate::default();
+        // The limit of the list is ignored, because the admin may have filled it. The number of accounts has a limit too.
+        let mut list = self.blocklist.clone();
+        for Stored { name, value: user, modified, .. } in
+            self.identities().filter(|user| Some(user.name.as_str()) != spared)
+        {
+            let uid = user.run_as.uid;
+            let history = self.history(uid);
+            let is_owned = name == admin || history.created_by.is_some_and(|admins| admins.contains(admin));
+            if user.secret.is_some() && (is_owned || history.password_set_by.contains(admin)) {
+                update = update.put(name, &LocalUser { secret: None, ..user.clone() }, Condition::Unchanged(*modified));
+            }
+            if is_owned && list.find(Some(uid), None).is_none() {
+                // A role that is still valid is one that the admin has never had access to.
+                let name = if self.active_role(name).is_some() { uid.to_string() } else { name.clone() };
+                list.users.push(BlockedUser { name, uid: Some(uid), since: self.now });
+            }
+        }
+        self.put_blocklist(update, &list)
+            .audited(Action::BlockUser, format!("{admin}: with the accounts that it has created"))
+    }
+}
+
+/// Returns whether an admin has given the account with this UID one password for SMB and the console.
+pub fn has_one_password(view: &View, uid: u32) -> Result<bool, StoreError> {
+    Ok(view.record::<AccountHistory>(&uid.to_string())?.is_some_and(|history| history.value.has_one_password))
+}
+
+/// Returns an alert for each name whose SMB and console passwords are not known to be the same. Their hashes cannot be
+/// compared. Performs blocking I/O.
+pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, StoreError> {
+    let mut alerts = Vec::new();
+    if !format_level::is_enabled(view, Feature::AccountHistory)? {
+        return Ok(alerts);
+    }
+    for Stored { name, .. } in view.records::<Login>()? {
+        if let Account { identity: Some(identity), login: Some(_), .. } = Account::read(view, &name)?
+            && identity.value.secret.is_some()
+            && !has_one_password(view, identity.value.run_as.uid)?
+        {
+            let summary = format!("User {name} may have different passwords for SMB and the console.");
+            alerts.push(AlertCode::TwoPasswords.alert(&name, summary));
+        }
+    }
+    Ok(alerts)
+}
