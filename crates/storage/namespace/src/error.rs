@@ -60,8 +60,10 @@ pub enum DatabaseFault {
 }
 
 /// RocksDB errors can only be classified by message prefix. The first match wins.
-const PREFIXES: [(&str, DatabaseFault); 4] = [
+const PREFIXES: [(&str, DatabaseFault); 5] = [
     ("Corruption: ", DatabaseFault::Corruption),
+    // A read-only open has found a truncated list of tables.
+    ("Invalid argument: Column family not found", DatabaseFault::Corruption),
     ("IO error: No such file or directory", DatabaseFault::Corruption),
     ("IO error: No space left on device", DatabaseFault::NoSpace),
     ("IO error: ", DatabaseFault::Io),

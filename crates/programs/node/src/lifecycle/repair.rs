@@ -153,8 +153,7 @@ fn explain(error: ConsensusError, data_dir: &Path) -> NodeError {
 }
 
 fn report(salvage: &Salvage, dir: &DataDir) -> String {
-    let aside = dir.raft().join("damaged");
-    let found = format!("Damage: {}\nThe damaged files are kept in {}.", salvage.damage, aside.display());
+    let found = format!("Damage: {}\nThe damaged files are kept in {}.", salvage.damage, salvage.kept_in.display());
     if salvage.losses.is_empty() {
         return format!("{found}\nNothing was lost. Start the node as usual.");
     }

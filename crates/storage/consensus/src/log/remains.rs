@@ -42,6 +42,8 @@ struct Segments {
 pub(crate) struct Entries {
     /// Describes the first damage.
     pub damage: Option<String>,
+    /// The entry before the first, if the log has been purged.
+    pub purged: Option<Position>,
     /// The highest position that any header names.
     pub last: Option<Position>,
     /// The last intact membership, with its position.
@@ -194,7 +196,10 @@ impl Entries {
             let expected = self.last.map_or(0, |last| last.index);
             self.report(&LogError::Gap { path, expected });
         }
-        self.first_segment = self.first_segment.or(Some(number));
+        if self.first_segment.is_none() {
+            self.first_segment = Some(number);
+            self.purged = header.and_then(|(previous, _)| previous);
+        }
         self.has_end = header.is_some() || !records.is_empty();
         self.last = self.last.max(header.and_then(|(previous, _)| previous)).max(last);
         records.iter().for_each(|record| self.add_record(record));

@@ -24,7 +24,7 @@ use crate::raft::BusyTimer;
 use crate::read::{Lease, ReadBatcher, leader_round};
 use crate::repair::{Incomplete, Partner, record_membership};
 use crate::snapshot::{LaggingMembers, SnapshotCache, SnapshotReceiver};
-use crate::state::{StateError, StateStore};
+use crate::state::{StateError, StateStore, read_applied};
 use crate::{ConsensusError, Handle, Options, Timing, Transport};
 
 /// Maximum entries per replication message; the log limits their bytes.
@@ -273,6 +273,7 @@ fn open(options: &Options, context: &Context) -> Result<(LogStore, StateStore), 
         metrics: LogMetrics::new(&metrics),
     };
     let log = LogStore::open(&check_log(options, &context.files)?, log_options)?;
+    check_state_reaches_log(&log, &context.files, &state, options)?;
     let store = match &options.state_damage {
         Some(reason) => StateStore::open_damaged(&context.files, &state, reason)?,
         None => StateStore::open(&context.files, &state)?,
@@ -280,12 +281,31 @@ fn open(options: &Options, context: &Context) -> Result<(LogStore, StateStore), 
     store.current().resize_cache(options.cache_bytes);
     let applied = store.applied()?.position.map(|position| position.index);
     check_committed(&log, applied, options)?;
-    match log.purged().map(|purged| purged.index) {
-        Some(purged) if applied.is_none_or(|applied| applied < purged) => {
-            Err(ConsensusError::StateBehindLog { node: options.node, applied, purged, data_dir: options.data_dir() })
-        }
-        _ => Ok((log, store)),
+    Ok((log, store))
+}
+
+/// Rejects a state that ends before the log begins. Blocks.
+///
+/// This must precede an open for writing. RocksDB takes a truncated manifest for an interrupted write, returns to an earlier
+/// state, and deletes the later tables. That is harmless only if the log can rebuild them.
+fn check_state_reaches_log(
+    log: &LogStore,
+    files: &Files,
+    state: &Path,
+    options: &Options,
+) -> Result<(), ConsensusError> {
+    let Some(purged) = log.purged().map(|purged| purged.index) else { return Ok(()) };
+    let store = StateStore::locate(files, state)?.current;
+    let applied = read_applied(files, &store)?.position.map(|position| position.index);
+    if applied < Some(purged) {
+        return Err(ConsensusError::StateBehindLog {
+            node: options.node,
+            applied,
+            purged,
+            data_dir: options.data_dir(),
+        });
     }
+    Ok(())
 }
 
 /// Rejects a log that lost synced entries. The commit hint is written after its entries are synced, and committed

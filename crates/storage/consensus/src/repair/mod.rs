@@ -2,7 +2,7 @@
 //!
 //! [`heal`] makes only repairs that lose no committed entry of the group. [`Salvage`] is for a member that cannot
 //! get the data from another voter, and may lose changes. Both move the damaged files to the directory `damaged`, which
-//! keeps only the latest of each kind.
+//! keeps only the latest of each kind. A salvage that loses something renames it, so that no later repair replaces them.
 //!
 //! The durable steps of [`heal`] are: write [`Incomplete`] if entries will be missing, move the state aside, prepare the new
 //! log, move the old one aside, rename the new one. After a crash the next start finishes the last step, or finds the
@@ -13,7 +13,6 @@ mod salvage;
 
 use std::path::Path;
 
-use namespace::ClosedStore;
 use runtime::Files;
 use tracing::error;
 
@@ -22,7 +21,7 @@ pub use self::salvage::Salvage;
 use crate::log::{LogDir, Remains};
 use crate::member::start::check_log;
 use crate::raft::position::Position;
-use crate::state::{AppliedState, StateError, StateStore, StoreDirs, applied_state, verify_store};
+use crate::state::{AppliedState, StateError, StateStore, StoreDirs, read_applied, verify_store};
 use crate::{ConsensusError, LogError, Options};
 
 const DAMAGED: &str = "damaged";
@@ -94,7 +93,7 @@ impl Findings {
     fn gather(options: &Options, files: &Files) -> Result<Self, ConsensusError> {
         let log = Remains::read(files, check_log(options, files)?, options.node)?;
         let store = StateStore::locate(files, &options.dir.join("state"))?;
-        let (applied, state_damage) = examine_state(files, &store.current)?;
+        let (applied, state_damage) = examine_state(files, &store.current, &log)?;
         let incomplete = Incomplete::read(files, &options.dir)?;
         let known =
             [log.entries.membership.clone(), applied.membership.clone(), markers::read_membership(files, &options.dir)];
@@ -121,7 +120,7 @@ impl Findings {
         let source = if files.exists(&segments).map_err(LogError::from)? { segments } else { dir.segments.clone() };
         let log = Remains::read_from(files, source, dir, options.node)?;
         let store = StoreDirs { current: StateStore::locate(files, &state)?.current, next: self.store.next.clone() };
-        let (applied, state_damage) = examine_state(files, &store.current)?;
+        let (applied, state_damage) = examine_state(files, &store.current, &log)?;
         let is_best = log.reach(applied.position) >= self.log.reach(self.base());
         let options = options.clone();
         let files = files.clone();
@@ -186,13 +185,15 @@ impl Findings {
 }
 
 /// Returns the position of the store in `dir` as far as it can be read, and a description of any damage.
-fn examine_state(files: &Files, dir: &Path) -> Result<(AppliedState, Option<String>), StateError> {
-    if !files.exists(&dir.join("CURRENT"))? {
-        return Ok((AppliedState::default(), None));
+fn examine_state(files: &Files, dir: &Path, log: &Remains) -> Result<(AppliedState, Option<String>), StateError> {
+    if files.exists(&dir.join("CURRENT"))?
+        && let Err(error) = verify_store(files, dir)
+    {
+        return Ok((read_applied(files, dir).unwrap_or_default(), Some(error.damage().ok_or(error)?)));
     }
-    let applied = || -> Result<AppliedState, StateError> { applied_state(&ClosedStore::open(dir)?.applied()?) };
-    match verify_store(files, dir) {
-        Ok(_) => Ok((applied()?, None)),
-        Err(error) => Ok((applied().unwrap_or_default(), Some(error.damage().ok_or(error)?))),
-    }
+    let applied = read_applied(files, dir)?;
+    // Such a store may have tables that its manifest no longer lists, so it must be moved aside and never opened for writing.
+    let is_behind = files.exists(dir)? && log.entries.purged.is_some_and(|purged| applied.end() <= purged.index);
+    let damage = is_behind.then(|| format!("the state in {} ends before the Raft log begins", dir.display()));
+    Ok((applied, damage))
 }

@@ -7,18 +7,18 @@
 //! the log are replaced afterwards, and an interrupted repair can be repeated.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use namespace::ClosedStore;
 use runtime::Files;
 
-use super::{Findings, Incomplete};
+use super::{DAMAGED, Findings, Incomplete};
 use crate::apply::store_entries;
 use crate::log::LogDir;
 use crate::member::force::next_generation;
 use crate::raft::payload;
 use crate::raft::position::Position;
-use crate::state::{StateError, StateStore, applied_state};
+use crate::state::{StateError, StateStore, read_applied};
 use crate::{ConsensusError, LogError, Options};
 
 /// The paths that are listed for lost entries.
@@ -39,6 +39,8 @@ pub struct Salvage {
     pub damage: String,
     /// What the repair gives up, in lines for an administrator; empty if nothing.
     pub losses: Vec<String>,
+    /// The directory that has the damaged files afterwards.
+    pub kept_in: PathBuf,
 }
 
 impl Salvage {
@@ -71,8 +73,9 @@ impl Salvage {
             found.catch_up(&damage)?;
         }
         let base = if has_copy { found.applied.position } else { found.base().filter(|_| !is_discarded) };
-        let mut salvage = Self { found, base, has_copy, current, is_discarded, damage, losses: Vec::new() };
-        let is_usable = !has_copy || salvage.copy_state()?;
+        let kept_in = options.dir.join(DAMAGED);
+        let mut salvage = Self { found, base, has_copy, current, is_discarded, damage, losses: Vec::new(), kept_in };
+        let is_usable = !has_copy || (salvage.found.log.reach(base).is_some() && salvage.copy_state()?);
         let is_complete = salvage.found.log.completes(base);
         let is_empty = salvage.found.log.reach(base).is_none();
         if !is_usable || (is_empty && (!is_complete || has_lost_state)) {
@@ -83,6 +86,9 @@ impl Salvage {
         }
         if has_lost_state {
             salvage.losses.push("Any changes that only the other voters have.".to_owned());
+        }
+        if !salvage.losses.is_empty() {
+            salvage.kept_in = salvage.found.unused_archive()?;
         }
         Ok(salvage)
     }
@@ -135,7 +141,7 @@ impl Salvage {
 
     /// Moves the damaged files aside, and puts what was saved in their place. Blocks.
     pub fn commit(self) -> Result<(), ConsensusError> {
-        let Self { found, base, has_copy, current, is_discarded, losses, .. } = self;
+        let Self { found, base, has_copy, current, is_discarded, losses, kept_in, .. } = self;
         if !losses.is_empty() || found.log.term.is_none() {
             let last = found.log.entries.last.max(base).map(|last| last.term);
             found.log.write_vote(next_generation(found.log.term.max(last).unwrap_or(0)))?;
@@ -156,11 +162,30 @@ impl Salvage {
         if let Some(incomplete) = found.incomplete {
             Incomplete { has_lost_state: false, ..incomplete }.write(&found.files, &found.options.dir)?;
         }
-        Ok(())
+        Ok(found.archive_damaged(&kept_in)?)
     }
 }
 
 impl Findings {
+    /// Returns a new name for the files of a repair that loses something. They are the last copy of that.
+    fn unused_archive(&self) -> Result<PathBuf, LogError> {
+        let archive = |number: u32| self.options.dir.join(format!("{DAMAGED}-{number}"));
+        let mut number = 1;
+        while self.files.exists(&archive(number))? {
+            number += 1;
+        }
+        Ok(archive(number))
+    }
+
+    fn archive_damaged(&self, archive: &Path) -> Result<(), LogError> {
+        let damaged = self.options.dir.join(DAMAGED);
+        if damaged != archive && self.files.exists(&damaged)? {
+            self.files.rename(&damaged, archive)?;
+            self.files.sync_dir(&self.options.dir)?;
+        }
+        Ok(())
+    }
+
     /// Applies the entries that a crash or a failed flush has kept from a damaged state, up to the first that meets the
     /// damage. They were acknowledged, and a copy that has lost files cannot apply them.
     fn catch_up(&mut self, damage: &str) -> Result<(), StateError> {
@@ -171,7 +196,7 @@ impl Findings {
         if let Err(error) = self.apply_reachable(damage) {
             tracing::warn!(%error, "cannot apply the whole Raft log to the damaged state");
         }
-        self.applied = applied_state(&ClosedStore::open(&self.store.current)?.applied()?)?;
+        self.applied = read_applied(&self.files, &self.store.current)?;
         Ok(())
     }
 

@@ -8,6 +8,6 @@ mod store;
 
 pub(crate) use checkpoint::{Checkpoint, FileEntry, Manifest, digest_of, verify_store};
 pub use error::StateError;
-pub(crate) use store::{AppliedState, StateStore, StoreDirs, applied_state};
+pub(crate) use store::{AppliedState, StateStore, StoreDirs, read_applied};
 #[cfg(feature = "fuzzing")]
 pub(crate) use store::{decode_pointer, encode_pointer};

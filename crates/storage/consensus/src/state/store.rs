@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use namespace::{Store, View};
+use namespace::{ClosedStore, Store, View};
 use parking_lot::{Mutex, RwLock};
 use runtime::Files;
 use tracing::{error, info, warn};
@@ -244,6 +244,14 @@ impl StateStore {
             warn!(%error, "cannot remove the old state store; it will be removed at the next start");
         }
     }
+}
+
+/// Reads the position of the closed store in `dir` without changing it. A missing store has applied nothing. Blocks.
+pub(crate) fn read_applied(files: &Files, dir: &Path) -> Result<AppliedState, StateError> {
+    if !files.exists(&pointer(dir))? {
+        return Ok(AppliedState::default());
+    }
+    applied_state(&ClosedStore::open(dir)?.applied()?)
 }
 
 /// Decodes the position and membership that the store keeps as opaque bytes.

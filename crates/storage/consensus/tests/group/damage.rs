@@ -1,10 +1,12 @@
 //! Members whose log or state store is damaged.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::{ConsensusError, Damage, Salvage, Stopped};
-use runtime::{Clock, Files};
+use consensus::{ConsensusError, Context, Damage, Salvage, Stopped};
+use runtime::{Clock, Files, Metrics, Tasks};
 use tempfile::TempDir;
 use types::{Change, NodeId, Operation, Request};
 
@@ -12,6 +14,7 @@ use crate::fixture::{
     Net, Node, Setup, TIMEOUT, add_voter, assert_converged, create_file, group_with_lagging_member, has_file, image,
     names, options, read, start_three,
 };
+use crate::net::MemberTransport;
 
 /// Overwrites part of the first block of each table, in place. A running member may delete files meanwhile.
 fn damage_tables(dir: &Path) {
@@ -295,4 +298,61 @@ async fn only_voter_heals_an_applied_entry_and_salvages_the_log_before_another()
     let node = Node::start_prepared(&net, 1, dir, &setup, force).await.unwrap();
     let view = read(&node).await;
     assert!(!has_file(&view, "unflushed") && view.check().unwrap().is_empty());
+    for kept in ["raft/damaged-1/log", "raft/damaged-2/log", "raft/damaged-2/state"] {
+        assert!(node.dir.path().join(kept).exists(), "{kept}");
+    }
+}
+
+/// Returns the contents of all tables in a member's directory.
+fn tables(dir: &TempDir) -> BTreeSet<Vec<u8>> {
+    let tables = names(dir.path()).into_iter().filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
+    tables.map(|path| Files::real().read(&path).unwrap()).collect()
+}
+
+/// Returns the services for the first member while it is stopped.
+fn context(net: &Net) -> Context {
+    let clock = Clock::real();
+    let transport =
+        MemberTransport { from: NodeId(1), net: net.clone(), clock: clock.clone(), tasks: Tasks::new("wire") };
+    let transport = Arc::new(transport);
+    Context { tasks: Tasks::new("test"), clock, files: Files::real(), metrics: Metrics::new(), transport }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn truncated_manifest_costs_no_table() {
+    let net = Net::default();
+    let setup = Setup::default();
+    let node = Node::start(&net, 1, &setup).await;
+    node.handle.initialize().await.unwrap();
+    create_file(&node, "earlier").await;
+    node.handle.scrub().unwrap();
+    create_file(&node, "later").await;
+    let intact = stop(node).await;
+    // This makes the log begin after the state.
+    damage_entry(&intact, "earlier");
+    assert!(heal(1, &intact, &setup).unwrap());
+
+    let cuts: [fn(u64) -> u64; 3] = [|length| length - 100, |length| length / 2, |length| length / 10];
+    for (round, cut) in cuts.into_iter().enumerate() {
+        let dir = image(intact.path());
+        let store = names(&dir.path().join("raft/state/store-00000001"));
+        let manifest = store.iter().rfind(|path| path.to_string_lossy().contains("MANIFEST")).unwrap();
+        let manifest = setup.files.open_update(manifest).unwrap();
+        manifest.set_len(cut(manifest.len().unwrap())).unwrap();
+        let before = tables(&dir);
+
+        let options = options(NodeId(1), &dir, &setup);
+        let refused = Stopped::open(options.clone(), context(&net)).await.err();
+        assert!(refused.as_ref().is_some_and(ConsensusError::is_damage), "round {round}: {refused:?}");
+        let healed = heal(1, &dir, &setup);
+        assert!(matches!(healed, Err(ConsensusError::NeedsRepair { is_log_intact: false, .. })), "{healed:?}");
+        match Salvage::prepare(&options, &setup.files) {
+            Ok(salvage) => {
+                salvage.commit().unwrap();
+                Stopped::open(options, context(&net)).await.unwrap();
+            }
+            Err(error) => assert!(round > 0 && matches!(error, ConsensusError::BeyondRepair { .. }), "{error}"),
+        }
+        assert_eq!(before.difference(&tables(&dir)).count(), 0, "round {round}");
+    }
 }

@@ -90,6 +90,9 @@ impl ClosedStore {
 
     /// Returns the apply position.
     pub fn applied(&self) -> Result<Applied, StoreError> {
+        if meta::format(&*self.database)?.is_none() {
+            return Ok(Applied::default());
+        }
         let ProgressRow { index, position, membership, .. } = meta::progress(&*self.database)?;
         Ok(Applied { index, position, membership })
     }
