@@ -1,6 +1,7 @@
 //! The running member, which connects all other parts of the crate.
 
 mod erased;
+mod flush;
 pub(crate) mod force;
 mod handle;
 mod monitor;

@@ -213,6 +213,7 @@ pub(crate) async fn start_with_flush(
         applied_end,
         read_requested,
     });
+    member.flush_periodically(files.clone());
     member.watch_for_rollback(log, log_end, files);
     Ok(Handle::new(member))
 }

@@ -30,7 +30,7 @@ pub fn shell(cli: &Cli, lines: &[&str]) -> String {
 }
 
 /// Stores a local file of random bytes under the same name in the cluster.
-fn put(cli: &Cli, name: &str) {
+pub fn put(cli: &Cli, name: &str) {
     write_random(&cli.dir().join(name), 100_000);
     cli.ok(&format!("fs put {name} /{name}"));
 }
