@@ -71,7 +71,7 @@ alert_codes! {
         "If the other nodes agree with each other, stop the node and run `holdfast node remove SUBJECT`.";
     MetadataDamaged = "metadata_damaged", Error,
         "Some files or settings may be unreadable on the node, and it may stop.",
-        "If another voter is intact, start it: the node then repairs itself. Otherwise back up what is readable, stop the \
+        "If another node is intact, start it: the node then repairs itself. Otherwise back up what is readable, stop the \
          node and run `holdfastd --repair`: see docs/runbooks.md.";
     MetadataReverted = "metadata_reverted", Error,
         "The later changes are missing, but their blocks are kept. No backup runs, and removing older files frees no space.",

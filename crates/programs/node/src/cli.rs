@@ -76,6 +76,9 @@ pub struct Arguments {
     /// itself. The damaged files are kept. See docs/runbooks.md.
     #[arg(long, conflicts_with = "force_new_cluster")]
     pub repair: bool,
+    /// Let --repair give up changes that a node without a vote may still have
+    #[arg(long, requires = "repair")]
+    pub accept_loss: bool,
     /// Keep the blocks of a lost cluster on the volumes for `holdfast cluster recover`, when creating or joining a new one
     ///
     /// The recovery then reuses them instead of downloading them, and `holdfast cluster holds` shows the rest. A member

@@ -8,9 +8,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster::ClusterError;
-use consensus::Damage;
+use consensus::{Damage, StateSource, Vote};
 use control::{Task, TaskRunner};
 use runtime::{Clock, blocking};
+use types::NodeId;
 use wire::{Failure, v1};
 
 use crate::daemon::{Daemon, DataDir, Member};
@@ -45,10 +46,9 @@ async fn heal_identity_files(member: &Member) -> Result<u64, ClusterError> {
 pub fn spawn(runner: &TaskRunner, daemon: &Daemon, member: &Arc<Member>) {
     let is_new = !daemon.repair.is_resumed.load(Ordering::Relaxed);
     runner.spawn("metadata scrub", Scrubber { member: Arc::clone(member), is_new });
-    if let Some(delay) = daemon.repair.restart_delay() {
-        let restart = daemon.repair.restart.clone();
-        runner.spawn("metadata repair", Restarter { member: Arc::clone(member), restart, delay });
-    }
+    let restart = daemon.repair.restart.clone();
+    let delay = daemon.repair.restart_delay();
+    runner.spawn("metadata repair", Restarter { member: Arc::clone(member), restart, delay });
 }
 
 /// Scrubs after each restart, and then twice in `blocks.scrub_days`.
@@ -115,12 +115,39 @@ async fn has_source(member: &Member, damage: &Damage) -> bool {
     if matches!(damage, Damage::Log(_)) || raft.purged.is_none() {
         return true;
     }
-    if raft.voters().all(|voter| voter == member.node()) {
+    let from = member.node();
+    let is_only_voter = raft.voters().all(|voter| voter == from);
+    let mut others = raft.members;
+    others.retain(|other| other.node != from && (is_only_voter || other.vote == Vote::Voter));
+    if others.is_empty() {
         return false;
     }
-    // A node that cannot even read the list of nodes is of no use to the others. This one's own status shows its damage.
-    let is_source = |node: &v1::NodeStatus| {
-        node.role() == v1::NodeRole::Voter && node.reachable && !node.rolled_back && node.metadata_damage.is_empty()
-    };
-    member.survey.nodes().await.ok().is_none_or(|nodes| nodes.iter().any(is_source))
+    // The damage may make the list of nodes unreadable.
+    if let Ok(statuses) = member.survey.nodes().await {
+        if statuses.iter().any(|status| goes_first(status, from)) {
+            return false;
+        }
+        others.retain(|other| statuses.iter().any(|status| seems_intact(other.node, status)));
+    }
+    for consensus::Member { node, address, .. } in others {
+        let source =
+            StateSource { from, node, address: &address, transport: &member.peers, clock: &member.platform.clock };
+        if source.has_entry(raft.committed).await && source.is_intact().await {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns whether a status is that of a voter whose repair precedes that of `node`. Two voters that left together could
+/// both discard an entry that the third lacks.
+fn goes_first(status: &v1::NodeStatus, node: NodeId) -> bool {
+    let is_earlier = status.node.as_ref().is_some_and(|other| other.id < node.0);
+    is_earlier && status.role() == v1::NodeRole::Voter && !status.metadata_damage.is_empty()
+}
+
+/// Returns whether `node` reports no damage in this status. That proves nothing, because the node's last scrub may be weeks old.
+fn seems_intact(node: NodeId, status: &v1::NodeStatus) -> bool {
+    let is_of_node = status.node.as_ref().is_some_and(|described| described.id == node.0);
+    is_of_node && status.reachable && !status.rolled_back && status.metadata_damage.is_empty()
 }

@@ -160,7 +160,8 @@ pub enum ConsensusError {
     },
     /// The log or state is damaged, and only a [`crate::Salvage`] can continue.
     #[error(
-        "the metadata is damaged, and this node knows of no other voter that has it ({reason}). Run holdfastd with its \
+        "the metadata is damaged, and no other node has supplied an intact copy ({reason}). If the cluster has other \
+         nodes, start them and then this one. Otherwise run holdfastd with its \
          usual --config or --data-dir and with --repair; see docs/runbooks.md"
     )]
     NeedsRepair {

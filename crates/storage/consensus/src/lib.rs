@@ -56,7 +56,7 @@ pub use net::{MessageKind, Transport, TransportError};
 pub use options::{Batching, Options, Retention, Timing};
 pub use raft::RequestResult;
 pub use raft::status::{Member, Role, Status, Vote};
-pub use repair::{Damage, Salvage, heal};
+pub use repair::{Damage, DamagedState, Healing, Salvage, StateSource, fetch_state, heal};
 #[doc(hidden)]
 pub use snapshot::{BareSnapshot, BareState};
 pub use state::StateError;

@@ -59,6 +59,11 @@ impl DataDir {
         self.path.join("forced.marker")
     }
 
+    /// Returns the marker file that lets the repair after a restart give up a damaged state.
+    pub fn discard_marker(&self) -> PathBuf {
+        self.path.join("discard.marker")
+    }
+
     /// Returns the directory for the metadata of the node that this one was before it joined again.
     pub fn former(&self) -> PathBuf {
         self.path.join("former")

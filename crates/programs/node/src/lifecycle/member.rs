@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use types::NodeId;
 use wire::Failure;
 
-use super::{background, certificate, file_access, force};
+use super::{background, certificate, file_access, force, repair};
 use crate::alerts::Alerts;
 use crate::backups::BackupHost;
 use crate::config::{Config, mebibytes};
@@ -237,6 +237,7 @@ async fn start_raft(daemon: &Arc<Daemon>, node: NodeId, peers: &Peers) -> Result
     let Platform { tasks, clock, files, metrics, .. } = daemon.platform.clone();
     let transport = Arc::new(peers.clone());
     let context = Context { tasks, clock: clock.clone(), files, metrics, transport };
+    Box::pin(repair::before_resuming(daemon, node, &context)).await?;
     let state_damage = daemon.repair.state_damage.get().cloned();
     let cache_bytes = daemon.config.metadata.cache_bytes(&daemon.platform.files);
     tracing::info!(mib = cache_bytes >> 20, "sized the metadata cache");

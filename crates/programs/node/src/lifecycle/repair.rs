@@ -1,20 +1,21 @@
 //! Repairs damaged metadata (docs/protocols/storage-cluster.md#damaged-metadata).
 //!
 //! Only a stopped Raft member can be repaired. A node that finds damage therefore shuts down, which transfers its
-//! leadership, and executes itself again with a variable that makes it call [`consensus::heal`] first. Nothing records that
-//! intent: after a crash, the scrub that follows each start finds the damage again.
+//! leadership, and executes itself again with a variable that makes it call [`consensus::heal`] first. A marker file tells
+//! the new process that it may give up the state. Any other start only removes that file: after a crash, the scrub that follows
+//! each start finds the damage again.
 //!
 //! `--repair` writes its report before it changes anything. The next start then sets a hold.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use auth::{IdentityFile, MembershipState};
 use cluster::ClusterError;
-use consensus::{ConsensusError, Salvage};
+use consensus::{ConsensusError, Context, DamagedState, Healing, Salvage};
 use runtime::Files;
 use types::NodeId;
 
@@ -34,7 +35,9 @@ const RECOVERY_COMMANDS: &str = "
 /// Replaces the error of a failed start by the advice to run `--repair`, if damage that a restart could not remove caused it.
 pub fn explain_start(daemon: &Daemon, error: NodeError) -> NodeError {
     match daemon.repair.state_damage.get().cloned() {
-        Some(reason) if is_damage(&error) => ConsensusError::NeedsRepair { reason, is_log_intact: true }.into(),
+        Some(reason) if is_damage(&error) && !is_postponed(daemon) => {
+            ConsensusError::NeedsRepair { reason, is_log_intact: true }.into()
+        }
         _ => error,
     }
 }
@@ -47,20 +50,60 @@ pub fn heal_identity_files(daemon: &Daemon) {
     }
 }
 
-/// Repairs the log and the state if the process was restarted for that. Blocks the calling thread.
-pub fn before_resuming(daemon: &Daemon, node: NodeId) -> Result<(), NodeError> {
-    daemon.repair.is_resumed.store(true, Ordering::Relaxed);
-    if is_restarted() {
-        match consensus::heal(&raft_options(&daemon.config, &daemon.dir, node), &daemon.platform.files) {
-            Ok(has_found_damage) => daemon.repair.has_found_nothing.store(!has_found_damage, Ordering::Relaxed),
-            Err(ConsensusError::NeedsRepair { reason, is_log_intact: true }) => {
-                tracing::error!(reason, "the state needs `holdfastd --repair`; trying to serve what is readable");
-                daemon.repair.state_damage.get_or_init(|| reason);
-            }
-            Err(error) => return Err(error.into()),
+/// Repairs the log and the state if the process was restarted for that.
+pub async fn before_resuming(daemon: &Arc<Daemon>, node: NodeId, context: &Context) -> Result<(), NodeError> {
+    let repair = &daemon.repair;
+    if !repair.is_resumed.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+    let state = daemon.blocking(take_discard_marker).await?;
+    if !is_restarted() {
+        return Ok(());
+    }
+    let options = move |daemon: &Daemon| raft_options(&daemon.config, &daemon.dir, node);
+    let healed = daemon.blocking(move |daemon| consensus::heal(&options(daemon), &daemon.platform.files, state)).await;
+    if matches!(healed, Err(ConsensusError::NeedsRepair { .. }))
+        && consensus::fetch_state(options(daemon), context.clone()).await?
+    {
+        return Ok(());
+    }
+    match healed {
+        Ok(Healing::Done) => {}
+        Ok(Healing::NotNeeded) => repair.was_futile.store(true, Ordering::Relaxed),
+        Ok(Healing::Postponed(reason)) => {
+            tracing::error!(reason, "keeping the damaged state until another voter has verified its own");
+            repair.is_postponed.store(true, Ordering::Relaxed);
+            repair.state_damage.get_or_init(|| reason);
         }
+        Err(ConsensusError::NeedsRepair { reason, is_log_intact: true }) => {
+            tracing::error!(reason, "the state needs another node or `holdfastd --repair`; serving what is readable");
+            repair.was_futile.store(state == DamagedState::Discard, Ordering::Relaxed);
+            repair.state_damage.get_or_init(|| reason);
+        }
+        Err(error) => return Err(error.into()),
     }
     Ok(())
+}
+
+/// Lets the next process give up the state, if this one has found an intact source or has failed to run on the state.
+pub async fn before_restarting(daemon: &Arc<Daemon>) -> Result<(), NodeError> {
+    if daemon.repair.restart.is_cancelled() || is_postponed(daemon) {
+        daemon.blocking(|daemon| daemon.platform.files.write_atomic(&daemon.dir.discard_marker(), b"", 0o600)).await?;
+    }
+    Ok(())
+}
+
+fn take_discard_marker(daemon: &Daemon) -> Result<DamagedState, NodeError> {
+    let marker = daemon.dir.discard_marker();
+    if !daemon.platform.files.exists(&marker)? {
+        return Ok(DamagedState::Keep);
+    }
+    daemon.platform.files.remove(&marker)?;
+    Ok(DamagedState::Discard)
+}
+
+fn is_postponed(daemon: &Daemon) -> bool {
+    daemon.repair.is_postponed.load(Ordering::Relaxed)
 }
 
 fn is_restarted() -> bool {
@@ -69,11 +112,14 @@ fn is_restarted() -> bool {
 
 /// Returns whether a repair may remove the cause of a fatal error. A start that fails directly after one is not repeated.
 pub fn needs_restart(daemon: &Daemon, error: &NodeError) -> bool {
+    let repair = &daemon.repair;
     match daemon.started_member() {
+        Some(_) if repair.restart.is_cancelled() => true,
         Some(member) => {
-            member.state.consensus.damage().is_some() && daemon.repair.restart_delay() == Some(Duration::ZERO)
+            let is_untried = repair.state_damage.get().is_none() && repair.restart_delay().is_zero();
+            member.state.consensus.damage().is_some() && (is_untried || is_postponed(daemon))
         }
-        None => is_damage(error) && !is_restarted(),
+        None => is_damage(error) && (!is_restarted() || is_postponed(daemon)),
     }
 }
 
@@ -112,7 +158,7 @@ fn not_a_member(data_dir: &Path) -> NodeError {
 ///
 /// # Errors
 /// The node is running, needs no such repair, or cannot be repaired. Nothing has been removed then.
-pub fn salvage(files: &Files, config: &Config) -> Result<(), NodeError> {
+pub fn salvage(files: &Files, config: &Config, accepts_loss: bool) -> Result<(), NodeError> {
     let path = &config.data_dir;
     require_node(path)?;
     let dir = DataDir::open(files, path)?;
@@ -122,6 +168,9 @@ pub fn salvage(files: &Files, config: &Config) -> Result<(), NodeError> {
         identity.filter(|identity| identity.state == MembershipState::Member).ok_or_else(|| not_a_member(path))?;
     let prepared =
         Salvage::prepare(&raft_options(config, &dir, identity.node), files).map_err(|error| explain(error, path))?;
+    if !accepts_loss {
+        refuse_avoidable_loss(&prepared)?;
+    }
     let report = report(&prepared, &dir);
     if !prepared.losses.is_empty() {
         files.write_atomic(&DataDir::repair_report(path), format!("{report}\n").as_bytes(), 0o600)?;
@@ -129,6 +178,20 @@ pub fn salvage(files: &Files, config: &Config) -> Result<(), NodeError> {
     prepared.commit()?;
     crate::print_line(std::io::stdout(), &report);
     Ok(())
+}
+
+/// Refuses to give up what a node without a vote may still have.
+fn refuse_avoidable_loss(salvage: &Salvage) -> Result<(), NodeError> {
+    let learners = salvage.learners();
+    if salvage.losses.is_empty() || learners.is_empty() {
+        return Ok(());
+    }
+    let reason = format!(
+        "it would lose changes that another node may have ({}). Start that node, and then this one without the option, \
+         which fetches the intact copy. If that node is lost or damaged too, add --accept-loss",
+        learners.join(", ")
+    );
+    Err(NodeError::CannotRepair { reason })
 }
 
 fn recovery_steps(data_dir: &Path) -> String {

@@ -1,6 +1,7 @@
 //! Starts the process and runs it until shutdown.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use auth::MembershipState;
@@ -39,7 +40,7 @@ pub fn run(arguments: &Arguments) -> Result<(), NodeError> {
     runtime::telemetry::init(&config.telemetry())?;
     raise_open_file_limit(&config);
     if arguments.repair {
-        return repair::salvage(&platform.files, &config);
+        return repair::salvage(&platform.files, &config, arguments.accept_loss);
     }
     let confinement = config.confinement.clone();
     runtime::net::restrict_resolution(move |address| confinement.allows(address));
@@ -59,7 +60,7 @@ pub async fn run_embedded(arguments: &Arguments, stop: Shutdown) -> Result<(), N
     let platform = Platform::real();
     let config = arguments.overrides.load(&platform.files, arguments.config.as_deref(), None)?;
     if arguments.repair {
-        return repair::salvage(&platform.files, &config);
+        return repair::salvage(&platform.files, &config, arguments.accept_loss);
     }
     Box::pin(serve(platform, config, arguments, None, Some(stop))).await
 }
@@ -103,6 +104,7 @@ async fn serve(
     let stopped = shutdown::run(&daemon).await;
     let removed = blocking(move || socket.remove()).await;
     if result.as_ref().is_err_and(|error| repair::needs_restart(&daemon, error)) {
+        repair::before_restarting(&daemon).await?;
         // The new program would not get a signal that arrived during the shutdown.
         let is_stopping = stop.now_or_never().is_some();
         return if is_stopping { Ok(()) } else { Err(NodeError::RestartForRepair) };
@@ -201,8 +203,7 @@ async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool, NodeError> {
         None => return Ok(false),
         Some(identity) if identity.state == MembershipState::Removed => removal::leave(daemon, identity).await?,
         Some(identity) => {
-            let node = identity.node;
-            daemon.blocking(move |daemon| repair::before_resuming(daemon, node)).await?;
+            daemon.repair.is_resumed.store(true, Ordering::Relaxed);
             let listener = runtime::net::listen(daemon.config.network.listen).await?;
             let (dirs, expected) = identity.locate_volumes(&daemon.config.volumes);
             let volumes = daemon.volume_opener().open(&dirs, &expected).await?;

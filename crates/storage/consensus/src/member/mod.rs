@@ -9,6 +9,7 @@ mod purge;
 pub(crate) mod rollback;
 mod route;
 mod serve;
+mod source;
 pub(crate) mod start;
 #[cfg(test)]
 mod tests;
@@ -37,7 +38,7 @@ use crate::raft::payload::EncodedRequests;
 use crate::raft::{Change, Rejection, RequestResult, Status, status_of};
 use crate::read::{Lease, ReadBatcher};
 use crate::repair::{Incomplete, Partner};
-use crate::snapshot::SnapshotReceiver;
+use crate::snapshot::{SnapshotCache, SnapshotReceiver};
 use crate::state::StateStore;
 use crate::{ConsensusError, Options, Transport};
 
@@ -53,6 +54,8 @@ pub(crate) struct LocalMember {
     pub leader: watch::Receiver<Option<NodeId>>,
     pub store: StateStore,
     pub receiver: Arc<SnapshotReceiver>,
+    /// The checkpoint that was last verified for a damaged member.
+    pub verified: SnapshotCache,
     /// Proposes while this node is the leader.
     pub proposer: Batcher,
     /// Forwards proposals while another node is the leader.

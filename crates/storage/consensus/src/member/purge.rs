@@ -34,7 +34,8 @@ pub(crate) struct LogPurger {
     pub raft: Raft,
     pub log: LogStore,
     pub flush: Flush,
-    pub cache: SnapshotCache,
+    /// The checkpoints to drop when they are idle.
+    pub caches: [SnapshotCache; 2],
     pub lagging: LaggingMembers,
     pub receiver: Arc<SnapshotReceiver>,
     pub clock: Clock,
@@ -56,10 +57,10 @@ impl LogPurger {
     }
 
     async fn run_once(&mut self) -> Result<(), StateError> {
-        let cache = self.cache.clone();
+        let caches = self.caches.clone();
         let receiver = Arc::clone(&self.receiver);
         blocking(move || {
-            cache.drop_idle();
+            caches.iter().for_each(SnapshotCache::drop_idle);
             receiver.drop_idle();
         })
         .await;

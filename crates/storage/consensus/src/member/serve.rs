@@ -50,6 +50,8 @@ impl LocalMember {
             }
             Message::ProposeAll(parts) => self.propose_all(parts).await?,
             Message::Mark { node, mark } => self.handle_mark(node, mark).await?,
+            Message::VerifyState => Response::StateVerified(self.verify_state().await),
+            Message::ReadState { digest, offset } => Response::StateChunk(self.read_state(digest, offset).await?),
         };
         Ok(encode_response(&response))
     }

@@ -152,12 +152,13 @@ pub(crate) async fn start_with_flush(
     speculator.start(&tasks, &log);
     record_membership(&tasks, &raft, files.clone(), options.dir.clone());
     let receiver = Arc::new(SnapshotReceiver::new(files.clone(), store.clone(), clock.clone(), options.reserve_bytes));
+    let verified = SnapshotCache::new(clock.clone());
     let purger = LogPurger {
         retention,
         raft: raft.clone(),
         log: log.clone(),
         flush: flush(store.clone()),
-        cache,
+        caches: [cache, verified.clone()],
         lagging,
         receiver: Arc::clone(&receiver),
         clock: clock.clone(),
@@ -204,6 +205,7 @@ pub(crate) async fn start_with_flush(
         leader,
         store,
         receiver,
+        verified,
         proposer,
         forwarder,
         leader_rounds,

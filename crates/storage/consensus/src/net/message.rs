@@ -63,6 +63,13 @@ pub(crate) enum Message {
         node: u64,
         mark: u64,
     },
+    /// Asks the recipient to verify a new checkpoint of its state. Release 0.3.0 rejects it as malformed.
+    VerifyState,
+    /// Requests a chunk of the file with this digest in the checkpoint that was verified last.
+    ReadState {
+        digest: [u8; 32],
+        offset: u64,
+    },
 }
 
 /// One caller's requests within [`Message::ProposeAll`].
@@ -98,6 +105,10 @@ pub(crate) enum Response {
     /// One reply per [`Part`].
     ProposedAll(Vec<Reply>),
     Mark(MarkResponse),
+    /// `None` if the state is damaged, incomplete or cannot be verified.
+    StateVerified(Option<Manifest>),
+    /// Empty if the checkpoint is gone.
+    StateChunk(Bytes),
 }
 
 /// What a member needs to know from another if it may have been rolled back.

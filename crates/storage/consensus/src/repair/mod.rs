@@ -1,13 +1,14 @@
 //! Repairs the damaged log or state of a stopped member (docs/protocols/storage-cluster.md#damaged-metadata).
 //!
-//! [`heal`] makes only repairs that lose no committed entry of the group. [`Salvage`] is for a member that cannot
-//! get the data from another voter, and may lose changes. Both move the damaged files to the directory `damaged`, which
+//! [`heal`] and [`fetch_state`] make only repairs that lose no committed entry of the group. [`Salvage`] is for a member that cannot
+//! get the data from another voter, and may lose changes. All move the damaged files to the directory `damaged`, which
 //! keeps only the latest of each kind. A salvage that loses something renames it, so that no later repair replaces them.
 //!
 //! The durable steps of [`heal`] are: write [`Incomplete`] if entries will be missing, move the state aside, prepare the new
 //! log, move the old one aside, rename the new one. After a crash the next start finishes the last step, or finds the
 //! remaining damage again.
 
+mod fetch;
 mod markers;
 mod salvage;
 
@@ -16,6 +17,7 @@ use std::path::Path;
 use runtime::Files;
 use tracing::error;
 
+pub use self::fetch::{StateSource, fetch_state};
 pub(crate) use self::markers::{Incomplete, Partner, record_membership};
 pub use self::salvage::Salvage;
 use crate::log::{LogDir, Remains};
@@ -35,7 +37,27 @@ pub enum Damage {
     Log(String),
 }
 
-/// Verifies a stopped member's log and state, and replaces what is damaged. Returns false if nothing was. Blocks.
+/// What [`heal`] does with a damaged state that only another voter can replace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DamagedState {
+    /// Keeps it if the log continues it, because the other copies may be worse.
+    Keep,
+    /// Moves it aside, because another voter has verified its own, or because the member cannot run on it.
+    Discard,
+}
+
+/// The result of [`heal`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Healing {
+    /// Nothing is damaged.
+    NotNeeded,
+    /// The damaged files have been moved aside.
+    Done,
+    /// The state has this damage, and was kept. The member can start with [`Options::state_damage`].
+    Postponed(String),
+}
+
+/// Verifies a stopped member's log and state, and replaces what is damaged. Blocks.
 ///
 /// The state is rebuilt from the log, or the log continued from the state, if that loses no entry. Otherwise the member
 /// gets the missing entries or a snapshot from the leader after its next start.
@@ -43,19 +65,21 @@ pub enum Damage {
 /// # Errors
 /// [`ConsensusError::NeedsRepair`] if entries would be lost and there is no other voter, or [`ConsensusError::VoteLost`].
 /// Nothing has changed then.
-pub fn heal(options: &Options, files: &Files) -> Result<bool, ConsensusError> {
+pub fn heal(options: &Options, files: &Files, state: DamagedState) -> Result<Healing, ConsensusError> {
     let found = Findings::gather(options, files)?;
-    let Some(reason) = found.damage() else { return Ok(false) };
+    let Some(reason) = found.damage() else { return Ok(Healing::NotNeeded) };
     let base = found.base();
     let is_lossless = found.log.completes(base);
     if found.log.term.is_none() && found.has_peers {
         return Err(ConsensusError::VoteLost { path: LogDir::new(&options.dir).vote, data_dir: options.data_dir() });
     }
+    let is_log_intact =
+        found.log.term.is_some() && found.log.entries.damage.is_none() && found.log.completes(found.applied.position);
     if found.log.term.is_none() || !(is_lossless || found.has_peers) {
-        let is_log_intact = found.log.term.is_some()
-            && found.log.entries.damage.is_none()
-            && found.log.completes(found.applied.position);
         return Err(ConsensusError::NeedsRepair { reason, is_log_intact });
+    }
+    if !is_lossless && is_log_intact && state == DamagedState::Keep {
+        return Ok(Healing::Postponed(reason));
     }
     if is_lossless {
         error!(reason, "the metadata is damaged; rebuilding it from this node's intact files");
@@ -71,7 +95,7 @@ pub fn heal(options: &Options, files: &Files) -> Result<bool, ConsensusError> {
     }
     found.discard_damaged_state()?;
     found.replace_damaged_log(base)?;
-    Ok(true)
+    Ok(Healing::Done)
 }
 
 /// The condition of a stopped member's files.

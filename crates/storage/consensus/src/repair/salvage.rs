@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use namespace::ClosedStore;
 use runtime::Files;
 
+use super::fetch::other_members;
 use super::{DAMAGED, Findings, Incomplete};
 use crate::apply::store_entries;
 use crate::log::LogDir;
@@ -61,7 +62,8 @@ impl Salvage {
         let damage = found.damage().or(waiting).ok_or_else(|| refused("the metadata is not damaged"))?;
         if found.has_peers && !has_lost_state {
             return Err(refused(
-                "this node has other voters, and repairs itself when it is started without the option",
+                "this node has other voters, and repairs itself when it is started without the option. If no voter is \
+                 intact, force a new cluster on this node first",
             ));
         }
         if is_discarded {
@@ -96,6 +98,12 @@ impl Salvage {
     /// Returns whether the repair makes this member leave other voters.
     pub fn has_peers(&self) -> bool {
         self.found.has_peers
+    }
+
+    /// Returns the addresses of the learners of the only voter, which may have what the repair gives up. Blocks.
+    pub fn learners(&self) -> Vec<String> {
+        let Findings { options, files, has_peers, .. } = &self.found;
+        if *has_peers { Vec::new() } else { other_members(options, files).into_values().collect() }
     }
 
     /// Copies the intact rows, and returns whether they are a consistent state.

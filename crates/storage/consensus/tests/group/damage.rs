@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::{ConsensusError, Context, Damage, Salvage, Stopped};
+use consensus::{ConsensusError, Context, Damage, DamagedState, Healing, Salvage, Stopped};
 use runtime::{Clock, Files, Metrics, Tasks};
 use tempfile::TempDir;
 use types::{Change, NodeId, Operation, Request};
@@ -52,7 +52,8 @@ fn damage_entry(dir: &TempDir, name: &str) {
 }
 
 fn heal(id: u64, dir: &TempDir, setup: &Setup) -> Result<bool, ConsensusError> {
-    consensus::heal(&options(NodeId(id), dir, setup), &setup.files)
+    let healing = consensus::heal(&options(NodeId(id), dir, setup), &setup.files, DamagedState::Discard)?;
+    Ok(healing == Healing::Done)
 }
 
 /// Stops a member whose flush may fail, and returns a copy of its directory that nothing has open.
@@ -202,6 +203,8 @@ async fn member_that_gets_no_state_salvages_the_one_that_it_discarded() {
     drop(nodes);
     // The directory entries can be rebuilt from the links.
     damage_family(&dir, "dentry");
+    let kept = consensus::heal(&options(NodeId(1), &dir, &setup), &setup.files, DamagedState::Keep).unwrap();
+    assert!(matches!(kept, Healing::Postponed(_)) && !dir.path().join("raft/damaged").exists(), "{kept:?}");
     assert!(heal(1, &dir, &setup).unwrap());
 
     let prepare = || Salvage::prepare(&options(NodeId(1), &dir, &setup), &setup.files).unwrap();
@@ -355,4 +358,32 @@ async fn truncated_manifest_costs_no_table() {
         }
         assert_eq!(before.difference(&tables(&dir)).count(), 0, "round {round}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_voter_takes_the_state_of_a_learner_only_if_that_loses_nothing() {
+    let net = Net::default();
+    let setup = Setup::default();
+    let voter = Node::start(&net, 1, &setup).await;
+    let learner = Node::start(&net, 2, &setup).await;
+    voter.handle.initialize().await.unwrap();
+    voter.handle.add_learner(learner.id, "node-2:1").await.unwrap();
+    create_file(&voter, "on both").await;
+    learner.wait_for_file("on both").await;
+    let learner = stop(learner).await;
+    for name in ["on one", "the last"] {
+        create_file(&voter, name).await;
+    }
+    let killed = voter.kill().await;
+    let _learner = Node::start_in(&net, 2, learner, &setup).await.unwrap();
+
+    let fetch = async |dir: &TempDir, damaged: &str| {
+        damage_entry(dir, damaged);
+        consensus::fetch_state(options(NodeId(1), dir, &setup), context(&net)).await.unwrap()
+    };
+    assert!(!fetch(&image(killed.path()), "on one").await);
+    assert!(fetch(&killed, "on both").await);
+    let voter = Node::start_in(&net, 1, killed, &setup).await.unwrap();
+    let view = read(&voter).await;
+    assert_eq!(["on both", "on one", "the last"].map(|name| has_file(&view, name)), [true; 3]);
 }

@@ -2,16 +2,16 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use memchr::memmem::find;
 use sim::cluster::patient::eventually;
 use sim::cluster::{Cluster, simulate, sleep};
 
-use super::runbooks::put;
+use super::runbooks::{assert_refused, put};
 use crate::support::files_under;
-use crate::support::runbooks::{assert_stored, start};
+use crate::support::runbooks::{assert_stored, start, stop};
 
 fn flip_bit(path: &Path, at: usize) {
     let byte = fs::read(path).unwrap()[at];
@@ -43,5 +43,114 @@ fn damaged_entry_costs_a_lone_node_nothing_after_a_minute() {
         start(&mut cluster, &[1]);
         until_stored(&cluster, 1, "rotten");
         until_stored(&cluster, 1, "later");
+    });
+}
+
+/// An offset in the first block of a table.
+const FIRST_ROW: usize = 10;
+
+/// Damages a node's tables of a versioned column family, and returns them. A table names its family.
+fn damage_family(cluster: &Cluster, node: usize, family: &str) -> Vec<PathBuf> {
+    let state = cluster.path(&format!("n{node}/data/raft/state"));
+    let current = fs::read_to_string(state.join("CURRENT")).unwrap();
+    let mut tables = files_under(&state.join(current.trim()));
+    tables.retain(|path| {
+        let has = |text: &str| find(&fs::read(path).unwrap(), text.as_bytes()).is_some();
+        path.extension().is_some_and(|kind| kind == "sst") && has(family) && !has(&format!("{family}_history"))
+    });
+    assert!(!tables.is_empty(), "node {node} has no table of {family}");
+    tables.iter().for_each(|table| flip_bit(table, FIRST_ROW));
+    tables
+}
+
+/// Stores the file `precious`, and leaves the nodes with logs that cannot rebuild it: a repaired log begins after the state.
+fn store_and_shorten_logs(cluster: &mut Cluster, nodes: &[usize]) {
+    put(&cluster.cli(1), "precious");
+    nodes.iter().for_each(|&node| until_stored(cluster, node, "precious"));
+    stop(cluster, nodes);
+    nodes.iter().for_each(|&node| damage_entry(cluster, node, "precious"));
+    start(cluster, nodes);
+    for &node in nodes {
+        eventually("the scrub after the repair", || cluster.node(node).log().contains("scrubbed the metadata"));
+        until_stored(cluster, node, "precious");
+    }
+}
+
+fn has_given_up_state(cluster: &Cluster, node: usize) -> bool {
+    cluster.path(&format!("n{node}/data/raft/damaged/state")).exists()
+}
+
+fn until_damage_is_reported(cluster: &Cluster, node: usize) {
+    let alert = format!("metadata of node n{node} is damaged");
+    eventually(&alert, || cluster.cli(node).run("status").text().contains(&alert));
+}
+
+fn two_nodes() -> Cluster {
+    let cluster = Cluster::start(2).unwrap();
+    cluster.cli(1).ok("cluster init --bootstrap-expect 1");
+    cluster.join(2, 1).unwrap();
+    cluster.wait_until_ready().unwrap();
+    cluster
+}
+
+#[test]
+fn damaged_voters_keep_their_states_until_one_has_verified_its_own() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(3).unwrap();
+        store_and_shorten_logs(&mut cluster, &[1, 2, 3]);
+        stop(&mut cluster, &[1]);
+        // The running nodes know nothing of their damage.
+        let [_, _, third] = [1, 2, 3].map(|node| damage_family(&cluster, node, "extent"));
+        start(&mut cluster, &[1]);
+        (1..=3).for_each(|node| until_damage_is_reported(&cluster, node));
+        sleep(Duration::from_secs(5));
+        assert_eq!([1, 2, 3].map(|node| has_given_up_state(&cluster, node)), [false; 3]);
+        cluster.cli(1).ok("fs mkdir /meanwhile");
+
+        stop(&mut cluster, &[3]);
+        third.iter().for_each(|table| flip_bit(table, FIRST_ROW));
+        start(&mut cluster, &[3]);
+        for node in [1, 2] {
+            eventually("the repair", || cluster.node(node).log().contains("the repair is complete"));
+            until_stored(&cluster, node, "precious");
+        }
+    });
+}
+
+#[test]
+fn voter_that_cannot_start_on_its_damaged_state_gives_it_up() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(3).unwrap();
+        store_and_shorten_logs(&mut cluster, &[1]);
+        stop(&mut cluster, &[1]);
+        damage_family(&cluster, 1, "dentry");
+        // The node must read the damaged table to apply this.
+        eventually("a change", || cluster.cli(2).try_ok("fs mv /precious /moved").is_ok());
+        cluster.cli(2).ok("fs mv /moved /precious");
+        start(&mut cluster, &[1]);
+        eventually("the repair", || cluster.node(1).log().contains("the repair is complete"));
+        until_stored(&cluster, 1, "precious");
+    });
+}
+
+#[test]
+fn voter_of_two_nodes_is_repaired_with_the_copy_of_the_other() {
+    simulate(|| {
+        let mut cluster = two_nodes();
+        store_and_shorten_logs(&mut cluster, &[1]);
+        until_stored(&cluster, 2, "precious");
+        stop(&mut cluster, &[2]);
+        cluster.cli(1).ok("fs mkdir /unreplicated");
+        stop(&mut cluster, &[1]);
+        damage_family(&cluster, 1, "extent");
+        assert_refused(&mut cluster, 1, "--repair", "another node may have");
+
+        start(&mut cluster, &[1]);
+        until_damage_is_reported(&cluster, 1);
+        assert!(!has_given_up_state(&cluster, 1));
+        start(&mut cluster, &[2]);
+        eventually("the repair", || has_given_up_state(&cluster, 1));
+        until_stored(&cluster, 1, "precious");
+        cluster.cli(1).all_ok(&["fs ls /unreplicated", "fsck"]);
     });
 }

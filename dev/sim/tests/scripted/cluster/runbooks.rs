@@ -66,7 +66,7 @@ pub fn corrupt_replica(cluster: &Cluster, node: usize, name: &str) {
 }
 
 #[track_caller]
-fn assert_refused(cluster: &mut Cluster, node: usize, option: &str, reason: &str) {
+pub fn assert_refused(cluster: &mut Cluster, node: usize, option: &str, reason: &str) {
     let node = cluster.node(node);
     // The admin socket may open before the refusal.
     let _started = node.start_with(&[option]);
