@@ -9,18 +9,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::{Authority, AuthorityCertificate, Keystore, KeystoreError, NextRoot, Roots, SecretText};
-use consensus::Status;
+use consensus::{Status, Vote};
 use control::Task;
 use control::secrets::{Distributor, SharedSecret, SiteSecrets};
 use futures::future::{BoxFuture, join_all};
 use namespace::View;
 use runtime::Clock;
 use runtime::blocking;
+use types::encoding::Feature;
 use types::{ClusterId, Node, NodeId};
 use wire::{Failure, peer, v1};
 
 use crate::net::{Peers, Traffic};
-use crate::{ClusterError, ReplicatedState};
+use crate::{ClusterError, ReplicatedState, format_level};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The first retry delay: a peer that does not yet know this node as a voter soon will.
@@ -41,12 +42,25 @@ pub struct Keyring {
 impl Keyring {
     /// Returns the secrets that this node should have but lacks.
     pub(crate) async fn missing(&self) -> Result<Vec<SharedSecret>, ClusterError> {
-        let is_voter = self.is_voter(self.state.node);
+        let mut missing = self.wanted().await?;
+        // A voter of release 0.3.0 gives the key to no learner, which must not hold up an upgrade.
+        if missing.contains(&SharedSecret::Authority)
+            && !self.is_voter(self.state.node)
+            && !self.state.read_local(|view| format_level::is_enabled(&view, Feature::SpareAuthorityKey)).await?
+        {
+            missing.retain(|secret| *secret != SharedSecret::Authority);
+        }
+        Ok(missing)
+    }
+
+    /// Returns the secrets that this node asks its peers for.
+    async fn wanted(&self) -> Result<Vec<SharedSecret>, ClusterError> {
+        let is_keeper = self.keeps_authority_key(self.state.node);
         let keystore = self.keystore.clone();
         let sites = Arc::clone(&self.sites);
         let read = move |view: View| {
             let mut missing = Vec::new();
-            if is_voter && !keystore.has_authority_key()? {
+            if is_keeper && !keystore.has_authority_key()? {
                 missing.push(SharedSecret::Authority);
             }
             missing.extend(sites.missing(&view)?);
@@ -99,12 +113,12 @@ impl Keyring {
         self.state.read_local(move |view| secrets.iter().try_for_each(|secret| this.install_one(&view, secret))).await
     }
 
-    /// Returns those of the named secrets that this node has. The keys of the CA are returned only if `to` is a voter.
+    /// Returns those of the named secrets that this node has. The keys of the CA are returned only if `to` may keep them.
     ///
     /// # Errors
     /// A name is unknown, or the keystore cannot be read.
     pub async fn export(&self, to: NodeId, names: Vec<String>) -> Result<Vec<peer::Secret>, ClusterError> {
-        let to_voter = self.is_voter(to);
+        let to_keeper = self.keeps_authority_key(to);
         let keystore = self.keystore.clone();
         let sites = Arc::clone(&self.sites);
         let cluster = self.cluster;
@@ -112,10 +126,10 @@ impl Keyring {
             let mut secrets = Vec::new();
             for name in names {
                 let bytes = match name.parse()? {
-                    SharedSecret::Authority if to_voter => keystore
+                    SharedSecret::Authority if to_keeper => keystore
                         .authority(cluster)?
                         .map(|(authority, _)| authority.key_pem().expose().as_bytes().to_vec()),
-                    SharedSecret::NextAuthority if to_voter => {
+                    SharedSecret::NextAuthority if to_keeper => {
                         keystore.next_authority_key()?.map(|key| key.to_pem().expose().as_bytes().to_vec())
                     }
                     SharedSecret::Authority | SharedSecret::NextAuthority => None,
@@ -134,6 +148,11 @@ impl Keyring {
         self.state.consensus.status().voters().any(|voter| voter == node)
     }
 
+    /// Returns whether a node should have the CA key, as far as this one knows.
+    pub fn keeps_authority_key(&self, node: NodeId) -> bool {
+        keeps_authority_key(&self.state.consensus.status(), node)
+    }
+
     async fn send(&self, peer: &Node, secret: peer::Secret) -> Result<(), ClusterError> {
         let mut client = self.peers.channel(peer, Traffic::Urgent)?.keys();
         let request = peer::InstallKeysRequest { secrets: vec![secret] };
@@ -143,13 +162,13 @@ impl Keyring {
 
     /// Fetches missing secrets from the peers and returns whether none is missing afterwards.
     async fn fetch_missing(&self) -> Result<bool, ClusterError> {
-        let mut missing = self.missing().await?;
+        let mut missing = self.wanted().await?;
         for peer in self.peers.others() {
             if missing.is_empty() {
                 break;
             }
             match self.fetch(&peer, &missing).await {
-                Ok(()) => missing = self.missing().await?,
+                Ok(()) => missing = self.wanted().await?,
                 Err(error) => tracing::debug!(peer = %peer.id, %error, "failed to fetch secrets from peer"),
             }
         }
@@ -166,18 +185,18 @@ impl Keyring {
         Ok(self.peers.call(peer.id, FETCH_TIMEOUT, client.fetch(request)).await?.secrets)
     }
 
-    /// Deletes the CA key of a former voter, once a current voter reports that it has the key.
+    /// Deletes the CA key if this node no longer needs it, once a voter reports that it has the key.
     async fn drop_authority_key(&self) -> Result<(), ClusterError> {
         let node = self.state.node;
         let keystore = self.keystore.clone();
-        if self.is_voter(node) || !blocking(move || keystore.has_authority_key()).await? {
+        if self.keeps_authority_key(node) || !blocking(move || keystore.has_authority_key()).await? {
             return Ok(());
         }
         for voter in self.peers.others() {
-            if self.is_voter(voter.id) && self.has_authority_key(&voter).await && !self.is_voter(node) {
+            if self.is_voter(voter.id) && self.has_authority_key(&voter).await && !self.keeps_authority_key(node) {
                 let keystore = self.keystore.clone();
                 blocking(move || keystore.remove_authority_key()).await?;
-                tracing::info!("deleted the CA key, which only voters keep");
+                tracing::info!("deleted the CA key, which the voters keep");
                 break;
             }
         }
@@ -237,24 +256,32 @@ impl Task for KeySync {
     type Error = ClusterError;
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        let node = self.keyring.state.node;
+        let is_keeper = self.keyring.keeps_authority_key(node);
         let fetched = self.keyring.fetch_missing().await;
         self.delay = if matches!(fetched, Ok(false)) { (self.delay * 2).min(INTERVAL) } else { INTERVAL };
         let Keyring { state, sites, .. } = &self.keyring;
         let swept = sites.sweep().await.map_err(ClusterError::from);
         let dropped = self.keyring.drop_authority_key().await;
         fetched.and(swept).and(dropped)?;
-        let node = state.node;
-        if self.keyring.is_voter(node) {
+        if is_keeper {
             return Ok(self.delay);
         }
-        // A learner wakes as soon as it is promoted, because voters need the CA key.
-        let promoted = state.consensus.wait_status(move |status: &Status| status.voters().any(|voter| voter == node));
+        // A learner wakes as soon as it needs the CA key.
+        let promoted = state.consensus.wait_status(move |status: &Status| keeps_authority_key(status, node));
         if let Ok(promoted) = clock.timeout(self.delay, promoted).await {
             promoted?;
             self.delay = DELAY_MIN;
         }
         Ok(Duration::ZERO)
     }
+}
+
+/// Voters keep the CA key. With fewer than three, so do the learners: one failure can leave a learner as the only survivor,
+/// which needs the key to admit nodes and to renew its certificate.
+fn keeps_authority_key(status: &Status, node: NodeId) -> bool {
+    let has_few_voters = status.voters().count() < 3;
+    status.members.iter().any(|member| member.node == node && (has_few_voters || member.vote == Vote::Voter))
 }
 
 /// Returns a new [`SharedSecret::Server`] for this cluster, if this node has the CA key. Blocks.

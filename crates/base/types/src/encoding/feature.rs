@@ -3,6 +3,8 @@
 /// Something that nodes of an earlier release would not decode, or would ignore. Below its level, nodes withhold it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
+    /// The promise that the learners of a cluster with fewer than three voters have the CA key.
+    SpareAuthorityKey,
     /// A change of the mode also updates the file's ACL, in the same operation.
     AtomicChmod,
     /// The tokens that nodes register at each start, which tell a node from its clone or its earlier image.

@@ -61,7 +61,7 @@ impl CertificateRenewer {
         is_under_current_root(&self.member.pki.credentials.borrow().chain_pem, &trusted)
     }
 
-    /// Adopts the replicated roots, and on a voter fetches the key of the next one.
+    /// Adopts the replicated roots, and fetches the key of the next one if this node keeps the CA key.
     async fn follow_rotation(&self) -> Result<(), NodeError> {
         let member = &self.member;
         let read = |view: namespace::View| {
@@ -74,7 +74,7 @@ impl CertificateRenewer {
         {
             self.adopt(roots).await?;
         }
-        if let Some(next) = next.filter(|_| member.keyring.is_voter(member.node()))
+        if let Some(next) = next.filter(|_| member.keyring.keeps_authority_key(member.node()))
             && rotation::report(member).await?.next_authority_key
                 != KeyFingerprint::of_chain(&next.value.certificate)?.as_str()
         {

@@ -195,7 +195,7 @@ fn disks_are_added_and_retired_and_certificates_renewed() {
         cluster.node(2).kill().unwrap();
         cli.fails("node remove n2", "--accept-loss");
 
-        // Both certificates expire while the cluster is off, and the second node does not have the CA key.
+        // Both certificates expire while the cluster is off.
         cluster.node(1).kill().unwrap();
         fs::remove_dir_all(&old).unwrap();
         sleep(LIFETIME + Duration::from_secs(1));

@@ -371,3 +371,23 @@ fn context_learns_of_new_nodes_from_any_command() {
         assert!(context.ok("fs ls /").contains("made"));
     });
 }
+
+#[test]
+fn survivor_of_two_nodes_admits_a_new_one() {
+    simulate(|| {
+        let mut cluster = Cluster::start(3).unwrap();
+        cluster.cli(1).ok("cluster init --bootstrap-expect 1");
+        cluster.join(2, 1).unwrap();
+        cluster.wait_until_ready().unwrap();
+        let survivor = cluster.cli(2);
+        // The survivor needs the current key, not the one from the time of its join.
+        cluster.cli(1).ok("cluster rotate-ca");
+        eventually("the second node to have the CA key", || survivor.try_ok("cluster token").is_ok());
+        cluster.node(1).kill().unwrap();
+        stop(&mut cluster, &[2]);
+        cluster.node(2).start_with(&["--force-new-cluster"]).unwrap();
+        eventually("the forced cluster", || survivor.try_ok("fs ls /").is_ok());
+        cluster.join(3, 2).unwrap();
+        until_healthy(&survivor, &["n2", "n3"]);
+    });
+}

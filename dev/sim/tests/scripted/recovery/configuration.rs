@@ -157,7 +157,7 @@ fn everything_configured_comes_back_and_existing_certificates_work() {
         let webhook = Webhook::start();
         let link = configure(&old, &webhook);
         old.all_ok(&["backup run p", "user revoke stolen"]);
-        // No file has changed, and this coordinator does not vote, so it lacks the CA key.
+        // No file has changed, and this coordinator does not vote.
         assert_eq!(lost.cli(2).json("backup run p")["inodes_changed"], 0);
         old.ok("user create late --role viewer --output DIR/late");
         eventually("the quota to be counted", || old.json("quota list")["state"] == "enforced");

@@ -48,7 +48,11 @@ fn a_lent_node_reads_live_files_until_it_is_removed() {
 
         let metadata_keys = format!("repository/{repository}");
         let wanted = vec!["authority".to_owned(), format!("read-key/{repository}"), metadata_keys.clone()];
-        assert_eq!(fetch(wanted.clone()).unwrap(), [metadata_keys], "neither the CA's key nor the site's private key");
+        assert_eq!(
+            fetch(wanted.clone()).unwrap(),
+            ["authority".to_owned(), metadata_keys],
+            "the second of two nodes gets the CA's key, but not the site's private key"
+        );
         assert!(read_file().unwrap().contains("confidential"));
         let denied = [
             runtime.block_on(to.users().create(v1::CreateUserRequest::default())).map(drop),
