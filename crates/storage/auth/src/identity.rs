@@ -107,6 +107,12 @@ impl Identity {
         (dirs, self.volumes.iter().copied().chain(self.added.iter().map(|volume| volume.id)).collect())
     }
 
+    /// Records the volumes that were found in the directories of [`Self::locate_volumes`], in the same order.
+    pub fn relocate_volumes(&mut self, found: &[VolumeId]) {
+        let recorded = self.volumes.iter_mut().chain(self.added.iter_mut().map(|volume| &mut volume.id));
+        recorded.zip(found).for_each(|(recorded, found)| *recorded = *found);
+    }
+
     /// Forgets a volume.
     pub fn retire(&mut self, volume: VolumeId, dir: &Path) {
         self.volumes.retain(|other| *other != volume);

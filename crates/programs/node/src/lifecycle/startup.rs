@@ -11,7 +11,7 @@ use runtime::{OnError, Shutdown, blocking};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::{commands, file_access, first_start, member, polling, removal, repair, shutdown, welcome};
+use super::{commands, file_access, first_start, member, polling, removal, repair, shutdown, volumes, welcome};
 use crate::NodeError;
 use crate::cli::{Arguments, FirstStart};
 use crate::config::{Config, Instance};
@@ -202,11 +202,10 @@ async fn resume_membership(daemon: &Arc<Daemon>) -> Result<bool, NodeError> {
     match found.filter(|identity| identity.state != MembershipState::Joining) {
         None => return Ok(false),
         Some(identity) if identity.state == MembershipState::Removed => removal::leave(daemon, identity).await?,
-        Some(identity) => {
+        Some(mut identity) => {
             daemon.repair.is_resumed.store(true, Ordering::Relaxed);
             let listener = runtime::net::listen(daemon.config.network.listen).await?;
-            let (dirs, expected) = identity.locate_volumes(&daemon.config.volumes);
-            let volumes = daemon.volume_opener().open(&dirs, &expected).await?;
+            let volumes = volumes::open(daemon, &mut identity).await?;
             let opened = member::open(daemon, identity, volumes).await;
             member::start(daemon, &opened.map_err(|error| repair::explain_start(daemon, error))?, listener);
         }

@@ -1,14 +1,14 @@
-//! Adds volumes to a running node, and closes those that the cluster has unregistered.
+//! Opens a member's volumes, adds volumes to a running node, and closes those that the cluster has unregistered.
 //!
 //! A new volume is initialized, written to the identity file, and only then registered. A volume that is in the identity
 //! file but not registered holds no replicas: it has been retired, or its addition was interrupted. Either way it is
 //! closed and forgotten.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use auth::{AddedVolume, Identity};
-use blockstore::volumes::{Claim, Claimed};
+use blockstore::volumes::{Claim, Claimed, Volumes};
 use cluster::ClusterError;
 use cluster::membership::TakeBack;
 use runtime::blocking;
@@ -19,7 +19,22 @@ use super::background;
 use crate::NodeError;
 use crate::daemon::{Daemon, Member};
 
-/// Makes a directory a volume of this node. It must be empty, or be a volume of this cluster that no node has.
+/// Opens the volumes of a member. If some have traded directories, records that in its identity.
+///
+/// # Errors
+/// A directory is in use or holds a foreign volume, or the identity file cannot be written.
+pub async fn open(daemon: &Arc<Daemon>, identity: &mut Identity) -> Result<Volumes, NodeError> {
+    let (dirs, expected) = identity.locate_volumes(&daemon.config.volumes);
+    let volumes = daemon.volume_opener().open(&dirs, &expected).await?;
+    if volumes.ids() != expected {
+        identity.relocate_volumes(&volumes.ids());
+        let relocated = identity.clone();
+        daemon.blocking(move |daemon| daemon.identity_file().write(&relocated)).await?;
+    }
+    Ok(volumes)
+}
+
+/// Makes a directory a volume of this node. It must be empty, or be a volume of this cluster that no running node has.
 ///
 /// # Errors
 /// The directory is unsuitable, or there is no leader.
@@ -27,6 +42,9 @@ pub async fn add(daemon: &Arc<Daemon>, principal: Principal, dir: PathBuf) -> Re
     let member = daemon.member().map_err(ClusterError::from)?;
     // The directory may be that of a volume that has just been retired.
     close_retired(daemon, member).await?;
+    if let Some(id) = Box::pin(resume_take_back(member, &dir)).await? {
+        return Ok(id);
+    }
     check_directory(daemon, member, dir.clone()).await?;
     let claim = Claim { cluster: Some(member.identity.cluster), reuses_others: false };
     let Claimed { volumes, has_blocks, unlabelled } =
@@ -34,12 +52,8 @@ pub async fn add(daemon: &Arc<Daemon>, principal: Principal, dir: PathBuf) -> Re
     let id = volumes.ids().first().copied().expect("one volume is opened for each directory");
     let take_back =
         TakeBack { state: &member.state, survey: &member.survey, volumes: vec![id], unlabelled, has_blocks };
-    // Completed before the volume is attached, so that garbage collection keeps its stray replicas from the start.
-    let admitting = async {
-        take_back.admit_to_member().await?;
-        take_back.complete(member.node()).await
-    };
-    if let Err(error) = Box::pin(admitting).await {
+    // Admitted before the volume is attached, so that garbage collection keeps its stray replicas from the start.
+    if let Err(error) = Box::pin(take_back.admit_to_member(member.node())).await {
         volumes.close().await;
         return Err(error.into());
     }
@@ -49,10 +63,24 @@ pub async fn add(daemon: &Arc<Daemon>, principal: Principal, dir: PathBuf) -> Re
     background::spawn_volume(member, id);
     let register = Registration::AddVolume { node: member.node(), volume: id };
     member.state.propose_for(principal, Operation::Register(register)).await?;
+    Box::pin(take_back.complete(member.node())).await?;
     // Wait until it is applied locally, so that this node lists it.
     member.state.latest().await?;
     tracing::info!(volume = %id, "added volume");
     Ok(id)
+}
+
+/// Completes an interrupted addition, after which the volume in `dir` is still registered with its former node too.
+async fn resume_take_back(member: &Member, dir: &Path) -> Result<Option<VolumeId>, ClusterError> {
+    let Some((id, _)) = member.volumes.dirs().into_iter().find(|(_, other)| other == dir) else { return Ok(None) };
+    let nodes = member.state.read(|view| view.nodes()).await?;
+    if !nodes.iter().any(|node| node.id != member.node() && node.volumes.contains(&id)) {
+        return Ok(None);
+    }
+    let Member { state, survey, .. } = member;
+    let take_back = TakeBack { state, survey, volumes: vec![id], unlabelled: Vec::new(), has_blocks: true };
+    take_back.complete(member.node()).await?;
+    Ok(Some(id))
 }
 
 async fn check_directory(daemon: &Daemon, member: &Member, dir: PathBuf) -> Result<(), ClusterError> {

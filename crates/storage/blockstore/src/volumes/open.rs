@@ -4,7 +4,8 @@
 //!   and can be retried with [`Volumes::reopen`].
 //! - A volume that hangs or is rebuilding its index, which can take hours, continues to open in the background.
 //! - The node starts even if no volume opens, because its Raft vote is still needed.
-//! - A directory that holds the wrong volume or is locked by another process is an operator error and fails startup
+//! - Volumes of this node that have traded directories are opened where they are.
+//! - A directory that holds any other volume or is locked by another process is an operator error and fails startup
 //!   (a node never runs on storage that does not match its identity; see
 //!   docs/protocols/storage-cluster.md#node-identity).
 
@@ -17,6 +18,7 @@ use runtime::Clock;
 use types::VolumeId;
 
 use super::{Claim, Volume, VolumeError, Volumes};
+use crate::error::FoundVolume;
 use crate::{BlockStore, BlockStoreError, Context, Options};
 
 /// How long startup waits for a volume. Crash recovery takes a second or two.
@@ -24,6 +26,9 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An open in progress. It continues whether or not the future is polled.
 pub(super) type PendingOpen = BoxFuture<'static, Result<BlockStore, BlockStoreError>>;
+
+/// The result of an open, or the open itself if it has timed out.
+type Attempt = Result<Result<BlockStore, BlockStoreError>, PendingOpen>;
 
 /// Settings and dependencies for opening volumes.
 #[derive(Clone)]
@@ -49,10 +54,10 @@ impl Opener {
         Ok(self.claim(dirs, Claim::default()).await?.volumes)
     }
 
-    /// Opens existing volumes. Failed and slow ones are included and reject operations.
+    /// Opens existing volumes, in the order of `dirs`. Failed and slow ones are included and reject operations.
     ///
     /// # Errors
-    /// The number of directories is wrong, or a directory holds another volume or is in use.
+    /// The number of directories is wrong, or a directory holds none of the expected volumes but another, or is in use.
     pub async fn open(&self, dirs: &[PathBuf], expected: &[VolumeId]) -> Result<Volumes, VolumeError> {
         let configured = dirs.len();
         let joined = expected.len();
@@ -60,11 +65,16 @@ impl Opener {
             return Err(VolumeError::CountMismatch { configured, joined });
         }
         let pairs = dirs.iter().zip(expected.iter().copied());
-        let opened = join_all(pairs.clone().map(|(dir, id)| self.open_with_timeout(dir, id))).await;
+        let attempts = join_all(pairs.clone().map(|(dir, id)| self.open_with_timeout(dir, id))).await;
+        let located = locate(expected, &attempts);
         let volumes = Volumes::empty(self.clone());
         let mut mismatch = None;
-        for ((dir, id), opened) in pairs.zip(opened) {
+        for (((dir, expected), id), mut opened) in pairs.zip(located).zip(attempts) {
             let path = dir.display();
+            if id != expected {
+                tracing::warn!(volume = %id, %path, "volume has traded directories with another");
+                opened = self.open_with_timeout(dir, id).await;
+            }
             volumes.add(match opened {
                 Ok(Ok(store)) => Volume::new(id, dir.clone(), Ok(store)),
                 Ok(Err(error)) if error.is_disk_fault() => {
@@ -88,11 +98,7 @@ impl Opener {
     }
 
     /// Opens a volume, or returns the pending open on timeout.
-    async fn open_with_timeout(
-        &self,
-        dir: &Path,
-        id: VolumeId,
-    ) -> Result<Result<BlockStore, BlockStoreError>, PendingOpen> {
+    async fn open_with_timeout(&self, dir: &Path, id: VolumeId) -> Attempt {
         let mut opening = self.open_store(dir, Some(id));
         let opened = self.clock.timeout(OPEN_TIMEOUT, &mut opening).await;
         opened.map_err(|_| opening)
@@ -115,6 +121,21 @@ impl Opener {
         };
         BlockStore::open(options, self.context.clone()).boxed()
     }
+}
+
+/// Returns the volume of each directory, given the attempts to open the `expected` ones there.
+fn locate(expected: &[VolumeId], attempts: &[Attempt]) -> Vec<VolumeId> {
+    let mut located = expected.to_vec();
+    for (here, attempt) in attempts.iter().enumerate() {
+        if let Ok(Err(BlockStoreError::VolumeMismatch { found: FoundVolume::Volume(found), .. })) = attempt
+            && let Some(there) = located.iter().position(|id| id == found)
+            // Otherwise this is a second copy of that volume.
+            && matches!(attempts.get(there), Some(Ok(Err(_))))
+        {
+            located.swap(here, there);
+        }
+    }
+    located
 }
 
 /// Closes the volumes opened so far, so that the caller can retry.

@@ -370,7 +370,7 @@ async fn no_open_volume_means_zero_capacity() {
 
 /// A node never runs on storage that does not match its identity (docs/protocols/storage-cluster.md#node-identity).
 #[tokio::test]
-async fn swapped_or_locked_volumes_fail_startup() {
+async fn foreign_or_locked_volumes_fail_startup_but_swapped_ones_open() {
     let mut fixture = Fixture::new(testkit::tasks()).await;
     let expected = [fixture.first, fixture.second];
     let twice = fixture.opener.open(&fixture.dirs, &expected).await.err().expect("they are in use");
@@ -379,8 +379,12 @@ async fn swapped_or_locked_volumes_fail_startup() {
     fixture.volumes.close().await;
     fixture.volumes = Volumes::empty(fixture.opener.clone());
     fixture.dirs.reverse();
-    let swapped = fixture.opener.open(&fixture.dirs, &expected).await.err().expect("they are swapped");
-    assert_eq!(swapped.kind(), ErrorKind::Conflict, "{swapped}");
+    let foreign = fixture.opener.open(&fixture.dirs[..1], &expected[..1]).await.err().expect("it is not expected");
+    assert_eq!(foreign.kind(), ErrorKind::Conflict, "{foreign}");
+    let swapped = fixture.opener.open(&fixture.dirs, &expected).await.unwrap();
+    assert_eq!(swapped.ids(), [fixture.second, fixture.first]);
+    assert!(failed(&swapped).await.is_empty());
+    swapped.close().await;
     let one = fixture.opener.open(&fixture.dirs[..1], &expected).await.err().expect("one is missing");
     assert!(matches!(one, VolumeError::CountMismatch { configured: 1, joined: 2 }), "{one}");
 }

@@ -61,20 +61,21 @@ impl TakeBack<'_> {
         self.update_states(None).await
     }
 
-    /// Checks that a member may add the volumes. It may already be in their placement groups, so it cannot take those over.
+    /// Checks that the member `taker` may add the volumes, and makes it keep their stray replicas.
     ///
     /// # Errors
-    /// A volume may be of another cluster, or is registered.
-    pub async fn admit_to_member(&self) -> Result<(), ClusterError> {
-        let (nodes, _) = self.read_layout().await?;
+    /// A volume may be of another cluster or is in use, or the member is already in one of its placement groups.
+    pub async fn admit_to_member(&self, taker: NodeId) -> Result<(), ClusterError> {
+        let (mut nodes, groups) = self.read_layout().await?;
         self.check_known(&nodes)?;
-        match nodes.iter().find(|node| has_any(node, &self.volumes)) {
-            None => self.update_states(None).await,
-            Some(Node { name, .. }) => Err(refusal(format!(
-                "this volume is still a disk of node {name}: run `holdfast disk remove` or `holdfast node remove` \
-                 first. --accept-loss is safe then, because the blocks are found again when the volume is added"
-            ))),
+        nodes.retain(|node| has_any(node, &self.volumes));
+        if let Some(former) = nodes.first() {
+            self.wait_until_down(&nodes).await?;
+            if groups.iter().any(|group| is_shared(group, &self.volumes, taker)) {
+                return Err(shared_groups(former));
+            }
         }
+        self.update_states(self.has_blocks.then_some(taker)).await
     }
 
     /// Moves the placement groups on the volumes from their former nodes to `node`, which must be registered with
@@ -144,6 +145,21 @@ fn refusal(message: String) -> ClusterError {
     Failure::new(ErrorKind::Conflict, ErrorCode::UnusableDirectory, message).into()
 }
 
+/// Returns whether taking the volumes would give `taker` two members of a group. A move in progress can be cancelled.
+fn is_shared(group: &PlacementGroup, volumes: &[VolumeId], taker: NodeId) -> bool {
+    let settled = || group.replicas.iter().filter(|replica| replica.state != ReplicaState::Backfilling);
+    settled().any(|replica| replica.node == taker) && settled().any(|replica| volumes.contains(&replica.volume))
+}
+
+fn shared_groups(Node { name, volumes, .. }: &Node) -> ClusterError {
+    let command = if volumes.len() == 1 { format!("node remove {name}") } else { format!("disk remove {name} DISK") };
+    refusal(format!(
+        "this volume is still a disk of node {name}, and this node has other replicas of its data. Return it to that \
+         node, or join a new node with it. If the pool has enough other nodes and space, you can instead run `holdfast \
+         {command} --accept-loss` first. That is safe, because the blocks are found again when the volume is added"
+    ))
+}
+
 /// Returns the operations that leave `taker` as the only node with the volumes. Its replicas are rebuilding ones, so
 /// repair verifies each block in place before it counts.
 fn hand_over(nodes: &[Node], groups: &[PlacementGroup], volumes: &[VolumeId], taker: NodeId) -> Vec<Operation> {
@@ -151,9 +167,12 @@ fn hand_over(nodes: &[Node], groups: &[PlacementGroup], volumes: &[VolumeId], ta
     let mut operations = Vec::new();
     for group in groups {
         let Some(&Replica { node, volume, state, .. }) = group.replicas.iter().find(is_former) else { continue };
+        let is_arriving = group.replica_of(taker).is_some_and(|replica| replica.state == ReplicaState::Backfilling);
         let change = match state {
             // A replacement would forget the source of the move. The balancer plans it again.
             ReplicaState::Backfilling => ReplicaChange::Remove { node },
+            // A node has only one member of a group. The next round replaces the former one.
+            _ if is_arriving => ReplicaChange::Remove { node: taker },
             _ => ReplicaChange::Replace { from: node, to: NodeVolume { node: taker, volume } },
         };
         let change = GroupChange { pg: group.id, version: group.version, change };

@@ -1,10 +1,11 @@
 //! Volumes that return to their cluster, or serve its recovery (docs/protocols/storage-cluster.md#returning-volumes).
 
 use std::fs;
+use std::time::Duration;
 
 use serde_json::Value;
 use sim::cluster::patient::eventually;
-use sim::cluster::{Cli, Cluster, simulate};
+use sim::cluster::{Cli, Cluster, simulate, sleep};
 
 use super::runbooks::{corrupt_replica, form, shell, until_error};
 use crate::support::runbooks::{blocks, start, stop};
@@ -176,4 +177,58 @@ fn recover_from_volumes(cluster: &mut Cluster) {
     put(cluster, 2, "after-recovering");
     assert_readable(cluster, &[1, 2, 3]);
     cli.ok("fsck");
+}
+
+/// Gives a node a second disk, and stores files on both.
+fn fill_two_disks(cluster: &Cluster, node: usize) {
+    let cli = cluster.cli(node);
+    fs::create_dir(cluster.path(&format!("n{node}/second"))).unwrap();
+    cli.ok(&format!("disk add DIR/n{node}/second"));
+    eventually("placement groups on every disk", || {
+        cli.rows("disk list").iter().all(|disk| disk["placement_groups"].as_u64() > Some(16))
+    });
+    (0..12).for_each(|number| write(cluster, &format!("{number}/file"), 10_000));
+    cli.ok("fs put -r DIR/tree /tree");
+    until_status(&cli, "all replicas", |status, _| is_settled(status));
+}
+
+#[test]
+fn disks_of_a_node_may_trade_mount_points() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(1).unwrap();
+        fill_two_disks(&cluster, 1);
+        stop(&mut cluster, &[1]);
+        shell(&cluster.cli(1), &["cd n1; mv volume first; mv second volume; mv first second"]);
+        start(&mut cluster, &[1]);
+        cluster.wait_until_ready().unwrap();
+        assert_readable(&cluster, &[1]);
+
+        // The disk that the node joined with is now in the directory that was added.
+        cluster.cli(1).ok("disk remove n1 DIR/n1/second");
+        eventually("the disk to be closed", || cluster.node(1).log().contains("closing retired volume"));
+        stop(&mut cluster, &[1]);
+        start(&mut cluster, &[1]);
+        cluster.wait_until_ready().unwrap();
+        assert_readable(&cluster, &[1]);
+    });
+}
+
+#[test]
+fn disk_that_was_forgotten_in_a_join_is_added_later() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(3).unwrap();
+        fill_two_disks(&cluster, 3);
+        stop(&mut cluster, &[3]);
+        fs::remove_dir_all(cluster.path("n3/data")).unwrap();
+        start(&mut cluster, &[3]);
+        join_again(&cluster, 3);
+        // The balancer has time to react.
+        sleep(Duration::from_secs(30));
+        cluster.cli(3).ok("disk add DIR/n3/second");
+        until_status(&cluster.cli(1), "the former node's removal", |status, nodes| {
+            is_settled(status) && nodes.len() == 3
+        });
+        assert_eq!(cluster.cli(1).rows("disk list").len(), 4);
+        assert_readable(&cluster, &[3]);
+    });
 }
