@@ -1,6 +1,7 @@
 //! Runs the commands of docs/runbooks.md#damaged-metadata.
 
 use std::fs;
+use std::os::unix::fs::chown;
 use std::process::Command;
 
 use testkit::cluster::{Cluster, Programs, eventually};
@@ -49,6 +50,12 @@ fn lone_node_with_damaged_metadata_is_repaired_or_recovered() {
     repair_exits(75, "another process");
     stop(&mut cluster, &[1]);
     repair_exits(64, "not damaged");
+    // Only root can give a file away.
+    let vote = cluster.path("n1/data/raft/vote");
+    if chown(&vote, Some(54_321), None).is_ok() {
+        repair_exits(64, "sudo -u '#54321'");
+        chown(&vote, Some(0), None).unwrap();
+    }
 
     // Without the start of the log, the state cannot be rebuilt.
     flip_bits(&cluster, "n1/data/raft/log", 70, |_| true);

@@ -68,6 +68,12 @@ pub enum NodeError {
     /// Ends this run of the program, which then executes itself again.
     #[error("the metadata is damaged: start the node again to repair it")]
     RestartForRepair,
+    #[error(
+        "the node in {dir} runs as user {owner}, who could not open the files that root would create. Nothing has changed: \
+         repeat the command with `sudo -u '#{owner}'`. To run the node as root from now on, first run `chown -R root {dir}`",
+        dir = data_dir.display()
+    )]
+    WrongUser { data_dir: PathBuf, owner: u32 },
     #[error("cannot join the cluster: {reason}")]
     CannotJoin { reason: String },
     #[error(
@@ -124,6 +130,7 @@ impl From<NodeError> for Failure {
             | NodeError::CannotRepair { .. }
             | NodeError::RepairPending { .. }
             | NodeError::CannotJoin { .. }
+            | NodeError::WrongUser { .. }
             | NodeError::NoFreePorts => (ErrorKind::Conflict, ErrorCode::Node),
             NodeError::Net(_) | NodeError::Console(_) => (ErrorKind::Unavailable, ErrorCode::Node),
             NodeError::Telemetry(_)

@@ -1,8 +1,10 @@
 //! The layout of the data directory.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use runtime::{FileError, Files, LockGuard};
+use rustix::process::geteuid;
 
 use crate::NodeError;
 
@@ -21,6 +23,7 @@ pub struct DataDir {
 impl DataDir {
     /// Creates the directory if needed, and locks it.
     pub fn open(files: &Files, path: &Path) -> Result<Self, NodeError> {
+        check_user(path)?;
         files.create_dirs(path)?;
         let lock = files.lock(&path.join("lock"))?;
         Ok(Self { path: path.to_owned(), _lock: lock })
@@ -107,6 +110,17 @@ impl DataDir {
     /// Returns the directory for the temporary files of backup jobs.
     pub fn scratch(&self) -> PathBuf {
         self.path.join("scratch")
+    }
+}
+
+/// Keeps root, as under `sudo`, from leaving files that the node's own user cannot open.
+fn check_user(data_dir: &Path) -> Result<(), NodeError> {
+    // Each election replaces the vote, so it belongs to whoever runs the node. The directory may be anybody's.
+    match data_dir.join("raft/vote").metadata().map(|vote| vote.uid()) {
+        Ok(owner) if owner != 0 && geteuid().is_root() => {
+            Err(NodeError::WrongUser { data_dir: data_dir.to_owned(), owner })
+        }
+        _ => Ok(()),
     }
 }
 

@@ -28,7 +28,8 @@ const LISTEN_PERIOD: Duration = Duration::from_secs(3);
 pub async fn run(daemon: &Arc<Daemon>, options: &FirstStart) -> Result<(), NodeError> {
     if !options.bootstrap {
         let token = read_token(daemon, options).await?;
-        return Box::pin(join::join(daemon, token.trim(), daemon.config.labels())).await.map(drop).map_err(refusal);
+        let joined = Box::pin(join::join(daemon, token.trim(), daemon.config.labels())).await;
+        return joined.map(drop).map_err(|error| refusal(error, daemon.dir.path()));
     }
     daemon.blocking(refuse_if_recorded).await?;
     // Before this node listens, since one of the addresses may be its own.
@@ -45,17 +46,25 @@ async fn read_token(daemon: &Arc<Daemon>, options: &FirstStart) -> Result<String
 }
 
 /// Marks the errors that another attempt with the same token would repeat.
-fn refusal(error: NodeError) -> NodeError {
+fn refusal(error: NodeError, data_dir: &Path) -> NodeError {
     match error {
         NodeError::Token(error) => NodeError::CannotJoin { reason: error.to_string() },
-        NodeError::Cluster(error) if error.kind() == ErrorKind::Denied => {
-            NodeError::CannotJoin { reason: error.to_string() }
-        }
+        NodeError::Cluster(error) if error.kind() == ErrorKind::Denied => stale_token(&error.to_string(), data_dir),
         NodeError::Cluster(ClusterError::Volume(error @ VolumeError::OtherCluster { .. })) => {
             NodeError::CannotJoin { reason: error.to_string() }
         }
         error => error,
     }
+}
+
+/// A member ignores `--join`, so the option usually stays in place, and its old token is tried if the data directory is missing.
+fn stale_token(rejection: &str, data_dir: &Path) -> NodeError {
+    let reason = format!(
+        "{} holds no member. If this node has joined before and its disk is not mounted, mount it and start again, which \
+         needs no token. Otherwise: {rejection}",
+        absolute(data_dir).display()
+    );
+    NodeError::CannotJoin { reason }
 }
 
 fn refuse_if_recorded(daemon: &Daemon) -> Result<(), NodeError> {

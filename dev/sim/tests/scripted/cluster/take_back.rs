@@ -232,3 +232,24 @@ fn disk_that_was_forgotten_in_a_join_is_added_later() {
         assert_readable(&cluster, &[3]);
     });
 }
+
+#[test]
+fn spent_token_points_to_the_unmounted_data_directory() {
+    simulate(|| {
+        let mut cluster = Cluster::start(2).unwrap();
+        cluster.cli(1).ok("cluster init --bootstrap-expect 1");
+        let token = cluster.cli(1).ok("cluster token");
+        cluster.cli(2).ok(&format!("cluster join {}", token.trim()));
+        stop(&mut cluster, &[2]);
+        fs::rename(cluster.path("n2/data"), cluster.path("n2/unmounted")).unwrap();
+        // The admin socket may open before the refusal.
+        let _started = cluster.node(2).start_with(&["--join", token.trim()]);
+        eventually("the node to exit", || !cluster.node(2).is_running());
+        let failure = cluster.node(2).failure().unwrap().to_string();
+        assert!(failure.contains("n2/data holds no member") && failure.contains("mount it"), "{failure}");
+
+        shell(&cluster.cli(1), &["rm -r n2/data; mv n2/unmounted n2/data"]);
+        cluster.node(2).start_with(&["--join", token.trim()]).unwrap();
+        eventually("the node to serve", || cluster.cli(2).try_ok("fs ls /").is_ok());
+    });
+}
