@@ -50,12 +50,9 @@ impl Catalog {
         let user = self.blocked_user(name)?;
         self.check_other_admin(&user.name)?;
         let mut list = self.blocklist.clone();
-        if !list.users.iter().any(|other| other.name == user.name && other.uid == user.uid) {
-            if list.users.len() >= Blocklist::USERS_MAX {
-                let text = format!("at most {} users can be blocked: unblock one first", Blocklist::USERS_MAX);
-                return Err(invalid(text));
-            }
-            list.users.push(user.clone());
+        if list.add(user.clone()) && list.users.len() > Blocklist::USERS_MAX {
+            let text = format!("at most {} users can be blocked: unblock one first", Blocklist::USERS_MAX);
+            return Err(invalid(text));
         }
         Ok(self.put_blocklist(RecordUpdate::default(), &list).audited(Action::BlockUser, user.name))
     }

@@ -274,6 +274,13 @@ impl Configuration {
         serde_json::to_vec(&fields).ok()
     }
 
+    /// Adds or replaces a record.
+    pub fn put<R: types::Record>(&mut self, name: &str, value: &R) {
+        self.records.retain(|record| record.kind != R::KIND || record.name != name);
+        let json = serde_json::to_vec(value).expect("record types are representable in JSON");
+        self.records.extend(SavedRecord::new(R::KIND, name.to_owned(), &json));
+    }
+
     fn of(view: &View, job: &Job) -> Result<Self, Failure> {
         let mut configuration = Self::current(view)?;
         let policy = configuration.policies.iter_mut().find(|policy| policy.id == job.policy);

@@ -8,6 +8,7 @@
 //! | [`retention`], [`prune`] | which backups expire, and reclaiming their space |
 //! | [`scheduler`] | starting the backups and snapshots that are due |
 //! | [`ransomware`] | noticing that files are being encrypted, and protecting what precedes that |
+//! | [`withdrawals`] | uploading the configuration between backups, when access has been withdrawn |
 //! | [`verify`] | finding and healing damage |
 //! | [`rebuild`] | copying backups from other sites |
 //!
@@ -39,6 +40,7 @@ mod runner;
 pub mod scheduler;
 pub mod sites;
 pub mod verify;
+mod withdrawals;
 
 pub use alerts::{AlertCache, alerts};
 pub use catalog::CatalogService;

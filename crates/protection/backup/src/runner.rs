@@ -97,6 +97,7 @@ impl Runner {
         crate::ransomware::spawn(self.maintainer(), &tasks);
         let journals = continuous::WriterTask { maintainer: self.maintainer(), writers: tasks.supervisor(pause) };
         tasks.spawn("journals", journals);
+        tasks.spawn("withdrawals", crate::withdrawals::Uploader::new(self.context.clone(), self.options));
         tasks.spawn("exposure", exposure::Exporter { context: self.context.clone(), cache: Arc::default() });
         tasks.spawn("site-space", SpaceMonitor { context: self.context.clone(), sites: tasks.supervisor(pause) });
         let backups = BackupTask {

@@ -51,6 +51,11 @@ pub async fn run(
         job.sources = choose_sources(&repository, job.scope.until())?;
     }
     let mut configuration = read_configuration(&repository, &job.sources).await?;
+    // The adoption of a journal saves this configuration as the newest, which must not undo a withdrawal.
+    configure::apply_withdrawals(&repository, &mut configuration)
+        .await?
+        .into_iter()
+        .for_each(|warning| job.warn(warning));
     let newest = job.sources.first().map(|source| repository.at(source.set, source.epoch)).transpose()?;
     job.configuration_time = newest.map(|backup| backup.info().snapshot_time);
     let has_kit = job.site.state.kit_exported;

@@ -7,7 +7,7 @@ use crate::{Record, Timestamp};
 /// The blocked users of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blocklist {
-    /// At most [`Self::USERS_MAX`] users.
+    /// Only a cascading revocation or a recovery adds users beyond [`Self::USERS_MAX`].
     pub users: Vec<BlockedUser>,
 }
 
@@ -36,6 +36,13 @@ impl Blocklist {
     pub fn find(&self, uid: Option<u32>, client: Option<&str>) -> Option<&BlockedUser> {
         let by_certificate = self.users.iter().find(|user| client == Some(user.name.as_str()));
         by_certificate.or_else(|| self.users.iter().find(|user| uid.is_some() && user.uid == uid))
+    }
+
+    /// Adds a user, and returns whether that is new. An existing entry keeps its time.
+    pub fn add(&mut self, user: BlockedUser) -> bool {
+        let is_new = !self.users.iter().any(|other| other.name == user.name && other.uid == user.uid);
+        self.users.extend(is_new.then_some(user));
+        is_new
     }
 
     /// Returns whether the role of this name is blocked.

@@ -12,7 +12,9 @@ use types::{
     RecordUpdate, RecordWrite, Stored, User,
 };
 
+use super::links;
 use super::records::saved_records;
+use super::withdrawals::own_admins;
 use crate::grant::Grant;
 use crate::job::Job;
 use crate::{ImportContext, ImportError};
@@ -44,9 +46,11 @@ pub async fn mirror(
             context.host.distribute(SharedSecret::Smb(id), hash.clone().into_bytes()).await?;
         }
     }
-    // The primary has no say over the users of a standby that was never its predecessor.
+    // The primary has no say over the users of a standby that was never its predecessor, nor over its own admins.
     let was_primary = job.standby.as_ref().is_some_and(|standby| standby.unsent.is_some());
     let mut writes = if was_primary { local.revocations(saved, context.cluster).writes } else { Vec::new() };
+    let admins = Box::pin(own_admins(context, saved)).await?;
+    writes.retain(|write| !admins.contains(&write.name));
     for (kind, present) in ClusterRole::MIRRORED_KINDS.into_iter().zip(records) {
         let mut wanted = if is_trusted { local.wanted(saved, kind) } else { local.wanted_without_secrets(saved, kind) };
         for Stored { name, value, .. } in present {
@@ -111,7 +115,9 @@ impl Local {
     fn wanted(&self, saved: &Configuration, kind: &str) -> BTreeMap<String, Value> {
         if kind != Export::KIND {
             let records = saved.records.iter().filter(|record| record.kind == kind);
-            return records.filter_map(|record| Some((record.name.clone(), record.json().parse().ok()?))).collect();
+            let documents =
+                records.filter_map(|record| Some((record.name.clone(), record.json().parse().ok()?))).collect();
+            return if kind == SHARE_LINK { links::servable(saved, documents) } else { documents };
         }
         let localize = |(name, export): (&str, Export)| {
             let own = self.exports.iter().find(|own| own.value.id == export.id);

@@ -5,10 +5,12 @@
 mod accounts;
 mod credentials;
 mod ids;
+mod links;
 mod mirror;
 mod placement;
 mod records;
 mod users;
+mod withdrawals;
 
 use backup::sites::ReadKey;
 use backup::{Configuration, SavedQuota};
@@ -26,6 +28,7 @@ use types::{
 pub use self::credentials::UserCredentials;
 pub use self::ids::{FirstId, check_ids};
 pub use self::mirror::mirror;
+pub use self::withdrawals::{apply_withdrawals, report_withdrawals, spare_own_admins};
 use crate::context::import;
 use crate::grant::Grant;
 use crate::job::{Job, Scope, Source};
@@ -91,7 +94,9 @@ pub async fn run(
     grant: &Grant,
     repository: &Repository<Listed>,
 ) -> Result<(), ImportError> {
-    let saved = read_configuration(repository, &job.sources).await?;
+    let mut saved = read_configuration(repository, &job.sources).await?;
+    apply_withdrawals(repository, &mut saved).await?.into_iter().for_each(|warning| job.warn(warning));
+    spare_own_admins(context, &mut saved).await?;
     let old_site = saved.sites.iter().find(|site| site.repository == repository.id());
     if job.scope.is_instant() {
         // A node that lagged has rejected it the first time, and must have it before clients come.
@@ -104,6 +109,7 @@ pub async fn run(
     let mut configurer = Configurer { context, job, repository };
     let secrets = saved.secrets(repository.id(), &grant.private);
     Box::pin(configurer.add_placement(&saved)).await?;
+    Box::pin(configurer.add_blocks(&saved)).await?;
     Box::pin(configurer.add_users(&saved, &secrets, &grant.private)).await?;
     Box::pin(configurer.add_records(&saved, &secrets)).await?;
     configurer.add_settings(&saved).await?;

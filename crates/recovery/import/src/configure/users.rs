@@ -9,15 +9,34 @@ use backup::Configuration;
 use control::secrets::{FormerCluster, SharedSecret};
 use control::{By, StateError};
 use namespace::View;
-use types::{ClusterId, Condition, Issuance, RecordUpdate, User};
+use types::{Blocklist, ClusterId, Condition, Issuance, Login, RecordUpdate, Stored, User};
 
 use super::Configurer;
 use super::credentials::{UserCredentials, UserRecords, read_user};
 use super::records::saved_records;
+use super::withdrawals::blocklist;
 use crate::ImportError;
 use crate::prepare::latest_configuration;
 
 impl Configurer<'_> {
+    /// Adds the saved blocks to this cluster's. They must precede the users that they stop.
+    pub(super) async fn add_blocks(&self, saved: &Configuration) -> Result<(), ImportError> {
+        let saved = blocklist(saved);
+        let read = |view: &View| view.record::<Blocklist>(Blocklist::NAME);
+        let plan = |stored: Option<Stored<Blocklist>>| {
+            let condition = Condition::as_read(stored.as_ref());
+            let mut list = stored.map(|stored| stored.value).unwrap_or_default();
+            for user in &saved.users {
+                list.add(user.clone());
+            }
+            Ok::<_, StateError>((RecordUpdate::default().put(Blocklist::NAME, &list, condition), ()))
+        };
+        if !saved.users.is_empty() {
+            self.context.state.transact(By::NODE, read, plan).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn add_users(
         &mut self,
         saved: &Configuration,
@@ -39,14 +58,12 @@ impl Configurer<'_> {
         };
         let later = newest.as_ref().map(users).unwrap_or_default();
         for (name, mut user) in users(saved) {
-            // A revocation or a new authority is final, even if the recovery returns to a time before it.
+            // A new authority is final, even if the recovery returns to a time before it.
             if let Some(later) = later.get(&name) {
                 user.inherited.retain(|issuance| later.inherited.contains(issuance));
-                user.revoked |= later.revoked || user.inherited.is_empty();
                 // The user's machines have the keys of the later time.
                 user.keys.clone_from(&later.keys);
                 user.certified_by.clone_from(&later.certified_by);
-                user.ends = later.ends;
             }
             if !keeps_authority {
                 user.inherited.clear();
@@ -88,6 +105,8 @@ impl Configurer<'_> {
         let read = move |view: &View| read_user(view, &name);
         let plan = |(stored, login): UserRecords| {
             let condition = Condition::as_read(stored.as_ref());
+            let generation = stored.as_ref().map(|stored| stored.value.generation);
+            let mut update = RecordUpdate::default();
             let user = match stored.map(|stored| stored.value) {
                 None => saved.clone(),
                 // Nobody can act as this user, as on a former primary, so the saved one takes its place.
@@ -96,10 +115,18 @@ impl Configurer<'_> {
                 Some(existing) if existing.revoked && existing.generation < saved.generation => saved.clone(),
                 // An earlier attempt has written it.
                 Some(existing) if existing == saved || !existing.inherited.is_empty() => existing,
-                Some(existing) => merge(existing, &saved, cluster),
+                Some(existing) => {
+                    let merged = merge(existing, &saved, cluster);
+                    // The user keeps the console password in the new generation.
+                    if let Some(login) = login.filter(|login| Some(login.value.generation) == generation) {
+                        let kept = Login { generation: merged.generation, ..login.value };
+                        update = update.put(&login.name, &kept, Condition::Unchanged(login.modified));
+                    }
+                    merged
+                }
             };
             let is_restored = saved.revoked || is_alike(&user, &saved);
-            Ok::<_, StateError>((RecordUpdate::default().put(&user.name, &user, condition), is_restored))
+            Ok::<_, StateError>((update.put(&user.name, &user, condition), is_restored))
         };
         if !self.context.state.transact(By::NODE, read, plan).await? {
             self.job.warn(format!("user {:?} was not restored: this cluster has another of that name", saved.name));
@@ -109,7 +136,7 @@ impl Configurer<'_> {
 }
 
 /// Returns the saved users by name, each with all its certificates as inherited.
-fn users(saved: &Configuration) -> BTreeMap<String, User> {
+pub fn users(saved: &Configuration) -> BTreeMap<String, User> {
     let inherit = |(name, mut user): (&str, User)| {
         user.inherited.extend(saved.cluster.map(|cluster| Issuance { cluster, generation: user.generation }));
         (name.to_owned(), user)

@@ -4,12 +4,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup::Configuration;
 use control::job::shared;
 use control::{CancelOnDrop, optional};
+use repo::names::Writer;
 use repo::sort::SpillDir;
 use repo::{Backup, BackupInfo, Interval, JournalCursor, Journals, Listed, RepoError, Repository};
 use runtime::blocking_future;
-use types::{ErrorKind, Revision, Timestamp};
+use types::{Epoch, ErrorKind, Revision, Timestamp};
 
 use super::difference::{Difference, Earlier};
 use super::{Base, Damage, Point, Served, Standby, Step, apply, snapshots};
@@ -43,6 +45,17 @@ pub struct Follower<'a> {
     last_step: tokio::time::Instant,
     /// Whether the newest backup, which is of another policy, shows that the followed one has been deleted.
     is_policy_deleted: bool,
+    /// The configurations whose withdrawals it has applied, unless it has just started.
+    applied: Option<Configurations>,
+    configurations_listed: tokio::time::Instant,
+}
+
+/// Identifies the configurations in the repository that can be the newest.
+#[derive(PartialEq, Eq)]
+struct Configurations {
+    /// That of the newest backup, if that is of a policy which is not followed.
+    other_backup: Option<Epoch>,
+    interim: Vec<Writer>,
 }
 
 /// Follows until the job is promoted or ends, or another node has taken over.
@@ -69,6 +82,8 @@ pub async fn run(
         commits_listed,
         last_step: commits_listed,
         is_policy_deleted,
+        applied: None,
+        configurations_listed: commits_listed,
     };
     loop {
         match Box::pin(follower.poll()).await {
@@ -95,6 +110,7 @@ impl Follower<'_> {
         let now = self.context.state.view()?.state_time();
         let journals = Box::pin(self.list()).await?;
         let backup = self.standby.newest_backup(&self.repository)?.clone();
+        Box::pin(self.follow_withdrawals(&backup)).await?;
         let listed = journals.as_ref().map_or(&[][..], Journals::intervals);
         // The obstacle of a step may be gone in a later backup, such as a file that did not fit.
         let is_overtaken = |pending: Interval| {
@@ -115,6 +131,33 @@ impl Follower<'_> {
                 Box::pin(self.rest(is_partial.then(|| format!("backup {}", backup.epoch)), now)).await
             }
         }
+    }
+
+    /// Applies the withdrawals that the primary has uploaded since `backup`. They do not wait for the files.
+    async fn follow_withdrawals(&mut self, backup: &BackupInfo) -> Result<(), ImportError> {
+        let now = self.context.clock.now();
+        let is_due = self.applied.is_none() || now - self.configurations_listed >= COMMIT_POLL_INTERVAL;
+        if !is_due || self.standby.base.is_none() {
+            return Ok(());
+        }
+        self.configurations_listed = now;
+        let other_backup =
+            self.repository.backups().first().map(|newest| newest.epoch).filter(|epoch| *epoch != backup.epoch);
+        let found = Configurations { other_backup, interim: self.repository.interim_states().await? };
+        if self.applied.as_ref() != Some(&found) && (found.other_backup.is_some() || !found.interim.is_empty()) {
+            let mut configuration = read_configuration(&self.repository, &[Source::of(backup)]).await?;
+            Box::pin(self.mirror(&mut configuration)).await?;
+        }
+        self.applied = Some(found);
+        Ok(())
+    }
+
+    /// Takes over the settings of a backup, less what has been withdrawn since. The job's warnings name that.
+    async fn mirror(&mut self, saved: &mut Configuration) -> Result<(), ImportError> {
+        let warnings = configure::apply_withdrawals(&self.repository, saved).await?;
+        configure::spare_own_admins(self.context, saved).await?;
+        Box::pin(configure::mirror(self.context, &self.job, saved, &self.repository, &self.grant)).await?;
+        self.record(|job, _| configure::report_withdrawals(job, &warnings)).await
     }
 
     /// Brings the repository up to date, and lists the intervals after the head's.
@@ -179,7 +222,7 @@ impl Follower<'_> {
         let source = Source::of(info);
         let is_copy = |copied: &Source| copied.is_exact && copied.epoch == info.epoch;
         let is_copied = self.standby.attempt == 0 && self.job.sources.iter().any(is_copy);
-        let configuration = read_configuration(&self.repository, std::slice::from_ref(&source)).await?;
+        let mut configuration = read_configuration(&self.repository, std::slice::from_ref(&source)).await?;
         Box::pin(configure::UserCredentials::of(&configuration).withdraw(self.context)).await?;
         self.begin(None).await?;
         let mut fetched = 0;
@@ -189,7 +232,7 @@ impl Follower<'_> {
             let difference = self.compare(&backup, &spill).await?;
             fetched = self.apply(&backup, &difference, configuration.revision, &spill).await?;
         }
-        Box::pin(configure::mirror(self.context, &self.job, &configuration, &self.repository, &self.grant)).await?;
+        Box::pin(self.mirror(&mut configuration)).await?;
         let snapshot = snapshots::take(self.context, &self.job).await?;
         let others = self.repository.backups().iter().filter(|other| other.policy != info.policy);
         let warnings: Vec<_> =

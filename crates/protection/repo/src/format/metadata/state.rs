@@ -1,20 +1,28 @@
-//! State objects (`state/`): the cluster's configuration at the time of a backup. The contents are opaque to this
+//! State objects (`state/`): the cluster's configuration at the time of a backup, or an *interim* one after it. The contents are opaque to this
 //! crate.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use runtime::Seed;
 
 use crate::format::metadata::manifest::StateReference;
 use crate::format::metadata::sealed::Kind;
 use crate::mirror::{self, DamageLog};
-use crate::names::{Name, Writer};
-use crate::{RepoError, Repository};
+use crate::names::{Name, STATE_PREFIX, Writer};
+use crate::{JournalCursor, Listed, RepoError, Repository};
 
 const KIND: Kind = Kind { magic: b"HFstate", version: 1, purpose: "holdfast repository state v1" };
 
 impl<S> Repository<S> {
     /// Reads and decrypts whichever copy of a configuration is intact.
     pub async fn read_state(&self, state: StateReference) -> Result<Vec<u8>, RepoError> {
-        let name = &Name::State(state.writer).to_string();
+        self.read_state_of(state.writer).await
+    }
+
+    /// Like [`Self::read_state`], for a configuration that no commit needs to refer to.
+    pub async fn read_state_of(&self, writer: Writer) -> Result<Vec<u8>, RepoError> {
+        let name = &Name::State(writer).to_string();
         let read = |copy: String| async move {
             KIND.open(name, self.id(), self.keys(), &mirror::get(self.site(), &copy).await?)
         };
@@ -31,5 +39,27 @@ impl<S> Repository<S> {
         let reference = StateReference { writer, size: bytes.len() as u64, hash: *blake3::hash(&bytes).as_bytes() };
         mirror::put(self.site(), &name, bytes).await?;
         Ok(reference)
+    }
+}
+
+impl Repository<Listed> {
+    /// Lists the interim configurations that may be newer than every backup, newest first. The names are not authenticated.
+    ///
+    /// Those of a cluster that was replaced before the last backup are left out.
+    #[runtime::boxed]
+    pub async fn interim_states(&self) -> Result<Vec<Writer>, RepoError> {
+        let backups = self.backups();
+        let generation = backups.iter().map(|backup| JournalCursor::at(backup).interval.journal.generation).max();
+        let mut policies = BTreeSet::new();
+        let newest = backups.iter().filter(|backup| policies.insert(backup.policy.as_str()));
+        // One that was uploaded while the last backup was being committed is named after the backup before.
+        let epoch = newest.chain(backups.get(1)).map(|backup| backup.epoch).min();
+        let (Some(generation), Some(epoch)) = (generation, epoch) else { return Ok(Vec::new()) };
+        let after = format!("{STATE_PREFIX}{:016x}-{:016x}", generation.0, epoch.0);
+        let names = mirror::list_after(self.site(), STATE_PREFIX, Some(&after)).await?;
+        let writers = names.keys().filter_map(|name| name.parse::<Name>().ok()?.writer());
+        let mut writers = Vec::from_iter(writers.filter(Writer::is_journal));
+        writers.sort_by_key(|writer| Reverse((writer.generation, writer.sequence)));
+        Ok(writers)
     }
 }

@@ -3,6 +3,7 @@
 mod credentials;
 mod obstacles;
 mod random;
+mod withdrawals;
 
 use std::fs;
 use std::time::Duration;

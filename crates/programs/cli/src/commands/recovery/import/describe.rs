@@ -100,8 +100,8 @@ fn recovery_notes(job: &RestoreJob) -> Vec<String> {
     let saved = text::exact_time_of(job.configuration_time);
     notes.extend(saved.map(|time| {
         format!(
-            "the configuration is as of {time}, and later changes are lost: review `holdfast user list` (revocations), \
-             `link list`, `export list`, `policy list` (retention), `snapshot schedule list` and `quota list`"
+            "the configuration is as of {time}, and later changes are lost unless a warning names them: review \
+             `holdfast user list`, `link list`, `export list`, `policy list` (retention), `snapshot schedule list` and `quota list`"
         )
     }));
     if matches!(&job.scope, Some(restore_job::Scope::Cluster(cluster)) if cluster.new_authority) {

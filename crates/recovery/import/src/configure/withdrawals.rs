@@ -1,0 +1,330 @@
+//! Takes from a saved configuration the access that has been withdrawn since
+//! (docs/protocols/protection-repository.md#withdrawals).
+//!
+//! A thief may have made the later changes. So none of them grants anything, deletes an account or an export, or locks out an
+//! admin of this cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use backup::{Configuration, SHARE_FIGURES, SHARE_LINK};
+use namespace::{StoreError, View};
+use repo::{Listed, Repository};
+use types::{
+    BlockedUser, Blocklist, ClusterId, Credentials, DomainMember, Export, LocalUser, Login, Network, Record, Timestamp,
+    USERS_GID, User, UserRole,
+};
+
+use super::links::SavedLink;
+use super::records::saved_records;
+use super::users::users;
+use crate::job::Job;
+use crate::prepare::latest_configuration;
+use crate::{ImportContext, ImportError};
+
+/// The most names in one warning.
+const NAMES_MAX: usize = 100;
+
+const PREFIX: &str = "after the backup, ";
+const BLOCKED: &str = "these users were blocked or deleted, and are blocked until `holdfast user unblock`";
+const REVOKED: &str = "these users were revoked, and need `holdfast user create --role`";
+const DEMOTED: &str = "these users lost groups, exports or time; see `holdfast user show`";
+const PASSWORD: &str = "the passwords of these users changed, so they have none until `holdfast user passwd`";
+const RESTRICTED: &str = "these exports were restricted; see `holdfast export show`";
+const CLOSED: &str = "these exports were deleted or given to other hosts, and are closed until `holdfast export update \
+                      EXPORT --unblock 0.0.0.0/0 --unblock ::/0`";
+const LINK: &str = "these share links ended, and are left out";
+
+/// Applies the withdrawals of the repository's newest configuration to `saved`. Returns warnings that name them.
+#[runtime::boxed]
+pub async fn apply_withdrawals(
+    repository: &Repository<Listed>,
+    saved: &mut Configuration,
+) -> Result<Vec<String>, ImportError> {
+    let mut newest = latest_configuration(repository).await?;
+    let mut warnings = Vec::new();
+    let mut interim = repository.interim_states().await?;
+    interim.retain(|writer| writer.sequence > newest.revision.0);
+    for writer in interim {
+        match repository.read_state_of(writer).await.map(|json| serde_json::from_slice(&json)) {
+            Ok(Ok(configuration)) => {
+                newest = configuration;
+                break;
+            }
+            Err(error) if !error.is_damage() => return Err(error.into()),
+            _ => {
+                warnings =
+                    vec![format!("state/{writer} is damaged: repeat any withdrawal of access since the last backup")]
+            }
+        }
+    }
+    warnings.extend(narrow(saved, &newest));
+    Ok(warnings)
+}
+
+/// Replaces the warnings about earlier withdrawals, which a standby would otherwise collect for ever.
+pub fn report_withdrawals(job: &mut Job, warnings: &[String]) {
+    job.warnings.retain(|warning| !warning.starts_with(PREFIX));
+    warnings.iter().for_each(|warning| job.warn(warning.clone()));
+}
+
+fn narrow(saved: &mut Configuration, later: &Configuration) -> Vec<String> {
+    let mut narrowing = Narrowing { blocklist: blocklist(saved), saved, later, names: BTreeMap::new() };
+    for user in blocklist(later).users {
+        narrowing.block(user);
+    }
+    narrowing.identities();
+    narrowing.domain_members();
+    narrowing.roles();
+    narrowing.logins();
+    narrowing.links();
+    narrowing.exports();
+    if !narrowing.blocklist.users.is_empty() {
+        narrowing.saved.put(Blocklist::NAME, &narrowing.blocklist);
+    }
+    let warning = |(what, names): (&str, BTreeSet<String>)| {
+        let more =
+            if names.len() > NAMES_MAX { format!(" and {} more", names.len() - NAMES_MAX) } else { String::new() };
+        format!("{PREFIX}{what}: {}{more}", Vec::from_iter(names.into_iter().take(NAMES_MAX)).join(", "))
+    };
+    narrowing.names.into_iter().map(warning).collect()
+}
+
+pub fn blocklist(saved: &Configuration) -> Blocklist {
+    by_name(saved).remove(Blocklist::NAME).unwrap_or_default()
+}
+
+fn by_name<R: Record>(saved: &Configuration) -> BTreeMap<String, R> {
+    saved_records(saved).map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+struct Narrowing<'a> {
+    saved: &'a mut Configuration,
+    later: &'a Configuration,
+    blocklist: Blocklist,
+    /// Who or what is affected, by the text of the warning.
+    names: BTreeMap<&'static str, BTreeSet<String>>,
+}
+
+impl Narrowing<'_> {
+    fn note(&mut self, what: &'static str, name: &str) {
+        self.names.entry(what).or_default().insert(name.to_owned());
+    }
+
+    fn replace<R: Record + PartialEq>(&mut self, what: &'static str, name: &str, old: &R, new: &R) {
+        if old != new {
+            self.saved.put(name, new);
+            self.note(what, name);
+        }
+    }
+
+    fn block(&mut self, user: BlockedUser) {
+        let name = user.name.clone();
+        if self.blocklist.add(user) {
+            self.note(BLOCKED, &name);
+        }
+    }
+
+    fn identities(&mut self) {
+        let later = by_name::<LocalUser>(self.later);
+        for (name, user) in by_name::<LocalUser>(self.saved) {
+            let uid = user.run_as.uid;
+            let Some(later) = later.get(&name).filter(|later| later.run_as.uid == uid) else {
+                self.block(BlockedUser { name, uid: Some(uid), since: Timestamp::default() });
+                continue;
+            };
+            let run_as = common_groups(&user.run_as, &later.run_as);
+            let demoted = LocalUser { run_as, is_admin: user.is_admin && later.is_admin, secret: user.secret };
+            self.replace(DEMOTED, &name, &user, &demoted);
+            if user.secret != later.secret {
+                self.replace(PASSWORD, &name, &demoted, &LocalUser { secret: None, ..demoted.clone() });
+            }
+        }
+    }
+
+    fn domain_members(&mut self) {
+        let later = by_name::<DomainMember>(self.later);
+        for (uid, member) in by_name::<DomainMember>(self.saved) {
+            let groups = later.get(&uid).map(|later| &later.groups & &member.groups).unwrap_or_default();
+            self.replace(DEMOTED, &uid, &member, &DomainMember { groups, ..member.clone() });
+        }
+    }
+
+    fn roles(&mut self) {
+        let (earlier, later) = (users(self.saved), users(self.later));
+        for (name, user) in by_name::<User>(self.saved).into_iter().filter(|(_, user)| !user.revoked) {
+            let (Some(earlier), Some(later)) = (earlier.get(&name), later.get(&name)) else { continue };
+            // A revocation is final: unlike a block, it says that a key is in the wrong hands.
+            if later.revoked || !earlier.inherited.iter().any(|issuance| later.inherited.contains(issuance)) {
+                self.replace(REVOKED, &name, &user, &User { revoked: true, ..user.clone() });
+                continue;
+            }
+            let mut demoted = user.clone();
+            demoted.exports.retain(|export| later.exports.contains(export));
+            demoted.ends = user.ends.into_iter().chain(later.ends).min();
+            match (&user.run_as, &later.run_as) {
+                (Some(old), Some(new)) if old.uid == new.uid => demoted.run_as = Some(common_groups(old, new)),
+                (Some(_), Some(_)) => {
+                    self.block(BlockedUser { name: name.clone(), uid: None, since: Timestamp::default() })
+                }
+                (None, pinned) => demoted.run_as.clone_from(pinned),
+                (Some(_), None) => {}
+            }
+            self.replace(DEMOTED, &name, &user, &demoted);
+        }
+    }
+
+    fn logins(&mut self) {
+        let later = by_name::<Login>(self.later);
+        for (name, login) in by_name::<Login>(self.saved) {
+            if later.get(&name).is_none_or(|later| later.secret != login.secret) {
+                self.saved.records.retain(|record| record.kind != Login::KIND || record.name != name);
+                self.note(PASSWORD, &name);
+            }
+        }
+    }
+
+    fn links(&mut self) {
+        let later = by_name::<SavedLink>(self.later);
+        let (exports, later_exports) = (by_name::<Export>(self.saved), by_name::<Export>(self.later));
+        let is_complete = !self.later.records_left_out.contains_key(SHARE_LINK);
+        let mut ended = by_name::<SavedLink>(self.saved);
+        ended.retain(|id, link| {
+            let is_revoked = later.get(id).map_or(is_complete, |later| later.revoked.is_some());
+            link.revoked.is_none() && (is_revoked || (link.has_export(&exports) && !link.has_export(&later_exports)))
+        });
+        let kinds = [SHARE_LINK, SHARE_FIGURES];
+        self.saved
+            .records
+            .retain(|record| !(kinds.contains(&record.kind.as_str()) && ended.contains_key(&record.name)));
+        for id in ended.keys() {
+            self.note(LINK, id);
+        }
+    }
+
+    fn exports(&mut self) {
+        let later = by_name::<Export>(self.later);
+        for (name, export) in by_name::<Export>(self.saved) {
+            let later = later.get(&name).filter(|later| later.root == export.root || later.path == export.path);
+            if let Some(restricted) = later.and_then(|later| restrict(&export, later)) {
+                self.replace(RESTRICTED, &name, &export, &restricted);
+            } else {
+                let everyone = Vec::from_iter(["0.0.0.0/0", "::/0"].iter().filter_map(|text| text.parse().ok()));
+                self.replace(
+                    CLOSED,
+                    &name,
+                    &export,
+                    &Export { blocked: union(&export.blocked, &everyone), ..export.clone() },
+                );
+            }
+        }
+    }
+}
+
+/// Returns `old` without the groups that `new` lacks.
+fn common_groups(old: &Credentials, new: &Credentials) -> Credentials {
+    let groups = old.groups.iter().copied().filter(|gid| new.is_in_group(*gid)).collect();
+    Credentials { uid: old.uid, gid: if new.is_in_group(old.gid) { old.gid } else { USERS_GID }, groups }
+}
+
+/// Returns the export that admits only what both do, or `None` if they have no host in common.
+fn restrict(old: &Export, new: &Export) -> Option<Export> {
+    let clients = match inside(&old.clients, &new.clients) {
+        all if all == old.clients && !all.is_empty() => all,
+        some => union(&some, &inside(&new.clients, &old.clients)),
+    };
+    // An export without networks admits every host.
+    (!clients.is_empty() || old.clients.is_empty()).then(|| Export {
+        clients,
+        blocked: union(&old.blocked, &new.blocked),
+        read_only: old.read_only || new.read_only,
+        root_squash: old.root_squash || new.root_squash,
+        nfs: old.nfs && new.nfs,
+        insecure: old.insecure && new.insecure,
+        smb_address: new.smb_address.and(old.smb_address),
+        smb_encrypt: old.smb_encrypt || new.smb_encrypt,
+        ..old.clone()
+    })
+}
+
+/// Returns the `networks` that an export with the clients `bounds` admits entirely.
+fn inside(networks: &[Network], bounds: &[Network]) -> Vec<Network> {
+    let covers = |outer: &Network, inner: &Network| {
+        outer.contains(inner.address()) && outer.prefix_length() <= inner.prefix_length()
+    };
+    networks
+        .iter()
+        .copied()
+        .filter(|inner| bounds.is_empty() || bounds.iter().any(|outer| covers(outer, inner)))
+        .collect()
+}
+
+fn union(one: &[Network], other: &[Network]) -> Vec<Network> {
+    one.iter().chain(other.iter().filter(|network| !one.contains(network))).copied().collect()
+}
+
+/// Keeps the blocks in `saved` from stopping this cluster's own admins of the same names. The saved role is revoked instead,
+/// so that it is not merged with theirs.
+#[runtime::boxed]
+pub async fn spare_own_admins(context: &ImportContext, saved: &mut Configuration) -> Result<(), ImportError> {
+    let mut list = blocklist(saved);
+    let mut users = by_name::<User>(saved);
+    for name in own_admins(context, saved).await? {
+        if list.has_name(&name) {
+            list.free_name(&name);
+            saved.put(Blocklist::NAME, &list);
+            if let Some(user) = users.remove(&name) {
+                saved.put(&name, &User { revoked: true, ..user });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the admins to whom this cluster has given a key or a password that `saved` does not know.
+pub async fn own_admins(context: &ImportContext, saved: &Configuration) -> Result<Vec<String>, ImportError> {
+    let (cluster, users, logins) = (context.cluster, by_name::<User>(saved), by_name::<Login>(saved));
+    Ok(context.state.read(move |view| read_own_admins(&view, cluster, &users, &logins)).await?)
+}
+
+fn read_own_admins(
+    view: &View,
+    cluster: ClusterId,
+    saved_users: &BTreeMap<String, User>,
+    saved_logins: &BTreeMap<String, Login>,
+) -> Result<Vec<String>, StoreError> {
+    let mut names = Vec::new();
+    for user in view.records::<User>()?.into_iter().map(|stored| stored.value) {
+        let saved_keys = saved_users.get(&user.name).map(|saved| saved.keys.as_slice()).unwrap_or_default();
+        let has_key = user.keys.iter().any(|key| saved_keys.iter().all(|saved| saved.fingerprint != key.fingerprint));
+        let saved_secret = saved_logins.get(&user.name).map(|login| login.secret);
+        let has_password =
+            view.record::<Login>(&user.name)?.is_some_and(|login| Some(login.value.secret) != saved_secret);
+        let is_native = user.inherited.is_empty() || user.inherited.iter().any(|issuance| issuance.cluster == cluster);
+        if user.role == UserRole::Admin && !user.revoked && is_native && (has_key || has_password) {
+            names.push(user.name);
+        }
+    }
+    Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn export_admits_only_the_hosts_of_both_times() {
+        let export = |text: &str| Export {
+            clients: text.split_whitespace().map(|network| network.parse().unwrap()).collect(),
+            ..Export::default()
+        };
+        for (old, new, expected) in [
+            ("", "", Some("")),
+            ("", "10.0.0.0/8", Some("10.0.0.0/8")),
+            ("10.0.0.0/8", "", Some("10.0.0.0/8")),
+            ("10.0.0.0/8 192.0.2.7", "10.1.0.0/16 192.0.2.0/24 ::1", Some("192.0.2.7 10.1.0.0/16")),
+            ("10.0.0.0/8", "192.0.2.0/24", None),
+        ] {
+            assert_eq!(restrict(&export(old), &export(new)), expected.map(export), "{old} and {new}");
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Access that was withdrawn stays withdrawn on a standby and after a recovery
+//! (docs/protocols/protection-repository.md#withdrawals).
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::json;
+use sim::cluster::patient::wait_for;
+use sim::cluster::{Cli, Cluster, free_ports, simulate, sleep};
+
+use super::{DEADLINE, FOLLOW};
+use crate::backup::bucket::Bucket;
+use crate::support::credentials::as_user;
+
+const RECOVER: &str = "cluster recover --kit DIR/kit --credentials-file DIR/credentials";
+
+/// A backed-up cluster, in which `leaver` had been revoked by then. Each of three clients has made a link.
+struct Primary {
+    cluster: Cluster,
+    cli: Cli,
+    _bucket: Bucket,
+}
+
+impl Primary {
+    fn start() -> Self {
+        let share = format!("[share]\nlisten = \"127.0.0.1:{}\"\n", free_ports(1).unwrap()[0]);
+        let cluster = Cluster::formed_with(1, &share).unwrap();
+        let cli = cluster.cli(1);
+        let bucket = Bucket::add(&cli, "");
+        fs::write(cluster.path("password"), "correct horse battery").unwrap();
+        cli.all_ok(&[
+            "group create finance",
+            "user create ann --group finance --password-file DIR/password",
+            "user create bob --no-password",
+            "user create carl --no-password",
+            "export create data /data --allow group:users=write",
+            "export create old /old",
+        ]);
+        for name in ["leaver", "stolen", "honest"] {
+            cli.ok(&format!("user create {name} --role client --export data --run-as carl --output DIR/{name}"));
+            cluster.cli_without_cluster().ok(&as_user(name, "link create /"));
+        }
+        cli.all_ok(&["user revoke leaver", "policy create p / --site cloud --continuous 1s", "backup run p"]);
+        Self { cluster, cli, _bucket: bucket }
+    }
+
+    /// Makes withdrawals of each kind, and a grant. The first admins of all clusters have the same name, which it blocks.
+    fn withdraw(&self) {
+        let admin = self.cli.rows("user list").into_iter().find(|user| user["role"] == "admin").unwrap();
+        self.cli.all_ok(&[
+            "user create thief --role admin --output DIR/thief",
+            &format!("user block {}", admin["name"].as_str().unwrap()),
+            "group add finance carl",
+            "group remove finance ann",
+            "user passwd ann --password-file DIR/password",
+            "user delete bob",
+            "export update data --read-only",
+            "export delete old",
+            "user revoke stolen",
+        ]);
+    }
+}
+
+/// Returns the creators of the active links, sorted.
+fn publishers(cli: &Cli) -> Vec<String> {
+    let active = cli.rows("link list").into_iter().filter(|link| link["state"] == "active");
+    let mut names = Vec::from_iter(active.map(|link| link["creator"].as_str().unwrap().replace('"', "")));
+    names.sort();
+    names
+}
+
+fn assert_withdrawn(cluster: &Cluster) {
+    // The nodes read the blocks twice a second. The certificate of the cluster's own admin must work afterwards.
+    sleep(Duration::from_secs(1));
+    let cli = cluster.cli_without_cluster();
+    assert_eq!(publishers(cli), ["client honest"]);
+    assert_eq!(cli.json("group show finance")["members"], json!([]));
+    assert_eq!(cli.json("user show ann")["has_password"], false);
+    assert_eq!(cli.json("user show bob")["blocked"], true);
+    assert_eq!(cli.json("export show data")["read_only"], true);
+    assert_eq!(cli.json("export show old")["blocked"], json!(["0.0.0.0/0", "::/0"]));
+}
+
+#[test]
+fn standby_applies_withdrawals_without_a_backup() {
+    simulate(|| {
+        let primary = Primary::start();
+        let site = Cluster::formed(1).unwrap();
+        let standby = site.cli(1).in_dir(primary.cli.dir());
+        standby.ok(FOLLOW);
+        assert_eq!(publishers(&standby), ["client honest", "client stolen"]);
+        primary.withdraw();
+        let has_arrived = || (publishers(&standby).len() == 1).then_some(()).ok_or("two links are active");
+        wait_for("the withdrawals", DEADLINE, has_arrived).unwrap();
+        assert_withdrawn(&site);
+        standby.exits(0, "cluster promote").assert_stderr("`holdfast user unblock`: ");
+        assert_withdrawn(&site);
+    });
+}
+
+#[test]
+fn recovery_applies_the_newest_withdrawals_whatever_its_time() {
+    simulate(|| {
+        let mut primary = Primary::start();
+        let restored = primary.cli.json("restore --kit DIR/kit --credentials-file DIR/credentials DIR/good");
+        sleep(Duration::from_secs(1));
+        primary.cli.all_ok(&["export update data --read-only", "backup run p"]);
+        primary.withdraw();
+        sleep(Duration::from_secs(5));
+        // The journal is then newer than the last upload of the configuration.
+        primary.cli.ok("fs mkdir /later");
+        sleep(Duration::from_secs(3));
+        primary.cluster.node(1).kill().unwrap();
+
+        for options in [format!("--no-adopt --at {}", restored["time"].as_str().unwrap()), String::new()] {
+            let site = Cluster::formed(1).unwrap();
+            let new = site.cli(1).in_dir(primary.cli.dir());
+            // The new cluster has a blocklist of its own.
+            new.ok("user block 4242");
+            let warnings = new.json(format!("{RECOVER} {options}").trim())["warnings"].to_string();
+            assert!(["bob", ": stolen", ": ann", ": old"].iter().all(|name| warnings.contains(name)), "{warnings}");
+            assert_withdrawn(&site);
+            new.all_ok(&["user unblock bob", "export update old --unblock 0.0.0.0/0 --unblock ::/0"]);
+            assert_eq!(new.json("user show bob")["blocked"], false);
+        }
+    });
+}
