@@ -78,12 +78,32 @@ pub struct Actor {
     pub origin: Origin,
 }
 
+/// What has been authenticated about an [`Actor`]. A client cannot vary it, as it can an asserted UID.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum ActorIdentity {
+    /// The UID of an account, on any host and protocol.
+    User(u32),
+    /// A certificate that asserts UIDs, or a local caller.
+    Caller(Principal),
+    /// Only the address, if there is one.
+    Host(Option<IpAddr>),
+}
+
 impl Actor {
     /// Returns the actor of a request. Without an origin, that is [`Origin::INTERNAL`].
     pub fn of(author: Option<&Author>) -> Self {
         let origin = author.and_then(|author| author.origin).unwrap_or(Origin::INTERNAL);
         let author = author.filter(|_| matches!(origin.protocol, Protocol::Native | Protocol::Undo));
         Self { principal: author.map(|author| author.principal.clone()), origin }
+    }
+
+    /// Returns what has been authenticated.
+    pub fn identity(&self) -> ActorIdentity {
+        match (self.origin.uid.filter(|_| self.origin.is_verified), &self.principal) {
+            (Some(uid), _) => ActorIdentity::User(uid),
+            (None, Some(principal)) => ActorIdentity::Caller(principal.clone()),
+            (None, None) => ActorIdentity::Host(self.origin.address),
+        }
     }
 
     /// Returns the name in the certificate, if the principal has the client role.
@@ -178,6 +198,33 @@ pub struct FileEvent {
     pub displaced: Option<Lin>,
     /// How often a read or a denial happened; otherwise 1.
     pub count: u32,
+}
+
+impl FileEvent {
+    /// Returns the name concerned, and then the new one if there is one.
+    pub fn places(&self) -> impl Iterator<Item = &EventPlace> {
+        std::iter::once(&self.place).chain(&self.to)
+    }
+}
+
+/// Changes that the file audit lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileAuditGap {
+    /// None of them is after this revision.
+    pub until: Revision,
+    /// The same point in state time.
+    pub time: Timestamp,
+    /// All of them were at or beneath this path.
+    pub path: Bytes,
+    /// Who made the last of them, if they exceeded one user's share of the audit. Otherwise they are everyone's.
+    pub actor: Option<Actor>,
+}
+
+impl FileAuditGap {
+    /// Returns whether a missing change may have affected a path, or anything beneath it.
+    pub fn concerns(&self, path: &[u8]) -> bool {
+        crate::paths_overlap(&self.path, path)
+    }
 }
 
 /// Selects actors. The default selects all.

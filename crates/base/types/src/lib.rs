@@ -68,8 +68,8 @@ pub use error::errno::Errno;
 pub use error::kind::ErrorKind;
 pub use error::operation::OperationError;
 pub use file_audit::{
-    Actor, ActorFilter, EventPlace, Expected, FileAccess, FileAction, FileAuditOperation, FileAuditor, FileEvent,
-    FileEventFilter, Guarded, Origin, Protocol,
+    Actor, ActorFilter, ActorIdentity, EventPlace, Expected, FileAccess, FileAction, FileAuditGap, FileAuditOperation,
+    FileAuditor, FileEvent, FileEventFilter, Guarded, Origin, Protocol,
 };
 pub use fs::allowance::{
     ALLOWANCE_BYTES, ALLOWANCE_CHANGES, AllowanceOperation, AllowanceRequest, ExportTerms, NAME_CHARGE, Place,

@@ -1,7 +1,9 @@
 //! The alert for a file audit whose size limit is too small for the rate at which files change.
 
-use namespace::FileAuditStatus;
-use types::Timestamp;
+use cluster::ClusterError;
+use cluster::accounts::read_directory;
+use namespace::View;
+use types::{Revision, Timestamp};
 use wire::{AlertCode, v1};
 
 /// How far back the file audit should reach. Undoing a user's changes needs all events since a snapshot, which is
@@ -9,13 +11,21 @@ use wire::{AlertCode, v1};
 const RETENTION_MIN_SECONDS: u64 = 86_400;
 
 /// Returns an alert if the file audit is full, and has dropped changes that are less than a day old.
-pub fn retention_alert(status: &FileAuditStatus, now: Timestamp) -> Option<v1::Alert> {
+///
+/// # Errors
+/// The state cannot be read.
+pub fn retention_alert(view: &View, now: Timestamp) -> Result<Option<v1::Alert>, ClusterError> {
+    let status = view.file_audit()?;
     let is_full = status.is_pruned && status.bytes_max > 0;
-    let since = status.complete_since.filter(|since| is_full && now.seconds_after(*since) < RETENTION_MIN_SECONDS)?;
-    let summary = format!(
-        "The file audit of {} MiB is full, and has only the changes since {}.",
-        status.bytes_max >> 20,
-        policy::schedule::utc(since)
-    );
-    Some(AlertCode::FileAuditShort.alert("", summary))
+    let since = status.complete_since.filter(|since| is_full && now.seconds_after(*since) < RETENTION_MIN_SECONDS);
+    let Some(since) = since.map(policy::schedule::utc) else { return Ok(None) };
+    let loss = match view.file_audit_gaps(Revision::default())?.into_iter().next().and_then(|gap| gap.actor) {
+        Some(actor) => {
+            let user = actor.describe(&*read_directory(view)?);
+            format!("has dropped changes up to {since} by {user}, who had the largest share of it")
+        }
+        None => format!("has only the changes since {since}"),
+    };
+    let summary = format!("The file audit of {} MiB is full, and {loss}.", status.bytes_max >> 20);
+    Ok(Some(AlertCode::FileAuditShort.alert("", summary)))
 }

@@ -257,10 +257,11 @@ fn file_batch(
 ) -> Result<Option<Batch>, StoreError> {
     let events = view.file_events_after(position, limit)?;
     let Some(last) = events.last().map(|event| event.revision) else { return Ok(None) };
-    let status = view.file_audit()?;
-    let end = status.complete_after;
-    let gap = status.complete_since.filter(|_| position < end && end <= last).map(|since| {
-        let header = header(PRIORITY_REJECTED, Some(since), host, "file.gap");
+    // The gap of a share lies among the events of others, so it may reach beyond this batch.
+    let gap = view.file_audit_gaps(position)?.into_iter().find(|gap| gap.until <= last || gap.actor.is_some());
+    let gap = gap.map(|gap| {
+        let end = gap.until.min(last);
+        let header = header(PRIORITY_REJECTED, Some(gap.time), host, "file.gap");
         format!("{header} action=file.gap after_revision={} until_revision={}", position.0, end.0)
     });
     let messages = gap.into_iter().chain(events.iter().map(|event| file_message(host, event, directory))).collect();

@@ -105,7 +105,7 @@ fn of_state(state: &ReplicatedState, view: &View, cache: &backup::AlertCache, no
         v1::Alert::of_check("accounts", accounts::alerts(view)),
         v1::Alert::of_check("addresses", address::alerts(view)),
         v1::Alert::of_check("SMB shares", smb::alerts(view)),
-        v1::Alert::of_check("file events", view.file_audit().map(|audit| audit::retention_alert(&audit, now))),
+        v1::Alert::of_check("file events", audit::retention_alert(view, now)),
         v1::Alert::of_check("certificates", view.records().map(expiring)),
     ]
     .concat()

@@ -56,7 +56,9 @@ impl SnapshotRestorer {
     ) -> Result<v1::Job, Failure> {
         let v1::StartRollbackRequest { snapshot, path, dry_run, changed_by, changed_from } = request;
         self.check_primary().await?;
-        let select = move |view: View| select_changes(&view, SnapshotId(snapshot), &changed_by, &changed_from);
+        let selected = path.clone();
+        let select =
+            move |view: View| select_changes(&view, SnapshotId(snapshot), &selected, &changed_by, &changed_from);
         let changed_by = self.state.read(select).await?;
         let in_place = v1::StartFromSnapshotRequest { snapshot, destination: path.clone(), path };
         let rollback = Rollback {
@@ -103,6 +105,7 @@ impl SnapshotRestorer {
 fn select_changes(
     view: &View,
     snapshot: SnapshotId,
+    path: &[u8],
     user: &str,
     network: &str,
 ) -> Result<Option<ChangedBy>, ClusterError> {
@@ -124,6 +127,6 @@ fn select_changes(
             None => filter.uid = Some(directory.require_uid(user)?),
         }
     }
-    check_audit(view, snapshot)?;
+    check_audit(view, snapshot, path)?;
     Ok(Some(ChangedBy { filter, description: given.join(" at ") }))
 }

@@ -37,10 +37,17 @@ pub async fn list(
         Ok(v1::ListFileEventsResponse {
             events: events.into_iter().map(|event| event_message(event, &directory)).collect(),
             next_page_token: next.map(|next| next.to_string()).unwrap_or_default(),
-            status: Some(status_message(&view.file_audit()?)),
+            status: Some(status_message(&status_at(&view, filter.path.as_deref().unwrap_or_default())?)),
         })
     };
     context.state.read(read).await
+}
+
+/// Returns the status of the file audit, without the gaps that do not concern a path.
+fn status_at(view: &View, path: &[u8]) -> Result<FileAuditStatus, ClusterError> {
+    let gap = view.file_audit_gaps(Revision::default())?.into_iter().find(|gap| gap.concerns(path));
+    let complete_after = gap.as_ref().map(|gap| gap.until).unwrap_or_default();
+    Ok(FileAuditStatus { complete_after, complete_since: gap.map(|gap| gap.time), ..view.file_audit()? })
 }
 
 pub fn status_message(status: &FileAuditStatus) -> v1::FileAuditStatus {

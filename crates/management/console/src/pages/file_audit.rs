@@ -115,7 +115,7 @@ fn gap(status: &v1::FileAuditStatus) -> Markup {
     let off = "The file audit is off. Turn it on with `holdfast audit --files --set-size 1GiB`.";
     match status.complete_since {
         _ if status.bytes_max == 0 => ui::alert(Tone::Warn, ui::message(off)),
-        Some(time) => ui::alert(Tone::Info, format!("Changes before {} are missing.", format::time(time.seconds))),
+        Some(time) => ui::alert(Tone::Info, format!("Changes before {} may be missing.", format::time(time.seconds))),
         None => Markup::default(),
     }
 }

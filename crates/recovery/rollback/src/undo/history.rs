@@ -13,9 +13,9 @@ use namespace::View;
 use types::{FileAction, FileEvent, FileKind, Lin, Name, Revision, path_components};
 use wire::invalid_setting;
 
-use super::Selection;
 use super::events::{Copied, Effect, Slot, effects, for_each_change, is_by_undo};
 use super::files::Files;
+use super::{Selection, check_gaps};
 
 /// The most files that one undo handles, because it keeps a [`History`] of each in memory.
 const FILES_MAX: usize = 2_000_000;
@@ -254,7 +254,14 @@ pub fn read(
 ) -> Result<BTreeMap<Lin, History>, ClusterError> {
     let mut histories = select(files, scope, selection)?;
     let files = &*files;
+    let gaps = files.live.file_audit_gaps(files.base.view.revision())?;
     for_each_change(&files.live, files.base.view.revision(), |event| {
+        // A file may have been moved or linked to where events are missing.
+        if histories.contains_key(&files.file(event.lin))
+            || event.places().any(|place| place.is_within(&selection.path))
+        {
+            event.places().try_for_each(|place| check_gaps(&files.live, selection.snapshot, &gaps, &place.path))?;
+        }
         for Effect { lin, lost, gained } in effects(event) {
             let Some(history) = histories.get_mut(&files.file(lin)) else { continue };
             let lost = lost.map(|slot| files.slot(slot));

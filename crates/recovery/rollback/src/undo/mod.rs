@@ -23,14 +23,15 @@ mod tests;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use client::Session;
+use client::{Session, printable};
+use cluster::accounts::read_directory;
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobError, Progress};
 use control::optional;
 use import::Provenance;
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::{ActorFilter, ErrorKind, FileEvent, Lin, Protocol, Revision, SnapshotId};
+use types::{ActorFilter, ErrorKind, FileAuditGap, FileEvent, Lin, Protocol, Revision, SnapshotId};
 use wire::v1::RollbackJob;
 use wire::{ErrorCode, Failure, Relay, Requester};
 
@@ -100,21 +101,27 @@ impl Listing {
     }
 }
 
-/// Checks that the file audit has recorded every change since a snapshot. Performs blocking I/O.
+/// Checks that the file audit has recorded every change at a path since a snapshot. Performs blocking I/O.
 ///
 /// # Errors
 /// `AuditGap` if events are missing. The message names the oldest snapshot that can be used, if there is one.
-pub fn check_audit(view: &View, snapshot: SnapshotId) -> Result<(), ClusterError> {
-    let complete_after = view.file_audit()?.complete_after;
+pub fn check_audit(view: &View, snapshot: SnapshotId, path: &[u8]) -> Result<(), ClusterError> {
+    check_gaps(view, snapshot, &view.file_audit_gaps(view.snapshot(snapshot)?.revision)?, path)
+}
+
+/// Like [`check_audit`], with the gaps since the snapshot.
+fn check_gaps(view: &View, snapshot: SnapshotId, gaps: &[FileAuditGap], path: &[u8]) -> Result<(), ClusterError> {
+    let Some(gap) = gaps.iter().find(|gap| gap.concerns(path)) else { return Ok(()) };
     let snapshot = view.snapshot(snapshot)?;
-    if complete_after <= snapshot.revision {
-        return Ok(());
-    }
-    let usable = view.snapshots()?.into_iter().find(|later| later.is_visible() && later.revision >= complete_after);
+    let users = read_directory(view)?;
+    let flooder = gap.actor.as_ref().map(|actor| actor.describe(&users));
+    let cause = flooder.map(|user| format!(" in {}, where {user} made too many changes", printable(&gap.path)));
+    let cause = cause.unwrap_or_default();
+    let usable = view.snapshots()?.into_iter().find(|later| later.is_visible() && later.revision >= gap.until);
     let choice = usable.map(|later| format!("use snapshot {} or a later one, or ", later.name)).unwrap_or_default();
     let message = format!(
-        "the file audit has a gap after snapshot {}, so it is not known who changed what: {choice}roll back \
-         everyone's changes",
+        "the file audit has a gap after snapshot {}{cause}, so it is not known who changed what: {choice}roll \
+         back everyone's changes",
         snapshot.name
     );
     Err(Failure::new(ErrorKind::Conflict, ErrorCode::AuditGap, message).into())

@@ -118,7 +118,7 @@ impl Plan {
     /// # Errors
     /// `AuditGap` unless the file audit has every change since the snapshot.
     pub fn new(live: View, selection: &Selection) -> Result<Self, ClusterError> {
-        check_audit(&live, selection.snapshot)?;
+        check_audit(&live, selection.snapshot, &selection.path)?;
         let mut plan = Self { revision: live.revision(), common_path: selection.path.clone(), ..Self::default() };
         let mut files = Files::new(live, selection.snapshot)?;
         let mut scope = Scope::new(&files, selection)?;

@@ -81,12 +81,16 @@ impl Previous {
     }
 }
 
+/// Returns the size of an unpacked event.
+pub fn estimated_bytes(event: &FileEvent) -> u64 {
+    (EVENT_BYTES + event.places().map(|place| place.path.len()).sum::<usize>()) as u64
+}
+
 /// Counts further events of the open block.
 pub fn count_open(counts: &mut StreamCounts, events: &[FileEvent]) {
     for event in events {
-        let bytes = EVENT_BYTES + event.place.path.len() + event.to.as_ref().map_or(0, |to| to.path.len());
         counts.open = counts.open.saturating_add(1);
-        counts.open_bytes += bytes as u64;
+        counts.open_bytes += estimated_bytes(event);
         counts.newest = event.revision;
     }
 }
@@ -106,11 +110,26 @@ pub fn read_part(rows: &dyn Rows, key: SlotKey) -> Result<Option<Vec<FileEvent>>
     Ok(rows.row::<OpenEvents>(&key)?.as_ref().and_then(unpack).filter(|events| !events.is_empty()))
 }
 
-/// Reads the events of the sealed block that ends with the revision `last`, oldest first.
-pub fn read_sealed(rows: &dyn Rows, stream: Stream, last: Revision) -> Result<Vec<FileEvent>, StoreError> {
+/// An unpacked sealed block.
+pub struct Sealed {
+    /// Oldest first.
+    pub events: Vec<FileEvent>,
+    /// As in [`EventBlockRow`].
+    pub exports: Vec<Bytes>,
+}
+
+impl Sealed {
+    pub fn pack(&self) -> EventBlockRow {
+        EventBlockRow { exports: self.exports.clone(), ..pack(&self.events) }
+    }
+}
+
+/// Reads the block that was sealed at the revision `last`.
+pub fn read_sealed(rows: &dyn Rows, stream: Stream, last: Revision) -> Result<Sealed, StoreError> {
     let key = EventBlockKey { stream, last };
     let block = rows.row::<EventBlocks>(&key)?.ok_or_else(|| corrupt(&key, "block of events is missing"))?;
-    unpack(&block).ok_or_else(|| corrupt(&key, "block of events is malformed"))
+    let events = unpack(&block).ok_or_else(|| corrupt(&key, "block of events is malformed"))?;
+    Ok(Sealed { events, exports: block.exports })
 }
 
 fn corrupt(key: &impl Key, reason: &str) -> StoreError {

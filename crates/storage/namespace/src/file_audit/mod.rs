@@ -2,7 +2,8 @@
 //!
 //! An event is written in the same entry as its change, so neither exists without the other. It first joins its stream's
 //! open block. The 256th event seals the block, which is then [packed](block) into one row and gets a [summary].
-//! Each entry ends by storing what it has added to the open blocks, and by pruning the oldest blocks beyond the size limit.
+//! Each entry ends by storing what it has added to the open blocks, and by pruning to the size limit: the oldest blocks
+//! or, from format level 3, the largest [shares].
 //!
 //! The audit starts with the first request that has an origin, which needs format level 2. Until then nothing here writes a row.
 
@@ -11,14 +12,17 @@ mod describe;
 mod guard;
 mod paths;
 mod removed;
+pub mod shares;
 pub mod summary;
 
+use types::encoding::Feature;
 use types::{Actor, Author, Change, Create, FileAuditOperation, FileEvent, Operation, Outcome, Request, Revision};
 
+use self::block::Sealed;
 pub use self::guard::check_expected;
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::{EventBlockKey, SessionHandleKey, SlotKey, Stream, SummaryKey};
-use crate::schema::rows::{FileAuditRow, HandleRow, ProgressRow, StreamCounts};
+use crate::schema::rows::{FileAuditRow, HandleRow, ProgressRow, StreamCounts, SummaryRow};
 use crate::schema::tables::{EventBlocks, EventSummaries, OpenEvents, SessionHandle};
 use crate::storage::read::Read as _;
 use crate::storage::transaction::Transaction;
@@ -124,27 +128,48 @@ impl Transaction<'_> {
         events.push(event);
         if events.len() > usize::from(u8::MAX) {
             let events = std::mem::take(events);
-            self.seal_events(stream, &events);
+            self.seal_events(stream, events)?;
         }
         Ok(())
     }
 
     /// Writes a block that ends with the current revision.
-    fn seal_events(&mut self, stream: Stream, events: &[FileEvent]) {
+    fn seal_events(&mut self, stream: Stream, events: Vec<FileEvent>) -> Result<(), StoreError> {
         let last = self.revision();
-        let block = block::pack(events);
-        let summary = summary::summarize(events, &block);
         self.budget.charge(events.len());
-        self.put::<EventBlocks>(&EventBlockKey { stream, last }, &block);
-        self.put::<EventSummaries>(&SummaryKey { stream, last }, &summary);
+        let exports = if self.has_shares()? { shares::exports_of(&*self, &events)? } else { Vec::new() };
+        let block = Sealed { events, exports };
+        self.charge_shares(stream, &block)?;
+        let bytes = self.put_events(SummaryKey { stream, last }, &block);
         if let Some(audit) = &mut self.progress.file_audit {
             let counts = audit.counts_mut(stream);
-            let sealed_bytes = counts.sealed_bytes + summary::sealed_bytes(&summary);
+            let sealed_bytes = counts.sealed_bytes + bytes;
             *counts = StreamCounts { open: 0, open_bytes: 0, sealed_bytes, newest: last, pruned: counts.pruned };
         }
+        Ok(())
     }
 
-    /// Ends an entry: stores its events, and deletes the oldest blocks beyond the size limit. An audit that is off keeps its events.
+    fn has_shares(&self) -> Result<bool, StoreError> {
+        Ok(self.format_level()? >= Feature::FileAuditShares.level())
+    }
+
+    /// Writes a sealed block and its summary. Returns the bytes that they count toward the size limit.
+    fn put_events(&mut self, key: SummaryKey, block: &Sealed) -> u64 {
+        let packed = block.pack();
+        let summary = summary::summarize(&block.events, &packed);
+        self.put::<EventBlocks>(&EventBlockKey { stream: key.stream, last: key.last }, &packed);
+        self.put::<EventSummaries>(&key, &summary);
+        summary::sealed_bytes(&summary)
+    }
+
+    fn delete_events(&mut self, audit: &mut FileAuditRow, key: SummaryKey, summary: &SummaryRow) {
+        self.delete::<EventSummaries>(&key);
+        self.delete::<EventBlocks>(&EventBlockKey { stream: key.stream, last: key.last });
+        let counts = audit.counts_mut(key.stream);
+        counts.sealed_bytes = counts.sealed_bytes.saturating_sub(summary::sealed_bytes(summary));
+    }
+
+    /// Ends an entry: stores its events, and prunes to the size limit. An audit that is off keeps its events.
     pub fn finish_file_audit(&mut self) -> Result<(), StoreError> {
         let Some(mut audit) = self.progress.file_audit else { return Ok(()) };
         for stream in Stream::ALL {
@@ -171,23 +196,35 @@ impl Transaction<'_> {
     }
 
     fn prune_stream(&mut self, audit: &mut FileAuditRow, stream: Stream, bytes_max: u64) -> Result<(), StoreError> {
+        if audit.counts(stream).bytes() > bytes_max && self.has_shares()? {
+            return self.prune_shares(audit, stream, bytes_max);
+        }
         for _ in 0..PRUNED_PER_ENTRY_MAX {
-            let counts = audit.counts_mut(stream);
-            if counts.bytes() <= bytes_max {
+            if audit.counts(stream).bytes() <= bytes_max {
                 break;
             }
-            let oldest = self.rows::<EventSummaries>(SummaryKey::after(stream, counts.pruned)).next().transpose()?;
-            let Some((key, summary)) = oldest else { break };
-            self.delete::<EventSummaries>(&key);
-            self.delete::<EventBlocks>(&EventBlockKey { stream, last: key.last });
-            counts.sealed_bytes = counts.sealed_bytes.saturating_sub(summary::sealed_bytes(&summary));
-            counts.pruned = key.last;
-            if stream == Stream::Changes && key.last > audit.complete_after {
-                audit.complete_after = key.last;
-                audit.complete_since = Some(summary.latest);
-                audit.is_pruned = true;
-            }
+            let Some((key, summary)) = self.oldest_events(audit, stream)? else { break };
+            self.prune_oldest_events(audit, key, &summary);
         }
         Ok(())
+    }
+
+    fn oldest_events(
+        &self,
+        audit: &FileAuditRow,
+        stream: Stream,
+    ) -> Result<Option<(SummaryKey, SummaryRow)>, StoreError> {
+        self.rows::<EventSummaries>(SummaryKey::after(stream, audit.counts(stream).pruned)).next().transpose()
+    }
+
+    /// Deletes the oldest block of a stream, whoever has made its events.
+    fn prune_oldest_events(&mut self, audit: &mut FileAuditRow, key: SummaryKey, summary: &SummaryRow) {
+        self.delete_events(audit, key, summary);
+        audit.counts_mut(key.stream).pruned = key.last;
+        if key.stream == Stream::Changes && key.last > audit.complete_after {
+            audit.complete_after = key.last;
+            audit.complete_since = Some(summary.latest);
+            audit.is_pruned = true;
+        }
     }
 }

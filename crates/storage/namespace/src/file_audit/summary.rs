@@ -3,8 +3,6 @@
 //! It lists the block's actors. Its Bloom filter has each path prefix with every combination of its actor and its action. A query
 //! therefore also skips the blocks in which all of its conditions occur, but never together. The hashes are part of the format.
 
-use std::iter::once;
-
 use bytes::Bytes;
 use types::{FileAction, FileEvent, FileEventFilter, Revision, path_components};
 
@@ -58,7 +56,7 @@ fn keys_of(events: &[FileEvent], block: &EventBlockRow, first: Revision) -> Vec<
         let is_same = previous_scopes.replace(scopes) == Some(scopes);
         paths.clear();
         paths.push(EMPTY);
-        for place in once(&event.place).chain(&event.to) {
+        for place in event.places() {
             paths.extend(prefixes(&place.path));
         }
         // Most events differ from the previous one only in their last name.
@@ -86,6 +84,11 @@ fn prefixes(path: &[u8]) -> impl Iterator<Item = u64> {
         *hash = fnv(fnv(*hash, b"/"), component);
         Some(*hash)
     })
+}
+
+/// Returns the FNV-1a hash of some bytes.
+pub fn hash(bytes: &[u8]) -> u64 {
+    fnv(EMPTY, bytes)
 }
 
 /// Continues an FNV-1a hash.

@@ -1,16 +1,18 @@
 //! Repairs the family `audit_class`: the counters of the audit log, and the file audit.
 
+use std::collections::BTreeMap;
+
 use types::Revision;
 
 use super::affected::Stores;
 use super::derived::{count_records, put_row};
 use crate::audit::Class;
 use crate::error::StoreError;
-use crate::file_audit::{block, summary};
+use crate::file_audit::{block, shares, summary};
 use crate::schema::family::Family;
 use crate::schema::keys::{EventBlockKey, Key as _, SlotKey, Stream, SummaryKey};
-use crate::schema::rows::{AuditCounts, StreamCounts, encode};
-use crate::schema::tables::{AuditClasses, EventBlocks, EventSummaries};
+use crate::schema::rows::{AuditCounts, ShareRow, StreamCounts, encode};
+use crate::schema::tables::{AuditClasses, EventBlocks, EventShares, EventSummaries};
 use crate::storage::database::Database;
 use crate::storage::meta::{self, PROGRESS_KEY};
 use crate::storage::read::Read as _;
@@ -21,6 +23,8 @@ pub fn rebuild(stores: &Stores<'_>) -> Result<String, StoreError> {
     let mut progress = meta::progress(stores.copy)?;
     let mut has_lost = false;
     if let Some(audit) = &mut progress.file_audit {
+        // The shares are counted anew, without their gaps.
+        *audit = audit.with_widest_gap();
         for stream in Stream::ALL {
             let recorded = audit.counts(stream);
             let found = recover_stream(stores, stream, recorded)?;
@@ -75,12 +79,21 @@ fn recover_stream(stores: &Stores<'_>, stream: Stream, recorded: StreamCounts) -
 
 fn summarize_blocks(store: &Database, stream: Stream, pruned: Revision) -> Result<StreamCounts, StoreError> {
     let mut found = StreamCounts { newest: pruned, pruned, ..StreamCounts::default() };
+    let mut sizes = BTreeMap::new();
     for row in store.rows::<EventBlocks>(EventBlockKey::after(stream, pruned)) {
         let (EventBlockKey { last, .. }, packed) = row?;
-        let summary = summary::summarize(&block::read_sealed(store, stream, last)?, &packed);
+        let block = block::read_sealed(store, stream, last)?;
+        shares::add_sizes(&mut sizes, stream, &block);
+        let summary = summary::summarize(&block.events, &packed);
         put_row::<EventSummaries>(store, &SummaryKey { stream, last }, &summary)?;
         found.sealed_bytes += summary::sealed_bytes(&summary);
         found.newest = last;
+    }
+    for key in shares::read(store, stream)?.keys() {
+        store.delete(Family::AuditClass, &key.encode())?;
+    }
+    for (key, bytes) in sizes {
+        put_row::<EventShares>(store, &key, &ShareRow { bytes, ..ShareRow::default() })?;
     }
     Ok(found)
 }

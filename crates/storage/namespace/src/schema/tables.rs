@@ -11,13 +11,13 @@ use crate::schema::family::Family;
 use crate::schema::keys::{
     CachedResultKey, ChangedKey, ContentKey, DeadKey, EntryKey, EventBlockKey, ExtentKey, FreedKey, GroupBlockKey,
     JobObjectKey, Key, LinkKey, LockKey, LockedKey, MappingKey, NameKey, OpenKey, OrphanKey, PinKey, PolicyJobKey,
-    QuotaAncestorKey, RecallKey, RecordKey, RepairKey, SessionHandleKey, SessionLeaseKey, SlotKey, SummaryKey,
-    UnderReplicatedKey, XattrKey,
+    QuotaAncestorKey, RecallKey, RecordKey, RepairKey, SessionHandleKey, SessionLeaseKey, ShareKey, SlotKey,
+    SummaryKey, UnderReplicatedKey, XattrKey,
 };
 use crate::schema::rows::{
     AccountUsage, BacklogRow, CachedResultRow, ChangedRow, CooldownRow, EntryRow, EventBlockRow, ExtentRow, FreedRow,
     HandleRow, InodeRow, LeaseRow, LockRow, MissingRow, OrphanRow, PinRow, Present, QuotaRow, RecallRow, RecordRow,
-    RecountRow, SearchRow, SessionRow, SnapshotRow, SummaryRow,
+    RecountRow, SearchRow, SessionRow, ShareRow, SnapshotRow, SummaryRow,
 };
 
 /// A column family with typed keys and rows.
@@ -118,4 +118,5 @@ tables! {
     OpenEvents: AuditClass, SlotKey => EventBlockRow;
     EventSummaries: AuditClass, SummaryKey => SummaryRow;
     EventBlocks: AuditClass, EventBlockKey => EventBlockRow;
+    EventShares: AuditClass, ShareKey => ShareRow;
 }

@@ -2,11 +2,11 @@
 
 use std::cmp::Reverse;
 
-use types::{Actor, FileEvent, FileEventFilter, Lin, Revision, SessionId, Timestamp};
+use types::{Actor, FileAuditGap, FileEvent, FileEventFilter, Lin, Revision, SessionId, Timestamp};
 
 use super::View;
 use crate::error::StoreError;
-use crate::file_audit::{self, block, summary};
+use crate::file_audit::{self, block, shares, summary};
 use crate::schema::keys::{KeyRange, OpenKey, Stream, SummaryKey};
 use crate::schema::rows::{FileAuditRow, SummaryRow};
 use crate::schema::tables::{EventSummaries, Opens, SessionHandle};
@@ -55,10 +55,23 @@ pub struct OpenHandle {
 impl View {
     /// Returns the status of the file audit.
     pub fn file_audit(&self) -> Result<FileAuditStatus, StoreError> {
-        let FileAuditRow { bytes_max, complete_after, complete_since, is_pruned, changes, accesses } =
-            file_audit::current(&self.progress);
+        let FileAuditRow { bytes_max, complete_after, complete_since, is_pruned, changes, accesses, .. } =
+            file_audit::current(&self.progress).with_widest_gap();
         let bytes = changes.bytes() + accesses.bytes();
         Ok(FileAuditStatus { bytes, bytes_max, complete_after, complete_since, is_pruned })
+    }
+
+    /// Returns which changes after a revision are missing, the newest gap first.
+    pub fn file_audit_gaps(&self, after: Revision) -> Result<Vec<FileAuditGap>, StoreError> {
+        let FileAuditRow { complete_after, complete_since, share_gap, .. } = file_audit::current(&self.progress);
+        let time = complete_since.unwrap_or_default();
+        let mut gaps = vec![FileAuditGap { until: complete_after, time, path: "/".into(), actor: None }];
+        if share_gap.is_some_and(|end| end.revision > after) {
+            gaps.extend(shares::read(&*self.rows, Stream::Changes)?.into_values().filter_map(|share| share.gap));
+        }
+        gaps.retain(|gap| gap.until > after);
+        gaps.sort_by_key(|gap| Reverse(gap.until));
+        Ok(gaps)
     }
 
     /// Returns up to `limit` matching events before a revision, newest first. A `limit` of 0 counts as 1.
@@ -108,7 +121,7 @@ impl View {
                 return Ok(FileEventPage { events, next: Some(last.next()) });
             }
             unpacked += 1;
-            events.extend(block::read_sealed(&*self.rows, stream, last)?.into_iter().filter(is_wanted));
+            events.extend(block::read_sealed(&*self.rows, stream, last)?.events.into_iter().filter(is_wanted));
         }
         Ok(FileEventPage { events, next: None })
     }
@@ -146,7 +159,7 @@ impl View {
             return Ok(events);
         }
         for row in self.rows.rows::<EventSummaries>(SummaryKey::after(stream, after.max(counts.pruned))) {
-            events.extend(block::read_sealed(&*self.rows, stream, row?.0.last)?.into_iter().filter(is_later));
+            events.extend(block::read_sealed(&*self.rows, stream, row?.0.last)?.events.into_iter().filter(is_later));
             if events.len() >= limit {
                 return Ok(events);
             }

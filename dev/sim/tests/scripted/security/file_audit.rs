@@ -210,9 +210,11 @@ fn small_audit_reports_its_gap(cluster: &Cluster) {
     let webhook = Webhook::subscribe(&cli, "hook");
     cli.fails("audit --files --set-size 2", "at least 1 MiB");
     cli.ok("audit --files --set-size 1MiB");
+    cli.ok("snapshot create calm");
+    cli.ok("export create scratch /scratch");
     // Long paths that share no prefix with their predecessors fill the audit with few events.
     let directories = ["x", "y"].map(|letter| {
-        let path = format!("/{}", letter.repeat(250)).repeat(4);
+        let path = format!("/scratch{}", format!("/{}", letter.repeat(250)).repeat(4));
         cli.ok(&format!("fs mkdir -p {path}"));
         lin(&cli, &path)
     });
@@ -222,7 +224,10 @@ fn small_audit_reports_its_gap(cluster: &Cluster) {
     assert!(runtime.block_on(session.execute(changes)).unwrap().iter().all(Result::is_ok));
 
     webhook.wait_for("firing", "file_audit_short ");
-    assert_eq!(cli.json("audit --files --user bob --action delete")["gap"], true);
+    assert_eq!(cli.json("audit --files --action exchange")["gap"], true);
+    assert!(paths(&cli, "--path /finance --user bob --action delete").contains(&"/finance/tree".to_owned()));
+    cli.ok("snapshot rollback calm /finance --changed-by bob --dry-run");
+    cli.fails("snapshot rollback calm / --changed-by bob --dry-run", "made too many changes");
     cli.exits(0, "audit --files --user bob").assert_stdout("the file audit has a gap");
     cli.ok("audit --files --set-size 1GiB");
     webhook.wait_for("resolved", "file_audit_short ");
@@ -246,5 +251,5 @@ fn syslog_learns_of_the_gap(cluster: &Cluster, port: u16) {
         }
     });
     assert_eq!(received.matches("action=file.gap after_revision=").count(), 1);
-    assert!(received.contains("/1399\"") && !received.contains("action=file.delete"));
+    assert!(received.contains("/1399\"") && received.contains("action=file.delete"));
 }

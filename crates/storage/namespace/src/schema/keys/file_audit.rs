@@ -70,6 +70,42 @@ impl<const TAG: u8> Key for SealedKey<TAG> {
     }
 }
 
+/// A share of a stream: the events of one user in one export.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ShareKey {
+    pub stream: Stream,
+    /// A hash of the export's path.
+    pub export: u64,
+    /// A hash of the actor's identity.
+    pub user: u64,
+}
+
+impl ShareKey {
+    const TAG: u8 = 0xF3;
+
+    pub fn all(stream: Stream) -> KeyRange {
+        KeyRange::prefix([Self::TAG, stream as u8])
+    }
+}
+
+impl Key for ShareKey {
+    fn encode(&self) -> Vec<u8> {
+        [Self::TAG, self.stream as u8]
+            .into_iter()
+            .chain(self.export.to_be_bytes())
+            .chain(self.user.to_be_bytes())
+            .collect()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = KeyReader(bytes);
+        let stream = read_stream(&mut reader, Self::TAG)?;
+        let export = reader.number()?;
+        let user = reader.number()?;
+        reader.end(Self { stream, export, user })
+    }
+}
+
 fn read_stream(reader: &mut KeyReader<'_>, tag: u8) -> Option<Stream> {
     let start = reader.bytes::<2>()?;
     Stream::ALL.into_iter().find(|stream| start == [tag, *stream as u8])

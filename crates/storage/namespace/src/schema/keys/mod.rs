@@ -22,7 +22,7 @@ use types::{BlockId, FreedReplica, JobId, Lin, Name, NodeId, PgId, Revision, Ses
 use self::field::{Field, KeyReader, composite_key};
 use crate::schema::family::Family;
 
-pub use file_audit::{EventBlockKey, FILE_AUDIT_START, SlotKey, Stream, SummaryKey};
+pub use file_audit::{EventBlockKey, FILE_AUDIT_START, ShareKey, SlotKey, Stream, SummaryKey};
 pub use handle::{OpenKey, SessionHandleKey};
 pub use lease::{RecallKey, SessionLeaseKey};
 pub use lock::{LockKey, LockOwner, LockedKey, locks_of_file};

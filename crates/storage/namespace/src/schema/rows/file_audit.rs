@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use types::{Actor, FileAction, FileKind, Lin, Revision, Timestamp};
+use types::{Actor, FileAction, FileAuditGap, FileKind, Lin, Revision, Timestamp};
 
 use crate::schema::keys::Stream;
 
@@ -11,7 +11,7 @@ use crate::schema::keys::Stream;
 pub struct FileAuditRow {
     /// The size limit; 0 while the audit is off.
     pub bytes_max: u64,
-    /// Every change after this revision is recorded, unless the audit is off.
+    /// Every change after this revision is recorded, unless the audit is off or a share has lost it.
     pub complete_after: Revision,
     /// The same point in state time; `None` if no change is missing.
     pub complete_since: Option<Timestamp>,
@@ -19,9 +19,38 @@ pub struct FileAuditRow {
     pub is_pruned: bool,
     pub changes: StreamCounts,
     pub accesses: StreamCounts,
+    /// The end of the newest gap of any share.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub share_gap: Option<GapEnd>,
+}
+
+/// The last change that is missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct GapEnd {
+    pub revision: Revision,
+    pub time: Timestamp,
+}
+
+/// The sealed events of one user in one export.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShareRow {
+    /// Their estimated size before packing.
+    pub bytes: u64,
+    /// No block at or before this revision has any of them.
+    pub searched: Revision,
+    /// The changes that were dropped because this was the largest share.
+    pub gap: Option<FileAuditGap>,
 }
 
 impl FileAuditRow {
+    /// Returns the state as if the gaps of shares concerned everyone.
+    pub fn with_widest_gap(self) -> Self {
+        match self.share_gap.filter(|end| end.revision > self.complete_after) {
+            Some(end) => Self { complete_after: end.revision, complete_since: Some(end.time), ..self },
+            None => self,
+        }
+    }
+
     pub const fn counts(&self, stream: Stream) -> StreamCounts {
         match stream {
             Stream::Changes => self.changes,
@@ -78,6 +107,10 @@ pub struct SummaryRow {
 pub struct EventBlockRow {
     pub actors: Vec<Actor>,
     pub events: Vec<PackedEvent>,
+    /// The paths of the exports that had the events when the block was sealed, with `/` for those in none. It is empty
+    /// unless the block counts toward shares.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub exports: Vec<Bytes>,
 }
 
 /// A [`types::FileEvent`], relative to the previous one in its block.

@@ -6,7 +6,9 @@ mod file_audit;
 mod lease;
 mod quota;
 
-pub use file_audit::{EventBlockRow, FileAuditRow, HandleRow, PackedEvent, PackedPlace, StreamCounts, SummaryRow};
+pub use file_audit::{
+    EventBlockRow, FileAuditRow, GapEnd, HandleRow, PackedEvent, PackedPlace, ShareRow, StreamCounts, SummaryRow,
+};
 pub use lease::{
     AllowanceRow, CooldownRow, HeldLeases, LeaseCounts, LeaseRow, QuotaShare, RecallRow, ReplayRow, SessionLeases,
 };

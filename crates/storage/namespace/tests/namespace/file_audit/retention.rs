@@ -2,10 +2,11 @@
 
 use namespace::{Entry, Family, Store, View};
 use types::{
-    ActorFilter, Change, FileAction, FileEvent, FileEventFilter, FileKind, Lin, RenameMode, Request, Revision,
+    ActorFilter, Change, Condition, Export, FileAction, FileEvent, FileEventFilter, FileKind, Lin, RecordUpdate,
+    RenameMode, Request, Revision,
 };
 
-use super::{ALICE, BOB, all_events, by, observed, run, set_size, write};
+use super::{ALICE, BOB, actor, all_events, by, observed, run, set_size, write};
 use crate::fixture::{Fixture, attributes, create, name, rename};
 
 const MIB: u64 = 1 << 20;
@@ -216,5 +217,68 @@ fn salvage_reports_lost_events_as_a_gap() {
     assert_eq!(view.file_audit().unwrap().complete_after, view.last_change());
     assert!((768..1000).contains(&all_events(&view).len()));
     run(&mut fixture, BOB, create(Lin::ROOT, "later", FileKind::File)).unwrap();
+    fixture.check();
+}
+
+/// Returns a full audit in which Bob has flooded both streams in `/scratch`. Before and during that, both users have made
+/// ten changes in `/finance`, and Alice has made ten changes and ten reads in `/scratch`.
+fn flooded() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.set_format_level(3);
+    set_size(&mut fixture, MIB);
+    let [finance, scratch] = ["finance", "scratch"].map(|name| {
+        let root = fixture.directory(Lin::ROOT, name);
+        let export = Export { root, path: format!("/{name}"), ..Export::default() };
+        fixture.run(RecordUpdate::default().put(name, &export, Condition::Any).into()).unwrap();
+        root
+    });
+    for round in 0..10 {
+        let work = |(user, parent)| by(user, create(parent, &format!("kept-{user}-{round}"), FileKind::File));
+        let mut requests = Vec::from([(ALICE, finance), (BOB, finance), (ALICE, scratch)].map(work));
+        requests.push(observed(ALICE, false, scratch, "kept-read"));
+        for name in (0..500).map(|number| long_name(500 * round + number)) {
+            requests.extend([by(BOB, create(scratch, &name, FileKind::File)), observed(BOB, true, scratch, &name)]);
+        }
+        fixture.apply_all(requests);
+    }
+    fixture
+}
+
+fn kept_events(view: &View) -> usize {
+    all_events(view).iter().filter(|event| event.place.name().unwrap().as_bytes().starts_with(b"kept-")).count()
+}
+
+#[test]
+fn flood_costs_only_the_events_of_its_user_in_its_export() {
+    let fixture = flooded();
+    let view = fixture.view();
+    assert_eq!(kept_events(&view), 40);
+    let gaps = view.file_audit_gaps(Revision(0)).unwrap();
+    let [gap] = &gaps[..] else { panic!("{gaps:?}") };
+    assert!(gap.path == "/scratch" && gap.actor == Some(actor(BOB)), "{gap:?}");
+    let status = view.file_audit().unwrap();
+    assert!(status.is_pruned && status.complete_after == gap.until && status.bytes < MIB + MIB / 4, "{status:?}");
+    assert!(query(&view, &FileEventFilter::default(), 97).into_iter().rev().eq(all_events(&view)));
+    fixture.check();
+}
+
+#[test]
+fn salvage_counts_the_shares_again_and_keeps_their_gap() {
+    let mut fixture = flooded();
+    let end = fixture.view().file_audit().unwrap().complete_after;
+    fixture.damage_and_salvage(&[Family::AuditClass], |length| length / 2);
+    assert!(fixture.view().file_audit_gaps(Revision(0)).unwrap()[0].until >= end);
+    fixture.check();
+}
+
+#[test]
+fn blocks_from_before_the_shares_are_pruned_first() {
+    let mut fixture = Fixture::new();
+    set_size(&mut fixture, MIB);
+    create_long_names(&mut fixture, 2000);
+    fixture.set_format_level(3);
+    fixture.apply_all((2000..4000).map(|n| by(BOB, create(Lin::ROOT, &long_name(n), FileKind::File))).collect());
+    let gaps = fixture.view().file_audit_gaps(Revision(0)).unwrap();
+    assert!(gaps.len() == 1 && gaps[0].actor.is_none(), "{gaps:?}");
     fixture.check();
 }
