@@ -12,12 +12,13 @@ use types::{FileKind, Lin, Revision};
 
 use super::events::Slot;
 use super::files::{Files, Version};
-use super::history::{AspectHistory, History};
+use super::history::{AspectHistory, History, Relocation};
 
 pub const CHANGED: &str = "someone else has changed it since";
 const ATTRIBUTES_SHARED: &str = "its attributes stay, because no snapshot has them as others had set them";
 pub const DATA_SHARED: &str = "its data stays, because no snapshot has it as others had left it";
 pub const INTERLEAVED: &str = "restored only as far back as someone else's last change";
+const NOT_MOVED: &str = "not moved back, because that could expose what someone else has since written in it";
 const NO_VERSION: &str = "no snapshot has an earlier version";
 const OLDER_VERSION: &str = "restored, but without someone else's changes, which are in no snapshot";
 const PRIVATE: &str = "recreated for its owner alone, because no snapshot has its permissions";
@@ -63,6 +64,8 @@ pub struct Goal {
     /// The revision at which the user last changed one of the file's names. If two files want the same name, the one
     /// with the later revision gets it.
     pub renamed: Revision,
+    /// Set if the file's own history takes it back to another directory.
+    pub relocation: Option<Relocation>,
     /// Why the file cannot be restored in full, for the report.
     pub reason: Option<&'static str>,
     /// A former path of the file, which the report shows if the file ends up without a name.
@@ -87,6 +90,7 @@ impl Goal {
             metadata: None,
             is_contested: false,
             renamed: Revision::default(),
+            relocation: None,
             reason: None,
             path: Bytes::new(),
         }
@@ -119,7 +123,22 @@ impl Goal {
             // The snapshot has the file, but someone else has removed or replaced it, so it is only reported.
             goal.reason = Some(CHANGED);
         }
+        let is_reversed = |moved: &Relocation| {
+            goal.wanted.iter().any(|slot| slot.parent != moved.to.parent && !goal.live_names.contains_key(slot))
+        };
+        goal.relocation = history.relocation.clone().filter(is_reversed);
         Ok(goal)
+    }
+
+    /// Leaves the file where the user has moved it, if that was before the revision `added`. Returns whether it was.
+    pub fn stay_if_moved_before(&mut self, added: Revision) -> bool {
+        let Some(moved) = self.relocation.as_ref().filter(|moved| moved.since < added) else { return false };
+        self.wanted = match self.live_names.is_empty() {
+            true => BTreeSet::from([moved.to.clone()]),
+            false => self.live_names.keys().cloned().collect(),
+        };
+        self.reason = Some(NOT_MOVED);
+        true
     }
 
     /// Makes the file keep all its live names, in addition to those that it gets back.

@@ -53,6 +53,15 @@ impl AspectHistory {
     }
 }
 
+/// The user's moves of a file into other directories.
+#[derive(Clone)]
+pub struct Relocation {
+    /// The revision of the first.
+    pub since: Revision,
+    /// The name after the last.
+    pub to: Slot,
+}
+
 /// What the user and others have done to one file since the snapshot.
 #[derive(Default)]
 pub struct History {
@@ -71,6 +80,8 @@ pub struct History {
     pub removed: BTreeSet<Slot>,
     /// The revision at which the user last created, linked, renamed or removed the file.
     pub renamed: Revision,
+    /// Set if the user has moved or linked the file into another directory, since anyone else last changed its names.
+    pub relocation: Option<Relocation>,
     /// Whether some of the user's changes to the file's names stay, because someone else has since renamed, linked or
     /// removed the file, or has changed a file that the user created.
     pub is_superseded: bool,
@@ -98,6 +109,11 @@ impl History {
                 self.is_created_by_user |= action == FileAction::Create;
                 self.renamed = event.revision;
             }
+        }
+        let from = effect.lost.as_ref().map(|slot| slot.parent);
+        if let Some(to) = effect.gained.clone().filter(|to| action != FileAction::Create && Some(to.parent) != from) {
+            let since = self.relocation.as_ref().map_or(event.revision, |earlier| earlier.since);
+            self.relocation = Some(Relocation { since, to });
         }
         if let Some(slot) = effect.lost.filter(|slot| !self.added.remove(slot)) {
             self.removed.insert(slot);
@@ -132,6 +148,7 @@ impl History {
         self.is_superseded |= self.has_changed_names();
         self.added.clear();
         self.removed.clear();
+        self.relocation = None;
     }
 
     /// Records that an earlier undo has renamed the file to `gained`. If that only moved it out of the way, or

@@ -9,11 +9,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::ClusterError;
-use types::{FileKind, Lin, Name};
+use types::{FileAction, FileKind, Lin, Name, Revision};
 
-use super::events::Slot;
+use super::events::{Slot, effects, for_each_change, is_by_undo};
 use super::files::Files;
 use super::goal::Goal;
+use super::{LISTED_MAX, Selection};
 
 /// How many directory entries are read at a time.
 const PAGE: usize = 256;
@@ -34,14 +35,17 @@ pub enum Time {
 pub struct Layout {
     pub files: Files,
     pub goals: BTreeMap<Lin, Goal>,
+    /// The first files of others for whose sake a directory is not moved back.
+    pub additions: BTreeSet<Slot>,
     /// Caches the live parent and name of directories that have no goal, and so stay where they are.
     cached_names: BTreeMap<Lin, Option<Slot>>,
 }
 
 impl Layout {
     /// Adjusts the goals until none conflicts with another, or with a file that the undo does not change.
-    pub fn resolve(files: Files, goals: BTreeMap<Lin, Goal>) -> Result<Self, ClusterError> {
-        let mut this = Self { files, goals, cached_names: BTreeMap::new() };
+    pub fn resolve(files: Files, goals: BTreeMap<Lin, Goal>, selection: &Selection) -> Result<Self, ClusterError> {
+        let mut this = Self { files, goals, additions: BTreeSet::new(), cached_names: BTreeMap::new() };
+        this.keep_additions_in_place(selection)?;
         this.provide_parents()?;
         this.keep_replacements()?;
         let order = this.newest_first();
@@ -63,6 +67,45 @@ impl Layout {
         if let Some(goal) = self.goals.get_mut(&file) {
             change(goal);
         }
+    }
+
+    /// Cancels each move back that would take along what others have added or written since the user's move. They chose
+    /// that place for their data, and other people may be able to read the former one.
+    fn keep_additions_in_place(&mut self, selection: &Selection) -> Result<(), ClusterError> {
+        let moves = self.goals.values().filter_map(|goal| goal.relocation.as_ref());
+        let Some(first) = moves.map(|moved| moved.since).min() else { return Ok(()) };
+        for_each_change(&self.files.live.clone(), first, |event| {
+            for effect in effects(event).filter(|_| !selection.matches(event) && !is_by_undo(event)) {
+                let from = effect.lost.map(|slot| slot.parent);
+                if event.action == FileAction::Write || effect.gained.is_some_and(|to| Some(to.parent) != from) {
+                    self.keep_in_place(self.files.file(effect.lin), event.revision)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Cancels the moves back of a file, and of the directories above it, that the user moved before the revision `added`.
+    fn keep_in_place(&mut self, file: Lin, added: Revision) -> Result<(), ClusterError> {
+        let names = match self.goals.get_mut(&file) {
+            Some(goal) => {
+                goal.stay_if_moved_before(added);
+                goal.wanted.clone()
+            }
+            None => self.files.names(&self.files.live, file)?.into_keys().collect(),
+        };
+        for slot in names {
+            let mut seen = BTreeSet::new();
+            let mut above = Some(slot.parent);
+            while let Some(directory) = above.filter(|directory| seen.insert(*directory)) {
+                let stays = self.goals.get_mut(&directory).is_some_and(|goal| goal.stay_if_moved_before(added));
+                if stays && self.additions.len() < LISTED_MAX {
+                    self.additions.insert(slot.clone());
+                }
+                above = self.name_of(directory, Time::After)?.map(|slot| slot.parent);
+            }
+        }
+        Ok(())
     }
 
     /// Adds a goal for each removed directory in which a file is to be restored, and for its removed ancestors. It does

@@ -127,13 +127,14 @@ impl Plan {
         for (file, history) in history::read(&mut files, &mut scope, selection)? {
             goals.insert(file, Goal::of(&files, file, &history)?);
         }
-        let layout = Layout::resolve(files, goals)?;
+        let layout = Layout::resolve(files, goals, selection)?;
         let mut builder = Builder { layout, plan, replaced: BTreeSet::new(), moved_aside: BTreeMap::new() };
         builder.discard_leftovers(&mut scope)?;
         let order: Vec<_> = builder.layout.goals.keys().copied().collect();
         order.iter().try_for_each(|file| builder.make_room(*file))?;
         order.iter().try_for_each(|file| builder.add(*file))?;
         builder.list_renamed_ancestors(&scope)?;
+        builder.list_additions()?;
         Ok(builder.plan)
     }
 
@@ -235,6 +236,14 @@ impl Builder {
             let path = self.path(&slot, Time::After)?;
             let saved = printable(&self.layout.files.base.view.directory_path(directory)?.unwrap_or_default());
             self.plan.left.add(path, format!("renamed, but above the path; the snapshot has it as {saved}"));
+        }
+        Ok(())
+    }
+
+    fn list_additions(&mut self) -> Result<(), ClusterError> {
+        for slot in std::mem::take(&mut self.layout.additions) {
+            let path = self.path(&slot, Time::After)?;
+            self.plan.left.add(path, "someone else has added or written it since its directory was moved here");
         }
         Ok(())
     }

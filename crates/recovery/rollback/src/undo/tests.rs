@@ -288,6 +288,31 @@ fn work_of_others_stays() {
 }
 
 #[test]
+fn move_back_never_takes_the_later_data_of_others_to_another_directory() {
+    let with_addition = "out/ out/d/ out/d/c=C out/d/e=E out/o=O p/ p/a=A p/b=B";
+    let cases: [(&str, &str, &[&str]); 7] = [
+        ("bob mv p/d out/d; bob write out/d/c X; ann put out/d/e E", with_addition, &["/out/d", "/out/d/e"]),
+        ("ann put out/e E; bob mv p/d out/d; ann mv out/e out/d/e", with_addition, &["/out/d", "/out/d/e"]),
+        (
+            "bob mv p/d out/d; ann put out/d/e E; ann snap noon; bob rm out/d/c; bob rm out/d/e; bob rmdir out/d",
+            with_addition,
+            &["/out/d", "/out/d/e"],
+        ),
+        (
+            "bob mv p/d out/d; ann write out/d/c Y",
+            "out/ out/d/ out/d/c=Y out/o=O p/ p/a=A p/b=B",
+            &["/out/d", "/out/d/c"],
+        ),
+        ("bob mv p/a out/a; ann write out/a Y", "out/ out/a=Y out/o=O p/ p/b=B p/d/ p/d/c=C", &["/out/a"]),
+        ("ann write p/d/c C; bob mv p/d out/d", ORIGINAL, &[]),
+        ("bob mv p/d out/d; ann put out/d/e E; ann rm out/d/e", ORIGINAL, &[]),
+    ];
+    for (script, tree, left) in cases {
+        check(script, tree, left, usize::MAX);
+    }
+}
+
+#[test]
 fn last_run_of_changes_is_undone_if_a_snapshot_has_the_work_of_others() {
     for (script, file, reason) in [
         (
