@@ -13,6 +13,15 @@ const CHI_SQUARED_MAX: usize = 400;
 /// The shortest encrypted start that is noticed. Random data of this length has 57 distinct bytes, with a standard deviation of 2.3.
 const START_LENGTH: usize = 64;
 const START_DISTINCT_MIN: usize = 44;
+/// About 230 random bytes have this many distinct ones, however they are scattered.
+const HEAD_DISTINCT_MIN: usize = 150;
+/// The block length of AES, which is the unit of intermittent encryption.
+const CELL_LENGTH: usize = 16;
+const CELLS: usize = SAMPLE_LENGTH_MIN / CELL_LENGTH;
+/// Nearly every random cell has this many distinct bytes.
+const CELL_DISTINCT_MIN: usize = 12;
+/// How often a pattern of changed and unchanged cells must occur.
+const STRIPES_MIN: usize = 4;
 
 const ZIP: &[u8] = b"PK\x03\x04";
 const SEVEN_ZIP: &[u8] = b"7z\xbc\xaf\x27\x1c";
@@ -64,7 +73,7 @@ enum Kind {
     Text,
     /// Random bytes of no known format.
     Random,
-    /// No known format, with random bytes only at the very start or behind a header. Many compressors write that too.
+    /// No known format, with random bytes only at the very start, behind a header, or in stripes. Many compressors write that too.
     PartlyRandom,
     Other,
 }
@@ -79,7 +88,7 @@ impl Kind {
             Self::Random
         } else if is_text(head) && !is_repeated(head) {
             Self::Text
-        } else if has_random_start(head) || is_random(head.split_at(head.len() / 2).1) {
+        } else if has_random_start(head) || BTreeSet::from_iter(head).len() >= HEAD_DISTINCT_MIN {
             Self::PartlyRandom
         } else {
             Self::Other
@@ -158,11 +167,29 @@ impl Compressibility {
     }
 }
 
+/// Stands for [`CELL_LENGTH`] bytes near the start of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Cell {
+    hash: [u8; 2],
+    may_be_random: bool,
+}
+
+impl Cell {
+    fn of(bytes: &[u8]) -> Self {
+        let [first, second, ..] = *blake3::hash(bytes).as_bytes();
+        let may_be_random = !bytes.is_ascii() && BTreeSet::from_iter(bytes).len() >= CELL_DISTINCT_MIN;
+        Self { hash: [first, second], may_be_random }
+    }
+}
+
 /// What is known about one version of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Profile {
     kind: Kind,
     compressibility: Compressibility,
+    cells: [Cell; CELLS],
+    /// Whether it has a signature that an attacker may have spared.
+    has_suspect_signature: bool,
 }
 
 impl Profile {
@@ -172,13 +199,16 @@ impl Profile {
         let is_unfilled = first_block == Compressibility::Compressible
             && (is_repeated(head.split_at(head.len() / 2).1)
                 || Compressibility::measure(head) != Compressibility::Compressible);
-        Self { kind: Kind::of(head), compressibility: if is_unfilled { Compressibility::Unclear } else { first_block } }
+        let compressibility = if is_unfilled { Compressibility::Unclear } else { first_block };
+        let cells = std::array::from_fn(|index| Cell::of(head.chunks(CELL_LENGTH).nth(index).unwrap_or_default()));
+        Self { kind: Kind::of(head), compressibility, cells, has_suspect_signature: false }
     }
 
     /// Rules out that the file is the output of a compressor. An attacker can forge, keep or add any header.
     pub const fn without_signature(self) -> Self {
         match self.kind {
-            Kind::Compressed => Self { kind: Kind::Other, ..self },
+            Kind::Compressed => Self { kind: Kind::Other, has_suspect_signature: true, ..self },
+            Kind::Structured => Self { has_suspect_signature: true, ..self },
             Kind::PartlyRandom => Self { kind: Kind::Random, ..self },
             _ => self,
         }
@@ -186,7 +216,9 @@ impl Profile {
 
     /// Returns whether this is the encryption of any possible earlier version.
     pub fn may_be_ciphertext(self) -> bool {
-        matches!(self.kind, Kind::Random | Kind::EncryptedArchive) || self.is_unexpectedly_incompressible()
+        matches!(self.kind, Kind::Random | Kind::EncryptedArchive)
+            || self.has_suspect_signature
+            || self.is_unexpectedly_incompressible()
     }
 
     /// Returns whether this looks like the result of encrypting `before`.
@@ -197,7 +229,16 @@ impl Profile {
                 | (Kind::EncryptedArchive, Kind::Random)
         );
         has_lost_format
+            || (self.has_suspect_signature && self.differs_in_stripes(before))
             || (before.compressibility == Compressibility::Compressible && self.is_unexpectedly_incompressible())
+    }
+
+    /// Returns whether random cells have replaced others in a regular pattern. An edit of fixed-length records is regular too.
+    fn differs_in_stripes(self, before: Self) -> bool {
+        let changed = Vec::from_iter(self.cells.iter().zip(&before.cells).map(|(new, old)| new != old));
+        let has_period = |period: usize| changed.iter().zip(changed.iter().skip(period)).all(|(one, next)| one == next);
+        let is_random = self.cells.iter().zip(&before.cells).all(|(new, old)| new == old || new.may_be_random);
+        is_random && !has_period(1) && (2..=CELLS / STRIPES_MIN).any(has_period)
     }
 
     fn is_unexpectedly_incompressible(self) -> bool {
@@ -323,5 +364,24 @@ mod tests {
         assert!(counts(&table, &ciphertext("table", table.len())));
         let database = overwritten(&table, 0, b"SQLite format 3\0");
         assert!(counts(&database, &overwritten(&database, 100, &ciphertext("database", table.len()))));
+    }
+
+    #[test]
+    fn intermittent_encryption_counts() {
+        for (name, file) in originals() {
+            let key = ciphertext(name, file.len());
+            for (stripe, period) in [(0..16, 32), (16..32, 32), (32..64, 64), (64..128, 128)] {
+                let byte = |index: usize| if stripe.contains(&(index % period)) { key[index] } else { file[index] };
+                let striped = Vec::from_iter((0..file.len()).map(byte));
+                assert!(counts(&file, &striped), "bytes {stripe:?} of every {period} in {name}");
+            }
+            assert!(!counts(&file, &overwritten(&file, 300, b"an ordinary edit")), "{name}");
+        }
+    }
+
+    #[test]
+    fn edit_of_every_record_does_not_count() {
+        let table = |year: u32| format!("%PDF-1.7\n{}", format!("{:<31}\n", format!("invoice of {year}")).repeat(99));
+        assert!(!counts(table(2026).as_bytes(), table(2027).as_bytes()));
     }
 }
