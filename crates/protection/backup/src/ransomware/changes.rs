@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use control::optional;
 use namespace::{ChangeFlags, Failure, View};
-use types::{FileKind, Lin, SnapshotId};
+use types::{FileKind, Lin, Name, SnapshotId};
 
 use super::sample::Sample;
 use super::signature::{OVERHEAD_MAX, SAMPLE_LENGTH_MIN, has_length_of_ciphertext};
@@ -72,10 +73,23 @@ pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>) -> Re
     }
     let mut removed = by_directory(&older, removed, |_| true)?;
     if !removed.is_empty() {
+        let mut created = BTreeSet::from_iter(created);
+        created.extend(successors(&newer, &removed)?);
         for (directory, created) in by_directory(&newer, created, |directory| removed.contains_key(&directory))? {
             for (original, file) in pair(removed.remove(&directory).unwrap_or_default(), created) {
                 found.extend(replacement(&older, original, &newer, file)?);
             }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the files that now have the names of removed ones. They need not be new: a rename may have put them there.
+fn successors(newer: &View, removed: &BTreeMap<Lin, Vec<Entry>>) -> Result<Vec<Lin>, Failure> {
+    let mut found = Vec::new();
+    for (directory, entries) in removed {
+        for name in entries.iter().filter_map(|entry| Name::new(entry.name.clone()).ok()) {
+            found.extend(optional(newer.lookup(*directory, &name))?.map(|entry| entry.lin));
         }
     }
     Ok(found)
@@ -93,7 +107,7 @@ fn replacement(older: &View, original: Lin, newer: &View, file: Lin) -> Result<O
 
 fn by_directory(
     view: &View,
-    lins: Vec<Lin>,
+    lins: impl IntoIterator<Item = Lin>,
     is_wanted: impl Fn(Lin) -> bool,
 ) -> Result<BTreeMap<Lin, Vec<Entry>>, Failure> {
     let mut directories = BTreeMap::<_, Vec<_>>::new();

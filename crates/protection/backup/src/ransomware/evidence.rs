@@ -18,8 +18,11 @@ const LIST_LENGTH_MAX: usize = 240;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Victim {
     pub file: Lin,
-    /// Who wrote that version, if the file audit knows.
+    /// Who put that version there, if the file audit knows.
     pub writer: Option<Actor>,
+    /// Otherwise, those who may have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub involved: Vec<Actor>,
     /// A snapshot from before it was encrypted.
     pub clean: SnapshotId,
     /// When it was found, in state time.
@@ -62,11 +65,15 @@ impl Evidence {
         let (path, export) = enclosing_export(view, &common)?.map_or((common, None), |(path, name)| (path, Some(name)));
         let mut writers = BTreeMap::<String, usize>::new();
         let mut suspects = BTreeMap::<String, Suspect>::new();
-        for Victim { file, writer, .. } in victims {
+        for Victim { file, writer, involved, .. } in victims {
             let description = match writer {
                 Some(actor) => printable(&actor.describe(&users)),
+                None if !involved.is_empty() => {
+                    printable(&Vec::from_iter(involved.iter().map(|actor| actor.describe(&users))).join(" or "))
+                }
                 None => {
-                    view.writer(*file)?.map_or_else(|| "an unknown writer".to_owned(), |last| describe(last, &users))
+                    let source = view.writer(*file)?.map(|last| format!(", with data from {}", describe(last, &users)));
+                    format!("an unknown user{}", source.unwrap_or_default())
                 }
             };
             if let Some(actor) = writer {

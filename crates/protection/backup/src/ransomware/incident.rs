@@ -189,8 +189,13 @@ mod tests {
     fn onset_counts_each_file_once_and_for_a_week() {
         let day = |day: u64| Timestamp::default().plus(Duration::from_hours(24 * day));
         let backup = |earlier: Option<Onset>, today: u64, files: &[u64]| {
-            let victim =
-                |&file: &u64| Victim { file: Lin(file), writer: None, clean: SnapshotId(today), found: day(today) };
+            let victim = |&file: &u64| Victim {
+                file: Lin(file),
+                writer: None,
+                involved: Vec::new(),
+                clean: SnapshotId(today),
+                found: day(today),
+            };
             let victims = Onset::combine(earlier.as_ref(), files.iter().map(victim).collect(), day(today));
             Onset::new(&victims, SnapshotId(today + 1))
         };

@@ -7,6 +7,7 @@
 //! leader then holds the last clean backups, and records each site that is done.
 
 mod analysis;
+mod attribution;
 mod changes;
 mod evidence;
 mod incident;
@@ -29,6 +30,7 @@ use types::{
 };
 
 use self::analysis::{Analyst, baselines};
+use self::attribution::Roles;
 use self::changes::Replacement;
 use self::evidence::{Evidence, Victim, printable};
 use self::incident::{Dismissal, Incident, Onset};
@@ -156,13 +158,16 @@ impl Scene {
         last: Revision,
         replaced: &[Replacement],
     ) -> Result<Vec<Victim>, StateError> {
-        let Some(&Snapshot { id: clean, revision, .. }) = self.snapshots.get(base) else { return Ok(Vec::new()) };
+        let Some(&Snapshot { id: clean, .. }) = self.snapshots.get(base) else { return Ok(Vec::new()) };
         let view = self.view.clone();
-        let files = replaced.iter().map(|replacement| replacement.file).collect();
-        let mut writers = runtime::blocking(move || suspects::writers(&view, files, revision, last)).await?;
+        let wanted = replaced.to_vec();
+        let mut roles = runtime::blocking(move || attribution::roles(&view, &wanted, clean, last)).await?;
         let found = self.view.state_time();
-        let victim =
-            |&Replacement { file, .. }: &Replacement| Victim { file, writer: writers.remove(&file), clean, found };
+        let victim = |&Replacement { file, .. }: &Replacement| {
+            let mut involved = roles.remove(&file).map(Roles::responsible).unwrap_or_default();
+            let writer = if involved.len() == 1 { involved.pop() } else { None };
+            Victim { file, writer, involved, clean, found }
+        };
         Ok(replaced.iter().map(victim).collect())
     }
 

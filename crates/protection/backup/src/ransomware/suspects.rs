@@ -1,4 +1,4 @@
-//! Finds the writers of encrypted files in the file audit, and blocks them where an export asks for that.
+//! Names the suspects of an attack, and blocks them where an export asks for that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -7,54 +7,16 @@ use control::{By, State, StateError, optional};
 use namespace::{Failure, StoreError, View};
 use serde::{Deserialize, Serialize};
 use types::{
-    Action, Actor, BlockedUser, Blocklist, Condition, Credentials, Directory, DirectoryRecords, Export, FileAction,
-    FileEventFilter, Lin, Network, Principal, Protocol, RecordUpdate, Revision, SmbDomain, Stored, Timestamp, User,
-    UserRole,
+    Action, Actor, BlockedUser, Blocklist, Condition, Credentials, Directory, DirectoryRecords, Export, Network,
+    Principal, Protocol, RecordUpdate, SmbDomain, Stored, Timestamp, User, UserRole,
 };
 
 use super::FILES_MIN;
 use super::evidence::Victim;
 use super::incident::Findings;
 
-/// Events per read, and the reads per search.
-const PAGE_EVENTS: usize = 1000;
-const PAGES_MAX: usize = 1000;
 /// The most networks that an export may block.
 const NETWORKS_MAX: usize = 256;
-
-/// Returns who last wrote or created each file after the revision `after`, up to `last`. Omits files without such an event.
-///
-/// A rewrite is usually a defragmentation, but can change the data. A file that another actor has rewritten since is therefore
-/// omitted too, because either could have encrypted it.
-pub fn writers(
-    view: &View,
-    mut files: BTreeSet<Lin>,
-    after: Revision,
-    last: Revision,
-) -> Result<BTreeMap<Lin, Actor>, StoreError> {
-    let mut writers = BTreeMap::<Lin, Actor>::new();
-    let mut before = Some(last.next());
-    for _ in 0..PAGES_MAX {
-        if files.is_empty() || before.is_none_or(|before| before <= after) {
-            break;
-        }
-        let page = view.file_events(&FileEventFilter::default(), before, PAGE_EVENTS)?;
-        for event in page.events {
-            let is_write = matches!(event.action, FileAction::Write | FileAction::Create | FileAction::Rewrite);
-            if !is_write || event.revision <= after || !files.contains(&event.lin) {
-                continue;
-            }
-            if *writers.entry(event.lin).or_insert_with(|| event.actor.clone()) != event.actor {
-                writers.remove(&event.lin);
-                files.remove(&event.lin);
-            } else if event.action != FileAction::Rewrite {
-                files.remove(&event.lin);
-            }
-        }
-        before = page.next;
-    }
-    Ok(writers)
-}
 
 /// Reads only what names a UID.
 pub fn users(view: &View) -> Result<Directory, StoreError> {

@@ -209,3 +209,28 @@ fn export_blocks_the_authenticated_suspect_once_and_never_a_framed_user() {
         assert!(may_work("alice") && may_work("bob"), "{alert}");
     });
 }
+
+#[test]
+fn user_who_renames_the_files_of_another_over_documents_is_the_suspect() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = &cluster.cli(1);
+        let client = cluster.cli_without_cluster();
+        cli.all_ok(&["fs mkdir -m 777 /finance", "export create finance /finance --block-suspects"]);
+        for user in ["ann", "bob"] {
+            cli.ok(&format!("user create {user} --no-password --role client --export finance"));
+        }
+        let keys = || numbered("key", |name| random(name, 2000));
+        put(client, "--context ann fs put", "/", numbered("pdf", |_| fixture("invoice.pdf")).chain(keys().take(4)));
+        cli.ok("snapshot create monday");
+        put(client, "--context ann fs put", "/", keys().skip(4));
+
+        for number in 0..16 {
+            client.ok(&format!("--context bob fs mv /{number}.key /{number}.pdf"));
+        }
+
+        let alert = alert_with(cli, &["Written by bob at ", "Blocked user bob."]);
+        assert!(!alert.contains("ann at") && !alert.contains("user ann"), "{alert}");
+        client.ok("--context ann fs ls /");
+    });
+}
