@@ -118,6 +118,7 @@ fn check_undo(admin: &Session, cluster: &Cluster) {
     admin.expect("/", &["Ransomware is suspected", "href=\"/incident\""]);
     admin.expect("/incident", &["name=\"changed_by\" value=\"laptop\"", "Block user"]);
     post(admin, "/incident", "section=block&target=laptop", 303);
+    post(admin, "/incident/dismiss", "accept=/letters/10.txt", 409);
     let incident = admin.request("/incident", &[]);
     assert!(incident.text.contains("Unblock user"), "{}", incident.text);
 

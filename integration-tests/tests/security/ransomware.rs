@@ -78,7 +78,11 @@ fn encryption_raises_an_alert_and_ordinary_work_does_not() {
     assert_eq!(held(&cli), [2]);
     assert_alert_says(&cli, &["in /home/letters (", "client laptop at ", "already has some", "backup 2 at site cloud"]);
     webhook.wait_for("firing", "ransomware_suspected");
-    cli.all_ok(&["status --dismiss ransomware_suspected", "backup release 2", "backup run nightly"]);
+    cli.all_ok(&[
+        "status --dismiss ransomware_suspected --accept /home/letters",
+        "backup release 2",
+        "backup run nightly",
+    ]);
     assert_eq!(alert(&cli), None);
 
     // Into new files, across several snapshots, with a pause. The last files are written by a session that has ended.

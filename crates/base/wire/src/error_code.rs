@@ -148,6 +148,7 @@ error_codes! {
     CrossesQuota = "crosses_quota", "An inode with contents or several links would move between directory quotas.";
     QuotaTooDeep = "quota_too_deep", "A directory quota would be nested too deeply.";
     NoQuota = "no_quota", "The account has no quota.";
+    FilesEncrypted = "files_encrypted", "Files of a suspected ransomware attack still look encrypted.";
     AuditGap = "audit_gap", "The file audit lacks some of the changes that the request depends on.";
     SnapshotPinned = "snapshot_pinned", "A session has pinned the snapshot.";
 

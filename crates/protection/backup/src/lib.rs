@@ -59,7 +59,7 @@ pub use plan::{
     inode_record, members, piece_fingerprint,
 };
 pub use prune::{Edit, Pruned};
-pub use ransomware::{dismiss as dismiss_ransomware_alert, incident as ransomware_incident};
+pub use ransomware::{Incidents, incident as ransomware_incident};
 pub use retention::{Decision, Reason};
 pub use rpc::{PeerError, PullRequest, PullResponse, Report, Reservation, Work, WorkClient, WorkService, WorkerId};
 pub use run::coordinator::{Dispatcher, Dispatchers};

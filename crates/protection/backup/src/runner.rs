@@ -17,6 +17,7 @@ use tracing::{debug, info, warn};
 use types::{Fence, Job, JobId, JobOperation, JobPhase, NodeId};
 
 use crate::jobs::{Prune, Rebuilder, Verify};
+use crate::ransomware::{Incidents, ProfileCache};
 use crate::rpc::{Work, WorkerId};
 use crate::run::coordinator::{
     Coordinator, CoordinatorError, Dispatchers, Successor, fail_over_commit, fail_over_site, find_successor, transfer,
@@ -36,6 +37,7 @@ pub struct Runner {
     dispatchers: Dispatchers,
     index: IndexCache,
     maintainer: Maintainer,
+    profiles: ProfileCache,
 }
 
 /// Keeps a coordinator and a worker running for each job that needs one here.
@@ -57,7 +59,8 @@ impl Runner {
     pub fn new(context: BackupContext, options: Options) -> Self {
         let dispatchers = Dispatchers::new(context.node, context.clock.clone());
         let index = IndexCache::new(context.files.clone(), context.dir.join("index"));
-        Self { maintainer: Maintainer::new(context.clone(), options), context, options, dispatchers, index }
+        let maintainer = Maintainer::new(context.clone(), options);
+        Self { context, options, dispatchers, index, maintainer, profiles: ProfileCache::default() }
     }
 
     /// Returns the handler for requests from workers to the jobs that this node coordinates.
@@ -68,6 +71,11 @@ impl Runner {
     /// Returns the node's handle for pruning, verification and other maintenance of repositories.
     pub fn maintainer(&self) -> Maintainer {
         self.maintainer.clone()
+    }
+
+    /// Returns the node's handle for ending ransomware incidents.
+    pub fn incidents(&self) -> Incidents {
+        Incidents { context: self.context.clone(), profiles: self.profiles.clone() }
     }
 
     /// Creates the context of the node's rebuilds.
@@ -94,7 +102,7 @@ impl Runner {
         let tasks = TaskRunner { tasks, clock: self.context.clock.clone() };
         let pause = self.options.restart_pause;
         self.maintainer().spawn(&tasks);
-        crate::ransomware::spawn(self.maintainer(), &tasks);
+        crate::ransomware::spawn(self.maintainer(), self.profiles.clone(), &tasks);
         let journals = continuous::WriterTask { maintainer: self.maintainer(), writers: tasks.supervisor(pause) };
         tasks.spawn("journals", journals);
         tasks.spawn("withdrawals", crate::withdrawals::Uploader::new(self.context.clone(), self.options));
@@ -123,7 +131,7 @@ impl Runner {
     }
 
     async fn pack(self, job: Job, start: u64) -> Result<(), WorkerError> {
-        let Self { context, options, dispatchers, index, maintainer } = self;
+        let Self { context, options, dispatchers, index, maintainer, .. } = self;
         let worker = WorkerId { node: context.node, incarnation: context.incarnation, start };
         let client = CoordinatorClient { context, options, dispatchers, job: job.id, worker };
         let site = job.site;

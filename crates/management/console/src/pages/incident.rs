@@ -75,9 +75,11 @@ async fn block_address(client: &Client, address: &str) -> Result<String, PageErr
     Ok(format!("Blocked {address} on every export. The page of an export unblocks it."))
 }
 
-pub async fn dismiss(page: Page) -> PageResult {
+pub async fn dismiss(page: Page, Form(fields): Form<Fields>) -> PageResult {
+    let lines = fields.text("accept").lines().filter(|line| !line.is_empty());
+    let accepted_paths = lines.map(|line| line.to_owned().into()).collect();
     let code = AlertCode::RansomwareSuspected.name().to_owned();
-    page.client().await?.dismiss_alert(v1::DismissAlertRequest { code }).await?;
+    page.client().await?.dismiss_alert(v1::DismissAlertRequest { code, accepted_paths }).await?;
     Ok(page.redirect("/", "Dismissed the alert."))
 }
 
@@ -186,8 +188,16 @@ fn undo_form(page: &Page, incident: &v1::Incident, snapshot: SnapshotId, suspect
 
 fn end(page: &Page) -> Markup {
     let question = "Dismiss the alert? The files count as sound from now on.";
+    let hint = "The alert stays while any other file looks encrypted. One file or directory on each line.";
+    let paths = html! { textarea.mono name="accept" rows="2" spellcheck="false" {} };
     html! {
         p { "Check the files first. Suspects stay blocked, and the last clean backups stay held until you release them." }
-        (page.button_for("Alerts/Dismiss", DISMISS_PATH, "Dismiss the alert", Some(question)))
+        @if page.may("Alerts/Dismiss") {
+            form method="post" action=(DISMISS_PATH) data-confirm=(question) {
+                (page.csrf())
+                (ui::field("Files that may stay encrypted", hint, paths))
+                p { button.danger { "Dismiss the alert" } }
+            }
+        }
     }
 }

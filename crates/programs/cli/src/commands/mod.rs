@@ -81,6 +81,9 @@ pub enum Command {
             value_parser = ["ransomware_suspected", "changes_lost"]
         )]
         dismiss: Option<String>,
+        /// With `--dismiss ransomware_suspected`: files, or directories of files, that may stay encrypted
+        #[arg(long, value_name = "PATH", num_args = 1.., requires = "dismiss")]
+        accept: Vec<std::ffi::OsString>,
     },
     /// Print a link that signs a browser in to the web console
     ///
@@ -232,8 +235,13 @@ impl Command {
 
     pub async fn run(self, invocation: &mut Invocation) -> Result<(), CliError> {
         match self {
-            Self::Status { dismiss: Some(code), .. } => {
-                invocation.connect().await?.dismiss_alert(wire::v1::DismissAlertRequest { code }).await?;
+            Self::Status { dismiss: Some(code), accept, .. } => {
+                let accepted_paths = accept.into_iter().map(|path| path.into_encoded_bytes().into()).collect();
+                invocation
+                    .connect()
+                    .await?
+                    .dismiss_alert(wire::v1::DismissAlertRequest { code, accepted_paths })
+                    .await?;
                 Ok(())
             }
             Self::Status { path: None, .. } => Box::pin(status::run(invocation)).await,

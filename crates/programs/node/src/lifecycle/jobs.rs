@@ -120,7 +120,12 @@ fn start(member: &Arc<Member>, incarnation: Incarnation, restorer: Restorer, dir
         .register::<exports::EditTree>(Arc::clone(&member.exports))
         .register::<Rollback>(member.snapshot_restorer())
         .register::<SnapshotRestore>(member.snapshot_restorer());
-    member.backups.get_or_init(|| BackupServices { maintainer: runner.maintainer(), rebuilder, job_kinds: jobs.names });
+    member.backups.get_or_init(|| BackupServices {
+        maintainer: runner.maintainer(),
+        rebuilder,
+        incidents: runner.incidents(),
+        job_kinds: jobs.names,
+    });
     jobs.runner.spawn(background);
     runner.spawn(background.child("backup"));
 }

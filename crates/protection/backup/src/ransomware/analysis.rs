@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use control::StateError;
 use namespace::{Failure, View};
+use parking_lot::Mutex;
 use types::{Lin, Snapshot, SnapshotId};
 
-use super::changes::{self, Replacement};
+use super::changes::{self, Comparison, Replacement};
 use super::sample::{Fingerprint, Sample, first_extents, has_data_only_in, read_profile};
 use super::signature::Profile;
 use crate::BlockSource;
@@ -19,17 +20,21 @@ const CACHED_PROFILES_MAX: usize = 200_000;
 /// A snapshot counts as clean after comparisons with this many before it, and with fewer and fewer of the older ones.
 const NEIGHBOURS: usize = 8;
 
+/// What a node has read from blocks. Clones share it.
+#[derive(Clone, Default)]
+pub struct ProfileCache(Arc<Mutex<BTreeMap<Fingerprint, Profile>>>);
+
 /// Compares snapshots, and remembers what it has read from blocks.
 pub struct Analyst {
     blocks: Arc<dyn BlockSource>,
-    cache: BTreeMap<Fingerprint, Profile>,
+    cache: ProfileCache,
     /// Set when a block was not read, so that another comparison may find more.
     pub has_skipped: bool,
 }
 
 impl Analyst {
-    pub fn new(blocks: Arc<dyn BlockSource>) -> Self {
-        Self { blocks, cache: BTreeMap::new(), has_skipped: false }
+    pub fn new(blocks: Arc<dyn BlockSource>, cache: ProfileCache) -> Self {
+        Self { blocks, cache, has_skipped: false }
     }
 
     /// Returns the files whose data in `base` has been encrypted in `to`, or else at the head. Returns none,
@@ -41,39 +46,54 @@ impl Analyst {
         to: Option<SnapshotId>,
         wanted: usize,
     ) -> Result<Vec<Replacement>, StateError> {
+        Ok(self.compare(view, base, to, wanted, READS_MAX).await?.replaced)
+    }
+
+    /// Like [`Self::encrypted`], but reads up to `reads_left` extents, and also returns the files that it could not judge.
+    pub async fn compare(
+        &mut self,
+        view: &View,
+        base: SnapshotId,
+        to: Option<SnapshotId>,
+        wanted: usize,
+        mut reads_left: usize,
+    ) -> Result<Comparison, StateError> {
         let view = view.clone();
         let compare = move || {
             let newer = to.map_or_else(|| Ok(view.clone()), |to| view.at(to))?;
             Ok::<_, Failure>((view.at(base)?, newer, changes::replacements(&view, base, to)?))
         };
-        let (older, newer, mut replaced) = runtime::blocking(compare).await?;
+        let (older, newer, Comparison { mut replaced, mut unexamined }) = runtime::blocking(compare).await?;
         if replaced.len() < wanted {
-            return Ok(Vec::new());
+            return Ok(Comparison { replaced: Vec::new(), unexamined });
         }
-        if self.cache.len() > CACHED_PROFILES_MAX {
-            self.cache.clear();
+        if self.cache.0.lock().len() > CACHED_PROFILES_MAX {
+            self.cache.0.lock().clear();
         }
         // Spreads the reads over all directories and writers.
         replaced
             .sort_by_cached_key(|replacement| BuildHasherDefault::<DefaultHasher>::new().hash_one(replacement.file));
-        let mut reads_left = READS_MAX;
         let mut encrypted = Vec::new();
         for replacement in replaced {
             let Replacement { original, file, before, after, is_signature_suspect } = replacement;
-            let Some(after) = self.profile(&newer, file, after, &mut reads_left).await? else { continue };
+            let Some(after) = self.profile(&newer, file, after, &mut reads_left).await? else {
+                unexamined.push(file);
+                continue;
+            };
             let after = if is_signature_suspect { after.without_signature() } else { after };
-            if after.may_be_ciphertext()
-                && let Some(before) = self.profile(&older, original, before, &mut reads_left).await?
-                && after.is_encryption_of(before)
-            {
-                encrypted.push(replacement);
+            if after.may_be_ciphertext() {
+                match self.profile(&older, original, before, &mut reads_left).await? {
+                    Some(before) if after.is_encryption_of(before) => encrypted.push(replacement),
+                    Some(_) => {}
+                    None => unexamined.push(file),
+                }
             }
         }
-        Ok(encrypted)
+        Ok(Comparison { replaced: encrypted, unexamined })
     }
 
     /// Returns `None` if the file's blocks cannot be read in this comparison.
-    async fn profile(
+    pub async fn profile(
         &mut self,
         view: &View,
         lin: Lin,
@@ -84,13 +104,13 @@ impl Analyst {
             Sample::Known(profile) => return Ok(Some(profile)),
             Sample::Stored(fingerprint) => fingerprint,
         };
-        let mut profile = self.cache.get(&fingerprint).copied();
+        let mut profile = self.cache.0.lock().get(&fingerprint).copied();
         if profile.is_none() && *reads_left > 0 {
             let view = view.clone();
             let extents = runtime::blocking(move || first_extents(&view, lin)).await?;
             *reads_left = reads_left.saturating_sub(extents.len());
             profile = read_profile(&*self.blocks, &extents).await;
-            self.cache.extend(profile.map(|profile| (fingerprint, profile)));
+            self.cache.0.lock().extend(profile.map(|profile| (fingerprint, profile)));
         }
         self.has_skipped |= profile.is_none();
         Ok(profile)

@@ -37,6 +37,14 @@ pub struct Replacement {
     pub is_signature_suspect: bool,
 }
 
+/// The result of a comparison.
+#[derive(Default)]
+pub struct Comparison {
+    pub replaced: Vec<Replacement>,
+    /// The files that could not be judged. The root stands for the changes beyond the limits of a comparison.
+    pub unexamined: Vec<Lin>,
+}
+
 /// A file that was created or removed.
 struct Entry {
     name: Bytes,
@@ -45,7 +53,7 @@ struct Entry {
 }
 
 /// Returns the replacements between `base` and `to`, or else the head, that may be encryptions.
-pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>) -> Result<Vec<Replacement>, Failure> {
+pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>) -> Result<Comparison, Failure> {
     let older = view.at(base)?;
     let newer = to.map_or_else(|| Ok(view.clone()), |to| view.at(to))?;
     let mut found = Vec::new();
@@ -72,16 +80,20 @@ pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>) -> Re
         }
     }
     let mut removed = by_directory(&older, removed, |_| true)?;
+    let is_full = |files: &BTreeMap<Lin, Vec<Entry>>| files.values().map(Vec::len).sum::<usize>() == FILES_MAX;
+    let mut is_partial = cursor.is_some() || found.len() == FILES_MAX || is_full(&removed);
     if !removed.is_empty() {
         let mut created = BTreeSet::from_iter(created);
         created.extend(successors(&newer, &removed)?);
-        for (directory, created) in by_directory(&newer, created, |directory| removed.contains_key(&directory))? {
+        let created = by_directory(&newer, created, |directory| removed.contains_key(&directory))?;
+        is_partial |= is_full(&created);
+        for (directory, created) in created {
             for (original, file) in pair(removed.remove(&directory).unwrap_or_default(), created) {
                 found.extend(replacement(&older, original, &newer, file)?);
             }
         }
     }
-    Ok(found)
+    Ok(Comparison { replaced: found, unexamined: Vec::from_iter(is_partial.then_some(Lin::ROOT)) })
 }
 
 /// Returns the files that now have the names of removed ones. They need not be new: a rename may have put them there.

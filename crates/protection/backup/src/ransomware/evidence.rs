@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use namespace::{Failure, View, Writer};
 use serde::{Deserialize, Serialize};
@@ -87,6 +88,26 @@ impl Evidence {
         suspects.truncate(NAMED_MAX);
         let (directories, writers) = (most_frequent(directories), most_frequent(writers));
         Ok(Self { files: victims.len(), directories, writers, path, export, suspects })
+    }
+
+    /// Describes the files of each export by its name, and those in no export under `/`. Blocks.
+    pub fn by_export(view: &View, victims: &[Victim]) -> Result<BTreeMap<String, Self>, Failure> {
+        let mut exports = BTreeMap::<Lin, String>::new();
+        let mut groups = BTreeMap::<String, Vec<Victim>>::new();
+        for victim in victims {
+            let links = control::optional(view.links(victim.file))?.unwrap_or_default();
+            let Some(&(directory, _)) = links.first() else { continue };
+            let export = match exports.entry(directory) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(unknown) => {
+                    let path = view.directory_path(directory)?.unwrap_or_default();
+                    let export = enclosing_export(view, &String::from_utf8_lossy(&path))?;
+                    unknown.insert(export.map_or_else(|| "/".to_owned(), |(_, name)| name))
+                }
+            };
+            groups.entry(export.clone()).or_default().push(victim.clone());
+        }
+        groups.into_iter().map(|(export, victims)| Ok((export, Self::of(view, &victims)?))).collect()
     }
 
     /// Returns the commands that stop the main suspect and undo its changes since a snapshot.

@@ -3,19 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::{
-    Action, Blocklist, Change, Export, Operation, Outcome, PolicyId, Principal, Record, SiteId, SnapshotId, Timestamp,
-};
+use types::{Blocklist, Export, Lin, PolicyId, Record, SiteId, SnapshotId, Timestamp};
 use wire::{AlertCode, v1};
 
 use super::evidence::{Evidence, Suspect, Victim};
 use super::suspects::{Target, users};
-
-/// The dismissals that are remembered.
-const DISMISSALS_MAX: usize = 64;
 
 /// What the detector has found. There is one such record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +99,50 @@ pub struct Incident {
     /// The suspects that have been blocked automatically.
     #[serde(default)]
     pub blocked: Vec<Target>,
+    /// The first files that were found.
+    #[serde(default)]
+    pub files: BTreeSet<Lin>,
+    /// The exports that had such files when the alert was raised.
+    #[serde(default)]
+    pub exports: BTreeSet<String>,
+    /// The exports that the attack has reached since. Each has an alert of its own, because an alert is sent only once.
+    #[serde(default)]
+    pub spread: BTreeMap<String, Evidence>,
+}
+
+impl Incident {
+    /// These bound the size of the record.
+    const FILES_MAX: usize = 4096;
+    const SPREAD_MAX: usize = 32;
+
+    /// Adds the result of a comparison.
+    pub fn add(&mut self, victims: &[Victim], evidence: &Evidence, by_export: &BTreeMap<String, Evidence>) {
+        if evidence.files > self.evidence.files {
+            self.evidence = evidence.clone();
+        }
+        for victim in victims {
+            if self.files.len() < Self::FILES_MAX {
+                self.files.insert(victim.file);
+            }
+        }
+        if self.exports.is_empty() {
+            self.exports.extend(by_export.keys().cloned());
+        }
+        for (export, found) in by_export.iter().filter(|(export, _)| !self.exports.contains(*export)) {
+            let has_room = self.spread.len() < Self::SPREAD_MAX;
+            if self.spread.get(export).map_or(has_room, |known| found.files > known.files) {
+                self.spread.insert(export.clone(), found.clone());
+            }
+        }
+    }
+
+    fn spread_alert(&self, export: &str, evidence: &Evidence) -> v1::Alert {
+        let Evidence { directories, writers, .. } = evidence;
+        let advice = evidence.advice(&self.snapshot).map(|advice| format!(" {advice}")).unwrap_or_default();
+        let summary =
+            format!("The attack has spread: files look encrypted in {directories}. Written by {writers}.{advice}");
+        AlertCode::RansomwareSuspected.alert(export, summary)
+    }
 }
 
 impl Findings {
@@ -114,7 +152,14 @@ impl Findings {
         Ok(view.record::<Self>(Self::NAME)?.map(|stored| stored.value).unwrap_or_default())
     }
 
-    pub fn alert(self) -> Option<v1::Alert> {
+    /// Returns the alert of the incident, followed by those about its spread.
+    pub fn alerts(self) -> Vec<v1::Alert> {
+        let Some(incident) = &self.incident else { return Vec::new() };
+        let spread = Vec::from_iter(incident.spread.iter().map(|(export, found)| incident.spread_alert(export, found)));
+        self.alert().into_iter().chain(spread).collect()
+    }
+
+    fn alert(self) -> Option<v1::Alert> {
         let Incident { detected, evidence, snapshot, is_snapshot_clean, held, blocked, .. } = self.incident?;
         let advice = evidence.advice(&snapshot).map(|advice| format!(" {advice}")).unwrap_or_default();
         let blocked = String::from_iter(blocked.iter().map(|target| format!(" Blocked {target}.")));
@@ -135,9 +180,17 @@ impl Findings {
 
 /// Returns the suspected attack that has not been dismissed, if there is one. Blocks.
 pub fn incident(view: &View) -> Result<Option<v1::Incident>, StoreError> {
-    let Some(Incident { detected, evidence, snapshot, is_snapshot_clean, .. }) = Findings::of(view)?.incident else {
+    let Some(Incident { detected, mut evidence, snapshot, is_snapshot_clean, spread, .. }) =
+        Findings::of(view)?.incident
+    else {
         return Ok(None);
     };
+    for found in spread.into_values() {
+        evidence.path.clear();
+        let is_new = |suspect: &Suspect| evidence.suspects.iter().all(|known| known.actor != suspect.actor);
+        let new = Vec::from_iter(found.suspects.into_iter().filter(is_new));
+        evidence.suspects.extend(new);
+    }
     let users = users(view)?;
     let blocklist = view.record::<Blocklist>(Blocklist::NAME)?.map(|stored| stored.value).unwrap_or_default();
     let exports = view.records::<Export>()?;
@@ -157,32 +210,8 @@ pub fn incident(view: &View) -> Result<Option<v1::Incident>, StoreError> {
     }))
 }
 
-/// Ends the alert about a suspected attack, if there is one, and takes the snapshot from which detection starts again. The
-/// clean snapshot stays locked and the backups stay held.
-pub async fn dismiss(state: &(dyn State + 'static), principal: Principal) -> Result<(), StateError> {
-    let read = |view: View| Ok::<_, StoreError>((Findings::of(&view)?.incident, view.revision()));
-    let (Some(Incident { clean, .. }), revision) = state.read(read).await? else { return Ok(()) };
-    let name = format!("{}{revision}", Dismissal::PREFIX);
-    let accepted = match state.propose(Operation::Change(Change::CreateSnapshot { name })).await {
-        Ok(Outcome::Snapshot(snapshot)) => snapshot.id,
-        // For example, there are too many snapshots. Detection resumes with the next one.
-        Ok(_) | Err(StateError::Rejected(_)) => SnapshotId(revision.0 + 1),
-        Err(error) => return Err(error),
-    };
-    let by = By::user(principal, Action::DismissAlert, AlertCode::RansomwareSuspected.name());
-    let dismiss = |findings: &mut Findings| {
-        findings.incident = None;
-        findings.onsets.clear();
-        findings.dismissals.push(Dismissal { clean, accepted });
-        findings.dismissals.drain(..findings.dismissals.len().saturating_sub(DISMISSALS_MAX));
-    };
-    state.update(Findings::NAME, by, dismiss).await
-}
-
 #[cfg(test)]
 mod tests {
-    use types::Lin;
-
     use super::*;
 
     #[test]

@@ -9,6 +9,7 @@
 mod analysis;
 mod attribution;
 mod changes;
+mod dismissal;
 mod evidence;
 mod incident;
 mod sample;
@@ -29,12 +30,14 @@ use types::{
     SnapshotId, SnapshotState,
 };
 
+pub use self::analysis::ProfileCache;
 use self::analysis::{Analyst, baselines};
 use self::attribution::Roles;
 use self::changes::Replacement;
+pub use self::dismissal::Incidents;
 use self::evidence::{Evidence, Victim, printable};
 use self::incident::{Dismissal, Incident, Onset};
-pub use self::incident::{Findings, dismiss, incident};
+pub use self::incident::{Findings, incident};
 use self::sample::has_data_only_in;
 use crate::BackupContext;
 use crate::prune::Edit;
@@ -54,10 +57,10 @@ const PAUSE_MAX: Duration = Duration::from_mins(15);
 const BACKUP_DELAY_MAX: Duration = Duration::from_mins(1);
 
 /// Starts the leader's tasks. They are separate, so that an unreachable site delays no detection.
-pub fn spawn(maintainer: Maintainer, runner: &TaskRunner) {
+pub fn spawn(maintainer: Maintainer, profiles: ProfileCache, runner: &TaskRunner) {
     let Some(interval) = maintainer.options.ransomware_interval else { return };
     let context = maintainer.context.clone();
-    let analyst = Analyst::new(Arc::clone(&context.blocks));
+    let analyst = Analyst::new(Arc::clone(&context.blocks), profiles);
     runner.spawn("ransomware detection", DetectionTask { context, analyst, interval, examined: None });
     runner.spawn("ransomware holds", HoldTask { maintainer, interval });
 }
@@ -91,14 +94,7 @@ impl Task for DetectionTask {
             return Ok(self.interval);
         }
         self.analyst.has_skipped = false;
-        let mut worst: Option<(usize, Vec<Replacement>)> = None;
-        for (index, base) in baselines(&scene.snapshots, 1) {
-            let victims = self.analyst.encrypted(&scene.view, base.id, None, FILES_MIN).await?;
-            if victims.len() >= worst.as_ref().map_or(FILES_MIN, |(_, most)| most.len()) {
-                worst = Some((index, victims));
-            }
-        }
-        if let Some((base, replaced)) = worst {
+        for (base, replaced) in scene.compare(&mut self.analyst).await? {
             let victims = scene.attribute(base, scene.view.revision(), &replaced).await?;
             Box::pin(scene.report(&self.context, &mut self.analyst, base, &replaced, victims)).await?;
         }
@@ -124,12 +120,18 @@ struct Scene {
     spare: Option<SnapshotId>,
 }
 
+/// Returns the snapshots that the files can be compared with, oldest first.
+fn comparable_snapshots(view: &View) -> Result<Vec<Snapshot>, StoreError> {
+    let mut snapshots = view.snapshots()?;
+    snapshots.retain(|snapshot| {
+        snapshot.state == SnapshotState::Live && !snapshot.name.starts_with(Snapshot::JOURNAL_PREFIX)
+    });
+    Ok(snapshots)
+}
+
 impl Scene {
     fn of(view: View) -> Result<Self, StoreError> {
-        let mut snapshots = view.snapshots()?;
-        snapshots.retain(|snapshot| {
-            snapshot.state == SnapshotState::Live && !snapshot.name.starts_with(Snapshot::JOURNAL_PREFIX)
-        });
+        let snapshots = comparable_snapshots(&view)?;
         let now = view.time_excluding_jumps(WINDOW);
         let first = snapshots.iter().rfind(|snapshot| snapshot.created.plus(WINDOW) < now).map(|snapshot| snapshot.id);
         let bases = view.base_snapshots()?;
@@ -149,6 +151,24 @@ impl Scene {
             |snapshot: &Snapshot| Some(snapshot.id) >= accepted && snapshot.created.plus(Onset::PERIOD + WINDOW) > now;
         let older = others.into_iter().filter(is_usable).collect();
         Ok(Self { view, findings, snapshots, older, spare })
+    }
+
+    /// Returns the files to report, by the index of the snapshot since which they were encrypted. The worst comparison opens an
+    /// incident. During one, every file counts.
+    async fn compare(&self, analyst: &mut Analyst) -> Result<BTreeMap<usize, Vec<Replacement>>, StateError> {
+        let is_open = self.findings.incident.is_some();
+        let mut wanted = if is_open { 1 } else { FILES_MIN };
+        let mut found = BTreeMap::<usize, Vec<Replacement>>::new();
+        for (index, base) in baselines(&self.snapshots, 1) {
+            let victims = analyst.encrypted(&self.view, base.id, None, wanted).await?;
+            if victims.len() >= wanted {
+                let files = BTreeSet::from_iter(victims.iter().map(|victim| victim.file));
+                found.retain(|_, newer| is_open && newer.iter().any(|victim| !files.contains(&victim.file)));
+                wanted = if is_open { wanted } else { victims.len() };
+                found.insert(index, victims);
+            }
+        }
+        Ok(found)
     }
 
     /// Finds out who has encrypted files after the snapshot at index `base`, up to the revision `last`.
@@ -182,8 +202,9 @@ impl Scene {
         victims: Vec<Victim>,
     ) -> Result<(), StateError> {
         let view = self.view.clone();
-        let describe = move || Evidence::of(&view, &victims).map(|evidence| (evidence, victims));
-        let (evidence, victims) = runtime::blocking(describe).await?;
+        let describe =
+            move || Ok::<_, Failure>((Evidence::of(&view, &victims)?, Evidence::by_export(&view, &victims)?, victims));
+        let (evidence, by_export, victims) = runtime::blocking(describe).await?;
         let incident = match &self.findings.incident {
             Some(open) => open.clone(),
             None => match analyst.last_clean(&self.view, &self.snapshots, base, replaced).await? {
@@ -198,10 +219,7 @@ impl Scene {
         };
         let record = |findings: &mut Findings| {
             if findings.dismissals == self.findings.dismissals {
-                let open = findings.incident.get_or_insert_with(|| incident.clone());
-                if evidence.files > open.evidence.files {
-                    open.evidence = evidence.clone();
-                }
+                findings.incident.get_or_insert_with(|| incident.clone()).add(&victims, &evidence, &by_export);
             }
         };
         context.state.update(Findings::NAME, By::NODE, record).await?;
@@ -237,6 +255,9 @@ impl Scene {
             sites: BTreeSet::new(),
             held: Vec::new(),
             blocked: Vec::new(),
+            files: BTreeSet::new(),
+            exports: BTreeSet::new(),
+            spread: BTreeMap::new(),
         })
     }
 
@@ -281,12 +302,12 @@ async fn examine(context: &BackupContext, job: &Job, base: SnapshotId) -> Result
     if previous.is_some_and(|onset| onset.latest >= job.snapshot) {
         return Ok(());
     }
-    let mut analyst = Analyst::new(Arc::clone(&context.blocks));
+    let mut analyst = Analyst::new(Arc::clone(&context.blocks), ProfileCache::default());
     let replaced = analyst.encrypted(&scene.view, base, Some(job.snapshot), 1).await?;
     let new = scene.attribute(index, revision, &replaced).await?;
     let victims = Onset::combine(previous, new, scene.view.time_excluding_jumps(Onset::PERIOD));
     let onset = Onset::new(&victims, job.snapshot);
-    if !replaced.is_empty() && victims.len() >= FILES_MIN {
+    if !replaced.is_empty() && (victims.len() >= FILES_MIN || scene.findings.incident.is_some()) {
         Box::pin(scene.report(context, &mut analyst, index, &replaced, victims)).await?;
     }
     if onset.as_ref() == previous {

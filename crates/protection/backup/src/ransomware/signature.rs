@@ -221,6 +221,11 @@ impl Profile {
             || self.is_unexpectedly_incompressible()
     }
 
+    /// Returns whether a file that was once found encrypted shows no sign of having been restored.
+    pub fn is_unrecognizable(self) -> bool {
+        self.may_be_ciphertext() || self.kind == Kind::PartlyRandom
+    }
+
     /// Returns whether this looks like the result of encrypting `before`.
     pub fn is_encryption_of(self, before: Self) -> bool {
         let has_lost_format = matches!(

@@ -13,10 +13,11 @@ use sim::cluster::{Cli, Cluster, Runtime, eventually, simulate, wait_for};
 use types::{Change, Content, Credentials};
 use wire::Requester;
 
-use crate::support::Certificate;
+use crate::support::{Certificate, PROMPT_ALERTS, Webhook};
 
 const DOCUMENTS: [&str; 8] =
     ["letter.docx", "budget.xlsx", "minutes.odt", "invoice.pdf", "photo.jpg", "scan.png", "plain.zip", "plain.7z"];
+const DISMISS: &str = "status --dismiss ransomware_suspected";
 /// Long enough to be stored in a block.
 const LARGE: usize = 80_000;
 
@@ -129,17 +130,19 @@ fn slow_partial_and_archiving_attacks_are_noticed_and_ordinary_work_is_not() {
         alert_with(cli, &["in /home/slow (24).", "already has some", "Held backup 2 at"]);
         // The backup has released its base, which the lock keeps.
         cli.ok("fsck");
-        cli.ok("status --dismiss ransomware_suspected");
+        // No snapshot has the first twelve intact.
+        cli.fails(DISMISS, "encrypted (24)");
+        cli.ok(&format!("{DISMISS} --accept /home/slow"));
 
         upload("partial", documents(0..20).map(|file| file.encrypted(4096)).collect());
         alert_with(cli, &["in /home/partial (20)."]);
-        cli.ok("status --dismiss ransomware_suspected");
+        cli.ok(&format!("{DISMISS} --accept /home/partial"));
 
         let archive = |file: File| File { name: format!("{}.7z", file.name), bytes: fixture("encrypted.7z") };
         upload("archived", documents(0..20).map(archive).collect());
         remove(cli, "/home/archived", documents(0..20));
         alert_with(cli, &["in /home/archived (20)."]);
-        cli.ok("status --dismiss ransomware_suspected");
+        cli.ok(&format!("{DISMISS} --accept /home/archived"));
 
         let header = &fixture("plain.gz")[..10];
         let disguise =
@@ -232,5 +235,35 @@ fn user_who_renames_the_files_of_another_over_documents_is_the_suspect() {
         let alert = alert_with(cli, &["Written by bob at ", "Blocked user bob."]);
         assert!(!alert.contains("ann at") && !alert.contains("user ann"), "{alert}");
         client.ok("--context ann fs ls /");
+    });
+}
+
+#[test]
+fn spread_is_reported_and_the_incident_lasts_until_each_file_is_restored_or_accepted() {
+    simulate(|| {
+        let cluster = Cluster::start_prepared(1, |node| node.configure(PROMPT_ALERTS).unwrap()).unwrap();
+        cluster.form().unwrap();
+        let cli = &cluster.cli(1);
+        let webhook = Webhook::subscribe(cli, "hook");
+        let letters = || numbered("pdf", |_| fixture("invoice.pdf"));
+        for export in ["finance", "sales"] {
+            cli.ok(&format!("export create {export} /{export}"));
+            put(cli, "fs put", &format!("/{export}"), letters());
+        }
+        cli.ok("snapshot create monday");
+        put(cli, "fs put", "/finance", letters().map(|file| file.encrypted(4096)));
+        webhook.wait_for("firing", "ransomware_suspected");
+        cli.ok("snapshot rollback monday /finance");
+
+        put(cli, "fs put", "/sales", letters().take(3).map(|file| file.encrypted(4096)));
+        cli.fails(DISMISS, "still look encrypted (3): /sales/0.pdf, /sales/1.pdf, /sales/2.pdf;");
+        webhook.wait_for("firing", "ransomware_suspected sales");
+        eventually("all three to be found", || cli.run("status").text().contains("/sales (3)"));
+
+        cli.all_ok(&["fs mv /sales/0.pdf /moved", "fs rm /sales/1.pdf"]);
+        cli.fails(&format!("{DISMISS} --accept /sales/2.pdf /mov"), "still look encrypted (1): /moved;");
+        cli.ok(&format!("{DISMISS} --accept /sales/2.pdf /moved"));
+        assert_eq!(summary(cli), None);
+        cli.exits(0, "audit").assert_stdout("accept=/moved");
     });
 }

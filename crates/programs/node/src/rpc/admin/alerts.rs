@@ -20,7 +20,10 @@ impl Alerts for AdminService {
         let principal = principal(&request)?;
         let [ransomware, losses] = [AlertCode::RansomwareSuspected, AlertCode::ChangesLost].map(AlertCode::name);
         let dismissed = match request.get_ref().code.as_str() {
-            code if code == ransomware => backup::dismiss_ransomware_alert(&*state, principal).await,
+            code if code == ransomware => {
+                let incidents = &self.daemon.member()?.backups()?.incidents;
+                Box::pin(incidents.dismiss(principal, &request.get_ref().accepted_paths)).await
+            }
             code if code == losses => mount_losses::dismiss(&*state, principal).await,
             _ => {
                 let others = "the other alerts end with their cause, `job dismiss` or `cluster holds --release`";
