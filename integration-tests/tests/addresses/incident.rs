@@ -192,6 +192,11 @@ fn check_smb_audit(cli: &Cli, host: IpAddr, bob: Share<'_>) {
     assert_eq!(actor_of(cli, "--path /office/private/by-ann --action create"), by("ann"));
     bob.ok("get smb/00.pdf copy");
     assert_eq!(actor_of(cli, "--path /office/smb/00.pdf --action read --user bob"), by("bob"));
+    bob.ok("scopy smb/20.pdf smb/copy.pdf");
+    assert_eq!(actor_of(cli, "--path /office/smb/20.pdf --action read --user bob"), by("bob"));
+    // Samba sets the times of someone else's file as root.
+    bob.ok("tcon office; utimes smb/31.pdf -1 -1 2020:01:02-03:04:05 -1");
+    assert_eq!(actor_of(cli, "--path /office/smb/31.pdf --action setattr"), by("bob"));
 }
 
 /// Each command ends Bob's connection, which closes the file that he holds.

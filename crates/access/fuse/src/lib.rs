@@ -49,6 +49,9 @@ pub trait ServerClients: Send + Sync {
     /// Returns the UID of the account that is logged in, if that is certain. The first call after a login may be slow.
     fn account(&self, thread: u32) -> Option<u32>;
 
+    /// Announces that a client copies from a file without reading it through the server.
+    fn note_copy(&self, client: Relay, source: types::Lin);
+
     /// Announces a read or a write of this many bytes.
     fn note_transfer(&self, bytes: usize);
 }

@@ -104,8 +104,8 @@ impl Admission {
         result
     }
 
-    /// Proposes changes to Raft, and records those that are denied in the file audit. Denials over SMB are left out,
-    /// because Samba reports them itself.
+    /// Proposes changes to Raft, and records in the file audit those that are denied, and the sources of clones as read.
+    /// Both are left out over SMB, because its server reports them itself.
     pub async fn propose_all(
         &self,
         context: &FileContext,
@@ -116,7 +116,11 @@ impl Admission {
             return context.state.propose_all(requests).await;
         };
         let entries: Vec<_> = requests.iter().map(|request| request.operation.change().and_then(entry_of)).collect();
+        let sources: Vec<_> = requests.iter().map(|request| request.operation.change().and_then(source_of)).collect();
         let results = context.state.propose_all(requests).await?;
+        for source in results.iter().zip(sources).filter_map(|(result, source)| source.filter(|_| result.is_ok())) {
+            self.audit_read(source);
+        }
         for (result, entry) in results.iter().zip(entries) {
             let lin = match result {
                 Err(OperationError::AccessDenied { lin } | OperationError::NotPermitted { lin }) => *lin,
@@ -130,6 +134,11 @@ impl Admission {
         }
         Ok(results)
     }
+}
+
+/// Returns the file whose data a change copies.
+fn source_of(change: &Change) -> Option<Lin> {
+    if let Change::Clone(clone) = change { Some(clone.from) } else { None }
 }
 
 /// Returns the directory and the name that a change creates, removes or renames, so that a denial can be recorded under its

@@ -3,6 +3,8 @@
 //! The module `full_audit` names the client and the file, but its error is an `errno` that an earlier call may have left. So a denial is
 //! a failure in `full_audit`, followed by a reply with `NT_STATUS_ACCESS_DENIED` from the same process.
 //!
+//! The log does not name the source of a copy on the server, so the mounts report those.
+//!
 //! A client cannot forge a line with a line break in a name, because Samba indents every line that has no header.
 
 use std::collections::{BTreeSet, HashMap};
@@ -15,7 +17,7 @@ use parking_lot::Mutex;
 use runtime::{OnError, Tasks};
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 use serde::{Deserialize, Serialize};
-use types::{Actor, Directory, FileAccess, Lin, Protocol};
+use types::{Actor, Directory, Export, FileAccess, Lin, Protocol};
 use wire::Relay;
 
 use crate::{names, settings};
@@ -90,16 +92,19 @@ impl Access {
 pub struct Accesses {
     denials: Vec<Access>,
     reads: BTreeSet<Access>,
+    /// The sources of copies on the server.
+    copies: Vec<FileAccess>,
 }
 
 impl Accesses {
     pub fn is_empty(&self) -> bool {
-        self.denials.is_empty() && self.reads.is_empty()
+        self.denials.is_empty() && self.reads.is_empty() && self.copies.is_empty()
     }
 
     pub fn into_file_accesses(self, directory: &Directory) -> Vec<FileAccess> {
         let denials = self.denials.into_iter().map(|access| access.into_file_access(true, directory));
-        denials.chain(self.reads.into_iter().map(|access| access.into_file_access(false, directory))).collect()
+        let reads = self.reads.into_iter().map(|access| access.into_file_access(false, directory));
+        denials.chain(reads).chain(self.copies).collect()
     }
 }
 
@@ -138,6 +143,8 @@ struct Parser {
     /// By PID, the file that was opened last.
     opened: HashMap<u32, Access>,
     found: Accesses,
+    /// The mount points of the shares that audit reads.
+    audited: BTreeSet<String>,
     /// Samba's own errors. Logging them here would stop every client while the daemon does not read this process's log.
     errors: Vec<String>,
 }
@@ -192,6 +199,7 @@ fn remember(files: &mut HashMap<u32, Access>, process: u32, access: Access) {
 }
 
 /// The reader of the FIFO.
+#[derive(Clone, Default)]
 pub struct AuditLog(Arc<Mutex<Parser>>);
 
 impl AuditLog {
@@ -209,6 +217,21 @@ impl AuditLog {
             }
         })?;
         Ok(Self(parser))
+    }
+
+    /// Takes the present settings of the shares.
+    pub fn set_shares(&self, shares: &[Export]) {
+        self.0.lock().audited = shares.iter().filter(|share| share.audit_reads).map(settings::mount_point).collect();
+    }
+
+    /// Records a copy on the server as a read of its source, if the share audits reads.
+    pub fn note_copy(&self, mount_point: &str, client: Relay, lin: Lin) {
+        let actor = Actor { principal: None, origin: client.origin() };
+        let access = FileAccess { actor, is_denied: false, lin, below: Vec::new().into() };
+        let Parser { audited, found: Accesses { copies, .. }, .. } = &mut *self.0.lock();
+        if audited.contains(mount_point) && copies.len() < ACCESSES_MAX && copies.last() != Some(&access) {
+            copies.push(access);
+        }
     }
 
     /// Returns the accesses since the last call, and logs the errors since then.

@@ -1,7 +1,7 @@
 //! Finds the account and the address that an `smbd` process serves. Each connection has a process of its own.
 //!
-//! A terminal server logs several users in on one connection. Each must connect to a share before using it, and Samba counts these
-//! *tree connects* in the size of a file before it replies. What is known of a connection's user holds only while that count stays.
+//! A terminal server logs several users in on one connection. Each must connect to a share before using it, and Samba appends the user
+//! of each such *tree connect* to a file before it replies. What is known of a connection's user holds only while that file's size stays.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -10,13 +10,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use runtime::Clock;
+use runtime::{Clock, Files};
 use rustix::process::{Pid, Signal};
 use tokio::time::Instant;
-use types::Protocol;
+use types::{Credentials, Lin, Protocol};
 use wire::Relay;
 
 use crate::affinity::Affinity;
+use crate::audit::AuditLog;
 use crate::sandbox::{run, samba};
 use crate::settings::CONFIGURATION;
 use crate::{Problem, connections};
@@ -68,9 +69,9 @@ pub async fn end_sessions(is_selected: impl Fn(&Session) -> bool) -> Result<bool
     Ok(!processes.is_empty())
 }
 
-/// Returns the UID that is logged in on a connection, unless several are.
+/// Returns the UID that is logged in on a connection, unless several are. An anonymous login cannot use any share.
 pub fn sole_account(sessions: &[Session], process: u32) -> Option<u32> {
-    let own = sessions.iter().filter(|session| session.process == process);
+    let own = sessions.iter().filter(|session| session.process == process && session.uid != Credentials::NOBODY.uid);
     let mut uids: BTreeSet<_> = own.map(|session| session.uid).collect();
     uids.pop_first().filter(|_| uids.is_empty())
 }
@@ -108,20 +109,38 @@ struct Peer {
     latest_uid: Option<u32>,
     /// The result of [`sole_account`], once `smbstatus` has listed the process.
     account: Option<Account>,
+    /// The size of the file of tree connects when it was last found to name only one user.
+    sole_user_at: Option<u64>,
+    /// Whether that file has named several.
+    is_shared: bool,
 }
 
 #[derive(Clone, Copy)]
 struct Account {
     uid: Option<u32>,
-    /// The number of tree connects before the listing.
+    /// The size of the file of tree connects before the listing.
     connects: u64,
 }
 
 impl Peer {
     /// Returns the user of a request by `uid`. Without one, Samba continues its work for the share's only user, if there is one.
-    fn user(&mut self, uid: Option<u32>, connects: impl FnOnce() -> u64) -> Option<u32> {
+    fn user(
+        &mut self,
+        uid: Option<u32>,
+        connects: impl FnOnce() -> u64,
+        read: impl FnOnce() -> Vec<u8>,
+    ) -> Option<u32> {
         self.latest_uid = uid.or(self.latest_uid);
-        self.latest_uid.filter(|_| uid.is_some() || connects() == 1)
+        self.latest_uid.filter(|_| uid.is_some() || self.has_sole_user(connects(), read))
+    }
+
+    fn has_sole_user(&mut self, connects: u64, read: impl FnOnce() -> Vec<u8>) -> bool {
+        if !self.is_shared && self.sole_user_at != Some(connects) {
+            let users = BTreeSet::from_iter(read().split_inclusive(|byte| *byte == b'\n')).len();
+            self.sole_user_at = (users == 1).then_some(connects);
+            self.is_shared = users > 1;
+        }
+        self.sole_user_at.is_some()
     }
 
     /// Returns the only account that is logged in. Lists the sessions again after each tree connect, or if those are not counted.
@@ -140,11 +159,12 @@ pub struct Peers {
     /// The processes of the latest threads, each with the time at which it was looked up.
     threads: Mutex<HashMap<u32, (Instant, ProcessId)>>,
     affinity: Option<Affinity>,
+    audit: AuditLog,
 }
 
 impl Peers {
-    pub fn new(server: IpAddr, mount_point: String, affinity: Option<Affinity>) -> Self {
-        Self { server, mount_point, known: Mutex::default(), threads: Mutex::default(), affinity }
+    pub fn new(server: IpAddr, mount_point: String, affinity: Option<Affinity>, audit: AuditLog) -> Self {
+        Self { server, mount_point, known: Mutex::default(), threads: Mutex::default(), affinity, audit }
     }
 
     /// Returns the file that the share's `root preexec` extends.
@@ -152,7 +172,7 @@ impl Peers {
         format!("{}.{process}", self.mount_point)
     }
 
-    /// Includes those of earlier processes with the same PID.
+    /// Returns that file's size. It includes the tree connects of earlier processes with the same PID.
     fn tree_connects(&self, process: u32) -> u64 {
         fs::metadata(self.counter_of(process)).map_or(0, |counter| counter.len())
     }
@@ -200,7 +220,8 @@ impl fuse::ServerClients for Peers {
         let relay = Relay { protocol: Protocol::Smb, uid, address: None, is_confined: true };
         let complete = |process, peer: &mut Peer| {
             peer.address = peer.address.or_else(|| self.address_of(process));
-            Relay { uid: peer.user(uid, || self.tree_connects(process)), address: peer.address, ..relay }
+            let read = || Files::real().read(self.counter_of(process).as_ref()).unwrap_or_default();
+            Relay { uid: peer.user(uid, || self.tree_connects(process), read), address: peer.address, ..relay }
         };
         self.with_peer(thread, complete).unwrap_or(relay)
     }
@@ -208,6 +229,10 @@ impl fuse::ServerClients for Peers {
     fn account(&self, thread: u32) -> Option<u32> {
         let find = |process, peer: &mut Peer| peer.account(process, self.tree_connects(process), list_sessions);
         self.with_peer(thread, find).flatten()
+    }
+
+    fn note_copy(&self, client: Relay, source: Lin) {
+        self.audit.note_copy(&self.mount_point, client, source);
     }
 
     fn note_transfer(&self, bytes: usize) {
@@ -238,6 +263,7 @@ PID     Username     Group        Machine                                   Prot
 --------------------------------------------------------------------------------------------
 41      70000        100          192.0.2.7 (ipv4:192.0.2.7:46538)          SMB3_11
 41      70000        100          192.0.2.7 (ipv4:192.0.2.7:46538)          SMB3_11
+41      65534        65534        192.0.2.7 (ipv4:192.0.2.7:46538)          SMB3_11
 41      4294967295   4294967295   192.0.2.7 (ipv4:192.0.2.7:46538)          SMB3_11
 42      70000        100          192.0.2.8 (ipv4:192.0.2.8:50000)          SMB3_11
 42      70001        100          192.0.2.8 (ipv4:192.0.2.8:50000)          SMB3_11
@@ -247,10 +273,12 @@ PID     Username     Group        Machine                                   Prot
     }
 
     #[test]
-    fn server_acts_for_the_latest_user_only_after_a_single_tree_connect() {
+    fn server_acts_for_the_latest_user_unless_another_has_connected() {
         let mut peer = Peer::default();
-        assert_eq!([None, Some(7), None].map(|uid| peer.user(uid, || 1)), [None, Some(7), Some(7)]);
-        assert_eq!([None, Some(8), None].map(|uid| peer.user(uid, || 2)), [None, Some(8), None]);
+        let mut user = |uid, connects: &str| peer.user(uid, || connects.len() as u64, || connects.into());
+        assert_eq!([None, Some(7), None].map(|uid| user(uid, "ann\n")), [None, Some(7), Some(7)]);
+        assert_eq!(user(None, "ann\nann\n"), Some(7));
+        assert_eq!([None, Some(8), None].map(|uid| user(uid, "ann\nann\nbob\n")), [None, Some(8), None]);
     }
 
     #[test]
@@ -266,7 +294,7 @@ PID     Username     Group        Machine                                   Prot
 
     #[test]
     fn thread_belongs_to_the_peer_of_its_process() {
-        let peers = Peers::new(IpAddr::from([192, 0, 2, 51]), "/nonexistent".to_owned(), None);
+        let peers = Peers::new(IpAddr::from([192, 0, 2, 51]), "/nonexistent".to_owned(), None, AuditLog::default());
         let thread = fs::read_link("/proc/thread-self").unwrap();
         let thread = thread.file_name().unwrap().to_str().unwrap().parse().unwrap();
         assert_eq!(peers.with_peer(thread, |process, _| process), Some(std::process::id()));

@@ -162,13 +162,15 @@ impl Server {
         if self.applied.is_none() {
             windows_acl::install(&self.vfs, settings.domain_sid());
         }
+        self.audit.set_shares(&settings.shares);
         for share in &settings.shares {
             let path = settings::mount_point(share);
             if !self.mounts.contains_key(&path) {
                 Files::real().create_dirs(Path::new(&path)).map_err(cannot("create a mount point"))?;
                 let source = "holdfast".to_owned();
                 let options = MountOptions { source, read_only: false, allow_other: true, suid: false, dev: false };
-                let peers = Box::new(Peers::new(settings.address.ip, path.clone(), Affinity::new(self.tasks.clone())));
+                let affinity = Affinity::new(self.tasks.clone());
+                let peers = Box::new(Peers::new(settings.address.ip, path.clone(), affinity, self.audit.clone()));
                 let mount =
                     Mount::for_server(Arc::clone(&self.vfs), share, peers, Path::new(&path), &options, &self.tasks);
                 self.mounts.insert(path, mount.map_err(|error| error.to_string())?);

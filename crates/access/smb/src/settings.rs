@@ -340,8 +340,8 @@ shadow:sort = desc
             "
 [{}]
 path = {mount_point}
-# The mount learns from this file's size that another user may have begun to use the connection.
-root preexec = truncate -s +1 {mount_point}.%d
+# The mount learns from this file who uses the connection. Samba replaces quotes and line breaks in the name.
+root preexec = sh -c '/bin/echo user \"$0\" >> {mount_point}.%d' '%u'
 read only = {}
 oplocks = {is_caching}
 level2 oplocks = {is_caching}
@@ -534,9 +534,9 @@ pub mod tests {
     }
 
     #[test]
-    fn share_counts_the_tree_connects_of_each_process() {
+    fn share_records_the_tree_connects_of_each_process() {
         let settings = example();
-        let line = format!("\nroot preexec = truncate -s +1 {}.%d\n", mount_point(&settings.shares[0]));
+        let line = format!(" >> {}.%d' '%u'\n", mount_point(&settings.shares[0]));
         assert!(settings.smb_conf().contains(&line));
     }
 

@@ -490,6 +490,11 @@ impl fuser::Filesystem for Filesystem {
             |fs| {
                 let source = fs.files.get(from)?;
                 let target = fs.files.get(to)?;
+                if let Some((clients, client)) =
+                    fs.clients.as_ref().zip(source.handle.opener().and_then(|opener| opener.relay))
+                {
+                    clients.note_copy(client, source.handle.node().lin);
+                }
                 fs.vfs.clone_range((&source.handle, from_offset), (&target.handle, to_offset), length).await
             },
             |copied| {

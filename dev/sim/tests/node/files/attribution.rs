@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use auth::NodeKey;
-use client::{Client, ClientError, Session};
+use client::{Client, ClientError, FilePath, LastLink, Session};
 use runtime::{Clock, Tasks};
 use rustix::io::Errno;
 use types::{
-    AttributeChanges, Change, Create, Credentials, FileKind, FileOwner, LeaseMode, Lin, LogPosition, Name, NewInode,
-    Protocol, Removal, Rename, RenameMode, Timestamp,
+    AttributeChanges, Change, CloneRange, Create, Credentials, FileKind, FileOwner, LeaseMode, Lin, LogPosition, Name,
+    NewInode, Protocol, Removal, Rename, RenameMode, Timestamp,
 };
 use vfs::{FileHandle, FrontEnd, NewFile, Node, Vfs, WriteMode};
 use wire::{Endpoint, ErrorCode, Identity, Relay, Requester, v1};
@@ -187,7 +187,12 @@ async fn reads_and_denials_are_audited(office: &Office, bob: &Session) {
     assert_eq!(get(bob.client(), "public").await.unwrap(), b"news");
     assert!(get(bob.client(), "secret").await.is_err());
     assert!(bob.execute_one("create", create(closed, "new", new_file())).await.is_err());
-    for (action, path) in [("read", "/public"), ("denied", "/secret"), ("denied", "/closed/new")] {
+    put(&admin, "cloned", b"news").await;
+    let from = office.admin.resolve(&FilePath::new("/cloned").unwrap(), LastLink::Keep, None).await.unwrap().lin;
+    let to = bob.execute_on_inode("create", create(Lin::ROOT, "copy", new_file())).await.unwrap().lin;
+    let clone = CloneRange { from, snapshot: None, from_offset: 0, to, to_offset: 0, length: 4, mtime: None };
+    bob.execute_one("clone", Change::Clone(clone)).await.unwrap();
+    for (action, path) in [("read", "/public"), ("read", "/cloned"), ("denied", "/secret"), ("denied", "/closed/new")] {
         assert_eq!(office.actor_of(action, path).await.uid, Some(1001), "{action} {path}");
     }
 }
