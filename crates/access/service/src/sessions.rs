@@ -76,6 +76,8 @@ pub async fn open(
     label: String,
 ) -> Result<Outcome, ClusterError> {
     let state = context.state.clone();
+    // The label appears in errors, warnings and lists.
+    let label = label.replace(types::is_deceptive, "?");
     let opening = Box::pin(async move { state.propose_for(owner, Operation::OpenSession { label }).await });
     let Some(allowance) = allowance else { return opening.await };
     let charge = context.sessions.charge(context, &allowance).await?;

@@ -38,7 +38,8 @@ const BIND_ATTEMPTS: u32 = 40;
 
 /// Follows the daemon's orders on standard input until that is closed or something fails. Then ends the process.
 pub fn run_server() -> ! {
-    tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false).without_time().init();
+    let lines = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false).without_time();
+    lines.fmt_fields(runtime::telemetry::EscapedFields).init();
     if let Err(problem) = sandbox::enter().map_err(cannot("set up the mount namespace")) {
         reply(&Reply::Failed(problem));
         std::process::exit(1);

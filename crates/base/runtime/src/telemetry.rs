@@ -1,11 +1,13 @@
 //! Structured logging to standard error.
 
+use std::fmt;
 use std::io::IsTerminal as _;
 use std::str::FromStr;
 
 use thiserror::Error;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{EnvFilter, ParseError};
-use tracing_subscriber::fmt::format::FmtSpan;
+use tracing_subscriber::fmt::format::{DefaultFields, FmtSpan, FormatFields, Writer};
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
 /// The log output format.
@@ -64,6 +66,20 @@ impl FromStr for LogFormat {
     }
 }
 
+/// Formats fields with their control characters escaped, so that a name or label from a client cannot forge a line.
+pub struct EscapedFields;
+
+impl<'a> FormatFields<'a> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'a>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        text.chars().try_for_each(|letter| match letter.is_control() {
+            true => write!(writer, "{}", letter.escape_default()),
+            false => writer.write_char(letter),
+        })
+    }
+}
+
 /// Installs the global logger. Nothing is redacted: callers must keep secrets out of log fields
 /// (docs/protocols/storage-cluster.md#secrets).
 ///
@@ -77,7 +93,7 @@ pub fn init(options: &TelemetryOptions) -> Result<(), TelemetryError> {
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(std::io::stderr);
     match options.format {
-        LogFormat::Text => lines.finish().try_init()?,
+        LogFormat::Text => lines.fmt_fields(EscapedFields).finish().try_init()?,
         LogFormat::Json => lines.json().flatten_event(true).with_current_span(true).finish().try_init()?,
     }
     Ok(())
@@ -114,5 +130,15 @@ mod tests {
         let options = TelemetryOptions { format: LogFormat::Json, filter: "off".to_owned() };
         assert!(init(&options).is_ok());
         assert!(matches!(init(&options), Err(TelemetryError::Started(_))));
+    }
+
+    #[test]
+    fn field_cannot_forge_a_line() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let lines = tracing_subscriber::fmt().fmt_fields(EscapedFields).with_writer(log.reopen().unwrap());
+        let label = "a\nINFO forged";
+        tracing::subscriber::with_default(lines.finish(), || tracing::warn!(%label, "closed {label}"));
+        let text = std::io::read_to_string(log).unwrap();
+        assert!(text.lines().count() == 1 && text.contains(r"label=a\nINFO forged"), "{text}");
     }
 }
