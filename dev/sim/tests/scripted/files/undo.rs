@@ -53,6 +53,11 @@ fn undo_keeps_the_work_of_others_and_can_be_undone() {
         assert_eq!(planned["left_paths"], json!(["/office/shared: someone else has changed it since"]));
         assert_eq!((names(&cli), cli.rows("snapshot list").len()), (damaged.clone(), 1));
 
+        cli.ok("user create vera --role viewer");
+        cli.exits(0, "job wait snapshot-rollback-1").assert_stdout("/office/shared");
+        let shown = cluster.cli_without_cluster().ok("--context vera job wait snapshot-rollback-1");
+        assert!(!shown.contains("/office/"), "{shown}");
+
         let report = cli.ok(UNDO);
         assert!(report.contains("/office/shared: someone else"), "{report}");
         assert_eq!(names(&cli), ["large", "moved", "new", "shared"]);

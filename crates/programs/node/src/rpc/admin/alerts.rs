@@ -6,12 +6,14 @@ use wire::v1::alerts_server::Alerts;
 use wire::v1::notifications_server::Notifications;
 use wire::{AlertCode, Failure, RpcResult, v1};
 
+use crate::rpc::admin::redaction::Redaction;
 use crate::rpc::{AdminService, check_name, invalid_setting, principal};
 
 #[tonic::async_trait]
 impl Alerts for AdminService {
-    async fn list(&self, _: Request<v1::ListAlertsRequest>) -> RpcResult<v1::ListAlertsResponse> {
+    async fn list(&self, request: Request<v1::ListAlertsRequest>) -> RpcResult<v1::ListAlertsResponse> {
         let alerts = self.daemon.member()?.alerts.evaluate().await?.alerts;
+        let alerts = alerts.into_iter().map(|alert| Redaction::of(&request).alert(alert)).collect();
         Ok(Response::new(v1::ListAlertsResponse { alerts }))
     }
 

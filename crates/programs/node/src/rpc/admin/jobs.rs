@@ -16,6 +16,7 @@ use wire::{ErrorCode, Failure, JobName, Page, RpcResult, v1};
 
 use crate::daemon::Member;
 use crate::rpc::admin::protection::verification::spawn_until_closed;
+use crate::rpc::admin::redaction::Redaction;
 use crate::rpc::{AdminService, invalid_setting};
 
 /// Updates buffered for a slow watcher.
@@ -40,11 +41,13 @@ impl Jobs for AdminService {
     type WatchStream = ReceiverStream<Result<v1::Job, Status>>;
 
     async fn get(&self, request: Request<v1::GetJobRequest>) -> RpcResult<v1::Job> {
-        read_job(self.daemon.member()?, request.get_ref().name.parse()?).await.map(Response::new)
+        let job = read_job(self.daemon.member()?, request.get_ref().name.parse()?).await?;
+        Ok(Response::new(Redaction::of(&request).job(job)))
     }
 
     async fn list(&self, request: Request<v1::ListJobsRequest>) -> RpcResult<v1::ListJobsResponse> {
         let member = self.daemon.member()?;
+        let redaction = Redaction::of(&request);
         let request = request.into_inner();
         if !request.kind.is_empty() {
             member.backups()?.check_job_kind(&request.kind)?;
@@ -52,7 +55,7 @@ impl Jobs for AdminService {
         let unresolved = request.unresolved;
         let now = member.jobs().now();
         let jobs = member.state.read(move |view| all(&view, unresolved, now)).await?;
-        Ok(Response::new(page(jobs, &request)?))
+        Ok(Response::new(page(jobs.into_iter().map(|job| redaction.job(job)).collect(), &request)?))
     }
 
     async fn watch(&self, request: Request<v1::WatchJobRequest>) -> RpcResult<Self::WatchStream> {
@@ -61,7 +64,7 @@ impl Jobs for AdminService {
         // An unknown job is an error of the RPC, not of the stream. The local state then includes the job as well.
         read_job(member, name.clone()).await?;
         let (sender, states) = mpsc::channel(WATCH_QUEUE);
-        let watching = watch(member.state.clone(), member.jobs(), name, sender.clone());
+        let watching = watch(member.state.clone(), member.jobs(), name, Redaction::of(&request), sender.clone());
         spawn_until_closed(member, "watch job", sender, watching);
         Ok(Response::new(ReceiverStream::new(states)))
     }
@@ -155,13 +158,19 @@ fn parse_token(token: &str) -> Option<Position> {
 }
 
 /// Sends the job's current state and every change until it ends.
-async fn watch(state: ReplicatedState, jobs: JobHandle, name: JobName, states: mpsc::Sender<Result<v1::Job, Status>>) {
+async fn watch(
+    state: ReplicatedState,
+    jobs: JobHandle,
+    name: JobName,
+    redaction: Redaction,
+    states: mpsc::Sender<Result<v1::Job, Status>>,
+) {
     let interval = if name.kind == JobName::BACKUP { BACKUP_WATCH_INTERVAL } else { WATCH_INTERVAL };
     let mut sent = None;
     loop {
         let name = name.clone();
         let now = jobs.now();
-        let read = move |view: View| find(&view, &name, now).map(|job| (view.applied_index(), job));
+        let read = move |view: View| find(&view, &name, now).map(|job| (view.applied_index(), redaction.job(job)));
         let (index, job) = match state.read_local(read).await {
             Ok(read) => read,
             Err(error) => {

@@ -14,6 +14,7 @@ mod placement;
 mod pools;
 mod protection;
 mod quotas;
+mod redaction;
 mod smb;
 
 use std::sync::Arc;
