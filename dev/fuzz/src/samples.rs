@@ -125,7 +125,15 @@ fn leases() -> [Operation; 5] {
 
 fn subject() -> types::Subject {
     let credentials = types::Credentials { uid: 7, gid: 7, groups: vec![8] };
-    types::Subject { root: Lin::ROOT, read_only: false, credentials, principal: None, skips_ancestors: false }
+    types::Subject {
+        root: Lin::ROOT,
+        read_only: false,
+        credentials,
+        principal: None,
+        skips_ancestors: false,
+        hides_snapshots: false,
+        unconfirmed_groups: Vec::new(),
+    }
 }
 
 /// Returns [`batch`] followed by rejected operations, whose errors the state records.

@@ -145,7 +145,9 @@ impl Attack {
         let monday = Some(self.admin.snapshots().await.unwrap()[0].id.0);
         for (lin, snapshot, expected) in [
             (data, None, "ok"),
-            (moved, monday, "ok"),
+            (data, monday, "ok"),
+            // Moving a file out of the export withdraws its earlier versions too.
+            (moved, monday, "access_denied"),
             (moved, None, "no_inode"),
             (secret, None, "no_inode"),
             (secret, monday, "no_inode"),

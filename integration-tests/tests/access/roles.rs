@@ -12,7 +12,7 @@ use super::{Certificate, DENIED};
 /// The methods of each role, stated independently of the server's table. `Service/*` stands for all of a service.
 const EVERYONE: &str = "Cluster/ListAddresses Users/Renew Shares/ListSlots Health/* ServerReflection/* Enrolment/* \
     Accounts/Resolve";
-const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Tiering/Describe Exports/VisibleSnapshots \
+const CLIENT: &str = "Namespace/* Blocks/* Files/* Exports/Attach Exports/ResolveAccess Tiering/Describe Exports/VisibleSnapshots \
     Placement/ChoosePools Shares/Create Shares/List Shares/Get Shares/Revoke Shares/OfferSlot Shares/WithdrawSlot \
     Leases/ApplyLog Leases/PollRecalls Leases/Reset Leases/Headroom Leases/ReportLoss";
 const VIEWER: &str = "Cluster/Status Alerts/List Notifications/List Pools/List Exports/List Snapshots/List Sites/List \

@@ -308,7 +308,7 @@ fn check_department_share(cluster: &Cluster, cli: &Cli, member: Share<'_>, outsi
     Share { name: "office", ..member }.run("smbclient", &unencrypted).unwrap();
     assert!(member.run("smbclient", &unencrypted).unwrap_err().contains(DENIED));
 
-    cli.ok("fs acl /hr --set user:bob=read");
+    cli.ok(&["export", "update", NAME, "--allow", "user:bob=read"]);
     eventually("the share to appear", || sees(outsider));
     cli.ok(&["export", "delete", NAME]);
     cli.ok("export delete scans$");

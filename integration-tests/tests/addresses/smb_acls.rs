@@ -1,6 +1,7 @@
 //! Windows ACLs, streams and names in SMB shares.
 
 use std::fs;
+use std::io::Write as _;
 use std::process::Command;
 
 use testkit::cluster::{Cli, eventually};
@@ -174,4 +175,18 @@ fn check_department(cli: &Cli, [ann, carl, eve, bob]: [Share<'_>; 4]) {
     carl.fails("get subdir/file copy", DENIED);
     cli.ok("fs acl /finance/subdir/file --set user:carl=read");
     eventually("the new ACL", || carl.run("smbclient", &["-c", "get subdir/file copy"]).is_ok());
+
+    // The access list reaches existing files, and binds owners and files that are open.
+    ann.ok("put old subdir/shared");
+    let holder = eve.connect();
+    writeln!(holder.stdin.as_ref().unwrap(), "open subdir/shared").unwrap();
+    eventually("the open file", || cli.ok("fs open").contains("subdir/shared"));
+    cli.ok("export update finance --allow group:finance=read --allow user:bob=write --disallow user:eve");
+    eventually("the disconnection", || !cli.ok("fs open").contains("subdir/shared"));
+    super::finish(holder, "exit");
+    ann.fails("put new subdir/shared", DENIED);
+    assert!(set(ann, "ACL:Everyone:ALLOWED/0/FULL").unwrap_err().contains(DENIED));
+    assert_eq!(ann.read("subdir/shared"), b"old");
+    eventually("the new writer", || bob.run("smbclient", &["-c", "put new subdir/shared"]).is_ok());
+    bob.fails("get subdir/file copy", DENIED);
 }

@@ -66,7 +66,7 @@ fn check_export_forms(admin: &Session) {
     admin.expect("/exports/finance", &["Group finance", "of 2.00 GiB", "; read-only", "in no policy"]);
     post(admin, "/exports", "name=vault&path=/vault&who0=carl&level0=read", 303);
     post(admin, "/exports/vault", "section=access&entry.user:carl=remove", 303);
-    admin.expect("/exports/vault", &["only the directory"]);
+    admin.expect("/exports/vault", &[">nobody<"]);
 }
 
 fn check_account_forms(admin: &Session) {

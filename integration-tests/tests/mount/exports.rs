@@ -117,3 +117,21 @@ fn changes_below_a_directory_that_became_unsearchable_are_not_discarded() {
     fixture.shell("holdfast export delete home; umount nas");
     assert!(fixture.mounts[1].1.wait().unwrap().success());
 }
+
+#[test]
+fn kernel_sees_the_entries_of_an_access_list() {
+    let Some(mut fixture) = Fixture::new(1, &[]) else { return };
+    fixture.shell(
+        "holdfast export create team /team --allow user:1000=write --allow user:1001=read
+        holdfast user create host --role client --export team",
+    );
+    fixture.mount("nas", &["--context", "host", "--export", "team"]);
+    fixture.shell(&format!(
+        r#"{AS}
+        as 1000:1000 'echo text > nas/file; cp -a nas/file nas/copy'
+        as 1001:1001 'cat nas/copy'; fails as 1001:1001 'echo >> nas/copy'; fails as 1002:1002 'cat nas/copy'
+        holdfast fs acl /team/copy | grep 'access list'
+        holdfast export update team --allow user:1000=read --disallow user:1001
+        fails as 1001:1001 'cat nas/copy'; fails as 1000:1000 'echo >> nas/copy'; as 1000:1000 'cat nas/copy'"#
+    ));
+}

@@ -17,9 +17,8 @@ use types::{
 use wire::v1::exports_server::Exports;
 use wire::{EXPORT_HEADER, ErrorCode, Failure, InvalidMessage, Page, RpcResult, invalid_setting, v1};
 
-use crate::ExportContext;
-use crate::acl::export::Inherited;
-use crate::acl::{self, Acls, Edit, Walk};
+use crate::acl::{self, Acls, Walk};
+use crate::{ExportContext, lists};
 
 /// The longest path of an export, in bytes: `MNTPATHLEN` in RFC 1813, section 5.1.4, the limit of an NFS mount request.
 const PATH_LENGTH_MAX: usize = 1024;
@@ -44,15 +43,16 @@ impl Exports for ExportsService {
             creation.check_name_is_free(&export)?;
             return Ok(Response::new(v1::Export { name: export.name, path: export.path, ..Default::default() }));
         }
-        // The directory gets its ACL before the export is committed, so that the export never admits anyone whom
+        // The directory gets its list before the export is committed, so that the export never admits anyone whom
         // `allow` leaves out.
-        let acl_job = Box::pin(creation.prepare_root(context, principal.clone(), &mut export)).await?;
+        let is_restricted = !creation.allow.is_empty();
+        Box::pin(creation.prepare_root(context, principal.clone(), &mut export)).await?;
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Absent);
         context.state.propose_for(principal, update.audited(Action::CreateExport, summary(&export)).into()).await?;
-        if export.smb_address.is_some() {
+        if export.smb_address.is_some() || is_restricted {
             context.smb.settle().await?;
         }
-        show(context, export.name, acl_job).await
+        show(context, export.name, None).await
     }
 
     async fn update(&self, request: Request<v1::UpdateExportRequest>) -> RpcResult<v1::Export> {
@@ -61,7 +61,7 @@ impl Exports for ExportsService {
         let request = request.into_inner();
         let validate_only = request.validate_only;
         let state = context.state.clone();
-        let Update { export, allow, former_address, modified } =
+        let Update { export, allow, has_lists, former_address, modified } =
             context.state.read(move |view| Update::read(&view, &*state.directory(&view)?, request)).await?;
         if export.smb_address != former_address {
             context.smb.check_share(&export).await?;
@@ -70,19 +70,23 @@ impl Exports for ExportsService {
             return show(context, export.name, None).await;
         }
         let update = RecordUpdate::default().put(&export.name, &export, Condition::Unchanged(modified));
-        // The export's record is committed before the ACL is changed, so that a request with an outdated etag leaves
-        // the ACL alone.
+        // The export's record is committed first, so that a request with an outdated etag changes nobody's access.
         let update = update.audited(Action::UpdateExport, summary(&export));
         context.state.propose_for(principal.clone(), update.into()).await?;
-        let acl_job = match allow {
-            Some(allow) => {
-                Box::pin(acl::export::replace(context, principal, export.root, &allow, Inherited::Edited)).await
+        let acl_job = match &allow {
+            Some(allow) if has_lists => {
+                Box::pin(lists::set(context, principal, lists::new_list(&export, allow))).await.map(|()| None)
             }
+            Some(allow) => Box::pin(acl::export::withdraw(context, principal, export.root, allow)).await,
             None => Ok(None),
         };
-        // This follows both steps, so that no mount goes on using the old settings or the old ACL from its leases.
-        Box::pin(context.state.refresh_holders(Updated::Export(export.root))).await?;
-        if export.smb_address.or(former_address).is_some() {
+        // No mount may go on using the old settings or the old ACL from its leases. Setting a list has seen to that.
+        let has_new_list = has_lists && allow.is_some() && acl_job.is_ok();
+        if !has_new_list {
+            Box::pin(context.state.refresh_holders(Updated::Export(export.root))).await?;
+        }
+        // A list also binds the clients of a share above it.
+        if export.smb_address.or(former_address).is_some() || has_new_list {
             context.smb.settle().await?;
         }
         show(context, export.name, acl_job?).await
@@ -113,8 +117,13 @@ impl Exports for ExportsService {
         check_export_name(&name)?;
         let update = RecordUpdate::default().delete::<Export>(&name, Condition::Present);
         let context = self.0.context()?;
+        let deleted = name.clone();
+        let warning = context.state.read(move |view| remaining_list(&view, &deleted)).await?;
         context.state.propose_for(principal, update.audited(Action::DeleteExport, name).into()).await?;
         context.smb.settle().await?;
+        if let Some(warning) = warning {
+            wire::warning::add(&warning);
+        }
         Ok(Response::new(v1::DeleteExportResponse {}))
     }
 
@@ -143,12 +152,25 @@ impl Exports for ExportsService {
         }))
     }
 
+    async fn resolve_access(&self, request: Request<v1::ResolveAccessRequest>) -> RpcResult<v1::ResolveAccessResponse> {
+        let context = self.0.context()?;
+        let admission = Box::new(admit(&context.files, &request).await?);
+        let request = request.into_inner();
+        let may_lag = request.may_lag;
+        let read = move |view: View| lists::resolve(&view, &admission, &request);
+        let response =
+            if may_lag { context.state.read_local(read).await } else { context.state.read_leased(read).await };
+        Ok(Response::new(response?))
+    }
+
     async fn visible_snapshots(
         &self,
         request: Request<v1::VisibleSnapshotsRequest>,
     ) -> RpcResult<v1::ListSnapshotsResponse> {
         let context = self.0.context()?;
-        admit(&context.files, &request).await?;
+        if admit(&context.files, &request).await?.export.is_some_and(|export| export.no_snapshots) {
+            return Ok(Response::new(v1::ListSnapshotsResponse::default()));
+        }
         let snapshots = context.state.read(|view| view.snapshots()).await?;
         let snapshots = snapshots.into_iter().filter(Snapshot::is_visible).map(Into::into).collect();
         Ok(Response::new(v1::ListSnapshotsResponse { snapshots, next_page_token: String::new() }))
@@ -162,6 +184,8 @@ struct Creation {
     /// number.
     walk: Option<Walk>,
     is_name_in_use: bool,
+    /// Whether the cluster's format level has access lists.
+    has_lists: bool,
 }
 
 impl Creation {
@@ -175,13 +199,22 @@ impl Creation {
     }
 
     fn read(view: &View, directory: &Directory, new: &Export, allow: &[v1::AclEntry]) -> Result<Self, ClusterError> {
-        let allow = Edit::parse(directory, allow, &[])?.grants();
+        let allow = lists::parse(view, directory, allow)?;
         let walk = (new.root == NO_ROOT).then(|| Walk::read(view, new.path.as_bytes())).transpose()?;
         if view.attributes(walk.as_ref().map_or(new.root, Walk::last))?.kind != FileKind::Directory {
             return Err(invalid_setting(format!("{} is not a directory", new.path)).into());
         }
         check_path_is_free(view, new)?;
-        Ok(Self { allow, walk, is_name_in_use: view.record::<Export>(&new.name)?.is_some() })
+        check_level(view, new)?;
+        if !allow.is_empty() && walk.as_ref().is_none_or(|walk| walk.missing().is_empty()) {
+            lists::require(view, "an access list for an existing directory")?;
+        }
+        Ok(Self {
+            allow,
+            walk,
+            has_lists: lists::are_enabled(view)?,
+            is_name_in_use: view.record::<Export>(&new.name)?.is_some(),
+        })
     }
 
     fn check_name_is_free(&self, export: &Export) -> Result<(), ClusterError> {
@@ -192,39 +225,40 @@ impl Creation {
         Err(OperationError::ConditionFailed { kind, name, fault: ConditionFault::Exists }.into())
     }
 
-    /// Creates the export's directory if it is missing, gives it the requested ACL, and sets `export.root`. Returns the
-    /// number of the job that applies the ACL to the existing files, if one is needed.
+    /// Creates the export's directory if it is missing, gives it the requested access list, and sets `export.root`.
     async fn prepare_root(
         self,
         context: &ExportContext,
         principal: Principal,
         export: &mut Export,
-    ) -> Result<Option<u64>, ClusterError> {
+    ) -> Result<(), ClusterError> {
         // Change nothing if the name is taken. The proposal that follows is then rejected or, if this request is a
         // retry, returns its first result.
         if self.is_name_in_use {
-            return Ok(None);
+            return Ok(());
         }
-        match self.walk {
-            Some(walk) if !walk.missing().is_empty() => {
-                export.root = acl::export::create_root(context, walk, self.allow).await?;
-                return Ok(None);
-            }
-            Some(walk) => export.root = walk.last(),
-            None => {}
+        let is_new = self.walk.as_ref().is_some_and(|walk| !walk.missing().is_empty());
+        if let Some(walk) = self.walk {
+            let allow = if self.allow.is_empty() { lists::DEFAULT.as_slice() } else { self.allow.as_slice() };
+            let alias = self.has_lists.then(|| lists::new_alias(context));
+            export.root = acl::export::create_root(context, walk, allow, alias).await?;
         }
-        if self.allow.is_empty() {
-            return Ok(None);
+        match self.allow.as_slice() {
+            _ if !self.has_lists => Ok(()),
+            [] if is_new => Box::pin(lists::set_default(context, export)).await,
+            [] => Ok(()),
+            allow => Box::pin(lists::set(context, principal, lists::new_list(export, allow))).await,
         }
-        acl::export::replace(context, principal, export.root, &self.allow, Inherited::Same).await
     }
 }
 
 /// A request to update an export, which has been checked against the cluster's state.
 struct Update {
     export: Export,
-    /// The new ACL entries of the export's root directory, or `None` if the request does not change them.
+    /// The new entries of the access list, or `None` if the request does not change them.
     allow: Option<Vec<Grant>>,
+    /// Whether the cluster's format level has access lists.
+    has_lists: bool,
     former_address: Option<IpAddr>,
     modified: Revision,
 }
@@ -242,9 +276,29 @@ impl Update {
         let changes_allow = update.allow != current.allow && (names_allow || !update.allow.is_empty());
         let Export { name, id, root, path, smb_address: former_address, .. } = stored.value;
         let export = Export { name, id, root, path, ..parse_settings(&update)? };
-        let allow = changes_allow.then(|| Edit::parse(directory, &update.allow, &[])).transpose()?;
-        Ok(Self { export, allow: allow.map(|edit| edit.grants()), former_address, modified })
+        let allow = changes_allow.then(|| lists::parse(view, directory, &update.allow)).transpose()?;
+        check_level(view, &export)?;
+        let has_lists = lists::are_enabled(view)?;
+        if let Some(allow) = allow.as_ref().filter(|_| !has_lists)
+            && acl::export::widens(&Acls::read(view, root)?, allow, directory)
+        {
+            lists::require(view, "granting access to an export")?;
+        }
+        Ok(Self { export, allow, has_lists, former_address, modified })
     }
+}
+
+/// Refuses the settings that a node of the previous release would ignore.
+fn check_level(view: &View, export: &Export) -> Result<(), ClusterError> {
+    if export.no_snapshots { lists::require(view, "hiding snapshots") } else { Ok(()) }
+}
+
+/// Returns a warning if the access list of an export's directory will go on binding the clients of an export above it.
+fn remaining_list(view: &View, name: &str) -> Result<Option<String>, ClusterError> {
+    let Some(export) = view.record::<Export>(name)?.map(|stored| stored.value) else { return Ok(None) };
+    let remains = view.access_lists()?.of(export.root).is_some_and(|list| list.is_enforced);
+    Ok(remains
+        .then(|| format!("{} keeps its access list: to lift it, export it with `--allow everyone=write`", export.path)))
 }
 
 fn new_export(request: &v1::Export, id: u64) -> Result<Export, Failure> {
@@ -272,7 +326,8 @@ fn check_export_name(name: &str) -> Result<(), Failure> {
 fn pinned_credentials(view: &View, export: &str, subject: &Subject) -> Result<String, ClusterError> {
     let Acls { file, access, .. } = Acls::read(view, subject.root)?;
     let who = &subject.credentials;
-    if who.owns(&file) || who.may(&file, access.as_ref(), Permissions::EXECUTE) {
+    let is_listed = view.access_lists()?.limit(subject.root, subject).contains(Permissions::EXECUTE);
+    if is_listed && (who.owns(&file) || who.may(&file, access.as_ref(), Permissions::EXECUTE)) {
         return Ok(who.to_string());
     }
     let user = cluster::accounts::read_directory(view)?.user_name(who.uid).unwrap_or_else(|| who.uid.to_string());
@@ -298,7 +353,8 @@ fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result
         smb_node: smb.node.unwrap_or_default(),
         smb_problem: smb.problem.unwrap_or_default(),
         smb_warning: smb.warning.unwrap_or_default(),
-        allow: acl::export::allowed(view, directory, root)?,
+        allow: lists::allowed(view, directory, root)?,
+        has_access_list: view.access_lists()?.of(root).is_some_and(|list| list.is_enforced),
         etag: export.modified.to_string(),
         ..export.value.into()
     })

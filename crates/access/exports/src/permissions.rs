@@ -7,12 +7,15 @@ use cluster::ClusterError;
 use namespace::View;
 use service::{Provider, principal};
 use tonic::{Request, Response};
-use types::{Directory, Export};
+use types::{Directory, Export, Grant, Trustee};
 use wire::v1::permissions_server::Permissions;
 use wire::{RpcResult, invalid_setting, v1};
 
-use crate::ExportContext;
-use crate::acl::{self, Acls, Edit, EditTree, Walk, report};
+use crate::acl::{self, Acls, Audience, Edit, EditTree, Walk, report};
+use crate::{ExportContext, lists};
+
+/// The most restricted files that warnings name.
+const NAMED_MAX: usize = 10;
 
 /// The handlers of the `Permissions` gRPC service.
 pub struct PermissionsService(pub Arc<dyn Provider<ExportContext>>);
@@ -27,28 +30,33 @@ impl Permissions for PermissionsService {
         let context = self.0.context()?;
         let principal = principal(&request)?;
         let request = request.into_inner();
-        let (path, is_recursive) = (request.path.clone(), request.recursive);
-        let Plan { current, edit, summary, is_share } =
+        let path = request.path.clone();
+        let Plan { current, edit, summary, is_share, tree, warnings } =
             acl::read(context, move |view, directory| Plan::read(view, &directory, &request)).await?;
-        let text = client::printable(&path);
-        Box::pin(acl::change_file(context, principal.clone(), format!("{text}: {summary}"), current.edited(&edit)))
-            .await?;
-        let mut job = None;
-        if is_recursive && current.is_directory() {
-            let tree = EditTree {
-                root: current.file.lin,
-                path: text,
-                edit,
-                baseline: None,
-                skips_exports: false,
-                repeats_root: false,
-            };
-            job = Box::pin(tree.start(context, principal)).await?;
+        for warning in &warnings {
+            wire::warning::add(warning);
         }
+        if let Some(tree) = tree.as_ref().filter(|tree| tree.usual.is_some() && tree.grants_anything()) {
+            warn_about_restricted(&Box::pin(tree.preview(context)).await?);
+        }
+        let summary = format!("{}: {summary}", client::printable(&path));
+        Box::pin(acl::change_file(context, principal.clone(), summary, current.edited(&edit))).await?;
+        let job = match tree {
+            Some(tree) => Box::pin(tree.start(context, principal)).await?,
+            None => None,
+        };
         if is_share {
             context.smb.settle().await?;
         }
         Ok(Response::new(v1::SetAclResponse { acl: Some(show(context, path).await?), job }))
+    }
+
+    async fn preview_acl(&self, request: Request<v1::PreviewAclRequest>) -> RpcResult<v1::PreviewAclResponse> {
+        let context = self.0.context()?;
+        let request = request.into_inner().change.unwrap_or_default();
+        let plan = acl::read(context, move |view, directory| Plan::read(view, &directory, &request)).await?;
+        let Some(tree) = plan.tree else { return Ok(Response::new(v1::PreviewAclResponse::default())) };
+        Ok(Response::new(Box::pin(tree.preview(context)).await?))
     }
 
     async fn check_access(&self, request: Request<v1::CheckAccessRequest>) -> RpcResult<v1::AccessReport> {
@@ -67,18 +75,74 @@ struct Plan {
     /// Whether the file is the root of an SMB share. Its ACL then decides who sees the share, so the SMB servers must
     /// apply the change.
     is_share: bool,
+    /// The job for the files below, if the change is recursive.
+    tree: Option<EditTree>,
+    warnings: Vec<String>,
 }
 
 impl Plan {
     fn read(view: &View, directory: &Directory, request: &v1::SetAclRequest) -> Result<Self, ClusterError> {
-        let edit = Edit::parse(directory, &request.set, &request.remove)?;
-        if edit.is_empty() {
-            return Err(invalid_setting("name an entry to set or to remove").into());
+        let edit = parse_edit(view, directory, request)?;
+        let walk = Walk::existing(view, &request.path)?;
+        let root = walk.last();
+        let current = Acls::read(view, root)?;
+        let acl = edit.apply(current.grants(), current.is_executable());
+        let after = acl.grants(acl.mode());
+        if !request.force {
+            edit.removed().iter().try_for_each(|trustee| check_removal(&current, &after, *trustee, directory))?;
         }
-        let lin = Walk::existing(view, &request.path)?.last();
+        let tree = (request.recursive && current.is_directory()).then(|| EditTree {
+            root,
+            path: client::printable(&request.path),
+            edit: edit.clone(),
+            usual: (!request.force).then(|| vec![Audience::new(&current.grants()), Audience::new(&after)]),
+            skips_exports: false,
+            repeats_root: false,
+        });
         let exports = view.records::<Export>()?;
-        let is_share = exports.iter().any(|export| export.value.root == lin && export.value.smb_address.is_some());
-        Ok(Self { current: Acls::read(view, lin)?, summary: edit.summary(directory), edit, is_share })
+        let is_share = exports.iter().any(|export| export.value.root == root && export.value.smb_address.is_some());
+        let warnings = lists::unlisted(view, directory, &walk.lins, &edit.grants())?;
+        Ok(Self { current, summary: edit.summary(directory), edit, is_share, tree, warnings })
+    }
+}
+
+fn parse_edit(view: &View, directory: &Directory, request: &v1::SetAclRequest) -> Result<Edit, ClusterError> {
+    let edit = Edit::parse(directory, &request.set, &request.remove)?;
+    match (edit.is_empty(), request.only.is_empty()) {
+        (true, true) => Err(invalid_setting("name an entry to set or to remove").into()),
+        (false, false) => Err(invalid_setting("`only` replaces all entries, so it excludes `set` and `remove`").into()),
+        (false, true) => Ok(edit),
+        (true, false) => {
+            if request.recursive {
+                lists::require(view, "replacing the entries of a whole tree")?;
+            }
+            let mut edit = Edit::parse(directory, &request.only, &[])?;
+            edit.is_exclusive = true;
+            Ok(edit)
+        }
+    }
+}
+
+/// Refuses to remove an entry that admits a user or group if the entries `after` the edit admit them too.
+fn check_removal(file: &Acls, after: &[Grant], trustee: Trustee, directory: &Directory) -> Result<(), ClusterError> {
+    let admits = |grants: &[Grant]| file.granted(grants, trustee, directory) != types::Permissions::NONE;
+    if !trustee.is_named() || !admits(&file.grants()) || !admits(after) {
+        return Ok(());
+    }
+    let who = directory.describe(trustee);
+    let message = format!(
+        "another entry would still admit {who}: name all who keep access with `holdfast fs acl --only`, or remove the entry \
+         anyway with `--force`"
+    );
+    Err(invalid_setting(message).into())
+}
+
+fn warn_about_restricted(preview: &v1::PreviewAclResponse) {
+    for path in preview.restricted.iter().take(NAMED_MAX) {
+        wire::warning::add(&format!("{path} is private or restricted, and gains no access without `--force`"));
+    }
+    if preview.is_partial || preview.restricted.len() > NAMED_MAX {
+        wire::warning::add("other files may be private or restricted, and gain no access: see `holdfast fs access`");
     }
 }
 

@@ -223,6 +223,8 @@ impl Claim {
             credentials,
             principal: self.handle_owner(),
             skips_ancestors: false,
+            hides_snapshots: false,
+            unconfirmed_groups: Vec::new(),
         };
         let attribution = self.attribution.admitted_as(subject.credentials.uid, is_pinned);
         Ok(Admission { subject: Some(subject), client, has_former_terms: true, attribution, ..Admission::default() })

@@ -61,7 +61,12 @@ impl Leases for LeasesService {
         let session = SessionId(request.get_ref().session);
         admit(context, &request).await?.check_session(context, session).await?;
         let (epoch, recalls) = context.state.poll_recalls(session).await?;
-        Ok(Response::new(v1::PollRecallsResponse { epoch, recalls: recalls.into_iter().map(Into::into).collect() }))
+        let access_version = context.state.peek(|view| Ok::<_, ClusterError>(view.access_version()?))?;
+        Ok(Response::new(v1::PollRecallsResponse {
+            epoch,
+            access_version,
+            recalls: recalls.into_iter().map(Into::into).collect(),
+        }))
     }
 
     async fn reset(&self, request: Request<v1::ResetLeasesRequest>) -> RpcResult<v1::ResetLeasesResponse> {
@@ -134,7 +139,14 @@ async fn admit_log(
     let session = SessionId(request.get_ref().session);
     let admission = admit_holder(context, &request, Some(session)).await?;
     let uses_allowances = request.get_ref().uses_allowances;
-    let mut requests = logged_requests(request.into_inner(), admission.subject.as_ref())?;
+    // A mount learns only after a second that a user has left a group, and cannot take back what it has accepted until then. It
+    // gains nothing by this, because a host that may assert groups may assert any UID.
+    let is_pinned = admission.client.as_ref().is_some_and(|user| user.run_as.is_some());
+    let mut subject = admission.subject.clone();
+    if let Some(subject) = subject.as_mut().filter(|_| !is_pinned) {
+        subject.unconfirmed_groups.clear();
+    }
+    let mut requests = logged_requests(request.into_inner(), subject.as_ref())?;
     admission.check_session(context, session).await?;
     if admission.has_former_terms {
         Box::pin(allowances::check_covered(context, session, &requests)).await?;

@@ -1,4 +1,4 @@
-//! Who sees a share and may connect to it: whoever may search its root.
+//! Who sees a share and may connect to it: whoever its access list admits or, without one, may search its root.
 //!
 //! The cluster checks every request anyway. So where Samba's lists cannot express an ACL, they admit too many, never too few.
 
@@ -26,8 +26,12 @@ impl Audience {
     /// Returns `None` if the root has been removed.
     pub fn read(view: &View, root: Lin) -> Result<Option<Self>, ClusterError> {
         let Some(file) = control::optional(view.attributes(root))? else { return Ok(None) };
+        let lists = view.access_lists()?;
+        if let Some(list) = lists.of(root).filter(|list| list.is_enforced) {
+            return Ok(Some(Self::new(0, 0, &list.entries)));
+        }
         let acl = control::optional(view.xattr(root, &Acl::ACCESS.into()))?.and_then(|value| Acl::decode(&value));
-        let grants = acl.unwrap_or_else(|| Acl::of_mode(file.mode)).grants(file.mode);
+        let grants = lists.expand(acl.unwrap_or_else(|| Acl::of_mode(file.mode))).grants(file.mode);
         Ok(Some(Self::new(file.uid, file.gid, &grants)))
     }
 

@@ -48,6 +48,7 @@ mod settings;
 mod status;
 mod supervisor;
 mod windows_acl;
+mod withdrawal;
 
 use std::time::Duration;
 

@@ -27,7 +27,9 @@ use crate::peers::{self, Peers};
 use crate::process::{Order, Reply, UNEXPECTED};
 use crate::sandbox::{self, run, samba};
 use crate::settings::{self, CONFIGURATION, DIRECTORY, LOCAL_SID, Settings};
-use crate::{PORT, Problem, cannot, connections, domain, features, leases, messages, open_files, windows_acl};
+use crate::{
+    PORT, Problem, cannot, connections, domain, features, leases, messages, open_files, windows_acl, withdrawal,
+};
 
 const SECRETS: &str = "/run/samba/private/secrets.tdb";
 /// Longer than an SMB client waits.
@@ -160,6 +162,9 @@ impl Server {
 
     async fn apply(&mut self, settings: Settings) -> Result<(), Problem> {
         settings.check()?;
+        if self.applied.as_ref().map_or(0, |old| old.access_version) != settings.access_version {
+            self.vfs.refresh_access_lists().await.map_err(|error| error.to_string())?;
+        }
         if self.applied.is_none() {
             windows_acl::install(&self.vfs, settings.domain_sid());
         }
@@ -264,7 +269,15 @@ impl Server {
         for share in &old.shares {
             let current = new.shares.iter().find(|current| current.id == share.id);
             let rights = |of: &types::Export| {
-                (of.root, of.read_only, of.clients.clone(), of.root_squash, of.smb_encrypt, of.audit_reads)
+                (
+                    of.root,
+                    of.read_only,
+                    of.clients.clone(),
+                    of.root_squash,
+                    of.smb_encrypt,
+                    of.audit_reads,
+                    of.no_snapshots,
+                )
             };
             if current.map(rights) != Some(rights(share)) {
                 control(&["smbd", "close-share", &share.name]).await?;
@@ -284,6 +297,9 @@ impl Server {
             .collect();
         if !uids.is_empty() {
             peers::end_sessions(|session| uids.contains(&session.uid)).await?;
+        }
+        if old.access_version != new.access_version {
+            Box::pin(withdrawal::disconnect(&self.vfs, new)).await?;
         }
         self.unbroken.extend(old.caching.difference(&new.caching));
         Box::pin(self.break_leases(&BTreeSet::new())).await;

@@ -51,6 +51,8 @@ pub struct Settings {
     pub blocked: BTreeSet<u32>,
     /// The roots of the shares that grant leases and durable handles.
     pub caching: BTreeSet<Lin>,
+    /// Changes with the access lists.
+    pub access_version: u64,
 }
 
 fn is_word(text: &str, length_max: usize, punctuation: &str) -> bool {
@@ -433,6 +435,7 @@ pub mod tests {
             audit_reads: false,
             blocked: Vec::new(),
             block_suspects: false,
+            no_snapshots: false,
         };
         let boss = LocalUser { run_as: "70000:100:2000".parse().unwrap(), is_admin: true, secret: Some(1) };
         Settings {
@@ -451,6 +454,7 @@ pub mod tests {
             lockouts: Lockouts::default(),
             blocked: BTreeSet::new(),
             caching: BTreeSet::new(),
+            access_version: 0,
         }
     }
 

@@ -74,6 +74,9 @@ pub struct Plan {
     /// The roots of the shares that grant leases.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub caching: BTreeSet<Lin>,
+    /// Changes with the access lists.
+    #[serde(skip_serializing_if = "types::encoding::is_default")]
+    pub access_version: u64,
 }
 
 /// The local groups of a user of the domain.
@@ -104,6 +107,7 @@ impl Plan {
             audiences.extend(Audience::read(view, share.root)?.map(|audience| (share.name.clone(), audience)));
         }
         Ok(Self {
+            access_version: view.access_version()?,
             caching: leases::caching_roots(view, &shares)?,
             shares,
             audiences,

@@ -379,7 +379,9 @@ impl Context {
         let secrets = Arc::clone(&self.secrets);
         blocking(move || {
             let secret = |id| String::from_utf8(secrets.export(SharedSecret::Smb(id)).ok()??).ok();
-            let Plan { shares, users, groups, domain, audiences, domain_members, blocked, caching, .. } = plan;
+            let Plan {
+                shares, users, groups, domain, audiences, domain_members, blocked, caching, access_version, ..
+            } = plan;
             let mut settings = Settings {
                 address,
                 shares,
@@ -392,6 +394,7 @@ impl Context {
                 lockouts,
                 blocked,
                 caching,
+                access_version,
             };
             if let Some(domain) = domain {
                 let dump = secret(domain.secret).ok_or(NO_COMPUTER_ACCOUNT)?;

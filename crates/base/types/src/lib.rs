@@ -30,6 +30,7 @@ pub use access::blocklist::{BlockedUser, Blocklist};
 pub use access::credentials::{Credentials, ParseCredentialsError};
 pub use access::directory::{Directory, DirectoryRecords, UnknownAccount};
 pub use access::export::{Export, FIRST_UNPRIVILEGED_PORT, NfsRefusal, Subject};
+pub use access::list::{AccessList, AccessLists, FormerAccessList};
 pub use access::network::{Network, ParseNetworkError};
 pub use access::permission::{ParsePermissionsError, Permissions};
 pub use access::smb::SmbDomain;

@@ -145,6 +145,7 @@ error_codes! {
     CloneConflict = "clone_conflict", "The source of a clone kept changing.";
     FileError = "file_error", "A call of the `Files` service failed with an error number.";
     OverQuota = "over_quota", "A quota would be exceeded.";
+    CrossesAccessList = "crosses_access_list", "An inode would be moved or linked between directories with different access lists.";
     CrossesQuota = "crosses_quota", "An inode with contents or several links would move between directory quotas.";
     QuotaTooDeep = "quota_too_deep", "A directory quota would be nested too deeply.";
     NoQuota = "no_quota", "The account has no quota.";

@@ -160,6 +160,7 @@ fn details(error: &OperationError) -> (ErrorCode, Fields) {
         OperationError::OverQuota { account, resource, used, needed, limit } => {
             details!(ErrorCode::OverQuota, account, resource, used, needed, limit)
         }
+        OperationError::CrossesAccessList { lin } => details!(ErrorCode::CrossesAccessList, lin),
         OperationError::CrossesQuota { lin } => details!(ErrorCode::CrossesQuota, lin),
         OperationError::TooManyOpenHandles { session, limit } => {
             details!(ErrorCode::TooManyOpenHandles, session, limit)

@@ -30,6 +30,7 @@ impl Vfs {
     /// `EACCES`.
     pub async fn check_access(&self, node: Node, wanted: Permissions) -> Result<()> {
         let Some(who) = self.credentials() else { return Ok(()) };
+        Box::pin(self.check_limit(node, wanted)).await?;
         Box::pin(self.check_pinned(node, &who, wanted)).await
     }
 
@@ -56,6 +57,7 @@ impl Vfs {
     /// `EACCES`, or `EROFS` if the export has become read-only.
     pub async fn check_open(&self, node: Node, wanted: Permissions) -> Result<()> {
         let Some(Requester { credentials, .. }) = Requester::confining() else { return Ok(()) };
+        Box::pin(self.check_limit(node, wanted)).await?;
         // A lease that was granted just after a change to the export comes with the settings of the last poll.
         let known = self.leases().and_then(|local| {
             let is_current = !wanted.contains(Permissions::WRITE) || local.tree.owned(node.lin).is_some();
@@ -122,7 +124,7 @@ impl Vfs {
     /// here, and left to the cluster if the answer is no.
     pub(crate) async fn is_permitted(&self, lin: Lin, wanted: Permissions) -> bool {
         let Some(who) = self.credentials() else { return true };
-        if self.ensure_unblocked().is_err() {
+        if self.ensure_unblocked().is_err() || !self.is_listed(&who, wanted).await {
             return false;
         }
         let node = Node::head(lin);
@@ -136,6 +138,8 @@ impl Vfs {
             return Some(None);
         }
         let details = self.cached_details(Node::head(inode.lin), inode)?;
-        Some(details.xattrs.iter().find(|(name, _)| name == Acl::ACCESS).and_then(|(_, value)| Acl::decode(value)))
+        let stored =
+            details.xattrs.iter().find(|(name, _)| name == Acl::ACCESS).and_then(|(_, value)| Acl::decode(value));
+        Some(stored.map(|acl| self.expand(acl)))
     }
 }

@@ -18,6 +18,7 @@
 //! `docs/semantics.md` states these guarantees for users.
 
 mod access;
+mod access_lists;
 mod allowance;
 mod attributes;
 mod cache;
@@ -68,6 +69,7 @@ pub use windows_acl::{AclUpdate, FileAcls, WINDOWS_ACL, WindowsAcls};
 pub use wire::{Relay, Requester};
 
 use crate::access::AccessTracker;
+use crate::access_lists::KnownLists;
 use crate::allowance::Allowance;
 use crate::attributes::{DetailsCache, details_cache};
 use crate::cache::AttributeCache;
@@ -104,6 +106,7 @@ pub struct Vfs {
     blocks: BlockCache,
     fragments: Fragments,
     accesses: AccessTracker,
+    access_lists: Mutex<KnownLists>,
     open_files: Mutex<HashMap<Lin, Arc<OpenFile>>>,
     /// Bytes that have been written but neither logged nor committed, over all files.
     dirty_bytes: AtomicUsize,
@@ -147,6 +150,7 @@ impl Vfs {
             blocks: BlockCache::new(),
             fragments: Fragments::default(),
             accesses: AccessTracker::new(),
+            access_lists: Mutex::default(),
             open_files: Mutex::default(),
             dirty_bytes: AtomicUsize::new(0),
             discards: AtomicU64::new(0),
@@ -157,6 +161,9 @@ impl Vfs {
             clock,
             tasks,
         });
+        if front_end.strongest_lease().is_some() {
+            vfs.refresh_access_lists().await?;
+        }
         vfs.allowance.attach(&vfs);
         vfs.tasks.spawn("allowance", OnError::Log, Arc::clone(&vfs).release_allowance_periodically());
         vfs.tasks.spawn("change log", OnError::Log, Arc::clone(&vfs).send_log());

@@ -42,6 +42,8 @@ pub struct AclUpdate {
     pub access: Acl,
     /// The default ACL. `None` removes it.
     pub default: Option<Acl>,
+    /// Whether inheritance is disabled. The inode then stops following an access list, even if its entries stay the same.
+    pub is_protected: bool,
 }
 
 /// Translates between values of [`WINDOWS_ACL`] and POSIX ACLs.
@@ -88,7 +90,9 @@ impl Vfs {
 
     async fn acls(&self, node: Node, attributes: &Attributes) -> Result<FileAcls> {
         let details = self.xattrs_of(node, true).await?;
-        Ok(FileAcls::new(attributes, details.as_ref().map(|details| details.xattrs.as_slice()).unwrap_or_default()))
+        let file =
+            FileAcls::new(attributes, details.as_ref().map(|details| details.xattrs.as_slice()).unwrap_or_default());
+        Ok(FileAcls { access: self.expand(file.access), default: file.default.map(|acl| self.expand(acl)), ..file })
     }
 
     /// Returns the Windows ACL that describes an inode's permissions.
@@ -117,8 +121,24 @@ impl Vfs {
             tracing::warn!(lin = lin.0, "refused a Windows ACL, because {reason}");
             Errno::INVAL
         })?;
-        let Some(update) = update else { return Ok(()) };
+        let Some(mut update) = update else { return Ok(()) };
+        if !update.is_protected {
+            self.keep_equivalent(node, Acl::ACCESS, &mut update.access).await?;
+            if let Some(default) = &mut update.default {
+                self.keep_equivalent(node, Acl::DEFAULT, default).await?;
+            }
+        }
         self.store_acls(lin, &file, &update, value).await
+    }
+
+    /// Replaces a new ACL by the stored one if that follows an access list, and grants the same at the moment.
+    async fn keep_equivalent(&self, node: Node, name: &[u8], new: &mut Acl) -> Result<()> {
+        if let Some(stored) = self.stored_acl(node, name).await?.filter(|stored| stored.alias().is_some())
+            && self.expand(stored.clone()).grants(stored.mode()) == new.grants(new.mode())
+        {
+            *new = stored;
+        }
+        Ok(())
     }
 
     async fn users_among(&self, ids: &[u32]) -> Result<Vec<u32>> {

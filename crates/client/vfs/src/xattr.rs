@@ -8,7 +8,7 @@ use rustix::io::Errno;
 use types::{Acl, AttributeChanges, Attributes, Change, Credentials, Lin, XattrMode};
 
 use crate::attributes::{Details, SET_GID};
-use crate::{Node, Result, Vfs};
+use crate::{Node, Result, Vfs, View};
 
 impl Vfs {
     /// Returns the names and values of all extended attributes.
@@ -30,7 +30,11 @@ impl Vfs {
             Box::pin(self.prefetch_xattrs(node)).await;
         }
         match self.cached_details(node, &attributes) {
-            Some(details) if is_public || self.would_fetch_the_same(&attributes, &details) => Ok(Some(details)),
+            Some(details) if is_public => Ok(Some(details)),
+            // Whether they may be read in a snapshot also depends on today's permissions.
+            Some(details) if node.view == View::Head && self.would_fetch_the_same(&attributes, &details) => {
+                Ok(Some(details))
+            }
             _ => self.fetch_details(node).await.map(Some),
         }
     }
@@ -39,6 +43,7 @@ impl Vfs {
     fn would_fetch_the_same(&self, file: &Attributes, Details { xattrs, .. }: &Details) -> bool {
         let may_read_all = |who: Credentials| {
             let acl = xattrs.iter().find(|(name, _)| name == Acl::ACCESS).and_then(|(_, value)| Acl::decode(value));
+            let acl = acl.map(|acl| self.expand(acl));
             xattrs.iter().all(|(name, _)| who.may_read_xattr(file, acl.as_ref(), name))
         };
         xattrs.len() == file.xattrs as usize && self.credentials().is_none_or(may_read_all)
@@ -60,7 +65,7 @@ impl Vfs {
     /// # Errors
     /// `ESTALE` if the inode has been deleted.
     pub async fn access_acl(&self, node: Node) -> Result<Option<Acl>> {
-        Ok(self.find_xattr(node, Acl::ACCESS).await?.and_then(|value| Acl::decode(&value)))
+        Ok(self.stored_acl(node, Acl::ACCESS).await?.map(|acl| self.expand(acl)))
     }
 
     /// Sets an extended attribute (`setxattr(2)`). Setting the access ACL also sets the permission bits.
@@ -80,8 +85,13 @@ impl Vfs {
             // A write drops `security.capability`, so earlier writes must commit first.
             self.write_back_node(node).await;
             if name == Acl::ACCESS {
-                return self.set_access_acl(lin, &Acl::decode(&value).ok_or(Errno::INVAL)?, by).await;
+                let acl = self.keep_alias(node, Acl::ACCESS, Acl::decode(&value).ok_or(Errno::INVAL)?).await?;
+                return self.set_access_acl(lin, &acl, by).await;
             }
+            let value = match Acl::decode(&value).filter(|_| name == Acl::DEFAULT) {
+                Some(acl) => self.keep_alias(node, Acl::DEFAULT, acl).await?.encode(),
+                None => value,
+            };
             self.commit_xattr(lin, Change::SetXattr { lin, name, value, mode }).await
         })
     }

@@ -22,6 +22,7 @@ mod prompts;
 mod service;
 mod sessions;
 pub mod ui;
+mod warnings;
 
 pub use app::App;
 pub use config::Config;

@@ -143,6 +143,8 @@ const fn unconfined() -> Subject {
         credentials: Credentials::ROOT,
         principal: None,
         skips_ancestors: false,
+        hides_snapshots: false,
+        unconfirmed_groups: Vec::new(),
     }
 }
 

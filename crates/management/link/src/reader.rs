@@ -4,11 +4,8 @@
 //! so symbolic links are not followed and `.snapshot` does not exist. One view serves all lookups, so no rename comes between.
 //! What a mount may have changed without telling the cluster yet fails with [`OperationError::Leased`], for the caller to recall.
 
-use std::collections::BTreeSet;
-
-use bytes::Bytes;
 use namespace::{Accessor, Failure, File, Need, View};
-use types::{Acl, Attributes, FileKind, Lin, Name, OperationError, Permissions, Subject};
+use types::{Attributes, FileKind, Lin, Name, OperationError, Permissions, Subject};
 
 use crate::link::unless_rejected;
 
@@ -42,27 +39,7 @@ impl<'a> Reader<'a> {
     /// Checks that an inode is inside the subject's export, reachable by path, and readable.
     pub fn check_root(&self, root: &Attributes) -> Result<(), Failure> {
         self.view.authorize(&self.subject, root.lin, Need::Attributes)?;
-        self.check_reachable(root.lin)?;
         self.check_readable(root)
-    }
-
-    /// Checks that the subject may search every directory on some path from the export's root to an inode.
-    /// [`View::authorize`] waives that for the inode's owner, whose link would then outlast the loss of access to the export.
-    fn check_reachable(&self, lin: Lin) -> Result<(), Failure> {
-        let may_search = |directory| unless_rejected(self.view.authorize_entry(&self.subject, directory, Need::Search));
-        let mut pending = vec![lin];
-        let mut visited = BTreeSet::new();
-        while let Some(next) = pending.pop() {
-            if next == self.subject.root {
-                return Ok(());
-            }
-            for (parent, _) in self.view.links(next)? {
-                if visited.insert(parent) && may_search(parent)?.is_some() {
-                    pending.push(parent);
-                }
-            }
-        }
-        Err(OperationError::AccessDenied { lin }.into())
     }
 
     /// Returns the readable file or directory at a path beneath `root`.
@@ -104,12 +81,10 @@ impl<'a> Reader<'a> {
     fn check_readable(&self, file: &Attributes) -> Result<(), Failure> {
         let lin = file.lin;
         let kind = file.kind;
-        let acl = unless_rejected(self.view.xattr(lin, &Bytes::from_static(Acl::ACCESS)))?;
-        let acl = acl.and_then(|value| Acl::decode(&value));
-        let may = |wanted| self.subject.credentials.may(file, acl.as_ref(), wanted);
+        let may = |wanted| self.view.permits(&self.subject, lin, wanted);
         let is_readable = match kind {
-            FileKind::File => may(Permissions::READ),
-            FileKind::Directory => may(Permissions::READ) && may(Permissions::EXECUTE),
+            FileKind::File => may(Permissions::READ)?,
+            FileKind::Directory => may(Permissions::READ)? && may(Permissions::EXECUTE)?,
             _ => return Err(OperationError::WrongKind { lin, kind }.into()),
         };
         if is_readable { Ok(()) } else { Err(OperationError::AccessDenied { lin }.into()) }

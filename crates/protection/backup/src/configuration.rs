@@ -12,7 +12,7 @@ use runtime::Seed;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use types::{
-    Account, AccountHistory, AccountsVersion, Blocklist, ClusterId, DomainAccount, DomainMember, Export,
+    AccessLists, Account, AccountHistory, AccountsVersion, Blocklist, ClusterId, DomainAccount, DomainMember, Export,
     FloatingAddress, FormerId, Job, Labels, Limits, Lin, LocalGroup, LocalUser, Login, PlacementRule, Policy, Pool,
     Quota, Record as _, RecoverySettings, RemovedDirectory, RepositoryId, Revision, SignInPolicy, SmbDomain,
     SnapshotSchedule, Target, User,
@@ -46,6 +46,7 @@ enum Recovery {
 
 /// Every kind of replicated record; a test fails if one is missing. The earlier ones are saved if not all fit.
 const RECORD_KINDS: &[(&str, Recovery)] = &[
+    (AccessLists::KIND, Recovery::Copied),
     (User::KIND, Recovery::Copied),
     (Export::KIND, Recovery::Copied),
     (Blocklist::KIND, Recovery::Copied),

@@ -55,6 +55,11 @@ patch! {
         block_suspects: bool => block_suspects,
             opposite "no-block-suspects" "Only raise an alert if files appear to be encrypted",
             remark "A user or host that appears to encrypt files is blocked automatically.";
+        /// Hide snapshots from the clients, in .snapshot and in Previous Versions
+        #[arg(long)]
+        no_snapshots: bool => no_snapshots,
+            opposite "snapshots" "Let clients read snapshots",
+            remark "Clients cannot read snapshots.";
     }
 }
 

@@ -1,7 +1,7 @@
-//! Gives restored directories the exports, quotas and placement rules that they had when they were removed.
+//! Gives restored directories the exports, access lists, quotas and placement rules that they had when they were removed.
 //!
-//! A restored directory has a new LIN, so its predecessor is found by path, unless the job knows it. Quotas and rules come first, so
-//! that an export never serves a directory without them. Each step is skipped once it is done, so a job may repeat all of them.
+//! A restored directory has a new LIN, so its predecessor is found by path, unless the job knows it. Exports come last, so
+//! that none serves a directory without its other settings. Each step is skipped once it is done, so a job may repeat all of them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,8 +11,8 @@ use std::sync::Arc;
 use control::{State, StateError, optional};
 use namespace::{Failure, View};
 use types::{
-    Account, Action, Attributes, Condition, Export, FileKind, Lin, Name, Operation, PlacementCheck, PlacementRule,
-    QuotaOperation, RecordUpdate, RemovedDirectory, Stored, path_components,
+    AccessLists, Account, Action, Attributes, Condition, Export, FileKind, Lin, Name, Operation, PlacementCheck,
+    PlacementRule, QuotaOperation, RecordUpdate, RemovedDirectory, Stored, path_components,
 };
 
 /// Where restored directories have come from. It keeps a directory that a client has made from inheriting anything.
@@ -66,8 +66,11 @@ impl RestoredTree {
         }
     }
 
-    /// Each step deletes a [`RemovedDirectory`] or gives an export a root, so the steps end.
+    /// Each step deletes a [`RemovedDirectory`] or gives an access list or an export a directory, so the steps end.
     fn next_step(&self, view: &View) -> Result<Option<Step>, Failure> {
+        if let Some(step) = self.next_access_list(view)? {
+            return Ok(Some(step));
+        }
         let mut removed = view.records::<RemovedDirectory>()?;
         removed.sort_by_key(|record| Reverse(record.modified));
         for record in removed {
@@ -80,6 +83,29 @@ impl RestoredTree {
         for export in orphaned_exports(view)? {
             if let Some(successor) = self.successor(view, export.value.root, export.value.path.as_bytes())? {
                 return Ok(Some(successor.export(export)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Moves the list of a removed directory to its successor, unless that has one by now.
+    fn next_access_list(&self, view: &View) -> Result<Option<Step>, Failure> {
+        let Some(Stored { value: mut lists, modified, .. }) = view.record::<AccessLists>(AccessLists::NAME)? else {
+            return Ok(None);
+        };
+        // Of several directories that have had the same path, the newest counts.
+        let mut candidates = Vec::from_iter(lists.by_alias.clone());
+        candidates.sort_by_key(|(_, list)| Reverse(list.directory));
+        for (alias, mut list) in candidates {
+            if is_removed(view, list.directory)?
+                && let Some(successor) = self.successor(view, list.directory, list.path.as_bytes())?
+                && lists.of(successor.lin).is_none()
+            {
+                let message = list.is_enforced.then(|| format!("the access list of {} is back", successor.path));
+                list.directory = successor.lin;
+                lists.by_alias.insert(alias, list);
+                let update = RecordUpdate::default().put(AccessLists::NAME, &lists, Condition::Unchanged(modified));
+                return Ok(Some(Step { operations: vec![update.into()], messages: Vec::from_iter(message) }));
             }
         }
         Ok(None)
@@ -157,11 +183,15 @@ impl Successor {
 pub fn orphaned_exports(view: &View) -> Result<Vec<Stored<Export>>, Failure> {
     let mut orphaned = Vec::new();
     for export in view.records::<Export>()? {
-        if optional(view.attributes(export.value.root))?.is_none_or(|root| root.nlink == 0) {
+        if is_removed(view, export.value.root)? {
             orphaned.push(export);
         }
     }
     Ok(orphaned)
+}
+
+fn is_removed(view: &View, directory: Lin) -> Result<bool, Failure> {
+    Ok(optional(view.attributes(directory))?.is_none_or(|inode| inode.nlink == 0))
 }
 
 /// Follows no symbolic link.

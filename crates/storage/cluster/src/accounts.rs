@@ -59,8 +59,14 @@ impl ReplicatedState {
 
     /// Adds the account's groups to a subject. One that `uses_handles`, as NFS clients do, also skips ancestors.
     pub fn complete_subject(&self, view: &View, subject: Subject, uses_handles: bool) -> Result<Subject, StoreError> {
-        let credentials = self.directory(view)?.complete(subject.credentials);
-        Ok(Subject { credentials, skips_ancestors: uses_handles, ..subject })
+        let directory = self.directory(view)?;
+        let mut unconfirmed_groups = directory.unconfirmed_groups(&subject.credentials);
+        // Below format level 3 there are no lists, and nodes might not decode the field.
+        if !unconfirmed_groups.is_empty() && view.access_lists()?.enforced().next().is_none() {
+            unconfirmed_groups.clear();
+        }
+        let credentials = directory.complete(subject.credentials);
+        Ok(Subject { credentials, skips_ancestors: uses_handles, unconfirmed_groups, ..subject })
     }
 }
 

@@ -13,7 +13,7 @@ use wire::{invalid_setting, v1};
 
 const STICKY: u32 = 0o1000;
 const SET_ID: u32 = 0o6000;
-pub(super) const READ_EXECUTE: Permissions = Permissions::of_bits(5);
+const READ_EXECUTE: Permissions = Permissions::of_bits(5);
 const READ_WRITE: Permissions = Permissions::of_bits(6);
 const LEVELS: [(&str, Permissions); 3] =
     [("none", Permissions::NONE), ("read", READ_EXECUTE), ("write", Permissions::ALL)];
@@ -25,6 +25,9 @@ const ENTRIES_MAX: usize = 500;
 pub struct Edit {
     set: Vec<Setting>,
     remove: Vec<Trustee>,
+    /// Whether all other entries are removed after all, except the owner's.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub is_exclusive: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +60,7 @@ impl Edit {
         Ok(Self {
             set: set.iter().map(|entry| Setting::parse(directory, entry)).collect::<Result<_, _>>()?,
             remove: remove.iter().map(|who| directory.trustee(who)).collect::<Result<_, _>>()?,
+            is_exclusive: false,
         })
     }
 
@@ -67,6 +71,7 @@ impl Edit {
         Self {
             set: changed.map(|grant| Setting { grant: *grant, is_exact: false }).collect(),
             remove: before.iter().map(|grant| grant.trustee).filter(is_gone).collect(),
+            is_exclusive: false,
         }
     }
 
@@ -80,7 +85,7 @@ impl Edit {
     }
 
     /// Returns the trustees whose entries the edit removes.
-    pub(super) fn removed(&self) -> &[Trustee] {
+    pub fn removed(&self) -> &[Trustee] {
         &self.remove
     }
 
@@ -101,12 +106,18 @@ impl Edit {
             format!("{who}={level}")
         });
         let removed = self.remove.iter().map(|trustee| format!("-{}", directory.describe(*trustee)));
-        set.chain(removed).collect::<Vec<_>>().join(" ")
+        let only = self.is_exclusive.then(|| "only".to_owned());
+        only.into_iter().chain(set).chain(removed).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns whether the edit removes a trustee's present entry.
+    pub(super) fn removes(&self, trustee: Trustee) -> bool {
+        self.remove.contains(&trustee) || (self.is_exclusive && trustee != Trustee::Owner)
     }
 
     /// Returns the ACL that results from editing `grants`. Removing an entry that every ACL has leaves it without permissions.
-    pub(super) fn apply(&self, mut grants: Vec<Grant>, is_executable: bool) -> Acl {
-        grants.retain(|grant| !self.remove.contains(&grant.trustee));
+    pub fn apply(&self, mut grants: Vec<Grant>, is_executable: bool) -> Acl {
+        grants.retain(|grant| !self.removes(grant.trustee));
         grants.extend(self.set.iter().map(|&Setting { grant, is_exact }| Grant {
             permissions: limited(grant.permissions, is_executable || is_exact),
             ..grant
@@ -116,7 +127,7 @@ impl Edit {
 }
 
 /// Drops the execute permission unless the file is executable.
-pub(super) fn limited(permissions: Permissions, is_executable: bool) -> Permissions {
+fn limited(permissions: Permissions, is_executable: bool) -> Permissions {
     if is_executable { permissions } else { permissions & READ_WRITE }
 }
 
@@ -130,13 +141,15 @@ pub fn entry(directory: &Directory, Grant { trustee, permissions }: Grant, is_ex
     }
 }
 
-/// A file with its ACLs.
+/// A file with its ACLs, in which the alias of an access list has been expanded.
 #[derive(Clone, Debug)]
 pub struct Acls {
     pub file: Attributes,
     pub access: Option<Acl>,
     pub default: Option<Acl>,
     pub has_windows_acl: bool,
+    /// Whether a stored ACL has such an alias. An edit replaces it by the present entries of the list.
+    pub follows_list: bool,
 }
 
 impl Acls {
@@ -146,10 +159,16 @@ impl Acls {
             Err(namespace::Failure::Rejected(OperationError::NoXattr { .. })) => Ok(None),
             found => found.map(Some),
         };
+        let lists = view.access_lists()?;
+        let access = find(Acl::ACCESS)?.and_then(|value| Acl::decode(&value));
+        let default = find(Acl::DEFAULT)?.and_then(|value| Acl::decode(&value));
+        let follows_list =
+            access.iter().chain(&default).filter_map(Acl::alias).any(|alias| lists.by_alias.contains_key(&alias));
         Ok(Self {
             file,
-            access: find(Acl::ACCESS)?.and_then(|value| Acl::decode(&value)),
-            default: find(Acl::DEFAULT)?.and_then(|value| Acl::decode(&value)),
+            access: access.map(|acl| lists.expand(acl)),
+            default: default.map(|acl| lists.expand(acl)),
+            follows_list,
             has_windows_acl: find(WINDOWS_ACL)?.is_some(),
         })
     }
@@ -182,31 +201,16 @@ impl Acls {
     }
 
     /// Like [`Self::edited`], with one edit for the access ACL and another for the default ACL.
-    pub(super) fn edited_separately(&self, access: &Edit, default: &Edit) -> Vec<Change> {
-        self.edited_keeping(access, default, SET_ID | STICKY)
-    }
-
-    /// Like [`Self::edited`], for the root of an export. Its sticky bit stays only as long as everyone may write.
-    pub fn edited_as_root(&self, edit: &Edit) -> Vec<Change> {
-        let is_public = edit.apply(self.grants(), true).mode() & 0o002 != 0;
-        self.edited_keeping(edit, edit, if is_public { SET_ID | STICKY } else { SET_ID })
-    }
-
-    fn edited_keeping(&self, access_edit: &Edit, default_edit: &Edit, special_bits: u32) -> Vec<Change> {
+    pub(super) fn edited_separately(&self, access_edit: &Edit, default_edit: &Edit) -> Vec<Change> {
         let access = access_edit.apply(self.grants(), self.is_executable());
         let is_first = self.is_directory() && !default_edit.set.is_empty();
         let inheritable = self.inheritable().or_else(|| is_first.then(|| self.first_inheritable()));
         let default = inheritable.map(|grants| default_edit.apply(grants, true));
-        if access.grants(access.mode()) == self.grants() && default == self.default {
+        let leaves_list = self.follows_list && access_edit.is_exclusive;
+        if access.grants(access.mode()) == self.grants() && default == self.default && !leaves_list {
             return Vec::new();
         }
-        self.changes_to(access, default, self.file.mode & special_bits)
-    }
-
-    /// Returns the changes that make `acl` both the access and the default ACL of a directory. They clear the sticky
-    /// bit, because it would keep those who may write from renaming and deleting each other's files.
-    pub fn replaced(&self, acl: &Acl) -> Vec<Change> {
-        self.changes_to(acl.clone(), Some(acl.clone()), self.file.mode & SET_ID)
+        self.changes_to(access, default)
     }
 
     /// Returns the entries from which a directory's first default ACL starts: those of its access ACL, without write
@@ -221,14 +225,15 @@ impl Acls {
         self.grants().into_iter().map(narrow).collect()
     }
 
-    fn changes_to(&self, access: Acl, default: Option<Acl>, special_bits: u32) -> Vec<Change> {
+    fn changes_to(&self, access: Acl, default: Option<Acl>) -> Vec<Change> {
         let lin = self.file.lin;
-        let mode = special_bits | access.mode();
+        let mode = (self.file.mode & (SET_ID | STICKY)) | access.mode();
         let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
         let set_mode = (mode != self.file.mode).then_some(Change::SetAttributes { lin, changes });
         let access = Some(access).filter(|acl| !acl.is_minimal());
-        let set_access = (access != self.access).then(|| store(lin, Acl::ACCESS, access.as_ref()));
-        let set_default = (default != self.default).then(|| store(lin, Acl::DEFAULT, default.as_ref()));
+        let set_access = (self.follows_list || access != self.access).then(|| store(lin, Acl::ACCESS, access.as_ref()));
+        let set_default = (default != self.default || (self.follows_list && default.is_some()))
+            .then(|| store(lin, Acl::DEFAULT, default.as_ref()));
         // The group bits of the mode are the ACL's mask. So an ACL is added before the mode changes, and removed after
         // it; otherwise the owning group would briefly get the mask's permissions.
         let (first, second) = if access.is_some() { (set_access, set_mode) } else { (set_mode, set_access) };
@@ -271,7 +276,7 @@ pub(super) mod tests {
             revision: Revision(2),
             xattrs: 0,
         };
-        Acls { file, access: None, default: None, has_windows_acl: false }
+        Acls { file, access: None, default: None, has_windows_acl: false, follows_list: false }
     }
 
     /// Parses words such as `group:7=read`, and `group:7` for a removal.
@@ -335,14 +340,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn update_of_an_export_widens_no_other_entry() {
-        let updated = |root: &Acls, text: &str| after(root.clone(), &root.edited_as_root(&edit(text)));
-        let public = updated(&new(FileKind::Directory, 0o1777), "user:5=read");
-        assert_eq!((public.file.mode, letters(&public.inheritable().unwrap()).as_str()), (0o1777, "rwx r-x r-x r-x"));
-        assert_eq!(updated(&public, "everyone=none").file.mode, 0o770);
-        // Everyone may list this directory, but its default ACL keeps new subdirectories private.
-        let listed = Acls { default: Some(Acl::of_mode(0o700)), ..new(FileKind::Directory, 0o755) };
-        assert_eq!(letters(&updated(&listed, "group:7=write").inheritable().unwrap()), "rwx --- rwx ---");
+    fn exclusive_edit_keeps_only_the_owner() {
+        let shared = edited(new(FileKind::Directory, 0o755), "group:7=write");
+        let only = Edit { is_exclusive: true, ..edit("group:8=read") };
+        let closed = after(shared.clone(), &shared.edited(&only));
+        assert_eq!(letters(&closed.grants()), "rwx --- r-x ---");
+        assert_eq!(closed.inheritable(), Some(closed.grants()));
+        assert_eq!(closed.edited(&only), []);
+        assert_eq!(Acls { follows_list: true, ..closed }.edited(&only).len(), 2, "both aliases are replaced");
     }
 
     #[test]

@@ -1,16 +1,14 @@
-//! Reads and changes an export's `allow` list, which says who may use it. The list is stored only as the ACL of the
-//! export's root directory, so the two can never disagree.
+//! The ACL of an export's root directory. Below format level 3 there are no access lists, and this ACL takes their place.
 
 use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::{Accessor, View};
 use types::{
-    AUTHENTICATED_GID, Acl, Change, Create, Directory, FileKind, Grant, Lin, Name, NewInode, Outcome, Permissions,
-    Principal, Trustee, USERS_GID,
+    Acl, Change, Create, Directory, FileKind, Grant, Lin, Name, NewInode, Outcome, Permissions, Principal, Trustee,
+    USERS_GID,
 };
 use wire::v1;
 
-use super::baseline::Baseline;
 use super::edit::entry;
 use super::{Acls, Edit, EditTree, Walk, change_file, propose, read};
 use crate::ExportContext;
@@ -19,8 +17,7 @@ const SET_GID: u32 = 0o2000;
 const OWNER: Grant = Grant { trustee: Trustee::Owner, permissions: Permissions::ALL };
 const NOBODY_ELSE: Grant = Grant { trustee: Trustee::Everyone, permissions: Permissions::NONE };
 
-/// Returns an export's `allow` list: the ACL entries of its root directory, without the default ones that [`replace`]
-/// adds to every list.
+/// Returns the ACL entries of an export's root directory, without the default ones that [`root_acl`] adds.
 pub fn allowed(view: &View, directory: &Directory, root: Lin) -> Result<Vec<v1::AclEntry>, ClusterError> {
     let acls = match Acls::read(view, root) {
         Err(namespace::Failure::Rejected(_)) => return Ok(Vec::new()),
@@ -46,29 +43,36 @@ fn owning_group(allow: &[Grant], gid: u32) -> Grant {
 }
 
 /// Creates the missing directories of an export's path, and returns the last one, which becomes its root. Only that one
-/// gets the ACL for `allow`. An empty list lets every account write.
-pub async fn create_root(context: &ExportContext, walk: Walk, mut allow: Vec<Grant>) -> Result<Lin, ClusterError> {
+/// gets the ACL for `allow`. With the `alias` of an access list, that ACL has it in place of the users and groups.
+pub async fn create_root(
+    context: &ExportContext,
+    walk: Walk,
+    allow: &[Grant],
+    alias: Option<u32>,
+) -> Result<Lin, ClusterError> {
     let mut parent = walk.last();
     let Some((name, above)) = walk.missing().split_last() else { return Ok(parent) };
     for name in above {
         parent = create(context, parent, name, NewInode::new(FileKind::Directory, 0o755)).await?;
     }
-    if allow.is_empty() {
-        let writer = |gid| Grant { trustee: Trustee::Group(gid), permissions: Permissions::ALL };
-        allow = vec![writer(USERS_GID), writer(AUTHENTICATED_GID)];
-    }
-    create(context, parent, name, root_inode(&allow)).await
+    create(context, parent, name, root_inode(allow, alias)).await
 }
 
 /// Describes a new root directory with the ACL for `allow`. It belongs to the first group that may write, and has the
 /// set-group-ID bit, so that all its files count against that group's quota.
-fn root_inode(allow: &[Grant]) -> NewInode {
+fn root_inode(allow: &[Grant], alias: Option<u32>) -> NewInode {
     let writing_group = allow.iter().find_map(|grant| match grant.trustee {
         Trustee::Group(gid) if grant.permissions.contains(Permissions::WRITE) => Some(gid),
         _ => None,
     });
     let gid = writing_group.unwrap_or(USERS_GID);
-    let acl = root_acl(allow, gid);
+    let mut acl = root_acl(allow, gid);
+    if let Some(alias) = alias {
+        let mut grants = acl.grants(acl.mode());
+        grants.retain(|grant| !grant.trustee.is_named());
+        grants.push(Grant { trustee: Trustee::Group(alias), permissions: Permissions::ALL });
+        acl = Acl::from_grants(&grants);
+    }
     let names = (!acl.is_minimal()).then_some(Acl::ACCESS).into_iter().chain([Acl::DEFAULT]);
     NewInode {
         gid,
@@ -85,37 +89,35 @@ async fn create(context: &ExportContext, parent: Lin, name: &Name, inode: NewIno
     }
 }
 
-/// What becomes of a directory's default ACL, which new files inherit, when its access ACL is replaced.
-#[derive(Clone, Copy)]
-pub enum Inherited {
-    /// The default ACL becomes the same as the new access ACL, as in a new export.
-    Same,
-    /// The default ACL gets only the difference between the old and the new access ACL. An admin may have made it
-    /// stricter on purpose, and that is kept.
-    Edited,
+/// Returns whether `allow` gives anybody more than the ACL of an export's root does.
+pub fn widens(root: &Acls, allow: &[Grant], accounts: &Directory) -> bool {
+    let grants = root.grants();
+    difference(root, allow).grants().iter().any(|new| {
+        let own = grants.iter().find(|grant| grant.trustee == new.trustee).map(|grant| grant.permissions);
+        !own.unwrap_or_else(|| root.granted(&grants, new.trustee, accounts)).contains(new.permissions)
+    })
 }
 
-/// Replaces the ACL of an export's root with that for `allow`. Returns the number of the job that applies the
-/// difference to the files below it, if one is needed. That job grants nothing on files whose permissions were made
-/// stricter on purpose.
-pub async fn replace(
+fn difference(root: &Acls, allow: &[Grant]) -> Edit {
+    let acl = root_acl(allow, root.file.gid);
+    Edit::difference(&root.grants(), &acl.grants(acl.mode()))
+}
+
+/// Takes what `allow` lacks from the ACL of an export's root. Returns the number of the job that takes it from the files
+/// below, if one is needed.
+pub async fn withdraw(
     context: &ExportContext,
     principal: Principal,
     root: Lin,
     allow: &[Grant],
-    inherited: Inherited,
 ) -> Result<Option<u64>, ClusterError> {
-    let (current, path, directory, revision) = read(context, move |view, directory| {
+    let (current, path, directory) = read(context, move |view, directory| {
         view.check_leases(Accessor::default(), [root])?;
-        Ok((Acls::read(view, root)?, view.directory_path(root)?, directory, view.revision()))
+        Ok((Acls::read(view, root)?, view.directory_path(root)?, directory))
     })
     .await?;
-    let acl = root_acl(allow, current.file.gid);
-    let edit = Edit::difference(&current.grants(), &acl.grants(acl.mode()));
-    let changes = match inherited {
-        Inherited::Same => current.replaced(&acl),
-        Inherited::Edited => current.edited_as_root(&edit),
-    };
+    let edit = difference(&current, allow);
+    let changes = current.narrowed(&edit, &directory);
     if changes.is_empty() {
         return Ok(None);
     }
@@ -123,10 +125,8 @@ pub async fn replace(
     let summary = format!("{path}: {}", edit.summary(&directory));
     // The job is started before the root is changed. In the other order, a retry after a crash in between would find no
     // difference, and start no job.
-    let baseline = Some(Baseline::new(&current, revision));
-    let job = EditTree { root, path, edit, baseline, skips_exports: true, repeats_root: false }
-        .start(context, principal.clone())
-        .await?;
+    let tree = EditTree { root, path, edit, usual: None, skips_exports: true, repeats_root: false };
+    let job = tree.start(context, principal.clone()).await?;
     change_file(context, principal, summary, changes).await?;
     Ok(job)
 }

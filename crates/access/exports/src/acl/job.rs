@@ -1,6 +1,7 @@
 //! The background job that applies an edit of an ACL to everything below a directory. It keeps no progress: after an
 //! interruption it walks the tree again, and commits nothing for the files that already have the new permissions.
 
+use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -8,16 +9,17 @@ use cluster::ClusterError;
 use control::job::{self, JobError, JobKind, Progress};
 use namespace::{Accessor, View};
 use serde::{Deserialize, Serialize};
-use types::{Action, Change, Directory, ErrorKind, Export, FileKind, Lin, Name, Principal};
-use wire::{ErrorCode, Failure, JobName};
+use types::{Action, Change, Directory, ErrorKind, Export, FileKind, Lin, Name, Permissions, Principal};
+use wire::{ErrorCode, Failure, JobName, v1};
 
-use super::baseline::{Baseline, Plan};
-use super::{Acls, Edit, commit, read};
+use super::{Acls, Audience, Edit, commit, read};
 use crate::ExportContext;
 
 /// The most directory entries that are read and changed in one batch. It is small because each file may have an ACL of
 /// 64 KiB.
 const PAGE_ENTRIES: usize = 64;
+/// A preview must end within one request. It stops after this many pages, or when it has this many restricted files.
+const PREVIEW_MAX: usize = 500;
 
 /// The job that applies an edit to the files and directories below `root`. The request that starts it changes `root`
 /// itself.
@@ -29,13 +31,12 @@ pub struct EditTree {
     pub path: String,
     /// The entries to set and to remove.
     pub edit: Edit,
-    /// Set if the job applies a change of an export's `allow` list: the ACL entries that files inherited before that
-    /// change. A file with stricter permissions counts as *closed* on purpose, and gains none. If `None`, every file
-    /// gets the whole edit.
+    /// The audiences of `root` before and after the edit. A file that has neither is *restricted*, and only loses permissions,
+    /// as does everything below it. If `None`, no file counts as restricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub baseline: Option<Baseline>,
-    /// Whether to leave out the subdirectories that are the roots of other exports, so that they keep their own
-    /// permissions.
+    pub usual: Option<Vec<Audience>>,
+    /// Whether the job withdraws access to an export below format level 3. It then grants nothing, and leaves out the
+    /// subdirectories that are the roots of other exports.
     pub skips_exports: bool,
     /// Whether the job edits `root` too, because an unfinished job on a directory above it may overwrite what the
     /// request has set. [`Self::start`] sets this.
@@ -47,9 +48,8 @@ pub struct EditTree {
 struct Cursor {
     directory: Lin,
     after: Option<Name>,
-    /// Whether the directory, or one above it, has deliberately stricter permissions than the export's root. Its
-    /// entries must then not gain any.
-    is_closed: bool,
+    /// Whether the directory, or one above it, is restricted.
+    is_restricted: bool,
 }
 
 #[derive(Default)]
@@ -60,6 +60,8 @@ struct Page {
     changes: Vec<Vec<Change>>,
     /// Where the walk continues: the rest of this directory, and the subdirectories in this page.
     next: Vec<Cursor>,
+    /// The paths of the restricted files from which a grant is withheld, without those below others.
+    restricted: Vec<String>,
 }
 
 impl EditTree {
@@ -78,6 +80,42 @@ impl EditTree {
         }
         let job = context.jobs.start(principal, &self).await?;
         Ok(job.name.parse::<JobName>().ok().map(|name| name.number))
+    }
+
+    /// Returns whether the edit sets an entry to more than `none`.
+    pub fn grants_anything(&self) -> bool {
+        self.edit.grants().iter().any(|grant| grant.permissions != Permissions::NONE)
+    }
+
+    const fn top(&self) -> Cursor {
+        Cursor { directory: self.root, after: None, is_restricted: self.skips_exports }
+    }
+
+    /// Reports what the job would do. It examines the tree level by level, and only the top of a large one.
+    pub async fn preview(&self, context: &ExportContext) -> Result<v1::PreviewAclResponse, ClusterError> {
+        let job = Arc::new(self.clone());
+        let mut preview = v1::PreviewAclResponse::default();
+        let mut pending = VecDeque::from([self.top()]);
+        for _ in 0..PREVIEW_MAX {
+            let Some(cursor) = pending.pop_front() else { break };
+            let page = Arc::clone(&job).read_page(context, cursor).await?;
+            preview.examined += page.changes.len() as u64;
+            preview.changed += page.changes.iter().filter(|changes| !changes.is_empty()).count() as u64;
+            preview.restricted.extend(page.restricted);
+            pending.extend(page.next);
+            if preview.restricted.len() >= PREVIEW_MAX {
+                break;
+            }
+        }
+        Ok(v1::PreviewAclResponse { is_partial: !pending.is_empty(), ..preview })
+    }
+
+    /// The page of a directory that has been removed is empty.
+    async fn read_page(self: Arc<Self>, context: &ExportContext, cursor: Cursor) -> Result<Page, ClusterError> {
+        match read(context, move |view, accounts| self.page(view, &accounts, &cursor)).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Page::default()),
+            page => page,
+        }
     }
 
     fn page(&self, view: &View, accounts: &Directory, cursor: &Cursor) -> Result<Page, ClusterError> {
@@ -99,12 +137,20 @@ impl EditTree {
         }
         for entry in entries {
             let file = Acls::read(view, entry.lin)?;
-            let Plan { changes, is_closed } = match &self.baseline {
-                Some(baseline) => baseline.plan(&self.edit, &file, cursor.is_closed, accounts),
-                None => Plan { changes: file.edited(&self.edit), is_closed: false },
-            };
+            let is_restricted =
+                cursor.is_restricted || self.usual.as_ref().is_some_and(|usual| file.is_restricted(usual));
+            let changes = if is_restricted { file.narrowed(&self.edit, accounts) } else { file.edited(&self.edit) };
+            if is_restricted && !cursor.is_restricted && self.grants_anything() {
+                let parent = view.directory_path(*directory)?.unwrap_or_default();
+                let parent = parent.strip_suffix(b"/").unwrap_or(&parent[..]);
+                page.restricted.push(format!(
+                    "{}/{}",
+                    client::printable(parent),
+                    client::printable(entry.name.as_bytes())
+                ));
+            }
             if entry.kind == FileKind::Directory {
-                page.next.push(Cursor { directory: entry.lin, after: None, is_closed });
+                page.next.push(Cursor { directory: entry.lin, after: None, is_restricted });
             }
             page.changes.push(changes);
             page.names.push(entry.name);
@@ -119,17 +165,12 @@ impl EditTree {
     /// withdrawing someone's access; the first such file is reported at the end.
     async fn walk(&self, context: &ExportContext) -> Result<(), ClusterError> {
         let job = Arc::new(self.clone());
-        let mut pending = vec![Cursor { directory: self.root, after: None, is_closed: false }];
+        let mut pending = vec![self.top()];
         let mut failed = 0;
         let mut first_failure = None;
         while let Some(cursor) = pending.pop() {
             let directory = cursor.directory;
-            let job = Arc::clone(&job);
-            let page = move |view: &View, accounts: Arc<Directory>| job.page(view, &accounts, &cursor);
-            let Page { names, changes, next } = match read(context, page).await {
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                page => page?,
-            };
+            let Page { names, changes, next, .. } = Arc::clone(&job).read_page(context, cursor).await?;
             pending.extend(next);
             let rejections = commit(context, changes).await?;
             failed += rejections.len();
@@ -143,7 +184,7 @@ impl EditTree {
         let Some((kind, first)) = first_failure else { return Ok(()) };
         let message = format!(
             "cannot change {failed} of the files, such as {first}. Remove the cause, and repeat the change with \
-             `holdfast fs acl --recursive`, which also applies it to private files and closed directories"
+             `holdfast fs acl` on those files"
         );
         Err(Failure::new(kind, ErrorCode::FileError, message).into())
     }

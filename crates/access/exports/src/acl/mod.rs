@@ -3,12 +3,12 @@
 //! A file's ACLs and mode change in separate commits, in an order in which no entry gains a permission that it has neither
 //! before nor afterwards. Repeating an edit completes one that was interrupted.
 
-mod baseline;
 mod edit;
 pub mod export;
 mod job;
 mod path;
 pub mod report;
+mod restricted;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,9 +20,10 @@ use types::{
     Request,
 };
 
-pub use self::edit::{Acls, Edit};
+pub use self::edit::{Acls, Edit, entry};
 pub use self::job::EditTree;
 pub use self::path::Walk;
+pub use self::restricted::{Audience, representative};
 use crate::ExportContext;
 
 /// Runs `read` on a linearizable view and its users and groups. If it reports that a client holds a lease, and so may

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::View;
-use types::{ADMINISTRATORS_GID, Acl, Credentials, Directory, Export, Grant, Permissions, SmbDomain};
+use types::{ADMINISTRATORS_GID, Acl, Credentials, Directory, Export, Grant, Lin, Permissions, SmbDomain, Subject};
 use vfs::{FileAcls, WINDOWS_ACL};
 use wire::v1;
 
@@ -23,6 +23,7 @@ pub fn describe(directory: &Directory, acls: &Acls) -> v1::FileAcl {
         entries: entries(acls.grants()),
         inheritable: entries(acls.inheritable().unwrap_or_default()),
         has_windows_acl: acls.has_windows_acl,
+        follows_access_list: acls.follows_list,
     }
 }
 
@@ -33,10 +34,11 @@ struct Step {
 }
 
 /// What is needed to decide what one user may do with a file: the user's credentials, the export, and the ACLs along
-/// the path.
+/// the path. [`View::permits`] decides, and the ACLs only explain its answer.
 struct Inquiry<'a> {
     directory: &'a Directory,
-    who: Credentials,
+    view: &'a View,
+    subject: Subject,
     export: Option<Export>,
     /// The directories from the export's root down to the file's parent.
     above: Vec<Step>,
@@ -68,8 +70,10 @@ pub fn check_access(
     let file = step(depth, walk.last())?;
     let is_share = export.as_ref().is_some_and(|export| export.smb_address.is_some());
     let has_control = is_share && file.acls.has_windows_acl && windows_acl_grants_control(view, &file.acls, &who)?;
-    let inquiry = Inquiry { directory, who, export, above, file, has_control };
-    Ok(v1::AccessReport { verdicts: inquiry.verdicts() })
+    let unexported = Export { root: Lin::ROOT, root_squash: false, ..Export::default() };
+    let subject = export.as_ref().unwrap_or(&unexported).subject(who);
+    let inquiry = Inquiry { directory, view, subject, export, above, file, has_control };
+    Ok(v1::AccessReport { verdicts: inquiry.verdicts()? })
 }
 
 fn windows_acl_grants_control(view: &View, acls: &Acls, who: &Credentials) -> Result<bool, ClusterError> {
@@ -88,59 +92,73 @@ fn windows_acl_grants_control(view: &View, acls: &Acls, who: &Credentials) -> Re
 }
 
 impl Inquiry<'_> {
-    fn verdicts(&self) -> Vec<v1::AccessVerdict> {
+    fn verdicts(&self) -> Result<Vec<v1::AccessVerdict>, ClusterError> {
         let is_directory = self.file.acls.is_directory();
         let container = self.above.last().filter(|_| !is_directory).unwrap_or(&self.file);
         let edit = if is_directory { WRITE_SEARCH } else { Permissions::WRITE };
         let verdicts = [
-            ("read", self.judge(&self.file, Permissions::READ, "needs read permission")),
-            ("edit", self.judge(&self.file, edit, "needs write permission")),
-            ("create", self.judge(container, WRITE_SEARCH, "needs write permission on the directory")),
-            ("rename", self.removal()),
-            ("delete", self.removal()),
-            ("change-permissions", self.ownership()),
+            ("read", self.judge(&self.file, Permissions::READ, "needs read permission")?),
+            ("edit", self.judge(&self.file, edit, "needs write permission")?),
+            ("create", self.judge(container, WRITE_SEARCH, "needs write permission on the directory")?),
+            ("rename", self.removal()?),
+            ("delete", self.removal()?),
+            ("change-permissions", self.obstacle(Permissions::WRITE)?.unwrap_or_else(|| self.ownership())),
         ];
-        let conclude = |(action, verdict): (&str, v1::AccessVerdict)| v1::AccessVerdict {
-            action: action.to_owned(),
-            ..self.obstacle(action != "read").unwrap_or(verdict)
-        };
-        verdicts.into_iter().map(conclude).collect()
+        let name =
+            |(action, verdict): (&str, v1::AccessVerdict)| v1::AccessVerdict { action: action.to_owned(), ..verdict };
+        Ok(verdicts.into_iter().map(name).collect())
     }
 
-    /// Returns the denial that applies whatever the file's own permissions are: a directory above it that the user
-    /// cannot enter or, for a change, a read-only export.
-    fn obstacle(&self, is_change: bool) -> Option<v1::AccessVerdict> {
-        let search = |step| self.judge(step, Permissions::EXECUTE, "cannot enter this directory");
-        self.above.iter().map(search).find(|verdict| !verdict.allowed).or_else(|| {
-            let export = self.export.as_ref().filter(|export| is_change && export.read_only)?;
-            Some(ruling(&self.file, false, &format!("export {:?} is read-only", export.name)))
-        })
+    /// Returns the denial that applies whatever the file's own permissions are: an access list, a directory above it that the
+    /// user cannot enter or, for a change, a read-only export.
+    fn obstacle(&self, wanted: Permissions) -> Result<Option<v1::AccessVerdict>, ClusterError> {
+        let lists = self.view.access_lists()?;
+        for step in self.above.iter().chain([&self.file]) {
+            match lists.limit(step.acls.file.lin, &self.subject) {
+                limit if limit.contains(wanted) => {}
+                Permissions::NONE => return Ok(Some(ruling(step, false, "the access list does not admit the user"))),
+                _ => return Ok(Some(ruling(step, false, "the access list lets the user only read"))),
+            }
+        }
+        for step in &self.above {
+            if !self.view.permits(&self.subject, step.acls.file.lin, Permissions::EXECUTE)? {
+                return Ok(Some(self.by_entry(step, Permissions::EXECUTE, false, "cannot enter this directory")));
+            }
+        }
+        let export = self.export.as_ref().filter(|export| export.read_only && wanted.contains(Permissions::WRITE));
+        Ok(export.map(|export| ruling(&self.file, false, &format!("export {:?} is read-only", export.name))))
     }
 
-    fn judge(&self, step: &Step, wanted: Permissions, reason: &str) -> v1::AccessVerdict {
-        let Acls { file, access, .. } = &step.acls;
-        let grant = self.who.deciding_grant(file, access.as_ref(), wanted);
+    fn judge(&self, step: &Step, wanted: Permissions, reason: &str) -> Result<v1::AccessVerdict, ClusterError> {
+        let is_read_only = self.subject.read_only && wanted.contains(Permissions::WRITE);
+        let allowed = !is_read_only && self.view.permits(&self.subject, step.acls.file.lin, wanted)?;
+        let obstacle = if allowed { None } else { self.obstacle(wanted)? };
+        Ok(obstacle.unwrap_or_else(|| self.by_entry(step, wanted, allowed, reason)))
+    }
+
+    fn by_entry(&self, step: &Step, wanted: Permissions, allowed: bool, reason: &str) -> v1::AccessVerdict {
+        let grant = self.subject.credentials.deciding_grant(&step.acls.file, step.acls.access.as_ref(), wanted);
         v1::AccessVerdict {
             entry: Some(entry(self.directory, grant, step.acls.is_executable())),
-            ..ruling(step, self.who.may(file, access.as_ref(), wanted), reason)
+            ..ruling(step, allowed, reason)
         }
     }
 
-    fn removal(&self) -> v1::AccessVerdict {
-        let Some(parent) = self.above.last() else { return ruling(&self.file, false, "it is the top directory") };
-        let verdict = self.judge(parent, WRITE_SEARCH, "needs write permission on the directory");
-        if verdict.allowed && self.who.check_sticky(&parent.acls.file, &self.file.acls.file).is_err() {
-            return ruling(parent, false, "the directory's sticky bit allows it only to the owner");
+    fn removal(&self) -> Result<v1::AccessVerdict, ClusterError> {
+        let Some(parent) = self.above.last() else { return Ok(ruling(&self.file, false, "it is the top directory")) };
+        let verdict = self.judge(parent, WRITE_SEARCH, "needs write permission on the directory")?;
+        if verdict.allowed && self.subject.credentials.check_sticky(&parent.acls.file, &self.file.acls.file).is_err() {
+            return Ok(ruling(parent, false, "the directory's sticky bit allows it only to the owner"));
         }
-        verdict
+        Ok(verdict)
     }
 
     fn ownership(&self) -> v1::AccessVerdict {
         let trusts_admins =
             self.export.as_ref().is_some_and(|export| !export.root_squash && export.smb_address.is_some());
-        if self.who.owns(&self.file.acls.file) {
+        if self.subject.credentials.owns(&self.file.acls.file) {
             ruling(&self.file, true, "the owner and root may")
-        } else if trusts_admins && self.who.is_in_group(ADMINISTRATORS_GID) {
+        } else if trusts_admins && self.subject.credentials.is_in_group(ADMINISTRATORS_GID) {
             ruling(&self.file, true, "a file admin acts as root, but only over SMB")
         } else if self.has_control {
             ruling(&self.file, true, "the Windows ACL allows it, but only over SMB")

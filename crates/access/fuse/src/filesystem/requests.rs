@@ -102,6 +102,9 @@ impl fuser::Filesystem for Filesystem {
             call.changing(),
             reply,
             |fs| {
+                if fh.is_none() {
+                    fs.check_server_change(ino).await?;
+                }
                 let set = Box::pin(fs.set_attributes(ino, fh, changes, caller, clears_set_id));
                 fs.change(Some(fs.node(ino)?), set).await
             },
@@ -392,6 +395,7 @@ impl fuser::Filesystem for Filesystem {
         serve!(call, reply, |fs| {
             let node = fs.node(ino)?;
             let name = fs.stored_xattr_name(node, name?).await?;
+            fs.check_server_change(ino).await?;
             fs.vfs.remove_xattr(node, name).await
         });
     }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use fuser::INodeNo;
 use icu_normalizer::{ComposingNormalizerBorrowed, DecomposingNormalizerBorrowed};
 use rustix::io::Errno;
-use types::{AttributeChanges, Credentials, Name, XattrMode};
-use vfs::{NewFile, Node, Result, WINDOWS_ACL};
+use types::{AttributeChanges, Credentials, Name, Permissions, XattrMode};
+use vfs::{NewFile, Node, Relay, Requester, Result, WINDOWS_ACL};
 
 use super::State;
 use super::call::Process;
@@ -60,12 +60,31 @@ impl State {
         Ok(*changes == AttributeChanges::default())
     }
 
+    /// Refuses a change that a file server makes by its own authority, if an access list lets its client only read. The server
+    /// has checked nothing but the inode's ACL.
+    pub(super) async fn check_server_change(&self, ino: INodeNo) -> Result<()> {
+        let relay = Requester::current().and_then(|requester| requester.relay).filter(|relay| !relay.is_confined);
+        let (Some(relay @ Relay { uid: Some(uid), .. }), Some(export)) = (relay, self.export.clone()) else {
+            return Ok(());
+        };
+        let node = self.node(ino)?;
+        let credentials = Credentials::new(uid, Credentials::NOBODY.gid);
+        let client = Requester { export, credentials, relay: Some(Relay { is_confined: true, ..relay }), caller: None };
+        let check = |wanted| client.clone().scope(Box::pin(self.vfs.check_limit(node, wanted)));
+        let Err(refusal) = check(Permissions::WRITE).await else { return Ok(()) };
+        // A client that may not even read by its account has reached the inode through groups that only the server knows.
+        match check(Permissions::READ).await {
+            Err(error) if error.0 == Errno::ACCESS => Ok(()),
+            _ => Err(refusal),
+        }
+    }
+
     pub(super) async fn find_xattr(&self, node: Node, name: Bytes) -> Result<Option<Bytes>> {
         if self.is_for_server && name == WINDOWS_ACL {
             return Box::pin(self.vfs.windows_acl(node)).await.map(Some);
         }
         let name = self.stored_xattr_name(node, name).await?;
-        self.vfs.find_xattr(node, &name).await
+        self.vfs.shown_xattr(node, &name).await
     }
 
     pub(super) async fn set_xattr(
@@ -77,6 +96,7 @@ impl State {
         by: &Credentials,
     ) -> Result<()> {
         let node = self.node(ino)?;
+        self.check_server_change(ino).await?;
         if self.is_for_server && name == WINDOWS_ACL {
             let result = self.change(Some(node), Box::pin(self.vfs.set_windows_acl(node, value))).await;
             // The kernel caches the mode and the POSIX ACLs.

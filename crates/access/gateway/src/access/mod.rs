@@ -94,9 +94,20 @@ impl Access {
         if self.caller.is_blocked {
             return Ok(Permissions::NONE);
         }
-        let acl = if stat.attributes.xattrs == 0 { None } else { self.with_acl(stat.node, Acl::ACCESS).await?.1 };
-        let acl = acl.and_then(|value| Acl::decode(&value));
-        Ok(self.credentials().permissions(&stat.attributes, acl.as_ref()))
+        let Some(subject) = self.subject().cloned() else {
+            return Ok(Credentials::ROOT.permissions(&stat.attributes, None));
+        };
+        let file = stat.attributes.clone();
+        let lin = stat.node.lin;
+        let read = move |view: namespace::View| -> Result<Permissions, namespace::Failure> {
+            let stored = if file.xattrs == 0 { None } else { control::optional(view.xattr(lin, &Acl::ACCESS.into()))? };
+            let acl = match stored.and_then(|value| Acl::decode(&value)) {
+                Some(acl) => Some(view.access_lists()?.expand(acl)),
+                None => None,
+            };
+            Ok(subject.credentials.permissions(&file, acl.as_ref()) & view.access_limit(&subject, lin)?)
+        };
+        Box::pin(self.read_state(stat.node, Rows::OfInode, read)).await
     }
 
     /// Returns whether an inode is in a snapshot or a read-only export.

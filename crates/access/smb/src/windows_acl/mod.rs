@@ -84,6 +84,7 @@ impl WindowsAcls for Sids {
         }
         let rights = Translator::new(self, file, users).translate(&new).map_err(|refusal| refusal.to_string())?;
         Ok(Some(AclUpdate {
+            is_protected: new.control & DACL_PROTECTED != 0,
             access: Scope::Access.acl(file, &rights.access),
             default: rights.default.map(|default| Scope::Default.acl(file, &default)),
         }))

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Attributes, Credentials, Permissions};
+use crate::{AccessLists, Attributes, Credentials, Permissions};
 
 const VERSION: [u8; 4] = 2_u32.to_le_bytes();
 const USER_OBJ: u16 = 0x01;
@@ -35,6 +35,11 @@ pub enum Trustee {
 }
 
 impl Trustee {
+    /// Returns whether the entry has the ID of a user or group.
+    pub const fn is_named(self) -> bool {
+        matches!(self, Self::User(_) | Self::Group(_))
+    }
+
     /// Returns whether the ACL's mask limits the entry.
     const fn is_masked(self) -> bool {
         !matches!(self, Self::Owner | Self::Everyone)
@@ -74,6 +79,14 @@ impl Entry {
             Trustee::Group(gid) => Self::new(GROUP, gid, permissions),
             Trustee::Everyone => Self::new(OTHER, NO_ID, permissions),
         }
+    }
+
+    const fn is_named(&self) -> bool {
+        matches!(self.tag, USER | GROUP)
+    }
+
+    fn alias(&self) -> Option<u32> {
+        Some(u32::from_le_bytes(self.id)).filter(|id| self.tag == GROUP && AccessLists::ALIASES.contains(id))
     }
 
     const fn trustee(&self) -> Option<Trustee> {
@@ -181,6 +194,47 @@ impl Acl {
         self
     }
 
+    /// Returns the alias of an [access list](AccessLists), if the ACL has one.
+    pub fn alias(&self) -> Option<u32> {
+        self.0.iter().find_map(Entry::alias)
+    }
+
+    /// Replaces the alias of an access list by the users and groups that `entries_of` returns for it. The ACL's own entry for
+    /// one of them prevails. An unknown alias stays, as a group without members.
+    #[must_use]
+    pub fn expanded<'a>(mut self, entries_of: impl FnOnce(u32) -> Option<&'a [Grant]>) -> Self {
+        let Some(alias) = self.0.iter().copied().find(|entry| entry.alias().is_some()) else { return self };
+        let Some(listed) = alias.alias().and_then(entries_of) else { return self };
+        let granted = Permissions::of_bits(alias.permissions.into());
+        let named = listed.iter().filter(|grant| grant.trustee.is_named());
+        self.0.retain(|entry| *entry != alias);
+        self.0.extend(named.map(|grant| Entry::of(grant.trustee, grant.permissions & granted)));
+        self.sorted()
+    }
+
+    /// Returns what to store for an ACL that a client sets, which was `shown` the expansion of `stored`. The alias stays if
+    /// the users and groups are unchanged, as they are when a program copies the ACL to a file's new version.
+    #[must_use]
+    pub fn keeping_alias(mut self, stored: &Self, shown: &Self) -> Self {
+        if stored.alias().is_none() || !self.has(MASK) || !self.named().eq(shown.named()) {
+            return self;
+        }
+        self.0.retain(|entry| !entry.is_named());
+        self.0.extend(stored.named());
+        self.sorted()
+    }
+
+    fn named(&self) -> impl Iterator<Item = Entry> {
+        self.0.iter().copied().filter(Entry::is_named)
+    }
+
+    /// Puts the entries in the order that Linux demands. Of several for one trustee, the first stays.
+    fn sorted(mut self) -> Self {
+        self.0.sort_by_key(|entry| (entry.tag, u32::from_le_bytes(entry.id)));
+        self.0.dedup_by_key(|entry| (entry.tag, entry.id));
+        self
+    }
+
     /// Runs the access check algorithm of `acl(5)` for a caller that does not own the file. The mask and the other entry are
     /// taken from the file's mode, which a `chmod` updates first below format level 3.
     pub(super) fn allows(&self, who: &Credentials, file: &Attributes, wanted: Permissions) -> bool {
@@ -258,6 +312,17 @@ mod tests {
         let built = Acl::from_grants(&[grant(Trustee::User(9), "---"), grant(Trustee::Everyone, "r--")]);
         assert_eq!(built.mode(), 0o044);
         assert!(built.grants(0o044).contains(&grant(Trustee::OwningGroup, "---")));
+    }
+
+    #[test]
+    fn alias_stands_for_its_list_until_the_entries_are_edited() {
+        let stored = Acl::from_grants(&[grant(Trustee::Group(AccessLists::ALIASES.start), "rwx")]);
+        let list = [grant(Trustee::Group(7), "rwx"), grant(Trustee::User(5), "r-x"), grant(Trustee::Everyone, "r-x")];
+        let shown = stored.clone().expanded(|_| Some(list.as_slice()));
+        assert_eq!(shown, Acl::from_grants(&list[..2]));
+        assert_eq!(stored.clone().expanded(|_| None), stored);
+        assert_eq!(shown.clone().with_mode(0o640).keeping_alias(&stored, &shown), stored.clone().with_mode(0o640));
+        assert_eq!(Acl::from_grants(&list[..1]).keeping_alias(&stored, &shown).alias(), None);
     }
 
     #[test]

@@ -259,6 +259,13 @@ impl Directory {
         }
     }
 
+    /// Returns the asserted groups that the cluster knows, and that the account with the asserted UID is not in.
+    pub fn unconfirmed_groups(&self, asserted: &Credentials) -> Vec<u32> {
+        let Some(account) = self.credentials.get(&asserted.uid) else { return Vec::new() };
+        let groups = asserted.groups.iter().copied().chain([asserted.gid]);
+        groups.filter(|gid| self.groups.names.contains_key(gid) && !account.is_in_group(*gid)).collect()
+    }
+
     /// Parses `user:NAME`, `group:NAME`, `everyone`, `owner` or `owning-group`.
     ///
     /// # Errors

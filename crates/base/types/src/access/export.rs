@@ -50,6 +50,9 @@ pub struct Export {
     /// Whether a writer that is suspected of being ransomware is blocked automatically.
     #[serde(rename = "blocks_suspects", default, skip_serializing_if = "crate::encoding::is_default")]
     pub block_suspects: bool,
+    /// Whether its clients can neither list nor read snapshots.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub no_snapshots: bool,
 }
 
 /// An export without a name or a directory, which has the settings that `holdfast export create` uses without options.
@@ -71,6 +74,7 @@ impl Default for Export {
             audit_reads: false,
             blocked: Vec::new(),
             block_suspects: false,
+            no_snapshots: false,
         }
     }
 }
@@ -125,7 +129,15 @@ impl Export {
     /// Returns the subject for a request that asserts `credentials`.
     pub fn subject(&self, credentials: Credentials) -> Subject {
         let credentials = if self.root_squash { credentials.squashed() } else { credentials };
-        Subject { root: self.root, read_only: self.read_only, credentials, principal: None, skips_ancestors: false }
+        Subject {
+            root: self.root,
+            read_only: self.read_only,
+            credentials,
+            principal: None,
+            skips_ancestors: false,
+            hides_snapshots: self.no_snapshots,
+            unconfirmed_groups: Vec::new(),
+        }
     }
 }
 
@@ -144,6 +156,12 @@ pub struct Subject {
     /// an NFS file handle.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub skips_ancestors: bool,
+    /// Whether snapshots appear not to exist.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub hides_snapshots: bool,
+    /// The groups of the cluster that the caller's host asserts, but that its account is not in. Access lists ignore them.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub unconfirmed_groups: Vec<u32>,
 }
 
 #[cfg(test)]

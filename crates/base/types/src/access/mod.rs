@@ -7,6 +7,7 @@ pub(crate) mod blocklist;
 pub(crate) mod credentials;
 pub(crate) mod directory;
 pub(crate) mod export;
+pub(crate) mod list;
 pub(crate) mod network;
 pub(crate) mod permission;
 pub(crate) mod smb;

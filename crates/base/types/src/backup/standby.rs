@@ -5,8 +5,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccountHistory, Blocklist, ClusterId, Condition, Content, Export, FormerId, ImportLock, Lin, LocalGroup, LocalUser,
-    Name, Record, RecordUpdate, SnapshotId, Timestamp,
+    AccessLists, AccountHistory, Blocklist, ClusterId, Condition, Content, Export, FormerId, ImportLock, Lin,
+    LocalGroup, LocalUser, Name, Record, RecordUpdate, SnapshotId, Timestamp,
 };
 
 /// The role of a cluster that is not a primary. The record exists only together with [`ImportLock::RECOVERY`], and needs
@@ -41,12 +41,13 @@ impl ClusterRole {
     /// The name of the only record.
     pub const NAME: &'static str = "cluster";
     /// The kinds of records that a standby keeps equal to those of the primary's last backup, like its quotas.
-    pub const MIRRORED_KINDS: [&'static str; 7] = [
+    pub const MIRRORED_KINDS: [&'static str; 8] = [
         LocalGroup::KIND,
         LocalUser::KIND,
         FormerId::KIND,
         AccountHistory::KIND,
         Blocklist::KIND,
+        AccessLists::KIND,
         Export::KIND,
         "share link",
     ];

@@ -100,7 +100,7 @@ impl OperationError {
             Self::InUse { .. } | Self::SnapshotPinned { .. } => Errno::EBUSY,
             Self::OverQuota { .. } => Errno::EDQUOT,
             // `mv` falls back to copying, and the copy has no quotas.
-            Self::CrossesQuota { .. } | Self::QuotaTooDeep { .. } => Errno::EXDEV,
+            Self::CrossesQuota { .. } | Self::CrossesAccessList { .. } | Self::QuotaTooDeep { .. } => Errno::EXDEV,
             Self::NoQuota { .. } => Errno::ESRCH,
             Self::TooManyOpenHandles { .. } | Self::TooManyPins { .. } => Errno::ENFILE,
             Self::Locked { .. } => Errno::EAGAIN,

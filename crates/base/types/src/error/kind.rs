@@ -78,6 +78,7 @@ impl OperationError {
             | Self::NoRecoveryKit { .. }
             | Self::TimeNotAccepted { .. }
             | Self::CrossesQuota { .. }
+            | Self::CrossesAccessList { .. }
             | Self::TooManyOpenHandles { .. }
             | Self::TailFull { .. }
             | Self::RangeChanged { .. }

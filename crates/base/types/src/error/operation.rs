@@ -370,4 +370,7 @@ pub enum OperationError {
     /// proposes the request again.
     #[error("another client has reserved the rest of the quota of {account}: retry")]
     Reserved { account: Account },
+    /// A client's link or rename would take an inode into or out of a directory with an access list (`EXDEV`).
+    #[error("cannot move or link inode {lin} between directories with different access lists: copy it instead")]
+    CrossesAccessList { lin: Lin },
 }

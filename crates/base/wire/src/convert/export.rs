@@ -10,8 +10,8 @@ use crate::{InvalidMessage, v1};
 // The record of an export does not store its status, its etag or `allow`.
 message!(
     Export: name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt,
-    smb_no_caching, audit_reads, blocked, block_suspects;
-    blank: current_path, etag, smb_node, smb_problem, smb_warning, allow, acl_job
+    smb_no_caching, audit_reads, blocked, block_suspects, no_snapshots;
+    blank: current_path, etag, smb_node, smb_problem, smb_warning, allow, acl_job, has_access_list
 );
 
 field!(Network as String, |network| network.to_string(), |field, text| address(field, &text));
@@ -99,6 +99,7 @@ mod tests {
             audit_reads: true,
             blocked: vec!["192.0.2.7".parse().unwrap()],
             block_suspects: true,
+            no_snapshots: true,
         };
         let request = v1::CreateExportRequest::from(v1::Export::from(export.clone()));
         assert_eq!(Export::try_from(&v1::Export::from(request)).unwrap(), export);

@@ -33,6 +33,8 @@ impl Client {
         update_export(UpdateExportRequest) -> Export = exports.update, "update the export";
         /// Returns an export.
         get_export(GetExportRequest) -> Export = exports.get, "get the export";
+        /// Returns what a mount needs to apply the access lists.
+        resolve_access(ResolveAccessRequest) -> ResolveAccessResponse = exports.resolve_access, "read the access lists";
         /// Deletes an export, but not its files.
         delete_export(DeleteExportRequest) -> DeleteExportResponse = exports.delete, "delete the export";
         /// Creates a user and obtains its first certificate.

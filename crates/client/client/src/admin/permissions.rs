@@ -10,5 +10,7 @@ impl Client {
         set_acl(SetAclRequest) -> SetAclResponse = permissions.set_acl, "change the permissions";
         /// Reports what a user may do with a file, and which entry decides.
         check_access(CheckAccessRequest) -> AccessReport = permissions.check_access, "check the access";
+        /// Reports what a recursive change of an ACL would do.
+        preview_acl(PreviewAclRequest) -> PreviewAclResponse = permissions.preview_acl, "preview the change";
     }
 }

@@ -22,6 +22,8 @@ pub struct Recalls {
     pub epoch: u64,
     /// Up to 1,024 outstanding recalls. Each is reported until its release has been applied.
     pub recalls: Vec<Recall>,
+    /// The version of the access lists, which the client must have before it answers the recalls.
+    pub access_version: u64,
 }
 
 /// A change for [`Session::replay_logged`].
@@ -133,8 +135,9 @@ impl Session {
     pub async fn poll_recalls(&self) -> Result<Recalls, ClientError> {
         let request = v1::PollRecallsRequest { session: self.id().0 };
         let response = call!(self.client(), "poll for recalls", leases.poll_recalls(request)).await;
-        let v1::PollRecallsResponse { epoch, recalls } = response.map_err(|error| self.or_expired(error))?;
-        Ok(Recalls { epoch, recalls: recalls.into_iter().map(Into::into).collect() })
+        let v1::PollRecallsResponse { epoch, recalls, access_version } =
+            response.map_err(|error| self.or_expired(error))?;
+        Ok(Recalls { epoch, access_version, recalls: recalls.into_iter().map(Into::into).collect() })
     }
 
     /// Asks for the allowance `generation`, and for room at a place. A new generation replaces the current one, all of whose

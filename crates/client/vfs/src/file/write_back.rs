@@ -298,6 +298,7 @@ impl Vfs {
             // The export may have become read-only since. The allowance that covered the writes outlasts that.
             let export = local.attachment.as_ref()?;
             let who = export.effective(writer.credentials.clone());
+            self.is_known_as_listed(&who, types::Permissions::WRITE).then_some(())?;
             who.may_access_data(file, self.cached_acl(file)?.as_ref(), types::Permissions::WRITE).then_some(())?;
         }
         let version = self.version(file);

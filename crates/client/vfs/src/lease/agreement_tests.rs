@@ -307,6 +307,8 @@ impl History {
             credentials: who.clone(),
             principal: None,
             skips_ancestors: false,
+            hides_snapshots: false,
+            unconfirmed_groups: Vec::new(),
         };
         let result = self.cluster.log(self.session, Some(subject), now, change.clone());
         assert!(result.is_ok(), "{who} made {change:?}: {result:?}");

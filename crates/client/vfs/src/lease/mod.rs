@@ -351,10 +351,14 @@ impl Vfs {
         if !is_writable || self.stopped_by().is_some() || !self.has_allowance().await {
             return None;
         }
+        let who = self.credentials();
+        if let Some(who) = &who {
+            self.is_listed(who, types::Permissions::WRITE).await.then_some(())?;
+        }
         self.acquire(directory, LeaseMode::Exclusive).await.then_some(())?;
         self.wait_for_room().await.ok()?;
         self.current_attributes(Node::head(lin)).await.ok()?;
-        if self.credentials().is_some() {
+        if who.is_some() {
             // Cache the ACL for the permission check.
             self.access_acl(Node::head(lin)).await.ok()?;
         }
@@ -377,6 +381,7 @@ impl Vfs {
         let time = self.now();
         let mut change = change.clone();
         if let Some(who) = &who {
+            self.lists_permit(who, &change).then_some(())?;
             local.tree.authorize(who, &mut change, |inode| self.cached_acl(inode), time)?;
         }
         if let Change::Create(Create { lin, inode, open, .. }) = &mut change {

@@ -78,12 +78,13 @@ impl Vfs {
         if session.id() != epoch.session {
             return Ok(None);
         }
-        let Recalls { epoch: number, recalls } = match session.poll_recalls().await {
+        let Recalls { epoch: number, recalls, access_version } = match session.poll_recalls().await {
             Err(error) if error.code() == ErrorCode::NoSession => return Ok(None),
             result => result?,
         };
         let attachment = self.client.current_attachment().await?;
         self.learn_attachment(attachment);
+        self.learn_access_version(access_version).await?;
         Ok((number == epoch.number).then_some(recalls))
     }
 

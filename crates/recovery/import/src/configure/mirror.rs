@@ -7,13 +7,14 @@ use control::secrets::SharedSecret;
 use namespace::{StoreError, View};
 use repo::{Listed, Repository};
 use serde_json::Value;
+use types::encoding::Feature;
 use types::{
-    ClusterId, ClusterRole, Condition, Export, Issuance, LocalUser, Operation, Quota, QuotaOperation, Record,
-    RecordUpdate, RecordWrite, Stored, User,
+    AccessLists, ClusterId, ClusterRole, Condition, Export, Issuance, LocalUser, Operation, Quota, QuotaOperation,
+    Record, RecordUpdate, RecordWrite, Stored, User,
 };
 
 use super::links;
-use super::records::saved_records;
+use super::records::{needs_access_lists, saved_records};
 use super::withdrawals::own_admins;
 use crate::grant::Grant;
 use crate::job::Job;
@@ -101,6 +102,7 @@ async fn mirror_quotas(context: &ImportContext, saved: &Configuration) -> Result
 
 /// The records of this cluster that influence what is written.
 struct Local {
+    has_access_lists: bool,
     exports: Vec<Stored<Export>>,
     accounts: Vec<Stored<LocalUser>>,
     users: Vec<Stored<User>>,
@@ -108,11 +110,15 @@ struct Local {
 
 impl Local {
     fn read(view: &View) -> Result<Self, StoreError> {
-        Ok(Self { exports: view.records()?, accounts: view.records()?, users: view.records()? })
+        let has_access_lists = cluster::format_level::is_enabled(view, Feature::AccessLists)?;
+        Ok(Self { has_access_lists, exports: view.records()?, accounts: view.records()?, users: view.records()? })
     }
 
     /// Returns the documents of a kind by name. An export keeps the SMB address that it has in this cluster.
     fn wanted(&self, saved: &Configuration, kind: &str) -> BTreeMap<String, Value> {
+        if matches!(kind, AccessLists::KIND | Export::KIND) && !self.has_access_lists && needs_access_lists(saved) {
+            return BTreeMap::new();
+        }
         if kind != Export::KIND {
             let records = saved.records.iter().filter(|record| record.kind == kind);
             let documents =

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use backup::{BILLING_SETTINGS, Configuration, NOTIFICATION, SHARE_FIGURES, SHARE_LINK, SavedRecord};
-use control::optional;
 use control::secrets::{NotificationSecret, SharedSecret};
+use control::{By, optional};
+use types::encoding::Feature;
 use types::{
-    Condition, DomainAccount, Export, FloatingAddress, LocalGroup, LocalUser, Login, Record, RecordUpdate, RecordWrite,
-    SmbDomain, User,
+    AccessLists, Condition, DomainAccount, Export, FloatingAddress, LocalGroup, LocalUser, Login, Record, RecordUpdate,
+    RecordWrite, SmbDomain, User,
 };
 
 use super::{Configurer, FirstId};
@@ -23,7 +24,39 @@ pub fn saved_records<R: Record>(saved: &Configuration) -> impl Iterator<Item = (
     records.filter_map(|record| Some((record.name.as_str(), serde_json::from_str(&record.json()).ok()?)))
 }
 
+/// Returns whether the saved exports have restrictions that only a cluster with [`Feature::AccessLists`] enforces. Another
+/// cluster must not serve them.
+pub fn needs_access_lists(saved: &Configuration) -> bool {
+    saved.records.iter().any(|record| record.kind == AccessLists::KIND)
+        || saved_records::<Export>(saved).any(|(_, export)| export.no_snapshots)
+}
+
 impl Configurer<'_> {
+    /// Adds the access lists of the directories that have none yet. Returns whether the exports may follow.
+    async fn add_access_lists(&mut self, saved: &Configuration) -> Result<bool, ImportError> {
+        if !needs_access_lists(saved) {
+            return Ok(true);
+        }
+        if !self.context.state.read(|view| cluster::format_level::is_enabled(&view, Feature::AccessLists)).await? {
+            let level = Feature::AccessLists.level();
+            self.job.warn(format!(
+                "the exports were not restored, because their access lists need format level {level}: run `holdfast cluster \
+                 upgrade --to {level}`, and create them again"
+            ));
+            return Ok(false);
+        }
+        let restored = saved_records::<AccessLists>(saved).next().map(|(_, lists)| lists).unwrap_or_default();
+        let add = move |lists: &mut AccessLists| {
+            for (alias, list) in &restored.by_alias {
+                if lists.of(list.directory).is_none() {
+                    lists.by_alias.entry(*alias).or_insert_with(|| list.clone());
+                }
+            }
+        };
+        self.context.state.update(AccessLists::NAME, By::NODE, add).await?;
+        Ok(true)
+    }
+
     /// Adds the records that the new cluster does not have yet.
     pub(super) async fn add_records(
         &mut self,
@@ -42,10 +75,13 @@ impl Configurer<'_> {
         }
         let addresses = self.choose_addresses(saved);
         let has_domain = Box::pin(self.add_accounts(saved, secrets)).await?;
+        let keeps_exports = Box::pin(self.add_access_lists(saved)).await?;
         let is_wanted = |record: &&SavedRecord| match record.kind.as_str() {
             // These have been restored with the users and the accounts.
             User::KIND | LocalUser::KIND | LocalGroup::KIND | Login::KIND | SmbDomain::KIND | FirstId::KIND => false,
             DomainAccount::KIND => has_domain,
+            AccessLists::KIND => false,
+            Export::KIND => keeps_exports,
             FloatingAddress::KIND => addresses.contains(record.name.as_str()),
             NOTIFICATION | NotificationSecret::KIND => notifications.contains(record.name.as_str()),
             SHARE_LINK | SHARE_FIGURES => keeps_links,

@@ -1,7 +1,9 @@
 //! The permissions that each change needs.
 
 use std::cell::Cell;
+use std::sync::Arc;
 
+use types::encoding::Feature;
 use types::{
     ACQUIRED_LEASES_MAX, Append, Attributes, Change, CloneRange, Create, FileKind, LeaseMode, Lin, Name,
     OperationError, Permissions, Rename, Revision, Rewrite, Subject, Timestamp,
@@ -19,8 +21,18 @@ pub fn authorize_change(tx: &mut Transaction<'_>, subject: &Subject, change: &Ch
     let mut change = change.clone();
     let cost = Cell::new(0);
     let now = tx.client_time.unwrap_or(tx.leader_clock);
-    let guard = Guard { session: tx.caller, ..Guard::new(&*tx, ReadPoint::Head, subject, &cost)? };
-    let result = guard.change(&mut change, now);
+    let has_former_rules = !subject.credentials.is_root() && tx.format_level()? < Feature::AccessLists.level();
+    let guard = Guard { session: tx.caller, has_former_rules, ..Guard::new(&*tx, ReadPoint::Head, subject, &cost)? };
+    let mut result = guard.change(&mut change, now);
+    // A lease holder has reported a logged change as successful, perhaps just before it learned of a narrower list.
+    let is_logged = tx.client_time.is_some();
+    if is_logged
+        && matches!(result, Err(Failure::Rejected(_)))
+        && let Some(former) = guard.lists.former(tx.leader_clock)
+    {
+        result = Guard { lists: Arc::new(former), ..guard.clone() }.change(&mut change, now);
+    }
+    drop(guard);
     tx.budget.charge(cost.get());
     result?;
     // Another session's unpublished block holds data that the subject has no right to read.
@@ -38,6 +50,9 @@ impl Guard<'_> {
             Change::Link { lin, parent, name } => {
                 let Protected { attributes, acl } = self.authorize(*lin, Need::Attributes)?;
                 self.add_entry(*parent, name)?;
+                if attributes.nlink > 0 {
+                    self.check_same_lists(*lin, *parent)?;
+                }
                 Ok(who.check_link(&attributes, acl.as_ref())?)
             }
             Change::Remove { parent, name, .. } => self.remove_entry(*parent, name).map(drop),
@@ -56,7 +71,8 @@ impl Guard<'_> {
             Change::Rewrite(Rewrite { lin, .. }) => self.rewrite(*lin),
             Change::Clone(CloneRange { from, snapshot, to, mtime, .. }) => {
                 let point = snapshot.map_or(ReadPoint::Head, |id| ReadPoint::At(Revision(id.0)));
-                Guard::new(self.rows, point, self.subject, self.cost)?.authorize(*from, Need::Read)?;
+                let source = Guard::new(self.rows, point, self.subject, self.cost)?;
+                Guard { has_former_rules: self.has_former_rules, ..source }.authorize(*from, Need::Read)?;
                 self.write(*to, mtime, now)
             }
             Change::OpenHandle { lin } | Change::Lock { lin, .. } => self.authorize(*lin, Need::Open).map(drop),
@@ -86,11 +102,13 @@ impl Guard<'_> {
     /// Removes the directories that the subject may not search or, for an exclusive lease, change.
     fn retain_leasable(&self, directories: &mut Vec<Lin>, mode: LeaseMode) -> Result<(), Failure> {
         for lin in std::mem::take(directories).into_iter().take(ACQUIRED_LEASES_MAX) {
-            match self.authorize(lin, Need::Search) {
-                Ok(directory) if mode == LeaseMode::Shared || self.change_entry(&directory, None).is_ok() => {
-                    directories.push(lin);
-                }
-                Ok(_) | Err(Failure::Rejected(_)) => {}
+            let checked = self.authorize(lin, Need::Search).and_then(|directory| match mode {
+                LeaseMode::Shared => Ok(()),
+                LeaseMode::Exclusive => self.change_entry(&directory, None),
+            });
+            match checked {
+                Ok(()) => directories.push(lin),
+                Err(Failure::Rejected(_)) => {}
                 Err(failed) => return Err(failed),
             }
         }
@@ -109,6 +127,10 @@ impl Guard<'_> {
         let source = self.remove_entry(rename.from_parent, &rename.from_name)?;
         let (_, target) = self.replace_entry(rename.to_parent, &rename.to_name)?;
         let exchanged = target.filter(|_| rename.mode == types::RenameMode::Exchange);
+        if rename.from_parent != rename.to_parent {
+            self.check_same_lists(source.attributes.lin, rename.to_parent)?;
+            exchanged.iter().try_for_each(|target| self.check_same_lists(target.attributes.lin, rename.from_parent))?;
+        }
         // Moving a directory to another parent changes its `..` entry.
         for moved in std::iter::once(source).chain(exchanged) {
             if moved.attributes.kind == FileKind::Directory && rename.from_parent != rename.to_parent {
@@ -149,10 +171,11 @@ impl Guard<'_> {
         Ok((directory, entry.map(|entry| self.inode(entry.lin)).transpose()?))
     }
 
-    fn change_entry(&self, directory: &Protected, existing: Option<&Protected>) -> Result<(), OperationError> {
+    fn change_entry(&self, directory: &Protected, existing: Option<&Protected>) -> Result<(), Failure> {
         self.check_writable()?;
+        self.check_lists(&directory.attributes, Need::Write)?;
         let existing = existing.map(|file| &file.attributes);
-        self.subject.credentials.check_entry_change(&directory.attributes, directory.acl.as_ref(), existing)
+        Ok(self.subject.credentials.check_entry_change(&directory.attributes, directory.acl.as_ref(), existing)?)
     }
 
     fn require(&self, Protected { attributes, acl }: &Protected, wanted: Permissions) -> Result<(), OperationError> {
@@ -166,6 +189,7 @@ impl Guard<'_> {
     fn modify(&self, lin: Lin) -> Result<Protected, Failure> {
         let inode = self.authorize(lin, Need::Attributes)?;
         self.check_writable()?;
+        self.check_lists(&inode.attributes, Need::Write)?;
         Ok(inode)
     }
 

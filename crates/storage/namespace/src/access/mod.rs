@@ -1,4 +1,4 @@
-//! Authorization of a [`Subject`]: confinement to its export, then path, mode bits and ACL
+//! Authorization of a [`Subject`]: confinement to its export, then path, access lists, mode bits and ACL
 //! (docs/protocols/storage-cluster.md#authorization).
 //!
 //! Requests name inodes by LIN, which is easy to guess, so every check walks from the inode up to the export's root, like
@@ -10,15 +10,19 @@
 
 mod change;
 mod conflicts;
+mod lists;
+mod snapshots;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 pub use change::authorize_change;
 pub use conflicts::{Accessor, check_targets, modified_by};
 use types::{
-    Acl, Attributes, FileKind, LeaseMode, Lin, OperationError, Permissions, RecordKind, SessionId, SnapshotId, Subject,
+    AccessLists, Acl, Attributes, FileKind, LeaseMode, Lin, OperationError, Permissions, RecordKind, SessionId,
+    SnapshotId, Subject,
 };
 
 use crate::error::{Failure, StoreError, no_record};
@@ -28,6 +32,7 @@ use crate::schema::rows::Stamped;
 use crate::schema::tables::{Leases, Opens, Sessions, Snapshots, Xattrs};
 use crate::storage::database::Rows;
 use crate::storage::history::{ReadPoint, version};
+use crate::storage::list_cache::access_lists;
 use crate::storage::read::Read as _;
 use crate::storage::tree;
 
@@ -52,13 +57,14 @@ pub enum Need {
     Open,
 }
 
-/// An inode with its access ACL.
+/// An inode with its access ACL, in which the alias of an access list has been expanded.
 pub struct Protected {
     pub attributes: Attributes,
     pub acl: Option<Acl>,
 }
 
 /// Checks the accesses of one subject to one version of the file system.
+#[derive(Clone)]
 pub struct Guard<'a> {
     rows: &'a dyn Rows,
     point: ReadPoint,
@@ -69,6 +75,10 @@ pub struct Guard<'a> {
     cost: &'a Cell<usize>,
     /// The session that makes a change.
     session: Option<SessionId>,
+    lists: Arc<AccessLists>,
+    /// Whether a change is checked as below format level 3: the owner of an inode needs no permission on its path, and only a
+    /// snapshot's own permissions govern it.
+    has_former_rules: bool,
 }
 
 impl<'a> Guard<'a> {
@@ -83,23 +93,62 @@ impl<'a> Guard<'a> {
         if let ReadPoint::At(revision) = point {
             let id = SnapshotId(revision.0);
             is_current = standby::served(rows)? == Some(id);
-            if !is_current && !rows.row::<Snapshots>(&id)?.is_some_and(|row| row.snapshot.is_visible()) {
+            let is_visible = rows.row::<Snapshots>(&id)?.is_some_and(|row| row.snapshot.is_visible());
+            if !is_current && (subject.hides_snapshots || !is_visible) {
                 return Err(no_record(RecordKind::Snapshot, id).into());
             }
         }
-        Ok(Self { rows, point, is_current, subject, cost, session: None })
+        Ok(Self {
+            rows,
+            point,
+            is_current,
+            subject,
+            cost,
+            session: None,
+            lists: access_lists(rows)?,
+            has_former_rules: false,
+        })
     }
 
     /// Checks the path to an inode and the permission on it.
     pub fn authorize(&self, lin: Lin, need: Need) -> Result<Protected, Failure> {
         let inode = self.inode(lin)?;
         self.check_path(&inode.attributes)?;
-        self.check(&inode, need)?;
+        self.authorize_entry(&inode, need)?;
         Ok(inode)
     }
 
-    /// Checks only the permission on an inode.
-    pub fn check(&self, inode: &Protected, need: Need) -> Result<(), OperationError> {
+    /// Like [`Self::authorize`], for an inode whose path has been checked.
+    pub fn authorize_entry(&self, inode: &Protected, need: Need) -> Result<(), Failure> {
+        self.check(inode, need)?;
+        self.check_limits(&inode.attributes, need)
+    }
+
+    /// Checks what overrides an inode's own permissions: the access lists and, in a snapshot, today's permissions.
+    fn check_limits(&self, file: &Attributes, need: Need) -> Result<(), Failure> {
+        self.check_lists(file, need)?;
+        if self.is_current || self.has_former_rules { Ok(()) } else { self.check_today(file.lin, need) }
+    }
+
+    /// Returns the most that an inode's mode bits and ACL can grant to the subject.
+    pub fn limit(&self, file: &Attributes) -> Result<Permissions, Failure> {
+        let needs = match file.kind {
+            FileKind::Directory => [Need::List, Need::Write, Need::Search],
+            _ => [Need::Read, Need::Write, Need::Read],
+        };
+        let mut limit = Permissions::NONE;
+        for (need, permission) in needs.into_iter().zip([Permissions::READ, Permissions::WRITE, Permissions::EXECUTE]) {
+            match self.check_limits(file, need) {
+                Ok(()) => limit = limit | permission,
+                Err(Failure::Rejected(_)) => {}
+                Err(failed) => return Err(failed),
+            }
+        }
+        Ok(limit)
+    }
+
+    /// Checks only the mode bits and the ACL of an inode.
+    fn check(&self, inode: &Protected, need: Need) -> Result<(), OperationError> {
         let who = &self.subject.credentials;
         let file = &inode.attributes;
         let acl = inode.acl.as_ref();
@@ -127,7 +176,8 @@ impl<'a> Guard<'a> {
         self.cost.set(self.cost.get() + 2);
         let Stamped { revision, row } = tree::inode(self.rows, self.point, lin)?;
         let acl = if row.xattrs == 0 { None } else { self.xattr(lin, Acl::ACCESS)? };
-        Ok(Protected { attributes: row.attributes(lin, revision), acl: acl.and_then(|value| Acl::decode(&value)) })
+        let acl = acl.and_then(|value| Acl::decode(&value)).map(|acl| self.lists.expand(acl));
+        Ok(Protected { attributes: row.attributes(lin, revision), acl })
     }
 
     fn xattr(&self, lin: Lin, name: &'static [u8]) -> Result<Option<Bytes>, StoreError> {
@@ -135,15 +185,22 @@ impl<'a> Guard<'a> {
         Ok(version::<Xattrs>(self.rows, self.point, &key)?.map(|value| value.row))
     }
 
-    /// Checks that the inode has a path from the export's root, and one that the subject may search unless it owns the inode.
+    /// Checks that the inode has a path from the export's root, and one that the subject may search. The inode's owner may
+    /// also pass the directories that it owns, and keeps a file that it has open.
     fn check_path(&self, file: &Attributes) -> Result<(), Failure> {
         let lin = file.lin;
         let Subject { root, credentials, .. } = self.subject;
         // In a snapshot, a directory may be below a private one that it has left since, and hold files that were never shared.
         let skips_ancestors = self.subject.skips_ancestors && self.is_current;
-        let is_searchable = |directory| match skips_ancestors || credentials.owns(file) {
-            true => Ok(true),
-            false => Ok(self.check(&self.inode(directory)?, Need::Search).is_ok()),
+        let is_owner = credentials.owns(file);
+        let is_searchable = |lin| {
+            if skips_ancestors || credentials.is_root() || (is_owner && self.has_former_rules) {
+                return Ok(true);
+            }
+            let directory = self.inode(lin)?;
+            let owns_both = is_owner && credentials.owns(&directory.attributes);
+            let is_listed = self.lists.limit(lin, self.subject).contains(Permissions::EXECUTE);
+            Ok(is_listed && (owns_both || self.check(&directory, Need::Search).is_ok()))
         };
         let search = PathSearch { lin, has_one_link: file.nlink == 1, root: *root };
         let has_path = |admits: Admits<'_>| search.run(self.rows, self.point, self.cost, admits);
@@ -151,7 +208,7 @@ impl<'a> Guard<'a> {
             return Ok(());
         }
         let is_inside = has_path(&|_| Ok(true))?;
-        if is_inside && self.has_exclusive_lease(lin)? {
+        if is_inside && (self.has_exclusive_lease(lin)? || (is_owner && self.has_handle(lin)?)) {
             return Ok(());
         }
         Err(if is_inside { OperationError::AccessDenied { lin } } else { OperationError::NoInode { lin } }.into())
@@ -171,7 +228,7 @@ impl<'a> Guard<'a> {
         Ok(false)
     }
 
-    /// Returns whether a session of the subject has had the inode open in this export since before it was unlinked.
+    /// Returns whether a session of the subject has the inode open in this export.
     fn has_handle(&self, lin: Lin) -> Result<bool, StoreError> {
         if self.subject.principal.is_none() || !self.is_current {
             return Ok(false);

@@ -19,6 +19,7 @@ use crate::schema::family::Family;
 use crate::schema::keys::KeyRange;
 use crate::storage::digests::DigestCache;
 use crate::storage::link_hints::LinkHints;
+use crate::storage::list_cache::ListCache;
 use crate::storage::read_ahead::{Loaded, ReadAhead};
 use crate::storage::record_cache::RecordCache;
 
@@ -63,6 +64,11 @@ pub trait Rows {
     fn link_hints(&self) -> Option<&LinkHints> {
         None
     }
+
+    /// Returns the database's cache, unless the access lists must always be decoded.
+    fn list_cache(&self) -> Option<&ListCache> {
+        None
+    }
 }
 
 /// Iteration order.
@@ -92,6 +98,7 @@ pub struct Database {
     lookups: AtomicU64,
     pub digests: DigestCache,
     link_hints: LinkHints,
+    list_cache: ListCache,
     /// The cache for new snapshots. `None` while a batch that may change records is being written.
     records: Mutex<Option<Arc<RecordCache>>>,
     /// The first error that showed a file to be damaged.
@@ -156,6 +163,7 @@ impl Database {
             lookups: AtomicU64::new(0),
             digests: DigestCache::default(),
             link_hints: LinkHints::default(),
+            list_cache: ListCache::default(),
             records: Mutex::new(Some(Arc::default())),
             damage: OnceLock::new(),
         }
@@ -290,6 +298,10 @@ impl Rows for Database {
     fn link_hints(&self) -> Option<&LinkHints> {
         Some(&self.link_hints)
     }
+
+    fn list_cache(&self) -> Option<&ListCache> {
+        Some(&self.list_cache)
+    }
 }
 
 /// Returns whether an iterator stopped at its tombstone limit.
@@ -404,6 +416,10 @@ impl Rows for DbSnapshot {
 
     fn link_hints(&self) -> Option<&LinkHints> {
         self.snapshot.borrow_owner().link_hints()
+    }
+
+    fn list_cache(&self) -> Option<&ListCache> {
+        self.snapshot.borrow_owner().list_cache()
     }
 }
 

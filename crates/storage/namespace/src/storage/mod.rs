@@ -18,6 +18,7 @@ pub mod hasher;
 pub mod history;
 pub mod inode;
 mod link_hints;
+pub mod list_cache;
 pub mod meta;
 pub mod overlay;
 pub mod read;

@@ -18,6 +18,7 @@ use crate::storage::cache::RowCache;
 use crate::storage::database::{Database, Direction, Pair, Pairs, Rows, hit_tombstone_limit};
 use crate::storage::hasher::RowHasher;
 use crate::storage::link_hints::LinkHints;
+use crate::storage::list_cache::ListCache;
 
 /// Consecutive deleted rows that an iterator skips before it consults the tombstone cache.
 const SKIPPED_MAX: u64 = 256;
@@ -174,6 +175,10 @@ impl Rows for Overlay<'_> {
 
     fn link_hints(&self) -> Option<&LinkHints> {
         self.base.link_hints()
+    }
+
+    fn list_cache(&self) -> Option<&ListCache> {
+        self.base.list_cache()
     }
 }
 

@@ -22,6 +22,7 @@ use crate::storage::event_cache::EventCache;
 use crate::storage::hasher::RowHasher;
 use crate::storage::history::history_key;
 use crate::storage::link_hints::LinkHints;
+use crate::storage::list_cache::ListCache;
 use crate::storage::meta::{CONSISTENCY_CHECK_KEY, PROGRESS_KEY};
 use crate::storage::overlay::Overlay;
 use crate::storage::read::{Read as _, count};
@@ -428,6 +429,10 @@ impl Rows for Transaction<'_> {
 
     fn link_hints(&self) -> Option<&LinkHints> {
         self.overlay.link_hints()
+    }
+
+    fn list_cache(&self) -> Option<&ListCache> {
+        self.overlay.list_cache()
     }
 }
 

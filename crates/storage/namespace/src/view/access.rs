@@ -1,13 +1,18 @@
 //! Permission checks for reads.
 
 use std::cell::Cell;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use types::{Lin, Subject};
+use types::{AccessLists, Lin, Permissions, Record as _, Subject};
 
 use super::View;
 use crate::access::{Guard, Need, Protected, is_beneath};
-use crate::error::Failure;
+use crate::error::{Failure, StoreError};
+use crate::schema::keys::RecordKey;
+use crate::schema::tables::Records;
+use crate::storage::list_cache::access_lists;
+use crate::storage::read::Read as _;
 
 /// Authorization, at the head or at the view's snapshot.
 impl View {
@@ -32,7 +37,41 @@ impl View {
     pub fn authorize_entry(&self, subject: &Subject, lin: Lin, need: Need) -> Result<(), Failure> {
         let cost = Cell::default();
         let guard = Guard::new(&*self.rows, self.point, subject, &cost)?;
-        Ok(guard.check(&guard.inode(lin)?, need)?)
+        guard.authorize_entry(&guard.inode(lin)?, need)
+    }
+
+    /// Returns whether a subject can reach an inode and has all of `wanted` on it, as `access(2)` would report. Unlike
+    /// [`Self::authorize`], this makes no exception for the inode's owner, and ignores whether the export is read-only.
+    pub fn permits(&self, subject: &Subject, lin: Lin, wanted: Permissions) -> Result<bool, Failure> {
+        let cost = Cell::default();
+        let guard = Guard::new(&*self.rows, self.point, subject, &cost)?;
+        let Protected { attributes, acl } = match guard.authorize(lin, Need::Attributes) {
+            Err(Failure::Rejected(_)) => return Ok(false),
+            inode => inode?,
+        };
+        Ok(subject.credentials.may(&attributes, acl.as_ref(), wanted) && guard.limit(&attributes)?.contains(wanted))
+    }
+
+    /// Returns the most that an inode's mode bits and ACL can grant to a subject, given the access lists and, in a snapshot,
+    /// today's permissions.
+    ///
+    /// # Errors
+    /// As for [`Self::authorize`], if the subject cannot reach the inode.
+    pub fn access_limit(&self, subject: &Subject, lin: Lin) -> Result<Permissions, Failure> {
+        let cost = Cell::default();
+        let guard = Guard::new(&*self.rows, self.point, subject, &cost)?;
+        guard.limit(&guard.authorize(lin, Need::Attributes)?.attributes)
+    }
+
+    /// Returns the access lists. Like all records, they are read at the head.
+    pub fn access_lists(&self) -> Result<Arc<AccessLists>, StoreError> {
+        access_lists(&*self.rows)
+    }
+
+    /// Returns a number that grows with each change of the access lists, or 0 if there has been none.
+    pub fn access_version(&self) -> Result<u64, StoreError> {
+        let key = RecordKey { kind: AccessLists::KIND.to_owned(), name: AccessLists::NAME.to_owned() };
+        Ok(self.rows.row::<Records>(&key)?.map_or(0, |row| row.modified.0))
     }
 
     /// Like [`Self::xattrs_after`], but omits the attributes that the subject may not read.
@@ -43,13 +82,18 @@ impl View {
         after: Option<&Bytes>,
         bytes_max: usize,
     ) -> Result<(Vec<(Bytes, Bytes)>, bool), Failure> {
-        let Protected { attributes, acl } =
-            Guard::new(&*self.rows, self.point, subject, &Cell::default())?.inode(lin)?;
+        let cost = Cell::default();
+        let guard = Guard::new(&*self.rows, self.point, subject, &cost)?;
+        let Protected { attributes, acl } = guard.inode(lin)?;
         let mut after = after.cloned();
         loop {
             let (mut page, more) = self.xattrs_after(lin, after.as_ref(), bytes_max)?;
             after = page.last().map(|(name, _)| name.clone());
             page.retain(|(name, _)| subject.credentials.may_read_xattr(&attributes, acl.as_ref(), name));
+            let is_data = |name: &Bytes| name.starts_with(b"user.");
+            if page.iter().any(|(name, _)| is_data(name)) && !guard.limit(&attributes)?.contains(Permissions::READ) {
+                page.retain(|(name, _)| !is_data(name));
+            }
             // A client resumes after the last name that it received, so only the final page may be empty.
             if !page.is_empty() || !more {
                 return Ok((page, more));

@@ -293,6 +293,8 @@ fn write_and_chown_clear_setid_and_capabilities() {
                 credentials,
                 principal: None,
                 skips_ancestors: false,
+                hides_snapshots: false,
+                unconfirmed_groups: Vec::new(),
             });
             fixture.run(types::Operation::ChangeAs { subject, change: change.clone() }).unwrap();
             assert_eq!(fixture.view().attributes(lin).unwrap().mode, after, "{change:?}");

@@ -69,7 +69,7 @@ impl Office {
         client
     }
 
-    async fn mount(&self, endpoint: Endpoint) -> Arc<Vfs> {
+    pub async fn mount(&self, endpoint: Endpoint) -> Arc<Vfs> {
         let client = Box::pin(self.attach(endpoint)).await;
         let front_end = FrontEnd::Mount(LeaseMode::Exclusive);
         Box::pin(Vfs::new(client, "test".to_owned(), front_end, Clock::real(), Tasks::new("test"))).await.unwrap()

@@ -95,7 +95,10 @@ fn reads_and_changes_of_others_wait_for_the_holders_log() {
         let mut holder = Holder::new(daemons.client(1).await).await;
         assert_eq!(names(holder.session.client(), None).await, ["free"]);
         other.execute_one("create", create(free.lin, "unaffected")).await.unwrap();
-        assert_eq!(holder.session.poll_recalls().await.unwrap(), Recalls { epoch: 0, recalls: Vec::new() });
+        assert_eq!(
+            holder.session.poll_recalls().await.unwrap(),
+            Recalls { epoch: 0, recalls: Vec::new(), access_version: 0 }
+        );
 
         let downgrade = Recall { directory: Some(Lin::ROOT), keep_shared: true };
         let path = [name("a")];
@@ -205,7 +208,10 @@ fn silent_holder_is_revoked_and_fenced_across_a_leader_change() {
         };
         let (listed, ()) = tokio::join!(names(&other, None), kill_leader);
         assert!(listed.is_empty());
-        assert_eq!(holder.session.poll_recalls().await.unwrap(), Recalls { epoch: 1, recalls: Vec::new() });
+        assert_eq!(
+            holder.session.poll_recalls().await.unwrap(),
+            Recalls { epoch: 1, recalls: Vec::new(), access_version: 0 }
+        );
         let late = holder.log(vec![create(Lin::ROOT, "late")]).await;
         assert!(matches!(&late[..], [Err(failure)] if failure.code == ErrorCode::LogFenced), "{late:?}");
         holder.position = LogPosition { epoch: 1, index: 0 };

@@ -1,84 +1,77 @@
 //! Who may use an export, and the job that changes the permissions of a tree.
 
 use client::{Client, FilePath, LastLink, Session};
-use types::{Acl, Attributes, Change, Create, ErrorKind, FileKind, Lin, Name, NewInode};
+use rustix::io::Errno;
+use types::{Acl, Attributes, Change, Create, ErrorKind, FileKind, FileOwner, Lin, Name, NewInode, Permissions};
+use vfs::{NewFile, Node};
 use wire::{JobName, v1};
 
+use super::attribution::{Office, user};
 use crate::harness::{Daemons, simulate};
 
 #[test]
-fn allow_is_the_acl_of_the_root_and_reaches_existing_files() {
+fn allow_changes_no_existing_file() {
     simulate(async || {
         let daemons = Daemons::start(1);
         daemons.form().await;
         let admin = daemons.client(0).await;
         Box::pin(invalid_requests_change_nothing(&admin)).await;
         Box::pin(missing_directory_is_created(&admin)).await;
-        Box::pin(existing_tree_gets_the_difference(&admin)).await;
+        Box::pin(existing_tree_is_opened_by_a_job(&admin)).await;
     });
 }
 
 #[test]
-fn allow_opens_nothing_that_is_closed_or_private() {
+fn list_binds_what_a_shared_mount_does_under_its_leases() {
     simulate(async || {
-        let daemons = Daemons::start(1);
-        daemons.form().await;
-        let admin = &daemons.client(0).await;
-        Box::pin(create_department(admin)).await;
-        let (plain, payroll, private) = ("/top/open/plain", "/top/payroll/plain", "/top/open/private");
+        let office = Box::pin(Office::new()).await;
+        Box::pin(allow(&office.admin, "user:5=write user:6=write")).await;
+        let vfs = Box::pin(office.mount(Box::pin(office.enrol("host", None)).await)).await;
+        let root = Node::head(Lin::ROOT);
+        let create = async |uid, text: &str| {
+            let new = NewFile::new(FileKind::File, 0o666, FileOwner { uid, gid: uid });
+            let created = user(uid).scope(Box::pin(vfs.create(root, name(text), new))).await;
+            created.map(|stat| stat.node).map_err(|error| error.0)
+        };
+        let file = create(6, "before").await.unwrap();
+        let may_open = async |uid, wanted| user(uid).scope(Box::pin(vfs.check_open(file, wanted))).await.is_ok();
+        assert!(may_open(6, Permissions::WRITE).await);
 
-        Box::pin(allow(admin, "user:5=read user:6=write user:8=write")).await;
-        assert_eq!(allowed(admin, plain, "5").await, "read");
-        assert_eq!(allowed(admin, plain, "8").await, "read edit create rename delete");
-        for (path, user) in [(payroll, "5"), (payroll, "8"), ("/top/closed", "5"), ("/top/closed", "8")] {
-            assert!(!allowed(admin, path, user).await.contains("read"), "{path} for {user}");
-        }
-        for user in ["5", "6", "8"] {
-            assert!(!allowed(admin, private, user).await.contains("read"), "{user}");
-        }
-        let below = admin.get_acl(v1::GetAclRequest { path: "/top/closed/plain".into() }).await.unwrap();
-        assert!(below.entries.iter().all(|entry| entry.who != "user:8"), "an NFS handle skips the closed directory");
-
-        // After this, `closed` admits the same users as the export.
-        Box::pin(allow(admin, "user:6=read")).await;
-        assert_eq!(allowed(admin, payroll, "6").await, "read", "a lower level reaches closed directories");
-        Box::pin(allow(admin, "user:5=write")).await;
-        assert_eq!(allowed(admin, plain, "5").await, "read edit create rename delete");
-        for path in [payroll, "/top/closed"] {
-            assert!(!allowed(admin, path, "5").await.contains("read"), "{path}");
-        }
-        let acl = admin.get_acl(v1::GetAclRequest { path: payroll.into() }).await.unwrap();
-        assert!(acl.entries.iter().all(|entry| entry.who != "user:6" || entry.level == "none"), "{acl:?}");
-        assert!(acl.entries.contains(&entries("user:7=write")[0]), "{acl:?}");
+        Box::pin(allow(&office.admin, "user:5=write user:6=read")).await;
+        create(5, "after").await.unwrap();
+        assert_eq!(create(6, "refused").await, Err(Errno::ACCESS));
+        assert!(may_open(6, Permissions::READ).await && !may_open(6, Permissions::WRITE).await);
+        assert!(!may_open(7, Permissions::READ).await);
+        assert!(user(7).scope(Box::pin(vfs.lookup(root, &name("after")))).await.is_err());
+        Box::pin(vfs.flush_all()).await.unwrap();
+        assert_eq!(stat(&office.admin, "/before").await.uid, 6);
     });
 }
 
-/// Exports `/top` to users 5 and 6. Then closes `payroll` and all its files to user 5, and `closed` without its files.
-async fn create_department(admin: &Client) {
-    let session = admin.open_session("test").await.unwrap();
-    let top = make(&session, Lin::ROOT, "top", FileKind::Directory, 0o755).await;
-    for directory in ["open", "payroll", "closed"] {
-        let directory = make(&session, top, directory, FileKind::Directory, 0o755).await;
-        make(&session, directory, "plain", FileKind::File, 0o644).await;
-        make(&session, directory, "private", FileKind::File, 0o600).await;
-    }
-    let export = admin.create_export(creation("top", "/top", "user:5=write user:6=write")).await.unwrap();
-    wait(admin, export.acl_job).await;
-    let closing = |path: &'static str, set, recursive| v1::SetAclRequest {
-        path: path.into(),
-        set: entries(set),
-        remove: vec!["user:5".to_owned()],
-        recursive,
-    };
-    wait(admin, admin.set_acl(closing("/top/payroll", "user:7=write", true)).await.unwrap().job).await;
-    admin.set_acl(closing("/top/closed", "", false)).await.unwrap();
+#[test]
+fn owner_cannot_pass_a_closed_directory_by_inode_number() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let admin = office.admin.open_session("test").await.unwrap();
+        let change = Change::Create(Create::new(Lin::ROOT, name("closed"), inode(FileKind::Directory, 0o700)));
+        let closed = admin.execute_on_inode("create", change).await.unwrap().lin;
+        let folder = make(&admin, closed, "folder", FileKind::Directory, 0o755).await;
+        let file = make(&admin, folder, "file", FileKind::File, 0o644).await;
+        let owner = Box::pin(office.attach(Box::pin(office.enrol("owner", Some("2:2"))).await)).await;
+        let read = owner.describe(file, client::Parts { xattrs: false, content: true }, None).await;
+        assert_eq!(read.err().map(|error| error.kind()), Some(ErrorKind::Denied));
+        let change = Change::Create(Create::new(folder, name("new"), inode(FileKind::File, 0o644)));
+        let created = owner.open_session("owner").await.unwrap().execute_on_inode("create", change).await;
+        assert_eq!(created.unwrap_err().kind(), ErrorKind::Denied);
+        assert_eq!(allowed(&office.admin, "/closed/folder/file", "2").await, "");
+    });
 }
 
-/// Replaces the list of the export `top`, and waits until its files have followed.
+/// Replaces the list of the export `all`.
 async fn allow(admin: &Client, list: &str) {
-    let export = Some(v1::Export { name: "top".to_owned(), allow: entries(list), ..Default::default() });
+    let export = Some(v1::Export { name: "all".to_owned(), allow: entries(list), ..Default::default() });
     let update = v1::UpdateExportRequest { export, update_mask: Some(wire::mask(&["allow"])), validate_only: false };
-    wait(admin, admin.update_export(update).await.unwrap().acl_job).await;
+    assert_eq!(admin.update_export(update).await.unwrap().acl_job, None);
 }
 
 async fn invalid_requests_change_nothing(admin: &Client) {
@@ -106,34 +99,31 @@ async fn missing_directory_is_created(admin: &Client) {
     assert_eq!(common.allow, entries("group:users=write group:authenticated=write"));
 }
 
-async fn existing_tree_gets_the_difference(admin: &Client) {
+async fn existing_tree_is_opened_by_a_job(admin: &Client) {
     let session = admin.open_session("test").await.unwrap();
     let top = make(&session, Lin::ROOT, "old", FileKind::Directory, 0o1777).await;
     let inner = make(&session, top, "inner", FileKind::Directory, 0o755).await;
-    make(&session, top, "nested", FileKind::Directory, 0o700).await;
+    make(&session, top, "private", FileKind::Directory, 0o700).await;
     // More than one page.
     let file = |number| Change::Create(Create::new(inner, name(&format!("{number:02}")), inode(FileKind::File, 0o644)));
     session.execute((0..70).map(file).collect()).await.unwrap();
-    admin.create_export(creation("nested", "/old/nested", "")).await.unwrap();
 
-    let export = admin.create_export(creation("old", "/old", "user:5=write user:6=read")).await.unwrap();
-    wait(admin, export.acl_job).await;
-    let etag = export.etag;
-    assert_eq!(allowed(admin, "/old/inner/69", "1").await, "");
+    let etag = admin.create_export(creation("old", "/old", "user:5=write user:6=read")).await.unwrap().etag;
+    assert_eq!(allowed(admin, "/old/inner/69", "2").await, "", "the list binds the owner");
+    assert_eq!(allowed(admin, "/old/inner/69", "5").await, "read");
+    assert_eq!(stat(admin, "/old/inner/69").await.mode, 0o644);
+
+    let set = entries("user:5=write user:6=write");
+    let request = v1::SetAclRequest { path: "/old".into(), set, recursive: true, ..Default::default() };
+    let preview = admin.preview_acl(v1::PreviewAclRequest { change: Some(request.clone()) }).await.unwrap();
+    assert_eq!((preview.changed, preview.restricted), (71, vec!["/old/private".to_owned()]));
+    wait(admin, admin.set_acl(request).await.unwrap().job).await;
     assert_eq!(allowed(admin, "/old/inner/69", "5").await, "read edit create rename delete");
     assert_eq!(allowed(admin, "/old/inner/69", "6").await, "read");
-    assert_eq!(allowed(admin, "/old/inner", "5").await, "read edit create rename delete", "not sticky");
-    assert_eq!(stat(admin, "/old/inner/69").await.mode, 0o660);
-    assert_eq!(stat(admin, "/old/nested").await.mode, 0o700, "another export keeps its permissions");
-
-    let path = "/old/inner".into();
-    let request = v1::SetAclRequest { path, set: entries("user:6=write"), remove: Vec::new(), recursive: true };
-    wait(admin, admin.set_acl(request).await.unwrap().job).await;
+    assert_eq!(stat(admin, "/old/private").await.mode, 0o700);
     let export = Some(v1::Export { name: "old".to_owned(), allow: entries("user:6=read"), ..Default::default() });
     let update = v1::UpdateExportRequest { export, update_mask: Some(wire::mask(&["allow"])), validate_only: false };
-    wait(admin, admin.update_export(update).await.unwrap().acl_job).await;
-    let acl = admin.get_acl(v1::GetAclRequest { path: "/old/inner/00".into() }).await.unwrap();
-    assert_eq!(acl.entries, entries("owner=write user:6=write owning-group=none everyone=none"));
+    admin.update_export(update).await.unwrap();
     let parts = client::Parts { xattrs: true, content: false };
     let xattrs = admin.describe(inner, parts, None).await.unwrap().xattrs;
     assert!(xattrs.iter().any(|(name, _)| name == Acl::DEFAULT));
@@ -142,7 +132,7 @@ async fn existing_tree_gets_the_difference(admin: &Client) {
     let update_mask = Some(wire::mask(&["allow"]));
     let update = v1::UpdateExportRequest { export: Some(stale), update_mask, validate_only: false };
     admin.update_export(update).await.unwrap_err();
-    assert_eq!(allowed(admin, "/old", "7").await, "", "a rejected update changes no ACL");
+    assert_eq!(allowed(admin, "/old", "7").await, "", "a rejected update changes no list");
 }
 
 fn entries(text: &str) -> Vec<v1::AclEntry> {

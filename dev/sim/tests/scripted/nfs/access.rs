@@ -277,4 +277,9 @@ fn new_files_inherit_whatever_the_umask(fixture: &Fixture) {
     assert_eq!(bob.access(&exclusive), ACCESS3_READ, "a later chmod limits the entries");
     cli.ok("export update finance --disallow user:carl");
     assert_eq!(carl.read(&exclusive), Err(NFS3ERR_ACCES));
+    cli.ok("export update finance --allow group:finance=read");
+    assert_eq!(ann.access(&exclusive), ACCESS3_READ, "the list binds the owner");
+    assert!(ann.set_attributes(&exclusive, mode(0o666)).is_err());
+    cli.ok("group remove finance ann");
+    assert_eq!(ann.read(&exclusive), Err(NFS3ERR_ACCES));
 }

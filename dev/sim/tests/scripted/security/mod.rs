@@ -1,5 +1,6 @@
 //! The attacks of each role in `SECURITY.md`.
 
+mod access_lists;
 mod accounts;
 mod audit;
 mod clients;

@@ -9,6 +9,7 @@ use crate::form::{Fields, Frame};
 use crate::pages::access::{self, Changes};
 use crate::pages::names;
 use crate::ui::{self, Tone};
+use crate::warnings::Warnings;
 use crate::{Page, PageError, PageResult};
 
 pub const PATH: &str = "/files/permissions";
@@ -19,21 +20,34 @@ pub async fn show(page: Page) -> PageResult {
 
 pub async fn update(page: Page, Form(fields): Form<Fields>) -> PageResult {
     let location = Location::of(&page)?.within(Source::Live);
-    match Box::pin(submit(&page, &location, &fields)).await {
+    let client = page.client().await?;
+    let warnings = Warnings::of(&client);
+    match Box::pin(submit(&page, &client, &location, &fields)).await {
         Ok(job) => {
             let job = job.map(|job| format!(" Job acl-{job} applies them to everything inside.")).unwrap_or_default();
-            Ok(page.redirect(&location.url(PATH), format!("Saved the permissions.{job}")))
+            Ok(page.redirect(&location.url(PATH), format!("Saved the permissions.{job}{warnings}")))
         }
         Err(error) => Box::pin(render(&page, &fields.rejected(error))).await,
     }
 }
 
 /// Returns the job that was started, if any.
-async fn submit(page: &Page, location: &Location, fields: &Fields) -> Result<Option<u64>, PageError> {
+async fn submit(
+    page: &Page,
+    client: &client::Client,
+    location: &Location,
+    fields: &Fields,
+) -> Result<Option<u64>, PageError> {
     let Changes { set, remove } = Changes::parse(page, fields).await?;
-    let request =
-        v1::SetAclRequest { path: location.path().into(), set, remove, recursive: fields.is_checked("recursive") };
-    Ok(page.client().await?.set_acl(request).await?.job)
+    let request = v1::SetAclRequest {
+        path: location.path().into(),
+        set,
+        remove,
+        recursive: fields.is_checked("recursive"),
+        force: fields.is_checked("force"),
+        only: Vec::new(),
+    };
+    Ok(client.set_acl(request).await?.job)
 }
 
 async fn render(page: &Page, fields: &Fields) -> PageResult {
@@ -46,6 +60,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let controls = html! {
         (access::controls(fields, &acl.entries))
         (fields.checkbox("recursive", "Make the same change to everything inside"))
+        (fields.checkbox("force", "Force: also open private and restricted files, and remove entries whose users keep access"))
     };
     let body = html! {
         (location.breadcrumbs("/files"))
@@ -66,6 +81,12 @@ fn overview(acl: &v1::FileAcl) -> Markup {
     let mut facts = vec![("Owner", name(acl.owner.as_ref())), ("Owning group", name(acl.group.as_ref()))];
     if !acl.inheritable.is_empty() {
         facts.push(("New files inherit", access::summary(&acl.inheritable)));
+    }
+    if acl.follows_access_list {
+        facts.push((
+            "Access list",
+            html! { "The users and groups follow an export's access list, until you change an entry here." },
+        ));
     }
     if acl.has_windows_acl {
         facts.push(("Windows ACL", html! { "It may restrict SMB clients further. A change here replaces it." }));

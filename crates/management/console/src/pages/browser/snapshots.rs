@@ -1,16 +1,14 @@
 //! Lists, creates and deletes snapshots.
 
-use std::sync::Arc;
-
 use axum::Form;
 use axum::extract::Path;
 use maud::{Markup, html};
-use parking_lot::Mutex;
 use types::{Name, Snapshot, SnapshotId, SnapshotState};
 
 use super::location::{Location, Source, number};
 use crate::form::Fields;
 use crate::ui::{self, Tone};
+use crate::warnings::Warnings;
 use crate::{Page, PageError, PageResult};
 
 const SNAPSHOTS_PER_PAGE: usize = 50;
@@ -108,12 +106,9 @@ async fn submit(page: &Page, name: &str) -> Result<String, PageError> {
     // The name appears in `.snapshot` directories.
     Name::new(name.to_owned()).map_err(PageError::invalid)?;
     let client = page.client().await?;
-    let warnings = Arc::new(Mutex::new(String::new()));
-    let collected = Arc::clone(&warnings);
-    client.on_warning(move |warning| collected.lock().extend([" Warning: ", warning, "."]));
+    let warnings = Warnings::of(&client);
     client.create_snapshot(name).await?;
-    let warnings = warnings.lock().clone();
-    Ok(warnings)
+    Ok(warnings.to_string())
 }
 
 pub async fn delete(page: Page, Path(id): Path<u64>) -> PageResult {

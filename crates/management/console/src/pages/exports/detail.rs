@@ -12,6 +12,7 @@ use crate::form::{self, Fields, Frame};
 use crate::pages::access::{self, Changes};
 use crate::pages::quotas;
 use crate::ui::{self, Tone};
+use crate::warnings::Warnings;
 use crate::{Page, PageError, PageResult};
 
 const ACCESS: &str = "access";
@@ -53,7 +54,9 @@ async fn save_settings(page: &Page, export: &v1::Export, fields: &Fields) -> Res
 async fn save(page: &Page, export: v1::Export, mask: &[&str]) -> Result<String, PageError> {
     let request =
         v1::UpdateExportRequest { export: Some(export), update_mask: Some(wire::mask(mask)), validate_only: false };
-    Ok(super::notice("Updated", &page.client().await?.update_export(request).await?))
+    let client = page.client().await?;
+    let warnings = Warnings::of(&client);
+    Ok(super::notice("Updated", &client.update_export(request).await?, &warnings))
 }
 
 async fn save_quota(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String, PageError> {
@@ -142,7 +145,7 @@ fn access_card(page: &Page, export: &v1::Export, submitted: &Fields) -> Markup {
     let frame = Frame::new("Who has access", &action, "Exports/Update", "Save access");
     let controls = html! {
         (form::section(ACCESS))
-        p.muted { "A change also applies to the existing files. To restrict a directory inside, open it under Files." }
+        p.muted { "A change applies at once, and opens nothing that is private or restricted. To restrict a directory inside, open it under Files." }
         (access::controls(fields, &export.allow))
     };
     fields.card(page, &frame, controls)

@@ -16,18 +16,20 @@ use wire::v1;
 use super::access::{self, Changes};
 use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
+use crate::warnings::Warnings;
 use crate::{App, Page, PageError, PageResult};
 
 const NEW_EXPORT: Frame<'static> = Frame::new("New export", "/exports", "Exports/Create", "Create export");
 
 /// The key in [`ExportPatch::SETTINGS`] and the label of each setting that is a checkbox.
-const CHECKBOXES: [(&str, &str); 8] = [
+const CHECKBOXES: [(&str, &str); 9] = [
     ("encrypt", "Require SMB clients to encrypt"),
     ("no_caching", "Let no SMB client cache files or delay a close"),
     ("read_only", "Read-only"),
     ("nfs", "Admit NFS clients from these networks, without authentication"),
     ("insecure", "Admit NFS clients that use ports from 1024 on"),
     ("no_root_squash", "Trust root on the clients, and file admins"),
+    ("no_snapshots", "Hide snapshots and Previous Versions from clients"),
     ("audit_reads", "Record reads in the file audit, as well as changes"),
     ("block_suspects", "Block a writer automatically if it looks like ransomware"),
 ];
@@ -51,19 +53,23 @@ async fn list(page: Page) -> PageResult {
 }
 
 async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
-    match Box::pin(submit(&page, &fields)).await {
-        Ok(export) => Ok(page.redirect(&url(&export.name), notice("Created", &export))),
+    let client = page.client().await?;
+    let warnings = Warnings::of(&client);
+    match Box::pin(submit(&page, &client, &fields)).await {
+        Ok(export) => Ok(page.redirect(&url(&export.name), notice("Created", &export, &warnings))),
         Err(error) => Box::pin(render(&page, &fields.rejected(error))).await,
     }
 }
 
 async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
+    let client = page.client().await?;
+    let warnings = Warnings::of(&client);
     let notice = format!("Deleted export {name}. Its files are kept.");
-    page.client().await?.delete_export(v1::DeleteExportRequest { name }).await?;
-    Ok(page.redirect("/exports", notice))
+    client.delete_export(v1::DeleteExportRequest { name }).await?;
+    Ok(page.redirect("/exports", format!("{notice}{warnings}")))
 }
 
-async fn submit(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
+async fn submit(page: &Page, client: &Client, fields: &Fields) -> Result<v1::Export, PageError> {
     let settings = settings(fields)?;
     let path = FilePath::new(fields.text("path").to_owned()).map_err(PageError::invalid)?.absolute();
     let export = v1::Export {
@@ -72,16 +78,12 @@ async fn submit(page: &Page, fields: &Fields) -> Result<v1::Export, PageError> {
         allow: Changes::parse(page, fields).await?.set,
         ..settings
     };
-    Ok(page.client().await?.create_export(export.into()).await?)
+    Ok(client.create_export(export.into()).await?)
 }
 
-fn notice(verb: &str, export: &v1::Export) -> String {
-    let job = export.acl_job.map(|job| {
-        format!(
-            " Job acl-{job} applies the permissions to the existing files, but opens none that is private or closed."
-        )
-    });
-    format!("{verb} export {}.{}", export.name, job.unwrap_or_default())
+fn notice(verb: &str, export: &v1::Export, warnings: &Warnings) -> String {
+    let job = export.acl_job.map(|job| format!(" Job acl-{job} withdraws the access from the existing files."));
+    format!("{verb} export {}.{}{warnings}", export.name, job.unwrap_or_default())
 }
 
 /// Parses the values of [`settings_controls`].
@@ -183,7 +185,11 @@ fn row(export: &v1::Export) -> Markup {
 fn access_summary(export: &v1::Export) -> Markup {
     html! {
         (access::summary(&export.allow))
-        @if export.allow.is_empty() && !export.current_path.is_empty() { span.muted { "only the directory's owner" } }
+        @if !export.has_access_list {
+            " " span.muted { "(not enforced: only the permissions of the files decide)" }
+        } @else if export.allow.is_empty() {
+            span.muted { "nobody" }
+        }
     }
 }
 

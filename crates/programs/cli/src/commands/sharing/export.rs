@@ -64,8 +64,8 @@ pub struct Create {
     name: String,
     /// Directory to share, which is created if it is missing; the export follows it if it is renamed
     path: String,
-    /// Give access only to these, such as group:finance=write or user:carl=read, also to existing files that are not private
-    /// or closed [default: an existing directory keeps its permissions, and every account may write to a new one]
+    /// Give access only to these, such as group:finance=write or user:carl=read; the permissions of files restrict them
+    /// further [default: an existing directory keeps its permissions, and every account may write to a new one]
     #[arg(long, value_name = "WHO=LEVEL", value_parser = acl::parse_entry)]
     allow: Vec<v1::AclEntry>,
     /// Also serve it as an SMB share of the same name; see `holdfast smb`
@@ -92,11 +92,10 @@ pub struct Update {
     patch: ExportPatch,
     #[command(flatten)]
     resets: Resets,
-    /// Give access, or change its level, such as group:finance=write or user:carl=read, also to existing files that are not
-    /// private or closed
+    /// Give access, or change its level, such as group:finance=write or user:carl=read; private and restricted files stay closed
     #[arg(long, value_name = "WHO=LEVEL", value_parser = acl::parse_entry)]
     allow: Vec<v1::AclEntry>,
-    /// Remove an entry, such as user:carl or everyone, from existing files too
+    /// Remove an entry, such as user:carl or everyone, from the access list
     #[arg(long, value_name = "WHO")]
     disallow: Vec<String>,
     /// Refuse these hosts or networks over every protocol, even if --clients admits them
@@ -165,9 +164,6 @@ pub async fn run(command: Command, invocation: &mut Invocation) -> Result<(), Cl
     };
     let acl_job = exports.first().and_then(|export| export.acl_job);
     acl::wait_for_job(acl_job, &client, &invocation.output).await?;
-    if acl_job.is_some() && format != Format::Json {
-        notify(format, &"Private and closed files have gained no access: check them with `holdfast fs access`.");
-    }
     for export in exports.iter().filter(|export| !export.smb_problem.is_empty()) {
         warn(format, &format!("the SMB share {} is unavailable: {}", export.name, export.smb_problem));
     }
@@ -219,8 +215,12 @@ async fn create(arguments: Create, client: &Client, format: Format) -> Result<v1
 }
 
 async fn update(mut arguments: Update, client: &Client) -> Result<v1::Export, CliError> {
-    if !arguments.allow.is_empty() || !arguments.disallow.is_empty() {
-        let current = client.get_export(v1::GetExportRequest { name: arguments.name.clone() }).await?;
+    let changes_list = !arguments.allow.is_empty() || !arguments.disallow.is_empty();
+    if !changes_list && arguments.block.is_empty() && arguments.unblock.is_empty() {
+        return Ok(client.update_export(arguments.into()).await?);
+    }
+    let current = client.get_export(v1::GetExportRequest { name: arguments.name.clone() }).await?;
+    if changes_list {
         let mut entries = acl::resolve_entries(client, current.allow).await?;
         for who in &arguments.disallow {
             let resolved = acl::resolve_trustee(client, who).await?;
@@ -231,13 +231,9 @@ async fn update(mut arguments: Update, client: &Client) -> Result<v1::Export, Cl
         entries.extend(acl::resolve_entries(client, arguments.allow).await?);
         arguments.allow = entries;
     }
-    if arguments.block.is_empty() && arguments.unblock.is_empty() {
-        return Ok(client.update_export(arguments.into()).await?);
-    }
-    let current = client.get_export(v1::GetExportRequest { name: arguments.name.clone() }).await?;
     let blocked = edit_blocked(current.blocked, &arguments.block, &arguments.unblock)?;
     let mut request = v1::UpdateExportRequest::from(arguments);
-    // With the etag, this cannot undo a block that somebody adds meanwhile.
+    // With the etag, this cannot undo a block or a withdrawal that somebody has made meanwhile.
     request.export = request.export.map(|export| v1::Export { blocked, etag: current.etag, ..export });
     Ok(client.update_export(request).await?)
 }
@@ -257,6 +253,7 @@ fn edit_blocked(mut blocked: Vec<String>, block: &[Network], unblock: &[Network]
 
 fn allowed(export: &v1::Export) -> String {
     match &export.allow[..] {
+        [] if export.has_access_list => "nobody".to_owned(),
         [] => "only the directory's owner".to_owned(),
         entries => entries.iter().map(acl::entry_text).collect::<Vec<_>>().join(", "),
     }
@@ -299,7 +296,8 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     let MountCommands { fuse, nfs, smb } = MountCommands::new(export, &servers);
     let field = |(heading, cell): (&&str, String)| format!("{:9}{cell}", heading.to_lowercase() + ":");
     let mut lines: Vec<_> = HEADINGS.iter().zip(cells(export)).map(field).collect();
-    lines.push(format!("allow:   {}", allowed(export)));
+    let remark = if export.has_access_list { "" } else { " (not enforced: only the permissions of the files decide)" };
+    lines.push(format!("allow:   {}{remark}", allowed(export)));
     lines.extend([String::new(), "Mount it with one of:".to_owned()]);
     lines.extend(nfs.iter().chain([&fuse]).map(|command| format!("  {command}")));
     lines.extend(smb.map(|share| format!("SMB clients connect to {}.", share.url)));
@@ -378,6 +376,7 @@ fn value(export: &v1::Export) -> Result<Value, CliError> {
         "smb_warning": known(&export.smb_warning),
         "blocked": export.blocked,
         "allow": export.allow,
+        "has_access_list": export.has_access_list,
     });
     Ok(text::merged(fields.collect(), others))
 }

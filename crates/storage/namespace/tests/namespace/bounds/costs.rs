@@ -191,6 +191,8 @@ fn path_of_a_new_file_needs_no_scan_until_it_has_another_name() {
         credentials: Credentials::ROOT,
         principal: None,
         skips_ancestors: false,
+        hides_snapshots: false,
+        unconfirmed_groups: Vec::new(),
     };
     let change = create(first, "file", FileKind::File);
     let file = attributes(fixture.run(Operation::ChangeAs { subject: Box::new(confined_to(first)), change })).lin;

@@ -99,7 +99,15 @@ fn only_a_clients_rewrite_is_recorded() {
         let as_of = fixture.view().revision();
         let change = Change::Rewrite(Rewrite { lin, offset: 0, length: 9000, as_of, extents });
         let credentials = Credentials::NOBODY;
-        let subject = Subject { root: Lin::ROOT, read_only: false, credentials, principal, skips_ancestors: false };
+        let subject = Subject {
+            root: Lin::ROOT,
+            read_only: false,
+            credentials,
+            principal,
+            skips_ancestors: false,
+            hides_snapshots: false,
+            unconfirmed_groups: Vec::new(),
+        };
         let key = Some(RequestKey { session, sequence, low_water: sequence });
         let operation = Operation::ChangeAs { subject: Box::new(subject), change };
         fixture.apply(vec![Request { key, author: Some(author(user)), operation }]).remove(0).unwrap();

@@ -18,7 +18,7 @@ const ERRNOS: [(Option<Errno>, &str); 25] = [
     (Some(Errno::EAGAIN), "Locked"),
     (Some(Errno::EBUSY), "InUse SnapshotPinned"),
     (Some(Errno::EEXIST), "EntryExists XattrExists RecordExists"),
-    (Some(Errno::EXDEV), "CrossesQuota QuotaTooDeep"),
+    (Some(Errno::EXDEV), "CrossesQuota CrossesAccessList QuotaTooDeep"),
     (Some(Errno::ENOTDIR), "NotDirectory"),
     (Some(Errno::EISDIR), "IsDirectory"),
     (

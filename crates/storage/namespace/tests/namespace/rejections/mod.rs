@@ -115,7 +115,7 @@ fn later_rejections() -> [Stored; 32] {
     ]
 }
 
-fn lease_rejections() -> [Stored; 6] {
+fn lease_rejections() -> [Stored; 7] {
     let conflict = types::LeaseConflict { directories: vec![LIN], keep_shared: true, requester: Some(SESSION) };
     [
         (OperationError::Leased(conflict), &[56, 7, 1, 2, 1, 1, 3]),
@@ -124,6 +124,7 @@ fn lease_rejections() -> [Stored; 6] {
         (OperationError::LogGap { session: SESSION, given: 5, next: 4 }, &[59, 7, 3, 5, 4]),
         (OperationError::LinNotReserved { lin: LIN }, &[60, 1, 2]),
         (OperationError::Reserved { account: Account::User(7) }, &[61, 1, 1, 7]),
+        (OperationError::CrossesAccessList { lin: LIN }, &[62, 1, 2]),
     ]
 }
 

@@ -125,6 +125,8 @@ impl Replay {
                 credentials: Credentials::NOBODY,
                 principal: None,
                 skips_ancestors: false,
+                hides_snapshots: false,
+                unconfirmed_groups: Vec::new(),
             };
             self.reject(Operation::ChangeAs { subject: Box::new(subject), change });
         }
@@ -522,7 +524,9 @@ fn history_covers_all_cheap_rejections() {
     replay.fixture.check();
     let seen: BTreeSet<String> = replay.rejected.iter().map(variant).collect();
     let all: BTreeSet<String> = rejections().iter().map(|(rejected, _)| variant(rejected)).collect();
-    assert_eq!(&all - &seen, TOO_EXPENSIVE.map(str::to_owned).into());
+    // The history has a golden digest, and is from before the format level that has access lists.
+    let missing = TOO_EXPENSIVE.into_iter().chain(["CrossesAccessList"]).map(str::to_owned);
+    assert_eq!(&all - &seen, missing.collect::<BTreeSet<_>>());
     let seen: BTreeSet<_> = replay.rejected.iter().flat_map(codes_of).collect();
     // All job steps share one rejection path.
     let all = reason_codes().into_iter().filter(|(what, _)| *what != "JobStep");

@@ -58,7 +58,15 @@ fn chmod(lin: Lin, mode: u32) -> Change {
 }
 
 fn subject(root: Lin, credentials: Credentials) -> Subject {
-    Subject { root, read_only: false, credentials, principal: None, skips_ancestors: false }
+    Subject {
+        root,
+        read_only: false,
+        credentials,
+        principal: None,
+        skips_ancestors: false,
+        hides_snapshots: false,
+        unconfirmed_groups: Vec::new(),
+    }
 }
 
 const fn is_leased(result: &OperationResult) -> bool {

@@ -28,7 +28,16 @@ pub struct Arguments {
     /// Remove an entry, such as user:carl
     #[arg(long, value_name = "WHO", group = "change")]
     remove: Vec<String>,
-    /// Make the same change to everything below the directory
+    /// Replace all entries but the owner's by these, such as group:payroll=write
+    #[arg(long, value_name = "WHO=LEVEL", value_parser = parse_entry, group = "change", conflicts_with_all = ["set", "remove"])]
+    only: Vec<v1::AclEntry>,
+    /// Also open private and restricted files, and remove an entry although another admits the same users
+    #[arg(long, requires = "change")]
+    force: bool,
+    /// Show what would happen below the directory, and change nothing
+    #[arg(long, requires = "recursive", conflicts_with = "detach")]
+    dry_run: bool,
+    /// Make the same change to everything below the directory; private and restricted files only lose access
     #[arg(short, long, requires = "change")]
     recursive: bool,
     /// Start the job that changes the files below, and return
@@ -40,7 +49,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let path = cluster_path(&arguments.path, invocation)?;
     let client = &invocation.connect().await?;
     let output = &mut invocation.output;
-    if arguments.set.is_empty() && arguments.remove.is_empty() {
+    if arguments.set.is_empty() && arguments.remove.is_empty() && arguments.only.is_empty() {
         let acl = client.get_acl(v1::GetAclRequest { path: path.clone() }).await?;
         return show(&path, &acl, None, output);
     }
@@ -49,7 +58,18 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     for who in &arguments.remove {
         remove.push(resolve_trustee(client, who).await?);
     }
-    let request = v1::SetAclRequest { path: path.clone(), set, remove, recursive: arguments.recursive };
+    let only = resolve_entries(client, arguments.only).await?;
+    let request = v1::SetAclRequest {
+        path: path.clone(),
+        set,
+        remove,
+        only,
+        recursive: arguments.recursive,
+        force: arguments.force,
+    };
+    if arguments.dry_run {
+        return show_preview(&client.preview_acl(v1::PreviewAclRequest { change: Some(request) }).await?, output);
+    }
     let v1::SetAclResponse { acl, job } = client.set_acl(request).await?;
     if !arguments.detach {
         wait_for_job(job, client, output).await?;
@@ -104,6 +124,16 @@ pub fn entry_text(v1::AclEntry { who, level }: &v1::AclEntry) -> String {
     format!("{}={level}", printable(who.as_bytes()))
 }
 
+fn show_preview(preview: &v1::PreviewAclResponse, output: &mut Output) -> Result<(), CliError> {
+    let v1::PreviewAclResponse { examined, changed, restricted, is_partial } = preview;
+    let mut lines = vec![format!("Would change {changed} of {examined} files and directories below it.")];
+    lines.extend(is_partial.then(|| "The tree is large, so only its upper levels were examined.".to_owned()));
+    lines.extend(restricted.first().map(|_| "These are private or restricted, and would gain no access:".to_owned()));
+    lines.extend(restricted.iter().map(|path| format!("  {path}")));
+    let value = json!({ "examined": examined, "changed": changed, "restricted": restricted, "partial": is_partial });
+    output.result(lines.join("\n"), &value)
+}
+
 fn show(path: &[u8], acl: &v1::FileAcl, job: Option<JobName>, output: &mut Output) -> Result<(), CliError> {
     let owner = acl.owner.clone().unwrap_or_default();
     let group = acl.group.clone().unwrap_or_default();
@@ -115,6 +145,9 @@ fn show(path: &[u8], acl: &v1::FileAcl, job: Option<JobName>, output: &mut Outpu
     for (heading, entries) in [("access:", &acl.entries), ("new files and directories:", &acl.inheritable)] {
         lines.extend(entries.first().map(|_| heading.to_owned()));
         lines.extend(entries.iter().map(|entry| format!("  {}", entry_text(entry))));
+    }
+    if acl.follows_access_list {
+        lines.push("The users and groups follow an export's access list, until you change an entry here.".to_owned());
     }
     if acl.has_windows_acl {
         lines.push("A Windows ACL is stored too. Its finer rights apply only to SMB clients.".to_owned());
@@ -128,6 +161,7 @@ fn show(path: &[u8], acl: &v1::FileAcl, job: Option<JobName>, output: &mut Outpu
         "gid": group.id,
         "entries": acl.entries,
         "inheritable": acl.inheritable,
+        "follows_access_list": acl.follows_access_list,
         "has_windows_acl": acl.has_windows_acl,
         "job": job.map(|job| job.to_string()),
     });

@@ -54,7 +54,8 @@ pub enum Command {
     /// directory passes its entries on to new files. They apply to SMB, NFS and mounts alike.
     #[command(after_help = examples(&[
         "holdfast fs acl /finance/payroll",
-        "holdfast fs acl /finance/payroll --set group:payroll=write --remove group:finance --recursive",
+        "holdfast fs acl /finance/payroll --only group:payroll=write --recursive",
+"holdfast fs acl /finance --set group:auditors=read --recursive --dry-run",
     ]))]
     Acl(acl::Arguments),
     /// Show what a user may do with a file, and which entry decides

@@ -1,0 +1,98 @@
+//! Applies today's permissions to a snapshot, so that closing a file also closes its earlier versions.
+//!
+//! An inode that still exists is checked where it is now. A removed one is checked in the newest snapshot that has it, and so is
+//! whatever has its name today, because programs save a file by replacing it. The same goes for the directories above it.
+
+use types::{FileKind, Lin, Name, OperationError, Revision, SnapshotId, SnapshotState, Subject};
+
+use super::{DIRECTORIES_MAX, Guard, Need};
+use crate::error::Failure;
+use crate::fs::standby;
+use crate::schema::keys::{EntryKey, KeyRange};
+use crate::schema::tables::{Inodes, Snapshots};
+use crate::storage::history::{ReadPoint, version};
+use crate::storage::read::Read as _;
+use crate::storage::tree;
+
+/// A component of a path whose inode no longer exists.
+struct Removed {
+    name: Name,
+    kind: FileKind,
+    need: Need,
+}
+
+impl Guard<'_> {
+    /// Checks that the subject has not lost its access to an inode since the snapshot.
+    pub(super) fn check_today(&self, lin: Lin, need: Need) -> Result<(), Failure> {
+        if self.subject.credentials.is_root() {
+            return Ok(());
+        }
+        let subject = Subject { skips_ancestors: false, principal: None, ..self.subject.clone() };
+        let point = standby::served(self.rows)?.map_or(ReadPoint::Head, |id| ReadPoint::At(Revision(id.0)));
+        let today = Guard { point, is_current: true, subject: &subject, session: None, ..self.clone() };
+        match self.check_successors(&today, lin, need) {
+            Err(Failure::Rejected(_)) => Err(OperationError::AccessDenied { lin }.into()),
+            result => result,
+        }
+    }
+
+    fn check_successors(&self, today: &Guard<'_>, mut lin: Lin, mut need: Need) -> Result<(), Failure> {
+        let mut removed = Vec::new();
+        let mut last = self.clone();
+        while !self.is_linked(lin, today.point)? {
+            last.point = last.newest_snapshot_with(lin)?;
+            let inode = last.inode(lin)?;
+            last.check(&inode, need)?;
+            last.check_lists(&inode.attributes, need)?;
+            let (parent, name) = last.link_in_export(lin)?;
+            removed.push(Removed { name, kind: inode.attributes.kind, need });
+            if removed.len() >= DIRECTORIES_MAX {
+                return Err(OperationError::TooDeep { lin, limit: DIRECTORIES_MAX as u64 }.into());
+            }
+            (lin, need) = (parent, Need::Search);
+        }
+        today.authorize(lin, need)?;
+        for Removed { name, kind, need } in removed.into_iter().rev() {
+            let entry = tree::entry(self.rows, today.point, &EntryKey { parent: lin, name })?;
+            let namesake = entry.map(|entry| today.inode(entry.lin)).transpose()?;
+            let Some(namesake) = namesake.filter(|namesake| namesake.attributes.kind == kind) else { break };
+            today.authorize_entry(&namesake, need)?;
+            lin = namesake.attributes.lin;
+        }
+        Ok(())
+    }
+
+    fn is_linked(&self, lin: Lin, point: ReadPoint) -> Result<bool, Failure> {
+        self.cost.set(self.cost.get() + 1);
+        Ok(version::<Inodes>(self.rows, point, &lin)?.is_some_and(|inode| inode.row.nlink > 0))
+    }
+
+    /// Returns the parent and name of an inode's first link inside the export.
+    fn link_in_export(&self, lin: Lin) -> Result<(Lin, Name), Failure> {
+        for link in tree::links(self.rows, self.point, lin).take(DIRECTORIES_MAX) {
+            let (parent, name) = link?;
+            if super::is_beneath(self.rows, self.point, parent, self.subject.root, self.cost)? {
+                return Ok((parent, name));
+            }
+        }
+        Err(OperationError::NoInode { lin }.into())
+    }
+
+    /// Returns the last of the consecutive snapshots, from this one on, in which an inode has a name.
+    fn newest_snapshot_with(&self, lin: Lin) -> Result<ReadPoint, Failure> {
+        let mut newest = self.point;
+        let ReadPoint::At(revision) = newest else { return Ok(newest) };
+        for row in self.rows.rows::<Snapshots>(KeyRange::all().after(&SnapshotId(revision.0))) {
+            let snapshot = row?.1.snapshot;
+            if snapshot.state != SnapshotState::Live {
+                continue;
+            }
+            let point = ReadPoint::At(snapshot.revision);
+            if !self.is_linked(lin, point)? {
+                break;
+            }
+            newest = point;
+        }
+        Ok(newest)
+    }
+}
