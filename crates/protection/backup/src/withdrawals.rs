@@ -26,7 +26,7 @@ const PAUSE_MAX: Duration = Duration::from_mins(5);
 const PAGE: usize = 1024;
 
 /// The actions that can withdraw access, or take a withdrawal back.
-const ACTIONS: [Action; 13] = [
+const ACTIONS: [Action; 14] = [
     Action::BlockUser,
     Action::UnblockUser,
     Action::RevokeUser,
@@ -39,6 +39,7 @@ const ACTIONS: [Action; 13] = [
     Action::RemoveConsolePassword,
     Action::UpdateExport,
     Action::DeleteExport,
+    Action::SetAcl,
     Action::RevokeShare,
 ];
 

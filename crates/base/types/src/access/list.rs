@@ -3,12 +3,12 @@
 //! A list limits what the ACLs below its directory can grant. It also has an *alias*: a reserved GID which, in an ACL, stands
 //! for the users and groups that the list names at the moment. Files that have inherited the alias thus follow the list.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{BitOr, Range};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Acl, Grant, Lin, Permissions, Record, Subject, Timestamp, Trustee};
+use crate::{AUTHENTICATED_GID, Acl, Credentials, Grant, Lin, Permissions, Record, Subject, Timestamp, Trustee};
 
 /// All access lists of a cluster. They share one record, because a permission check may need any of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,7 +109,81 @@ impl AccessList {
             .unwrap_or(Permissions::NONE)
     }
 
+    /// Returns this list without what a `later` version withdraws. A user who is not among `accounts` may lose more.
+    #[must_use]
+    pub fn intersection(&self, later: &Self, accounts: &[Credentials]) -> Self {
+        let trustees: BTreeSet<_> = self.entries.iter().chain(&later.entries).map(|entry| entry.trustee).collect();
+        let common = |trustee| self.assured(trustee, accounts) & later.assured(trustee, accounts);
+        // An entry that gives nothing is needed only if it overrides another.
+        let is_needed = |entry: &Grant| {
+            entry.permissions != Permissions::NONE
+                || matches!(entry.trustee, Trustee::User(_))
+                || common(Trustee::Everyone) != Permissions::NONE
+                || self.entries.contains(entry)
+        };
+        let entries = trustees.into_iter().map(|trustee| Grant { trustee, permissions: common(trustee) });
+        Self {
+            entries: entries.filter(is_needed).collect(),
+            is_enforced: self.is_enforced || later.is_enforced,
+            ..self.clone()
+        }
+    }
+
+    /// Returns what the entries are certain to give to a user, or to the accounts in a group that have no entry of their own.
+    fn assured(&self, trustee: Trustee, accounts: &[Credentials]) -> Permissions {
+        let everyone = self.union(|other| other == Trustee::Everyone).unwrap_or(Permissions::NONE);
+        if trustee == Trustee::Everyone {
+            return everyone;
+        }
+        let account = accounts.iter().find(|account| trustee == Trustee::User(account.uid));
+        let is_member = |gid| gid == AUTHENTICATED_GID || account.is_some_and(|account| account.is_in_group(gid));
+        let groups = self.entries.iter().filter(|entry| matches!(entry.trustee, Trustee::Group(_)));
+        self.union(|other| other == trustee)
+            .or_else(|| self.union(|other| matches!(other, Trustee::Group(gid) if is_member(gid))))
+            .unwrap_or_else(|| groups.fold(everyone, |least, entry| least & entry.permissions))
+    }
+
     fn union(&self, matches: impl Fn(Trustee) -> bool) -> Option<Permissions> {
         self.entries.iter().filter(|entry| matches(entry.trustee)).map(|entry| entry.permissions).reduce(BitOr::bitor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Export;
+    use crate::Trustee::{Everyone, Group, User};
+
+    fn list(entries: &[(Trustee, u32)]) -> AccessList {
+        let grant = |&(trustee, bits): &(Trustee, u32)| Grant { trustee, permissions: Permissions::of_bits(bits) };
+        AccessList { entries: entries.iter().map(grant).collect(), is_enforced: true, ..AccessList::default() }
+    }
+
+    fn subject(credentials: &str) -> Subject {
+        Export::default().subject(credentials.parse().unwrap())
+    }
+
+    #[test]
+    fn own_entry_comes_before_confirmed_groups() {
+        let list = list(&[(User(1), 5), (Group(7), 7), (Group(8), 0)]);
+        assert_eq!(["1:7", "2:8:7", "2:8", "0:0"].map(|who| list.limit(&subject(who)).bits()), [5, 7, 0, 0]);
+        assert_eq!(list.limit(&Subject { unconfirmed_groups: vec![7], ..subject("2:7") }), Permissions::NONE);
+    }
+
+    #[test]
+    fn intersection_gives_no_more_than_either_list() {
+        let lists = [
+            list(&[(User(1), 5), (Group(7), 7)]),
+            list(&[(Group(7), 5), (Group(8), 7)]),
+            list(&[(Group(8), 0), (Everyone, 7)]),
+            list(&[(User(2), 0), (Everyone, 5)]),
+        ];
+        for (earlier, later) in lists.iter().flat_map(|earlier| lists.iter().map(move |later| (earlier, later))) {
+            let common = earlier.intersection(later, &[Credentials::new(1, 7)]);
+            assert!(earlier != later || common == *earlier, "{common:?}");
+            for who in ["1:7", "2:7", "3:7:8", "3:8", "3:9"].map(subject) {
+                assert!((earlier.limit(&who) & later.limit(&who)).contains(common.limit(&who)), "{who:?}: {common:?}");
+            }
+        }
     }
 }

@@ -10,8 +10,8 @@ use backup::{Configuration, SHARE_FIGURES, SHARE_LINK};
 use namespace::{StoreError, View};
 use repo::{Listed, Repository};
 use types::{
-    BlockedUser, Blocklist, ClusterId, Credentials, DomainMember, Export, LocalUser, Login, Network, Record, Timestamp,
-    USERS_GID, User, UserRole,
+    AccessList, AccessLists, BlockedUser, Blocklist, ClusterId, Credentials, DomainMember, Export, LocalUser, Login,
+    Network, Record, Timestamp, USERS_GID, User, UserRole,
 };
 
 use super::links::SavedLink;
@@ -32,6 +32,7 @@ const PASSWORD: &str = "the passwords of these users changed, so they have none 
 const RESTRICTED: &str = "these exports were restricted; see `holdfast export show`";
 const CLOSED: &str = "these exports were deleted or given to other hosts, and are closed until `holdfast export update \
                       EXPORT --unblock 0.0.0.0/0 --unblock ::/0`";
+const UNLISTED: &str = "the access lists of these directories were narrowed; see `holdfast export show`";
 const LINK: &str = "these share links ended, and are left out";
 
 /// Applies the withdrawals of the repository's newest configuration to `saved`. Returns warnings that name them.
@@ -78,6 +79,7 @@ fn narrow(saved: &mut Configuration, later: &Configuration) -> Vec<String> {
     narrowing.logins();
     narrowing.links();
     narrowing.exports();
+    narrowing.access_lists();
     if !narrowing.blocklist.users.is_empty() {
         narrowing.saved.put(Blocklist::NAME, &narrowing.blocklist);
     }
@@ -183,6 +185,25 @@ impl Narrowing<'_> {
         }
     }
 
+    fn access_lists(&mut self) {
+        let Some(later) = by_name::<AccessLists>(self.later).remove(AccessLists::NAME) else { return };
+        let mut lists = by_name::<AccessLists>(self.saved).remove(AccessLists::NAME).unwrap_or_default();
+        let accounts: Vec<_> = by_name::<LocalUser>(self.saved).into_values().map(|user| user.run_as).collect();
+        for (alias, later) in later.by_alias {
+            let narrowed = match lists.by_alias.get(&alias) {
+                Some(list) => list.intersection(&later, &accounts),
+                // A first list only limits. The journal may already have files that follow it.
+                None if lists.of(later.directory).is_none() => AccessList { former: None, ..later },
+                None => continue,
+            };
+            if narrowed.is_enforced && lists.by_alias.get(&alias) != Some(&narrowed) {
+                self.note(UNLISTED, &narrowed.path);
+            }
+            lists.by_alias.insert(alias, narrowed);
+        }
+        self.saved.put(AccessLists::NAME, &lists);
+    }
+
     fn links(&mut self) {
         let later = by_name::<SavedLink>(self.later);
         let (exports, later_exports) = (by_name::<Export>(self.saved), by_name::<Export>(self.later));
@@ -242,6 +263,7 @@ fn restrict(old: &Export, new: &Export) -> Option<Export> {
         insecure: old.insecure && new.insecure,
         smb_address: new.smb_address.and(old.smb_address),
         smb_encrypt: old.smb_encrypt || new.smb_encrypt,
+        no_snapshots: old.no_snapshots || new.no_snapshots,
         ..old.clone()
     })
 }

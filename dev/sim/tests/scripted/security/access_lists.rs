@@ -72,11 +72,16 @@ fn withdrawal_outlasts_rollbacks_and_a_recovery() {
         }
         fs::create_dir(cluster.path("bucket")).unwrap();
         cli.add_site("file://DIR/bucket");
-        cli.all_ok(&["policy create all --site cloud /", "backup run all"]);
+        cli.all_ok(&[
+            "policy create all --site cloud /",
+            "backup run all",
+            "export update finance --allow user:ann=none --allow user:carl=read",
+        ]);
         let recovered = Cluster::formed(1).unwrap();
         let new = recovered.cli(1).in_dir(cluster.dir());
+        sim::cluster::sleep(std::time::Duration::from_secs(5));
         new.ok("cluster recover --kit DIR/kit --no-adopt");
-        for (user, reads) in [("bob", true), ("carl", false)] {
+        for (user, reads) in [("ann", false), ("bob", true), ("carl", false)] {
             assert_eq!(new.rows(&format!("fs access /finance/plan --user {user}"))[0]["allowed"], reads, "{user}");
         }
     });
