@@ -278,6 +278,7 @@ impl Nodes {
         let reason = match node.running.take().and_then(|running| running.process.try_result()) {
             Some(Exit::Stopped) => return,
             Some(Exit::Restart) => return self.launch(index, arguments, Some(node::RESTART_VARIABLE)),
+            Some(Exit::Outdated) => return self.launch(index, arguments, None),
             Some(Exit::Failed { code, message }) => format!("exited with code {code}: {message}"),
             None => "panicked".to_owned(),
         };

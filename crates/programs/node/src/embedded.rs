@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Parser as _;
+use cluster::net::Eviction;
 use futures::future::LocalBoxFuture;
 use runtime::{Shutdown, error_chain};
 
@@ -16,6 +17,8 @@ pub enum Exit {
     Stopped,
     /// The node has found damaged metadata. It repairs that if it is started again with [`crate::RESTART_VARIABLE`] set.
     Restart,
+    /// The process was resumed from a snapshot, or a copy of the node has run in its place. It must be started again.
+    Outdated,
     /// The node could not start or continue.
     Failed {
         /// The exit code that `holdfastd` would have.
@@ -40,6 +43,7 @@ pub fn serve(arguments: Vec<OsString>, stop: Shutdown) -> LocalBoxFuture<'static
         match Box::pin(lifecycle::run_embedded(&arguments, stop)).await {
             Ok(()) => Exit::Stopped,
             Err(NodeError::RestartForRepair) => Exit::Restart,
+            Err(NodeError::Evicted(Eviction::Outdated)) => Exit::Outdated,
             Err(error) => Exit::Failed { code: exit_code(&error), message: error_chain(&error) },
         }
     })

@@ -6,6 +6,7 @@ use std::time::Duration;
 use auth::{IdentityError, KeystoreError, PinnedError, PkiError, TokenError, TokenStoreError};
 use blockstore::volumes::VolumeError;
 use cluster::ClusterError;
+use cluster::net::Eviction;
 use consensus::ConsensusError;
 use runtime::net::NetError;
 use runtime::telemetry::TelemetryError;
@@ -74,6 +75,15 @@ pub enum NodeError {
         dir = data_dir.display()
     )]
     WrongUser { data_dir: PathBuf, owner: u32 },
+    /// After [`Eviction::Outdated`], the program executes itself again.
+    #[error(transparent)]
+    Evicted(Eviction),
+    #[error(
+        "this node is the only voter, and its data directory is an older copy: node {newer} has later changes. If this \
+         machine is a clone, leave it stopped. Otherwise put the newest data directory back, or continue with the \
+         metadata of {newer} and join this node again: see \"Virtual machines\" in docs/runbooks.md"
+    )]
+    OlderCopy { newer: String },
     #[error("cannot join the cluster: {reason}")]
     CannotJoin { reason: String },
     #[error(
@@ -131,6 +141,8 @@ impl From<NodeError> for Failure {
             | NodeError::RepairPending { .. }
             | NodeError::CannotJoin { .. }
             | NodeError::WrongUser { .. }
+            | NodeError::Evicted(_)
+            | NodeError::OlderCopy { .. }
             | NodeError::NoFreePorts => (ErrorKind::Conflict, ErrorCode::Node),
             NodeError::Net(_) | NodeError::Console(_) => (ErrorKind::Unavailable, ErrorCode::Node),
             NodeError::Telemetry(_)

@@ -7,8 +7,6 @@ pub enum Feature {
     SpareAuthorityKey,
     /// A change of the mode also updates the file's ACL, in the same operation.
     AtomicChmod,
-    /// The tokens that nodes register at each start, which tell a node from its clone or its earlier image.
-    StartTokens,
     /// Access lists that are stored apart from the ACLs of files.
     AccessLists,
     /// Records of who created each account or set its password.

@@ -80,6 +80,7 @@ pub async fn launch(member: Arc<Member>, scratch_dir: PathBuf, service: WorkServ
 
 fn start(member: &Arc<Member>, incarnation: Incarnation, restorer: Restorer, dir: PathBuf, service: &WorkService) {
     tracing::info!(%incarnation, "registered incarnation");
+    member.peers.processes.set_incarnation(incarnation);
     let Member { config, platform, background, .. } = &**member;
     let host = Arc::new(BackupHost {
         state: member.state.clone(),

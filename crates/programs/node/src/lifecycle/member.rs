@@ -55,7 +55,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
 
     let registry = Registry::new(keys.first_members.clone());
     let channels = Arc::new(channels(&identity, &keys.pki, &registry));
-    let peers = Peers::new(node, channels, registry, clock.clone());
+    let peers = Peers::new(node, channels, registry, clock.clone(), &daemon.platform.seed);
     let state = start_raft(daemon, node, &peers).await?;
     let revocations = RevocationSync::load(state.clone()).await?;
 
@@ -247,6 +247,7 @@ async fn start_raft(daemon: &Arc<Daemon>, node: NodeId, peers: &Peers) -> Result
     peers.registry.load(&raft.view()?)?;
     use_configured_addresses(daemon, peers);
     Box::pin(force::apply(daemon, node, &mut raft, peers)).await?;
+    Box::pin(check_only_voter(&mut raft, peers)).await?;
     peers.liveness.restart_grace_period();
     let rate =
         cluster::ActionRate::new(daemon.config.limits.actions_per_hour, daemon.limits.metrics.exceeded("actions"));
@@ -262,6 +263,17 @@ fn check_format_level(raft: &Stopped, node: NodeId) -> Result<(), ClusterError> 
         Some(unfinished) if !raft.is_incomplete() => Err(Failure::from(unfinished).into()),
         _ => Ok(()),
     }
+}
+
+/// Refuses to start the only voter with a log that lacks what another node has applied. It would elect itself, and overwrite the
+/// only copy of those changes.
+async fn check_only_voter(raft: &mut Stopped, peers: &Peers) -> Result<(), NodeError> {
+    // During a repair, the membership may be any earlier one.
+    if peers.others().is_empty() || raft.is_incomplete() || !raft.is_only_voter().await? {
+        return Ok(());
+    }
+    let log_end = raft.log_end();
+    peers.find_node_beyond(log_end).await.map_or(Ok(()), |node| Err(NodeError::OlderCopy { newer: node.name }))
 }
 
 /// Treats `network.peers` like announcements, which the nodes' own replace.

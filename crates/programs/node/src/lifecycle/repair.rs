@@ -132,15 +132,20 @@ fn is_damage(error: &NodeError) -> bool {
 }
 
 /// Executes this program again with the same arguments. Returns only if that fails.
-pub fn restart() {
-    tracing::error!("restarting to repair damaged metadata");
+pub fn restart(cause: &NodeError) {
+    let is_repair = matches!(cause, NodeError::RestartForRepair);
+    tracing::error!(
+        "restarting to {}",
+        if is_repair { "repair damaged metadata" } else { "check the log and the volumes" }
+    );
     // An upgrade may have replaced the file.
     let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
     let mut arguments = std::env::args_os();
     let error = Command::new(program)
         .arg0(arguments.next().unwrap_or_default())
         .args(arguments)
-        .env(RESTART_VARIABLE, "1")
+        .env_remove(RESTART_VARIABLE)
+        .envs(is_repair.then_some((RESTART_VARIABLE, "1")))
         .exec();
     tracing::error!(%error, "cannot restart");
 }

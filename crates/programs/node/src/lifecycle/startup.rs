@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use auth::MembershipState;
+use cluster::net::Eviction;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use runtime::{OnError, Shutdown, blocking};
@@ -49,8 +50,8 @@ pub fn run(arguments: &Arguments) -> Result<(), NodeError> {
     let result = threads.block_on(serve(platform, config, arguments, number, None));
     // Any remaining threads are stuck in disk I/O whose result is no longer needed.
     threads.shutdown_timeout(THREADS_TIMEOUT);
-    if matches!(result, Err(NodeError::RestartForRepair)) {
-        repair::restart();
+    if let Err(cause @ (NodeError::RestartForRepair | NodeError::Evicted(Eviction::Outdated))) = &result {
+        repair::restart(cause);
     }
     result
 }
@@ -96,6 +97,10 @@ async fn serve(
     let result = tokio::select! {
         result = Box::pin(start_and_wait(&daemon, receiver, &arguments.first_start, instance)) => result,
         () = daemon.repair.restart.cancelled() => Err(NodeError::RestartForRepair),
+        eviction = evicted(&daemon) => {
+            tracing::error!("{eviction}");
+            Err(NodeError::Evicted(eviction))
+        }
         name = &mut stop => {
             tracing::info!("received {name}; shutting down");
             Ok(())
@@ -109,7 +114,21 @@ async fn serve(
         let is_stopping = stop.now_or_never().is_some();
         return if is_stopping { Ok(()) } else { Err(NodeError::RestartForRepair) };
     }
+    if matches!(result, Err(NodeError::Evicted(Eviction::Outdated))) && stop.now_or_never().is_some() {
+        return Ok(());
+    }
     result.and(stopped).and(removed.map_err(Into::into))
+}
+
+/// Waits until the process is a member, and has learnt that it may no longer act as its node.
+async fn evicted(daemon: &Daemon) -> Eviction {
+    let mut serving = daemon.serving.subscribe();
+    loop {
+        if let Some(member) = daemon.started_member() {
+            return member.peers.processes.evicted().await;
+        }
+        serving.changed().await.expect("the daemon has the sender");
+    }
 }
 
 /// Starts the node and waits until an essential task fails.

@@ -23,7 +23,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn running_nodes(peers: &Peers, address: &str, clock: &Clock) -> Vec<String> {
     let probe = |node: Node| async move {
         let mut client = peers.channel(&node, Traffic::Urgent).ok()?.liveness();
-        let request = peer::AnnounceRequest { address: address.to_owned() };
+        let request = peer::AnnounceRequest { address: address.to_owned(), stamp: None, probe: true };
         let response = clock.timeout(PROBE_TIMEOUT, client.announce(request)).await.ok()?;
         response.err().is_none_or(|status| is_from_peer(&status)).then_some(node.name)
     };

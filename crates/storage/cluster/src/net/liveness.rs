@@ -132,6 +132,9 @@ impl Task for Heartbeat {
     type Error = ClusterError;
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
+        if let Some(registered) = self.peers.registry.node(self.peers.node) {
+            self.peers.processes.check_incarnation(registered.incarnation);
+        }
         for peer in self.peers.others() {
             if self.awaited.insert(peer.id) {
                 let id = peer.id;
@@ -149,13 +152,22 @@ impl Task for Heartbeat {
 }
 
 async fn send(peers: Peers, peer: Node, address: String, clock: Clock) {
+    if peers.processes.eviction().is_some() {
+        return;
+    }
+    let stamp = peers.processes.stamp(peer.id);
+    let asked = stamp.peer_token;
+    let request = peer::AnnounceRequest { address, stamp: Some(stamp), probe: false };
     let Ok(connection) = peers.channel(&peer, Traffic::Urgent) else { return };
     let mut client = connection.liveness();
     let started = clock.now();
-    let result = clock.timeout(TIMEOUT, client.announce(peer::AnnounceRequest { address })).await;
+    let result = clock.timeout(TIMEOUT, client.announce(request)).await;
     peers.links.record_heartbeat(peer.id, matches!(result, Ok(Ok(_))).then(|| clock.now() - started));
     match result {
-        Ok(Ok(response)) => peers.liveness.record_heartbeat(peer.id, response.into_inner()),
+        Ok(Ok(response)) => match peers.processes.accept_response(peer.id, response.get_ref().stamp.as_ref(), asked) {
+            Ok(()) => peers.liveness.record_heartbeat(peer.id, response.into_inner()),
+            Err(_) => peers.liveness.record_failure(peer.id),
+        },
         Ok(Err(status)) if auth::is_removal(&status) => peers.registry.set_removed(),
         Ok(Err(_)) | Err(_) => peers.liveness.record_failure(peer.id),
     }

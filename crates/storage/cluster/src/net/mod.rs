@@ -1,8 +1,10 @@
 //! Communication with the other nodes: connections, addresses, failure detection and status queries.
 
+mod admission;
 mod links;
 mod liveness;
 mod peers;
+mod processes;
 mod registry;
 mod survey;
 mod transport;
@@ -10,6 +12,7 @@ mod transport;
 pub use links::{DistancePublisher, Links, Transfer};
 pub use liveness::{Heartbeat, Liveness};
 pub use peers::{Channels, Peers, Traffic, timed_out};
+pub use processes::{Eviction, Processes};
 pub use registry::Registry;
 pub use survey::{LocalStatus, Survey};
 pub(crate) use survey::{node_id, reliable_volumes, working_volumes};

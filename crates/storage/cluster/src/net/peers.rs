@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runtime::Clock;
+use runtime::{Clock, Seed};
 use tonic::{Response, Status};
 use types::{ClusterId, ErrorKind, Node, NodeId, OperationError};
 use wire::{Authority, ChannelPool, ConnectError, Connection, ErrorCode, Failure, Identity, v1};
 
-use super::{Links, Liveness, Registry, node_id};
+use super::{Links, Liveness, Processes, Registry, node_id};
 use crate::ClusterError;
 
 /// Connection pools, one per traffic class: a heartbeat queued behind 64 MiB of blocks would trigger an election.
@@ -58,6 +58,8 @@ pub struct Peers {
     pub liveness: Liveness,
     /// The measured links to the other nodes.
     pub links: Links,
+    /// The process that is accepted for each node.
+    pub processes: Processes,
     pub(super) node: NodeId,
     channels: Arc<Channels>,
     pub(super) clock: Clock,
@@ -65,11 +67,12 @@ pub struct Peers {
 
 impl Peers {
     /// Creates the handle of `node` and starts the failure detector's grace period.
-    pub fn new(node: NodeId, channels: Arc<Channels>, registry: Registry, clock: Clock) -> Self {
+    pub fn new(node: NodeId, channels: Arc<Channels>, registry: Registry, clock: Clock, seed: &Seed) -> Self {
         Self {
             registry,
             liveness: Liveness::new(clock.clone()),
             links: Links::new(clock.clone()),
+            processes: Processes::new(clock.clone(), seed),
             node,
             channels,
             clock,
@@ -137,6 +140,10 @@ impl Peers {
 
     /// Returns what a node reports about itself, if it responds in time.
     pub(crate) async fn status_of(&self, node: &Node, timeout: Duration) -> Option<v1::NodeStatus> {
+        // A process that was resumed from a snapshot reports intact volumes until it gets a stamp.
+        if self.processes.is_silent(node.id) {
+            Box::pin(self.probe(node, timeout)).await?;
+        }
         let mut client = self.channel(node, Traffic::Urgent).ok()?.cluster();
         let response = self.call(node.id, timeout, client.status(v1::ClusterStatusRequest {})).await.ok()?;
         response.nodes.into_iter().find(|status| node_id(status) == node.id)

@@ -8,8 +8,8 @@ use consensus::Vote;
 use control::secrets::SharedSecret;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use types::{Node, NodeId, VolumeId};
-use wire::v1;
+use types::{ErrorKind, Node, NodeId, VolumeId};
+use wire::{ErrorCode, Failure, v1};
 
 use super::Peers;
 use crate::{ClusterError, ReplicatedState};
@@ -71,6 +71,12 @@ impl Survey {
 
     /// Returns this node's status. `node` is its registration, if that has been applied locally.
     pub(crate) async fn query_local(&self, node: Option<&Node>) -> Result<v1::NodeStatus, ClusterError> {
+        if let Some(registered) = node {
+            self.peers.processes.check_incarnation(registered.incarnation);
+        }
+        if let Some(eviction) = self.peers.processes.eviction() {
+            return Err(Failure::new(ErrorKind::Unavailable, ErrorCode::Stopping, eviction.to_string()).into());
+        }
         let node = node.cloned().map(Into::into);
         let role = self.role(self.state.node).into();
         let rolled_back = self.state.consensus.rollback() == Some(consensus::Rollback::CatchingUp);
@@ -83,7 +89,11 @@ impl Survey {
             return self.query_local(Some(node)).await;
         }
         let unreachable = || v1::NodeStatus { node: Some(node.clone().into()), ..Default::default() };
-        let status = self.peers.status_of(node, TIMEOUT).await.unwrap_or_else(unreachable);
+        let mut status = self.peers.status_of(node, TIMEOUT).await.unwrap_or_else(unreachable);
+        // Until a process has applied its node's latest registration, it cannot tell whether that was its own.
+        if status.node.as_ref().is_some_and(|known| known.incarnation < node.incarnation.0) {
+            status.unreconciled_volumes = node.volumes.iter().map(ToString::to_string).collect();
+        }
         let mut last_known = self.last_known.lock();
         if status.reachable || !last_known.contains_key(&node.id) {
             last_known.insert(node.id, status.clone());

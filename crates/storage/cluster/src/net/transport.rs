@@ -11,6 +11,7 @@ use types::NodeId;
 use wire::data::Method as _;
 use wire::{RequestId, peer};
 
+use super::processes::Discarded;
 use super::{Peers, Traffic};
 
 /// The only Raft group so far.
@@ -30,6 +31,8 @@ impl Transport for Peers {
         deadline: Duration,
     ) -> BoxFuture<'a, Result<Bytes, TransportError>> {
         Box::pin(async move {
+            let stamp = self.processes.stamp(to);
+            let asked = stamp.peer_token;
             let registered = self.registry.node(to).map(|node| node.address);
             let address = registered.as_deref().unwrap_or(address);
             let (traffic, wire_kind) = match kind {
@@ -40,9 +43,18 @@ impl Transport for Peers {
             };
             let unreachable =
                 |reason: String| TransportError::Unreachable { node: to, address: address.to_owned(), reason };
+            if let Some(eviction) = self.processes.eviction() {
+                return Err(unreachable(eviction.to_string()));
+            }
             let connection = self.channel_at(to, address, traffic).map_err(|error| unreachable(error.to_string()))?;
-            let message =
-                peer::RaftMessage { group: GROUP, from: self.node.0, to: to.0, kind: wire_kind.into(), payload };
+            let message = peer::RaftMessage {
+                group: GROUP,
+                from: self.node.0,
+                to: to.0,
+                kind: wire_kind.into(),
+                payload,
+                stamp: Some(stamp),
+            };
             let exchange = match kind {
                 // These must not wait for the handshake of a data connection.
                 MessageKind::Heartbeat => Either::Left(message.over_grpc(&connection)),
@@ -52,7 +64,11 @@ impl Transport for Peers {
             let no_response =
                 |reason: String| TransportError::NoAnswer { node: to, address: address.to_owned(), reason };
             match response {
-                Ok(Ok(reply)) => Ok(reply.into_inner().payload),
+                Ok(Ok(reply)) => match self.processes.accept_response(to, reply.get_ref().stamp.as_ref(), asked) {
+                    Ok(()) => Ok(reply.into_inner().payload),
+                    Err(reason @ Discarded::Refused) => Err(unreachable(reason.to_string())),
+                    Err(reason @ Discarded::Outdated) => Err(no_response(reason.to_string())),
+                },
                 Ok(Err(status)) if never_connected(&status) => Err(unreachable(status.to_string())),
                 Ok(Err(status)) if is_from_peer(&status) => {
                     Err(TransportError::Rejected { node: to, reason: status.message().to_owned() })
@@ -64,7 +80,7 @@ impl Transport for Peers {
     }
 
     fn is_lost(&self, node: NodeId) -> bool {
-        self.liveness.is_lost(node)
+        self.liveness.is_lost(node) || self.processes.eviction().is_some()
     }
 
     fn request_name(&self) -> Option<String> {

@@ -283,11 +283,19 @@ impl LocalMember {
     }
 
     /// Announces the first mark beyond `log_end` promptly, so that a copy from before this start is always noticed.
+    ///
+    /// A stored mark that this process has not sent shows that it was resumed from a snapshot, or that a clone has run.
     async fn announce_marks(&self, log: &LogStore, log_end: u64) {
         let mut announced = log_end;
+        let mut sent = log_end;
         loop {
             let mark = log.synced_committed();
-            if mark > announced && self.exchange_marks(mark).await.iter().any(Option::is_some) {
+            let responses = if mark > announced { self.exchange_marks(mark).await } else { Vec::new() };
+            if responses.iter().flatten().any(|voter| voter.mark > sent) {
+                *self.rollback.lock() = Some(Rollback::CaughtUp);
+            }
+            sent = sent.max(mark);
+            if responses.iter().any(Option::is_some) {
                 announced = mark;
                 self.clock.sleep(ANNOUNCE_INTERVAL).await;
             } else {

@@ -109,6 +109,11 @@ impl Stopped {
         Ok(Self { options, log, machine, incomplete, config, context, cache, applying })
     }
 
+    /// Returns the index of the last entry that the log or the state has.
+    pub fn log_end(&self) -> u64 {
+        self.log.last().map_or(0, |last| last.index).max(self.machine.applied_end.borrow().saturating_sub(1))
+    }
+
     /// Joins the protocol.
     #[runtime::boxed]
     pub async fn start(self) -> Result<Handle, ConsensusError> {
@@ -121,6 +126,7 @@ pub(crate) async fn start_with_flush(
     member: Stopped,
     flush: impl FnOnce(StateStore) -> Flush,
 ) -> Result<Handle, ConsensusError> {
+    let log_end = member.log_end();
     let Stopped { options, log, machine, incomplete, config, context, cache, applying } = member;
     // A log that is being replayed may name this member as the only voter, which could then elect itself.
     let config = Arc::new(Config { enable_elect: incomplete.is_none(), ..config });
@@ -134,7 +140,6 @@ pub(crate) async fn start_with_flush(
     let network = Network::new(&transport, timing, &clock, &metrics, read_requests, log.watch_committed(), &lagging);
     let election_gate = network.election_gate.clone();
     let read_floor = network.read_floor.clone();
-    let log_end = log.last().map_or(0, |last| last.index).max(applied_end.borrow().saturating_sub(1));
     let marks_path = options.dir.join("marks");
     let marks_files = files.clone();
     let marks = Arc::new(blocking(move || Marks::open(marks_files, marks_path)).await);

@@ -149,6 +149,7 @@ impl Daemon {
         match running.process.try_result().expect("the node has not panicked") {
             Exit::Stopped => self.status.set(Some(ExitStatus::default())),
             Exit::Restart => self.launch(&[(node::RESTART_VARIABLE, "1".to_owned())], running.stop),
+            Exit::Outdated => self.launch(&[], running.stop),
             Exit::Failed { code, message } => {
                 Host::current().world.record(format_args!("{} has failed: {message}", running.process.name()));
                 self.status.set(Some(ExitStatus::from_raw(i32::from(code) << 8)));

@@ -3,6 +3,7 @@
 mod alert_codes;
 mod alerts;
 mod clocks;
+mod clones;
 mod damaged_metadata;
 mod erasure;
 mod failing_disk;

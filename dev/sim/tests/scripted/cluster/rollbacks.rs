@@ -21,7 +21,7 @@ const SHORT_LEASE: &str = "[sessions]\nlease_seconds = 12\n";
 const COLLECTION_TIME: Duration = Duration::from_secs(25);
 
 /// Replaces one path in the cluster's directory with a copy of another.
-fn copy(cluster: &Cluster, from: &str, to: &str) {
+pub fn copy(cluster: &Cluster, from: &str, to: &str) {
     let _ = fs::remove_dir_all(cluster.path(to));
     assert!(Command::new("cp").arg("-a").args([cluster.path(from), cluster.path(to)]).status().unwrap().success());
 }

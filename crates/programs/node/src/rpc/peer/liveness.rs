@@ -12,14 +12,23 @@ daemon_service!(LivenessService);
 impl Liveness for LivenessService {
     async fn announce(&self, request: Request<peer::AnnounceRequest>) -> RpcResult<peer::AnnounceResponse> {
         let caller = calling_node(&request)?;
-        let address = request.into_inner().address;
-        check_address(&address)?;
+        let peer::AnnounceRequest { address, stamp, probe } = request.into_inner();
         let member = self.daemon.member()?;
         let peers = &member.peers;
+        if probe {
+            let stamp = Some(peers.processes.answer_probe(caller, stamp.as_ref()));
+            let applied_index = member.state.consensus.status().applied.unwrap_or_default();
+            return Ok(Response::new(peer::AnnounceResponse { stamp, applied_index, ..Default::default() }));
+        }
+        check_address(&address)?;
+        if let Err(refusal) = peers.admit(caller, stamp.as_ref()).await {
+            return Ok(Response::new(peer::AnnounceResponse { stamp: Some(refusal), ..Default::default() }));
+        }
         peers.registry.announce(caller, &address);
         peers.liveness.record_contact(caller);
         let unreachable = peers.unreachable().into_iter().map(types::NodeId::get).collect();
         let data_dir_full = member.metadata_space.check_growth().is_err();
-        Ok(Response::new(peer::AnnounceResponse { unreachable, data_dir_full }))
+        let stamp = Some(peers.processes.stamp(caller));
+        Ok(Response::new(peer::AnnounceResponse { unreachable, data_dir_full, stamp, ..Default::default() }))
     }
 }

@@ -20,7 +20,10 @@ impl Raft for RaftService {
             return Err(Failure::new(ErrorKind::Denied, ErrorCode::FalseSender, text).into());
         }
         let member = self.daemon.member()?;
+        if let Err(refusal) = member.peers.admit(caller, message.stamp.as_ref()).await {
+            return Ok(Response::new(peer::RaftReply { stamp: Some(refusal), ..Default::default() }));
+        }
         let payload = member.state.consensus.serve(message.payload).await.map_err(ClusterError::from)?;
-        Ok(Response::new(peer::RaftReply { payload }))
+        Ok(Response::new(peer::RaftReply { payload, stamp: Some(member.peers.processes.stamp(caller)) }))
     }
 }
