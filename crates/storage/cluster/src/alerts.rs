@@ -150,7 +150,7 @@ fn contents(status: &v1::NodeStatus) -> Vec<v1::Alert> {
         let summary = format!("Node {node} has probably lost replicas, and is checking its volumes: {volumes}.");
         alerts.push(AlertCode::VolumeUnreconciled.alert(node, summary));
     } else if !status.unreconciled_volumes.is_empty() {
-        work.push("is checking its volumes after a start".to_owned());
+        work.push("is checking its volumes after a start, before they count as redundancy".to_owned());
     }
     if !work.is_empty() {
         let summary = format!("Node {node} {}.", work.join(" and "));

@@ -57,7 +57,7 @@ impl Topology {
 
     fn spare_locations(&self, group: &PlacementGroup) -> Option<usize> {
         let mut locations = BTreeMap::<&str, Vec<NodeId>>::new();
-        for member in self.complete_members(group) {
+        for member in self.complete_members(group).into_iter().filter(|member| self.is_reliable(member.volume)) {
             let location = self.volumes.get(&member.volume)?.labels.location.as_str();
             locations.entry(location).or_default().push(member.node);
         }

@@ -47,9 +47,13 @@ impl Topology {
     }
 
     /// Returns how many more nodes a pool can lose, at least, before a block is unreadable; `None` if one may be already.
+    /// A volume that has not been reconciled may be an older copy, and adds no redundancy.
     pub fn survivable_losses(&self, pool: &Pool) -> Option<usize> {
         let spare = |group: &PlacementGroup| {
-            group.spare_members(self.complete_members(group).into_iter().map(|replica| replica.node))
+            let complete = self.complete_members(group);
+            group.spare_members(complete.iter().map(|replica| replica.node))?;
+            let reliable = complete.iter().filter(|replica| self.is_reliable(replica.volume));
+            Some(group.spare_members(reliable.map(|replica| replica.node)).unwrap_or(0))
         };
         let used = self.groups_of(pool).filter(|group| self.usage_of(group.id).live.blocks > 0);
         used.map(spare).min().unwrap_or(usize::from(pool.replicas).checked_sub(pool.data_shards().into()))

@@ -18,6 +18,7 @@ use blockstore::volumes::Volumes;
 use control::Task;
 use namespace::{ReplicaCursor, View};
 use runtime::Clock;
+use tokio::time::Instant;
 use types::{ClusterId, VolumeId};
 
 use super::losses::{LossReporter, Report};
@@ -27,6 +28,8 @@ use crate::{ClusterError, ReplicatedState};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval between routine passes.
 const PERIOD_SECONDS: i64 = 86_400;
+/// A pass that follows a loss is repeated after this time, for the lost blocks that had been written but not yet published.
+const REPEAT_DELAY: Duration = Duration::from_secs(30);
 /// Blocks per page; one operation can report all of them.
 const PAGE: usize = 1000;
 /// Limits a pass to 10,000 blocks per second.
@@ -42,6 +45,8 @@ pub struct Reconciler {
     pass: Option<Pass>,
     /// Whether the volume has been marked as suspect because the node was rolled back.
     has_recorded_rollback: bool,
+    /// When the last pass is to be repeated; see [`REPEAT_DELAY`].
+    repeat_at: Option<Instant>,
 }
 
 /// The progress of a running pass.
@@ -60,13 +65,17 @@ impl Reconciler {
         volume: VolumeId,
         cluster: ClusterId,
     ) -> Self {
-        Self { state, volumes, losses, volume, cluster, pass: None, has_recorded_rollback: false }
+        Self { state, volumes, losses, volume, cluster, pass: None, has_recorded_rollback: false, repeat_at: None }
     }
 
     async fn start_pass_if_due(&self, now_seconds: i64) -> Result<Option<Pass>, ClusterError> {
         let volumes = &self.volumes;
         let volume = self.volume;
-        if volumes.is_reconciled(volume).await? && !is_due(volumes.reconciled_seconds(volume).await?, now_seconds) {
+        let is_repeat_due = self.repeat_at.is_some_and(|time| time <= self.state.clock.now());
+        if !is_repeat_due
+            && volumes.is_reconciled(volume).await?
+            && !is_due(volumes.reconciled_seconds(volume).await?, now_seconds)
+        {
             return Ok(None);
         }
         // A disk that cannot be written must still be checked.
@@ -115,6 +124,8 @@ impl Task for Reconciler {
             self.pass = Some(Pass { after: next, absent });
             return Ok(PAGE_PAUSE);
         }
+        let follows_loss = (absent > 0 || self.has_recorded_rollback) && !self.volumes.is_reconciled(volume).await?;
+        self.repeat_at = follows_loss.then(|| clock.now() + REPEAT_DELAY);
         self.volumes.record_reconciliation(volume, ReconcileEvent::Completed(clock.wall().seconds)).await?;
         if absent > 0 {
             tracing::error!(%volume, absent, "queued absent replicas for repair");

@@ -425,6 +425,7 @@ fn check_after_an_ordinary_start_is_no_error_and_holds_up_no_restart() {
         [1, 2].into_iter().for_each(|node| cluster.node(node).start().unwrap());
         eventually("a status without errors", || cli.run("status").code == Some(0));
         assert!(is_third_node_checking(&cli.json("cluster status")));
+        eventually("two checked replicas", || cli.json("cluster status")["survival"]["nodes"] == 1);
         cli.ok("node maintenance n2");
     });
 }
