@@ -30,7 +30,7 @@ struct Arguments {
     /// What to run
     #[arg(long, value_enum, default_value_t = Scenario::Random)]
     scenario: Scenario,
-    /// Plant a bug, which random runs must then find. Most need dev/sim/planted/bugs.patch
+    /// Plant a bug, which random runs must then find. Some need dev/sim/planted/bugs.patch
     #[arg(long, value_enum)]
     plant: Option<Bug>,
     /// The seed, or the first of several; by default a random one

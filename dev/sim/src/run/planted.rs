@@ -4,13 +4,17 @@ use clap::ValueEnum;
 
 use crate::{Nodes, Run};
 
-/// A bug to plant. All but the first two need a build with `dev/sim/planted/bugs.patch`.
+/// A bug to plant. All but the first four need a build with `dev/sim/planted/bugs.patch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Bug {
     /// Nodes acknowledge writes before they make them
     EarlyAck,
     /// Nodes do not sync their Raft logs
     UnsyncedLog,
+    /// Nodes do not notice that their volumes are newer than the metadata
+    UnnoticedRevert,
+    /// Nodes take a clone, or a process that was resumed from a snapshot, for the original
+    UnnoticedClone,
     /// A mount that has lost its leases discards its change log
     DiscardedLog,
     /// A cluster that has lost the end of its history issues the same IDs again
@@ -38,10 +42,12 @@ impl Bug {
         }
     }
 
-    /// Returns the fault point that the patch adds for this bug. It fires, and is counted, whenever it is asked.
+    /// Returns the fault point that enables this bug. It fires, and is counted, whenever it is asked.
     pub const fn fault_point(self) -> Option<&'static str> {
         match self {
             Self::EarlyAck | Self::UnsyncedLog => None,
+            Self::UnnoticedRevert => Some("planted-unnoticed-revert"),
+            Self::UnnoticedClone => Some("planted-unnoticed-clone"),
             Self::DiscardedLog => Some("planted-discarded-log"),
             Self::RepeatedIds => Some("planted-repeated-ids"),
             Self::RotationRace => Some("planted-rotation-race"),

@@ -22,6 +22,20 @@ fn random_run_has_equal_traces() {
 }
 
 #[test]
+fn reverted_lone_node_loses_blocks_only_with_the_planted_bug() {
+    let (has_passed, report) = simulate("--scenario images --seed 2");
+    assert!(has_passed && report.contains("reverted-cluster"), "{report}");
+    let (has_passed, report) = simulate("--scenario images --seed 2 --plant unnoticed-revert");
+    assert!(!has_passed && report.contains("is lost"), "{report}");
+}
+
+#[test]
+fn status_overstates_the_survival_after_an_unnoticed_clone() {
+    let (has_passed, report) = simulate("--scenario images --seed 21 --plant unnoticed-clone");
+    assert!(!has_passed && report.contains("failed: survival"), "{report}");
+}
+
+#[test]
 fn scenario_that_cannot_plant_a_bug_refuses_it() {
     let (has_passed, report) = simulate("--scenario idle --seed 117 --plant early-ack");
     assert!(!has_passed && report.contains("--plant needs"), "{report}");

@@ -32,6 +32,8 @@ use crate::{ClusterError, ReplicatedState};
 const STAMP_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a suspended collector asks whether it may continue.
 const SUSPENDED_INTERVAL: Duration = Duration::from_secs(1);
+/// With this fault point, stamps are ignored. The simulator enables it only to test its checkers.
+const PLANTED_BUG: &str = "planted-unnoticed-revert";
 
 /// The highest revision on a volume that the metadata accounts for. The record's name is the volume's ID.
 #[derive(Serialize, Deserialize)]
@@ -90,7 +92,7 @@ fn judge(view: &View, volumes: &[Evidence]) -> Result<RecordUpdate, StoreError> 
     let mut is_reverted = Cause::MetadataReverted.is_held(view)?;
     let mut unexplained = Vec::new();
     for found in volumes {
-        let is_ahead = found.stamped > Stamp::of(view, found.volume)?;
+        let is_ahead = found.stamped > Stamp::of(view, found.volume)? && !runtime::host::fault_point(PLANTED_BUG);
         // A more distant session follows a skip, as when an older copy has run before the right one was put back.
         is_reverted |= is_ahead || found.unknown_session.is_some_and(|opened| opened.0 < view.revision().0 + GAP / 2);
         if is_ahead || found.unknown_session.is_some() {

@@ -25,6 +25,8 @@ use wire::peer::{Refusal, Stamp};
 const SILENCE: Duration = Duration::from_millis(1500);
 /// The former processes that are remembered for each node. An older one still notices the node's later incarnation.
 const REPLACED_MAX: usize = 64;
+/// With this fault point, all processes of a node look alike. The simulator enables it only to test its checkers.
+const PLANTED_BUG: &str = "planted-unnoticed-clone";
 
 /// Why this process may no longer act as its node.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -124,6 +126,9 @@ impl Processes {
 
     /// Returns the stamp for a request or response to `node`.
     pub fn stamp(&self, node: NodeId) -> Stamp {
+        if runtime::host::fault_point(PLANTED_BUG) {
+            return Stamp { token: 1, ..Stamp::default() };
+        }
         let mut peers = self.peers.lock();
         let peer = peers.entry(node).or_default();
         Stamp {
@@ -216,6 +221,9 @@ impl Processes {
     }
 
     fn evict(&self, eviction: Eviction) {
+        if runtime::host::fault_point(PLANTED_BUG) {
+            return;
+        }
         self.eviction.get_or_init(|| eviction);
         self.evicted.cancel();
     }
