@@ -34,7 +34,7 @@ pub trait Backend: fmt::Debug + Send + Sync {
     /// a listing: they are listed, or skipped if they are not readable objects.
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>>;
 
-    /// Returns the largest `limit` that [`Backend::list`] accepts.
+    /// Returns the largest `limit` that [`Backend::list`] accepts. It may grow, but never shrinks.
     fn page_max(&self) -> usize {
         crate::LIST_LIMIT_MAX
     }

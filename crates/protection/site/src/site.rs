@@ -182,7 +182,7 @@ impl Site {
         self.backend.list(prefix, after, limit.min(self.page_max())).await
     }
 
-    /// Returns the largest page size: [`LIST_LIMIT_MAX`] for object stores, more for a directory.
+    /// Returns the largest page size: [`LIST_LIMIT_MAX`] for object stores, more for a directory or an unordered store.
     pub fn page_max(&self) -> usize {
         self.backend.page_max()
     }

@@ -157,6 +157,42 @@ async fn web_page_instead_of_a_range_is_retried_but_a_whole_object_is_not() {
     assert_eq!(site.get_range("objects/a", 0..3).await.unwrap_err().kind(), ErrorKind::InvalidRequest);
 }
 
+/// Answers a listing of `commits/00` to `commits/40` in an order of the store's own, which also applies to `start-after`.
+fn unordered_page(target: &str) -> Response {
+    let parameter = |name: &str| -> Option<usize> {
+        let value = target.split(['?', '&']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
+        value.rsplit(|character: char| !character.is_ascii_digit()).next()?.parse().ok()
+    };
+    let all: Vec<usize> = (1..=41).map(|index| index * 7 % 41).collect();
+    let after = parameter("continuation-token").or(parameter("start-after"));
+    let rest = &all[all.iter().position(|number| Some(*number) == after).map_or(0, |index| index + 1)..];
+    let page = &rest[..rest.len().min(parameter("max-keys").unwrap())];
+    let mut xml = String::new();
+    for number in page {
+        xml += &format!("<Contents><Key>my site/commits/{number:02}</Key><Size>1</Size>");
+        xml += "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>";
+    }
+    if page.len() < rest.len() {
+        xml += &format!("<NextContinuationToken>{}</NextContinuationToken>", page.last().unwrap());
+    }
+    Response::new(200, format!("<ListBucketResult>{xml}</ListBucketResult>"))
+}
+
+#[tokio::test]
+async fn store_with_an_order_of_its_own_is_listed_by_name() {
+    let store = ObjectStore::gcs();
+    let proxy = FaultProxy::start(&store.endpoint);
+    proxy.set(|request| Action::Reply(unordered_page(&request.target)));
+    let reused = connect(&store, &proxy.endpoint(), |_| ());
+    for (after, limit, expected) in [(None, 1, 0..1), (Some("commits/00"), 3, 1..4), (Some("commits/34"), 16, 35..41)] {
+        let expected: Vec<_> = expected.map(|number| format!("commits/{number:02}")).collect();
+        for site in [reused.clone(), connect(&store, &proxy.endpoint(), |_| ())] {
+            let listed = site.list("commits/", after, limit).await.unwrap();
+            assert_eq!(Vec::from_iter(listed.into_iter().map(|object| object.name)), expected);
+        }
+    }
+}
+
 #[tokio::test]
 async fn permanent_errors_say_what_to_fix_and_are_not_retried() {
     let store = ObjectStore::gcs();

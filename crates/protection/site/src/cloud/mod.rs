@@ -53,12 +53,20 @@ pub struct Cloud {
     authenticated: AtomicBool,
     /// Whether the store answers a conditional PUT with 501.
     rejects_conditions: AtomicBool,
+    order: listing::Order,
 }
 
 impl Cloud {
     pub fn open(bucket: Bucket, load: Load) -> Result<Self, SiteError> {
         let client = Mutex::new(Arc::new(Client::new(&bucket, load()?)?));
-        Ok(Self { bucket, load, client, authenticated: false.into(), rejects_conditions: false.into() })
+        Ok(Self {
+            bucket,
+            load,
+            client,
+            authenticated: false.into(),
+            rejects_conditions: false.into(),
+            order: listing::Order::default(),
+        })
     }
 
     /// Sends a request, and repeats it with fresh credentials if they are rejected.
@@ -230,8 +238,12 @@ impl Backend for Cloud {
 
     fn list<'a>(&'a self, prefix: &'a str, after: Option<&'a str>, limit: usize) -> Reply<'a, Vec<Listed>> {
         Box::pin(self.request(Operation::List, prefix, move |client| async move {
-            listing::list(&*client.store, &self.bucket.prefix, prefix, after, limit).await
+            listing::list(&*client.store, &self.order, &self.bucket.prefix, prefix, after, limit).await
         }))
+    }
+
+    fn page_max(&self) -> usize {
+        self.order.page_max()
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {

@@ -84,13 +84,14 @@ async fn stored(site: &Site) -> Result<(u64, u64, u64), CliError> {
     let (mut objects, mut bytes, mut data_bytes) = (0, 0, 0);
     let mut after = None;
     loop {
-        let page = site.list("", after.as_deref(), site.page_max()).await?;
+        let limit = site.page_max();
+        let page = site.list("", after.as_deref(), limit).await?;
         for object in &page {
             objects += 1;
             bytes += object.size;
             data_bytes += if object.name.starts_with(DATA_PREFIX) { object.size } else { 0 };
         }
-        if page.len() < site.page_max() {
+        if page.len() < limit {
             return Ok((objects, bytes, data_bytes));
         }
         after = page.last().map(|object| object.name.clone());
