@@ -1,4 +1,4 @@
-//! Helpers for site requests: bounded concurrency, paginated listings and cached ranges.
+//! Helpers for site requests: bounded concurrency, second reads, paginated listings and cached ranges.
 
 use std::ops::Range;
 
@@ -6,6 +6,8 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use site::{Listed, Site, SiteError};
+
+use crate::RepoError;
 
 /// Requests in flight. Each takes a socket or a file descriptor.
 pub(crate) const REQUESTS_MAX: usize = 32;
@@ -15,6 +17,19 @@ pub(crate) const REQUESTS_MAX: usize = 32;
 /// Takes a `Vec` because a borrowing closure held across an await would keep callers from being `Send`.
 pub(crate) async fn try_all<T, E>(futures: Vec<impl Future<Output = Result<T, E>>>) -> Result<Vec<T>, E> {
     stream::iter(futures).buffered(REQUESTS_MAX).try_collect().await
+}
+
+/// Runs `read`, and if that finds damage, runs it again on a new connection
+/// (docs/protocols/protection-repository.md#second-reads).
+pub(crate) async fn confirming_damage<T, F: Future<Output = Result<T, RepoError>>>(
+    site: &Site,
+    read: impl Fn() -> F,
+) -> Result<T, RepoError> {
+    match read().await {
+        Err(error) if error.is_damage() => site.reconnect(),
+        result => return result,
+    }
+    read().await
 }
 
 /// Streams the objects under a prefix in name order, requesting `page` names at a time as they are consumed.

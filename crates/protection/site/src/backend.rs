@@ -65,6 +65,9 @@ pub trait Backend: fmt::Debug + Send + Sync {
         Box::pin(async { Err(SiteError::config("only S3 sites have Object Lock")) })
     }
 
+    /// Makes later requests use new connections, if the backend has any.
+    fn reconnect(&self) {}
+
     /// Returns whether the backend fails stalled requests itself. If so it gets no overall deadline, which a large
     /// object on a slow link might never meet.
     fn detects_stalls(&self) -> bool {

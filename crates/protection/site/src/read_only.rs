@@ -55,6 +55,10 @@ impl Backend for ReadOnly {
         self.inner.page_max()
     }
 
+    fn reconnect(&self) {
+        self.inner.reconnect();
+    }
+
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
         self.reject(Operation::Delete, name)
     }

@@ -97,6 +97,10 @@ impl Backend for Recording {
         self.inner.list(prefix, after, limit)
     }
 
+    fn reconnect(&self) {
+        self.inner.reconnect();
+    }
+
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
         self.count(Operation::Delete, 0, 0);
         self.inner.delete(name)

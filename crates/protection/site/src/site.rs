@@ -187,6 +187,11 @@ impl Site {
         self.backend.page_max()
     }
 
+    /// Makes later requests use new connections, since a wrong answer may have come from one faulty proxy or server.
+    pub fn reconnect(&self) {
+        self.backend.reconnect();
+    }
+
     /// Deletes an object. Backups never call this (writers need no delete permission).
     ///
     /// # Errors

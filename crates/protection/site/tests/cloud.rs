@@ -157,6 +157,23 @@ async fn web_page_instead_of_a_range_is_retried_but_a_whole_object_is_not() {
     assert_eq!(site.get_range("objects/a", 0..3).await.unwrap_err().kind(), ErrorKind::InvalidRequest);
 }
 
+#[tokio::test]
+async fn answer_of_a_proxy_means_neither_no_objects_nor_no_lock() {
+    let store = ObjectStore::gcs();
+    let proxy = FaultProxy::start(&store.endpoint);
+    let mut config = config(&store, &proxy.endpoint());
+    config.credentials.identity = Some(Identity::AwsKey { id: "id".into(), secret: "secret".into(), token: None });
+    let site = Site::connect(&"s3://bucket/site".parse().unwrap(), move || Ok(config.clone())).unwrap();
+    for (status, page) in [(200, "<html>Sign in</html>"), (404, "404 page not found")] {
+        proxy.set(move |_| Action::Reply(Response::new(status, page)));
+        assert_eq!(site.list("owner/", None, 5).await.unwrap_err().kind(), ErrorKind::Unavailable, "{page}");
+        assert_eq!(site.default_lock().await.unwrap_err().kind(), ErrorKind::Unavailable, "{page}");
+    }
+    assert_eq!(site.lock_of("a").await.unwrap_err().kind(), ErrorKind::Unavailable);
+    proxy.set(|_| Action::Reply(Response::error(404, "NoSuchKey")));
+    assert_eq!(site.lock_of("a").await.unwrap(), None);
+}
+
 /// Answers a listing of `commits/00` to `commits/40` in an order of the store's own, which also applies to `start-after`.
 fn unordered_page(target: &str) -> Response {
     let parameter = |name: &str| -> Option<usize> {

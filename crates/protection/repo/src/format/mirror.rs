@@ -99,19 +99,28 @@ impl DamageLog {
     }
 }
 
-/// Calls `read` with the name of the primary copy and, if that fails, with the name of the mirror.
+/// Calls `read` with the name of the primary copy and, if that fails, with the name of the mirror. If neither seems intact,
+/// reads both again on new connections.
 pub(crate) async fn read_either<T, F: Future<Output = Result<T, RepoError>>>(
+    site: &Site,
     name: &str,
     log: &DamageLog,
     read: impl Fn(String) -> F,
 ) -> Result<T, RepoError> {
-    let [primary, mirror] = names(name);
-    let error = match read(primary).await {
-        Ok(value) => return Ok(value),
-        Err(error) => error,
-    };
-    let second = read(mirror).await;
-    log.choose(name, [Err(error), second])
+    let mut is_second_read = false;
+    loop {
+        let [primary, mirror] = names(name);
+        let error = match read(primary).await {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        let second = read(mirror).await;
+        if is_second_read || !error.is_damage() || !second.as_ref().is_err_and(RepoError::is_damage) {
+            return log.choose(name, [Err(error), second]);
+        }
+        site.reconnect();
+        is_second_read = true;
+    }
 }
 
 /// Reads one entire copy.
@@ -126,7 +135,21 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
+    /// Reads both copies, and again on new connections if one is missing or they differ.
     pub(crate) async fn fetch(site: &Site, name: String) -> Self {
+        let copies = Self::fetch_once(site, name).await;
+        let is_suspect = match &copies.contents {
+            [Ok(primary), Ok(mirror)] => primary != mirror,
+            contents => contents.iter().any(|read| read.as_ref().is_err_and(RepoError::is_damage)),
+        };
+        if !is_suspect {
+            return copies;
+        }
+        site.reconnect();
+        Self::fetch_once(site, copies.name).await
+    }
+
+    async fn fetch_once(site: &Site, name: String) -> Self {
         let [primary, mirror] = names(&name);
         Self { name, contents: futures::join!(get(site, &primary), get(site, &mirror)).into() }
     }

@@ -200,9 +200,11 @@ impl Journals {
         let name = &Name::Journal(interval).to_string();
         let read = |copy: String| async move { JournalEntry::open(shared, name, &mirror::get(site, &copy).await?) };
         let read = match verifier {
-            _ if self.incomplete.contains(&interval) => mirror::read_either(name, &DamageLog::default(), read).await,
+            _ if self.incomplete.contains(&interval) => {
+                mirror::read_either(site, name, &DamageLog::default(), read).await
+            }
             Some(verifier) => verifier.journal_entry(name.clone()).await,
-            None => mirror::read_either(name, damage, read).await,
+            None => mirror::read_either(site, name, damage, read).await,
         };
         match read {
             Err(error) if error.is_damage() => Ok(Err(error.reason())),

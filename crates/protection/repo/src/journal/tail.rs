@@ -10,7 +10,7 @@ use types::{Generation, SetId, Timestamp};
 use super::{Chain, Journals};
 use crate::format::object::ObjectReader;
 use crate::names::{Interval, JOURNAL_PREFIX, JournalId, Name};
-use crate::requests::try_all;
+use crate::requests::{confirming_damage, try_all};
 use crate::{Backup, BackupInfo, Listed, ObjectSummary, RebuildOptions, RepoError, Repository, mirror};
 
 /// Bytes fetched along with an object's trailer; enough for the directory of its footer.
@@ -104,8 +104,10 @@ impl Journals {
             writers.remove(&object.writer);
         }
         let objects = writers.into_iter().map(|writer| async move {
-            let size = shared.site.size(&Name::Object(writer).to_string()).await;
-            let size = size.map_err(|error| RepoError::missing(error, "a journal"))?;
+            let name = &Name::Object(writer).to_string();
+            let size =
+                || async move { shared.site.size(name).await.map_err(|error| RepoError::missing(error, "a journal")) };
+            let size = confirming_damage(&shared.site, size).await?;
             // Only a verification needs the hash. Every block that is read is authenticated.
             Ok::<_, RepoError>(ObjectSummary { writer, size, hash: [0; 32], bytes_plain: 0 })
         });

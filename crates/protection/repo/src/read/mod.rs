@@ -196,6 +196,9 @@ impl BlockReader {
         Box::pin(self.read_once(backup.clone(), wanted.clone(), read, is_fallback)).await?;
         let damaged = read.take_damaged();
         wanted.retain(|(index, _)| damaged.contains(index));
+        if !wanted.is_empty() {
+            backup.site().reconnect();
+        }
         Box::pin(self.read_once(backup, wanted, read, is_fallback)).await
     }
 

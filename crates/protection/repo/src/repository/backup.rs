@@ -14,7 +14,7 @@ use super::{Listed, LostBackup, Repository, Shared};
 use crate::error::unless_damaged;
 use crate::format::object::{ObjectKey, OpenedSlot};
 use crate::journal::Overlay;
-use crate::requests::{REQUESTS_MAX, try_all};
+use crate::requests::{REQUESTS_MAX, confirming_damage, try_all};
 use crate::tables::merge::{RowMerge, RowSource};
 use crate::tables::rows::{
     EntryRecord, EntryRow, ExtentRow, InodeRow, KeyedDigest, Location, ObjectNumber, ObjectRow, Row, Table, Version,
@@ -177,6 +177,10 @@ impl Backup {
     /// Returns the interval up to which a journal has been replayed over the backup, if any.
     pub fn interval(&self) -> Option<Interval> {
         self.runs.overlay.as_ref().map(|overlay| overlay.interval)
+    }
+
+    pub(crate) fn site(&self) -> &site::Site {
+        &self.shared.site
     }
 
     /// Returns the writer keys of its repository.
@@ -343,8 +347,11 @@ impl Backup {
                 "a row references a block larger than the format allows",
             ));
         }
-        let sealed = self.fetch(location.object, location.slot_range()).await?;
-        self.key(location.object).await?.open(location.slot, &sealed)
+        let read = || async move {
+            let sealed = self.fetch(location.object, location.slot_range()).await?;
+            self.key(location.object).await?.open(location.slot, &sealed)
+        };
+        Box::pin(confirming_damage(self.site(), read)).await
     }
 
     /// Extracts a block from an opened slot and verifies its digest.

@@ -64,7 +64,7 @@ async fn owners_after(site: &Site, repository: RepositoryId, after: Generation) 
             let name = name.as_str();
             let read =
                 |copy: String| async move { OwnerObject::decode(name, &mirror::get(site, &copy).await?, repository) };
-            owners.extend(unless_damaged(mirror::read_either(name, &log, read).await)?);
+            owners.extend(unless_damaged(mirror::read_either(site, name, &log, read).await)?);
         }
     }
     Ok(owners)

@@ -1,8 +1,9 @@
 //! One wrong answer from a site is not taken for damage.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,23 +19,31 @@ enum WrongAnswer {
     Zeros,
 }
 
-/// A store that answers the first ranged read of each upload object wrongly.
+/// A store that answers each ranged read of an upload object wrongly, until it is repeated on a new connection.
 #[derive(Debug)]
 struct WrongOnce {
     memory: Arc<Memory>,
     answer: WrongAnswer,
-    already_read: Mutex<BTreeSet<String>>,
+    connection: AtomicU64,
+    /// The connection of the first read, by object and offset.
+    first_reads: Mutex<BTreeMap<(String, u64), u64>>,
 }
 
 impl Backend for WrongOnce {
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
-        if !name.starts_with("objects/") || !self.already_read.lock().insert(name.to_owned()) {
+        let connection = self.connection.load(Ordering::Relaxed);
+        let first = *self.first_reads.lock().entry((name.to_owned(), range.start)).or_insert(connection);
+        if !name.starts_with("objects/") || first < connection {
             return self.memory.get_range(name, range);
         }
         Box::pin(std::future::ready(match self.answer {
             WrongAnswer::Missing => Err(SiteError::NotFound { site: "memory".to_owned(), name: name.to_owned() }),
             WrongAnswer::Zeros => Ok(range.map(|_| 0).collect()),
         }))
+    }
+
+    fn reconnect(&self) {
+        self.connection.fetch_add(1, Ordering::Relaxed);
     }
 
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Reply<'a, Put> {
@@ -59,7 +68,12 @@ impl Backend for WrongOnce {
 }
 
 async fn open(fixture: &Fixture, answer: WrongAnswer) -> Repository<Listed> {
-    let backend = WrongOnce { memory: Arc::clone(&fixture.memory), answer, already_read: Mutex::default() };
+    let backend = WrongOnce {
+        memory: Arc::clone(&fixture.memory),
+        answer,
+        connection: AtomicU64::new(0),
+        first_reads: Mutex::default(),
+    };
     let site = Site::over("memory", Arc::new(backend));
     let unlock = Unlock::PrivateKey(fixture.keys.keys.private.clone());
     Repository::open(&site, unlock).await.unwrap().list().await.unwrap()
@@ -79,6 +93,8 @@ async fn blocks_are_read_again_before_they_count_as_lost() {
         while let Some(row) = extents.next().await.unwrap() {
             blocks.extend(row.extent.as_ref().map(BlockRow::from));
         }
+        let browsed = open(&fixture, answer).await.at(SET, Epoch(1)).unwrap();
+        browsed.block(&blocks[0].location, &blocks[0].digest).await.unwrap();
         let reader = BlockReader::new(backup, Vec::new(), ReadOptions::default());
         let (read, outcome) = reader.collect(blocks, |_, _| ()).await.unwrap();
         assert!(outcome.lost.is_empty(), "{answer:?}: {:?}", outcome.lost);
@@ -92,5 +108,7 @@ async fn check_reads_an_object_again_before_it_reports_damage() {
     for answer in [WrongAnswer::Missing, WrongAnswer::Zeros] {
         let report = check(&open(&fixture, answer).await, CheckDepth::Blocks).await.unwrap();
         assert!(report.findings.is_empty(), "{answer:?}: {:?}", report.findings);
+        let report = repo::check_without_key(open(&fixture, answer).await.site()).await.unwrap();
+        assert!(report.findings.is_empty(), "{answer:?}, without a key: {:?}", report.findings);
     }
 }

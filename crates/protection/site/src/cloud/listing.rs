@@ -53,6 +53,11 @@ fn is_plain(character: char) -> bool {
 #[derive(Clone, Copy)]
 pub struct EncodeKeys;
 
+/// Returns whether a response has the root element of a listing, whose name varies between stores.
+pub fn is_listing(xml: &str) -> bool {
+    ["ListBucket", "ListObjects", "EnumerationResults"].iter().any(|root| xml.contains(root))
+}
+
 /// Encodes the text of each `Key` (S3, Google) and `Name` (Azure) element. In XML text, `<` is always escaped.
 pub fn encode_keys(xml: &str) -> String {
     let encode = |piece: &str| match piece.split_once('>') {

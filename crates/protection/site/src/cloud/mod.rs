@@ -95,6 +95,9 @@ impl Cloud {
                 self.reload(None).await;
                 continue;
             }
+            if fault.class == Class::BareNotFound {
+                client.pool.clear();
+            }
             if fault.class != Class::NoObject {
                 self.reload(Some(client.config.clone())).await;
             }
@@ -277,6 +280,10 @@ impl Backend for Cloud {
         Box::pin(self.on_object(Operation::SetLock, name, move |client, path| async move {
             client.s3()?.set_lock(path.as_ref(), lock).await
         }))
+    }
+
+    fn reconnect(&self) {
+        self.client.lock().pool.clear();
     }
 
     fn detects_stalls(&self) -> bool {

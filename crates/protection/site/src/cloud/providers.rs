@@ -12,7 +12,7 @@ use types::SiteSettings;
 use super::azure::BlobDeleter;
 use super::fault::{Class, Fault};
 use super::s3::S3;
-use super::transport::Connector;
+use super::transport::{Connector, Pool};
 use crate::settings::{http_url, validate};
 use crate::{Bucket, Config, Environment, Identity, Location, Provider, SiteError};
 
@@ -32,6 +32,7 @@ pub struct Client {
     pub s3: Option<S3>,
     pub config: Config,
     pub identity: Identity,
+    pub pool: Pool,
 }
 
 impl Client {
@@ -67,6 +68,7 @@ impl Client {
             Provider::Google => ("https://storage.googleapis.com".to_owned(), GOOGLE_HELP),
         };
         let login = format!("://{login}");
+        let pool = Pool::default();
         let connector = Connector {
             endpoint: http_url("--endpoint", settings.endpoint.as_ref().unwrap_or(&public))?,
             ca_certificates: settings.ca_certificates.clone(),
@@ -75,6 +77,7 @@ impl Client {
                 .variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")
                 .and_then(|token| token.parse().ok()),
             credentials_help,
+            pool: pool.clone(),
         };
         let endpoint = connector.endpoint.as_str().trim_end_matches('/').to_owned();
         // Callers retry, with one policy for all backends.
@@ -104,7 +107,7 @@ impl Client {
                 boxed(builder.with_bucket_name(&bucket.name).with_http_connector(connector).with_retry(retry).build())
             }
         };
-        Ok(Self { store: store?, deleter, s3: s3_client, config, identity })
+        Ok(Self { store: store?, deleter, s3: s3_client, config, identity, pool })
     }
 
     /// Uploads an object with the site's checksum, in the storage class `class` or else the bucket's default.

@@ -68,7 +68,12 @@ impl S3 {
 
     /// `HeadObject`, whose response includes the retention if the caller has `s3:GetObjectRetention`.
     pub async fn lock_of(&self, key: &str) -> Result<Option<Lock>, Fault> {
-        let response = self.send(self.request(Method::HEAD, &path(key)), Bytes::new()).await;
+        let mut response = self.send(self.request(Method::HEAD, &path(key)), Bytes::new()).await;
+        // A HEAD response has no body to say whether the object is missing. A GET has the same headers.
+        if matches!(response, Err(Fault { class: Class::BareNotFound, .. })) {
+            response =
+                self.send(self.request(Method::GET, &path(key)).header("range", "bytes=0-0"), Bytes::new()).await;
+        }
         let Some(response) = unless_refused(response)? else { return Ok(None) };
         let header = |name| response.headers().get(name)?.to_str().ok();
         let mode = header("x-amz-object-lock-mode").and_then(parse_mode);
@@ -138,7 +143,7 @@ fn fault(error: impl std::error::Error + Send + Sync + 'static) -> Fault {
 /// Stores without Object Lock and credentials without its permissions each refuse in their own way.
 fn unless_refused<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
     match result {
-        Err(fault) if !matches!(fault.class, Class::Transient | Class::NoToken) => Ok(None),
+        Err(fault) if !matches!(fault.class, Class::Transient | Class::NoToken | Class::BareNotFound) => Ok(None),
         result => result.map(Some),
     }
 }

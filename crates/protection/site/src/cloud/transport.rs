@@ -3,8 +3,8 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -16,6 +16,7 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
+use parking_lot::Mutex;
 use reqwest::{Body, Certificate, NoProxy, Proxy, dns, redirect};
 use runtime::{Clock, blocking};
 use url::Url;
@@ -32,6 +33,17 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 /// The granularity of upload progress.
 const CHUNK_LENGTH: usize = 64 << 10;
 
+/// The connections to one origin. Their client is built on first use, when the destination is known. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Pool(Arc<Mutex<Option<reqwest::Client>>>);
+
+impl Pool {
+    /// Closes the connections, once the requests that are in flight have ended.
+    pub fn clear(&self) {
+        *self.0.lock() = None;
+    }
+}
+
 /// Creates the HTTP clients of one site: one for the store, and one for its token service, if any.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Connector({endpoint})")]
@@ -45,6 +57,8 @@ pub struct Connector {
     pub container_token: Option<HeaderValue>,
     /// Advice to show when no token can be obtained.
     pub credentials_help: &'static str,
+    /// The connections to the store.
+    pub pool: Pool,
 }
 
 impl Connector {
@@ -92,15 +106,14 @@ impl dns::Resolve for Resolver {
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Transport { connector: self.clone(), client: OnceLock::new() }))
+        Ok(HttpClient::new(Transport { connector: self.clone(), token_pool: Pool::default() }))
     }
 }
 
 #[derive(Debug)]
 struct Transport {
     connector: Connector,
-    /// Built on first use, when the destination is known.
-    client: OnceLock<reqwest::Client>,
+    token_pool: Pool,
 }
 
 #[async_trait::async_trait]
@@ -122,14 +135,16 @@ impl HttpService for Transport {
 }
 
 impl Transport {
-    async fn client(&self, url: &Url) -> reqwest::Result<&reqwest::Client> {
-        if let Some(client) = self.client.get() {
+    async fn client(&self, url: &Url) -> reqwest::Result<reqwest::Client> {
+        let Pool(pool) = if self.connector.is_store(url) { &self.connector.pool } else { &self.token_pool };
+        let existing = pool.lock().clone();
+        if let Some(client) = existing {
             return Ok(client);
         }
         let connector = self.connector.clone();
         let url = url.clone();
         let client = blocking(move || connector.client(&url)).await?;
-        Ok(self.client.get_or_init(|| client))
+        Ok(pool.lock().get_or_insert(client).clone())
     }
 
     async fn exchange(&self, url: &Url, request: HttpRequest, progress: &Progress) -> Result<HttpResponse, Fault> {
@@ -142,7 +157,11 @@ impl Transport {
         let body = body.collect().await.map_err(|error| Fault::new(Class::Transient, error.to_string()))?.to_bytes();
         let body =
             if head.method == Method::PUT && body.len() > CHUNK_LENGTH { progress.upload(body) } else { body.into() };
-        let is_ranged = head.headers.contains_key(RANGE);
+        let is_listing = head.extensions.get::<listing::EncodeKeys>().is_some();
+        let is_query =
+            url.query().is_some_and(|query| query.starts_with("object-lock=") || query.starts_with("versions="));
+        let is_whole_object =
+            head.method == Method::GET && !head.headers.contains_key(RANGE) && !is_listing && !is_query;
         let request = self.client(url).await?.request(head.method, url.clone()).headers(head.headers).body(body);
         let mut response = request.send().await?;
         let mut body = progress.download(&mut response).await?;
@@ -150,10 +169,14 @@ impl Transport {
             return Err(Fault::from_response(response.status(), response.headers(), &String::from_utf8_lossy(&body)));
         }
         // A store that ignores ranges sends the object instead, which `object_store` rejects for good.
-        if is_ranged && response.status() == StatusCode::OK && is_web_page(&body) {
-            return Err(Fault::new(Class::Transient, "the response is a web page: check --endpoint and any proxy"));
+        let is_page = !is_whole_object && response.status() == StatusCode::OK && is_web_page(&body);
+        // The parser would take any other document for an empty listing.
+        if is_page || (is_listing && !listing::is_listing(&String::from_utf8_lossy(&body))) {
+            self.connector.pool.clear();
+            let message = "the response is not that of an object store: check --endpoint and any proxy";
+            return Err(Fault::new(Class::Transient, message));
         }
-        if head.extensions.get::<listing::EncodeKeys>().is_some() {
+        if is_listing {
             body = listing::encode_keys(&String::from_utf8_lossy(&body)).into_bytes();
         }
         Ok(http::Response::from(response).map(|_| body.into()))

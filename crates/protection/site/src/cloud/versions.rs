@@ -198,6 +198,10 @@ impl Backend for VersionsAt {
         })
     }
 
+    fn reconnect(&self) {
+        self.cloud.reconnect();
+    }
+
     fn delete<'a>(&'a self, _: &'a str) -> Reply<'a, ()> {
         read_only()
     }

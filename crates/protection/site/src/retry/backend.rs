@@ -82,6 +82,10 @@ impl Backend for Retrying {
         Box::pin(self.request(Operation::List, prefix, move || self.inner.list(prefix, after, limit)))
     }
 
+    fn reconnect(&self) {
+        self.inner.reconnect();
+    }
+
     fn delete<'a>(&'a self, name: &'a str) -> Reply<'a, ()> {
         Box::pin(self.request(Operation::Delete, name, || self.inner.delete(name)))
     }

@@ -110,8 +110,16 @@ impl Source {
         &self.connection.site
     }
 
-    /// Downloads and decrypts a slot.
+    /// Downloads and decrypts a slot. If it seems damaged, does so again on a new connection.
     pub(super) async fn read_slot(&self, address: &BlockAddress) -> Result<OpenedSlot, TierError> {
+        match Box::pin(self.read_slot_once(address)).await {
+            Err(error) if error.is_damage() => self.site().reconnect(),
+            result => return result,
+        }
+        Box::pin(self.read_slot_once(address)).await
+    }
+
+    async fn read_slot_once(&self, address: &BlockAddress) -> Result<OpenedSlot, TierError> {
         let missing = TierError::NoKey { site: self.record.name.clone() };
         if self.private.is_none() && !self.has_keys_of(address).await? {
             return Err(missing);

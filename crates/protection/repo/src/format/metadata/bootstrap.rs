@@ -44,7 +44,7 @@ impl Bootstrap {
     /// [`RepoError::Foreign`] if it holds another one. Also fails if neither copy is intact or a site request fails.
     pub async fn confirm(self, site: &Site) -> Result<(), RepoError> {
         let read = |copy: String| async move { self.verify(&mirror::get(site, &copy).await?) };
-        mirror::read_either(BOOTSTRAP_NAME, &DamageLog::default(), read).await
+        mirror::read_either(site, BOOTSTRAP_NAME, &DamageLog::default(), read).await
     }
 
     pub(crate) fn verify(self, bytes: &[u8]) -> Result<(), RepoError> {

@@ -92,7 +92,7 @@ impl Commit {
     pub(crate) async fn read(shared: &Shared, name: &str) -> Result<OpenedCommit, RepoError> {
         let read =
             |copy: String| async move { Self::open_as_parent(shared, name, &mirror::get(&shared.site, &copy).await?) };
-        mirror::read_either(name, &shared.damage, read).await
+        mirror::read_either(&shared.site, name, &shared.damage, read).await
     }
 
     /// Like [`Self::open`], but also returns the reference for its child.

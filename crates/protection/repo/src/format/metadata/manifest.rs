@@ -196,7 +196,7 @@ impl StoredManifest {
             let bytes = mirror::get(&shared.site, &copy).await?;
             Ok((Self::open(shared, reference, &bytes)?, bytes))
         };
-        mirror::read_either(&reference.name().to_string(), &shared.damage, read).await
+        mirror::read_either(&shared.site, &reference.name().to_string(), &shared.damage, read).await
     }
 
     /// Verifies and decrypts the sealed bytes.

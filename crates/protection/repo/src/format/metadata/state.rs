@@ -26,7 +26,7 @@ impl<S> Repository<S> {
         let read = |copy: String| async move {
             KIND.open(name, self.id(), self.keys(), &mirror::get(self.site(), &copy).await?)
         };
-        mirror::read_either(name, &DamageLog::default(), read).await
+        mirror::read_either(self.site(), name, &DamageLog::default(), read).await
     }
 
     /// Compresses, encrypts and uploads a configuration. Returns the reference to store in the commit.

@@ -11,6 +11,7 @@ use types::{Digest, RepositoryId, encoding};
 use super::key::open_slot;
 use super::{CopiedSlot, OpenedSlot, SlotKey};
 use crate::names::Name;
+use crate::requests::confirming_damage;
 use crate::tables::rows::{Location, MemberCodec, ObjectRow};
 use crate::{PrivateKey, RepoError, WriterKeys};
 
@@ -50,7 +51,8 @@ impl BlockAddress {
             return Ok(SlotKey::of(&self.object));
         }
         let Range { start, end } = self.location.slot_range();
-        Ok(self.key_in(&self.fetch(site, start..end.min(start.saturating_add(CopiedSlot::KEY_LENGTH_MAX))).await?))
+        let end = end.min(start.saturating_add(CopiedSlot::KEY_LENGTH_MAX));
+        Ok(self.key_in(&confirming_damage(site, || self.fetch(site, start..end)).await?))
     }
 
     fn key_in(&self, start: &[u8]) -> SlotKey {

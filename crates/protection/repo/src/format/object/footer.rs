@@ -173,10 +173,18 @@ impl<R: Row> FooterCursor<R> {
                 return Ok(Some(row));
             }
             let Some((index, page)) = self.pages.pop_front() else { return Ok(None) };
-            let sealed = self.sealed(&page).await?;
-            let rows = self.key.open_page(index, &page, &sealed);
-            self.rows = rows.map_err(|reason| RepoError::damaged(self.reader.name(), reason))?.into_iter();
+            let mut rows = self.rows_of(index, &page).await;
+            if rows.as_ref().is_err_and(RepoError::is_damage) {
+                (self.reader, self.buffer) = (self.reader.reconnected(), Bytes::new());
+                rows = self.rows_of(index, &page).await;
+            }
+            self.rows = rows?.into_iter();
         }
+    }
+
+    async fn rows_of(&mut self, index: u32, page: &PagePlace) -> Result<Vec<R>, RepoError> {
+        let sealed = self.sealed(page).await?;
+        self.key.open_page(index, page, &sealed).map_err(|reason| RepoError::damaged(self.reader.name(), reason))
     }
 
     async fn sealed(&mut self, page: &PagePlace) -> Result<Bytes, RepoError> {

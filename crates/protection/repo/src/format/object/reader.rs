@@ -1,4 +1,4 @@
-//! Reading one upload object.
+//! Reading one upload object. Damage is reported only if a second read finds it too.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use super::directory::Directory;
 use super::footer::FooterKey;
 use super::trailer::{STRIPE_LENGTH, Trailer};
 use crate::names::{Name, Writer};
-use crate::requests::slice_of_tail;
+use crate::requests::{confirming_damage, slice_of_tail};
 use crate::tables::rows::{ObjectNumber, ObjectRow};
 use crate::{RepoError, WriterKeys};
 
@@ -31,13 +31,26 @@ pub struct ObjectReader {
 impl ObjectReader {
     /// Reads an object's trailer. Needs no key.
     pub async fn open(site: &Site, writer: Writer, repository: RepositoryId) -> Result<Self, RepoError> {
-        let size = site.size(&Name::Object(writer).to_string()).await;
-        Self::open_sized(site, writer, repository, size.map_err(|error| RepoError::missing(error, "a commit"))?, 0)
-            .await
+        let open = || async move {
+            let size = site.size(&Name::Object(writer).to_string()).await;
+            let size = size.map_err(|error| RepoError::missing(error, "a commit"))?;
+            Self::open_once(site, writer, repository, size, 0).await
+        };
+        Box::pin(confirming_damage(site, open)).await
     }
 
     /// Opens an object of known size with one request, which also fetches `read_ahead` bytes of the footer.
     pub(crate) async fn open_sized(
+        site: &Site,
+        writer: Writer,
+        repository: RepositoryId,
+        size: u64,
+        read_ahead: u64,
+    ) -> Result<Self, RepoError> {
+        Box::pin(confirming_damage(site, || Self::open_once(site, writer, repository, size, read_ahead))).await
+    }
+
+    async fn open_once(
         site: &Site,
         writer: Writer,
         repository: RepositoryId,
@@ -86,11 +99,7 @@ impl ObjectReader {
         let mut offset = 0;
         for crcs in self.trailer.stripes.chunks(STRIPES_PER_READ) {
             let end = body.min(offset + (crcs.len() * STRIPE_LENGTH) as u64);
-            let bytes = self.read(offset..end).await?;
-            if !bytes.chunks(STRIPE_LENGTH).map(crc32fast::hash).eq(crcs.iter().copied()) {
-                return Err(RepoError::damaged(&self.name, "stripe CRC mismatch"));
-            }
-            hasher.update(&bytes);
+            hasher.update(&self.read_checked(offset..end).await?.0);
             offset = end;
         }
         hasher.update(&self.trailer.encode());
@@ -107,11 +116,13 @@ impl ObjectReader {
         let stripe = STRIPE_LENGTH as u64;
         let start = range.start - range.start % stripe;
         let end = range.end.div_ceil(stripe).saturating_mul(stripe).min(self.trailer.body_length()).max(start);
-        let bytes = self.read(start..end).await?;
-        let expected = self.trailer.stripes.iter().skip(usize::try_from(start / stripe).unwrap_or(usize::MAX));
-        if !bytes.chunks(STRIPE_LENGTH).zip(expected).all(|(bytes, crc)| crc32fast::hash(bytes) == *crc) {
-            return Err(RepoError::damaged(&self.name, "stripe CRC mismatch"));
-        }
+        let verify = |bytes: Bytes| {
+            let expected = self.trailer.stripes.iter().skip(usize::try_from(start / stripe).unwrap_or(usize::MAX));
+            let is_intact =
+                bytes.chunks(STRIPE_LENGTH).zip(expected).all(|(bytes, crc)| crc32fast::hash(bytes) == *crc);
+            if is_intact { Ok(bytes) } else { Err(RepoError::damaged(&self.name, "stripe CRC mismatch")) }
+        };
+        let bytes = self.read_verified(start..end, verify).await?;
         let slice = slice_of_tail(&bytes, end, &range)
             .ok_or_else(|| RepoError::damaged(&self.name, "slot is out of bounds"))?;
         Ok((slice, end - start))
@@ -120,12 +131,33 @@ impl ObjectReader {
     /// Reads the directory of the footer.
     pub(crate) async fn directory(&self, keys: &WriterKeys) -> Result<Directory, RepoError> {
         let start = self.trailer.directory_offset;
-        let sealed = self.read(start..start.saturating_add(u64::from(self.trailer.directory_length))).await?;
-        self.footer_key(keys).open_directory(&sealed).map_err(|reason| RepoError::damaged(&self.name, reason))
+        let open = |sealed: Bytes| {
+            self.footer_key(keys).open_directory(&sealed).map_err(|reason| RepoError::damaged(&self.name, reason))
+        };
+        self.read_verified(start..start.saturating_add(u64::from(self.trailer.directory_length)), open).await
     }
 
     pub(super) fn footer_key(&self, keys: &WriterKeys) -> FooterKey {
         FooterKey::new(keys, self.trailer.repository, &self.trailer.salt, &self.name)
+    }
+
+    /// Reads a range and returns what `verify` makes of it. If that is damage, reads it again.
+    pub(crate) async fn read_verified<T>(
+        &self,
+        range: Range<u64>,
+        verify: impl Fn(Bytes) -> Result<T, RepoError>,
+    ) -> Result<T, RepoError> {
+        match self.read(range.clone()).await.and_then(&verify) {
+            Err(error) if error.is_damage() => {}
+            result => return result,
+        }
+        self.reconnected().read(range).await.and_then(verify)
+    }
+
+    /// Returns a reader that has nothing cached, and uses a new connection.
+    pub(super) fn reconnected(&self) -> Self {
+        self.site.reconnect();
+        Self { tail: Bytes::new(), ..self.clone() }
     }
 
     /// Reads a range of the object.

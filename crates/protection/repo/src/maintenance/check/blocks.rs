@@ -21,9 +21,7 @@ impl Check<'_> {
         }
         for (slot, blocks) in slots {
             let Some(range) = blocks.first().map(|block| block.location.slot_range()) else { continue };
-            let sealed = shared.site.get_range(reader.name(), range).await;
-            let sealed = sealed.map_err(|error| RepoError::missing(error, "the objects table"))?;
-            let opened = key.open(slot, &sealed)?;
+            let opened = reader.read_verified(range, |sealed| key.open(slot, &sealed)).await?;
             for block in blocks {
                 key.member(&opened, &block.location, &block.digest, &shared.keys)?;
                 self.report.blocks += 1;

@@ -67,13 +67,7 @@ impl Check<'_> {
         while let Some(row) = rows.next().await? {
             self.report.rows += 1;
             self.report.objects += 1;
-            let counted = (self.report.bytes, self.report.blocks);
-            let mut checked = self.object(&row).await;
-            // A store or a proxy can answer wrongly once.
-            if checked.as_ref().is_err_and(RepoError::is_damage) {
-                (self.report.bytes, self.report.blocks) = counted;
-                checked = self.object(&row).await;
-            }
+            let checked = self.object(&row).await;
             let slots_end = self.report.record_error(Name::Object(row.writer), checked)?;
             match slots_end {
                 Some(end) => objects.add(row.number, end),

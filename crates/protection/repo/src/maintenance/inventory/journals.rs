@@ -52,12 +52,13 @@ impl Inventory {
         let sizes: BTreeMap<String, u64> = listed.into_iter().map(|object| (object.name, object.size)).collect();
         for (_, object) in &chain.objects {
             let name = Name::Object(object.writer).to_string();
-            match sizes.get(&name) {
-                None => return Err(RepoError::Missing { name, needed_by: "a journal".to_owned() }),
-                Some(size) if *size != object.size => return Err(RepoError::damaged(name, "wrong size")),
-                Some(_) if *budget == 0 => continue,
-                Some(size) => *budget = budget.saturating_sub(*size),
+            if sizes.get(&name) != Some(&object.size) {
+                self.check_size(&name, object.size, "a journal").await?;
             }
+            if *budget == 0 {
+                continue;
+            }
+            *budget = budget.saturating_sub(object.size);
             let reader = ObjectReader::open_sized(site, object.writer, self.shared.id, object.size, 0).await;
             let check = async { reader?.check_hash(object.hash).await };
             if let Err(error) = Box::pin(check).await

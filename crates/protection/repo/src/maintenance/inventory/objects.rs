@@ -8,7 +8,7 @@ use super::Inventory;
 use crate::error::unless_damaged;
 use crate::mirror::Damage;
 use crate::names::{Name, OBJECTS_PREFIX};
-use crate::requests::{REQUESTS_MAX, list_all, try_all};
+use crate::requests::{REQUESTS_MAX, confirming_damage, list_all, try_all};
 use crate::{ObjectNumber, ObjectReader, ObjectRow, RepoError};
 
 /// The result of [`Inventory::list_objects`].
@@ -59,27 +59,32 @@ impl Inventory {
         Ok(self.lost_among(vec![row]).await?.is_empty())
     }
 
-    /// Reads an object, and returns its damage if it fails its CRCs or its hash. It must fail twice, because a store or a
-    /// proxy can answer wrongly once.
+    /// Reads an object, and returns its damage if it fails its CRCs or its hash.
     pub async fn read_object(&self, row: &ObjectRow) -> Result<Option<Damage>, RepoError> {
-        let read = || async {
+        let read = async {
             let reader = ObjectReader::open_sized(&self.shared.site, row.writer, self.shared.id, row.size, 0).await?;
             reader.check_hash(row.hash).await
         };
-        if damage(row, Box::pin(read()).await)?.is_none() {
-            return Ok(None);
-        }
-        damage(row, Box::pin(read()).await)
+        damage(row, Box::pin(read).await)
+    }
+
+    /// Fails unless an object exists and has `expected` bytes.
+    pub(super) async fn check_size(&self, name: &str, expected: u64, needed_by: &str) -> Result<(), RepoError> {
+        let site = &self.shared.site;
+        let check = || async move {
+            match site.size(name).await {
+                Ok(size) if size == expected => Ok(()),
+                Ok(size) => Err(RepoError::damaged(name, if size < expected { "truncated" } else { "too long" })),
+                Err(error) => Err(RepoError::missing(error, needed_by)),
+            }
+        };
+        confirming_damage(site, check).await
     }
 
     async fn lost_among(&self, rows: Vec<ObjectRow>) -> Result<Vec<(ObjectNumber, Damage)>, RepoError> {
         let confirm = |row: ObjectRow| async move {
             let name = Name::Object(row.writer).to_string();
-            let result = match self.shared.site.size(&name).await {
-                Ok(size) if size == row.size => Ok(()),
-                Ok(size) => Err(RepoError::damaged(name, if size < row.size { "truncated" } else { "too long" })),
-                Err(error) => Err(RepoError::missing(error, "the objects table")),
-            };
+            let result = self.check_size(&name, row.size, "the objects table").await;
             damage(&row, result).map(|damage| Some((row.number, damage?)))
         };
         Ok(try_all(rows.into_iter().map(confirm).collect()).await?.into_iter().flatten().collect())

@@ -84,7 +84,7 @@ impl RunReader {
         log: &DamageLog,
     ) -> Result<Self, RepoError> {
         let open = |copy| Self::open_copy(site, copy, reference, keys, log);
-        mirror::read_either(&reference.name().to_string(), log, open).await
+        mirror::read_either(site, &reference.name().to_string(), log, open).await
     }
 
     #[runtime::boxed]
@@ -175,7 +175,7 @@ impl RunReader {
 
     async fn rows(self: Arc<Self>, group: usize, last: usize, convert: Convert) -> Result<AnyRows, RepoError> {
         let read = |copy| Arc::clone(&self).rows_of_copy(copy, group, last, convert);
-        mirror::read_either(&self.name, &self.log, read).await
+        mirror::read_either(&self.site, &self.name, &self.log, read).await
     }
 
     #[runtime::boxed]
