@@ -19,7 +19,7 @@ use types::{
 };
 
 use crate::BackupContext;
-use crate::sites::{GrantedKey, SavedCommit, SiteHistory, SiteSpace, TieringKey, Verification};
+use crate::sites::{DivergentBackups, GrantedKey, SavedCommit, SiteHistory, SiteSpace, TieringKey, Verification};
 
 const VERSION: u32 = 4;
 /// The kind of the record that turns billing on. Its crate is above this one, like those of the other literals.
@@ -66,6 +66,7 @@ const RECORD_KINDS: &[(&str, Recovery)] = &[
     (NOTIFICATION, Recovery::Copied),
     (NotificationSecret::KIND, Recovery::Copied),
     (Verification::KIND, Recovery::Copied),
+    (DivergentBackups::KIND, Recovery::Copied),
     ("former minimum retention", Recovery::Copied),
     ("tiering pin", Recovery::Copied),
     (BILLING_SETTINGS, Recovery::Copied),

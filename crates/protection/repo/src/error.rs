@@ -90,6 +90,15 @@ pub enum RepoError {
         /// Its generation.
         generation: types::Generation,
     },
+    /// The repository has commits that its owner does not know (docs/protocols/protection-repository.md#reverted-owner).
+    #[error(
+        "site {site} has newer commits than this cluster knows, as after a revert to an earlier image: start the newest \
+         image, or continue with this one by running `holdfast site adopt {site} --kit FILE`, which keeps the newer backups"
+    )]
+    Ahead {
+        /// The site's name.
+        site: String,
+    },
     /// The cluster was recovered without adopting the repository.
     #[error(
         "the repository at {site} is read-only, because this cluster was recovered with --no-adopt: move its policies \
@@ -254,7 +263,7 @@ impl RepoError {
             Self::ShortPassphrase { .. } | Self::Limit { .. } => ErrorKind::InvalidRequest,
             Self::Spool(error) if error.is_no_space() => ErrorKind::NoSpace,
             Self::Spool(_) => ErrorKind::Unavailable,
-            Self::Fenced { .. } | Self::NotAdopted { .. } => ErrorKind::Conflict,
+            Self::Fenced { .. } | Self::Ahead { .. } | Self::NotAdopted { .. } => ErrorKind::Conflict,
             Self::TwoOwners { .. } | Self::Fork { .. } => ErrorKind::Conflict,
         }
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use backup::Configuration;
+use backup::sites::DivergentBackups;
 use control::optional;
 use namespace::View;
 use repo::{BackupInfo, CommitKind, Listed, NewCommit, RepoError, Repository, Writer};
@@ -14,7 +15,7 @@ use restore::sites::is_before;
 use types::{CommitReference, ErrorKind, Generation, Incarnation, SiteState, Timestamp};
 
 use crate::grant::Grant;
-use crate::job::{Job, SPARE_LINS, Source};
+use crate::job::{Job, PathFailure, SPARE_LINS, Source};
 use crate::journal::{self, Promoted};
 use crate::{ImportContext, ImportError, configure, space, standby};
 
@@ -56,6 +57,7 @@ pub async fn run(
         .await?
         .into_iter()
         .for_each(|warning| job.warn(warning));
+    leave_out_divergent(job, &configuration);
     let newest = job.sources.first().map(|source| repository.at(source.set, source.epoch)).transpose()?;
     job.configuration_time = newest.map(|backup| backup.info().snapshot_time);
     let has_kit = job.site.state.kit_exported;
@@ -189,6 +191,22 @@ fn check_location(job: &mut Job, configuration: &Configuration, has_kit: bool) {
             "no backup starts until you export a new kit: `holdfast repo kit {} --output FILE`",
             saved.name
         ));
+    }
+}
+
+/// Drops the sources whose LINs may denote other files in the newest one
+/// (docs/protocols/protection-repository.md#reverted-owner).
+fn leave_out_divergent(job: &mut Job, configuration: &Configuration) {
+    let repository = job.site.repository.to_string();
+    let mut records = configure::saved_records::<DivergentBackups>(configuration);
+    let Some((_, divergent)) = records.find(|(name, _)| *name == repository) else { return };
+    for Source { policy, epoch, .. } in job.sources.extract_if(.., |source| divergent.epochs.contains(&source.epoch)) {
+        let reason = format!(
+            "the cluster was reverted to before this backup, so it cannot be merged with the later ones: use \
+             `holdfast restore --kit KIT --backup {epoch} --path PATH --to-cluster PATH`"
+        );
+        job.report
+            .fail(&format!("backup {epoch} of policy {policy:?}"), PathFailure::Rejected(ErrorKind::Conflict, reason));
     }
 }
 

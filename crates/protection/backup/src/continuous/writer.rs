@@ -8,7 +8,7 @@ use bytes::Bytes;
 use control::StateError;
 use namespace::{Failure, View};
 use repo::names::Name;
-use repo::{Interval, JournalEntry, JournalId, RepoError};
+use repo::{Interval, JournalEntry, JournalId, RepoError, Repository};
 use site::Retry;
 use thiserror::Error;
 use types::{Change, ErrorKind, Operation, Outcome, PolicyTarget, Snapshot, SnapshotId, TargetId, Timestamp};
@@ -17,7 +17,7 @@ use super::pack::{Packing, SharedPacker, Uploaded};
 use super::record::{Journal, Point, Position, Prepared};
 use super::{delete_snapshots, snapshot_prefix};
 use crate::run::worker::WorkerError;
-use crate::sites::{OpenError, OpenRepository, Repositories, SiteSpace, promotion};
+use crate::sites::{OpenError, OpenRepository, Repositories, SiteHead, SiteSpace, promotion};
 use crate::{BackupContext, Options};
 
 /// Retries of a request. Few, so that `holdfast status` soon shows the failure.
@@ -42,6 +42,11 @@ pub(super) enum JournalError {
     Unreadable,
     #[error("another node has taken over the journal")]
     Superseded,
+    #[error(
+        "the site has newer journal entries than this cluster knows, as after a revert to an earlier image: restore what you \
+         need from them, then start a new journal with `holdfast backup run {policy}`"
+    )]
+    Ahead { policy: String },
 }
 
 impl JournalError {
@@ -60,7 +65,7 @@ impl JournalError {
             Self::Repository(error) => error.kind(),
             Self::Pack(WorkerError::Site(error)) => error.kind(),
             Self::Pack(_) | Self::Superseded => return true,
-            Self::Unreadable => return false,
+            Self::Unreadable | Self::Ahead { .. } => return false,
         };
         kind == ErrorKind::Unavailable
     }
@@ -217,7 +222,11 @@ impl Writer {
         };
         let packer = match self.packer.take() {
             Some((id, packer)) if id == journal => packer,
-            _ => packing.new_packer(Arc::clone(&self.sequence)),
+            _ => {
+                let length = last.map_or(0, |(last, _)| last.number);
+                Box::pin(self.check_not_reverted(&connection, &seen.policy, journal, length)).await?;
+                packing.new_packer(Arc::clone(&self.sequence))
+            }
         };
         let Uploaded { point, roots, objects } = Box::pin(packing.run(&packer, from, snapshot.id)).await?;
         let anchor = seen.policy.target.last_snapshot().unwrap_or_default();
@@ -240,6 +249,24 @@ impl Writer {
         let bytes = entry.seal(interval, seen.site.repository, &connection.keys, &self.context.seed)?;
         let last = Some((interval, *blake3::hash(&bytes).as_bytes()));
         Ok((Position { journal, anchor, last, point }, Some((Name::Journal(interval).to_string(), bytes))))
+    }
+
+    /// Fails if the site has more than `length` entries of the journal, or commits that the cluster does not know
+    /// (docs/protocols/protection-repository.md#reverted-owner). Readers would ignore what this writer added.
+    async fn check_not_reverted(
+        &self,
+        OpenRepository { record, site, keys, .. }: &OpenRepository,
+        policy: &PolicyTarget,
+        journal: JournalId,
+        length: u64,
+    ) -> Result<(), JournalError> {
+        // The commits of another owner call for other advice.
+        repo::check_owner(site, record.repository, record.generation).await?;
+        SiteHead::new(&*self.context.state, record, site, keys).check_known::<JournalError>().await?;
+        if Repository::with_keys(site, record.repository, keys).has_entries_after(journal, length).await? {
+            return Err(JournalError::Ahead { policy: policy.spec.name.clone() });
+        }
+        Ok(())
     }
 
     /// Uploads a prepared entry and confirms it.

@@ -15,7 +15,7 @@ use types::{
 };
 use wire::{ErrorCode, Failure};
 
-use super::SiteAdmin;
+use super::{DivergentBackups, SiteAdmin, revert};
 use crate::Sites;
 
 /// A site that the former members of a forced cluster can still write to
@@ -93,8 +93,8 @@ impl SiteAdmin {
         self.commit_adoption(record.id).await
     }
 
-    /// Adopts the repository of a site that a recovery has registered, or that another cluster has adopted since.
-    /// The caller has recorded that in the audit log.
+    /// Adopts the repository of a site that a recovery has registered, that another cluster has adopted since, or that is
+    /// newer than this cluster. The caller has recorded that in the audit log.
     pub async fn adopt(
         &self,
         record: types::Site,
@@ -114,7 +114,14 @@ impl SiteAdmin {
 
     async fn record_adoption(&self, record: &types::Site, step: MaintenanceStep) -> Result<(), Failure> {
         let needs_commit = !matches!(step, MaintenanceStep::Adopt { head: None, .. });
-        self.context().state.propose(JobOperation::Maintain { site: record.id, step }).await?;
+        // The step chooses the new set IDs before it raises the revision, so the repository may have them already.
+        let renewal =
+            matches!(step, MaintenanceStep::Readopt { last_set: Some(_), .. }).then_some(MaintenanceStep::DropBases);
+        let maintain = |step| Operation::from(JobOperation::Maintain { site: record.id, step });
+        let operations: Vec<_> = std::iter::once(step).chain(renewal).map(maintain).collect();
+        for result in self.context().state.submit_all(operations).await? {
+            result?;
+        }
         if needs_commit { self.commit_adoption(record.id).await } else { Ok(()) }
     }
 
@@ -140,12 +147,19 @@ impl SiteAdmin {
         Ok(MaintenanceStep::Adopt { generation, credentials, epoch, head })
     }
 
-    /// If another cluster has adopted a site's repository, fences that one in turn, and returns the step that records it.
+    /// If another cluster has adopted a site's repository, or a later image of this one has written to it, fences that writer,
+    /// and returns the step that records it.
     async fn take_back(&self, record: &types::Site, keys: &WriterKeys) -> Result<Option<MaintenanceStep>, Failure> {
         let site = self.open(record).await?;
         match repo::check_owner(&site, record.repository, record.generation).await {
             Err(RepoError::Fenced { .. }) => {}
-            owned => return owned.map(|()| None).map_err(failed),
+            Err(error) => return Err(failed(error)),
+            Ok(()) => {
+                let newest = Box::pin(repo::newest_commit(&site, record.repository, keys)).await.map_err(failed)?;
+                if !revert::is_ahead(newest.as_deref(), &self.record(record.id).await?.state) {
+                    return Ok(None);
+                }
+            }
         }
         self.readopt(record, &site, keys).await.map(Some)
     }
@@ -167,7 +181,8 @@ impl SiteAdmin {
         let mut bases = policies.iter().filter_map(|policy| policy.target(record.id)?.base);
         let is_unchanged = manifest.last_backup.max(manifest.pruned) <= known
             && bases.all(|base| manifest.retained().any(|backup| backup.epoch == base));
-        let last_set = manifest.backups.iter().map(|backup| backup.set).max().unwrap_or(types::SetId(0));
+        DivergentBackups::note(self.context(), record, manifest).await?;
+        let last_set = revert::unused_set(manifest);
         Ok(MaintenanceStep::Readopt { generation, epoch, head, last_set: (!is_unchanged).then_some(last_set) })
     }
 }

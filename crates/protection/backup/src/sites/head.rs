@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use site::Site;
 use types::{CommitReference, CommitTicket, ErrorKind, Record};
 
-use super::Verification;
+use super::{Verification, revert};
 
 /// The copy of a commit. A repository has two of these records, so that a pending commit does not displace the head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +62,21 @@ impl<'a> SiteHead<'a> {
             }
             read => Ok(Some(read?)),
         }
+    }
+
+    /// Verifies that the site has no commit after those that the cluster knows.
+    ///
+    /// # Errors
+    /// [`RepoError::Ahead`], or the site or the state cannot be read.
+    pub async fn check_known<E: From<StateError> + From<RepoError>>(&self) -> Result<(), E> {
+        let Self { state, record, repository } = self;
+        let newest = Box::pin(repo::newest_commit(repository.site(), record.repository, repository.keys())).await?;
+        let id = record.id;
+        let current = state.read(move |view| view.site(id)).await?;
+        if revert::is_ahead(newest.as_deref(), &current.state) {
+            return Err(RepoError::Ahead { site: current.name }.into());
+        }
+        Ok(())
     }
 
     /// Returns whether `newest`, from the site's listing, differs from `head` only because of a loss that has been reported.

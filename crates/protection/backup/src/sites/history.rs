@@ -25,11 +25,13 @@ const REMEMBERED_MIN: Duration = Duration::from_hours(24);
 /// The removals that the record lists.
 const REMOVALS_MAX: usize = 1000;
 
-/// Brings a manifest up to date with the site's soft-delete setting and with cluster time, which it returns.
+/// Brings a manifest up to date with the site's soft-delete setting, its pending holds, and cluster time, which it returns.
 pub(crate) fn apply_soft_delete(manifest: &mut Manifest, view: &View, site: SiteId) -> Result<Timestamp, StateError> {
     let now = view.state_time();
     manifest.soft_delete.set_period(view.site(site)?.settings.soft_delete(), now);
     manifest.purge(|deletion| is_over(deletion, view));
+    let pending = SiteHistory::of(view, site)?.pending_holds;
+    manifest.backups.iter_mut().for_each(|backup| backup.held |= pending.contains(&backup.epoch));
     Ok(now)
 }
 
@@ -54,6 +56,9 @@ pub(crate) struct SiteHistory {
     schedules: BTreeMap<String, KnownSchedule>,
     /// The backups that were removed other than by ordinary retention.
     removals: BTreeMap<Epoch, Removal>,
+    /// The backups that each commit holds, until one is known to have done so.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pending_holds: BTreeSet<Epoch>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +111,16 @@ impl SiteHistory {
         Box::pin(context.state.update(&site.id.to_string(), By::NODE, update)).await
     }
 
+    /// Makes the site's next commit hold some backups, before it applies retention.
+    pub async fn request_holds(
+        context: &BackupContext,
+        site: SiteId,
+        backups: &BTreeSet<Epoch>,
+    ) -> Result<(), StateError> {
+        let add = |record: &mut Self| record.pending_holds.extend(backups);
+        Box::pin(context.state.update(&site.to_string(), By::NODE, add)).await
+    }
+
     /// Records that a commit has brought a backup back.
     pub async fn note_undeleted(context: &BackupContext, site: SiteId, backup: Epoch) -> Result<(), StateError> {
         let forget = |record: &mut Self| _ = record.removals.remove(&backup);
@@ -138,6 +153,9 @@ impl SiteHistory {
         self.rules.retain(|policy, _| policies.contains(policy));
         self.schedules.retain(|policy, _| policies.contains(policy));
         let Some(before) = before else { return };
+        for backup in before.backups.iter().filter(|backup| backup.held) {
+            self.pending_holds.remove(&backup.epoch);
+        }
         for backup in retained.values() {
             // The rules that removed an undeleted backup may remove it again.
             if before.deletion(backup.epoch).is_some() && self.removals.contains_key(&backup.epoch) {

@@ -133,7 +133,7 @@ async fn lost_head_is_not_rewritten_below_an_unknown_commit() {
         site.delete(&copy).await.unwrap();
     }
     let reason = cluster.fail(&cluster.start_job(&policy, cluster.nodes[0])).await;
-    assert!(reason.contains("another cluster wrote"), "{reason}");
+    assert!(reason.contains("has newer commits"), "{reason}");
     only_commit(&cluster);
     cluster.stop().await;
 }

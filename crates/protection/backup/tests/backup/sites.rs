@@ -265,10 +265,10 @@ async fn foreign_commit_during_packing_fails_job() {
     let job = cluster.start_job(&policy, cluster.nodes[0]);
     cluster.wait(&job, |job| job.phase == JobPhase::Coalescing).await;
     let site = Site::open(&cluster.site_record.url).unwrap();
-    let foreign = put_foreign_commit(&cluster, &site).await;
+    put_foreign_commit(&cluster, &site).await;
     gate.open();
     let reason = cluster.fail(&job).await;
-    assert!(reason.contains(&foreign), "{reason}");
+    assert!(reason.contains("has newer commits"), "{reason}");
     cluster.stop().await;
 }
 

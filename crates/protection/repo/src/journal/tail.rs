@@ -46,6 +46,16 @@ impl JournalCursor {
     }
 }
 
+impl Repository {
+    /// Returns whether the site lists an entry of `journal` after its first `length`, or a later journal of the same
+    /// anchor. Costs two requests.
+    pub async fn has_entries_after(&self, journal: JournalId, length: u64) -> Result<bool, RepoError> {
+        let prefix = format!("{JOURNAL_PREFIX}{:016x}-{:016x}-", journal.generation.0, journal.anchor.0);
+        let after = format!("{prefix}{:016x}-{:016x}", journal.revision, length.saturating_add(1));
+        Ok(!mirror::list_after(&self.shared.site, &prefix, Some(&after)).await?.is_empty())
+    }
+}
+
 impl Repository<Listed> {
     /// Lists the intervals that sort after a position, which include those of all later journals. Costs two requests.
     pub async fn journals_after(&self, cursor: &JournalCursor) -> Result<Journals, RepoError> {

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use backup::sites::SiteHead;
 use control::StateError;
 use futures::stream::{self, StreamExt as _};
 use repo::BlockAddress;
@@ -111,6 +112,9 @@ impl CloudTier {
         if !slots.is_empty() {
             // Another owner's prunes know nothing of this cluster's tiered blocks.
             Box::pin(repo::check_owner(source.site(), source.record.repository, source.record.generation)).await?;
+            // Nor do those of a later image of this cluster.
+            let head = SiteHead::new(&*self.context.state, &source.record, source.site(), &source.keys);
+            Box::pin(head.check_known::<TierError>()).await?;
         }
         let checks: Vec<_> = slots.into_values().map(|candidates| self.verify_slot(source, candidates)).collect();
         let mut checks = stream::iter(checks).buffer_unordered(DOWNLOADS_MAX);

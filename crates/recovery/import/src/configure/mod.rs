@@ -28,6 +28,7 @@ use types::{
 pub use self::credentials::UserCredentials;
 pub use self::ids::{FirstId, check_ids};
 pub use self::mirror::mirror;
+pub use self::records::saved_records;
 pub use self::withdrawals::{apply_withdrawals, report_withdrawals, spare_own_admins};
 use crate::context::import;
 use crate::grant::Grant;

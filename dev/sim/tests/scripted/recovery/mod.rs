@@ -4,6 +4,7 @@ mod adoption;
 mod configuration;
 mod into_cluster;
 mod overwrites;
+mod reverts;
 mod standby;
 mod unreadable_objects;
 

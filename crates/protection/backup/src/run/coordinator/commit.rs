@@ -24,7 +24,7 @@ use crate::plan::resolve_roots;
 use crate::retention;
 use crate::run::resumable;
 use crate::sites::history::{Change, apply_soft_delete};
-use crate::sites::{OpenError, SiteHead, SiteHistory, SiteSpace};
+use crate::sites::{OpenError, SiteHead, SiteHistory, SiteSpace, revert};
 
 /// Sequence numbers reserved for the sorted runs of one merge.
 const RUNS_MAX: u64 = 1 << 20;
@@ -38,6 +38,9 @@ impl Coordinator {
         let before = self.site_record().await?;
         let found = repo::newest_commit(site, self.record.repository, &self.keys).await?;
         let record = self.site_record().await?;
+        if revert::is_ahead(found.as_deref(), &record.state) {
+            return Err(RepoError::Ahead { site: record.name }.into());
+        }
         let name = |record: &types::Site| record.state.head.as_ref().map(|head| head.name.clone());
         let known = name(&record);
         // Another job's commit may be uploaded but unconfirmed, or confirmed between the two reads.

@@ -86,7 +86,7 @@ pub enum CoordinatorError {
     /// (docs/protocols/protection-repository.md#repository-owner).
     #[error(
         "the newest commit at site {site} is {found}, but this cluster expects {known}: another cluster wrote to the \
-         site, this cluster was rolled back, or the commit was deleted; restore the site, or back up to a new site"
+         site, or the commit was deleted; restore the site, or back up to a new site"
     )]
     UnexpectedHead { site: String, found: String, known: String },
 }

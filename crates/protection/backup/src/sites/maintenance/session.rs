@@ -16,7 +16,7 @@ use types::{Epoch, Fence, Job, JobOperation, Maintenance, MaintenanceStep, Outco
 use super::{Maintainer, MaintenanceError};
 use crate::BackupContext;
 use crate::sites::history::{Change, apply_soft_delete};
-use crate::sites::{OpenRepository, SiteHead, SiteHistory, SiteSpace};
+use crate::sites::{OpenRepository, SiteHead, SiteHistory, SiteSpace, revert};
 
 /// How long to wait for another operation. It covers the release of a crashed node's lock, but not a large prune.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -170,6 +170,9 @@ impl ClaimedSite {
         };
         if newest.as_deref() != known && !is_recovered {
             let (now, _) = self.state().read(read).await?;
+            if revert::is_ahead(newest.as_deref(), &now) {
+                return Err(repo::RepoError::Ahead { site: self.record.name.clone() }.into());
+            }
             if now.head == state.head && !now.has_pending_commit() {
                 return Err(MaintenanceError::UnexpectedHead { site: self.record.name.clone() });
             }

@@ -156,7 +156,13 @@ impl Adopt {
         }
         adopt(&client, &kit, SiteOptions { credentials_file, profile, instance_role, ..SiteOptions::default() })
             .await?;
+        let before = site;
         let site = client.get_site(&name).await?;
+        if !before.awaits_adoption() && site.generation > before.generation {
+            let advice = "back up every policy now. If this cluster was reverted, its newer backups are held until \
+                          `holdfast backup release`: see `holdfast backup list`";
+            warn(invocation.output.format(), &advice);
+        }
         let line = format!("this cluster owns site {name} as generation {}", site.generation);
         invocation.output.result(line, &super::value(&site))
     }

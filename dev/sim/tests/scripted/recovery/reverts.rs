@@ -1,0 +1,100 @@
+//! Clusters whose disks are all put back to an image that is older than their repository.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+use sim::cluster::patient::eventually;
+use sim::cluster::{Cluster, simulate};
+
+use super::{contents, start_old};
+use crate::support::runbooks::{start, stop};
+
+/// Stops the nodes, replaces their directories that end in `to` with copies of those that end in `from`, and starts them.
+fn copy_disks(cluster: &mut Cluster, nodes: &[usize], from: &str, to: &str) {
+    stop(cluster, nodes);
+    for disk in nodes.iter().flat_map(|node| [format!("n{node}/data"), format!("n{node}/volume")]) {
+        let [from, to] = [from, to].map(|suffix| cluster.path(&format!("{disk}{suffix}")));
+        let _ = fs::remove_dir_all(&to);
+        assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    }
+    start(cluster, nodes);
+}
+
+fn adopts_its_site_and_keeps_the_newer_backups(nodes: &[usize]) {
+    let mut cluster = Cluster::formed(nodes.len()).unwrap();
+    let cli = cluster.cli(1);
+    let bucket = cluster.path("bucket");
+    fs::create_dir(&bucket).unwrap();
+    cli.add_site("file://DIR/bucket");
+    cli.all_ok(&["fs mkdir /d", "policy create p --site cloud /d --keep-last 1", "backup run p"]);
+    copy_disks(&mut cluster, nodes, "", ".image");
+    cli.all_ok(&["fs put DIR/passphrase /d/lost", "backup run p"]);
+    copy_disks(&mut cluster, nodes, ".image", "");
+
+    let before = contents(&bucket);
+    cli.ok("fs put DIR/kit /d/new");
+    cli.fails("backup run p", "holdfast site adopt cloud");
+    cli.fails("repo prune cloud --grace 0", "holdfast site adopt cloud");
+    assert!(contents(&bucket) == before, "the reverted cluster changed the repository");
+    for _ in 0..2 {
+        assert_eq!(cli.json("site adopt cloud --kit DIR/kit")["generation"], 2);
+    }
+    assert_eq!(cli.json("backup run p")["base"], Value::Null);
+    cli.all_ok(&["repo prune cloud --grace 0", "repo check --kit DIR/kit --deep"]);
+    for (backup, name) in [("--backup 2", "lost"), ("--policy p", "new")] {
+        let restored = cli.download(&format!("restore --kit DIR/kit {backup} --path /d"));
+        assert_eq!(Vec::from_iter(contents(&restored).into_keys()), [restored.join(name)]);
+    }
+    cli.all_ok(&["backup release 2 --site cloud", "backup run p"]);
+    assert_eq!(cli.rows("backup list --policy p").len(), 1);
+}
+
+#[test]
+fn reverted_node_adopts_its_site_and_keeps_the_newer_backups() {
+    simulate(|| adopts_its_site_and_keeps_the_newer_backups(&[1]));
+}
+
+#[test]
+fn nodes_that_are_reverted_together_adopt_their_site_and_keep_the_newer_backups() {
+    simulate(|| adopts_its_site_and_keeps_the_newer_backups(&[1, 2, 3]));
+}
+
+#[test]
+fn recovery_does_not_merge_the_backups_of_both_histories() {
+    simulate(|| {
+        let (mut cluster, old) =
+            start_old(&["fs mkdir /p /q", "policy create p --site cloud /p", "policy create q --site cloud /q"]);
+        copy_disks(&mut cluster, &[1], "", ".image");
+        old.all_ok(&["fs put DIR/passphrase /q/lost", "backup run q"]);
+        copy_disks(&mut cluster, &[1], ".image", "");
+        old.all_ok(&["fs put DIR/block /p/new", "site adopt cloud --kit DIR/kit", "backup run p"]);
+
+        let recovered = Cluster::formed(1).unwrap();
+        let new = recovered.cli(1).in_dir(old.dir());
+        for _ in 0..2 {
+            new.finds("cluster recover --kit DIR/kit", "--backup 1 --path PATH --to-cluster PATH");
+        }
+        new.ok("restore --kit DIR/kit --backup 1 --path /q --to-cluster /q");
+        assert!(new.ok("fs cat /q/lost").starts_with("correct horse"));
+    });
+}
+
+#[test]
+fn reverted_node_does_not_fork_its_journal() {
+    simulate(|| {
+        let (mut cluster, cli) = start_old(&["policy create p --site cloud / --continuous 1s", "backup run p"]);
+        let add_to_journal = |name: &str| {
+            cli.ok(&format!("fs put DIR/passphrase /{name}"));
+            eventually("the interval", || cli.run(&format!("repo cat --kit DIR/kit /{name}")).code == Some(0));
+        };
+        add_to_journal("early");
+        copy_disks(&mut cluster, &[1], "", ".image");
+        add_to_journal("lost");
+        copy_disks(&mut cluster, &[1], ".image", "");
+        cli.ok("fs mkdir /new");
+        eventually("the alert", || cli.run_json("status").text().contains("newer journal entries"));
+        cli.ok("backup run p");
+        add_to_journal("late");
+    });
+}
