@@ -135,7 +135,7 @@ fn of_exposure(exposure: &v1::Exposure, schedules: &[ScheduleStatus]) -> Option<
     // The other alerts advise a backup, which would lack the files that are still to be restored.
     if is_paused && (exposure.problem.is_none() || exposure.recovery_point.is_none()) {
         let remedy = format!(
-            "If a promotion or a recovery has paused it, restore its missing files first. Then run `holdfast policy \
+            "If a promotion has paused it, restore its missing files first. Then run `holdfast policy \
              resume {policy}`."
         );
         let alert = AlertCode::BackupWaiting.alert(policy, format!("Policy {policy} is paused."));

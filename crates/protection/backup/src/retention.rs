@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use control::StateError;
+use namespace::View;
 use policy::schedule;
 use repo::{BackupInfo, Manifest};
 use types::{Epoch, PolicyTarget, Timestamp};
+use wire::JobName;
 
 /// How far back journals reach if the policy does not say.
 const KEEP_JOURNAL_DEFAULT: Duration = Duration::from_hours(24);
@@ -36,6 +39,15 @@ pub enum Reason {
     /// Its policy has been deleted, or moved to another site.
     #[display("policy no longer uses this site")]
     NoPolicy,
+    /// It would expire, but its policy is paused.
+    #[display("policy is paused")]
+    Paused,
+    /// It would expire, but a restore into the cluster is running, or has left files out.
+    #[display("a restore is incomplete")]
+    IncompleteRestore,
+    /// It would expire, but may have files that the cluster's metadata has lost.
+    #[display("the cluster has a hold")]
+    ClusterHold,
 }
 
 /// What retention decides for one backup.
@@ -74,11 +86,44 @@ impl Reason {
     }
 }
 
+/// Tells for which policies nothing may expire, because their older backups may be the only ones with files that the cluster
+/// lacks (docs/protocols/protection-backups.md#incomplete-restores).
+#[derive(Clone, Copy)]
+pub(crate) struct Suspension {
+    /// The reason that applies to all policies.
+    general: Option<Reason>,
+}
+
+impl Suspension {
+    pub fn of(view: &View) -> Result<Self, StateError> {
+        let hold = control::hold::Hold::widest(view)?.map(|_| Reason::ClusterHold);
+        let restore = control::job::is_unfinished(view, JobName::RESTORE)?.then_some(Reason::IncompleteRestore);
+        Ok(Self { general: hold.or(restore) })
+    }
+
+    /// Returns why the policy's retention is suspended, if it is.
+    pub fn reason(self, policy: &PolicyTarget) -> Option<Reason> {
+        let paused = policy.spec.schedule.paused.then_some(Reason::Paused);
+        self.general.or(paused)
+    }
+}
+
 /// Deletes the expired backups and journals of `policies`, and returns the decisions for all retained backups.
-pub(crate) fn apply(manifest: &mut Manifest, policies: &[PolicyTarget], now: Timestamp) -> Vec<Decision> {
+pub(crate) fn apply(
+    manifest: &mut Manifest,
+    policies: &[PolicyTarget],
+    suspension: Suspension,
+    now: Timestamp,
+) -> Vec<Decision> {
     let backups: Vec<_> = manifest.retained().cloned().collect();
-    let decisions = decide(&backups, policies);
+    let mut decisions = decide(&backups, policies);
     for policy in policies {
+        if let Some(reason) = suspension.reason(policy) {
+            let expiring =
+                decisions.iter_mut().filter(|decision| decision.policy == policy.spec.name && !decision.is_kept());
+            expiring.for_each(|decision| decision.reasons.push(reason));
+            continue;
+        }
         // A rebuild gives old backups new epochs.
         if let Some(oldest) =
             anchors(policy, &newest_first(&backups, policy)).into_iter().chain(policy.target.base).min()

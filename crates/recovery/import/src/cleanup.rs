@@ -9,11 +9,11 @@ use runtime::{Clock, blocking};
 
 use crate::job::{Job, running};
 use crate::standby::snapshots;
-use crate::{ImportContext, ImportError};
+use crate::{ImportContext, ImportError, repeat};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Deletes the grants that are no longer needed, and the snapshots of a former standby.
+/// Deletes the grants that are no longer needed, and the snapshots of a former standby or an incomplete recovery.
 pub struct Cleanup {
     context: ImportContext,
     /// The log index of the state that was read last, if it left nothing to do.
@@ -58,6 +58,7 @@ impl Task for Cleanup {
                 self.clean_up(id).await?;
             }
         }
+        repeat::delete_snapshots(&self.context).await?;
         self.idle_at = importing.is_empty().then_some(index);
         Ok(INTERVAL)
     }

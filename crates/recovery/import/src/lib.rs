@@ -13,6 +13,7 @@
 //!    is in use.
 //!
 //! The restore of a path consists of stage 2 alone, with new LINs. To [`overwrite`] files, it first compares them.
+//! To [`repeat`] a recovery that has left files out, a further job runs stages 2 and 5.
 //! A [`standby`] follows the repository after stage 2, and runs the adoption and stage 4 when it is promoted.
 
 // Proving that the future of a restore job is `Send` exceeds the default.
@@ -32,6 +33,7 @@ mod parents;
 mod plan;
 mod prepare;
 mod recall;
+mod repeat;
 mod requests;
 mod runner;
 mod settings;

@@ -17,7 +17,7 @@ use types::{CommitReference, ErrorKind, Generation, Incarnation, SiteState, Time
 use crate::grant::Grant;
 use crate::job::{Job, PathFailure, SPARE_LINS, Source};
 use crate::journal::{self, Promoted};
-use crate::{ImportContext, ImportError, configure, space, standby};
+use crate::{ImportContext, ImportError, configure, repeat, space, standby};
 
 /// What to do about a recovery into a cluster that is not empty.
 pub const RECOVERY_ADVICE: &str = "recover into a new cluster, or use `holdfast restore --to-cluster`";
@@ -82,7 +82,7 @@ pub async fn run(
     let spare = (job.sources.len() as u64).saturating_sub(1) * SPARE_LINS;
     let before = context.reserve_lins(job, configuration.revision.0.saturating_add(spare)).await?;
     (job.lin_offset, job.lins_end) = (Some(0), before + configuration.revision.0 + 1);
-    Ok(())
+    repeat::enable(context, job).await
 }
 
 /// Prepares the first copy of a standby, or turns a former primary into one.

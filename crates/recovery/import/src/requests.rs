@@ -1,5 +1,7 @@
 //! Starts jobs on behalf of clients.
 
+use std::mem::swap;
+
 use backup::sites::{ReadKey, site_credentials};
 use bytes::Bytes;
 use control::job::shared;
@@ -17,7 +19,7 @@ use crate::job::{Job, Mode, Scope, Source, Stage};
 use crate::plan::components;
 use crate::prepare::REFETCH_COMMAND;
 use crate::standby::{self, Standby};
-use crate::{ImportContext, ImportError, parents, prepare};
+use crate::{ImportContext, ImportError, parents, prepare, repeat};
 
 /// Each running job takes memory on every node.
 const RUNNING_MAX: usize = 4;
@@ -29,7 +31,18 @@ impl ImportContext {
     ///
     /// # Errors
     /// The repository cannot be opened, it lacks the backup or path, or the destination is not empty.
-    pub async fn start(&self, principal: Principal, request: v1::StartRestoreRequest) -> Result<JobName, ImportError> {
+    pub async fn start(
+        &self,
+        principal: Principal,
+        mut request: v1::StartRestoreRequest,
+    ) -> Result<JobName, ImportError> {
+        let is_recovery = matches!(request.scope, Some(Requested::Cluster(_)));
+        if is_recovery {
+            let jobs = self.state.read(|view| shared::list::<Job>(&view)).await?;
+            if let Some(last) = repeat::last_attempt(&jobs) {
+                prefer(&mut request, &last.site.repository.to_string());
+            }
+        }
         let (grant, mut site) = match request.site {
             Some(id) => self.site_grant(SiteId(id), &request).await?,
             None => parse(&request)?,
@@ -58,6 +71,9 @@ impl ImportContext {
         let request = RequestId::current().map(|request| request.to_string());
         if let Some(repeated) = jobs.iter().find(|old| !old.is_open && request.is_some() && old.request == request) {
             return Ok(JobName::restore(repeated.value.id));
+        }
+        if let Some(last) = repeat::last_attempt(&jobs).filter(|_| is_recovery) {
+            job = Box::pin(repeat::repetition(self, last, job)).await?;
         }
         let running: Vec<_> =
             jobs.iter().filter(|old| old.is_open && !old.value.has_ended()).map(|old| &old.value).collect();
@@ -123,9 +139,9 @@ impl ImportContext {
     ) -> Result<Job, ImportError> {
         let view = self.view().await?;
         let recovered = jobs.iter().find(|old| old.value.scope.is_recovery() && old.value.stage == Stage::Finished);
-        if let Some(old) =
-            recovered.filter(|_| job.scope.is_recovery() && job.standby.is_none() && view.usage().inodes > 1)
-        {
+        if let Some(old) = recovered.filter(|_| {
+            job.scope.is_recovery() && job.standby.is_none() && !job.is_repetition() && view.usage().inodes > 1
+        }) {
             let name = JobName::restore(old.value.id);
             let message = format!(
                 "the cluster is not empty, because job {name} has already recovered it: see `holdfast job wait {name}`, \
@@ -182,6 +198,16 @@ impl ImportContext {
         let commit = repository.head().map(|head| head.number);
         Ok(Job { sources: vec![source], commit, parent, ..Job::new(scope, site) })
     }
+}
+
+/// Makes a repository the source of a request, if it is one of its fallbacks.
+fn prefer(request: &mut v1::StartRestoreRequest, repository: &str) {
+    let Some(other) = request.fallbacks.iter_mut().find(|other| other.repository == repository) else { return };
+    swap(&mut request.url, &mut other.url);
+    swap(&mut request.settings, &mut other.settings);
+    swap(&mut request.repository, &mut other.repository);
+    swap(&mut request.private_key, &mut other.private_key);
+    swap(&mut request.credentials, &mut other.credentials);
 }
 
 fn parse(request: &v1::StartRestoreRequest) -> Result<(Grant, Site), ImportError> {
@@ -257,7 +283,9 @@ fn check_destination(view: &View, job: &Job) -> Result<(Action, String), ImportE
     }
     match &job.scope {
         Scope::Cluster { .. } => {
-            prepare::check_empty(view, prepare::RECOVERY_ADVICE)?;
+            if !job.is_repetition() {
+                prepare::check_empty(view, prepare::RECOVERY_ADVICE)?;
+            }
             Ok((Action::RecoverCluster, job.site.url.clone()))
         }
         Scope::Path { destination, names, mode: Mode::Create, .. } => match names.last() {

@@ -16,7 +16,7 @@ use crate::grant::Grant;
 use crate::job::{Job, Mode, Queue, Report, Scope, Source, Stage, Worker};
 use crate::plan::Plan;
 use crate::settings::{Provenance, RestoredTree};
-use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall, space, standby};
+use crate::{ImportContext, ImportError, configure, copy, journal, overwrite, prepare, recall, repeat, space, standby};
 
 /// Units that a node copies at once: one can be downloaded while another is written.
 pub const WORKERS: u8 = 3;
@@ -181,6 +181,10 @@ impl Runner {
     async fn run_alone(&self, job: &mut Job) -> Result<(), ImportError> {
         let context = &self.context;
         match job.stage {
+            Stage::Snapshot(_) if job.is_repetition() => return Ok(()),
+            Stage::Prepare | Stage::Configure if job.is_repetition() => {
+                return repeat::take_snapshot(context, job).await;
+            }
             Stage::Snapshot(index) => {
                 return configure::snapshot(context, job.sources.get_mut(index).ok_or_else(no_source)?).await;
             }
@@ -209,7 +213,10 @@ impl Runner {
                 let repository = self.with_journal(job.sources.first().ok_or_else(no_source)?, &repository).await?;
                 Box::pin(overwrite::compare(context, self.scratch.clone(), job, &repository)).await
             }
-            Stage::Configure => Box::pin(configure::run(context, job, &grant, &repository)).await,
+            Stage::Configure => {
+                Box::pin(configure::run(context, job, &grant, &repository)).await?;
+                repeat::take_snapshot(context, job).await
+            }
             _ => Ok(()),
         }
     }

@@ -103,7 +103,7 @@ pub async fn check_recovery(
     };
     let topology = context.host.topology().await?;
     let layouts = layouts(&topology, saved);
-    let room = Room { topology, layouts, priority: job.scope.priority() };
+    let room = Room { topology, layouts, priority: job.priority() };
     let message = if let Some(shortage) = room.shortage(demand, previous_bytes) {
         let tiers = !job.scope.is_instant() && saved.policies.iter().any(|policy| policy.spec.tiers());
         shortage.in_cluster(tiers)

@@ -17,6 +17,8 @@ impl ImportLock {
     pub const RECOVERY: &'static str = "recovery";
     /// Starts the names of the locks under which a standby applies its steps. They may create a LIN that has existed before.
     pub const STANDBY_PREFIX: &'static str = "standby-";
+    /// Starts the names of the locks of repeated recoveries, which may do the same.
+    pub const REPETITION_PREFIX: &'static str = "repetition-";
 }
 
 impl Record for ImportLock {

@@ -7,6 +7,8 @@ pub enum Feature {
     SpareAuthorityKey,
     /// A change of the mode also updates the file's ACL, in the same operation.
     AtomicChmod,
+    /// Jobs that fetch what an earlier recovery has left out.
+    RepeatedRecovery,
     /// Access lists that are stored apart from the ACLs of files.
     AccessLists,
     /// Records of who created each account or set its password.

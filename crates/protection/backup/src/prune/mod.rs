@@ -23,7 +23,7 @@ use types::{Epoch, PolicyId, PolicySpec, PolicyTarget, Site, SiteId, Timestamp};
 
 pub use self::job::Prune;
 use self::local::ClusterBlocks;
-use crate::retention::{self, Decision, Reason};
+use crate::retention::{self, Decision, Reason, Suspension};
 use crate::sites::history::{Change, apply_soft_delete};
 use crate::sites::maintenance::session::{ClaimedSite, Lock};
 use crate::sites::maintenance::{Maintainer, MaintenanceError, tiered};
@@ -69,11 +69,8 @@ impl Purpose {
         }
         let now = apply_soft_delete(manifest, view, site.id)?;
         match self {
-            Self::ManualPrune => return Ok(retention::apply(manifest, policies, now)),
-            // The backups of a paused policy may be the only copies of its files, as after the promotion of a standby.
-            Self::AutomaticPrune => {
-                let active = Vec::from_iter(policies.iter().filter(|policy| !policy.spec.schedule.paused).cloned());
-                return Ok(retention::apply(manifest, &active, now));
+            Self::ManualPrune | Self::AutomaticPrune => {
+                return Ok(retention::apply(manifest, policies, Suspension::of(view)?, now));
             }
             // An earlier attempt may have committed the deletion.
             Self::Deletion(epoch) if manifest.backups.iter().any(|backup| backup.epoch == epoch) => {

@@ -17,6 +17,7 @@ use types::{Epoch, PolicySpec, PolicyTarget, Record, Site, SiteId, Timestamp};
 use wire::{AlertCode, v1};
 
 use crate::BackupContext;
+use crate::retention::Suspension;
 
 /// This many removals are a mass deletion, however many backups remain.
 const MASS_DELETION_MIN: usize = 10;
@@ -87,7 +88,7 @@ pub(crate) struct Change<'a> {
     /// The manifest of its parent, if it has one.
     pub before: Option<&'a Manifest>,
     pub after: &'a Manifest,
-    /// The policies whose retention rules it applies.
+    /// The policies whose retention rules it applies, unless they are suspended.
     pub expiring: &'a [PolicyTarget],
 }
 
@@ -103,10 +104,16 @@ impl SiteHistory {
     /// Records a change. If that fails, the change must not be committed.
     pub async fn note(context: &BackupContext, site: &Site, change: Change<'_>) -> Result<(), StateError> {
         let view = context.state.latest().await?;
+        let suspension = Suspension::of(&view)?;
         let update = |record: &mut Self| {
             record.site.clone_from(&site.name);
             record.removals.retain(|_, removal| !is_over(removal.remembered(), &view));
-            record.add(change, view.state_time());
+            // Rules that change during a suspension must still count as new when they first remove a backup.
+            let is_noted = |policy: &&PolicyTarget| {
+                suspension.reason(policy).is_none() || !record.schedules.contains_key(&policy.spec.name)
+            };
+            let expiring: Vec<_> = change.expiring.iter().filter(is_noted).cloned().collect();
+            record.add(Change { expiring: &expiring, ..change }, view.state_time());
         };
         Box::pin(context.state.update(&site.id.to_string(), By::NODE, update)).await
     }

@@ -78,7 +78,7 @@ pub async fn add_placement_early(
     job: &Job,
     repository: &Repository<Listed>,
 ) -> Result<(), ImportError> {
-    if !matches!(job.scope, Scope::Cluster { instant: false, .. }) {
+    if !matches!(job.scope, Scope::Cluster { instant: false, .. }) || job.is_repetition() {
         return Ok(());
     }
     let saved = read_configuration(repository, &job.sources).await?;
@@ -203,13 +203,6 @@ impl Configurer<'_> {
             self.job.warn(format!(
                 "policy {name:?} is paused, because the standby did not follow it: restore its files with `holdfast restore \
                  --to-cluster`, then run `holdfast policy resume {name}`"
-            ));
-        } else if self.job.report.failed > 0 && !spec.schedule.paused {
-            // Policies can overlap, so the backups of any of them may be the only ones with the missing files.
-            spec.schedule.paused = true;
-            self.job.warn(format!(
-                "policy {name:?} is paused, so that its backups do not expire: restore the files that were left out, or \
-                 keep their backup with `holdfast backup hold`, then run `holdfast policy resume {name}`"
             ));
         }
         self.add(format!("policy {name:?}"), Operation::Register(Registration::CreatePolicy(spec))).await?;

@@ -8,6 +8,8 @@ mod postponed;
 mod reuse;
 pub mod session;
 
+use std::collections::BTreeSet;
+
 use control::optional;
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
@@ -99,6 +101,11 @@ impl Copier<'_> {
                 continue;
             }
             let created = match (&item.data, found) {
+                (Data::Outdated, _) => {
+                    let reason =
+                        "an older version was recovered: restore this one with `holdfast restore --to-cluster`";
+                    Err(PathFailure::Rejected(ErrorKind::Conflict, reason.to_owned()))
+                }
                 (_, Found::Complete) => Ok(None),
                 (Data::Listed(_), _) => content.map(|content| Some(self.create(item, content, true))),
                 (Data::Large(source), Found::Prefix(length)) => {
@@ -249,11 +256,14 @@ impl Copier<'_> {
         let archived: Vec<_> = items.iter().zip(&failures).filter(is_archived).map(|(item, _)| item).collect();
         let archived_objects = self.archived_objects(archived).await?;
         let mut report = Report { archived_objects, ..self.costs.lock().clone() };
+        let mut changed = BTreeSet::new();
         for (item, failure) in items.iter().zip(failures) {
             let Some(failure) = failure else {
                 report.restored.add(item.counts());
                 if !self.job.scope.overwrites() && matches!(item.links.first(), Some((Item::DESTINATION, _))) {
-                    self.touch(self.lin(Item::DESTINATION)).await?;
+                    changed.insert(Item::DESTINATION);
+                } else if self.job.is_repetition() {
+                    changed.extend(item.links.iter().map(|(parent, _)| *parent));
                 }
                 continue;
             };
@@ -262,6 +272,9 @@ impl Copier<'_> {
                 return Err(ImportError::rejected(*kind, format!("cannot create {path}: {error}")));
             }
             report.fail(&path, failure);
+        }
+        for directory in changed {
+            self.touch(self.lin(directory)).await?;
         }
         Ok(report)
     }

@@ -130,7 +130,7 @@ impl<'a> Publisher<'a> {
         let owners = blocks.iter().map(|block| block.key.owner).collect();
         let targets = self.context.state.read_local(move |view| Targets::read(&view, owners)).await?;
         // The backup that is being recovered is the one that a single parity shard requires.
-        let may_code = matches!(self.job.scope, Scope::Cluster { .. });
+        let may_code = matches!(self.job.scope, Scope::Cluster { .. }) && !self.job.is_repetition();
         let requests = requests(blocks, &targets, may_code);
         let puts: Vec<_> = requests.iter().map(|request| self.put_anywhere(&targets, request)).collect();
         let mut extents: Vec<_> = try_join_all(puts).await?.into_iter().flatten().collect();
@@ -185,7 +185,7 @@ impl<'a> Publisher<'a> {
             stored.push(StoredBlock { id, digest: encoded.digest, stored: encoded.stored.clone() });
         }
         let put = Put { group: group.clone(), blocks: stored };
-        let acknowledged = self.context.host.store(put, self.job.scope.priority()).await?;
+        let acknowledged = self.context.host.store(put, self.job.priority()).await?;
         let mut extents = Vec::new();
         for (id, (index, block)) in ids.into_iter().zip(blocks) {
             let length = block.encoded.plain_length;

@@ -60,7 +60,7 @@ pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(),
     };
     let Some(job) = shared::value::<Job>(view, name.number)? else { return Ok(()) };
     let mut details = v1::RestoreJob { started: listed.start_time, finished: listed.end_time, ..job.clone().into() };
-    if job.scope.is_instant() {
+    if job.recalls() {
         details.tiered_bytes = view.tiered_usage()?.get(&job.site.id).map_or(0, |usage| usage.bytes);
     }
     listed.node = None;
@@ -71,14 +71,13 @@ pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(),
         listed.problems =
             (!details.problem.is_empty()).then(|| details.problem.clone()).into_iter().chain(failures).collect();
     } else if !listed.problems.is_empty() {
-        details.incomplete = job.scope.is_recovery() && (job.must_finish() || details.failed > 0);
+        details.incomplete =
+            job.scope.is_recovery() && (job.must_finish() || job.is_repetition() || details.failed > 0);
         listed.problems.splice(1..1, failures);
-        if let Some(advice) = listed.problems.last_mut().filter(|_| details.incomplete) {
+        if let Some(advice) = listed.problems.last_mut() {
             *advice = format!(
-                "the recovery is incomplete: see `holdfast job show {name}`, keep its backup with \
-                 `holdfast backup hold NUMBER --site SITE`, fetch what has become readable with `{REFETCH_COMMAND}` \
-                 (with `--at TIME` instead of `--backup` if the job says \"as of TIME\"), then run \
-                 `holdfast policy resume POLICY` for each policy that it paused, and `holdfast job dismiss {name}`"
+                "{}; no backup expires until it is complete, or until you run `holdfast job dismiss {name}`",
+                remedy(&job, &details)
             );
         }
     }
@@ -89,6 +88,26 @@ pub fn describe(view: &View, listed: &mut v1::Job, now: Timestamp) -> Result<(),
     }
     listed.details = Some(details.pack());
     Ok(())
+}
+
+/// Says how to complete a job that has failed in whole or in part.
+fn remedy(job: &Job, details: &v1::RestoreJob) -> String {
+    let incomplete = format!("the recovery is incomplete: see `holdfast job show {}`", JobName::restore(job.id));
+    match job.scope {
+        Scope::Path { mode: Mode::Create, .. } if job.lin_offset.is_some() => {
+            "run it again from the same backup with --overwrite, after checking with --dry-run what that replaces"
+                .to_owned()
+        }
+        Scope::Path { .. } => "run it again from the same backup".to_owned(),
+        Scope::Cluster { .. } if !details.incomplete => "run it again".to_owned(),
+        Scope::Cluster { .. } if job.is_repeatable() => {
+            format!("{incomplete}, and repeat `holdfast cluster recover` to fetch what has become readable")
+        }
+        Scope::Cluster { .. } => format!(
+            "{incomplete}, and fetch what has become readable with `{REFETCH_COMMAND}` (with `--at TIME` instead of \
+             `--backup` if the job says \"as of TIME\")"
+        ),
+    }
 }
 
 fn progress(job: &Job, details: &v1::RestoreJob, started: Timestamp, now: Timestamp) -> v1::JobProgress {

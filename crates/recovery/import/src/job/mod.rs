@@ -21,6 +21,7 @@ use wire::JobName;
 pub use self::convert::{alerts, describe};
 pub use self::queue::{PlanSummary, Queue, Worker};
 use crate::in_place::{self, Differences};
+use crate::repeat::Attempts;
 use crate::standby::Standby;
 
 /// Warnings kept per job.
@@ -77,6 +78,9 @@ pub struct Job {
     /// Of a recovery that follows the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<Standby>,
+    /// Of a recovery that can be repeated, and of its repetitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attempts: Option<Attempts>,
 }
 
 /// The snapshot that an overwrite took before its first change.
@@ -101,9 +105,11 @@ impl SharedJob for Job {
         }
     }
 
-    /// A recovery that has begun leaves the cluster without some of its files or its configuration.
+    /// A recovery that has begun leaves the cluster without some of its files or its configuration. If a repetition is
+    /// cancelled, its predecessor still needs attention.
     fn must_finish(&self) -> bool {
-        self.scope.is_recovery() && !self.sources.is_empty() && self.stage != Stage::Finished && !self.is_serving
+        let has_begun = self.scope.is_recovery() && !self.sources.is_empty() && !self.is_repetition();
+        has_begun && self.stage != Stage::Finished && (!self.is_serving || self.report.failed > 0)
     }
 }
 
@@ -197,15 +203,6 @@ impl Scope {
         matches!(self, Self::Cluster { new_authority: true, .. })
     }
 
-    /// Returns how far the job may fill the volumes. No client writes during a recovery, unless it is instant.
-    pub const fn priority(&self) -> WritePriority {
-        if matches!(self, Self::Cluster { instant: false, .. }) {
-            WritePriority::Repair
-        } else {
-            WritePriority::Background
-        }
-    }
-
     /// Returns the time to recover to, unless it is the latest.
     pub const fn until(&self) -> Option<Timestamp> {
         if let Self::Cluster { at, .. } = self { *at } else { None }
@@ -242,10 +239,10 @@ pub fn is_recovering(view: &View) -> Result<bool, StoreError> {
 
 /// Returns whether a recovery other than a rehearsal has finished, and any files that it lacks have been given up. Blocks.
 pub fn is_recovered(view: &View) -> Result<bool, StoreError> {
-    let has_succeeded = |job: &Listed<Job>| {
-        job.value.scope.adopts() && job.value.stage == Stage::Finished && !job.is_open && !job.needs_attention
-    };
-    Ok(shared::list(view)?.iter().any(has_succeeded))
+    let jobs = shared::list::<Job>(view)?;
+    let is_unfinished = |job: &Listed<Job>| job.value.scope.is_recovery() && (job.is_open || job.needs_attention);
+    let has_finished = |job: &Listed<Job>| job.value.scope.adopts() && job.value.stage == Stage::Finished;
+    Ok(jobs.iter().any(has_finished) && !jobs.iter().any(is_unfinished))
 }
 
 impl Job {
@@ -278,6 +275,7 @@ impl Job {
             differences: None,
             undo: None,
             standby: None,
+            attempts: None,
         }
     }
 
@@ -289,6 +287,30 @@ impl Job {
     /// Returns whether the job still imports files, and so needs its grant.
     pub const fn is_importing(&self) -> bool {
         !self.has_ended() && !self.is_serving
+    }
+
+    /// Returns whether the job fetches what an earlier recovery has left out.
+    pub const fn is_repetition(&self) -> bool {
+        matches!(self.attempts, Some(Attempts { repetitions: 1.., .. }))
+    }
+
+    /// Returns whether a repetition can follow, which requires that the configuration has been restored.
+    pub const fn is_repeatable(&self) -> bool {
+        self.is_repetition() || (self.attempts.is_some() && (self.is_serving || matches!(self.stage, Stage::Finished)))
+    }
+
+    /// Returns whether the job ends with a recall.
+    pub const fn recalls(&self) -> bool {
+        self.scope.is_instant() || matches!(self.attempts, Some(Attempts { recalls: true, .. }))
+    }
+
+    /// Returns how far the job may fill the volumes. No client writes during a recovery, unless it is instant or repeated.
+    pub const fn priority(&self) -> WritePriority {
+        if matches!(self.scope, Scope::Cluster { instant: false, .. }) && !self.is_repetition() {
+            WritePriority::Repair
+        } else {
+            WritePriority::Background
+        }
     }
 
     /// Returns the spare LINs of the source with this index.
@@ -306,6 +328,7 @@ impl Job {
     /// Returns the name of the job's [`ImportLock`].
     pub fn lock(&self) -> String {
         match self.scope {
+            _ if self.is_repetition() => format!("{}{}", ImportLock::REPETITION_PREFIX, self.id),
             Scope::Cluster { .. } if !self.is_serving => ImportLock::RECOVERY.to_owned(),
             Scope::Cluster { .. } | Scope::Path { .. } => JobName::restore(self.id).to_string(),
         }
@@ -412,7 +435,7 @@ impl Job {
             (Stage::Copy(index), Scope::Cluster { .. }) => Stage::Snapshot(*index),
             (Stage::Snapshot(index), _) if index + 1 < self.sources.len() => Stage::Copy(index + 1),
             (Stage::Snapshot(_), _) => Stage::Configure,
-            (Stage::Configure, Scope::Cluster { instant: true, .. }) => Stage::RecallFiles,
+            (Stage::Configure, _) if self.recalls() => Stage::RecallFiles,
             (Stage::RecallFiles, _) => Stage::RecallRest,
             _ => Stage::Finished,
         });

@@ -31,6 +31,8 @@ pub enum Data {
     Large(Lin),
     /// The backup is partial and lacks it.
     Unreadable,
+    /// An earlier attempt has restored the file from an older backup, and clients may have changed it since.
+    Outdated,
 }
 
 impl Item {
@@ -73,7 +75,7 @@ impl Item {
     pub fn extents(&self) -> &[(u64, ExtentRecord)] {
         match &self.data {
             Data::Listed(extents) => extents,
-            Data::Large(_) | Data::Unreadable => &[],
+            Data::Large(_) | Data::Unreadable | Data::Outdated => &[],
         }
     }
 

@@ -63,7 +63,8 @@ impl Plan {
         for newer in restored.iter().filter(|newer| !newer.is_skipped) {
             coverage.push(Coverage::new(repository.at(newer.set, newer.epoch)?.info(), newer.definition.clone())?);
         }
-        let snapshot = restored.last().and_then(|previous| previous.snapshot);
+        let attempts = job.attempts.as_ref().map(|attempts| attempts.snapshots.clone()).unwrap_or_default();
+        let snapshot = attempts.first().copied().or(restored.last().and_then(|previous| previous.snapshot));
         let undo = job.undo.as_ref().map(|undo| undo.snapshot);
         let view = context.view().await?;
         let scope = job.scope.clone();
@@ -76,13 +77,15 @@ impl Plan {
         let planned = blocking_future(move || async move {
             let deleted = |error: namespace::Failure| ImportError::rejected(error.kind(), error.to_string());
             let snapshot = snapshot.map(|id| view.at(id)).transpose().map_err(deleted)?;
+            let attempts =
+                attempts.into_iter().map(|id| view.at(id)).collect::<Result<Vec<_>, _>>().map_err(deleted)?;
             let overwritten = undo.map(|id| view.at(id)).transpose().map_err(deleted)?.unwrap_or(view);
             let existing = Some(overwritten).filter(|_| scope.overwrites());
             let existing = existing.map(|view| Existing::new(view, backup.keys().clone()));
             files.create_dirs(&dir)?;
             let file = files.create(&dir.join(format!("{name}.units")))?;
             files.remove(file.path())?;
-            let newer = snapshot.map(|view| Newer { view, coverage, spare_lins, recreated: BTreeMap::new() });
+            let newer = snapshot.map(|view| Newer { view, attempts, coverage, spare_lins, recreated: BTreeMap::new() });
             let units = UnitWriter::new(file, scope.clone());
             let walk = Walk::new(backup, scope, newer, existing, SpillDir::new(&files, &dir.join(name)), units);
             let cancelled = || Err(ImportError::rejected(ErrorKind::Unavailable, "planning was cancelled"));

@@ -10,7 +10,7 @@ use std::ops::Range;
 use control::optional;
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::{FileKind, Lin, Name};
+use types::{FileKind, Lin, Name, Timestamp};
 
 use super::coverage::{Candidate, Coverage};
 use crate::ImportError;
@@ -18,6 +18,8 @@ use crate::ImportError;
 /// The backups that were restored first, and the snapshot taken after the last of them.
 pub struct Newer {
     pub view: View,
+    /// In a repeated recovery: the snapshots of the earlier attempts, the first of which is also `view`.
+    pub attempts: Vec<View>,
     pub coverage: Vec<Coverage>,
     pub spare_lins: Range<u64>,
     /// The directories that stand in for moved ones at their former paths.
@@ -67,6 +69,16 @@ impl Newer {
 
     pub fn has_inode(&self, lin: Lin) -> Result<bool, ImportError> {
         Ok(optional(self.view.attributes(lin))?.is_some())
+    }
+
+    /// Returns the change time of a file that an earlier attempt has restored.
+    pub fn restored_version(&self, lin: Lin) -> Result<Option<Timestamp>, ImportError> {
+        for view in &self.attempts {
+            if let Some(file) = optional(view.attributes(lin))?.filter(|file| file.nlink > 0) {
+                return Ok(Some(file.ctime));
+            }
+        }
+        Ok(None)
     }
 
     pub fn selects(&self, candidate: &Candidate<'_>) -> bool {

@@ -189,8 +189,12 @@ impl Walk {
         {
             return Ok(false);
         }
-        if named.is_some() {
+        // In a repeated recovery, the name may also come from this backup or an older one.
+        if named.is_some() && newer.attempts.is_empty() {
             return Ok(true);
+        }
+        if newer.coverage.is_empty() {
+            return Ok(false);
         }
         let path = [newer.path(directory)?.as_slice(), name.as_bytes()].join(&b'/');
         let tag = Name::new("CACHEDIR.TAG").expect("the constant is a valid name");
@@ -279,6 +283,14 @@ impl Walk {
             }
             let inode = rows.inode(source).await?.ok_or_else(|| self.damaged("an entry has no inode"))?;
             let mut item = self.item(names, inode, false)?;
+            if let Some(restored) =
+                self.newer.as_ref().map(|newer| newer.restored_version(source)).transpose()?.flatten()
+            {
+                if restored < item.inode.ctime {
+                    self.units.push(Item { lin: source, data: Data::Outdated, ..item })?;
+                }
+                continue;
+            }
             let content = self.add_data(&mut item, source, &mut rows).await?;
             if let Some(existing) = &mut self.existing
                 && existing.keep_file(&places, &item.inode, content.as_ref())?

@@ -247,6 +247,12 @@ pub fn is_open(view: &View, kind: &str) -> Result<bool, StoreError> {
     Ok(!view.records_with_prefix::<Open>(&format!("{kind}-"))?.is_empty())
 }
 
+/// Returns whether a job of this kind, other than a dry run, is open or needs attention.
+pub fn is_unfinished(view: &View, kind: &str) -> Result<bool, StoreError> {
+    let jobs: Vec<Job> = Job::of_kind(view, kind)?;
+    Ok(jobs.iter().any(|job| (job.ended.is_none() && !job.is_dismissed) || job.needs_attention(&jobs)))
+}
+
 /// Returns all jobs, without their reports and in no particular order. `now` is the wall clock time.
 pub fn list(view: &View, now: Timestamp) -> Result<Vec<v1::Job>, StoreError> {
     let jobs: Vec<_> = view.records::<Job>()?.into_iter().map(|record| record.value).collect();

@@ -39,12 +39,13 @@ pub fn perform(tx: &mut Transaction<'_>, import: &Import) -> Result<Outcome, Fai
     tx.imported.extend(tiered.iter().map(|(block, copy)| (*block, Imported::Tiered(copy.clone()))));
     tx.imported.extend(coded.iter().map(|&(block, shards)| (block, Imported::Coded(shards))));
     let is_standby = lock.starts_with(ImportLock::STANDBY_PREFIX);
+    let may_recreate = is_standby || lock.starts_with(ImportLock::REPETITION_PREFIX);
     match step {
         ImportStep::Standby(step) => match standby::perform(tx, step)? {
             Outcome::Done => Ok(()),
             outcome => return Ok(outcome),
         },
-        ImportStep::Create { lin, inode, ctime, anchor } if is_standby => {
+        ImportStep::Create { lin, inode, ctime, anchor } if may_recreate => {
             standby::check_reusable(tx, *lin)?;
             create(tx, *lin, inode, *ctime, anchor, false)?;
             Ok(tx.index_recreation(*lin)?)

@@ -5,7 +5,7 @@
 //! (docs/protocols/protection-backups.md#change-index), and otherwise merges its flags in place. The inode stores the
 //! row's revision. A removed LIN leaves a tombstone, which is deleted with the last snapshot that sees the LIN.
 //!
-//! A standby may create a removed LIN again. The tombstone then stays beside the new row, and a diff lists the LIN for
+//! A standby or a repeated recovery may create a removed LIN again. The tombstone then stays beside the new row, and a diff lists the LIN for
 //! the row of the inode that its base sees, or else its other snapshot.
 //!
 //! The row also names the last writer of the file's data. Further writes by the same one leave it unchanged.

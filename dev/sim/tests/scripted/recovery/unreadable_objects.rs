@@ -1,10 +1,13 @@
 //! Recovery from a site whose objects are lost.
 
 use std::fs;
+use std::path::PathBuf;
 
-use sim::cluster::{Cluster, simulate};
+use sim::cluster::patient::eventually;
+use sim::cluster::{Cli, Cluster, simulate};
 
 use super::{contents, start_old};
+use crate::support::write_random;
 
 #[test]
 fn status_reports_what_an_instant_recovery_cannot_recall() {
@@ -28,31 +31,101 @@ fn status_reports_what_an_instant_recovery_cannot_recall() {
     });
 }
 
-#[test]
-fn advice_of_an_incomplete_recovery_fetches_the_missing_file() {
-    simulate(|| {
-        let (_cluster, old) = start_old(&[
-            "fs mkdir /d",
-            "fs put DIR/block /d/lost",
-            "policy create p --site cloud /d --keep-last 1",
-            "backup run p",
-        ]);
-        let lost = contents(&old.dir().join("bucket/objects"));
-        old.all_ok(&["fs put DIR/passphrase /d/intact", "backup run p"]);
-        lost.keys().for_each(|object| fs::remove_file(object).unwrap());
+const POLICY: [&str; 2] = ["fs mkdir -p /d/sub", "policy create p --site cloud /d --keep-last 1"];
 
+/// Backs up a new file, and returns the objects that hold it.
+fn back_up(cli: &Cli, name: &str) -> Vec<PathBuf> {
+    let objects = cli.dir().join("bucket/objects");
+    fs::create_dir_all(&objects).unwrap();
+    let before = contents(&objects);
+    write_random(&cli.dir().join(name), 50_000);
+    cli.all_ok(&[&format!("fs put DIR/{name} /d/sub/{name}"), "backup run p"]);
+    contents(&objects).into_keys().filter(|object| !before.contains_key(object)).collect()
+}
+
+fn hide(objects: &[PathBuf]) {
+    objects.iter().for_each(|object| fs::rename(object, object.with_extension("away")).unwrap());
+}
+
+fn put_back(objects: &[PathBuf]) {
+    objects.iter().for_each(|object| fs::rename(object.with_extension("away"), object).unwrap());
+}
+
+/// Backs up and prunes, and returns how many backups remain.
+fn retained(cli: &Cli) -> usize {
+    cli.all_ok(&["backup run p", "repo prune cloud"]);
+    cli.rows("backup list --policy p").len()
+}
+
+#[test]
+fn repeated_recovery_fetches_what_is_missing_and_undoes_no_change() {
+    simulate(|| {
+        let (_cluster, old) = start_old(&POLICY);
+        old.all_ok(&["fs put DIR/block /other", "policy create all --site cloud /", "backup run all"]);
+        let [first, second, _] = ["first", "second", "intact"].map(|name| back_up(&old, name));
+        hide(&first);
+        hide(&second);
         let cluster = Cluster::formed(1).unwrap();
         let new = cluster.cli(1).in_dir(old.dir());
         new.exits(7, "cluster recover --kit DIR/kit");
-        lost.iter().for_each(|(object, bytes)| fs::write(object, bytes).unwrap());
-        let advice = "restore --kit KIT --backup NUMBER --path PATH --to-cluster PATH";
-        new.finds("status", advice);
-        new.fails("cluster recover --kit DIR/kit", advice);
-        // The newest backup then lacks the file.
-        new.ok("backup run p");
-        assert_eq!(new.rows("backup list --policy p").len(), 2, "the only backup with the file has expired");
-        new.finds("status", "holdfast policy resume");
-        new.ok(&advice.replace("KIT", "DIR/kit").replace("NUMBER", "2").replace("PATH", "/d/lost"));
-        assert!(new.bytes("fs cat /d/lost") == fs::read(old.dir().join("block")).unwrap());
+        new.finds("status", "repeat `holdfast cluster recover`");
+        new.fails("cluster recover --kit DIR/kit --no-adopt", "the same --at");
+        assert_eq!(new.json("policy show p")["paused"], false);
+        new.all_ok(&["fs rm /d/sub/intact", "fs rm /other", "fs mv /d/sub /d/moved"]);
+
+        put_back(&first);
+        new.exits(7, "cluster recover --kit DIR/kit").assert_stderr("/d/moved/second");
+        new.ok("fs rm /d/moved/first");
+        put_back(&second);
+        assert_eq!(retained(&new), 2, "the only backup with the file has expired");
+        new.ok("cluster recover --kit DIR/kit");
+        assert_eq!(retained(&new), 1);
+        for root in [new.download("fs get -r /"), new.download("restore --kit DIR/kit --policy p")] {
+            let file = root.join("d/moved/second");
+            assert!(fs::read(&file).unwrap() == fs::read(old.dir().join("second")).unwrap());
+            assert_eq!(Vec::from_iter(contents(&root).into_keys()), [file]);
+        }
+        eventually("the deletion of the snapshots", || !new.ok("snapshot list").contains("incomplete-recovery"));
+        new.fails("cluster recover --kit DIR/kit", "has already recovered it");
+        new.ok("fsck");
+    });
+}
+
+#[test]
+fn repeated_instant_recovery_recalls_what_is_missing() {
+    simulate(|| {
+        let (_cluster, old) = start_old(&POLICY);
+        let objects = back_up(&old, "file");
+        hide(&objects);
+        let cluster = Cluster::formed(1).unwrap();
+        let new = cluster.cli(1).in_dir(old.dir());
+        new.run("cluster recover --kit DIR/kit --instant");
+        new.exits(7, "job wait restore-1");
+        put_back(&objects);
+        new.ok("repo verify cloud");
+        assert_eq!(retained(&new), 2);
+        new.all_ok(&["cluster recover --kit DIR/kit --instant", "job wait restore-2"]);
+        assert_eq!(new.json("job show restore-2")["tiered_bytes"], 0);
+        assert_eq!(retained(&new), 1);
+    });
+}
+
+#[test]
+fn nothing_expires_until_a_restore_is_complete_and_the_policy_is_resumed() {
+    simulate(|| {
+        let (_cluster, cli) = start_old(&POLICY);
+        let objects = back_up(&cli, "file");
+        cli.ok("fs rm -r /d/sub");
+        hide(&objects);
+        let restore = "restore --kit DIR/kit --backup 1 --path /d/sub --to-cluster /d/sub";
+        cli.exits(7, restore);
+        put_back(&objects);
+        assert_eq!(retained(&cli), 2);
+        cli.finds("status", "--overwrite");
+        cli.all_ok(&[&format!("{restore} --overwrite"), "fs stat /d/sub/file", "policy pause p"]);
+        assert_eq!(retained(&cli), 3);
+        cli.ok("policy resume p");
+        assert_eq!(retained(&cli), 1);
+        assert!(!cli.run_json("status").text().contains("backups_deleted"));
     });
 }

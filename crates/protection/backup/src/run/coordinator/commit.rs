@@ -21,7 +21,7 @@ use super::omissions::unreadable_files;
 use super::{Coordinator, CoordinatorError};
 use crate::Configuration;
 use crate::plan::resolve_roots;
-use crate::retention;
+use crate::retention::{self, Suspension};
 use crate::run::resumable;
 use crate::sites::history::{Change, apply_soft_delete};
 use crate::sites::{OpenError, SiteHead, SiteHistory, SiteSpace, revert};
@@ -185,12 +185,10 @@ impl Coordinator {
         commit.add_backup(backup);
         crate::ransomware::hold_in_manifest(&view, self.context.cluster, job.site, &mut commit.manifest)
             .map_err(StateError::from)?;
-        // During a hold, the older backups may have files that the metadata has lost.
-        let is_held = control::hold::Hold::widest(&view).map_err(StateError::from)?.is_some();
+        let suspension = Suspension::of(&view)?;
         drop(view);
-        // The backups of a paused policy may be the only copies of its files, as after the promotion of a standby.
-        let expiring = &Vec::from_iter(Some(policy).filter(|policy| !is_held && !policy.spec.schedule.paused));
-        let decisions = retention::apply(&mut commit.manifest, expiring, now);
+        let expiring = std::slice::from_ref(&policy);
+        let decisions = retention::apply(&mut commit.manifest, expiring, suspension, now);
         let before = head.as_ref().map(|head| &head.manifest);
         SiteHistory::note(&self.context, &self.record, Change { before, after: &commit.manifest, expiring }).await?;
         let runs = std::mem::take(&mut commit.manifest.runs);
