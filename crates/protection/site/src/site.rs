@@ -141,7 +141,12 @@ impl Site {
     /// [`SiteError::Different`] if the object has other content, or the request failed.
     pub async fn put_same(&self, name: &str, bytes: Bytes) -> Result<Put, SiteError> {
         let put = self.backend.put_new(name, bytes.clone()).await?;
-        if put == Put::AlreadyExists && self.backend.get(name).await? != bytes {
+        if put != Put::AlreadyExists || self.backend.get(name).await? == bytes {
+            return Ok(put);
+        }
+        // One wrong answer is no evidence of another writer.
+        self.reconnect();
+        if self.backend.get(name).await? != bytes {
             return Err(SiteError::Different { site: self.url.to_string(), name: name.to_owned() });
         }
         Ok(put)

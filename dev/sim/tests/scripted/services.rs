@@ -34,7 +34,7 @@ fn node_reaches_a_directory_site_and_a_webhook() {
 }
 
 #[test]
-fn backups_restore_after_site_errors_and_lost_replies() {
+fn backups_restore_after_site_errors_lost_replies_and_wrong_answers() {
     World::run(201, |world| {
         let sites = Sites::install(world);
         let run = Run::form(world, 1, "").unwrap();
@@ -46,6 +46,8 @@ fn backups_restore_after_site_errors_and_lost_replies() {
             sites.set_problem(problem, 0);
             assert!(world.trace().counts().contains_key(problem.name()));
         }
+        sites.set_problem(SiteProblem::WrongStatus, 25);
+        sites.set_problem(SiteProblem::WrongBytes, 25);
         backups.check(&run).unwrap();
     });
 }

@@ -70,6 +70,10 @@ impl DamageLog {
         self.0.lock().insert(name.to_owned(), Damage::new(name, error, has_intact_copy));
     }
 
+    fn contains(&self, name: &str) -> bool {
+        self.0.lock().contains_key(name)
+    }
+
     pub(crate) fn mark_repaired(&self, name: &str) {
         if let Some(damage) = self.0.lock().get_mut(name) {
             damage.is_repaired = true;
@@ -99,26 +103,30 @@ impl DamageLog {
     }
 }
 
-/// Calls `read` with the name of the primary copy and, if that fails, with the name of the mirror. If neither seems intact,
-/// reads both again on new connections.
+/// Calls `read` with the name of the primary copy and, if that fails, with the name of the mirror. A copy that seems damaged
+/// is read again on a new connection before it enters `log`.
 pub(crate) async fn read_either<T, F: Future<Output = Result<T, RepoError>>>(
     site: &Site,
     name: &str,
     log: &DamageLog,
     read: impl Fn(String) -> F,
 ) -> Result<T, RepoError> {
+    let [primary, mirror] = names(name);
     let mut is_second_read = false;
     loop {
-        let [primary, mirror] = names(name);
-        let error = match read(primary).await {
+        let error = match read(primary.clone()).await {
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        let second = read(mirror).await;
-        if is_second_read || !error.is_damage() || !second.as_ref().is_err_and(RepoError::is_damage) {
+        let second = read(mirror.clone()).await;
+        let is_new_damage = second.as_ref().map_or_else(RepoError::is_damage, |_| !log.contains(&primary));
+        if is_second_read || !error.is_damage() || !is_new_damage {
             return log.choose(name, [Err(error), second]);
         }
         site.reconnect();
+        if second.is_ok() {
+            return read(primary).await.or_else(|error| log.choose(name, [Err(error), second]));
+        }
         is_second_read = true;
     }
 }
@@ -135,18 +143,33 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    /// Reads both copies, and again on new connections if one is missing or they differ.
+    /// Reads both copies, and again on new connections if one is missing or they differ. If the second read finds another
+    /// fault than the first, a third decides.
     pub(crate) async fn fetch(site: &Site, name: String) -> Self {
-        let copies = Self::fetch_once(site, name).await;
-        let is_suspect = match &copies.contents {
+        let mut copies = Self::fetch_once(site, name).await;
+        for _ in 0..2 {
+            if !copies.is_suspect() {
+                break;
+            }
+            site.reconnect();
+            let again = Self::fetch_once(site, copies.name.clone()).await;
+            if again.answers() == copies.answers() {
+                return again;
+            }
+            copies = again;
+        }
+        copies
+    }
+
+    fn is_suspect(&self) -> bool {
+        match &self.contents {
             [Ok(primary), Ok(mirror)] => primary != mirror,
             contents => contents.iter().any(|read| read.as_ref().is_err_and(RepoError::is_damage)),
-        };
-        if !is_suspect {
-            return copies;
         }
-        site.reconnect();
-        Self::fetch_once(site, copies.name).await
+    }
+
+    fn answers(&self) -> [Option<&Bytes>; 2] {
+        self.contents.each_ref().map(|read| read.as_ref().ok())
     }
 
     async fn fetch_once(site: &Site, name: String) -> Self {

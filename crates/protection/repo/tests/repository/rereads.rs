@@ -19,7 +19,8 @@ enum WrongAnswer {
     Zeros,
 }
 
-/// A store that answers each ranged read of an upload object wrongly, until it is repeated on a new connection.
+/// A store that answers each ranged read of an upload object, or of the primary copy of a run, wrongly until it is repeated
+/// on a new connection.
 #[derive(Debug)]
 struct WrongOnce {
     memory: Arc<Memory>,
@@ -33,7 +34,7 @@ impl Backend for WrongOnce {
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Reply<'a, Bytes> {
         let connection = self.connection.load(Ordering::Relaxed);
         let first = *self.first_reads.lock().entry((name.to_owned(), range.start)).or_insert(connection);
-        if !name.starts_with("objects/") || first < connection {
+        if !(name.starts_with("objects/") || name.starts_with("tables/")) || first < connection {
             return self.memory.get_range(name, range);
         }
         Box::pin(std::future::ready(match self.answer {
