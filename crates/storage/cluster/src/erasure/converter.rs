@@ -106,6 +106,9 @@ struct Inputs {
     /// When a search of all files was requested.
     search: Option<Revision>,
     backups: Vec<Revision>,
+    /// A hold would keep the former replicas beside the shards, so none are coded. Unwanted shard pools are still emptied,
+    /// because the removal of nodes can depend on that.
+    is_held: bool,
 }
 
 impl Converter {
@@ -328,18 +331,17 @@ impl Task for Converter {
             if !is_leader || (!has_work && view.records::<Waiting>()?.is_empty()) {
                 return Ok::<_, ClusterError>(None);
             }
-            // A hold would keep the former replicas beside the shards.
-            if Hold::widest(&view)?.is_some() {
-                return Ok(None);
-            }
+            let is_held = Hold::widest(&view)?.is_some();
             let search = view.record::<ErasureCheck>(ErasureCheck::ALL)?.map(|request| request.modified);
-            Ok(Some((Inputs { term, last_change: view.last_change(), pools, search, backups }, view.state_time())))
+            let inputs = Inputs { term, last_change: view.last_change(), pools, search, backups, is_held };
+            Ok(Some((inputs, view.state_time())))
         };
         let Some((inputs, now)) = self.context.state.read_local(work).await? else { return Ok(INTERVAL) };
         let started = clock.now();
         self.pass = Pass::default();
         self.retire(clock).await?;
-        if self.examined.take().is_none_or(|before| before != inputs) || self.due.is_some_and(|due| due <= now) {
+        let has_changed = self.examined.take().is_none_or(|before| before != inputs);
+        if !inputs.is_held && (has_changed || self.due.is_some_and(|due| due <= now)) {
             self.due = None;
             self.search().await?;
             self.convert(clock).await?;

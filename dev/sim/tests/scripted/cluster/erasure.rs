@@ -293,6 +293,34 @@ fn coded_blocks_are_tiered_follow_rules_convert_back_and_are_freed() {
     });
 }
 
+#[test]
+fn forced_cluster_ends_erasure_coding_during_its_hold() {
+    simulate(|| {
+        let mut cluster = Cluster::formed_with(3, SHORT_TICKS).unwrap();
+        let cli = cluster.cli(1);
+        let wait_for_count = |list: &str, count: usize| {
+            let probe = || {
+                let status = cli.run_json("status").rows().pop().unwrap_or_default();
+                if status.pointer(list).and_then(Value::as_array).map(Vec::len) == Some(count) {
+                    Ok(())
+                } else {
+                    Err(status)
+                }
+            };
+            wait_for(&format!("{count} {list}"), DEADLINE, probe).unwrap();
+        };
+        cli.ok("pool set default --erasure 2+1");
+        wait_for_count("/shard_pools", 1);
+        [3, 2, 1].into_iter().for_each(|node| cluster.node(node).kill().unwrap());
+        cluster.node(1).start_with(&["--force-new-cluster"]).unwrap();
+
+        wait_for("a leader", DEADLINE, || cli.try_ok("pool set default --erasure off")).unwrap();
+        wait_for_count("/shard_pools", 0);
+        wait_for_count("/cluster/nodes", 1);
+        assert_eq!(cli.run_json("cluster holds").rows()[0]["id"], "cluster_forced");
+    });
+}
+
 fn invoice_counts_the_size_of_files(cli: &Cli, gb: &str) {
     cli.ok("billing update --enable --interval 1s");
     wait_until(cli, "billing invoice", "an invoice", |statement| statement["invoices"][0]["lines"][0]["gb"] == gb);
