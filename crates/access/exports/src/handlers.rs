@@ -74,9 +74,7 @@ impl Exports for ExportsService {
         let update = update.audited(Action::UpdateExport, summary(&export));
         context.state.propose_for(principal.clone(), update.into()).await?;
         let acl_job = match &allow {
-            Some(allow) if has_lists => {
-                Box::pin(lists::set(context, principal, lists::new_list(&export, allow))).await.map(|()| None)
-            }
+            Some(allow) if has_lists => Box::pin(lists::set(context, principal, &export, allow)).await.map(|()| None),
             Some(allow) => Box::pin(acl::export::withdraw(context, principal, export.root, allow)).await,
             None => Ok(None),
         };
@@ -247,7 +245,7 @@ impl Creation {
             _ if !self.has_lists => Ok(()),
             [] if is_new => Box::pin(lists::set_default(context, export)).await,
             [] => Ok(()),
-            allow => Box::pin(lists::set(context, principal, lists::new_list(export, allow))).await,
+            allow => Box::pin(lists::set(context, principal, export, allow)).await,
         }
     }
 }

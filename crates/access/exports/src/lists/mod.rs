@@ -91,7 +91,7 @@ pub fn new_alias(context: &ExportContext) -> u32 {
 }
 
 /// Returns the list of an export's directory with these entries. Of several for one user or group, the last counts.
-pub fn new_list(export: &Export, entries: &[Grant]) -> AccessList {
+fn new_list(export: &Export, entries: &[Grant]) -> AccessList {
     let sorted: BTreeMap<_, _> = entries.iter().map(|grant| (grant.trustee, *grant)).collect();
     let entries: Vec<_> = sorted.into_values().collect();
     let is_enforced = entries != [writer(Trustee::Everyone)];
@@ -100,9 +100,18 @@ pub fn new_list(export: &Export, entries: &[Grant]) -> AccessList {
 
 /// Replaces the list of a directory, and warns about entries that will not have the expected effect. When it returns, the
 /// holders of leases apply the list. The caller must wait for the SMB servers.
-pub async fn set(context: &ExportContext, principal: Principal, list: AccessList) -> Result<(), ClusterError> {
+pub async fn set(
+    context: &ExportContext,
+    principal: Principal,
+    export: &Export,
+    allow: &[Grant],
+) -> Result<(), ClusterError> {
+    let list = new_list(export, allow);
     let root = list.directory;
-    let (before, accounts) = acl::read(context, move |view, accounts| Ok((entries(view, root)?, accounts))).await?;
+    let (mut before, accounts) = acl::read(context, move |view, accounts| Ok((entries(view, root)?, accounts))).await?;
+    // `--allow` appends to the present entries. One that it repeats gets the advice for a new one, because a derived list
+    // has `write` even for those whom the ACL lets only read.
+    before.retain(|old| allow.iter().filter(|grant| *grant == old).count() < 2);
     let texts: Vec<_> = list.entries.iter().map(|grant| advice::text(&accounts, *grant)).collect();
     let by = By::user(principal, Action::SetAcl, format!("access list of {}: {}", list.path, texts.join(" ")));
     let until = context.jobs.now().plus(GRACE);
