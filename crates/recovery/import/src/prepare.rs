@@ -80,8 +80,9 @@ pub async fn run(
         job.warn(format!("{} does not authenticate: backup {} may be lost", suspect.commit, suspect.epoch));
     }
     let spare = (job.sources.len() as u64).saturating_sub(1) * SPARE_LINS;
-    let before = context.reserve_lins(job, configuration.revision.0.saturating_add(spare)).await?;
-    (job.lin_offset, job.lins_end) = (Some(0), before + configuration.revision.0 + 1);
+    let highest = configure::highest_lin(&configuration);
+    let before = context.reserve_lins(job, highest.saturating_add(spare)).await?;
+    (job.lin_offset, job.lins_end) = (Some(0), before + highest + 1);
     repeat::enable(context, job).await
 }
 

@@ -62,6 +62,13 @@ pub async fn apply_withdrawals(
     Ok(warnings)
 }
 
+/// Returns a bound on the LINs that `saved` refers to. [`apply_withdrawals`] adds the access lists of directories that are newer
+/// than the backup, and such a list would bind any file that got the same LIN.
+pub fn highest_lin(saved: &Configuration) -> u64 {
+    let lists = by_name::<AccessLists>(saved).remove(AccessLists::NAME).unwrap_or_default();
+    lists.by_alias.values().map(|list| list.directory.0).fold(saved.revision.0, u64::max)
+}
+
 /// Replaces the warnings about earlier withdrawals, which a standby would otherwise collect for ever.
 pub fn report_withdrawals(job: &mut Job, warnings: &[String]) {
     job.warnings.retain(|warning| !warning.starts_with(PREFIX));

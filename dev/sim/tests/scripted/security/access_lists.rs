@@ -88,6 +88,27 @@ fn withdrawal_outlasts_rollbacks_and_a_recovery() {
 }
 
 #[test]
+fn list_of_a_directory_that_no_backup_has_binds_no_new_file() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1).in_dir(cluster.dir());
+        fs::create_dir(cluster.path("bucket")).unwrap();
+        cli.add_site("file://DIR/bucket");
+        cli.all_ok(&["policy create all --site cloud /", "backup run all"]);
+        // These directories use up more LINs than the recovery does.
+        let path = "/d".repeat(200);
+        cli.ok(&format!("export create late {path} --allow user:5=write"));
+        let listed = cli.json(&format!("fs stat {path}"))["lin"].as_u64().unwrap();
+        let recovered = Cluster::formed(1).unwrap();
+        let new = recovered.cli(1).in_dir(cluster.dir());
+        sim::cluster::sleep(std::time::Duration::from_secs(5));
+        new.all_ok(&["cluster recover --kit DIR/kit --no-adopt", "fs mkdir /new"]);
+        let next = new.json("fs stat /new")["lin"].as_u64().unwrap();
+        assert!(next > listed, "LIN {listed} has a list, and the cluster has only reached {next}");
+    });
+}
+
+#[test]
 fn snapshots_need_todays_permissions_too() {
     simulate(|| {
         let cluster = department(Cluster::formed(1).unwrap());
@@ -127,6 +148,9 @@ fn raise_to_level_3_changes_nobodys_access() {
         check();
         assert_eq!(cli.json("export show finance")["has_access_list"], true);
 
+        // The derived list has this entry already, but the ACL lets the group only read.
+        let promotion = cli.run("export update finance --allow group:finance=write");
+        promotion.assert_code(0).assert_stderr("fs acl /finance --set group:finance=write --recursive");
         let advice = "fs acl /finance --set user:dora=read --recursive";
         cli.run("export update finance --allow user:dora=read").assert_code(0).assert_stderr(advice);
         cli.run(advice).assert_code(0).assert_stderr("/finance/payroll is private or restricted");
