@@ -128,10 +128,13 @@ async fn group_survives_leader_partition() {
 async fn leader_executes_entries_before_their_commit_and_discards_one_that_is_replaced() {
     let net = Net::default();
     let nodes = start_three(&net, &Setup::default()).await;
+    // The leader executes an entry while it waits for the followers. Without latency, every commit can overtake that.
+    nodes[1..].iter().for_each(|follower| net.slow_down(follower.id, 10_000));
     for number in 0..20 {
         create_file(&nodes[0], &number.to_string()).await;
     }
     assert!(nodes[0].metric("raft_speculated_entries_total") > 0);
+    net.heal();
 
     net.isolate(NodeId(1));
     let majority = [&nodes[1], &nodes[2]];
