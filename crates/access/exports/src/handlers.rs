@@ -295,8 +295,7 @@ fn check_level(view: &View, export: &Export) -> Result<(), ClusterError> {
 fn remaining_list(view: &View, name: &str) -> Result<Option<String>, ClusterError> {
     let Some(export) = view.record::<Export>(name)?.map(|stored| stored.value) else { return Ok(None) };
     let remains = view.access_lists()?.of(export.root).is_some_and(|list| list.is_enforced);
-    Ok(remains
-        .then(|| format!("{} keeps its access list: to lift it, export it with `--allow everyone=write`", export.path)))
+    Ok(remains.then(|| format!("{} keeps its access list: to change it, export the directory again", export.path)))
 }
 
 fn new_export(request: &v1::Export, id: u64) -> Result<Export, Failure> {
