@@ -51,6 +51,7 @@ mod writer;
 
 pub use compaction::{CompactionCursor, CompactionStep};
 pub use error::{BlockStoreError, Damage, FoundVolume};
+pub use format::identity::VolumeVersion;
 pub use index::ReconcileEvent;
 pub use metrics::BlockStoreMetrics;
 pub use options::{Context, Options};

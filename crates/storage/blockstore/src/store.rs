@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -11,9 +11,9 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use types::{BlockId, BlockPart, Digest, PgId, Revision, VolumeId, WritePriority};
 
 use crate::fault::FaultLatch;
-use crate::format::identity::{self, identify};
+use crate::format::identity::{self, VolumeVersion, identify};
 use crate::format::record::{RecordHeader, RecordKind};
-use crate::format::revision;
+use crate::format::revision::RevisionFile;
 use crate::format::segment::SEGMENT_HEADER_LENGTH;
 use crate::index::Reconciled;
 use crate::metrics::VolumeMetrics;
@@ -107,8 +107,7 @@ struct Inner {
     unchecked: Arc<Mutex<BlockRanges>>,
     metrics: VolumeMetrics,
     recovery: Recovery,
-    /// The content of the revision file, or 0 without one.
-    revision: AtomicU64,
+    revision: Arc<RevisionFile>,
     fault: FaultLatch,
     /// Set once the identity file is gone. Never cleared: the open files may no longer be those in the directory.
     deleted: FaultLatch,
@@ -303,15 +302,22 @@ impl BlockStore {
     }
 
     pub(crate) fn recorded_revision(&self) -> Revision {
-        Revision(self.inner.revision.load(Ordering::Relaxed))
+        self.inner.revision.recorded()
     }
 
     pub(crate) async fn record_revision(&self, revision: Revision) -> Result<(), BlockStoreError> {
+        let file = Arc::clone(&self.inner.revision);
+        Ok(blocking(move || file.write(revision)).await?)
+    }
+
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.inner.revision.is_superseded()
+    }
+
+    pub(crate) async fn set_version(&self, version: VolumeVersion) -> Result<(), BlockStoreError> {
         let (files, dir) = self.files_and_dir();
         let volume = self.volume();
-        blocking(move || revision::write(&files, &dir, volume, revision)).await?;
-        self.inner.revision.store(revision.0, Ordering::Relaxed);
-        Ok(())
+        Ok(blocking(move || identity::set_version(&files, &dir, volume, version)).await?)
     }
 
     pub(crate) fn unchecked(&self) -> &Mutex<BlockRanges> {
@@ -363,6 +369,9 @@ impl Inner {
             let dir = self.options.dir.display();
             self.deleted.set(&format!("{dir} was deleted or unmounted; retire the disk, or restore it and restart"));
         }
+        if self.revision.check_superseded() {
+            return Err(BlockStoreError::Closed { volume: self.volume });
+        }
         let (segments, used) = self.reader.index.total_use()?;
         let space = self.files.free_space(&self.options.dir)?;
         let dead_bytes = used.length.saturating_sub(used.live_bytes + segments * SEGMENT_HEADER_LENGTH);
@@ -407,8 +416,10 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
     let log = Log::new(Arc::clone(&segments), active, options.segment_bytes);
     let fault = log.fault();
     let metrics = metrics.of(volume);
+    let revision = Arc::new(RevisionFile::open(&files, &options.dir, volume));
     let thread = Writer {
         volume,
+        revision: Arc::clone(&revision),
         options: options.clone(),
         files: files.clone(),
         index: Arc::clone(&index),
@@ -426,7 +437,6 @@ fn open(options: Options, context: Context) -> Result<BlockStore, BlockStoreErro
     let reader = Reader { index, segments, suspects, completed_reads: Arc::default(), writer: writer.clone() };
     let reads = Arc::new(Semaphore::new(options.reads_max));
     let compactions = Arc::new(Semaphore::new(1));
-    let revision = AtomicU64::new(revision::read(&files, &options.dir, volume).map_or(0, |revision| revision.0));
     let inner = Inner {
         volume,
         options,

@@ -5,6 +5,8 @@
 pub enum Feature {
     /// The promise that the learners of a cluster with fewer than three voters have the CA key.
     SpareAuthorityKey,
+    /// A version of the volumes' identity files that keeps an earlier release from opening them.
+    VolumeVersion,
     /// A change of the mode also updates the file's ACL, in the same operation.
     AtomicChmod,
     /// Jobs that fetch what an earlier recovery has left out.

@@ -112,6 +112,7 @@ fn file_context(
         revert_guard: cluster::gc::RevertGuard::new(
             state.clone(),
             Arc::clone(volumes),
+            peers.processes.clone(),
             daemon.config.name.clone(),
             DataDir::repair_report(&daemon.config.data_dir),
         ),

@@ -1,7 +1,7 @@
 //! The volume identity file (volumes are identified by UUID, not by path; see
 //! docs/protocols/storage-cluster.md#node-identity).
 //!
-//! It is written once, before the first segment. A directory that has segments but no identity file has lost the file
+//! It is created before the first segment. A directory that has segments but no identity file has lost the file
 //! or was assembled by hand, so it is rejected instead of being assigned a new UUID.
 
 use std::path::Path;
@@ -13,10 +13,42 @@ use crate::BlockStoreError;
 use crate::error::FoundVolume;
 use crate::format::envelope::FileType;
 
-pub(crate) const VERSION: u8 = 1;
-const FILE_TYPE: FileType = FileType { magic: *b"HFVO", version: VERSION };
+pub(crate) const VERSION: u8 = VolumeVersion::Current as u8;
+const VERSIONS: [VolumeVersion; 2] = [VolumeVersion::Compatible, VolumeVersion::Current];
 const FILE_MODE: u32 = 0o600;
 const FILE_NAME: &str = "volume";
+
+/// The version of a volume's identity file. It changes nothing but which releases open the volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VolumeVersion {
+    /// Every release opens it.
+    Compatible = 1,
+    /// Releases up to 0.3.0, which would not notice that their metadata is older than the volume, refuse it.
+    Current = 2,
+}
+
+impl VolumeVersion {
+    const fn file_type(self) -> FileType {
+        FileType { magic: *b"HFVO", version: self as u8 }
+    }
+
+    fn encode(self, volume: VolumeId) -> Vec<u8> {
+        self.file_type().encode([0; 3], volume, &[])
+    }
+}
+
+/// Durably changes the version of the file, if it is intact and belongs to this volume.
+pub(crate) fn set_version(
+    files: &Files,
+    dir: &Path,
+    volume: VolumeId,
+    version: VolumeVersion,
+) -> Result<(), FileError> {
+    let path = dir.join(FILE_NAME);
+    let found = files.read(&path)?;
+    let wanted = version.encode(volume);
+    if found != wanted && parse(&found) == Ok(volume) { files.write_atomic(&path, &wanted, FILE_MODE) } else { Ok(()) }
+}
 
 pub(crate) fn exists(files: &Files, dir: &Path) -> Result<bool, FileError> {
     files.exists(&dir.join(FILE_NAME))
@@ -53,13 +85,16 @@ pub(crate) fn identify(
 /// Rewrites a damaged file if it differs in one byte from that of the expected volume, which the node's identity names.
 fn restore(files: &Files, path: &Path, expected: Option<VolumeId>) -> Result<Option<VolumeId>, BlockStoreError> {
     let Some(expected) = expected else { return Ok(None) };
-    let intact = encode(expected);
     let bytes = files.read(path)?;
-    if bytes.len() != intact.len() || bytes.iter().zip(&intact).filter(|(one, other)| one != other).count() != 1 {
+    let is_close = |intact: &Vec<u8>| {
+        bytes.len() == intact.len() && bytes.iter().zip(intact).filter(|(one, other)| one != other).count() == 1
+    };
+    let Some(intact) = VERSIONS.into_iter().map(|version| version.encode(expected)).find(is_close) else {
         return Ok(None);
-    }
+    };
     tracing::error!(path = %path.display(), "rewriting a damaged file");
-    write(files, path, expected).map(Some)
+    files.write_atomic(path, &intact, FILE_MODE)?;
+    Ok(Some(expected))
 }
 
 fn write(files: &Files, path: &Path, volume: VolumeId) -> Result<VolumeId, BlockStoreError> {
@@ -68,7 +103,7 @@ fn write(files: &Files, path: &Path, volume: VolumeId) -> Result<VolumeId, Block
 }
 
 pub(crate) fn encode(volume: VolumeId) -> Vec<u8> {
-    FILE_TYPE.encode([0; 3], volume, &[])
+    VolumeVersion::Compatible.encode(volume)
 }
 
 fn read(files: &Files, path: &Path) -> Result<VolumeId, BlockStoreError> {
@@ -77,7 +112,8 @@ fn read(files: &Files, path: &Path) -> Result<VolumeId, BlockStoreError> {
 }
 
 pub(crate) fn parse(bytes: &[u8]) -> Result<VolumeId, &'static str> {
-    let opened = FILE_TYPE.decode(bytes)?;
+    let version = if bytes.get(4) == Some(&VERSION) { VolumeVersion::Current } else { VolumeVersion::Compatible };
+    let opened = version.file_type().decode(bytes)?;
     if opened.body.0.is_empty() { Ok(opened.volume) } else { Err("unexpected trailing bytes") }
 }
 

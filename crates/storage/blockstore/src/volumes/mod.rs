@@ -36,7 +36,7 @@ pub use self::remove::Removal;
 use self::volume::Volume;
 use crate::{
     BlockRanges, BlockStoreError, CompactionCursor, CompactionStep, NewBlock, ScrubCursor, ScrubProgress, ScrubReport,
-    Selection, StoredBlock, Usage,
+    Selection, StoredBlock, Usage, VolumeVersion,
 };
 
 /// Timeout of a write to a volume.
@@ -350,6 +350,19 @@ impl Volumes {
         found.check_writable()?;
         found.check_responsive()?;
         self.with_timeout(WRITE_TIMEOUT, found, store.record_revision(revision)).await
+    }
+
+    /// Durably decides which releases open a volume.
+    pub async fn set_version(&self, volume: VolumeId, version: VolumeVersion) -> Result<(), VolumeError> {
+        let found = &self.volume(volume)?;
+        found.check_responsive()?;
+        self.with_timeout(WRITE_TIMEOUT, found, found.store()?.set_version(version)).await
+    }
+
+    /// Returns whether a write or [`Self::status`] has found a revision on a volume that this process has not recorded. That
+    /// volume accepts no changes until the process restarts.
+    pub fn is_superseded(&self) -> bool {
+        self.all().iter().any(|volume| volume.store().is_ok_and(crate::BlockStore::is_superseded))
     }
 
     fn volume(&self, volume: VolumeId) -> Result<Arc<Volume>, VolumeError> {

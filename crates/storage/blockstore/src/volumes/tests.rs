@@ -388,3 +388,18 @@ async fn foreign_or_locked_volumes_fail_startup_but_swapped_ones_open() {
     let one = fixture.opener.open(&fixture.dirs[..1], &expected).await.err().expect("one is missing");
     assert!(matches!(one, VolumeError::CountMismatch { configured: 1, joined: 2 }), "{one}");
 }
+
+#[tokio::test]
+async fn volume_with_a_revision_of_another_process_accepts_no_change() {
+    let fixture = Fixture::new(testkit::tasks()).await;
+    fixture.volumes.record_revision(fixture.first, Revision(7)).await.unwrap();
+    fixture.put(fixture.first, 1).await.unwrap();
+    let other = || crate::format::revision::RevisionFile::open(&Files::real(), &fixture.dirs[0], fixture.first);
+    other().write(Revision(8)).unwrap();
+
+    fixture.put(fixture.first, 2).await.unwrap_err();
+    fixture.volumes.remove_from_volume(fixture.first, &[id(1)]).await.unwrap_err();
+    fixture.volumes.record_revision(fixture.first, Revision(9)).await.unwrap();
+    assert!(fixture.volumes.is_superseded());
+    assert_eq!(other().recorded(), Revision(8));
+}

@@ -19,6 +19,7 @@ use types::{BlockId, Digest, VolumeId, WritePriority};
 pub(crate) use self::command::{Command, NewRecord, Put, Reply};
 pub(crate) use self::log::{Log, WriteFault};
 use crate::format::record::RecordHeader;
+use crate::format::revision::RevisionFile;
 use crate::index::{Changes, Index, Row, RowState};
 use crate::metrics::VolumeMetrics;
 use crate::recovery::{Recovery, lost, resume};
@@ -27,6 +28,7 @@ use crate::{BlockRanges, BlockStoreError, Options};
 
 pub(crate) struct Writer {
     pub(crate) volume: VolumeId,
+    pub(crate) revision: Arc<RevisionFile>,
     pub(crate) options: Options,
     pub(crate) files: Files,
     pub(crate) index: Arc<Index>,
@@ -60,6 +62,10 @@ impl Worker for Writer {
     type Output = Result<(), BlockStoreError>;
 
     fn batch(&mut self, first: Command, queue: &mut mpsc::Receiver<Command>) -> ControlFlow<(), Option<Command>> {
+        if self.revision.check_superseded() {
+            tracing::error!(volume = %self.volume, "the volume has been used without this process; closing it");
+            return ControlFlow::Break(());
+        }
         let mut next = None;
         match first {
             Command::Put(first) => {

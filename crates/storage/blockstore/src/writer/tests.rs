@@ -31,6 +31,7 @@ fn writer(dir: &Path, files: &Files) -> Writer {
     let options = Options { reserve_bytes: 0, batch_bytes: 1 << 20, ..Options::new(dir) };
     Writer {
         volume,
+        revision: Arc::new(RevisionFile::open(files, dir, volume)),
         files: files.clone(),
         index: Arc::new(index),
         log: Log::new(Arc::clone(&segments), active, options.segment_bytes),

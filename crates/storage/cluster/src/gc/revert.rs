@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blockstore::VolumeVersion;
 use blockstore::volumes::Volumes;
 use control::hold::{Cause, Finding, Hold};
 use control::{By, Task};
@@ -22,10 +23,12 @@ use parking_lot::Mutex;
 use runtime::Clock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
+use types::encoding::Feature;
 use types::{Condition, Record, RecordUpdate, Revision, VolumeId};
 
 use crate::membership::{GAP, skip_to, unknown_session};
-use crate::{ClusterError, ReplicatedState};
+use crate::net::{Eviction, Processes};
+use crate::{ClusterError, ReplicatedState, format_level};
 
 /// How often the volumes are stamped while files or blocks change. A revert to a copy from the last such interval before a crash
 /// can go unnoticed.
@@ -115,6 +118,16 @@ struct Contents {
     last_change: Revision,
     /// Shows moves of blocks, which change no file.
     block_bytes: u64,
+    /// The version that the format level calls for.
+    version: VolumeVersion,
+}
+
+/// A stamp that has been committed.
+struct Committed {
+    contents: Contents,
+    revision: Revision,
+    /// The volumes that still lack it.
+    unwritten: Vec<VolumeId>,
 }
 
 /// Compares a node's volumes with the metadata, and stamps them. Clones share the results.
@@ -122,21 +135,36 @@ struct Contents {
 pub struct RevertGuard {
     state: ReplicatedState,
     volumes: Arc<Volumes>,
+    processes: Processes,
     node_name: String,
     repair_report: PathBuf,
     /// The volumes that this process has checked, each with [`Evidence::is_listed`].
     checked: Arc<Mutex<BTreeMap<VolumeId, bool>>>,
     /// Admits one check at a time, so that revisions are skipped once.
     checking: Arc<Semaphore>,
-    /// The contents at the last stamp.
-    stamped: Arc<Mutex<Option<Contents>>>,
+    last_stamp: Arc<Mutex<Option<Committed>>>,
 }
 
 impl RevertGuard {
     /// Creates the guard of a node that has just started. `repair_report` is where `holdfastd --repair` lists its losses.
-    pub fn new(state: ReplicatedState, volumes: Arc<Volumes>, node_name: String, repair_report: PathBuf) -> Self {
+    pub fn new(
+        state: ReplicatedState,
+        volumes: Arc<Volumes>,
+        processes: Processes,
+        node_name: String,
+        repair_report: PathBuf,
+    ) -> Self {
         let checking = Arc::new(Semaphore::new(1));
-        Self { state, volumes, node_name, repair_report, checked: Arc::default(), checking, stamped: Arc::default() }
+        Self {
+            state,
+            volumes,
+            processes,
+            node_name,
+            repair_report,
+            checked: Arc::default(),
+            checking,
+            last_stamp: Arc::default(),
+        }
     }
 
     /// Checks the volumes that have opened since the last call. Afterwards no new session gets the ID of blocks on them.
@@ -204,8 +232,8 @@ impl RevertGuard {
         self.open_volumes().iter().all(|volume| self.checked.lock().contains_key(volume))
     }
 
-    /// Stamps the checked volumes, if files or blocks have changed. A failed write is only logged: the volume's earlier revision
-    /// stays valid, and a failing disk has alerts of its own.
+    /// Stamps the checked volumes, if files or blocks have changed. A failed write is repeated by the next call.
+    /// Restarts the process instead if a volume has a stamp that it does not know.
     ///
     /// # Errors
     /// There is no leader.
@@ -213,18 +241,39 @@ impl RevertGuard {
     pub async fn stamp(&self) -> Result<(), ClusterError> {
         let volumes: Vec<VolumeId> = self.checked.lock().keys().copied().collect();
         let block_bytes = self.volumes.status().await.capacity.block_bytes;
-        let contents =
-            Contents { volumes: volumes.clone(), last_change: self.state.view()?.last_change(), block_bytes };
-        if volumes.is_empty() || self.stamped.lock().as_ref() == Some(&contents) {
+        if self.volumes.is_superseded() {
+            self.processes.evict(Eviction::Outdated);
             return Ok(());
         }
-        let Some(revision) = self.commit_stamps(volumes).await? else { return Ok(()) };
-        let writes = contents.volumes.iter().map(|volume| self.volumes.record_revision(*volume, revision));
-        for error in join_all(writes).await.into_iter().filter_map(Result::err) {
-            tracing::debug!(%error, "failed to stamp a volume");
-        }
-        *self.stamped.lock() = Some(contents);
+        let read = move |view: View| -> Result<Contents, StoreError> {
+            let is_raised = format_level::is_enabled(&view, Feature::VolumeVersion)?;
+            let version = if is_raised { VolumeVersion::Current } else { VolumeVersion::Compatible };
+            Ok(Contents { volumes, last_change: view.last_change(), block_bytes, version })
+        };
+        let contents = self.state.read_local(read).await?;
+        let last = self.last_stamp.lock().take();
+        let stamp = match last {
+            Some(last) if last.contents == contents => last,
+            _ if contents.volumes.is_empty() => return Ok(()),
+            _ => {
+                let Some(revision) = self.commit_stamps(contents.volumes.clone()).await? else { return Ok(()) };
+                Committed { unwritten: contents.volumes.clone(), contents, revision }
+            }
+        };
+        let failed = join_all(stamp.unwritten.iter().map(|volume| self.write(*volume, &stamp))).await;
+        *self.last_stamp.lock() = Some(Committed { unwritten: failed.into_iter().flatten().collect(), ..stamp });
         Ok(())
+    }
+
+    /// Writes a stamp to a volume, and returns the volume if that fails. A failing disk has alerts of its own.
+    async fn write(&self, volume: VolumeId, stamp: &Committed) -> Option<VolumeId> {
+        let written = async {
+            self.volumes.record_revision(volume, stamp.revision).await?;
+            self.volumes.set_version(volume, stamp.contents.version).await
+        };
+        let error = written.await.err()?;
+        tracing::debug!(%error, "failed to stamp a volume");
+        Some(volume)
     }
 
     /// Returns the revision that may be written to the volumes, or `None` while the metadata is reverted.

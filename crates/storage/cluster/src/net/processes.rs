@@ -220,7 +220,7 @@ impl Processes {
         }
     }
 
-    fn evict(&self, eviction: Eviction) {
+    pub(crate) fn evict(&self, eviction: Eviction) {
         if runtime::host::fault_point(PLANTED_BUG) {
             return;
         }
