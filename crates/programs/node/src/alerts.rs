@@ -93,7 +93,6 @@ fn of_state(state: &ReplicatedState, view: &View, cache: &backup::AlertCache, no
     let expiring =
         |users: Vec<Stored<User>>| users.into_iter().filter_map(move |user| of_certificate(&user.value, now));
     [
-        v1::Alert::of_check("holds", control::hold::alerts(view)),
         backup::alerts(view, now, cache),
         v1::Alert::of_check("jobs", of_jobs(view, now)),
         v1::Alert::of_check("recoveries", import::alerts(view, now)),

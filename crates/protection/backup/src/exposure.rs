@@ -210,6 +210,8 @@ impl Changes {
             return Ok(());
         }
         let (kind, time) = match (optional(view.attributes(lin))?, base) {
+            // The root has no ctime until it first changes.
+            (Some(attributes), _) if attributes.ctime == Timestamp::default() => (attributes.kind, view.state_time()),
             (Some(attributes), _) => (attributes.kind, attributes.ctime),
             (None, Some(base)) => (base.attributes(lin)?.kind, view.state_time()),
             (None, None) => return Ok(()),

@@ -1,7 +1,8 @@
 //! Judges whether the cluster is healthy, degraded or unavailable, and exports the result as metrics.
 //!
 //! The cluster is *unavailable* if some data cannot be read or written, and *degraded* if it can but with less than the
-//! configured redundancy or with a full disk. Moves between working volumes lower neither. The most severe alert decides.
+//! configured redundancy, with a full disk or on reverted metadata. Moves between working volumes lower neither.
+//! The most severe alert decides.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -21,6 +21,13 @@ const CHECKS_MAX: usize = 1024;
 /// The extents that an explanation covers: about 64 GiB of data.
 const EXTENTS_MAX: usize = 65_536;
 
+/// The volumes that add nothing to what a file survives.
+struct UnreliableVolumes {
+    failed: BTreeSet<VolumeId>,
+    /// Until they are reconciled, these may be older copies.
+    unchecked: BTreeSet<VolumeId>,
+}
+
 /// Returns all rules, sorted by path.
 pub async fn list(state: &ReplicatedState) -> Result<Vec<v1::PlacementRule>, ClusterError> {
     state.read(|view| Report::read(&view)?.rules()).await
@@ -47,10 +54,14 @@ pub async fn explain(
 ) -> Result<v1::Explanation, ClusterError> {
     let statuses = survey.last_known().await?;
     let failed = statuses.iter().flat_map(|status| &status.failed_volumes);
-    let failed: BTreeSet<VolumeId> = failed.filter_map(|failed| failed.volume.parse().ok()).collect();
+    let unchecked = statuses.iter().flat_map(|status| &status.unreconciled_volumes);
+    let unreliable = UnreliableVolumes {
+        failed: failed.filter_map(|failed| failed.volume.parse().ok()).collect(),
+        unchecked: unchecked.filter_map(|volume| volume.parse().ok()).collect(),
+    };
     let read = move |view: View| -> Result<v1::Explanation, ClusterError> {
         let files = snapshot.map_or_else(|| Ok(view.clone()), |snapshot| view.at(snapshot))?;
-        Report::read(&view)?.explain(lin, &Layout::read(&files, lin)?, &failed)
+        Report::read(&view)?.explain(lin, &Layout::read(&files, lin)?, &unreliable)
     };
     state.read(read).await
 }
@@ -196,7 +207,12 @@ impl<'a> Report<'a> {
         })
     }
 
-    fn explain(&self, lin: Lin, layout: &Layout, failed: &BTreeSet<VolumeId>) -> Result<v1::Explanation, ClusterError> {
+    fn explain(
+        &self,
+        lin: Lin,
+        layout: &Layout,
+        unreliable: &UnreliableVolumes,
+    ) -> Result<v1::Explanation, ClusterError> {
         let rule = self.view.rule_for(lin)?;
         let pool = rule.and_then(|rule| self.topology.pool(rule.pool));
         let constraint = pool.map(|pool| pool.constraint.clone()).unwrap_or_default();
@@ -207,7 +223,7 @@ impl<'a> Report<'a> {
         let states = NodeStates::read(self.view)?;
         for group in &self.topology.groups {
             let Some(blocks) = layout.groups.get(&group.id) else { continue };
-            spare_members.push(self.count_replicas(group, blocks, &states, failed, &mut held)?);
+            spare_members.push(self.count_replicas(group, blocks, &states, unreliable, &mut held)?);
             if let Some(scheme) = group.scheme {
                 *coded_bytes.entry(scheme.to_string()).or_default() +=
                     blocks.iter().map(|(_, bytes)| bytes).sum::<u64>();
@@ -236,13 +252,13 @@ impl<'a> Report<'a> {
     }
 
     /// Adds the bytes of `blocks` to what each member of their group has and lacks, in that order. Returns how many more
-    /// nodes all of them can lose. A member on a `failed` volume lacks them all.
+    /// nodes all of them can lose. A member on a failed volume lacks them all.
     fn count_replicas(
         &self,
         group: &PlacementGroup,
         blocks: &[(BlockId, u64)],
         states: &NodeStates,
-        failed: &BTreeSet<VolumeId>,
+        unreliable: &UnreliableVolumes,
         held: &mut BTreeMap<NodeId, (u64, u64)>,
     ) -> Result<Option<usize>, ClusterError> {
         let data_shards = group.scheme.map_or(1, |scheme| u64::from(scheme.data));
@@ -255,12 +271,15 @@ impl<'a> Report<'a> {
             for &Replica { node, volume, .. } in &group.replicas {
                 let is_scanned = usage.backfills.get(&node).is_none_or(|backfill| backfill.has_scanned(block));
                 let (present, lacking) = held.entry(node).or_default();
-                let is_present = is_scanned && !missing.contains(&node) && !failed.contains(&volume);
+                let is_present = is_scanned && !missing.contains(&node) && !unreliable.failed.contains(&volume);
                 let total = if is_present { present } else { lacking };
                 *total += bytes.div_ceil(data_shards);
                 sources.extend((is_present && states.of(node).health == Health::Up).then_some(node));
             }
-            spare = spare.min(group.spare_members(sources));
+            let checked = group.replicas.iter().filter(|replica| !unreliable.unchecked.contains(&replica.volume));
+            let checked = checked.map(|replica| replica.node).filter(|node| sources.contains(node));
+            let losses = group.spare_members(checked).unwrap_or(0);
+            spare = spare.min(group.spare_members(sources).and(Some(losses)));
         }
         Ok(spare)
     }

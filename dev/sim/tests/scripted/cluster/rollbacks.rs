@@ -26,7 +26,7 @@ pub fn copy(cluster: &Cluster, from: &str, to: &str) {
     assert!(Command::new("cp").arg("-a").args([cluster.path(from), cluster.path(to)]).status().unwrap().success());
 }
 
-fn put(cli: &Cli, name: &str) {
+pub fn put(cli: &Cli, name: &str) {
     write_random(&cli.dir().join(name), FILE_BYTES);
     cli.ok(&format!("fs put {name} /{name}"));
 }
@@ -60,7 +60,7 @@ fn is_reported_as_reverted(cli: &Cli) -> bool {
 
 /// Waits until there is only this hold, and it keeps the blocks of that many files.
 #[track_caller]
-fn until_held(cli: &Cli, id: &str, files: u64) {
+pub fn until_held(cli: &Cli, id: &str, files: u64) {
     let poll = || {
         let holds = cli.run_json("cluster holds").rows();
         let kept = |hold: &Value| hold["kept_bytes"].as_u64().map(|bytes| bytes / FILE_BYTES as u64);
@@ -71,7 +71,7 @@ fn until_held(cli: &Cli, id: &str, files: u64) {
 }
 
 /// Runs the commands of the runbook.
-fn release(cli: &Cli, id: &str) {
+pub fn release(cli: &Cli, id: &str) {
     let [commands] = blocks("Held blocks");
     let shown = shell(cli, &[commands[0], &commands[1].replace("ID", id)]);
     assert!(shown.contains(&format!("--release {id}")), "{shown}");
@@ -133,7 +133,7 @@ fn metadata_older_than_the_volume_repeats_no_block_id() {
 
 /// Copies the data directory of a running lone node to `old-data`. Then stores `/late` in a session that is older than the
 /// copy, as a mount does.
-fn write_after_copy_in_open_session(cluster: &mut Cluster) {
+pub fn write_after_copy_in_open_session(cluster: &mut Cluster) {
     let runtime = Runtime::new().unwrap();
     let endpoints = vec![wire::Endpoint::Unix(cluster.node(1).socket())];
     let session = runtime.block_on(async {
@@ -426,6 +426,7 @@ fn check_after_an_ordinary_start_is_no_error_and_holds_up_no_restart() {
         eventually("a status without errors", || cli.run("status").code == Some(0));
         assert!(is_third_node_checking(&cli.json("cluster status")));
         eventually("two checked replicas", || cli.json("cluster status")["survival"]["nodes"] == 1);
+        eventually("the same for a file", || third.json("fs stat /early")["placement"]["survivable_losses"] == 1);
         cli.ok("node maintenance n2");
     });
 }

@@ -46,3 +46,16 @@ fn second_disk_and_second_node_say_what_they_do_not_survive() {
         webhook.wait_for("resolved", "two_nodes");
     });
 }
+
+#[test]
+fn untouched_root_has_not_been_unprotected_since_1970() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        std::fs::create_dir(cluster.path("bucket")).unwrap();
+        cli.add_site("file://DIR/bucket");
+        cli.ok("policy create p / --site cloud");
+        let exposure = &cli.run_json("status").last_row()["exposure"][0];
+        assert!(exposure["unprotected_seconds"].as_u64().unwrap() < 60, "{exposure}");
+    });
+}
