@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use types::{
-    Constraint, Distances, ErasureScheme, GroupUsage, Labels, NodeId, PgId, PlacementGroup, Pool, PoolId, VolumeId,
-    WritePriority,
+    Constraint, Distances, GroupUsage, Labels, NodeId, PgId, PlacementGroup, Pool, PoolId, VolumeId, WritePriority,
 };
 
 /// What should happen to the replicas on a volume.
@@ -86,8 +85,8 @@ pub struct Topology {
     pub usage: BTreeMap<PgId, GroupUsage>,
     /// The [`Topology::fingerprint`] with which rebalancing last ran to completion.
     pub balanced: Option<String>,
-    /// Whether nothing moves merely for balance, because a hold would keep its source from being freed.
-    pub is_balancing_paused: bool,
+    /// Whether a hold keeps the sources of moves from being freed. Only nearly full volumes are balanced then.
+    pub is_held: bool,
 }
 
 /// A pool has more replicas than eligible nodes.
@@ -217,7 +216,7 @@ impl Topology {
         Some(self.volumes.get(&volume)?.space?.room(priority))
     }
 
-    fn usable(&self, pool: &Pool, bytes: impl Fn(Space) -> u64) -> u64 {
+    pub(crate) fn usable(&self, pool: &Pool, bytes: impl Fn(Space) -> u64) -> u64 {
         let eligible = self.nodes_of(pool);
         let mut nodes: BTreeMap<NodeId, u64> = BTreeMap::new();
         for volume in self.volumes.values().filter(|volume| volume.stays() && eligible.contains(&volume.node)) {
@@ -244,30 +243,6 @@ impl Topology {
         let held = (blocks * u128::from(pool.replicas)).saturating_mul(data).checked_div(raw).unwrap_or(blocks);
         let saved = u64::try_from(held.saturating_sub(blocks)).unwrap_or_default();
         Space { capacity_bytes: space.capacity_bytes.saturating_add(saved), ..space }
-    }
-
-    /// Returns how many bytes the online volumes lack for converting the coded blocks of `pool` to `scheme`, or to the pool's
-    /// replicas if that is `None`. The reserve for clients does not count as space. A conversion that frees space lacks none.
-    pub fn conversion_deficit(&self, pool: &Pool, scheme: Option<ErasureScheme>) -> u64 {
-        let members = scheme.map_or(pool.replicas, |scheme| scheme.shards().into());
-        let data_shards = scheme.map_or(1, |scheme| u64::from(scheme.data));
-        let nodes = self.nodes_of(pool);
-        let copies = u64::from(members).min(nodes.len() as u64);
-        let mut before = 0;
-        let mut after = 0;
-        for part in self.pools.iter().filter(|part| part.owner() == pool.id && part.shards.is_some()) {
-            let bytes: u64 = self.groups_of(part).map(|group| self.usage_of(group.id).live.bytes).sum();
-            before += bytes * u64::from(part.replicas);
-            after += bytes * u64::from(part.data_shards()) / data_shards * copies;
-        }
-        let Some(growth) = after.checked_sub(before).filter(|growth| *growth > 0) else { return 0 };
-        let room = |space: Space| space.room(WritePriority::Background);
-        let volumes = self.volumes.values().filter(|volume| volume.stays() && nodes.contains(&volume.node));
-        let total_room = volumes.filter_map(|volume| volume.space).map(room).fold(0, u64::saturating_add);
-        // The total can mislead, because a large node holds only one member of each block.
-        let target = Pool { replicas: members, ..pool.clone() };
-        let placeable = self.usable(&target, |space| room(space) + space.block_bytes).saturating_mul(copies);
-        growth.saturating_sub(total_room).max(after.saturating_sub(placeable))
     }
 
     /// Summarizes what determines each volume's share of the data. It does not change while a node restarts.

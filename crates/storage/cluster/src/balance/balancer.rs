@@ -68,7 +68,7 @@ impl Task for Balancer {
             return Ok(PAUSE);
         }
         let fingerprint = topology.fingerprint();
-        if plan.is_complete && !topology.is_balancing_paused && topology.balanced.as_ref() != Some(&fingerprint) {
+        if plan.is_complete && !topology.is_held && topology.balanced.as_ref() != Some(&fingerprint) {
             let update = RecordUpdate::default().put(Balanced::NAME, &Balanced { fingerprint }, Condition::Any);
             self.state.propose(update).await?;
         }

@@ -66,7 +66,7 @@ pub(crate) fn read_topology(view: &View) -> Result<Topology, ClusterError> {
         groups: view.placement_groups()?,
         usage: view.group_usage()?,
         balanced: view.record::<Balanced>(Balanced::NAME)?.map(|stored| stored.value.fingerprint),
-        is_balancing_paused: Hold::widest(view)?.is_some(),
+        is_held: Hold::widest(view)?.is_some(),
         ..Topology::default()
     };
     for node in view.nodes()? {

@@ -1,9 +1,10 @@
-//! Checks a request to change the erasure coding of a pool.
+//! Checks a request to change the erasure coding of a pool, or to give it more replicas.
 
 use placement::Topology;
 use types::{ErasurePolicy, ErasureScheme, ErrorKind, Pool};
 use wire::{ErrorCode, Failure, v1};
 
+use super::batch::BATCH_BYTES;
 use crate::balance::{invalid_setting, observe};
 use crate::net::Survey;
 use crate::{ClusterError, ReplicatedState};
@@ -23,9 +24,14 @@ pub async fn requested_policy(
         Some("off") => None,
         Some(text) => Some(text.parse::<ErasureScheme>().map_err(|error| invalid_setting(&error.to_string()))?),
     };
+    let changed = Pool {
+        replicas: request.replicas.map_or(pool.replicas, |count| count.try_into().unwrap_or(u16::MAX)),
+        ..pool.clone()
+    };
     if scheme != before.map(|policy| policy.scheme) {
-        let replicas = request.replicas.map_or(pool.replicas, |count| count.try_into().unwrap_or(u16::MAX));
-        check_conversion(&observe(state, survey).await?, &Pool { replicas, ..pool.clone() }, scheme)?;
+        check_conversion(&observe(state, survey).await?, &changed, scheme)?;
+    } else if changed.replicas > pool.replicas {
+        check_space(&observe(state, survey).await?, &changed, scheme, &format!("{} replicas", changed.replicas))?;
     }
     let Some(scheme) = scheme else {
         if request.erasure_after.is_some() || request.erasure_without_backup == Some(true) {
@@ -49,15 +55,20 @@ fn check_conversion(topology: &Topology, pool: &Pool, scheme: Option<ErasureSche
     if let Some(scheme) = scheme.filter(|scheme| nodes < usize::from(scheme.shards())) {
         return Err(unplaceable(pool, scheme, nodes));
     }
-    let deficit = topology.conversion_deficit(pool, scheme);
+    check_space(topology, pool, scheme, &scheme.map_or_else(|| "replicas".to_owned(), |scheme| scheme.to_string()))
+}
+
+/// `target` describes the new setting, for the error.
+fn check_space(topology: &Topology, pool: &Pool, scheme: Option<ErasureScheme>, target: &str) -> Result<(), Failure> {
+    let deficit = topology.deficit(pool, scheme, BATCH_BYTES);
     if deficit == 0 {
         return Ok(());
     }
+    let advice = if topology.is_held { "see `holdfast cluster holds`" } else { "delete files and snapshots" };
     let text = format!(
-        "converting pool {} to {} needs at least {} MiB more than its online disks have: add capacity with `holdfast disk add`, \
-         or delete files and snapshots",
+        "converting pool {} to {target} needs at least {} MiB more than its online disks have: add capacity with `holdfast disk add`, \
+         or {advice}",
         pool.name(),
-        scheme.map_or_else(|| "replicas".to_owned(), |scheme| scheme.to_string()),
         deficit.div_ceil(1 << 20),
     );
     Err(Failure::new(ErrorKind::NoSpace, ErrorCode::NoSpace, text))

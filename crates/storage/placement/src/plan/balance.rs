@@ -5,6 +5,8 @@
 //!
 //! After the set of volumes has changed, this continues until they are nearly equal. At other times it corrects only
 //! differences that matter for free space, so that ordinary writes and restarts move nothing.
+//!
+//! During a hold a move frees nothing. Groups then leave only a nearly full volume, so that they can accept writes again.
 
 use types::NodeVolume;
 
@@ -98,7 +100,9 @@ impl<'p> Pass<'p> {
             let emptier = self.measure.usage(projection, to, weight / 2.0);
             fuller > emptier * TOLERANCE && projection.stored(fuller - emptier) >= self.difference_min
         };
-        if !improves(0.0) {
+        let is_nearly_full = |volume: &Volume| used(volume) as f64 / capacity(volume) > FILL_MAX;
+        let is_relief = is_nearly_full(from) && !is_nearly_full(to);
+        if !improves(0.0) || (projection.topology.is_held && !is_relief) {
             return None;
         }
         self.groups.iter().find(|group| {
@@ -118,9 +122,12 @@ impl<'p> Pass<'p> {
 
 /// Judges a move of `bytes` by what the volumes really store, since their data may compress very differently.
 fn overfills(projection: &Projection<'_>, from: &Volume, to: &Volume, bytes: u64) -> bool {
-    let used = |volume: &Volume| volume.space.map_or(0, |space| space.capacity_bytes.saturating_sub(space.free_bytes));
     let after = (used(to) + projection.load(to.id).incoming_bytes + bytes) as f64 / capacity(to);
     bytes > 0 && after > FILL_MAX.max(used(from) as f64 / capacity(from))
+}
+
+fn used(volume: &Volume) -> u64 {
+    volume.space.map_or(0, |space| space.capacity_bytes.saturating_sub(space.free_bytes))
 }
 
 const fn place(volume: &Volume) -> NodeVolume {

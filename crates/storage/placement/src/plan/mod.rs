@@ -11,6 +11,7 @@
 //! group at most once, and keeps no state: the caller applies it and plans again.
 
 mod balance;
+mod deficit;
 mod pools;
 mod projection;
 mod repair;
@@ -78,9 +79,7 @@ impl Topology {
         // Other decisions would be based on outdated pools.
         if projection.plan.operations.is_empty() {
             repair::repair_groups(&mut projection);
-            if !self.is_balancing_paused {
-                balance::balance(&mut projection);
-            }
+            balance::balance(&mut projection);
         }
         let is_waiting = self.volumes.values().any(|volume| volume.stays() && !volume.is_target());
         let is_complete = !is_waiting && !projection.is_moving() && projection.plan.operations.is_empty();

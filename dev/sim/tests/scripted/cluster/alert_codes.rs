@@ -156,14 +156,13 @@ fn problems_of_placement_are_sent() {
         let cli = cluster.cli(1);
         cli.all_ok(&["cluster init --bootstrap-expect 1 --rank A", "cluster status --wait", "fs mkdir /ranked"]);
         let webhook = Webhook::subscribe(&cli, "hook");
-        cli.all_ok(&["pool set default --replicas 1", "placement set /ranked --rank A", "node update n1 --rank B"]);
+        cli.all_ok(&["placement set /ranked --rank A", "node update n1 --rank B"]);
         webhook.wait_for("firing", "placement_unmet /ranked");
         cli.ok("placement delete /ranked");
         webhook.wait_for("resolved", "placement_unmet /ranked");
 
         put(&cli, "large", 8 * MIB);
         cluster.join(2, 1).unwrap();
-        cli.ok("pool set default --replicas 2");
         webhook.wait_for("firing", "no_space_for_replicas");
         cli.ok("pool set default --replicas 1");
         webhook.wait_for("resolved", "no_space_for_replicas");

@@ -10,6 +10,7 @@ mod failing_disk;
 mod failures;
 mod format_level;
 mod fsck;
+mod holds;
 mod idle;
 mod membership;
 mod placement;

@@ -353,7 +353,6 @@ fn replicas_without_space_are_reported_until_data_is_deleted() {
         let webhook = prepare_to_fill(&cli);
         assert!((0..8).all(|number| fits(&cli, "/scratch", &format!("file-{number}"))));
         cluster.join(2, 1).unwrap();
-        cli.ok("pool set default --replicas 2");
         webhook.wait_for("firing", "no_space_for_replicas");
         cli.ok("fs rm -r /scratch");
         webhook.wait_for("resolved", "no_space_for_replicas");

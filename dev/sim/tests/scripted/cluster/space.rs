@@ -164,3 +164,35 @@ fn node_releases_what_was_freed_while_its_groups_left_and_returned() {
         }
     });
 }
+
+#[test]
+fn conversion_needs_room_for_both_forms_of_a_batch() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(3, &small_volumes(CAPACITY_MIB)).unwrap();
+        let cli = cluster.cli(1);
+        write_random(&cluster.path("file"), 22 * UNIT);
+        cli.all_ok(&[
+            "fs put file /file",
+            "pool set default --erasure 2+1 --erasure-after 0s --erasure-without-backup",
+        ]);
+        wait_until_stored(&cli, "the conversion", |bytes| bytes < 12 * UNIT);
+        cli.fails("pool set default --erasure off", "needs at least");
+    });
+}
+
+#[test]
+fn more_replicas_are_refused_unless_they_fit() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(3, &small_volumes(2)).unwrap();
+        let cli = cluster.cli(1);
+        cli.ok("pool set default --replicas 1");
+        world().advance(Duration::from_secs(5));
+        for number in 0..24 {
+            fs::create_dir_all(cluster.path(&format!("tree/{number}"))).unwrap();
+            write_random(&cluster.path(&format!("tree/{number}/file")), 100_000);
+        }
+        cli.ok("fs put -r tree /tree");
+        cli.fails("pool set default --replicas 3", "needs at least");
+        cli.ok("pool set default --replicas 2");
+    });
+}
