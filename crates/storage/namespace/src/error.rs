@@ -119,6 +119,12 @@ impl StoreError {
         (*fault == DatabaseFault::Corruption || is_unreadable || is_missing).then_some(message)
     }
 
+    /// Returns whether a message quotes an error with [`Self::damage`]. Raft and failed tasks keep only the text of their causes.
+    pub fn is_damage_quoted_in(message: &str) -> bool {
+        let mut prefixes = PREFIXES.into_iter().filter(|(_, fault)| *fault == DatabaseFault::Corruption);
+        prefixes.any(|(prefix, _)| message.contains(prefix)) || message.contains("IO error: While pread")
+    }
+
     /// Wraps and classifies a RocksDB error.
     pub(crate) fn database(dir: &Path, step: &'static str, cause: rocksdb::Error) -> Self {
         let fault = match DatabaseFault::of(cause.as_ref()) {

@@ -77,6 +77,11 @@ impl DataDir {
         self.path.join(KEYSTORE)
     }
 
+    /// Returns the file with the fingerprints of the members' keys.
+    pub fn member_keys(&self) -> PathBuf {
+        self.path.join("member-keys")
+    }
+
     /// Returns the file of issued join tokens.
     pub fn tokens(&self) -> PathBuf {
         self.path.join(TOKENS)

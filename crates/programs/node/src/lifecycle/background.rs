@@ -24,6 +24,7 @@ use types::VolumeId;
 use super::certificate::CertificateRenewer;
 use super::force::SiteFencer;
 use super::jobs;
+use super::member_keys::KeyRecorder;
 use super::previous::PreviousVolumes;
 use crate::alerts::AlertMonitor;
 use crate::backups::VerifiedBackups;
@@ -41,6 +42,7 @@ pub fn spawn(daemon: &Daemon, member: &Arc<Member>) {
     let runner = TaskRunner { tasks: member.background.clone(), clock: member.platform.clock.clone() };
     runner.spawn("certificate", CertificateRenewer { member: Arc::clone(member) });
     runner.spawn("site fencing", SiteFencer { member: Arc::clone(member) });
+    runner.spawn("member keys", KeyRecorder::new(daemon, member.peers.registry.clone()));
     spawn_format_level(member);
     spawn_control(&runner, member);
     spawn_alerts(&runner, member, &daemon.dir);

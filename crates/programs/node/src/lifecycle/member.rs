@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use types::NodeId;
 use wire::Failure;
 
-use super::{background, certificate, file_access, force, repair};
+use super::{background, certificate, file_access, force, member_keys, repair};
 use crate::alerts::Alerts;
 use crate::backups::BackupHost;
 use crate::config::{Config, mebibytes};
@@ -54,6 +54,7 @@ pub async fn open(daemon: &Arc<Daemon>, identity: Identity, volumes: Volumes) ->
     let clock_tracker = Arc::new(daemon.blocking(open_clock_tracker).await);
 
     let registry = Registry::new(keys.first_members.clone());
+    registry.set_recorded_keys(daemon.blocking(member_keys::read).await);
     let channels = Arc::new(channels(&identity, &keys.pki, &registry));
     let peers = Peers::new(node, channels, registry, clock.clone(), &daemon.platform.seed);
     let state = start_raft(daemon, node, &peers).await?;

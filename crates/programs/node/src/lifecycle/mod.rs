@@ -10,6 +10,7 @@ mod force;
 mod jobs;
 mod join;
 mod member;
+mod member_keys;
 mod polling;
 mod previous;
 mod readiness;

@@ -117,7 +117,7 @@ pub fn needs_restart(daemon: &Daemon, error: &NodeError) -> bool {
         Some(_) if repair.restart.is_cancelled() => true,
         Some(member) => {
             let is_untried = repair.state_damage.get().is_none() && repair.restart_delay().is_zero();
-            member.state.consensus.damage().is_some() && (is_untried || is_postponed(daemon))
+            member.state.consensus.damage().is_some() && (is_untried || (is_postponed(daemon) && is_damage(error)))
         }
         None => is_damage(error) && (!is_restarted() || is_postponed(daemon)),
     }
@@ -127,6 +127,7 @@ fn is_damage(error: &NodeError) -> bool {
     match error {
         NodeError::Cluster(ClusterError::Consensus(error)) => error.is_damage(),
         NodeError::Cluster(ClusterError::State(error)) => error.damage().is_some(),
+        NodeError::Task(failure) => namespace::StoreError::is_damage_quoted_in(&failure.reason),
         _ => false,
     }
 }

@@ -34,6 +34,8 @@ struct Cache {
     is_removed: bool,
     /// The keys of the members when this node joined. They count until its state has reached that point.
     first_members: BTreeMap<NodeId, String>,
+    /// The keys that an earlier process has recorded. They count until a state is loaded.
+    recorded: BTreeMap<NodeId, String>,
 }
 
 /// An announced address that differs from the registered one.
@@ -49,6 +51,11 @@ impl Registry {
     pub fn new(first_members: impl IntoIterator<Item = (NodeId, String)>) -> Self {
         let cache = Cache { first_members: first_members.into_iter().collect(), ..Cache::default() };
         Self { known: Arc::new(RwLock::new(cache)) }
+    }
+
+    /// Recognizes these nodes by the fingerprints of their keys, for as long as no state has been loaded.
+    pub fn set_recorded_keys(&self, keys: impl IntoIterator<Item = (NodeId, String)>) {
+        self.known.write().recorded = keys.into_iter().collect();
     }
 
     /// Reloads the nodes from the locally applied state.
@@ -78,6 +85,7 @@ impl Registry {
             return;
         }
         known.last_id = last_id.0;
+        known.recorded.clear();
         let Cache { nodes: current, announced, .. } = &mut *known;
         *current = nodes.into_iter().map(|node| (node.id, node)).collect();
         announced.retain(|id, entry| current.get(id).is_some_and(|node| node.address == entry.registered));
@@ -135,6 +143,9 @@ impl Membership for Registry {
     /// has not applied yet.
     fn key_of(&self, id: NodeId) -> KnownKey {
         let known = self.known.read();
+        if let Some(key) = known.recorded.get(&id) {
+            return KnownKey::Registered(key.clone());
+        }
         if let Some((newest, _)) = known.first_members.last_key_value().filter(|(newest, _)| newest.0 > known.last_id) {
             return match known.first_members.get(&id) {
                 Some(key) => KnownKey::Registered(key.clone()),

@@ -287,12 +287,10 @@ fn open(options: &Options, context: &Context) -> Result<(LogStore, StateStore), 
         None => StateStore::open(&context.files, &state)?,
     };
     store.current().resize_cache(options.cache_bytes);
-    let applied = store.applied()?.position.map(|position| position.index);
-    check_committed(&log, applied, options)?;
     Ok((log, store))
 }
 
-/// Rejects a state that ends before the log begins. Blocks.
+/// Rejects a state that ends before the log begins, or that lacks committed entries which the log has lost. Blocks.
 ///
 /// This must precede an open for writing. RocksDB takes a truncated manifest for an interrupted write, returns to an earlier
 /// state, and deletes the later tables. That is harmless only if the log can rebuild them.
@@ -302,10 +300,13 @@ fn check_state_reaches_log(
     state: &Path,
     options: &Options,
 ) -> Result<(), ConsensusError> {
-    let Some(purged) = log.purged().map(|purged| purged.index) else { return Ok(()) };
+    let purged = log.purged().map(|purged| purged.index);
+    if purged.is_none() && check_committed(log, None, options).is_ok() {
+        return Ok(());
+    }
     let store = StateStore::locate(files, state)?.current;
     let applied = read_applied(files, &store)?.position.map(|position| position.index);
-    if applied < Some(purged) {
+    if let Some(purged) = purged.filter(|purged| applied < Some(*purged)) {
         return Err(ConsensusError::StateBehindLog {
             node: options.node,
             applied,
@@ -313,7 +314,7 @@ fn check_state_reaches_log(
             data_dir: options.data_dir(),
         });
     }
-    Ok(())
+    check_committed(log, applied, options)
 }
 
 /// Rejects a log that lost synced entries. The commit hint is written after its entries are synced, and committed

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use namespace::ClosedStore;
-use runtime::Files;
+use runtime::{FileError, FileOperation, Files};
 
 use super::fetch::other_members;
 use super::{DAMAGED, Findings, Incomplete};
@@ -69,6 +69,8 @@ impl Salvage {
         if is_discarded {
             // Without this directory, a start would mistake an unfinished copy for the state.
             files.create_dirs(&current).map_err(LogError::from)?;
+        } else if !found.log.completes(found.applied.position) {
+            found.keep_tables().map_err(LogError::from)?;
         }
         let has_copy = (is_discarded || found.state_damage.is_some()) && !found.log.completes(None);
         if has_copy && !is_discarded {
@@ -175,6 +177,27 @@ impl Salvage {
 }
 
 impl Findings {
+    /// Links the files of the state into `damaged`. If its manifest is truncated, the next open for writing deletes the later
+    /// tables, which may have the changes that the log has lost.
+    fn keep_tables(&self) -> Result<(), FileError> {
+        let Self { files, store, options, applied, .. } = self;
+        if !files.exists(&store.current)? {
+            return Ok(());
+        }
+        let dir = options.dir.join(DAMAGED).join(format!("tables-{}", applied.end()));
+        files.create_dirs(&dir)?;
+        for entry in files.list(&store.current)? {
+            let path = dir.join(&entry.name);
+            if !files.exists(&path)? {
+                // Some file systems have no hard links.
+                std::fs::hard_link(&entry.path, &path)
+                    .or_else(|_| std::fs::copy(&entry.path, &path).map(drop))
+                    .map_err(|source| FileError { path, operation: FileOperation::Write, source })?;
+            }
+        }
+        files.sync_dir(&dir)
+    }
+
     /// Returns a new name for the files of a repair that loses something. They are the last copy of that.
     fn unused_archive(&self) -> Result<PathBuf, LogError> {
         let archive = |number: u32| self.options.dir.join(format!("{DAMAGED}-{number}"));

@@ -306,6 +306,14 @@ async fn only_voter_heals_an_applied_entry_and_salvages_the_log_before_another()
     }
 }
 
+/// Gives the state's manifest the length that `cut` computes from its present one.
+fn truncate_manifest(dir: &TempDir, cut: fn(u64) -> u64) {
+    let store = names(&dir.path().join("raft/state/store-00000001"));
+    let manifest = store.iter().rfind(|path| path.to_string_lossy().contains("MANIFEST")).unwrap();
+    let manifest = Files::real().open_update(manifest).unwrap();
+    manifest.set_len(cut(manifest.len().unwrap())).unwrap();
+}
+
 /// Returns the contents of all tables in a member's directory.
 fn tables(dir: &TempDir) -> BTreeSet<Vec<u8>> {
     let tables = names(dir.path()).into_iter().filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
@@ -338,10 +346,7 @@ async fn truncated_manifest_costs_no_table() {
     let cuts: [fn(u64) -> u64; 3] = [|length| length - 100, |length| length / 2, |length| length / 10];
     for (round, cut) in cuts.into_iter().enumerate() {
         let dir = image(intact.path());
-        let store = names(&dir.path().join("raft/state/store-00000001"));
-        let manifest = store.iter().rfind(|path| path.to_string_lossy().contains("MANIFEST")).unwrap();
-        let manifest = setup.files.open_update(manifest).unwrap();
-        manifest.set_len(cut(manifest.len().unwrap())).unwrap();
+        truncate_manifest(&dir, cut);
         let before = tables(&dir);
 
         let options = options(NodeId(1), &dir, &setup);
@@ -386,4 +391,32 @@ async fn only_voter_takes_the_state_of_a_learner_only_if_that_loses_nothing() {
     let voter = Node::start_in(&net, 1, killed, &setup).await.unwrap();
     let view = read(&voter).await;
     assert_eq!(["on both", "on one", "the last"].map(|name| has_file(&view, name)), [true; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn truncated_manifest_costs_no_table_that_a_damaged_log_cannot_rebuild() {
+    let net = Net::default();
+    let setup = Setup::default();
+    let node = Node::start(&net, 1, &setup).await;
+    node.handle.initialize().await.unwrap();
+    create_file(&node, "earlier").await;
+    node.handle.scrub().unwrap();
+    for name in ["later", "the last"] {
+        create_file(&node, name).await;
+    }
+    let intact = stop(node).await;
+
+    // Damage to the last entry looks like a torn write.
+    for damaged in ["later", "the last"] {
+        let dir = image(intact.path());
+        damage_entry(&dir, damaged);
+        truncate_manifest(&dir, |length| length - 100);
+        let before = tables(&dir);
+        let options = options(NodeId(1), &dir, &setup);
+        let refused = Stopped::open(options.clone(), context(&net)).await.err();
+        assert!(refused.as_ref().is_some_and(ConsensusError::is_damage), "{damaged}: {refused:?}");
+        Salvage::prepare(&options, &setup.files).unwrap().commit().unwrap();
+        Stopped::open(options, context(&net)).await.unwrap();
+        assert_eq!(before.difference(&tables(&dir)).count(), 0, "{damaged}");
+    }
 }

@@ -36,6 +36,7 @@ fn round_of(path: &str) -> Option<Round> {
         ["data", "raft", "state", ..]
         | ["data", "raft", "vote" | "committed" | "marks" | "membership" | "incomplete"]
         | ["data", "identity.toml" | "raft.marker" | "tokens.toml" | "clock.toml" | "notified.json" | "console.pem"]
+        | ["data", "member-keys"]
         | ["data", "syslog.position" | "syslog-files.position" | "forced.marker"]
         | ["data", "keystore", _]
         | ["volume", "volume" | "owner" | "revision" | "scrub" | "gone" | "lock"]

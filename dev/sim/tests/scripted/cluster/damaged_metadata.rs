@@ -154,3 +154,40 @@ fn voter_of_two_nodes_is_repaired_with_the_copy_of_the_other() {
         cluster.cli(1).all_ok(&["fs ls /unreplicated", "fsck"]);
     });
 }
+
+#[test]
+fn unrelated_failure_costs_no_damaged_state() {
+    simulate(|| {
+        let mut cluster = Cluster::formed(3).unwrap();
+        store_and_shorten_logs(&mut cluster, &[1, 2]);
+        stop(&mut cluster, &[1, 2, 3]);
+        damage_family(&cluster, 1, "extent");
+        cluster.node(1).set_variable(node::RESTART_VARIABLE, "1");
+        start(&mut cluster, &[1]);
+        eventually("the postponement", || cluster.node(1).log().contains("keeping the damaged state"));
+        sleep(Duration::from_secs(1));
+
+        // The node cannot store its vote in an election with the second, which has no intact state either.
+        fs::create_dir(cluster.path("n1/data/raft/vote.new")).unwrap();
+        damage_family(&cluster, 2, "extent");
+        start(&mut cluster, &[2]);
+        eventually("the failure", || !cluster.node(1).is_running() || has_given_up_state(&cluster, 1));
+        assert!(!has_given_up_state(&cluster, 1));
+    });
+}
+
+#[test]
+fn voter_takes_no_state_from_a_learner_with_another_key() {
+    simulate(|| {
+        let mut cluster = two_nodes();
+        sleep(Duration::from_secs(3));
+        store_and_shorten_logs(&mut cluster, &[1]);
+        stop(&mut cluster, &[1]);
+        damage_family(&cluster, 1, "extent");
+        let path = cluster.path("n1/data/member-keys");
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace("\n2 ", "\n2 0")).unwrap();
+        cluster.node(1).set_variable(node::RESTART_VARIABLE, "1");
+        start(&mut cluster, &[1]);
+        eventually("the refusal", || cluster.node(1).log().contains("the state needs another node"));
+    });
+}
