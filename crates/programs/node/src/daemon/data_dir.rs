@@ -23,7 +23,7 @@ pub struct DataDir {
 impl DataDir {
     /// Creates the directory if needed, and locks it.
     pub fn open(files: &Files, path: &Path) -> Result<Self, NodeError> {
-        check_user(path)?;
+        check_user(files, path)?;
         files.create_dirs(path)?;
         let lock = files.lock(&path.join("lock"))?;
         Ok(Self { path: path.to_owned(), _lock: lock })
@@ -119,14 +119,22 @@ impl DataDir {
 }
 
 /// Keeps root, as under `sudo`, from leaving files that the node's own user cannot open.
-fn check_user(data_dir: &Path) -> Result<(), NodeError> {
+fn check_user(files: &Files, data_dir: &Path) -> Result<(), NodeError> {
     // Each election replaces the vote, so it belongs to whoever runs the node. The directory may be anybody's.
     match data_dir.join("raft/vote").metadata().map(|vote| vote.uid()) {
-        Ok(owner) if owner != 0 && geteuid().is_root() => {
+        Ok(owner) if owner != 0 && geteuid().is_root() && owner_of_new_file(files, data_dir) != Some(owner) => {
             Err(NodeError::WrongUser { data_dir: data_dir.to_owned(), owner })
         }
         _ => Ok(()),
     }
+}
+
+/// Returns who owns a file that this process creates in `dir`. A file system may map root to another user.
+fn owner_of_new_file(files: &Files, dir: &Path) -> Option<u32> {
+    let path = dir.join("owner.probe");
+    files.write_atomic(&path, b"", 0o600).ok()?;
+    let owner = path.metadata().ok().map(|probe| probe.uid());
+    files.remove(&path).ok().and(owner)
 }
 
 #[cfg(test)]
