@@ -134,6 +134,64 @@ fn file_context(
     (Arc::new(context), cloud)
 }
 
+fn account_context(
+    daemon: &Daemon,
+    identity: &Identity,
+    keystore: &Keystore,
+    revocations: &RevocationSync,
+    host: &BackupHost,
+) -> Arc<AccountContext> {
+    let Platform { clock, seed, .. } = &daemon.platform;
+    let BackupHost { state, peers, secrets, keyring, .. } = host;
+    let smb = smb::Smb {
+        state: state.clone(),
+        secrets: secrets.clone(),
+        distributor: Arc::new(keyring.clone()),
+        clock: clock.clone(),
+        seed: seed.clone(),
+        running: smb::RunningServers::default(),
+    };
+    Arc::new(AccountContext {
+        cluster: identity.cluster,
+        state: state.clone(),
+        clock: clock.clone(),
+        seed: seed.clone(),
+        peers: peers.clone(),
+        address: daemon.config.network.advertise.clone(),
+        keystore: keystore.clone(),
+        keyring: keyring.clone(),
+        secrets: secrets.clone(),
+        revocations: revocations.clone(),
+        smb,
+        passwords: Passwords::default(),
+    })
+}
+
+fn export_context(accounts: &AccountContext, files: &Arc<FileContext>) -> Arc<ExportContext> {
+    let AccountContext { state, clock, .. } = accounts;
+    Arc::new(ExportContext {
+        cluster: accounts.cluster,
+        state: state.clone(),
+        seed: accounts.seed.clone(),
+        address: accounts.address.clone(),
+        files: Arc::clone(files),
+        jobs: control::job::Jobs { node: state.node, state: Arc::new(state.clone()), clock: clock.clone() },
+        smb: accounts.smb.clone(),
+    })
+}
+
+fn audit_context(daemon: &Daemon, accounts: &Arc<AccountContext>, files: &FileContext) -> Arc<audit::Context> {
+    Arc::new(audit::Context {
+        state: accounts.state.clone(),
+        peers: accounts.peers.clone(),
+        smb: accounts.smb.clone(),
+        accounts: Arc::clone(accounts),
+        observations: Arc::clone(&daemon.observations),
+        accesses: Arc::clone(&daemon.accesses),
+        background: files.background.clone(),
+    })
+}
+
 /// Creates the contexts of all services from the components that [`open`] has started.
 fn assemble(
     daemon: &Arc<Daemon>,
@@ -143,55 +201,17 @@ fn assemble(
     reporter: Arc<NodeReporter>,
     host: &BackupHost,
 ) -> Member {
-    let Platform { clock, seed, .. } = &daemon.platform;
     let config = &daemon.config;
     let (files, cloud) = file_context(daemon, &identity, keys.gear_seed, &reporter, host);
     let BackupHost { state, peers, secrets, keyring, .. } = host.clone();
-    let smb = smb::Smb {
-        state: state.clone(),
-        secrets: secrets.clone(),
-        distributor: Arc::new(keyring.clone()),
-        clock: clock.clone(),
-        seed: seed.clone(),
-        running: smb::RunningServers::default(),
-    };
-    let accounts = Arc::new(AccountContext {
-        cluster: identity.cluster,
-        state: state.clone(),
-        clock: clock.clone(),
-        seed: seed.clone(),
-        peers: peers.clone(),
-        address: config.network.advertise.clone(),
-        keystore: keys.keystore.clone(),
-        keyring: keyring.clone(),
-        secrets: secrets.clone(),
-        revocations: revocations.clone(),
-        smb: smb.clone(),
-        passwords: Passwords::default(),
-    });
-    let exports = Arc::new(ExportContext {
-        cluster: identity.cluster,
-        state: state.clone(),
-        seed: seed.clone(),
-        address: config.network.advertise.clone(),
-        files: Arc::clone(&files),
-        jobs: control::job::Jobs { node: identity.node, state: Arc::new(state.clone()), clock: clock.clone() },
-        smb: smb.clone(),
-    });
-    let audit = Arc::new(audit::Context {
-        state: state.clone(),
-        peers: peers.clone(),
-        smb: smb.clone(),
-        accounts: Arc::clone(&accounts),
-        observations: Arc::clone(&daemon.observations),
-        accesses: Arc::clone(&daemon.accesses),
-        background: files.background.clone(),
-    });
+    let accounts = account_context(daemon, &identity, &keys.keystore, &revocations, host);
+    let exports = export_context(&accounts, &files);
+    let audit = audit_context(daemon, &accounts, &files);
     let alerts = Alerts {
         state: state.clone(),
         survey: files.survey.clone(),
         identity: identity.clone(),
-        clock: clock.clone(),
+        clock: daemon.platform.clock.clone(),
         roots: keys.pki.roots.subscribe(),
         history: notify::History::default(),
         backup_cache: Arc::default(),
@@ -219,7 +239,7 @@ fn assemble(
         survey: files.survey.clone(),
         state,
         files,
-        smb,
+        smb: accounts.smb.clone(),
         accounts,
         exports,
         audit,

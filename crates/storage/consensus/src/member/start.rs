@@ -127,102 +127,144 @@ pub(crate) async fn start_with_flush(
     flush: impl FnOnce(StateStore) -> Flush,
 ) -> Result<Handle, ConsensusError> {
     let log_end = member.log_end();
-    let Stopped { options, log, machine, incomplete, config, context, cache, applying } = member;
-    // A log that is being replayed may name this member as the only voter, which could then elect itself.
-    let config = Arc::new(Config { enable_elect: incomplete.is_none(), ..config });
-    let Context { tasks, clock, files, transport, .. } = context;
-    let store = machine.store.clone();
-    let metrics = machine.metrics.clone();
-    let Options { node, timing, retention, .. } = options;
-    let lagging = LaggingMembers::new(clock.clone(), retention.catch_up_timeout);
-    let applied_end = machine.applied_end.subscribe();
-    let (read_requested, read_requests) = watch::channel(());
-    let network = Network::new(&transport, timing, &clock, &metrics, read_requests, log.watch_committed(), &lagging);
-    let election_gate = network.election_gate.clone();
-    let read_floor = network.read_floor.clone();
-    let marks_path = options.dir.join("marks");
-    let marks_files = files.clone();
-    let marks = Arc::new(blocking(move || Marks::open(marks_files, marks_path)).await);
-    let (partner_files, dir) = (files.clone(), options.dir.clone());
-    let partner = blocking(move || incomplete.and_then(|_| Partner::read(&partner_files, &dir, node))).await;
-    let speculator = Speculator::new(&machine);
-    let raft = Raft::new(node.get(), config, network, log.clone(), machine).await;
-    // openraft takes a snapshot here, and keeps only the text of an error. A compaction may just have met damage.
-    let raft = raft.map_err(|fatal| match store.damage() {
-        Some(reason) => ConsensusError::State(StateError::Damaged { reason }),
-        None => stopped(&fatal),
-    })?;
-
-    let leader = monitor_core(&tasks, &raft);
-    speculator.start(&tasks, &log);
-    record_membership(&tasks, &raft, files.clone(), options.dir.clone());
-    let receiver = Arc::new(SnapshotReceiver::new(files.clone(), store.clone(), clock.clone(), options.reserve_bytes));
-    let verified = SnapshotCache::new(clock.clone());
-    let purger = LogPurger {
-        retention,
-        raft: raft.clone(),
-        log: log.clone(),
-        flush: flush(store.clone()),
-        caches: [cache, verified.clone()],
-        lagging,
-        receiver: Arc::clone(&receiver),
-        clock: clock.clone(),
-        requested: None,
-    };
-    purger.start(&tasks);
-    let leader_transfer = LeaderTransfer::new(node, raft.clone(), clock.clone(), tasks.clone(), timing);
-    StallDetector {
-        leader_transfer: leader_transfer.clone(),
-        log: log.clone(),
-        applying,
-        clock: clock.clone(),
-        timing,
-    }
-    .start(&tasks);
-    Timers {
-        node,
-        election_gate: election_gate.clone(),
-        raft: raft.clone(),
-        leader_transfer: leader_transfer.clone(),
-        clock: clock.clone(),
-        timing,
-    }
-    .start(&tasks);
-    let proposer = propose::start(&tasks, raft.clone(), clock.clone(), options.batching, metrics.clone());
-    let forwarder = ForwardSender::new(&options, &raft, &leader, &transport, &metrics).start(&tasks, &clock);
-    let leader_rounds = leader_rounds(&tasks, &raft, &clock, timing);
-    let changes = MembershipChanger::start(raft.clone(), &tasks, &clock, timing);
-    let lease = Lease::new(node, raft.clone(), clock.clone(), timing.election_min, read_floor);
-    let member = Arc::new(LocalMember {
-        election_gate,
-        marks,
-        incomplete,
-        partner,
-        log_scrubber: log.scrubber(),
-        rollback: parking_lot::Mutex::new(incomplete.map(|_| Rollback::CatchingUp)),
-        votes_from: clock.now() + timing.election_min,
-        options,
-        clock,
-        tasks,
-        metrics,
-        transport,
-        raft,
-        leader,
-        store,
-        receiver,
-        verified,
-        proposer,
-        forwarder,
-        leader_rounds,
-        lease,
-        leader_transfer,
-        changes,
-        applied_end,
-        read_requested,
-    });
+    let core = Core::start(member).await?;
+    let log = core.log.clone();
+    let files = core.context.files.clone();
+    let flush = flush(core.store.clone());
+    let member = Arc::new(core.into_member(flush));
     member.flush_periodically(files.clone());
     member.watch_for_rollback(log, log_end, files);
     Ok(Handle::new(member))
+}
+
+/// A running Raft core, and what the member's other components share with it.
+struct Core {
+    options: Options,
+    context: Context,
+    raft: Raft,
+    log: LogStore,
+    store: StateStore,
+    network: Network,
+    cache: SnapshotCache,
+    applying: BusyTimer,
+    applied_end: watch::Receiver<u64>,
+    read_requested: watch::Sender<()>,
+    marks: Marks,
+    incomplete: Option<Incomplete>,
+    partner: Option<Partner>,
+}
+
+impl Core {
+    async fn start(member: Stopped) -> Result<Self, ConsensusError> {
+        let Stopped { options, log, machine, incomplete, config, context, cache, applying } = member;
+        let Context { tasks, clock, files, transport, .. } = &context;
+        let Options { node, timing, retention, .. } = options;
+        let (marks_files, marks_path) = (files.clone(), options.dir.join("marks"));
+        let marks = blocking(move || Marks::open(marks_files, marks_path)).await;
+        let (partner_files, dir) = (files.clone(), options.dir.clone());
+        let partner = blocking(move || incomplete.and_then(|_| Partner::read(&partner_files, &dir, node))).await;
+
+        let store = machine.store.clone();
+        let applied_end = machine.applied_end.subscribe();
+        let speculator = Speculator::new(&machine);
+        let lagging = LaggingMembers::new(clock.clone(), retention.catch_up_timeout);
+        let (read_requested, read_requests) = watch::channel(());
+        let network =
+            Network::new(transport, timing, clock, &machine.metrics, read_requests, log.watch_committed(), &lagging);
+        // A log that is being replayed may name this member as the only voter, which could then elect itself.
+        let config = Arc::new(Config { enable_elect: incomplete.is_none(), ..config });
+        let raft = Raft::new(node.get(), config, network.clone(), log.clone(), machine).await;
+        // openraft takes a snapshot here, and keeps only the text of an error. A compaction may just have met damage.
+        let raft = raft.map_err(|fatal| match store.damage() {
+            Some(reason) => ConsensusError::State(StateError::Damaged { reason }),
+            None => stopped(&fatal),
+        })?;
+        speculator.start(tasks, &log);
+        record_membership(tasks, &raft, files.clone(), options.dir.clone());
+        Ok(Self {
+            options,
+            context,
+            raft,
+            log,
+            store,
+            network,
+            cache,
+            applying,
+            applied_end,
+            read_requested,
+            marks,
+            incomplete,
+            partner,
+        })
+    }
+
+    fn start_purger(&self, flush: Flush, receiver: &Arc<SnapshotReceiver>, verified: &SnapshotCache) {
+        let purger = LogPurger {
+            retention: self.options.retention,
+            raft: self.raft.clone(),
+            log: self.log.clone(),
+            flush,
+            caches: [self.cache.clone(), verified.clone()],
+            lagging: self.network.lagging.clone(),
+            receiver: Arc::clone(receiver),
+            clock: self.context.clock.clone(),
+            requested: None,
+        };
+        purger.start(&self.context.tasks);
+    }
+
+    /// Starts the tasks that win, keep and give up leadership.
+    fn start_leadership(&self) -> LeaderTransfer {
+        let Context { tasks, clock, .. } = &self.context;
+        let Options { node, timing, .. } = self.options;
+        let transfer = LeaderTransfer::new(node, self.raft.clone(), clock.clone(), tasks.clone(), timing);
+        let (log, applying) = (self.log.clone(), self.applying.clone());
+        StallDetector { leader_transfer: transfer.clone(), log, applying, clock: clock.clone(), timing }.start(tasks);
+        let (raft, election_gate) = (self.raft.clone(), self.network.election_gate.clone());
+        Timers { node, election_gate, raft, leader_transfer: transfer.clone(), clock: clock.clone(), timing }
+            .start(tasks);
+        transfer
+    }
+
+    /// Starts the other components.
+    fn into_member(self, flush: Flush) -> LocalMember {
+        let Context { tasks, clock, files, transport, .. } = self.context.clone();
+        let Options { node, timing, reserve_bytes, .. } = self.options;
+        let leader = monitor_core(&tasks, &self.raft);
+        let receiver = Arc::new(SnapshotReceiver::new(files, self.store.clone(), clock.clone(), reserve_bytes));
+        let verified = SnapshotCache::new(clock.clone());
+        self.start_purger(flush, &receiver, &verified);
+        let leader_transfer = self.start_leadership();
+        let Self { options, raft, network, .. } = self;
+        let metrics = network.metrics;
+        LocalMember {
+            proposer: propose::start(&tasks, raft.clone(), clock.clone(), options.batching, metrics.clone()),
+            forwarder: ForwardSender::new(&options, &raft, &leader, &transport, &metrics).start(&tasks, &clock),
+            leader_rounds: leader_rounds(&tasks, &raft, &clock, timing),
+            changes: MembershipChanger::start(raft.clone(), &tasks, &clock, timing),
+            lease: Lease::new(node, raft.clone(), clock.clone(), timing.election_min, network.read_floor),
+            election_gate: network.election_gate,
+            marks: Arc::new(self.marks),
+            incomplete: self.incomplete,
+            partner: self.partner,
+            log_scrubber: self.log.scrubber(),
+            rollback: parking_lot::Mutex::new(self.incomplete.map(|_| Rollback::CatchingUp)),
+            votes_from: clock.now() + timing.election_min,
+            store: self.store,
+            applied_end: self.applied_end,
+            read_requested: self.read_requested,
+            options,
+            clock,
+            tasks,
+            metrics,
+            transport,
+            raft,
+            leader,
+            receiver,
+            verified,
+            leader_transfer,
+        }
+    }
 }
 
 /// The core times a round out after `election_max`. One that takes twice as long never reached the core, which must be

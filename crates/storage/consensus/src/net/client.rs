@@ -44,11 +44,11 @@ pub(crate) struct Network {
     transport: Arc<dyn Transport>,
     timing: Timing,
     clock: Clock,
-    metrics: Metrics,
+    pub metrics: Metrics,
     /// Signalled when a follower requests a read index.
     read_requested: watch::Receiver<()>,
     committed: watch::Receiver<Option<Position>>,
-    lagging: LaggingMembers,
+    pub lagging: LaggingMembers,
     /// Closed at first.
     pub election_gate: ElectionGate,
     /// Covers every commit index that has been sent.
