@@ -34,7 +34,7 @@ const EXIT_CONFIG: u8 = 78;
 const EXIT_CODES: &str = "\
 Exit codes:
    0  clean shutdown after SIGTERM or SIGINT, valid configuration, or successful --repair
-  64  invalid command line, wrong user, copy of a node, or --bootstrap, --join, --force-new-cluster or --repair was refused
+  64  invalid command line, wrong user, copied or diverged node, or --bootstrap, --join, --force-new-cluster or --repair was refused
   70  fatal error; see the end of the log
   75  the data directory, a port or the socket is in use by another process
   78  invalid configuration; the message names the key";
@@ -47,6 +47,7 @@ pub fn exit_code(error: &NodeError) -> u8 {
         NodeError::CannotRepair { .. } | NodeError::RepairPending { .. } | NodeError::WrongUser { .. } => EXIT_USAGE,
         // A copy that kept trying would take the place of the original at that one's next restart.
         NodeError::Evicted(cluster::net::Eviction::Duplicate { .. }) | NodeError::OlderCopy { .. } => EXIT_USAGE,
+        NodeError::Evicted(cluster::net::Eviction::Diverged) => EXIT_USAGE,
         NodeError::Config(_) => EXIT_CONFIG,
         NodeError::Lock(runtime::LockError::Held { .. }) | NodeError::NoFreePorts => EXIT_IN_USE,
         NodeError::Net(error) if error.source.kind() == ErrorKind::AddrInUse => EXIT_IN_USE,

@@ -48,8 +48,13 @@ pub(crate) fn of_divergence(nodes: &[v1::NodeStatus], suspects: &BTreeMap<NodeId
             return Some(AlertCode::NodeDiverged.alert(node, summary));
         }
         let summary = format!("The state of node {node} differs from that of others, and there is no majority.");
-        let remedy = "Start the nodes that are down to resolve this.".to_owned();
-        Some(v1::Alert { remedy, ..AlertCode::NodeDiverged.alert(node, summary) })
+        let remedy = if nodes.iter().all(|node| node.reachable) {
+            "If metadata is damaged, this ends after its repair. Otherwise choose the node to continue from: see \
+             \"Diverged metadata\" in docs/runbooks.md."
+        } else {
+            "Start the nodes that are down to resolve this."
+        };
+        Some(v1::Alert { remedy: remedy.to_owned(), ..AlertCode::NodeDiverged.alert(node, summary) })
     };
     nodes.iter().filter_map(alert).collect()
 }
@@ -266,6 +271,15 @@ mod tests {
 
     fn at(seconds: i64) -> Option<v1::Timestamp> {
         Some(types::Timestamp { seconds, nanoseconds: 0 }.into())
+    }
+
+    #[test]
+    fn divergence_asks_to_start_nodes_only_if_some_are_down() {
+        let mut nodes = healthy().nodes;
+        let suspects = BTreeMap::from([(NodeId(0), Divergence { is_outvoted: false, passes: 0 })]);
+        assert!(of_divergence(&nodes, &suspects)[0].remedy.contains("Diverged metadata"));
+        nodes[2].reachable = false;
+        assert!(of_divergence(&nodes, &suspects)[0].remedy.contains("Start the nodes"));
     }
 
     fn healthy() -> v1::ClusterStatus {

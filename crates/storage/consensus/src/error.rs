@@ -30,6 +30,9 @@ pub enum ConsensusError {
     /// A message came from a member of the group that this one has replaced.
     #[error("the sender belongs to a cluster that was replaced with --force-new-cluster")]
     Superseded,
+    /// The leader has called [`crate::Handle::expel`] for this member, whose process must end.
+    #[error("this node has diverged from the cluster")]
+    Expelled,
     /// A leader exists, but it or this node made no progress before the deadline. Nothing was proposed.
     #[error(
         "no response within {waited:?}: the leader has lost its quorum, or it or this node is overloaded or has a hung \
@@ -218,6 +221,7 @@ impl ConsensusError {
             }
             Self::Membership { .. }
             | Self::Superseded
+            | Self::Expelled
             | Self::ChangeInProgress { .. }
             | Self::AlreadyInitialized { .. }
             | Self::RepairRefused { .. }

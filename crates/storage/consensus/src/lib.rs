@@ -10,7 +10,7 @@
 //! | `propose` | group commit, and forwarding from followers |
 //! | `read` | read index batching and leader leases |
 //! | `leader` | leadership transfer, stall detection, membership changes |
-//! | `net` | [`Transport`], wire messages, openraft's network client |
+//! | `net` | [`Transport`], wire messages, openraft's network client, the comparison of histories |
 //! | `apply` | openraft's state machine interface, and replay at startup |
 //! | `snapshot` | caching and receiving Raft snapshots; tracking of lagging members |
 //! | `state` | the current RocksDB store, its checkpoints and its replacement |

@@ -26,6 +26,8 @@ pub enum Cause {
     ClusterForced,
     /// A recovery has left blocks on the volumes of the lost cluster.
     VolumesReused,
+    /// A node has committed changes that the leader lacks.
+    MetadataDiverged,
 }
 
 impl Cause {
@@ -37,6 +39,7 @@ impl Cause {
             Self::MetadataRepaired => "metadata_repaired",
             Self::ClusterForced => "cluster_forced",
             Self::VolumesReused => "volumes_reused",
+            Self::MetadataDiverged => "metadata_diverged",
         }
     }
 
@@ -53,6 +56,7 @@ impl Cause {
             Self::MetadataRepaired => "A repair of the metadata has lost what is listed in",
             Self::ClusterForced => "A new cluster was forced, and lacks any changes that had not reached",
             Self::VolumesReused => "The recovery has left blocks of the lost cluster, which may be in no backup, in",
+            Self::MetadataDiverged => "The cluster has continued from older metadata, and lacks changes that are on",
         }
     }
 
@@ -67,6 +71,11 @@ impl Cause {
             Self::ClusterForced => "Join the other survivors with their disks, and restore the files that are missing.",
             Self::VolumesReused => {
                 "To read their files, start a copy of those volumes with the lost cluster's data directory."
+            }
+            Self::MetadataDiverged => {
+                "To go back to that node's files, and lose the changes made without it, stop all nodes and start it with \
+                 `holdfastd --force-new-cluster`. To keep the cluster's files, move that node's data directory aside and join \
+                 it again."
             }
         }
     }
@@ -160,6 +169,11 @@ impl Hold {
             Cause::MetadataReverted => AlertCode::MetadataReverted.alert("", summary),
             Cause::VolumesReused => {
                 v1::Alert { risk: "They take up space.".to_owned(), ..AlertCode::BlocksHeld.alert(id, summary) }
+            }
+            Cause::MetadataDiverged => {
+                let v1::Alert { risk, remedy, .. } = AlertCode::BlocksHeld.alert(id, summary.clone());
+                let risk = format!("That node does not run. {risk}");
+                v1::Alert { risk, remedy, ..AlertCode::NodeDiverged.alert(id, summary) }
             }
             _ => AlertCode::BlocksHeld.alert(id, summary),
         };

@@ -15,9 +15,10 @@ const GUIDES: [(&str, &str); 3] = [
     ("disaster-recovery", include_str!("../../../../../docs/disaster-recovery.md")),
 ];
 /// The anchor of each runbook, and the alerts that it answers.
-const ANSWERS: [(&str, &[AlertCode]); 9] = [
+const ANSWERS: [(&str, &[AlertCode]); 10] = [
     ("lost-quorum", &[AlertCode::NoQuorum]),
     ("an-older-data-directory", &[AlertCode::MetadataReverted]),
+    ("diverged-metadata", &[AlertCode::NodeDiverged]),
     ("held-blocks", &[AlertCode::BlocksHeld]),
     ("damaged-metadata", &[AlertCode::MetadataDamaged]),
     ("lost-blocks", &[AlertCode::BlocksLost]),

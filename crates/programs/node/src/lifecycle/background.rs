@@ -93,7 +93,7 @@ fn spawn_control(runner: &TaskRunner, member: &Member) {
     runner.spawn("lease delay limiter", DelayLimiter::new(state.clone()));
     runner.spawn("housekeeping", Housekeeper { state: state.clone() });
     let samples = Arc::clone(&member.reporter.samples);
-    runner.spawn("consistency", ConsistencyChecker::new(state.clone(), survey.clone(), samples));
+    runner.spawn("consistency", ConsistencyChecker::new(state.clone(), peers.clone(), survey.clone(), samples));
     runner.spawn("metadata space", member.metadata_space.clone());
     runner.spawn("space meter", member.space_meter.clone());
     let releaser = BaseReleaser::new(state.clone(), peers.clone(), survey.clone(), member.space_meter.clone());

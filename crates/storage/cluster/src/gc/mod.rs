@@ -13,5 +13,5 @@ mod revert;
 pub use freed::FreedCollector;
 pub use hold_meter::HoldMeter;
 pub use orphans::{OrphanCollector, RemovalLocks};
-pub(crate) use revert::Stamp;
 pub use revert::{OnceChecked, RevertGuard};
+pub(crate) use revert::{Stamp, hold_for_diverged};

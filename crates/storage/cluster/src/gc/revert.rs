@@ -24,7 +24,7 @@ use runtime::Clock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use types::encoding::Feature;
-use types::{Condition, Record, RecordUpdate, Revision, VolumeId};
+use types::{Condition, NodeId, Record, RecordUpdate, Revision, VolumeId};
 
 use crate::membership::{GAP, skip_to, unknown_session};
 use crate::net::{Eviction, Processes};
@@ -109,6 +109,27 @@ fn judge(view: &View, volumes: &[Evidence]) -> Result<RecordUpdate, StoreError> 
     let places = unexplained.iter().map(|found| found.place.clone()).collect();
     let hold = Finding { cause, places }.hold(view, Revision(used.0.saturating_add(GAP)))?;
     unexplained.iter().try_fold(hold, |update, found| Stamp::raise(view, update, found.volume, found.stamped))
+}
+
+/// Sets the hold for a node that has another history, accounts for the stamps on its volumes, and skips its revisions
+/// (docs/protocols/storage-cluster.md#diverged-histories).
+pub(crate) async fn hold_for_diverged(state: &ReplicatedState, id: NodeId) -> Result<(), ClusterError> {
+    let cause = Cause::MetadataDiverged;
+    let prepare = move |view: &View| -> Result<(RecordUpdate, Revision), StoreError> {
+        let Some(node) = view.nodes()?.into_iter().find(|node| node.id == id) else {
+            return Ok((RecordUpdate::default(), view.revision()));
+        };
+        // Half of the gap, and once however often the node starts. A cluster that is forced on that node then skips further.
+        let held = view.record::<Hold>(cause.id())?;
+        let through = held.map_or(Revision(view.revision().0 + GAP / 2), |held| held.value.through);
+        let mut update = Finding { cause, places: vec![format!("node {}", node.name)] }.hold(view, through)?;
+        for volume in node.volumes {
+            update = Stamp::raise(view, update, volume, through)?;
+        }
+        Ok((update, through))
+    };
+    let through = <dyn control::State>::transact(state, By::NODE, prepare, Ok::<_, ClusterError>).await?;
+    skip_to(state, through).await
 }
 
 /// A summary of a node's data. While it stays the same, a new stamp would protect nothing more.
@@ -257,6 +278,7 @@ impl RevertGuard {
             _ if contents.volumes.is_empty() => return Ok(()),
             _ => {
                 let Some(revision) = self.commit_stamps(contents.volumes.clone()).await? else { return Ok(()) };
+                self.state.consensus.sync_commit_hint().await;
                 Committed { unwritten: contents.volumes.clone(), contents, revision }
             }
         };

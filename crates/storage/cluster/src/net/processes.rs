@@ -44,6 +44,12 @@ pub enum Eviction {
     /// The node has acknowledged things that this process does not know of. It must restart.
     #[error("this process was resumed from a snapshot, or a copy of the node has run in its place: it must restart")]
     Outdated,
+    /// The node's metadata is not the cluster's. The process must exit.
+    #[error(
+        "the metadata of this node has diverged from the cluster's. Keep its disks, which may have the only copy of some \
+         changes. Run `holdfast status` on another node, and see \"Diverged metadata\" in docs/runbooks.md"
+    )]
+    Diverged,
 }
 
 /// Why a response must be discarded.
@@ -220,7 +226,8 @@ impl Processes {
         }
     }
 
-    pub(crate) fn evict(&self, eviction: Eviction) {
+    /// Ends this process. Only the first reason counts.
+    pub fn evict(&self, eviction: Eviction) {
         if runtime::host::fault_point(PLANTED_BUG) {
             return;
         }

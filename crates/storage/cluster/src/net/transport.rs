@@ -83,6 +83,10 @@ impl Transport for Peers {
         self.liveness.is_lost(node) || self.processes.eviction().is_some()
     }
 
+    fn process(&self, node: NodeId) -> Option<u64> {
+        Some(self.processes.accepted(node)).filter(|token| *token != 0)
+    }
+
     fn request_name(&self) -> Option<String> {
         RequestId::current().map(|name| name.to_string())
     }

@@ -151,7 +151,7 @@ mod tests {
             &clock,
             &metrics,
             asked,
-            log.watch_committed(),
+            &log,
             &LaggingMembers::new(clock.clone(), Duration::ZERO),
         );
         let raft = Raft::new(1, Arc::new(Config::default()), network, log, machine).await.unwrap();

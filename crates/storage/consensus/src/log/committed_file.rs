@@ -1,7 +1,7 @@
 //! The commit hint: the last known committed position, which lets a restarted node replay its log without a leader.
 //!
-//! It is overwritten in place, alternating between two slots, and never synced. If it is lost, the node waits for a
-//! leader before applying those entries again.
+//! It is overwritten in place, alternating between two slots, and synced only on request. If it is lost, the node
+//! waits for a leader before applying those entries again.
 
 use std::path::Path;
 

@@ -4,8 +4,8 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
@@ -47,6 +47,15 @@ pub(crate) struct LogDir {
 #[derive(Clone)]
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
+}
+
+/// A reference to the log that does not keep its writer running.
+pub(crate) struct WeakLog(Weak<Shared>);
+
+impl WeakLog {
+    pub fn upgrade(&self) -> Option<LogStore> {
+        self.0.upgrade().map(|shared| LogStore { shared })
+    }
 }
 
 struct Shared {
@@ -172,6 +181,10 @@ impl LogStore {
     /// Returns a handle that verifies the log, and does not keep its writer running.
     pub fn scrubber(&self) -> LogScrubber {
         self.shared.scrubber.clone()
+    }
+
+    pub fn downgrade(&self) -> WeakLog {
+        WeakLog(Arc::downgrade(&self.shared))
     }
 
     /// Returns the last purged position.

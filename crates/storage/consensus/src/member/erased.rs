@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use types::Request;
+use types::{NodeId, Request};
 
 use crate::log::LogScrubber;
 use crate::member::LocalMember;
@@ -36,6 +36,9 @@ pub(crate) trait DynMember: Send + Sync {
     fn change(&self, change: Change) -> Pending<'_, ()>;
     fn transfer_leadership(&self, deadline: Duration) -> Pending<'_, ()>;
     fn serve(&self, message: Bytes) -> Pending<'_, Bytes>;
+    fn sync_commit_hint(&self) -> BoxFuture<'_, ()>;
+    fn take_diverged(&self) -> BoxFuture<'_, Vec<NodeId>>;
+    fn expel(&self, node: NodeId) -> BoxFuture<'_, ()>;
     fn stop(&self, deadline: Duration) -> Pending<'_, ()>;
 }
 
@@ -100,6 +103,18 @@ impl DynMember for LocalMember {
 
     fn serve(&self, message: Bytes) -> Pending<'_, Bytes> {
         self.serve(message).boxed()
+    }
+
+    fn sync_commit_hint(&self) -> BoxFuture<'_, ()> {
+        self.sync_commit_hint().boxed()
+    }
+
+    fn take_diverged(&self) -> BoxFuture<'_, Vec<NodeId>> {
+        self.take_diverged().boxed()
+    }
+
+    fn expel(&self, node: NodeId) -> BoxFuture<'_, ()> {
+        self.expel(node).boxed()
     }
 
     fn stop(&self, deadline: Duration) -> Pending<'_, ()> {

@@ -209,6 +209,23 @@ impl Handle {
         self.member.serve(message).await
     }
 
+    /// Lets this member know after a power failure which entries are committed by now, so that no leader with another history
+    /// replaces them. A failure is only logged.
+    pub async fn sync_commit_hint(&self) {
+        self.member.sync_commit_hint().await;
+    }
+
+    /// Returns the members that this leader has found to have another history since the last call. They get no entries and serve
+    /// no reads, and are found again at each heartbeat (docs/protocols/storage-cluster.md#diverged-histories).
+    pub async fn take_diverged(&self) -> Vec<NodeId> {
+        self.member.take_diverged().await
+    }
+
+    /// Tries once to tell another member that it has diverged. Its [`Handle::serve`] then returns [`ConsensusError::Expelled`].
+    pub async fn expel(&self, node: NodeId) {
+        self.member.expel(node).await;
+    }
+
     /// Flushes the state store and stops this member. Call [`Handle::transfer_leadership`] first to avoid an election
     /// timeout.
     ///

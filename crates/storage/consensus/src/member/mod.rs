@@ -1,5 +1,6 @@
 //! The running member, which connects all other parts of the crate.
 
+mod divergence;
 mod erased;
 mod flush;
 pub(crate) mod force;
@@ -21,7 +22,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{BasicNode, ServerState};
-use runtime::{Clock, Tasks, blocking};
+use runtime::{Clock, Files, Tasks, blocking};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use types::{NodeId, Request};
@@ -33,8 +34,10 @@ use crate::leader::{LeaderTransfer, MembershipChanger, membership};
 use crate::log::LogScrubber;
 use crate::member::route::{LeaderRequest, LeaderResponse, ReadMode, Retry};
 use crate::metrics::Metrics;
+use crate::net::history::History;
 use crate::propose::{Batcher, Forwarder};
 use crate::raft::payload::EncodedRequests;
+use crate::raft::position::Position;
 use crate::raft::{Change, Rejection, RequestResult, Status, status_of};
 use crate::read::{Lease, ReadBatcher};
 use crate::repair::{Incomplete, Partner};
@@ -46,6 +49,7 @@ use crate::{ConsensusError, Options, Transport};
 pub(crate) struct LocalMember {
     pub options: Options,
     pub clock: Clock,
+    pub files: Files,
     pub tasks: Tasks,
     pub metrics: Metrics,
     pub transport: Arc<dyn Transport>,
@@ -68,6 +72,9 @@ pub(crate) struct LocalMember {
     /// No votes are granted before this time, because a lease from before the restart may still be valid.
     pub votes_from: Instant,
     pub election_gate: rollback::ElectionGate,
+    pub history: Arc<History>,
+    /// The position of the state at startup, which may be beyond the commit hint.
+    pub first_applied: Option<Position>,
     pub marks: Arc<rollback::Marks>,
     /// What a repair had discarded when the member started.
     pub incomplete: Option<Incomplete>,

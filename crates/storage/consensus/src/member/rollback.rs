@@ -5,7 +5,8 @@
 //! others can tell. Each member therefore announces its *mark*, a committed index that it has synced, and the others
 //! store it. A log never ends before a committed entry again, so a member that finds a later mark has been rolled back.
 //!
-//! A starting member neither votes nor campaigns until another has answered, which any election needs anyway.
+//! A starting member neither votes nor campaigns until another has answered, which any election needs anyway. A recent
+//! copy has no later mark, so for some elections it then supports only the newest log among those who have answered.
 //!
 //! A rolled-back member does vote for a candidate that has the newest log of all voters, or a group in which most were
 //! rolled back would never have a leader. Reaching the mark is not enough: the member acknowledged later entries too.
@@ -17,13 +18,13 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use runtime::{Files, OnError, blocking};
+use tokio::time::Instant;
 use types::{NodeId, encoding};
 
 use super::LocalMember;
@@ -39,6 +40,8 @@ use crate::{ConsensusError, LogError, MessageKind};
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a repaired member that has not caught up says what to do.
 const ADVICE_INTERVAL: Duration = Duration::from_secs(60);
+/// For how many election timeouts a starting member waits for the voter with the newest log to win.
+const PREFERRED_ELECTIONS: u32 = 4;
 /// Far more than the voters of a group. Beyond it, the lowest mark is forgotten.
 const MARKS_MAX: usize = 256;
 
@@ -53,15 +56,39 @@ pub enum Rollback {
 
 /// Whether this member may take part in elections. Clones share the value.
 #[derive(Clone, Default)]
-pub(crate) struct ElectionGate(Arc<AtomicBool>);
+pub(crate) struct ElectionGate(Arc<Mutex<Gate>>);
+
+#[derive(Default)]
+struct Gate {
+    is_open: bool,
+    /// The end of the newest log that another voter has reported to this starting member.
+    newest: Option<Position>,
+    /// Until when a candidate must reach `newest`. That voter may be unable to win.
+    preferred_until: Option<Instant>,
+}
 
 impl ElectionGate {
     pub fn is_open(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        self.0.lock().is_open
+    }
+
+    /// Returns whether this member may send or grant the request.
+    pub fn admits(&self, request: &VoteRequest, now: Instant) -> bool {
+        let gate = self.0.lock();
+        let is_newest = request.last_log_id.map(Position::from) >= gate.newest;
+        gate.is_open && (is_newest || request.leadership_transfer || Some(now) >= gate.preferred_until)
     }
 
     fn set(&self, is_open: bool) {
-        self.0.store(is_open, Ordering::Release);
+        self.0.lock().is_open = is_open;
+    }
+
+    fn prefer(&self, last_log: Option<Position>, until: Instant) {
+        let mut gate = self.0.lock();
+        if last_log > gate.newest {
+            gate.newest = last_log;
+            gate.preferred_until = Some(until);
+        }
     }
 }
 
@@ -136,7 +163,7 @@ impl LocalMember {
     /// Returns whether the election gate allows a vote for this candidate.
     pub(super) async fn may_vote_for(&self, request: &VoteRequest) -> bool {
         if self.election_gate.is_open() {
-            return true;
+            return self.election_gate.admits(request, self.clock.now());
         }
         let candidate = request.last_log_id.map(Position::from);
         if let Some(incomplete) = self.incomplete {
@@ -195,6 +222,9 @@ impl LocalMember {
                     );
                     return;
                 }
+                let newest = marks.iter().flatten().filter_map(|voter| voter.last_log).max();
+                self.election_gate
+                    .prefer(newest, self.clock.now() + self.options.timing.election_max * PREFERRED_ELECTIONS);
                 if marks.is_empty() || marks.iter().any(Option::is_some) {
                     self.election_gate.set(true);
                 }

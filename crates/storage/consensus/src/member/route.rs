@@ -147,6 +147,7 @@ impl LocalMember {
         let leader = *self.leader.borrow();
         match (leader, request) {
             (Some(leader), _) if leader == self.options.node => self.run_locally(request, deadline).await,
+            (Some(leader), _) if !self.follows(leader) => Err(Rejection::NotLeader { leader: None }),
             (Some(_), LeaderRequest::Propose(requests)) if retry == Retry::Idempotent => {
                 self.metrics.forwarded.inc_by(requests.count as u64);
                 Ok(LeaderResponse::Results(

@@ -22,9 +22,20 @@ use crate::state::Manifest;
 impl LocalMember {
     /// Handles one message and returns the encoded response.
     pub async fn serve(&self, message: Bytes) -> Result<Bytes, ConsensusError> {
-        let message = decode_message(self.options.node, &message)?;
+        let (message, is_compared) = match decode_message(self.options.node, &message)? {
+            Message::Compared(repeated) => (decode_message(self.options.node, &repeated)?, true),
+            message => (message, false),
+        };
         self.check_generation(&message)?;
-        let response = match message {
+        let response = match self.require_comparison(&message, is_compared).await? {
+            Some(excerpt) => Response::CompareFirst(excerpt),
+            None => self.dispatch(message).await?,
+        };
+        Ok(encode_response(&response))
+    }
+
+    async fn dispatch(&self, message: Message) -> Result<Response, ConsensusError> {
+        Ok(match message {
             Message::Append(request) => {
                 Response::Append(self.raft.append_entries(request).await.map_err(core_stopped)?)
             }
@@ -52,8 +63,9 @@ impl LocalMember {
             Message::Mark { node, mark } => self.handle_mark(node, mark).await?,
             Message::VerifyState => Response::StateVerified(self.verify_state().await),
             Message::ReadState { digest, offset } => Response::StateChunk(self.read_state(digest, offset).await?),
-        };
-        Ok(encode_response(&response))
+            Message::Compared(_) => return Err(ConsensusError::Malformed { what: "repeated" }),
+            Message::Expel => return Err(ConsensusError::Expelled),
+        })
     }
 
     /// Rejects a leader or candidate of a replaced group before Raft sees it. Raft would answer with the current term,

@@ -21,6 +21,7 @@ use crate::net::Network;
 use crate::propose;
 use crate::propose::ForwardSender;
 use crate::raft::BusyTimer;
+use crate::raft::position::Position;
 use crate::read::{Lease, ReadBatcher, leader_round};
 use crate::repair::{Incomplete, Partner, record_membership};
 use crate::snapshot::{LaggingMembers, SnapshotCache, SnapshotReceiver};
@@ -149,6 +150,7 @@ struct Core {
     applying: BusyTimer,
     applied_end: watch::Receiver<u64>,
     read_requested: watch::Sender<()>,
+    first_applied: Option<Position>,
     marks: Marks,
     incomplete: Option<Incomplete>,
     partner: Option<Partner>,
@@ -165,12 +167,12 @@ impl Core {
         let partner = blocking(move || incomplete.and_then(|_| Partner::read(&partner_files, &dir, node))).await;
 
         let store = machine.store.clone();
+        let first_applied = store.applied()?.position;
         let applied_end = machine.applied_end.subscribe();
         let speculator = Speculator::new(&machine);
         let lagging = LaggingMembers::new(clock.clone(), retention.catch_up_timeout);
         let (read_requested, read_requests) = watch::channel(());
-        let network =
-            Network::new(transport, timing, clock, &machine.metrics, read_requests, log.watch_committed(), &lagging);
+        let network = Network::new(transport, timing, clock, &machine.metrics, read_requests, &log, &lagging);
         // A log that is being replayed may name this member as the only voter, which could then elect itself.
         let config = Arc::new(Config { enable_elect: incomplete.is_none(), ..config });
         let raft = Raft::new(node.get(), config, network.clone(), log.clone(), machine).await;
@@ -192,6 +194,7 @@ impl Core {
             applying,
             applied_end,
             read_requested,
+            first_applied,
             marks,
             incomplete,
             partner,
@@ -231,7 +234,7 @@ impl Core {
         let Context { tasks, clock, files, transport, .. } = self.context.clone();
         let Options { node, timing, reserve_bytes, .. } = self.options;
         let leader = monitor_core(&tasks, &self.raft);
-        let receiver = Arc::new(SnapshotReceiver::new(files, self.store.clone(), clock.clone(), reserve_bytes));
+        let receiver = Arc::new(SnapshotReceiver::new(files.clone(), self.store.clone(), clock.clone(), reserve_bytes));
         let verified = SnapshotCache::new(clock.clone());
         self.start_purger(flush, &receiver, &verified);
         let leader_transfer = self.start_leadership();
@@ -244,6 +247,8 @@ impl Core {
             changes: MembershipChanger::start(raft.clone(), &tasks, &clock, timing),
             lease: Lease::new(node, raft.clone(), clock.clone(), timing.election_min, network.read_floor),
             election_gate: network.election_gate,
+            history: network.history,
+            first_applied: self.first_applied,
             marks: Arc::new(self.marks),
             incomplete: self.incomplete,
             partner: self.partner,
@@ -255,6 +260,7 @@ impl Core {
             read_requested: self.read_requested,
             options,
             clock,
+            files,
             tasks,
             metrics,
             transport,

@@ -17,8 +17,10 @@ use tokio::sync::watch;
 use types::NodeId;
 
 use crate::apply::{SharedCheckpoint, Snapshot};
+use crate::log::LogStore;
 use crate::member::rollback::ElectionGate;
 use crate::metrics::Metrics;
+use crate::net::history::History;
 use crate::net::message::{Message, Response, decode_response, encode_message};
 use crate::net::pipeline::{self, CommitDelay};
 use crate::options::Timing;
@@ -53,6 +55,7 @@ pub(crate) struct Network {
     pub election_gate: ElectionGate,
     /// Covers every commit index that has been sent.
     pub read_floor: ReadFloor,
+    pub history: Arc<History>,
 }
 
 /// A client for one member.
@@ -83,7 +86,7 @@ impl Network {
         clock: &Clock,
         metrics: &Metrics,
         read_requested: watch::Receiver<()>,
-        committed: watch::Receiver<Option<Position>>,
+        log: &LogStore,
         lagging: &LaggingMembers,
     ) -> Self {
         let transport = Arc::clone(transport);
@@ -94,10 +97,11 @@ impl Network {
             clock: clock.clone(),
             metrics: metrics.clone(),
             read_requested,
-            committed,
+            committed: log.watch_committed(),
             lagging,
             election_gate: ElectionGate::default(),
             read_floor: ReadFloor::default(),
+            history: Arc::new(History::new(log)),
         }
     }
 
@@ -119,12 +123,21 @@ impl Peer {
             self.network.read_floor.raise(commit.index);
         }
         let bytes = encode_message(self.node, &message);
-        let deadline = deadline + Duration::from_secs(bytes.len() as u64) / BYTES_PER_SECOND_MIN;
-        let sent = self.network.transport.send(self.node, &self.address, kind, bytes, deadline).await;
-        let response = decode_response(&sent.map_err(|error| Unreachable::new(&error))?);
-        let response = response.map_err(|error| Unreachable::new(&error))?;
+        let mut response = self.exchange(kind, bytes.clone(), deadline).await?;
+        if let (Response::CompareFirst(excerpt), Some(vote)) = (&response, message.leader_vote()) {
+            if !self.network.history.continues(self.node, vote.leader_id.term, excerpt).await {
+                return Err(Unreachable::from_string(format!("the log of node {} conflicts with this one", self.node)));
+            }
+            response = self.exchange(kind, encode_message(self.node, &Message::Compared(bytes)), deadline).await?;
+        }
         expected(response)
             .ok_or_else(|| Unreachable::from_string(format!("unexpected response from node {}", self.node)))
+    }
+
+    async fn exchange(&self, kind: MessageKind, bytes: Bytes, deadline: Duration) -> Result<Response, Unreachable> {
+        let deadline = deadline + Duration::from_secs(bytes.len() as u64) / BYTES_PER_SECOND_MIN;
+        let sent = self.network.transport.send(self.node, &self.address, kind, bytes, deadline).await;
+        decode_response(&sent.map_err(|error| Unreachable::new(&error))?).map_err(|error| Unreachable::new(&error))
     }
 
     async fn append(&self, request: AppendRequest, option: &RPCOption) -> Result<AppendResponse, RpcError> {
@@ -151,14 +164,19 @@ impl Peer {
         Ok(response)
     }
 
-    async fn request_vote(&self, request: Message, option: &RPCOption) -> Result<VoteResponse, RpcError> {
-        if !self.network.election_gate.is_open() {
+    async fn request_vote(
+        &self,
+        message: fn(VoteRequest) -> Message,
+        request: VoteRequest,
+        option: &RPCOption,
+    ) -> Result<VoteResponse, RpcError> {
+        if !self.network.election_gate.admits(&request, self.network.clock.now()) {
             return Err(
                 Unreachable::from_string("this node may have been rolled back, and does not campaign yet").into()
             );
         }
         let expected = |response| if let Response::Vote(response) = response { Some(response) } else { None };
-        Ok(self.call(MessageKind::Heartbeat, request, option.hard_ttl(), expected).await?)
+        Ok(self.call(MessageKind::Heartbeat, message(request), option.hard_ttl(), expected).await?)
     }
 
     /// Sends a heartbeat and waits for the response.
@@ -275,11 +293,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 
     async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
-        self.request_vote(Message::Vote(rpc), &option).await
+        self.request_vote(Message::Vote, rpc, &option).await
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
-        self.request_vote(Message::PreVote(rpc), &option).await
+        self.request_vote(Message::PreVote, rpc, &option).await
     }
 
     async fn full_snapshot(

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use types::{NodeId, encoding};
 
 use crate::ConsensusError;
+use crate::net::history::Excerpt;
 use crate::raft::position::Position;
 use crate::raft::{
     AppendRequest, AppendResponse, Change, Rejection, Reply, TransferRequest, TransferResponse, Vote, VoteRequest,
@@ -70,6 +71,22 @@ pub(crate) enum Message {
         digest: [u8; 32],
         offset: u64,
     },
+    /// Repeats an encoded message after [`Response::CompareFirst`], since the logs agree.
+    Compared(Bytes),
+    /// Tells the recipient that it has diverged, and must stop.
+    Expel,
+}
+
+impl Message {
+    /// Returns the sender's vote, if it acts as the recipient's leader.
+    pub const fn leader_vote(&self) -> Option<Vote> {
+        match self {
+            Self::Append(AppendRequest { vote, .. }) | Self::Offer { vote, .. } | Self::Install { vote, .. } => {
+                Some(*vote)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// One caller's requests within [`Message::ProposeAll`].
@@ -109,6 +126,8 @@ pub(crate) enum Response {
     StateVerified(Option<Manifest>),
     /// Empty if the checkpoint is gone.
     StateChunk(Bytes),
+    /// The message was ignored, because its sender has yet to compare its log with this one.
+    CompareFirst(Excerpt),
 }
 
 /// What a member needs to know from another if it may have been rolled back.

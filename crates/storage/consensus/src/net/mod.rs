@@ -3,6 +3,7 @@
 //! Incoming messages are handled by [`crate::Handle::serve`].
 
 mod client;
+pub(crate) mod history;
 pub(crate) mod message;
 mod pipeline;
 mod transport;

@@ -33,6 +33,12 @@ pub trait Transport: Send + Sync + 'static {
     fn is_lost(&self, _node: NodeId) -> bool {
         false
     }
+
+    /// Identifies the process that runs as a node, so that its restart is noticed. Returns `None` for release 0.3.0, which does
+    /// not compare logs.
+    fn process(&self, _node: NodeId) -> Option<u64> {
+        Some(0)
+    }
 }
 
 /// The traffic class of a message, so that a transport can use a separate channel for each.

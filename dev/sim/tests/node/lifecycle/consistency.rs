@@ -59,8 +59,10 @@ fn only_divergent_node_is_reported_until_it_is_replaced() {
         };
         daemons.until("the metric reports it", counted).await;
 
+        assert!(!daemons.wait_for_exit(2).await.success());
+
         // The divergent node stays offline, so the verdict must come from the replicated state.
-        for number in [2, 0, 1] {
+        for number in [0, 1] {
             daemons.terminate(number).await;
         }
         (0..2).for_each(|number| daemons.spawn(number));

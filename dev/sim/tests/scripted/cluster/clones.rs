@@ -34,7 +34,7 @@ fn copy_disks(cluster: &Cluster, from: usize, to: usize) {
     }
 }
 
-fn put(cli: &Cli, name: &str) {
+pub fn put(cli: &Cli, name: &str) {
     write_random(&cli.dir().join(name), FILE_BYTES);
     cli.ok(&format!("fs put {name} /{name}"));
 }
@@ -45,7 +45,7 @@ fn put_coded(cli: &Cli, name: &str) {
 }
 
 #[track_caller]
-fn wait_for_refusal(cluster: &mut Cluster, node: usize, reason: &str) {
+pub fn wait_for_refusal(cluster: &mut Cluster, node: usize, reason: &str) {
     let node = cluster.node(node);
     eventually("the node to exit", || !node.is_running());
     let failure = node.failure().unwrap().to_string();

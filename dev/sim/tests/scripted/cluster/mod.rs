@@ -5,6 +5,7 @@ mod alerts;
 mod clocks;
 mod clones;
 mod damaged_metadata;
+mod diverged;
 mod erasure;
 mod failing_disk;
 mod failures;

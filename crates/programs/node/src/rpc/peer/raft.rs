@@ -1,6 +1,8 @@
 //! The `Raft` service: receives Raft messages from peers.
 
 use cluster::ClusterError;
+use cluster::net::Eviction;
+use consensus::ConsensusError;
 use tonic::{Request, Response};
 use types::ErrorKind;
 use wire::peer::raft_server::Raft;
@@ -23,7 +25,11 @@ impl Raft for RaftService {
         if let Err(refusal) = member.peers.admit(caller, message.stamp.as_ref()).await {
             return Ok(Response::new(peer::RaftReply { stamp: Some(refusal), ..Default::default() }));
         }
-        let payload = member.state.consensus.serve(message.payload).await.map_err(ClusterError::from)?;
+        let served = member.state.consensus.serve(message.payload).await;
+        if matches!(served, Err(ConsensusError::Expelled)) {
+            member.peers.processes.evict(Eviction::Diverged);
+        }
+        let payload = served.map_err(ClusterError::from)?;
         Ok(Response::new(peer::RaftReply { payload, stamp: Some(member.peers.processes.stamp(caller)) }))
     }
 }

@@ -10,7 +10,8 @@
 //! which also corrects false accusations by a faulty leader. Samples are kept in memory only; if the leader has lost
 //! its own, it repeats the range.
 //!
-//! Nothing is repaired automatically: an administrator replaces the node.
+//! Nothing is repaired automatically. The leader stops a node that is outvoted, or whose log has another history, and an
+//! administrator replaces it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,7 +26,8 @@ use runtime::blocking;
 use types::{ConsistencyCheck, Divergence, NodeId, Operation};
 use wire::v1;
 
-use crate::net::Survey;
+use crate::gc::hold_for_diverged;
+use crate::net::{Eviction, Peers, Survey};
 use crate::time::Stopwatch;
 use crate::{ClusterError, ReplicatedState};
 
@@ -97,9 +99,17 @@ impl LeaderState {
     }
 }
 
+/// The evaluation of a check.
+struct Verdict {
+    next: ConsistencyCheck,
+    /// See [`wrong_nodes`].
+    wrong: Vec<NodeId>,
+}
+
 /// The task that samples the local state and, on the leader, runs the checks.
 pub struct ConsistencyChecker {
     state: ReplicatedState,
+    peers: Peers,
     survey: Survey,
     samples: Arc<StateSamples>,
     leader: LeaderState,
@@ -110,6 +120,10 @@ impl Task for ConsistencyChecker {
 
     async fn step(&mut self, clock: &Clock) -> Result<Duration, ClusterError> {
         let consensus = &self.state.consensus;
+        for node in consensus.take_diverged().await {
+            hold_for_diverged(&self.state, node).await?;
+            consensus.expel(node).await;
+        }
         if let Some(compared) = consensus.take_pending_check() {
             let samples = Arc::clone(&self.samples);
             blocking(move || samples.record(compared)).await;
@@ -126,8 +140,8 @@ impl Task for ConsistencyChecker {
 
 impl ConsistencyChecker {
     /// Creates the task, which publishes its samples in `samples`.
-    pub fn new(state: ReplicatedState, survey: Survey, samples: Arc<StateSamples>) -> Self {
-        Self { state, survey, samples, leader: LeaderState::default() }
+    pub fn new(state: ReplicatedState, peers: Peers, survey: Survey, samples: Arc<StateSamples>) -> Self {
+        Self { state, peers, survey, samples, leader: LeaderState::default() }
     }
 
     /// Evaluates the previous check and proposes the next.
@@ -136,7 +150,7 @@ impl ConsistencyChecker {
         let (last, groups) = self.state.read(read).await?;
         let replica_nodes = groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect();
         let known = last.check.suspects.clone();
-        let next = self.next_check(last, &replica_nodes).await?;
+        let Verdict { next, wrong } = self.next_check(last, &replica_nodes).await?;
         for (node, found) in &next.suspects {
             if known.get(node).is_none_or(|known| known.is_outvoted != found.is_outvoted) {
                 tracing::error!(%node, found.is_outvoted, "the state of a node has diverged; see `holdfast status`");
@@ -144,7 +158,12 @@ impl ConsistencyChecker {
         }
         let is_outvoted = next.suspects.get(&self.state.node).is_some_and(|found| found.is_outvoted);
         self.state.propose(Operation::CheckConsistency(next)).await?;
-        if self.leader.should_transfer(is_outvoted) {
+        for node in wrong.iter().filter(|node| **node != self.state.node) {
+            self.state.consensus.expel(*node).await;
+        }
+        if wrong.contains(&self.state.node) {
+            self.peers.processes.evict(Eviction::Diverged);
+        } else if self.leader.should_transfer(is_outvoted) {
             tracing::info!("local state has diverged from the majority; transferring leadership");
             self.state.consensus.transfer_leadership(TRANSFER_TIMEOUT).await?;
         }
@@ -155,17 +174,19 @@ impl ConsistencyChecker {
         &self,
         last: LastConsistencyCheck,
         replica_nodes: &BTreeSet<NodeId>,
-    ) -> Result<ConsistencyCheck, ClusterError> {
+    ) -> Result<Verdict, ClusterError> {
         let (newest, from, at_end) = {
             let inner = self.samples.0.lock();
             (inner.samples.back().cloned(), inner.next.clone(), inner.at_end)
         };
         // After a restart or a Raft snapshot install there is no local sample, so the range is repeated.
-        let Some(newest) = newest.filter(|newest| newest.index == last.index) else { return Ok(last.check) };
+        let Some(newest) = newest.filter(|newest| newest.index == last.index) else {
+            return Ok(Verdict { next: last.check, wrong: Vec::new() });
+        };
         let nodes = self.survey.nodes().await?;
-        let suspects =
-            evaluate(&last.check.suspects, &samples_at(&nodes, newest.index), replica_nodes, u8::from(at_end));
-        Ok(ConsistencyCheck { from, suspects })
+        let samples = samples_at(&nodes, newest.index);
+        let suspects = evaluate(&last.check.suspects, &samples, replica_nodes, u8::from(at_end));
+        Ok(Verdict { next: ConsistencyCheck { from, suspects }, wrong: wrong_nodes(&samples) })
     }
 }
 
@@ -190,6 +211,13 @@ fn samples_at(nodes: &[v1::NodeStatus], index: u64) -> BTreeMap<NodeId, &v1::Sta
 fn majority<'a>(samples: &BTreeMap<NodeId, &'a v1::StateSample>) -> Option<&'a v1::StateSample> {
     let votes = |sample: &v1::StateSample| samples.values().filter(|other| **other == sample).count();
     samples.values().copied().find(|sample| !sample.rows.is_empty() && votes(sample) * 2 > samples.len())
+}
+
+/// Returns the nodes that have read something else than the majority. One that could not read its state repairs itself.
+fn wrong_nodes(samples: &BTreeMap<NodeId, &v1::StateSample>) -> Vec<NodeId> {
+    let Some(correct) = majority(samples) else { return Vec::new() };
+    let wrong = samples.iter().filter(|(_, sample)| !sample.rows.is_empty() && **sample != correct);
+    wrong.map(|(node, _)| *node).collect()
 }
 
 /// Returns the divergent nodes after a check. `passes` is 1 if the scan has just ended; it counts for nodes that
