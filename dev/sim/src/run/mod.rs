@@ -31,6 +31,8 @@ const BURST_BEFORE: Duration = Duration::from_millis(700);
 const BURST_AFTER: Duration = Duration::from_millis(300);
 /// How many times longer workloads pause between bursts.
 const CALM_FACTOR: u32 = 5;
+/// Part of the error of a node that was refused in favour of its twin.
+const DUPLICATE: &str = "another process is running as this node";
 
 /// A formed cluster, on which workloads and faults act. Clones share it.
 #[derive(Clone)]
@@ -255,6 +257,12 @@ impl Run {
             match self.nodes.failure(node) {
                 // The cluster may refuse it in favour of its twin.
                 Some(_) if self.twin_of(node).is_some() => {}
+                // It was still shutting down when its twin was deleted. The runbook says to start it.
+                Some(failure)
+                    if failure.message.contains(DUPLICATE) && self.nodes.started(node) < self.reverted_at() =>
+                {
+                    self.nodes.start(node)
+                }
                 Some(failure) if !self.drive(node).has_failed_since(self.nodes.started(node)) => return Err(failure),
                 Some(_) if !self.shared.claimed.borrow().contains(&node) => self.reboot(node),
                 _ => {}

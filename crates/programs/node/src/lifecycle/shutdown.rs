@@ -131,7 +131,8 @@ async fn drain_requests(daemon: &Daemon, progress: &Progress) {
 }
 
 async fn transfer_leadership(member: &Member, progress: &Progress) {
-    if !member.state.consensus.is_leader() {
+    // An evicted process sends no Raft messages, and does not learn that it has been deposed.
+    if !member.state.consensus.is_leader() || member.peers.processes.eviction().is_some() {
         return;
     }
     let transferred = member.state.consensus.transfer_leadership(progress.at_most(TRANSFER_TIMEOUT)).await;

@@ -236,7 +236,7 @@ impl Processes {
     }
 
     /// Returns why this process must end, if it must. It then neither sends nor accepts Raft messages.
-    pub(super) fn eviction(&self) -> Option<&Eviction> {
+    pub fn eviction(&self) -> Option<&Eviction> {
         self.eviction.get()
     }
 

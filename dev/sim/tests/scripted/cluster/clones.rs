@@ -171,3 +171,22 @@ fn reverted_voter_of_two_nodes_leaves_the_newer_metadata_to_the_other() {
         assert_stored(&cluster.cli(1), "late");
     });
 }
+
+/// An administrator who removes the clone must not find the original still running, only for it to exit afterwards.
+#[test]
+fn replaced_leader_exits_without_waiting_for_a_successor() {
+    simulate(|| {
+        let mut cluster = Cluster::prepare(4).unwrap();
+        start(&mut cluster, &[1, 2, 3]);
+        form(&cluster);
+        until_healthy(&cluster.cli(1), &["n1", "n2", "n3"]);
+        cluster.node(CLONE).reconfigure("name = \"n4\"", "name = \"n1\"").unwrap();
+        cluster.node(1).pause();
+        copy_disks(&cluster, 1, CLONE);
+        start(&mut cluster, &[CLONE]);
+        wait_for("a leader", DEADLINE, || cluster.cli(CLONE).try_ok("fs ls /")).unwrap();
+        cluster.node(1).resume();
+        wait_for_refusal(&mut cluster, 1, DUPLICATE);
+        assert!(!cluster.node(1).log().contains("failed to transfer leadership"));
+    });
+}
