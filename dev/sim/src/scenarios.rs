@@ -72,7 +72,7 @@ pub(crate) fn content(world: &World, file: u64) -> Vec<u8> {
     bytes
 }
 
-fn write_files(world: &World, nodes: &Nodes, index: usize, files: Range<u64>) -> Result<(), Failure> {
+pub(crate) fn write_files(world: &World, nodes: &Nodes, index: usize, files: Range<u64>) -> Result<(), Failure> {
     let world = world.clone();
     nodes.call(index, move |client| async move {
         let session = client.open_session("store").await?;

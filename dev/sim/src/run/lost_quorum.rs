@@ -74,7 +74,7 @@ async fn store_file(world: &World, client: &Client, file: u64) -> Result<Ids, Cl
 }
 
 /// Joins a former member as a new node, with its volume.
-fn join_again(run: &Run, survivor: usize, node: usize) -> Result<(), Failure> {
+pub(super) fn join_again(run: &Run, survivor: usize, node: usize) -> Result<(), Failure> {
     run.drive(node).erase(DATA);
     run.nodes.start(node);
     let tokens = run.nodes.call(survivor, |client| async move { client.create_tokens(1).await })?;

@@ -5,6 +5,7 @@
 
 mod all_nodes;
 mod one_node;
+mod staggered;
 
 use std::time::Duration;
 
@@ -39,9 +40,12 @@ struct Load {
 /// A checker has found a broken promise, or a process has panicked.
 pub fn images(world: &World, bug: Option<Bug>) -> Result<(), Failure> {
     let seed = world.seed("images");
-    // This loses changes by design, so it cannot share a run with the workloads.
+    // These two lose changes by design, so they cannot share a run with the workloads.
     if seed.below(4) == 0 {
         return all_nodes::run(&form(world, Nodes::prepare(world, pick(&seed, &[1, 1, 3]), SHORT_LEASE), bug)?);
+    }
+    if world.seed("staggered images").below(3) == 1 {
+        return staggered::run(&form(world, Nodes::prepare(world, pick(&seed, &[2, 3, 3]), SHORT_LEASE), bug)?);
     }
     let mut load = Load::start(world, &seed, bug)?;
     for _ in 0..pick(&seed, &[1, 1, 2]) {
