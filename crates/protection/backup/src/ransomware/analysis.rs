@@ -1,10 +1,9 @@
 //! Decides which replaced files were encrypted, and which snapshot precedes that.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
-use control::StateError;
+use control::{CancelOnDrop, StateError};
 use namespace::{Failure, View};
 use parking_lot::Mutex;
 use types::{Lin, Snapshot, SnapshotId};
@@ -59,23 +58,22 @@ impl Analyst {
         mut reads_left: usize,
     ) -> Result<Comparison, StateError> {
         let view = view.clone();
+        let cancel = CancelOnDrop::default();
+        let stop = cancel.0.clone();
         let compare = move || {
             let newer = to.map_or_else(|| Ok(view.clone()), |to| view.at(to))?;
-            Ok::<_, Failure>((view.at(base)?, newer, changes::replacements(&view, base, to)?))
+            Ok::<_, Failure>((view.at(base)?, newer, changes::replacements(&view, base, to, &stop)?))
         };
-        let (older, newer, Comparison { mut replaced, mut unexamined }) = runtime::blocking(compare).await?;
+        let (older, newer, Comparison { replaced, mut unexamined }) = runtime::blocking(compare).await?;
         if replaced.len() < wanted {
             return Ok(Comparison { replaced: Vec::new(), unexamined });
         }
         if self.cache.0.lock().len() > CACHED_PROFILES_MAX {
             self.cache.0.lock().clear();
         }
-        // Spreads the reads over all directories and writers.
-        replaced
-            .sort_by_cached_key(|replacement| BuildHasherDefault::<DefaultHasher>::new().hash_one(replacement.file));
         let mut encrypted = Vec::new();
         for replacement in replaced {
-            let Replacement { original, file, before, after, is_signature_suspect } = replacement;
+            let Replacement { original, file, before, after, is_signature_suspect, .. } = replacement;
             let Some(after) = self.profile(&newer, file, after, &mut reads_left).await? else {
                 unexamined.push(file);
                 continue;

@@ -1,53 +1,53 @@
 //! Finds in the file audit who has put ciphertext in the place of a file.
 //!
 //! The writer of the bytes need not be that person: anyone can rename a colleague's random-looking file over a document.
+//! Nor need the last writer be: the audit does not say which write brought the ciphertext.
 //! Where the events fit two stories, everyone involved is named, and nobody is a suspect.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use namespace::{Failure, View};
-use types::{Actor, FileAction, FileEvent, FileEventFilter, Lin, Revision, SnapshotId};
+use types::{Actor, FileAction, FileAuditGap, FileEvent, FileEventFilter, Lin, Protocol, Revision};
 
 use super::changes::Replacement;
 
-/// Events per read, and the reads per search.
+/// Events per read.
 const PAGE_EVENTS: usize = 1000;
-const PAGES_MAX: usize = 1000;
+/// The most people who are named for one file.
+const INVOLVED_MAX: usize = 4;
 
-/// Who has last taken each step of a [`Replacement`].
+/// Who has taken each step of a [`Replacement`].
 #[derive(Clone, Default)]
 pub struct Roles {
+    /// The last revision at which the old data is known to have been in place.
+    intact: Revision,
     /// Whether the file was overwritten, so that only its writers matter.
     is_in_place: bool,
     creator: Option<Actor>,
-    /// Who wrote the new data.
-    writer: Option<Actor>,
-    /// Who rewrote it afterwards. That is usually a defragmentation, but can change the data. At most two are kept.
-    rewriters: Vec<Actor>,
-    /// Who gave the new file its name.
+    /// Who wrote or rewrote the file under its last name, or may have during a gap in the audit.
+    writers: Vec<Actor>,
+    /// Who did so before it got that name.
+    earlier_writers: Vec<Actor>,
+    /// Who gave the new file its last name.
     namer: Option<Actor>,
-    /// Who removed the old file, or a later version under its name.
+    /// Who last removed the old file, or a later version under its name.
     remover: Option<Actor>,
-    /// Whether the data was written after the removal, and nobody else has renamed the file since.
-    is_written_last: bool,
 }
 
-fn is_same(one: &Option<Actor>, other: &Option<Actor>) -> bool {
-    one.as_ref().map(Actor::identity) == other.as_ref().map(Actor::identity)
+/// Adds an actor to a list of different people. What the cluster restores is never an attack.
+fn involve(actors: &mut Vec<Actor>, actor: &Actor) {
+    let is_client = !matches!(actor.origin.protocol, Protocol::Internal | Protocol::Undo);
+    if is_client && actors.len() < INVOLVED_MAX && actors.iter().all(|known| known.identity() != actor.identity()) {
+        actors.push(actor.clone());
+    }
 }
 
 impl Roles {
     /// Takes an event of the new file. Events arrive newest first.
     fn note(&mut self, action: FileAction, actor: &Actor) {
-        if self.writer.is_none() {
-            if matches!(action, FileAction::Write | FileAction::Create) {
-                self.writer = Some(actor.clone());
-                let is_named_by_other = self.namer.is_some() && !is_same(&self.namer, &self.writer);
-                self.is_written_last = self.remover.is_none() && !is_named_by_other;
-            } else if action == FileAction::Rewrite && self.rewriters.len() < 2 && !self.rewriters.contains(actor) {
-                self.rewriters.push(actor.clone());
-            }
+        if matches!(action, FileAction::Write | FileAction::Rewrite) {
+            involve(if self.namer.is_some() { &mut self.earlier_writers } else { &mut self.writers }, actor);
         }
         let names = matches!(action, FileAction::Create | FileAction::Link | FileAction::Rename | FileAction::Exchange);
         if names && !self.is_in_place {
@@ -58,31 +58,23 @@ impl Roles {
         }
     }
 
-    fn is_complete(&self) -> bool {
-        self.writer.is_some() && (self.is_in_place || (self.creator.is_some() && self.remover.is_some()))
-    }
-
-    /// Returns who is responsible, or else everyone who may be.
-    pub fn responsible(self) -> Vec<Actor> {
-        let is_written_by_creator = is_same(&self.writer, &self.creator);
-        let has_overwritten = self.is_written_last && self.creator.is_some() && !is_written_by_creator;
-        let actors = if self.is_in_place || has_overwritten {
-            vec![self.writer]
-        } else if self.namer.is_none() || self.remover.is_none() {
-            // Events are missing, and those that are left may be a bystander's.
-            return Vec::new();
-        } else if is_written_by_creator && is_same(&self.namer, &self.remover) {
-            vec![self.namer]
-        } else {
-            vec![self.namer, self.remover, self.writer]
-        };
-        let mut distinct: Vec<Actor> = Vec::new();
-        for actor in actors.into_iter().flatten().chain(self.rewriters) {
-            if distinct.iter().all(|known| known.identity() != actor.identity()) {
-                distinct.push(actor);
-            }
+    /// Returns who is responsible, or else those who may be.
+    pub fn responsible(mut self) -> Vec<Actor> {
+        if self.is_in_place {
+            return self.writers;
         }
-        distinct
+        // Without these, events are missing, and those that are left may be a bystander's.
+        let (Some(namer), Some(remover)) = (self.namer, self.remover) else { return Vec::new() };
+        // Whoever puts another's file in the place of a document answers for what its creator has written in it.
+        if namer.identity() == remover.identity()
+            && let Some(creator) = self.creator.take()
+        {
+            self.earlier_writers.retain(|writer| writer.identity() != creator.identity());
+        }
+        for actor in [namer, remover].into_iter().chain(self.creator).chain(self.earlier_writers) {
+            involve(&mut self.writers, &actor);
+        }
+        self.writers
     }
 }
 
@@ -101,7 +93,9 @@ impl Search {
     fn note(&mut self, event: &FileEvent) {
         let exchanged = event.displaced.filter(|_| event.action == FileAction::Exchange);
         for file in exchanged.into_iter().chain([event.lin]) {
-            self.roles.entry(file).and_modify(|roles| roles.note(event.action, &event.actor));
+            if let Some(roles) = self.roles.get_mut(&file).filter(|roles| roles.intact < event.revision) {
+                roles.note(event.action, &event.actor);
+            }
         }
         let loses_name = matches!(event.action, FileAction::Delete | FileAction::Rename | FileAction::Exchange);
         let left = loses_name.then_some((event.lin, &event.place));
@@ -117,39 +111,46 @@ impl Search {
     }
 }
 
-/// Reads the events after the snapshot `base`, up to the revision `last`. Returns the roles by the file that has the new data.
-pub fn roles(
-    view: &View,
-    replaced: &[Replacement],
-    base: SnapshotId,
-    last: Revision,
-) -> Result<BTreeMap<Lin, Roles>, Failure> {
-    let older = view.at(base)?;
-    let after = older.revision();
+/// Reads the events since the files were intact, up to the revision `last`. Returns the roles by the file that has the new
+/// data, except where everyone's events are missing.
+pub fn roles(view: &View, replaced: &[Replacement], last: Revision) -> Result<BTreeMap<Lin, Roles>, Failure> {
+    let gaps = view.file_audit_gaps(Revision::default())?;
     let mut search = Search::default();
-    for &Replacement { original, file, .. } in replaced {
-        search.roles.insert(file, Roles { is_in_place: original == file, ..Roles::default() });
+    for &Replacement { original, file, base, .. } in replaced {
+        let older = view.at(base)?;
+        let Some(writers) = unrecorded_writers(&older, original, &gaps)? else { continue };
+        let roles = Roles { intact: older.revision(), is_in_place: original == file, writers, ..Roles::default() };
+        search.roles.insert(file, roles);
         if original != file {
             search.by_original.insert(original, file);
             let names = older.links(original)?.into_iter();
             search.by_name.extend(names.map(|(parent, name)| ((parent, name.to_bytes()), file)));
         }
     }
-    // An attacker who floods the audit loses his own events, which must not make an earlier writer the last.
-    let gaps = view.file_audit_gaps(after)?;
-    let is_reliable = |event: &&FileEvent| {
-        event.revision > after && !gaps.iter().any(|gap| event.revision <= gap.until && gap.concerns(&event.place.path))
-    };
+    let Some(after) = search.roles.values().map(|roles| roles.intact).min() else { return Ok(search.roles) };
     let mut before = Some(last.next());
-    for _ in 0..PAGES_MAX {
-        if search.roles.values().all(Roles::is_complete) || before.is_none_or(|before| before <= after) {
-            break;
-        }
+    while before > Some(after) {
         let page = view.file_events(&FileEventFilter::default(), before, PAGE_EVENTS)?;
-        page.events.iter().filter(is_reliable).for_each(|event| search.note(event));
+        page.events.iter().filter(|event| event.revision > after).for_each(|event| search.note(event));
         before = page.next;
     }
     Ok(search.roles)
+}
+
+/// Returns who may have changed a file since the snapshot `older` without an event, or `None` if anyone may have. An attacker
+/// who floods the audit loses his own events, which must not leave another writer as the only one.
+fn unrecorded_writers(older: &View, file: Lin, gaps: &[FileAuditGap]) -> Result<Option<Vec<Actor>>, Failure> {
+    let mut writers = Vec::new();
+    for gap in gaps.iter().filter(|gap| gap.until > older.revision()) {
+        let Some(actor) = &gap.actor else { return Ok(None) };
+        for (parent, name) in older.links(file)? {
+            let directory = older.directory_path(parent)?.unwrap_or_default();
+            if gap.concerns(&[directory.strip_suffix(b"/").unwrap_or(&directory), b"/", name.as_bytes()].concat()) {
+                involve(&mut writers, actor);
+            }
+        }
+    }
+    Ok(Some(writers))
 }
 
 #[cfg(test)]
@@ -173,9 +174,12 @@ mod tests {
             let lin = if action == FileAction::Create { file } else { names.remove(words[2]).unwrap() };
             let displaced = if action == FileAction::Delete { None } else { names.insert(words[words.len() - 1], lin) };
             events.push(FileEvent {
-                revision: Revision::default(),
+                revision: Revision(1),
                 at: Timestamp::default(),
-                actor: Actor { principal: Some(Principal::Client(words[0].to_owned())), origin: Origin::INTERNAL },
+                actor: Actor {
+                    principal: Some(Principal::Client(words[0].to_owned())),
+                    origin: Origin { protocol: Protocol::Native, ..Origin::INTERNAL },
+                },
                 action,
                 lin,
                 kind: FileKind::File,
@@ -198,14 +202,11 @@ mod tests {
     #[test]
     fn whoever_replaces_the_document_is_responsible() {
         for script in [
-            "ann write doc; bob write doc; ann rename doc other",
+            "bob write doc; ann rename doc other",
             "bob rewrite doc",
             "bob create doc.locked; bob delete doc",
             "ann create random; bob rename random doc",
-            "ann create random; bob rename random doc; ann write doc",
             "ann create random; bob delete doc; bob rename random doc.locked",
-            "ann create doc; bob write doc",
-            "ann create doc; bob write doc; bob rename doc doc.locked",
             "ann create doc; bob create doc.locked; bob delete doc",
         ] {
             assert_eq!(responsible(script), "bob", "{script}");
@@ -220,6 +221,10 @@ mod tests {
             "ann create new; bob write new; ann rename new doc",
             "bob create doc; ann rename doc doc.broken",
             "ann write doc; bob rewrite doc",
+            "bob write doc; ann write doc",
+            "ann create random; bob rename random doc; ann write doc",
+            "ann create doc; bob write doc",
+            "ann create doc; bob write doc; bob rename doc doc.locked",
         ] {
             assert!(["ann bob", "bob ann"].contains(&responsible(script).as_str()), "{script}");
         }

@@ -1,18 +1,19 @@
 //! Finds, in the change index, the files whose data has been replaced since a snapshot. Reads only metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use bytes::Bytes;
 use control::optional;
 use namespace::{ChangeFlags, Failure, View};
+use runtime::Shutdown;
 use types::{FileKind, Lin, Name, SnapshotId};
 
 use super::sample::Sample;
 use super::signature::{OVERHEAD_MAX, SAMPLE_LENGTH_MIN, has_length_of_ciphertext};
 
-/// Change index rows per read, and the reads per comparison.
+/// Change index rows per read.
 const PAGE_ROWS: usize = 4096;
-const PAGES_MAX: usize = 256;
 /// The most files of each kind that a comparison remembers.
 const FILES_MAX: usize = 100_000;
 /// How much the overhead varies among files: one block of padding.
@@ -27,6 +28,8 @@ const ARCHIVE_SUFFIXES: [&[u8]; 2] = [b".7z", b".zip"];
 /// Data that has taken the place of other data.
 #[derive(Clone, Debug)]
 pub struct Replacement {
+    /// The snapshot that has the old data.
+    pub base: SnapshotId,
     /// The file that had the old data.
     pub original: Lin,
     /// The file that has the new data; the same one if it was overwritten.
@@ -52,48 +55,118 @@ struct Entry {
     lin: Lin,
 }
 
-/// Returns the replacements between `base` and `to`, or else the head, that may be encryptions.
-pub fn replacements(view: &View, base: SnapshotId, to: Option<SnapshotId>) -> Result<Comparison, Failure> {
+/// Keeps up to [`FILES_MAX`] files, in equal numbers from each owner. A user's decoys thus displace only that user's files, and
+/// of those only a random part.
+struct FairSample<T> {
+    files: Vec<Sampled<T>>,
+}
+
+struct Sampled<T> {
+    owner: u32,
+    hash: u64,
+    /// The position among the owner's files, once they are sorted.
+    rank: usize,
+    value: T,
+}
+
+impl<T> FairSample<T> {
+    const fn new() -> Self {
+        Self { files: Vec::new() }
+    }
+
+    fn add(&mut self, owner: u32, lin: Lin, value: T) {
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(lin);
+        self.files.push(Sampled { owner, hash, rank: 0, value });
+        if self.files.len() == FILES_MAX + FILES_MAX / 4 {
+            self.trim();
+        }
+    }
+
+    fn trim(&mut self) {
+        self.files.sort_unstable_by_key(|file| (file.owner, file.hash));
+        self.files.dedup_by_key(|file| file.hash);
+        for owned in self.files.chunk_by_mut(|one, next| one.owner == next.owner) {
+            owned.iter_mut().enumerate().for_each(|(rank, file)| file.rank = rank);
+        }
+        self.files.sort_unstable_by_key(|file| (file.rank, file.hash));
+        self.files.truncate(FILES_MAX);
+    }
+
+    /// Returns the files of the owners in turn, so that any prefix is a fair sample too.
+    fn finish(mut self) -> Vec<T> {
+        self.trim();
+        self.files.into_iter().map(|file| file.value).collect()
+    }
+}
+
+/// Returns the replacements between `base` and `to`, or else the head, that may be encryptions, in the order in which to
+/// examine them. The result is incomplete if `stop` is cancelled.
+pub fn replacements(
+    view: &View,
+    base: SnapshotId,
+    to: Option<SnapshotId>,
+    stop: &Shutdown,
+) -> Result<Comparison, Failure> {
     let older = view.at(base)?;
     let newer = to.map_or_else(|| Ok(view.clone()), |to| view.at(to))?;
-    let mut found = Vec::new();
-    let mut created = Vec::new();
-    let mut removed = Vec::new();
-    let mut cursor = None;
-    for _ in 0..PAGES_MAX {
-        let page = match to {
-            Some(to) => view.changed_since(Some(base), to, cursor, PAGE_ROWS)?,
-            None => view.changed_after(base, cursor, PAGE_ROWS)?,
-        };
-        for change in page.changes {
-            if change.flags.contains(ChangeFlags::CREATED) {
-                created.push(change.lin);
-            } else if change.flags.contains(ChangeFlags::REMOVED) {
-                removed.push(change.lin);
-            } else if change.flags.contains(ChangeFlags::CONTENT) && found.len() < FILES_MAX {
-                found.extend(replacement(&older, change.lin, &newer, change.lin)?);
-            }
+    let diff = Diff { view, base, to, stop };
+    let mut found = FairSample::new();
+    let mut compare = |original: Lin, file: Lin| -> Result<(), Failure> {
+        if let Some(replacement) = replacement(base, &older, original, &newer, file)? {
+            found.add(older.attributes(original)?.uid, original, replacement);
         }
-        cursor = page.next;
-        if cursor.is_none() {
-            break;
-        }
-    }
-    let mut removed = by_directory(&older, removed, |_| true)?;
-    let is_full = |files: &BTreeMap<Lin, Vec<Entry>>| files.values().map(Vec::len).sum::<usize>() == FILES_MAX;
-    let mut is_partial = cursor.is_some() || found.len() == FILES_MAX || is_full(&removed);
+        Ok(())
+    };
+    let mut removed = FairSample::new();
+    diff.for_each(|lin, flags| match flags {
+        _ if flags.contains(ChangeFlags::CREATED) => Ok(()),
+        _ if flags.contains(ChangeFlags::REMOVED) => add_entry(&mut removed, &older, lin, |_| true),
+        _ if flags.contains(ChangeFlags::CONTENT) => compare(lin, lin),
+        _ => Ok(()),
+    })?;
+    let mut removed = by_directory(removed);
+    let mut created = FairSample::new();
     if !removed.is_empty() {
-        let mut created = BTreeSet::from_iter(created);
-        created.extend(successors(&newer, &removed)?);
-        let created = by_directory(&newer, created, |directory| removed.contains_key(&directory))?;
-        is_partial |= is_full(&created);
-        for (directory, created) in created {
-            for (original, file) in pair(removed.remove(&directory).unwrap_or_default(), created) {
-                found.extend(replacement(&older, original, &newer, file)?);
+        let mut add = |lin: Lin| add_entry(&mut created, &newer, lin, |directory| removed.contains_key(&directory));
+        diff.for_each(|lin, flags| if flags.contains(ChangeFlags::CREATED) { add(lin) } else { Ok(()) })?;
+        successors(&newer, &removed)?.into_iter().try_for_each(add)?;
+    }
+    let created = by_directory(created);
+    let is_full = |files: &BTreeMap<Lin, Vec<Entry>>| files.values().map(Vec::len).sum::<usize>() == FILES_MAX;
+    let has_unpaired = is_full(&removed) || is_full(&created);
+    for (directory, created) in created {
+        for (original, file) in pair(removed.remove(&directory).unwrap_or_default(), created) {
+            compare(original, file)?;
+        }
+    }
+    let replaced = found.finish();
+    let is_partial = has_unpaired || replaced.len() == FILES_MAX;
+    Ok(Comparison { replaced, unexamined: Vec::from_iter(is_partial.then_some(Lin::ROOT)) })
+}
+
+/// The inodes that differ between `base` and `to`, or else the head.
+struct Diff<'a> {
+    view: &'a View,
+    base: SnapshotId,
+    to: Option<SnapshotId>,
+    stop: &'a Shutdown,
+}
+
+impl Diff<'_> {
+    fn for_each(&self, mut visit: impl FnMut(Lin, ChangeFlags) -> Result<(), Failure>) -> Result<(), Failure> {
+        let mut cursor = None;
+        loop {
+            let page = match self.to {
+                Some(to) => self.view.changed_since(Some(self.base), to, cursor, PAGE_ROWS)?,
+                None => self.view.changed_after(self.base, cursor, PAGE_ROWS)?,
+            };
+            page.changes.into_iter().try_for_each(|change| visit(change.lin, change.flags))?;
+            cursor = page.next;
+            if cursor.is_none() || self.stop.is_cancelled() {
+                return Ok(());
             }
         }
     }
-    Ok(Comparison { replaced: found, unexamined: Vec::from_iter(is_partial.then_some(Lin::ROOT)) })
 }
 
 /// Returns the files that now have the names of removed ones. They need not be new: a rename may have put them there.
@@ -107,37 +180,46 @@ fn successors(newer: &View, removed: &BTreeMap<Lin, Vec<Entry>>) -> Result<Vec<L
     Ok(found)
 }
 
-fn replacement(older: &View, original: Lin, newer: &View, file: Lin) -> Result<Option<Replacement>, Failure> {
+fn replacement(
+    base: SnapshotId,
+    older: &View,
+    original: Lin,
+    newer: &View,
+    file: Lin,
+) -> Result<Option<Replacement>, Failure> {
     let Some(after) = Sample::of(newer, file)? else { return Ok(None) };
     if matches!(after, Sample::Known(profile) if !profile.without_signature().may_be_ciphertext()) {
         return Ok(None);
     }
     let Some(before) = Sample::of(older, original)?.filter(|before| *before != after) else { return Ok(None) };
     let is_signature_suspect = has_length_of_ciphertext(older.attributes(original)?.size, newer.attributes(file)?.size);
-    Ok(Some(Replacement { original, file, before, after, is_signature_suspect }))
+    Ok(Some(Replacement { base, original, file, before, after, is_signature_suspect }))
 }
 
-fn by_directory(
+/// Adds a file with the first of its directories that is wanted, unless it is too short to judge.
+fn add_entry(
+    entries: &mut FairSample<(Lin, Entry)>,
     view: &View,
-    lins: impl IntoIterator<Item = Lin>,
+    lin: Lin,
     is_wanted: impl Fn(Lin) -> bool,
-) -> Result<BTreeMap<Lin, Vec<Entry>>, Failure> {
-    let mut directories = BTreeMap::<_, Vec<_>>::new();
-    let mut count = 0;
-    for lin in lins {
-        let attributes = view.attributes(lin)?;
-        if attributes.kind != FileKind::File || attributes.size < SAMPLE_LENGTH_MIN as u64 {
-            continue;
-        }
-        if let Some((directory, name)) = view.links(lin)?.into_iter().find(|(directory, _)| is_wanted(*directory)) {
-            directories.entry(directory).or_default().push(Entry { name: name.to_bytes(), size: attributes.size, lin });
-            count += 1;
-        }
-        if count == FILES_MAX {
-            break;
-        }
+) -> Result<(), Failure> {
+    let attributes = view.attributes(lin)?;
+    if attributes.kind == FileKind::File
+        && attributes.size >= SAMPLE_LENGTH_MIN as u64
+        && let Some((directory, name)) = view.links(lin)?.into_iter().find(|(directory, _)| is_wanted(*directory))
+    {
+        entries.add(attributes.uid, lin, (directory, Entry { name: name.to_bytes(), size: attributes.size, lin }));
     }
-    Ok(directories)
+    Ok(())
+}
+
+/// Lists the files of each directory, oldest first.
+fn by_directory(entries: FairSample<(Lin, Entry)>) -> BTreeMap<Lin, Vec<Entry>> {
+    let mut entries = entries.finish();
+    entries.sort_unstable_by_key(|(_, entry)| entry.lin);
+    let mut directories = BTreeMap::<_, Vec<_>>::new();
+    entries.into_iter().for_each(|(directory, entry)| directories.entry(directory).or_default().push(entry));
+    directories
 }
 
 /// Pairs the removed files of a directory with the created ones that replace them: by name, by name without its extension, or
@@ -222,6 +304,19 @@ mod tests {
         let removed = [("a.txt", 9000), ("b.txt", 9000), ("c.log", 9000), ("d", 9000)];
         let created = [("b.txt", 600), ("a.txt.id-7.locked", 700), ("c.log.1.br", 9000), ("dog", 800)];
         assert_eq!(paired(&removed, &created), [(1, 0), (0, 1)]);
+    }
+
+    #[test]
+    fn decoys_hide_no_files_of_others_and_few_of_their_owner() {
+        let mut sample = FairSample::new();
+        let mut lins = (1..).map(Lin);
+        for (owner, kind, count) in [(1, "decoy", FILES_MAX * 13 / 10), (1, "own", 100), (2, "other", 20)] {
+            lins.by_ref().take(count).for_each(|lin| sample.add(owner, lin, kind));
+        }
+        let kept = sample.finish();
+        let count = |first: usize, kind: &str| kept.iter().take(first).filter(|kept| **kept == kind).count();
+        assert_eq!((kept.len(), count(40, "other")), (FILES_MAX, 20));
+        assert!(count(FILES_MAX, "own") > 50);
     }
 
     #[test]

@@ -159,8 +159,13 @@ impl Scene {
         let is_open = self.findings.incident.is_some();
         let mut wanted = if is_open { 1 } else { FILES_MIN };
         let mut found = BTreeMap::<usize, Vec<Replacement>>::new();
+        let mut newest = BTreeMap::new();
         for (index, base) in baselines(&self.snapshots, 1) {
-            let victims = analyst.encrypted(&self.view, base.id, None, wanted).await?;
+            let mut victims = analyst.encrypted(&self.view, base.id, None, wanted).await?;
+            // The newest snapshot that has a file intact clears those who wrote to it before.
+            for victim in &mut victims {
+                *victim = newest.entry(victim.file).or_insert_with(|| victim.clone()).clone();
+            }
             if victims.len() >= wanted {
                 let files = BTreeSet::from_iter(victims.iter().map(|victim| victim.file));
                 found.retain(|_, newer| is_open && newer.iter().any(|victim| !files.contains(&victim.file)));
@@ -181,7 +186,7 @@ impl Scene {
         let Some(&Snapshot { id: clean, .. }) = self.snapshots.get(base) else { return Ok(Vec::new()) };
         let view = self.view.clone();
         let wanted = replaced.to_vec();
-        let mut roles = runtime::blocking(move || attribution::roles(&view, &wanted, clean, last)).await?;
+        let mut roles = runtime::blocking(move || attribution::roles(&view, &wanted, last)).await?;
         let found = self.view.state_time();
         let victim = |&Replacement { file, .. }: &Replacement| {
             let mut involved = roles.remove(&file).map(Roles::responsible).unwrap_or_default();

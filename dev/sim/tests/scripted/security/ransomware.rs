@@ -267,3 +267,28 @@ fn spread_is_reported_and_the_incident_lasts_until_each_file_is_restored_or_acce
         cli.exits(0, "audit").assert_stdout("accept=/moved");
     });
 }
+
+#[test]
+fn user_who_writes_to_encrypted_files_is_not_blocked() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = &cluster.cli(1);
+        let client = cluster.cli_without_cluster();
+        cli.ok("export create finance /finance --block-suspects --no-root-squash");
+        cli.ok("fs mkdir /finance/letters");
+        let bob = Certificate::create(&cluster, "bob", "--role client --export finance");
+        cli.ok("user create ann --role client --export finance --run-as 0:0");
+        let letters = || numbered("pdf", |_| fixture("invoice.pdf")).take(16);
+        put(cli, "fs put", "/finance/letters", letters());
+        cli.ok("snapshot create monday");
+
+        for file in letters() {
+            let append = format!("--context ann fs append /letters/{}", file.name);
+            encrypt_as(&bob, 0, [file.encrypted(4096)].into_iter());
+            client.with_input(b"seen").ok(&append);
+        }
+
+        let alert = alert_with(cli, &["(native) or "]);
+        assert!(alert.contains("client bob") && !alert.contains("Blocked"), "{alert}");
+    });
+}
