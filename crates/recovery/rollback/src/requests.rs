@@ -9,7 +9,7 @@ use runtime::Seed;
 use types::{ErrorKind, Principal, SnapshotId, UseKind, User, UserRole};
 use wire::{ErrorCode, Failure, invalid_setting, v1};
 
-use crate::undo::{ChangedBy, check_audit};
+use crate::undo::{ChangedBy, Gaps};
 use crate::{Rollback, SnapshotRestore};
 
 /// Linux's `PATH_MAX`, which bounds the size of a job's record.
@@ -127,6 +127,6 @@ fn select_changes(
             None => filter.uid = Some(directory.require_uid(user)?),
         }
     }
-    check_audit(view, snapshot, path)?;
+    Gaps::read(view, snapshot, path, &filter, None)?;
     Ok(Some(ChangedBy { filter, description: given.join(" at ") }))
 }

@@ -88,6 +88,14 @@ pub fn for_each_change(
     Ok(())
 }
 
+/// Returns the inodes that an event writes to, or brings into a directory.
+pub fn additions(event: &FileEvent) -> impl Iterator<Item = Lin> {
+    let is_write = event.action == FileAction::Write;
+    effects(event).filter_map(move |Effect { lin, lost, gained }| {
+        (is_write || gained.is_some_and(|to| Some(to.parent) != lost.map(|from| from.parent))).then_some(lin)
+    })
+}
+
 /// Returns whether an undo job, this one or another, has caused the event.
 pub fn is_by_undo(event: &FileEvent) -> bool {
     event.actor.origin.protocol == Protocol::Undo

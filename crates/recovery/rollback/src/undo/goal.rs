@@ -17,6 +17,7 @@ use super::history::{AspectHistory, History, Relocation};
 pub const CHANGED: &str = "someone else has changed it since";
 const ATTRIBUTES_SHARED: &str = "its attributes stay, because no snapshot has them as others had set them";
 pub const DATA_SHARED: &str = "its data stays, because no snapshot has it as others had left it";
+const INCOMPLETE: &str = "someone else has changed it, and the file audit no longer shows whether the user has too";
 pub const INTERLEAVED: &str = "restored only as far back as someone else's last change";
 const NOT_MOVED: &str = "not moved back, because that could expose what someone else has since written in it";
 const NO_VERSION: &str = "no snapshot has an earlier version";
@@ -123,6 +124,7 @@ impl Goal {
             // The snapshot has the file, but someone else has removed or replaced it, so it is only reported.
             goal.reason = Some(CHANGED);
         }
+        goal.reason = history.is_incomplete.then_some(INCOMPLETE).or(goal.reason);
         let is_reversed = |moved: &Relocation| {
             goal.wanted.iter().any(|slot| slot.parent != moved.to.parent && !goal.live_names.contains_key(slot))
         };

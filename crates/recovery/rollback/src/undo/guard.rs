@@ -11,7 +11,7 @@ use namespace::View;
 use types::{Change, ErrorKind, Expected, FileAction, FileKind, Guarded, Lin, Removal, RenameMode, Revision};
 use wire::{ErrorCode, Failure};
 
-use super::events::{Entry, Slot, Temporaries, for_each_change, is_by_undo};
+use super::events::{Entry, Slot, Temporaries, additions, for_each_change, is_by_undo};
 use super::plan::{Edit, Target, metadata_change};
 
 /// The result of checking an [`Edit`] against the live file system.
@@ -32,6 +32,8 @@ pub struct Guard {
     /// The inodes that the undo may still replace, remove or change: those of the plan and those that it has created,
     /// unless a client has changed them since.
     untouched: BTreeSet<Lin>,
+    /// The inodes of the plan that may still move to another directory, because no client has written in them since.
+    movable: BTreeSet<Lin>,
     /// The entries that the undo has created under temporary names, and must still rename or remove. They are taken from
     /// the file audit instead of being looked up by name, because a user could put another inode under such a name.
     pub temporaries: Temporaries,
@@ -39,7 +41,7 @@ pub struct Guard {
 
 impl Guard {
     pub fn new(seen: Revision, untouched: BTreeSet<Lin>) -> Self {
-        Self { seen, untouched, temporaries: Temporaries::default() }
+        Self { seen, movable: untouched.clone(), untouched, temporaries: Temporaries::default() }
     }
 
     /// Reads the events up to the revision of `head`. Fails with `AuditGap` if the file audit has already dropped some
@@ -50,7 +52,14 @@ impl Guard {
             return Err(Failure::new(ErrorKind::Conflict, ErrorCode::AuditGap, message).into());
         }
         let seen = std::mem::replace(&mut self.seen, head.revision());
+        let mut visited = BTreeSet::new();
         for_each_change(head, seen, |event| {
+            let mut filled = Vec::from_iter(additions(event).filter(|_| !is_by_undo(event)));
+            while let Some(lin) = filled.pop() {
+                self.movable.remove(&lin);
+                let parents = optional(head.links(lin))?.unwrap_or_default().into_iter().map(|(parent, _)| parent);
+                filled.extend(parents.filter(|parent| visited.insert(*parent)));
+            }
             self.temporaries.observe(event);
             // A rewrite only defragments the file, so it does not count as a change that must be kept.
             if !is_by_undo(event) && event.action != FileAction::Rewrite {
@@ -89,8 +98,8 @@ impl Guard {
         }
     }
 
-    /// Like [`Self::next`], for a rename. Only the inode that it replaces must be unchanged. Clients may go on writing
-    /// to the renamed file, because the rename loses none of its data.
+    /// Like [`Self::next`], for a rename. The inode that it replaces must be unchanged. Clients may go on writing to the
+    /// renamed one, unless the rename would take their data to another directory.
     fn next_move(&self, head: &View, from: &Entry, to: &Target) -> Result<Next, ClusterError> {
         let occupant = lookup(head, to.slot.parent, &to.slot.name)?;
         if lookup(head, from.slot.parent, &from.slot.name)? != Some(from.lin) {
@@ -100,6 +109,12 @@ impl Guard {
             return Ok(Next::Conflict);
         }
         let mut expected = vec![expect_entry(&from.slot, Some(from.lin)), expect_entry(&to.slot, occupant)];
+        if from.slot.parent != to.slot.parent {
+            if !self.movable.contains(&from.lin) {
+                return Ok(Next::Conflict);
+            }
+            expected.push(expect_unchanged(head, from.lin)?);
+        }
         expected.extend(occupant.map(|lin| expect_unchanged(head, lin)).transpose()?);
         let pair = |slot: &Slot| (slot.parent, slot.name.clone());
         Ok(propose(expected, Change::rename(pair(&from.slot), pair(&to.slot), RenameMode::Replace)))

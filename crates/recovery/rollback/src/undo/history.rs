@@ -13,9 +13,10 @@ use namespace::View;
 use types::{FileAction, FileEvent, FileKind, Lin, Name, Revision, path_components};
 use wire::invalid_setting;
 
+use super::Selection;
 use super::events::{Copied, Effect, Slot, effects, for_each_change, is_by_undo};
 use super::files::Files;
-use super::{Selection, check_gaps};
+use super::gaps::{self, Gaps};
 
 /// The most files that one undo handles, because it keeps a [`History`] of each in memory.
 const FILES_MAX: usize = 2_000_000;
@@ -85,6 +86,8 @@ pub struct History {
     /// Whether some of the user's changes to the file's names stay, because someone else has since renamed, linked or
     /// removed the file, or has changed a file that the user created.
     pub is_superseded: bool,
+    /// Whether someone else has changed the file, and the audit may have dropped changes by the user.
+    pub is_incomplete: bool,
     pub data: AspectHistory,
     pub attributes: AspectHistory,
     /// The revision of the version that an earlier undo has restored, unless the user has written to the file since.
@@ -211,12 +214,12 @@ impl Scope {
     }
 
     /// Returns whether a file is at or below the selected path in the event, in the snapshot or live.
-    fn has_file(&mut self, files: &Files, file: Lin, event: &FileEvent) -> Result<bool, ClusterError> {
-        let mut places = event.to.iter().chain([&event.place]);
-        if self.roots.contains(&file) || places.any(|place| place.is_within(&self.path)) {
+    pub fn has_file(&mut self, files: &Files, file: Lin, event: Option<&FileEvent>) -> Result<bool, ClusterError> {
+        let places = || event.into_iter().flat_map(FileEvent::places);
+        if self.roots.contains(&file) || places().any(|place| place.is_within(&self.path)) {
             return Ok(true);
         }
-        let mut parents: Vec<_> = event.to.iter().chain([&event.place]).map(|place| place.parent).collect();
+        let mut parents: Vec<_> = places().map(|place| place.parent).collect();
         for view in [&files.base.view, &files.live] {
             parents.extend(files.names(view, file)?.into_keys().map(|slot| slot.parent));
         }
@@ -269,15 +272,15 @@ pub fn read(
     scope: &mut Scope,
     selection: &Selection,
 ) -> Result<BTreeMap<Lin, History>, ClusterError> {
+    let gaps = Gaps::read(&files.live, selection.snapshot, &selection.path, &selection.filter, selection.until)?;
     let mut histories = select(files, scope, selection)?;
     let files = &*files;
-    let gaps = files.live.file_audit_gaps(files.base.view.revision())?;
     for_each_change(&files.live, files.base.view.revision(), |event| {
         // A file may have been moved or linked to where events are missing.
-        if histories.contains_key(&files.file(event.lin))
-            || event.places().any(|place| place.is_within(&selection.path))
-        {
-            event.places().try_for_each(|place| check_gaps(&files.live, selection.snapshot, &gaps, &place.path))?;
+        let crosses =
+            event.to.as_ref().is_some_and(|to| to.is_within(&selection.path) != event.place.is_within(&selection.path));
+        if crosses || histories.contains_key(&files.file(event.lin)) {
+            event.places().try_for_each(|place| gaps.check(&files.live, &place.path))?;
         }
         for Effect { lin, lost, gained } in effects(event) {
             let Some(history) = histories.get_mut(&files.file(lin)) else { continue };
@@ -287,7 +290,19 @@ pub fn read(
         }
         Ok(())
     })?;
+    if let Some(until) = gaps.own_until {
+        gaps::infer(files, scope, selection, until, &mut histories)?;
+    }
     Ok(histories)
+}
+
+/// Fails if there are too many histories to keep in memory.
+pub fn check_count(histories: &BTreeMap<Lin, History>) -> Result<(), ClusterError> {
+    if histories.len() > FILES_MAX {
+        let message = format!("the user has changed more than {FILES_MAX} files there: choose a smaller path");
+        return Err(invalid_setting(message).into());
+    }
+    Ok(())
 }
 
 /// Finds the files in `scope` that the user has changed, and returns an empty history for each. A second pass over the
@@ -301,15 +316,11 @@ fn select(files: &mut Files, scope: &mut Scope, selection: &Selection) -> Result
         for lin in event.displaced.into_iter().chain([event.lin]).filter(|_| selection.matches(event)) {
             let file = files.file(lin);
             scope.note_ancestor(file, event);
-            if !histories.contains_key(&file) && scope.has_file(files, file, event)? {
+            if !histories.contains_key(&file) && scope.has_file(files, file, Some(event))? {
                 histories.insert(file, History::default());
             }
         }
-        if histories.len() > FILES_MAX {
-            let message = format!("the user has changed more than {FILES_MAX} files there: choose a smaller path");
-            return Err(invalid_setting(message).into());
-        }
-        Ok(())
+        check_count(&histories)
     })?;
     Ok(histories)
 }

@@ -9,9 +9,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::ClusterError;
-use types::{FileAction, FileKind, Lin, Name, Revision};
+use types::{FileKind, Lin, Name, Revision};
 
-use super::events::{Slot, effects, for_each_change, is_by_undo};
+use super::events::{Slot, additions, for_each_change, is_by_undo};
 use super::files::Files;
 use super::goal::Goal;
 use super::{LISTED_MAX, Selection};
@@ -75,11 +75,8 @@ impl Layout {
         let moves = self.goals.values().filter_map(|goal| goal.relocation.as_ref());
         let Some(first) = moves.map(|moved| moved.since).min() else { return Ok(()) };
         for_each_change(&self.files.live.clone(), first, |event| {
-            for effect in effects(event).filter(|_| !selection.matches(event) && !is_by_undo(event)) {
-                let from = effect.lost.map(|slot| slot.parent);
-                if event.action == FileAction::Write || effect.gained.is_some_and(|to| Some(to.parent) != from) {
-                    self.keep_in_place(self.files.file(effect.lin), event.revision)?;
-                }
+            for lin in additions(event).filter(|_| !selection.matches(event) && !is_by_undo(event)) {
+                self.keep_in_place(self.files.file(lin), event.revision)?;
             }
             Ok(())
         })

@@ -12,6 +12,7 @@
 mod apply;
 mod events;
 mod files;
+mod gaps;
 mod goal;
 mod guard;
 mod history;
@@ -23,20 +24,20 @@ mod tests;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use client::{Session, printable};
-use cluster::accounts::read_directory;
+use client::Session;
 use cluster::{ClusterError, ReplicatedState};
 use control::job::{JobError, Progress};
 use control::optional;
 use import::Provenance;
 use namespace::View;
 use serde::{Deserialize, Serialize};
-use types::{ActorFilter, ErrorKind, FileAuditGap, FileEvent, Lin, Protocol, Revision, SnapshotId};
+use types::{ActorFilter, FileEvent, Lin, Protocol, Revision, SnapshotId};
 use wire::v1::RollbackJob;
-use wire::{ErrorCode, Failure, Relay, Requester};
+use wire::{Failure, Relay, Requester};
 
 use self::apply::Applier;
 use self::files::recreated_directories;
+pub use self::gaps::Gaps;
 use self::plan::Plan;
 use crate::Rollback;
 use crate::settings::reattach;
@@ -99,32 +100,6 @@ impl Listing {
             self.lines.push(line);
         }
     }
-}
-
-/// Checks that the file audit has recorded every change at a path since a snapshot. Performs blocking I/O.
-///
-/// # Errors
-/// `AuditGap` if events are missing. The message names the oldest snapshot that can be used, if there is one.
-pub fn check_audit(view: &View, snapshot: SnapshotId, path: &[u8]) -> Result<(), ClusterError> {
-    check_gaps(view, snapshot, &view.file_audit_gaps(view.snapshot(snapshot)?.revision)?, path)
-}
-
-/// Like [`check_audit`], with the gaps since the snapshot.
-fn check_gaps(view: &View, snapshot: SnapshotId, gaps: &[FileAuditGap], path: &[u8]) -> Result<(), ClusterError> {
-    let Some(gap) = gaps.iter().find(|gap| gap.concerns(path)) else { return Ok(()) };
-    let snapshot = view.snapshot(snapshot)?;
-    let users = read_directory(view)?;
-    let flooder = gap.actor.as_ref().map(|actor| actor.describe(&users));
-    let cause = flooder.map(|user| format!(" in {}, where {user} made too many changes", printable(&gap.path)));
-    let cause = cause.unwrap_or_default();
-    let usable = view.snapshots()?.into_iter().find(|later| later.is_visible() && later.revision >= gap.until);
-    let choice = usable.map(|later| format!("use snapshot {} or a later one, or ", later.name)).unwrap_or_default();
-    let message = format!(
-        "the file audit has a gap after snapshot {}{cause}, so it is not known who changed what: {choice}roll \
-         back everyone's changes",
-        snapshot.name
-    );
-    Err(Failure::new(ErrorKind::Conflict, ErrorCode::AuditGap, message).into())
 }
 
 /// One attempt of a rollback that undoes the changes of a user.

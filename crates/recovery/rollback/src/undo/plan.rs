@@ -18,7 +18,7 @@ use super::files::Files;
 use super::goal::{Content, Goal, Metadata};
 use super::history::{self, Scope};
 use super::layout::{Layout, Time};
-use super::{Listing, Selection, check_audit};
+use super::{Listing, Selection};
 
 /// The phases of an undo, in the order in which they run. The steps within a phase do not depend on each other, so they
 /// can be batched.
@@ -116,9 +116,8 @@ impl Plan {
     /// Plans the undo of the selected changes, starting from the file system in `live`.
     ///
     /// # Errors
-    /// `AuditGap` unless the file audit has every change since the snapshot.
+    /// `AuditGap` if the file audit lacks changes that the plan depends on.
     pub fn new(live: View, selection: &Selection) -> Result<Self, ClusterError> {
-        check_audit(&live, selection.snapshot, &selection.path)?;
         let mut plan = Self { revision: live.revision(), common_path: selection.path.clone(), ..Self::default() };
         let mut files = Files::new(live, selection.snapshot)?;
         let mut scope = Scope::new(&files, selection)?;

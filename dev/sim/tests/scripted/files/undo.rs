@@ -159,3 +159,24 @@ fn undo_survives_the_loss_of_its_node() {
         }
     });
 }
+
+#[test]
+fn directory_stays_if_someone_adds_a_file_to_it_during_the_undo() {
+    simulate(|| {
+        let cluster = office(1);
+        let cli = cluster.cli(1);
+        let deep = format!("/office{}", "/d".repeat(DEPTH));
+        cli.all_ok(&[&format!("fs mkdir -p {deep}/folder/inner /office/payroll"), "snapshot create monday"]);
+        by(&cluster, "bob", &format!("mv {deep}/folder /office/payroll/folder"));
+        by(&cluster, "bob", "rm -r /office/d");
+
+        cluster.nodes()[0].machine().set_disk_delay(Duration::from_millis(50));
+        cli.ok(&format!("{UNDO} --detach"));
+        eventually("the first directory", || cli.try_ok("fs stat /office/d").is_ok());
+        by(&cluster, "alice", "put - /office/payroll/folder/inner/salaries");
+        cluster.nodes()[0].machine().set_disk_delay(Duration::ZERO);
+
+        cli.exits(0, "job wait snapshot-rollback-1").assert_stdout("/folder: someone else");
+        cli.ok("fs stat /office/payroll/folder/inner/salaries");
+    });
+}

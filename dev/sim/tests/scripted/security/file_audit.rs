@@ -253,3 +253,57 @@ fn syslog_learns_of_the_gap(cluster: &Cluster, port: u16) {
     assert_eq!(received.matches("action=file.gap after_revision=").count(), 1);
     assert!(received.contains("/1399\"") && received.contains("action=file.delete"));
 }
+
+#[test]
+fn flood_prevents_neither_the_undo_of_the_flooder_nor_that_of_others() {
+    simulate(|| {
+        let cluster = Cluster::formed(1).unwrap();
+        let cli = cluster.cli(1);
+        cli.all_ok(&["export create finance /finance --allow everyone=write", "audit --files --set-size 1MiB"]);
+        let [_, bob] = ["ann", "bob"]
+            .map(|name| Certificate::create(&cluster, name, "--no-password --role client --export finance"));
+        let by = |user: &str, lines: &[&str]| {
+            for line in lines {
+                let line = format!("--config DIR/user-{user}/config.toml fs {line}");
+                cluster.cli_without_cluster().with_input(user.as_bytes()).ok(&line);
+            }
+        };
+        by("bob", &["mkdir -m 777 /p", "put - /p/written", "put - /p/moved", "put - /p/removed"]);
+        cli.ok("snapshot create monday");
+        by("bob", &["append /p/written", "mv /p/moved /p/hidden", "rm /p/removed", "put - /p/note"]);
+        // Long paths that share no prefix fill the audit with few events.
+        let places = ["x", "y"].map(|letter| {
+            let path = format!("/p{}", format!("/{}", letter.repeat(250)).repeat(4));
+            by("bob", &[&format!("mkdir -p {path}")]);
+            (lin(&cli, &format!("/finance{path}")), Name::new("ball".to_owned()).unwrap())
+        });
+        let rename = |turn: usize| {
+            Change::rename(places[turn % 2].clone(), places[1 - turn % 2].clone(), types::RenameMode::Replace)
+        };
+        let changes = [create(places[0].0, "ball".to_owned())].into_iter().chain((0..1400).map(rename)).collect();
+        let runtime = Runtime::new().unwrap();
+        let session = open_session(&runtime, bob.endpoint(0), Some("finance"));
+        assert_eq!(
+            runtime
+                .block_on(session.execute(changes))
+                .unwrap()
+                .into_iter()
+                .find_map(Result::err)
+                .map(|error| error.to_string()),
+            None
+        );
+        assert_eq!(cli.json("audit --files --action delete")["gap"], true);
+
+        let undo = |user: &str| format!("snapshot rollback monday /finance --changed-by {user}");
+        by("ann", &["put - /elsewhere"]);
+        assert_eq!(cli.json(&undo("ann"))["removed"], 1);
+        by("ann", &["put - /p/new"]);
+        cli.fails(&undo("ann"), "made too many changes");
+
+        cli.exits(0, &undo("bob")).assert_stdout("/finance/p/new: someone else");
+        let names = Vec::from_iter(cli.rows("fs ls /finance/p").into_iter().map(|row| row["name"].clone()));
+        assert_eq!(names, ["moved", "new", "removed", "written"]);
+        assert_eq!(cli.bytes("fs cat /finance/p/written"), b"bob");
+        assert_eq!(cli.json(&undo("bob"))["undo_snapshot"], Value::Null);
+    });
+}
