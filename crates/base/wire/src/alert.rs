@@ -173,6 +173,9 @@ alert_codes! {
     DataDirNearlyFull = "data_dir_nearly_full", Warning,
         "Changes will be refused when it is full.",
         "Free space on the disk of the node's data directory, or enlarge it.";
+    WithdrawalNotSaved = "withdrawal_not_saved", Warning,
+        "A recovery or a standby that uses the site may admit people whose access has been withdrawn.",
+        "Check the site with `holdfast site test SUBJECT`. The upload is repeated until it succeeds.";
     SiteNearlyFull = "site_nearly_full", Warning,
         "Backups to the site will fail when it is full.",
         "Enlarge the site, or keep fewer backups and run `holdfast repo prune SUBJECT`.";

@@ -27,6 +27,7 @@ use crate::run::worker::{CoordinatorClient, Worker, WorkerError};
 use crate::sites::maintenance::{Maintainer, runnable_jobs};
 use crate::sites::space::SpaceMonitor;
 use crate::sites::{OpenError, SiteSpace};
+use crate::withdrawals::UploadTask;
 use crate::{BackupContext, Options, continuous, exposure};
 
 /// Runs one node's share of all backup jobs.
@@ -105,7 +106,8 @@ impl Runner {
         crate::ransomware::spawn(self.maintainer(), self.profiles.clone(), &tasks);
         let journals = continuous::WriterTask { maintainer: self.maintainer(), writers: tasks.supervisor(pause) };
         tasks.spawn("journals", journals);
-        tasks.spawn("withdrawals", crate::withdrawals::Uploader::new(self.context.clone(), self.options));
+        let uploaders = tasks.supervisor(pause);
+        tasks.spawn("withdrawals", UploadTask { context: self.context.clone(), options: self.options, uploaders });
         tasks.spawn("exposure", exposure::Exporter { context: self.context.clone(), cache: Arc::default() });
         tasks.spawn("site-space", SpaceMonitor { context: self.context.clone(), sites: tasks.supervisor(pause) });
         let backups = BackupTask {

@@ -1,17 +1,22 @@
 //! Uploads the configuration as soon as access may have been withdrawn, so that a standby or a recovery learns of that
 //! before the next backup (docs/protocols/protection-repository.md#withdrawals).
 //!
-//! The leader follows the audit log, and keeps nothing else. Its successor therefore repeats the last upload.
+//! The leader follows the audit log for each site, uploads, and then records that. After a crash in between, its successor
+//! repeats the upload.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use control::Task;
+use control::{By, StateError, Supervisor, Task};
 use namespace::{Failure, View};
 use repo::Repository;
 use repo::names::Writer;
 use runtime::Clock;
-use types::{Action, AuditRecord, ClusterRole, Epoch, Fence, Revision, Site, SiteId, Target};
+use serde::{Deserialize, Serialize};
+use types::{
+    Action, AuditRecord, ClusterRole, Epoch, Fence, Generation, Principal, Record, Revision, Site, SiteId, Target,
+};
+use wire::{AlertCode, v1};
 
 use crate::configuration::Configuration;
 use crate::context::BackupContext;
@@ -19,9 +24,11 @@ use crate::options::Options;
 use crate::sites::maintenance::MaintenanceError;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Each upload since a site's last backup lengthens the pause before the next by [`POLL_INTERVAL`], up to this. Otherwise a
-/// user could fill the site by changing a password again and again.
-const PAUSE_MAX: Duration = Duration::from_mins(5);
+/// Each of a user's withdrawals since a site's last backup delays his next by [`POLL_INTERVAL`], up to this. Otherwise he could
+/// fill the site by changing his password again and again.
+const DELAY_MAX: Duration = Duration::from_mins(5);
+/// An upload that takes longer raises the alert, as one that fails does.
+const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 /// Audit records per read.
 const PAGE: usize = 1024;
 
@@ -43,80 +50,112 @@ const ACTIONS: [Action; 14] = [
     Action::RevokeShare,
 ];
 
-/// The leader's task that uploads interim configurations.
-pub struct Uploader {
-    context: BackupContext,
-    options: Options,
-    cursor: Cursor,
-    sent: BTreeMap<SiteId, Sent>,
+/// How far a site has the withdrawals. The record's name is the site's ID.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedWithdrawals {
+    /// The backup after which the last upload is named. Readers may ignore that upload once there is another.
+    backup: Option<LastBackup>,
+    /// The revision of that upload's configuration.
+    uploaded: Revision,
+    /// The revision of a withdrawal whose upload has since failed or stalled.
+    overdue: Option<Revision>,
 }
 
-/// What has been read of the audit log.
-#[derive(Clone, Copy, Default)]
-struct Cursor {
-    /// The last record.
-    position: Revision,
-    /// The last record of one of the [`ACTIONS`].
-    withdrawal: Revision,
+impl Record for SavedWithdrawals {
+    const KIND: &'static str = "saved withdrawals";
 }
 
-/// A site with its last backup.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LastBackup {
+    site: SiteId,
+    generation: Generation,
+    epoch: Epoch,
+}
+
+/// A site that this cluster backs up to.
 struct Destination {
     site: Site,
-    epoch: Epoch,
-    /// The revision of the backup's snapshot. Its configuration is at least as new.
+    backup: LastBackup,
+    /// The site has a configuration that is at least this new.
     revision: Revision,
+    /// Whether it should have a newer one by now.
+    is_overdue: bool,
 }
 
-/// The uploads to a site since its backup `epoch`.
-#[derive(Clone, Copy)]
-struct Sent {
-    epoch: Epoch,
-    /// The revision of the last one.
-    revision: Revision,
-    count: u32,
+/// The leader's task that runs an [`Uploader`] for each site, so that one site cannot delay another.
+pub struct UploadTask {
+    pub context: BackupContext,
+    pub options: Options,
+    pub uploaders: Supervisor<LastBackup>,
 }
 
-impl Task for Uploader {
-    type Error = MaintenanceError;
+impl Task for UploadTask {
+    type Error = StateError;
 
-    async fn step(&mut self, _: &Clock) -> Result<Duration, MaintenanceError> {
-        if !self.context.state.is_leader() {
-            return Ok(POLL_INTERVAL);
-        }
-        let cursor = self.cursor;
-        let (cursor, mut due) = self.context.state.read_local(move |view| survey(&view, cursor)).await?;
-        self.cursor = cursor;
-        due.retain(|to| self.sent_to(to).revision < cursor.withdrawal);
-        let uploads = Vec::from_iter(due.iter().map(|to| Box::pin(self.upload(to))));
-        let results = futures::future::join_all(uploads).await;
-        let mut outcome = Ok(POLL_INTERVAL);
-        for (to, result) in due.iter().zip(results) {
-            match result {
-                Ok(revision) => {
-                    let count = self.sent_to(to).count + 1;
-                    self.sent.insert(to.site.id, Sent { epoch: to.epoch, revision, count });
-                    outcome = outcome.map(|pause: Duration| (POLL_INTERVAL * count).clamp(pause, PAUSE_MAX));
-                }
-                Err(error) => outcome = Err(error),
-            }
-        }
-        outcome
+    async fn step(&mut self, _: &Clock) -> Result<Duration, StateError> {
+        let state = &self.context.state;
+        let sites = if state.is_leader() { state.read_local(|view| destinations(&view)).await? } else { Vec::new() };
+        self.uploaders.reconcile(sites.into_iter().map(|to| (to.backup, to)).collect(), |backup, to| {
+            let uploader = Uploader { context: self.context.clone(), options: self.options, to };
+            (format!("withdrawals-{}", backup.site), uploader.run())
+        });
+        Ok(POLL_INTERVAL)
     }
+}
+
+/// Uploads interim configurations to one site, until its next backup.
+struct Uploader {
+    context: BackupContext,
+    options: Options,
+    to: Destination,
 }
 
 impl Uploader {
-    pub fn new(context: BackupContext, options: Options) -> Self {
-        Self { context, options, cursor: Cursor::default(), sent: BTreeMap::new() }
+    async fn run(self) -> Result<(), MaintenanceError> {
+        let BackupContext { state, clock, .. } = &self.context;
+        let mut position = self.to.revision;
+        let mut withdrawal = position;
+        let mut delays = BTreeMap::new();
+        let mut due = None;
+        loop {
+            let page = state.read_local(move |view| view.audit_log_after(position, PAGE)).await?;
+            for (revision, record) in &page {
+                position = *revision;
+                if record.error.is_none() && ACTIONS.contains(&record.event.action) {
+                    withdrawal = position;
+                    due = due.into_iter().chain([clock.now() + next_delay(&mut delays, record)]).min();
+                }
+            }
+            if due.take_if(|due| *due <= clock.now()).is_some() {
+                position = Box::pin(self.save(withdrawal)).await?;
+            }
+            if page.len() < PAGE {
+                clock.sleep(POLL_INTERVAL).await;
+            }
+        }
     }
 
-    fn sent_to(&self, to: &Destination) -> Sent {
-        let sent = self.sent.get(&to.site.id).copied().filter(|sent| sent.epoch == to.epoch);
-        sent.unwrap_or(Sent { epoch: to.epoch, revision: to.revision, count: 0 })
+    /// Like [`Self::upload`], and records whether the site has the withdrawal with this revision.
+    async fn save(&self, withdrawal: Revision) -> Result<Revision, MaintenanceError> {
+        let BackupContext { state, clock, .. } = &self.context;
+        let name = self.to.site.id.to_string();
+        let mut upload = Box::pin(self.upload());
+        let early = clock.timeout(OVERDUE_AFTER, &mut upload).await.ok();
+        if !matches!(early, Some(Ok(_))) {
+            state.update(&name, By::NODE, |saved: &mut SavedWithdrawals| saved.overdue = Some(withdrawal)).await?;
+        }
+        let uploaded = match early {
+            Some(result) => result?,
+            None => upload.await?,
+        };
+        let done = SavedWithdrawals { backup: Some(self.to.backup), uploaded, overdue: None };
+        state.update(&name, By::NODE, |saved: &mut SavedWithdrawals| *saved = done).await?;
+        Ok(uploaded)
     }
 
     /// Returns the revision of the configuration that it has uploaded.
-    async fn upload(&self, to: &Destination) -> Result<Revision, MaintenanceError> {
+    async fn upload(&self) -> Result<Revision, MaintenanceError> {
+        let to = &self.to;
         let BackupContext { cluster, node, incarnation, state, seed, .. } = &self.context;
         let open = Box::pin(self.context.repositories(&self.options).open(&to.site)).await?;
         let mut configuration = state.read(|view| Configuration::current(&view)).await?;
@@ -125,7 +164,7 @@ impl Uploader {
         let plain = serde_json::to_vec(&configuration).expect("the configuration serializes to JSON");
         let writer = Writer {
             generation: to.site.generation,
-            epoch: to.epoch,
+            epoch: to.backup.epoch,
             fence: Fence(0),
             node: *node,
             incarnation: *incarnation,
@@ -137,23 +176,27 @@ impl Uploader {
     }
 }
 
-/// Reads the rest of the audit log, and returns the sites that this cluster backs up to.
-fn survey(view: &View, mut cursor: Cursor) -> Result<(Cursor, Vec<Destination>), Failure> {
-    let destinations = destinations(view)?;
-    let Some(oldest) = destinations.iter().map(|to| to.revision).min() else { return Ok((cursor, destinations)) };
-    cursor.position = cursor.position.max(oldest);
-    loop {
-        let page = view.audit_log_after(cursor.position, PAGE)?;
-        if page.is_empty() {
-            return Ok((cursor, destinations));
-        }
-        for (revision, AuditRecord { event, error, .. }) in page {
-            cursor.position = revision;
-            if error.is_none() && ACTIONS.contains(&event.action) {
-                cursor.withdrawal = revision;
-            }
-        }
-    }
+/// Returns how long the upload of a withdrawal may wait, and lengthens that for its user's next. Those of admins and nodes
+/// never wait.
+fn next_delay(delays: &mut BTreeMap<String, Duration>, record: &AuditRecord) -> Duration {
+    let user = match record.author.as_ref().map(|author| &author.principal) {
+        // A user without a role is recorded by UID, like an admin on the socket.
+        Some(user) if record.event.action == Action::SetSmbPassword => user.to_string(),
+        Some(Principal::Admin(_) | Principal::User(_) | Principal::Node(_)) | None => return Duration::ZERO,
+        Some(user) => user.to_string(),
+    };
+    let delay = delays.entry(user).or_default();
+    let next = (*delay + POLL_INTERVAL).min(DELAY_MAX);
+    std::mem::replace(delay, next)
+}
+
+/// Returns an alert for each site that lacks a withdrawal. Performs blocking I/O.
+pub fn alerts(view: &View) -> Result<Vec<v1::Alert>, Failure> {
+    let alert = |Destination { site, .. }: Destination| {
+        let summary = format!("A change of accounts, exports or share links has not reached site {}.", site.name);
+        AlertCode::WithdrawalNotSaved.alert(&site.name, summary)
+    };
+    Ok(destinations(view)?.into_iter().filter(|to| to.is_overdue).map(alert).collect())
 }
 
 fn destinations(view: &View) -> Result<Vec<Destination>, Failure> {
@@ -161,11 +204,16 @@ fn destinations(view: &View) -> Result<Vec<Destination>, Failure> {
         return Ok(Vec::new());
     }
     let targets: Vec<Target> = view.policies()?.into_iter().flat_map(|policy| policy.targets).collect();
+    let records = view.records::<SavedWithdrawals>()?;
     let with_backup = |site: Site| {
         let last = targets.iter().filter(|target| target.site == site.id).max_by_key(|target| target.base)?;
         // The ID of a snapshot is the revision that took it.
         let snapshot = last.base_snapshot.or(last.released.map(|base| base.snapshot))?;
-        Some(Destination { site, epoch: last.base?, revision: Revision(snapshot.0) })
+        let backup = LastBackup { site: site.id, generation: site.generation, epoch: last.base? };
+        let stored = records.iter().find(|stored| stored.name == site.id.to_string());
+        let saved = stored.map(|stored| stored.value).unwrap_or_default();
+        let revision = if saved.backup == Some(backup) { saved.uploaded } else { Revision(snapshot.0) };
+        Some(Destination { site, backup, revision, is_overdue: saved.overdue > Some(revision) })
     };
     Ok(view.sites()?.into_iter().filter(|site| !site.is_read_only()).filter_map(with_backup).collect())
 }

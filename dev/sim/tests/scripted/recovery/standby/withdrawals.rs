@@ -9,8 +9,9 @@ use sim::cluster::patient::wait_for;
 use sim::cluster::{Cli, Cluster, free_ports, simulate, sleep};
 
 use super::{DEADLINE, FOLLOW};
-use crate::backup::bucket::Bucket;
+use crate::backup::bucket::{Bucket, Refusal};
 use crate::support::credentials::as_user;
+use crate::support::{PROMPT_ALERTS, Webhook};
 
 const RECOVER: &str = "cluster recover --kit DIR/kit --credentials-file DIR/credentials";
 
@@ -18,7 +19,7 @@ const RECOVER: &str = "cluster recover --kit DIR/kit --credentials-file DIR/cred
 struct Primary {
     cluster: Cluster,
     cli: Cli,
-    _bucket: Bucket,
+    bucket: Bucket,
 }
 
 impl Primary {
@@ -41,7 +42,7 @@ impl Primary {
             cluster.cli_without_cluster().ok(&as_user(name, "link create /"));
         }
         cli.all_ok(&["user revoke leaver", "policy create p / --site cloud --continuous 1s", "backup run p"]);
-        Self { cluster, cli, _bucket: bucket }
+        Self { cluster, cli, bucket }
     }
 
     /// Makes withdrawals of each kind, and a grant. The first admins of all clusters have the same name, which it blocks.
@@ -119,9 +120,55 @@ fn recovery_applies_the_newest_withdrawals_whatever_its_time() {
             new.ok("user block 4242");
             let warnings = new.json(format!("{RECOVER} {options}").trim())["warnings"].to_string();
             assert!(["bob", ": stolen", ": ann", ": old"].iter().all(|name| warnings.contains(name)), "{warnings}");
+            assert!(warnings.contains("none until `holdfast user passwd`: ann"), "{warnings}");
             assert_withdrawn(&site);
             new.all_ok(&["user unblock bob", "export update old --unblock 0.0.0.0/0 --unblock ::/0"]);
             assert_eq!(new.json("user show bob")["blocked"], false);
         }
+    });
+}
+
+#[test]
+fn user_delays_only_the_upload_of_his_own_withdrawals() {
+    simulate(|| {
+        let Primary { cluster, cli, bucket } = &Primary::start();
+        let users = cluster.cli_without_cluster();
+        let revoke_link = |user: &str| {
+            let link = users.json(&as_user(user, "link create /"));
+            users.ok(&as_user(user, &format!("link revoke {}", link["id"].as_str().unwrap())));
+        };
+        let is_uploaded_within = |seconds: u32| {
+            (0..seconds).any(|_| {
+                sleep(Duration::from_secs(1));
+                bucket.take_requests().iter().any(|request| request.name.starts_with("state/"))
+            })
+        };
+        bucket.take_requests();
+        for _ in 0..7 {
+            revoke_link("stolen");
+            assert!(is_uploaded_within(20));
+        }
+        revoke_link("stolen");
+        assert!(!is_uploaded_within(2), "a user can fill the site");
+        cli.ok("user block bob");
+        assert!(is_uploaded_within(3), "the admin's withdrawal waits");
+        revoke_link("honest");
+        assert!(is_uploaded_within(3), "another user's withdrawal waits");
+    });
+}
+
+#[test]
+fn withdrawal_that_has_not_reached_a_site_raises_an_alert() {
+    simulate(|| {
+        let cluster = Cluster::formed_with(1, PROMPT_ALERTS).unwrap();
+        let cli = cluster.cli(1);
+        let bucket = Bucket::add(&cli, "");
+        let webhook = Webhook::subscribe(&cli, "hook");
+        cli.all_ok(&["user create bob --no-password", "policy create p / --site cloud", "backup run p"]);
+        bucket.refuse(|_| Some(Refusal::Denied));
+        cli.ok("user block bob");
+        webhook.wait_for("firing", "withdrawal_not_saved cloud");
+        bucket.accept_all();
+        webhook.wait_for("resolved", "withdrawal_not_saved cloud");
     });
 }
