@@ -22,7 +22,6 @@ mod prompts;
 mod service;
 mod sessions;
 pub mod ui;
-mod warnings;
 
 pub use app::App;
 pub use config::Config;

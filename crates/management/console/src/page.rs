@@ -10,6 +10,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use client::Client;
 use maud::{Markup, Render, html};
+use parking_lot::Mutex;
 use runtime::Clock;
 use types::UserRole;
 use wire::{Connection, Endpoint};
@@ -34,13 +35,15 @@ pub struct Page {
     pub(crate) uri: Uri,
     is_refresh: bool,
     is_confidential: bool,
+    /// The warnings of the cluster's responses so far, which the CLI would print, as sentences to append to a notice.
+    warnings: Arc<Mutex<String>>,
 }
 
 impl Page {
     pub(crate) fn new(app: App, session: Arc<Login>, request: &Request) -> Self {
         let is_refresh = request.headers().contains_key(REFRESH_HEADER);
         let is_confidential = guard::is_confidential(&app, request.headers());
-        Self { app, session, uri: request.uri().clone(), is_refresh, is_confidential }
+        Self { app, session, uri: request.uri().clone(), is_refresh, is_confidential, warnings: Arc::default() }
     }
 
     /// Fails unless the request may carry a password or a key.
@@ -71,8 +74,11 @@ impl Page {
     pub(crate) async fn client(&self) -> Result<Client, PageError> {
         let endpoints = vec![Endpoint::InProcess(self.api())];
         let defaults = client::Options::new(endpoints, self.app.environment.tasks.clone());
-        Ok(Client::connect(client::Options { clock: self.clock().clone(), retry_timeout: RETRY_TIMEOUT, ..defaults })
-            .await?)
+        let options = client::Options { clock: self.clock().clone(), retry_timeout: RETRY_TIMEOUT, ..defaults };
+        let client = Client::connect(options).await?;
+        let warnings = Arc::clone(&self.warnings);
+        client.on_warning(move |warning| warnings.lock().extend([" Warning: ", warning, "."]));
+        Ok(client)
     }
 
     /// Returns whether the user may call a method, such as `Policies/Create`. This only decides which controls to show;
@@ -132,9 +138,11 @@ impl Page {
         layout::page(self, title, &actions, notice.as_deref(), &body)
     }
 
-    /// Responds to a successful form by redirecting to `location`, a percent-encoded path, which shows `notice` once.
+    /// Responds to a successful form by redirecting to `location`, a percent-encoded path, which shows `notice` and the
+    /// warnings once.
     pub fn redirect(&self, location: &str, notice: impl ToString) -> Response {
-        *self.session.notice.lock() = Some(notice.to_string()).filter(|notice| !notice.is_empty());
+        let notice = notice.to_string() + self.warnings.lock().as_str();
+        *self.session.notice.lock() = Some(notice).filter(|notice| !notice.is_empty());
         Redirect::to(location).into_response()
     }
 

@@ -9,7 +9,6 @@ use crate::form::{Fields, Frame};
 use crate::pages::access::{self, Changes};
 use crate::pages::names;
 use crate::ui::{self, Tone};
-use crate::warnings::Warnings;
 use crate::{Page, PageError, PageResult};
 
 pub const PATH: &str = "/files/permissions";
@@ -21,11 +20,10 @@ pub async fn show(page: Page) -> PageResult {
 pub async fn update(page: Page, Form(fields): Form<Fields>) -> PageResult {
     let location = Location::of(&page)?.within(Source::Live);
     let client = page.client().await?;
-    let warnings = Warnings::of(&client);
     match Box::pin(submit(&page, &client, &location, &fields)).await {
         Ok(job) => {
             let job = job.map(|job| format!(" Job acl-{job} applies them to everything inside.")).unwrap_or_default();
-            Ok(page.redirect(&location.url(PATH), format!("Saved the permissions.{job}{warnings}")))
+            Ok(page.redirect(&location.url(PATH), format!("Saved the permissions.{job}")))
         }
         Err(error) => Box::pin(render(&page, &fields.rejected(error))).await,
     }

@@ -8,7 +8,6 @@ use types::{Name, Snapshot, SnapshotId, SnapshotState};
 use super::location::{Location, Source, number};
 use crate::form::Fields;
 use crate::ui::{self, Tone};
-use crate::warnings::Warnings;
 use crate::{Page, PageError, PageResult};
 
 const SNAPSHOTS_PER_PAGE: usize = 50;
@@ -96,19 +95,17 @@ fn row(page: &Page, snapshot: &Snapshot, space: &wire::v1::RetainedSpace) -> Mar
 pub async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     let name = fields.exact("name").to_owned();
     match Box::pin(submit(&page, &name)).await {
-        Ok(warnings) => Ok(page.redirect("/snapshots", format!("Created snapshot {name}.{warnings}"))),
+        Ok(()) => Ok(page.redirect("/snapshots", format!("Created snapshot {name}."))),
         Err(error) => render(page, fields.rejected(error)).await,
     }
 }
 
-/// Returns a sentence for each mount whose changes the snapshot has left out.
-async fn submit(page: &Page, name: &str) -> Result<String, PageError> {
+async fn submit(page: &Page, name: &str) -> Result<(), PageError> {
     // The name appears in `.snapshot` directories.
     Name::new(name.to_owned()).map_err(PageError::invalid)?;
     let client = page.client().await?;
-    let warnings = Warnings::of(&client);
     client.create_snapshot(name).await?;
-    Ok(warnings.to_string())
+    Ok(())
 }
 
 pub async fn delete(page: Page, Path(id): Path<u64>) -> PageResult {

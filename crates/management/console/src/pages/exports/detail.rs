@@ -12,7 +12,6 @@ use crate::form::{self, Fields, Frame};
 use crate::pages::access::{self, Changes};
 use crate::pages::quotas;
 use crate::ui::{self, Tone};
-use crate::warnings::Warnings;
 use crate::{Page, PageError, PageResult};
 
 const ACCESS: &str = "access";
@@ -55,8 +54,7 @@ async fn save(page: &Page, export: v1::Export, mask: &[&str]) -> Result<String, 
     let request =
         v1::UpdateExportRequest { export: Some(export), update_mask: Some(wire::mask(mask)), validate_only: false };
     let client = page.client().await?;
-    let warnings = Warnings::of(&client);
-    Ok(super::notice("Updated", &client.update_export(request).await?, &warnings))
+    Ok(super::notice("Updated", &client.update_export(request).await?))
 }
 
 async fn save_quota(page: &Page, export: &v1::Export, fields: &Fields) -> Result<String, PageError> {

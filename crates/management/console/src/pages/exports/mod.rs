@@ -16,7 +16,6 @@ use wire::v1;
 use super::access::{self, Changes};
 use crate::form::{Fields, Frame};
 use crate::ui::{self, Tone};
-use crate::warnings::Warnings;
 use crate::{App, Page, PageError, PageResult};
 
 const NEW_EXPORT: Frame<'static> = Frame::new("New export", "/exports", "Exports/Create", "Create export");
@@ -54,19 +53,17 @@ async fn list(page: Page) -> PageResult {
 
 async fn create(page: Page, Form(fields): Form<Fields>) -> PageResult {
     let client = page.client().await?;
-    let warnings = Warnings::of(&client);
     match Box::pin(submit(&page, &client, &fields)).await {
-        Ok(export) => Ok(page.redirect(&url(&export.name), notice("Created", &export, &warnings))),
+        Ok(export) => Ok(page.redirect(&url(&export.name), notice("Created", &export))),
         Err(error) => Box::pin(render(&page, &fields.rejected(error))).await,
     }
 }
 
 async fn delete(page: Page, Path(name): Path<String>) -> PageResult {
     let client = page.client().await?;
-    let warnings = Warnings::of(&client);
     let notice = format!("Deleted export {name}. Its files are kept.");
     client.delete_export(v1::DeleteExportRequest { name }).await?;
-    Ok(page.redirect("/exports", format!("{notice}{warnings}")))
+    Ok(page.redirect("/exports", notice))
 }
 
 async fn submit(page: &Page, client: &Client, fields: &Fields) -> Result<v1::Export, PageError> {
@@ -81,9 +78,9 @@ async fn submit(page: &Page, client: &Client, fields: &Fields) -> Result<v1::Exp
     Ok(client.create_export(export.into()).await?)
 }
 
-fn notice(verb: &str, export: &v1::Export, warnings: &Warnings) -> String {
+fn notice(verb: &str, export: &v1::Export) -> String {
     let job = export.acl_job.map(|job| format!(" Job acl-{job} withdraws the access from the existing files."));
-    format!("{verb} export {}.{}{warnings}", export.name, job.unwrap_or_default())
+    format!("{verb} export {}.{}", export.name, job.unwrap_or_default())
 }
 
 /// Parses the values of [`settings_controls`].

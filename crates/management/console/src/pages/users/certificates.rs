@@ -83,8 +83,16 @@ pub async fn renew(page: Page, Path(name): Path<String>) -> PageResult {
 }
 
 pub async fn revoke(page: Page, Path(name): Path<String>) -> PageResult {
-    let mut notice = vec![format!("Revoked user {name}.")];
-    let response = page.client().await?.revoke_user(v1::RevokeUserRequest { name, cascade: false }).await?;
+    Box::pin(submit_revocation(&page, v1::RevokeUserRequest { name, cascade: false })).await
+}
+
+pub async fn cascade(page: Page, Path(name): Path<String>) -> PageResult {
+    Box::pin(submit_revocation(&page, v1::RevokeUserRequest { name, cascade: true })).await
+}
+
+async fn submit_revocation(page: &Page, request: v1::RevokeUserRequest) -> PageResult {
+    let response = page.client().await?.revoke_user(request).await?;
+    let mut notice = Vec::from_iter(response.revoked.iter().map(|user| format!("Revoked user {}.", user.name)));
     for (names, what) in [(response.certified_users, "users"), (response.invited_nodes, "nodes")] {
         if !names.is_empty() {
             notice.push(format!("It may hold the keys of these {what}, which remain valid: {}.", names.join(", ")));
@@ -206,8 +214,21 @@ async fn render_user(page: &Page, user: &v1::User, fields: &Fields) -> PageResul
         } @else {
             (fields.error())
         }
+        @if user.role() == v1::UserRole::Admin { (cascade_card(page, &user.name)) }
     };
     Ok(fields.respond(with_tabs(page, PATH, body)))
+}
+
+fn cascade_card(page: &Page, name: &str) -> Markup {
+    let question = format!("Revoke {name} for good, and end what it has created?");
+    let body = html! {
+        p {
+            "A cascade also revokes the roles that this admin has created or renewed, blocks its own account and those that it "
+            "has created, and removes the passwords that it has set. Your own account is spared."
+        }
+        (page.button(&format!("{}/cascade", url(name)), "Revoke and cascade", Some(question.as_str())))
+    };
+    ui::card("If its key was stolen", body)
 }
 
 fn client_controls(fields: &Fields, exports: &[v1::Export]) -> Markup {

@@ -53,6 +53,7 @@ pub fn routes() -> Router<App> {
         .route("/users/certificates/{name}", get(certificates::show).post(certificates::update))
         .route("/users/certificates/{name}/renew", post(certificates::renew))
         .route("/users/certificates/{name}/revoke", post(certificates::revoke))
+        .route("/users/certificates/{name}/cascade", post(certificates::cascade))
         .route(domain::PATH, get(domain::show).post(domain::join))
         .route(domain::REFRESH_PATH, post(domain::refresh))
         .route(domain::LEAVE_PATH, post(domain::leave))
