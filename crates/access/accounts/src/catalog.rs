@@ -36,7 +36,7 @@ pub struct Catalog {
     pub groups: BTreeMap<String, Stored<LocalGroup>>,
     pub former_ids: Vec<Stored<FormerId>>,
     /// By UID, in decimal.
-    pub histories: BTreeMap<String, Stored<AccountHistory>>,
+    pub histories: BTreeMap<String, AccountHistory>,
     /// Whether the format level allows `histories` to be written.
     pub keeps_history: bool,
     pub next_uid: Option<Stored<NextUid>>,
@@ -58,7 +58,11 @@ impl Catalog {
             accounts: Account::read_all(view)?,
             groups: by_name(view)?,
             former_ids: view.records()?,
-            histories: by_name(view)?,
+            histories: view
+                .records::<AccountHistory>()?
+                .into_iter()
+                .map(|stored| (stored.name, stored.value))
+                .collect(),
             keeps_history: format_level::is_enabled(view, Feature::AccountHistory)?,
             next_uid: view.record(NextUid::NAME)?,
             first_id: view.record::<FirstId>(FirstId::NAME)?.map_or(FirstId::DEFAULT.0, |first| first.value.0),

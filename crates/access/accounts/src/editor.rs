@@ -14,6 +14,7 @@ use types::{
 use wire::{Failure, Numbered as _, RequestId, v1};
 use zeroize::Zeroizing;
 
+use super::access::item;
 use super::account::Account;
 use super::blocking::is_admin_mount;
 use super::catalog::{Catalog, Who};
@@ -30,6 +31,8 @@ pub struct Editor<'a> {
     context: &'a AccountContext,
     principal: Principal,
     caller: Caller,
+    /// The admin whose actions each [`Catalog`] recalls from the audit log.
+    revoked: Option<String>,
 }
 
 /// The new password of an account, or its removal. Its hashes have been distributed, but nothing refers to them yet.
@@ -46,7 +49,7 @@ struct NewPassword {
 impl<'a> Editor<'a> {
     /// Creates an editor that acts for the sender of `request`. Fails with `Denied` if that is anonymous.
     pub fn new<T>(context: &'a AccountContext, request: &Request<T>) -> Result<Self, Failure> {
-        Ok(Self { context, principal: principal(request)?, caller: caller(request) })
+        Ok(Self { context, principal: principal(request)?, caller: caller(request), revoked: None })
     }
 
     /// Creates an account with an identity, and with a role if the request names one. If a role of that name already
@@ -170,7 +173,7 @@ impl<'a> Editor<'a> {
     ) -> Result<Vec<v1::AccessItem>, ClusterError> {
         let spared = user_name(&self.caller).map(str::to_owned);
         // The caller was checked before the revocation, which may have been its own.
-        let editor = Self { caller: Caller::Anonymous, ..self };
+        let editor = Self { caller: Caller::Anonymous, revoked: Some(admin.to_owned()), ..self };
         if cascade {
             let commit = Box::pin(editor.commit(|catalog| Ok(catalog.cascade(admin, spared.as_deref()))));
             RequestId::new(editor.context.seed.u64(), 1).scope(commit).await?;
@@ -185,14 +188,11 @@ impl<'a> Editor<'a> {
                 ),
             });
         }
-        let unknown = catalog.count_without_history();
-        if cascade && unknown > 0 {
-            wire::warning::add(&format!(
-                "before format level 3, the cluster did not record who created an account or set its password. That \
-                 concerns {unknown} of them: look for account.create and account.passwd in `holdfast audit`"
-            ));
-        }
-        Ok(catalog.changed_by(admin))
+        let was_admin = catalog.role(admin).is_some_and(|role| role.value.role == UserRole::Admin);
+        let detail = "its creator is no longer known; unless it is genuine, block it with `holdfast user block`";
+        let unknown = catalog.without_history().filter(|user| cascade && was_admin && user.name != admin);
+        let unknown = unknown.map(|user| item("unknown", &user.name, detail, !catalog.blocklist.has_name(&user.name)));
+        Ok(catalog.changed_by(admin).into_iter().chain(unknown).collect())
     }
 
     /// Ends a block. Returns a warning if there was none.
@@ -277,8 +277,8 @@ impl<'a> Editor<'a> {
     }
 
     async fn read(&self) -> Result<Catalog, ClusterError> {
-        let (state, now) = (self.context.state.clone(), self.context.now());
-        self.context.state.read(move |view| Catalog::read(&state, &view, now)).await
+        let (state, revoked, now) = (self.context.state.clone(), self.revoked.clone(), self.context.now());
+        self.context.state.read(move |view| Catalog::read(&state, &view, now)?.recall(&view, revoked.as_deref())).await
     }
 
     /// Commits the writes that `plan` derives from the current accounts. If an account changes in between, `plan` runs
@@ -288,8 +288,9 @@ impl<'a> Editor<'a> {
         plan: impl Fn(&Catalog) -> Result<RecordUpdate, ClusterError> + Send + Sync,
     ) -> Result<(), ClusterError> {
         let (replicated, caller, now) = (self.context.state.clone(), self.caller.clone(), self.context.now());
+        let revoked = self.revoked.clone();
         let read = move |view: &View| -> Result<Catalog, ClusterError> {
-            let mut catalog = Catalog::read(&replicated, view, now)?;
+            let mut catalog = Catalog::read(&replicated, view, now)?.recall(view, revoked.as_deref())?;
             catalog.acting_admins = acting_admins(view, &caller, now)?;
             Ok(catalog)
         };

@@ -58,7 +58,13 @@ impl Accounts for AccountsService {
 
     async fn get_access(&self, request: Request<v1::AccountName>) -> RpcResult<v1::AccountAccess> {
         let name = request.into_inner().name;
-        self.query_accounts(move |view, catalog| access::report(view, catalog, &name)).await
+        let context = self.0.context()?;
+        let (state, now) = (context.state.clone(), context.now());
+        let read = move |view: View| {
+            let catalog = Catalog::read(&state, &view, now)?.recall(&view, Some(&name))?;
+            access::report(&view, &catalog, &name)
+        };
+        Ok(Response::new(context.state.read(read).await?))
     }
 
     async fn list_accounts(&self, request: Request<v1::ListAccountsRequest>) -> RpcResult<v1::ListAccountsResponse> {

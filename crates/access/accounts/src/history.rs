@@ -1,12 +1,15 @@
 //! Records which admins have given access to each account, and plans what the revocation of one of them ends.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::{ClusterError, format_level};
 use namespace::{StoreError, View};
 use service::admission::denied;
 use types::encoding::Feature;
-use types::{AccountHistory, Action, BlockedUser, Condition, LocalUser, Login, RecordUpdate, Stored};
+use types::{
+    AccountHistory, Action, AuditRecord, BlockedUser, Condition, LocalUser, Login, Principal, RecordUpdate, Revision,
+    Stored,
+};
 use wire::{AlertCode, v1};
 
 use crate::access::item;
@@ -14,9 +17,12 @@ use crate::account::Account;
 use crate::catalog::Catalog;
 use crate::users::CERTIFIERS_MAX;
 
+/// Audit records per read.
+const PAGE: usize = 1024;
+
 impl Catalog {
     fn history(&self, uid: u32) -> AccountHistory {
-        self.histories.get(&uid.to_string()).map(|stored| stored.value.clone()).unwrap_or_default()
+        self.histories.get(&uid.to_string()).cloned().unwrap_or_default()
     }
 
     fn put_history(&self, update: RecordUpdate, uid: u32, history: &AccountHistory) -> RecordUpdate {
@@ -60,9 +66,48 @@ impl Catalog {
         Ok(self.put_history(update, uid, &history))
     }
 
-    /// Returns the number of local accounts whose creator is unknown.
-    pub fn count_without_history(&self) -> usize {
-        self.identities().filter(|user| self.history(user.value.run_as.uid).created_by.is_none()).count()
+    /// Returns the local accounts whose creator is unknown.
+    pub fn without_history(&self) -> impl Iterator<Item = &Stored<LocalUser>> {
+        self.identities().filter(|user| self.history(user.value.run_as.uid).created_by.is_none())
+    }
+
+    /// Adds what the audit log says that `admin` has done to the accounts from before [`Feature::AccountHistory`]. The
+    /// resulting histories lack the other admins, so they must not be stored. Performs blocking I/O.
+    pub fn recall(mut self, view: &View, admin: Option<&str>) -> Result<Self, StoreError> {
+        let Some(admin) = admin.filter(|name| self.role(name).is_some()) else { return Ok(self) };
+        let uids = BTreeMap::from_iter(self.without_history().map(|user| (user.name.clone(), user.value.run_as.uid)));
+        // The admins whose keys or passwords it may have had by the time of a record.
+        let mut aliases = BTreeSet::from([admin.to_owned()]);
+        let mut position = (!uids.is_empty()).then(Revision::default);
+        while let Some(after) = position {
+            let page = view.audit_log_after(after, PAGE)?;
+            position = page.last().map(|(revision, _)| *revision);
+            for (_, AuditRecord { author, event, .. }) in page.into_iter().filter(|(_, record)| record.error.is_none())
+            {
+                let by: BTreeSet<String> = match author.map(|author| author.principal) {
+                    Some(Principal::Admin(name)) if aliases.contains(&name) => [admin.to_owned()].into(),
+                    // The user's own change of a password does not count, because the admin could have made that too.
+                    Some(Principal::User(_)) if event.action == Action::SetSmbPassword => continue,
+                    Some(Principal::Admin(_) | Principal::User(_)) => BTreeSet::new(),
+                    _ => continue,
+                };
+                let name = event.resource.split([' ', ':', ',']).next().unwrap_or_default();
+                if self.role(name).is_some_and(|role| role.value.certified_by.iter().any(|admin| by.contains(admin))) {
+                    aliases.insert(name.to_owned());
+                }
+                let Some(uid) = uids.get(name) else { continue };
+                let history = self.histories.entry(uid.to_string()).or_default();
+                match event.action {
+                    Action::CreateAccount | Action::CreateSmbUser => {
+                        *history = AccountHistory { created_by: Some(by), ..Default::default() };
+                    }
+                    Action::SetAccountPassword | Action::SetSmbPassword => history.password_set_by = by,
+                    Action::UpdateAccount if event.resource.contains(" as ") => history.promoted_by.extend(by),
+                    _ => {}
+                }
+            }
+        }
+        Ok(self)
     }
 
     /// Lists the present accounts that `admin` has created or changed.

@@ -150,6 +150,56 @@ fn cascade_ends_the_accounts_and_passwords_of_a_stolen_admin() {
 }
 
 #[test]
+fn cascade_finds_accounts_without_a_history_in_the_audit_log() {
+    simulate(|| {
+        let cluster = Cluster::start_prepared(1, |node| node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2")).unwrap();
+        cluster.form().unwrap();
+        fs::write(cluster.path("password"), PASSWORD).unwrap();
+        let root = cluster.cli(1);
+        root.all_ok(&[
+            "user create ada --role admin --output DIR/ada",
+            "user create deputy --role admin --output DIR/deputy",
+        ]);
+        cluster.cli_without_cluster().all_ok(&[
+            &as_user("deputy", "user create ann --password-file DIR/password"),
+            &as_user("deputy", "user create bob --password-file DIR/password"),
+            &as_user("ada", "user renew deputy --output DIR/copy"),
+            &as_user("deputy", "user create mole --password-file DIR/password"),
+            &as_user("ada", "user passwd ann --password-file DIR/password"),
+            &as_user("ada", "user passwd bob --password-file DIR/password"),
+            "user passwd bob --password-file DIR/password",
+        ]);
+        root.exits(0, "user revoke ada --cascade").assert_stdout("mole: created by ada; it is blocked");
+        for (name, is_blocked, has_password) in [("mole", true, false), ("ann", false, false), ("bob", false, true)] {
+            let user = root.json(&format!("user show {name}"));
+            assert!(user["blocked"] == is_blocked && user["has_password"] == has_password, "{user}");
+        }
+    });
+}
+
+#[test]
+fn console_warns_of_what_a_revocation_leaves_and_cascades() {
+    simulate(|| {
+        let office = Office::start();
+        office.root.ok("user create thief --role admin --password-file DIR/password --output DIR/thief");
+        office.users.ok(&as_user("thief", "user create mole --no-password"));
+        let cookie = office.session("ada");
+        let page = office.request("GET /users/accounts/thief", &cookie, "");
+        assert!(page.contains("created by thief; it is still valid"), "{page}");
+        let token = page.split_once(r#"name="csrf" value=""#).unwrap().1.split_once('"').unwrap().0;
+        for (action, notice) in
+            [("revoke", "can still log in over SMB"), ("cascade", "created by thief; it is blocked")]
+        {
+            let headers = format!("{cookie}\r\ncontent-type: application/x-www-form-urlencoded");
+            let line = format!("POST /users/certificates/thief/{action}");
+            assert_status(&office.request(&line, &headers, &format!("csrf={token}")), 303);
+            let page = office.request("GET /users/certificates/thief", &cookie, "");
+            assert!(page.contains(notice) && page.contains("/thief/cascade"), "{page}");
+        }
+    });
+}
+
+#[test]
 fn block_closes_every_way_in_that_is_listed() {
     simulate(|| {
         let office = Office::start();

@@ -328,7 +328,8 @@ async fn revoke(request: v1::RevokeUserRequest, client: &Client, invocation: &mu
     for item in &accounts {
         invocation.output.line(client::printable(format!("account {}: {}", item.name, item.detail).as_bytes()))?;
     }
-    let open = accounts.into_iter().filter(|item| item.open && item.kind != "promoted");
+    let open =
+        accounts.into_iter().filter(|item| item.open && matches!(item.kind.as_str(), "created" | "set-password"));
     let mut open = Vec::from_iter(open.map(|item| item.name));
     open.dedup();
     let remedies = [
