@@ -59,6 +59,25 @@ fn client_works_inside_its_export() {
 }
 
 #[test]
+fn mount_refuses_other_local_users_once_its_client_is_pinned() {
+    let Some(mut fixture) = Fixture::new(1, &["all"]) else { return };
+    fixture.shell(
+        "mkdir -m 777 all/home; echo text > all/home/file; holdfast export create home /home
+        holdfast user create laptop --role client --export home",
+    );
+    fixture.mount("nas", &["--context", "laptop", "--export", "home"]);
+    fixture.shell(&format!(
+        r#"{AS}
+        as 1000:1000 'cat nas/file'
+        printf '[user.laptop]\nrole = "client"\nexports = ["home"]\nrun_as = "3000:3000"\n' > pin.toml
+        holdfast apply -f pin.toml
+        for _ in $(seq 100); do as 1000:1000 'cat nas/file' || break; sleep 0.1; done
+        fails as 1000:1000 'mkdir nas/new'; fails as 1000:1000 'cat nas/file'; fails as 1000:1000 'rm -f nas/file'
+        test $(cat nas/file) = text"#
+    ));
+}
+
+#[test]
 fn pinned_client_has_the_permissions_of_its_account() {
     let Some(mut fixture) = Fixture::new(1, &["all"]) else { return };
     fixture.shell(

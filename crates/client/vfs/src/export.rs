@@ -24,6 +24,11 @@ impl Vfs {
         self.client.attachment().is_some_and(Attachment::is_pinned)
     }
 
+    /// Returns whether the client has been pinned since it attached. It learns that within a second.
+    pub fn is_newly_pinned(&self) -> bool {
+        !self.is_pinned() && self.local.lock().attachment.as_ref().is_some_and(Attachment::is_pinned)
+    }
+
     /// Answers `access(2)` for the current task.
     ///
     /// # Errors

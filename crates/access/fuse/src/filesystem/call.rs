@@ -31,6 +31,8 @@ pub(super) struct Call {
     thread: u32,
     /// `None` for an unrestricted request.
     requester: Option<Requester>,
+    /// Whether it fails with `EACCES` instead of running.
+    is_refused: bool,
     /// The error for an interrupted request.
     interrupted: Errno,
     signal: Shutdown,
@@ -45,7 +47,10 @@ impl Filesystem {
             return self.call(request, Some(Requester::attributed(relay)));
         };
         let credentials = if self.is_server_itself(request) { Credentials::NOBODY } else { self.credentials(request) };
-        self.call(request, Some(Requester { export, credentials, relay: self.relay(request), caller: None }))
+        // The mount admitted other users on the premise that the cluster tells them apart.
+        let is_refused = self.0.vfs.is_newly_pinned() && credentials.uid != rustix::process::geteuid().as_raw();
+        let requester = Requester { export, credentials, relay: self.relay(request), caller: None };
+        Call { is_refused, ..self.call(request, Some(requester)) }
     }
 
     pub(super) fn credentials(&self, request: &fuser::Request) -> Credentials {
@@ -104,6 +109,7 @@ impl Filesystem {
             id: request.request_id(),
             thread: request.pid(),
             requester,
+            is_refused: false,
             interrupted: Errno::INTR,
             signal: Shutdown::new(),
         }
@@ -147,9 +153,12 @@ impl Call {
         operation: impl Future<Output = Result<T>> + Send + 'static,
         respond: impl FnOnce(&Arc<State>, Result<T>) + Send + 'static,
     ) {
-        let Self { state, id, requester, interrupted, signal, .. } = self;
+        let Self { state, id, requester, is_refused, interrupted, signal, .. } = self;
         let runtime = state.runtime.clone();
         let _context = runtime.enter();
+        if is_refused {
+            return respond(&state, Err(Errno::ACCESS.into()));
+        }
         let mut operation = Box::pin(Requester::scope_of(requester, operation));
         let tasks = state.tasks.clone();
         let request = async move {
