@@ -49,6 +49,49 @@ fn list_binds_what_a_shared_mount_does_under_its_leases() {
 }
 
 #[test]
+fn removal_from_a_group_binds_a_lease_holder_at_once() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let admin = &office.admin;
+        let (bob, groups) = ("bob".to_owned(), vec!["staff".to_owned()]);
+        admin.create_group(v1::CreateGroupRequest { name: "staff".to_owned(), ..Default::default() }).await.unwrap();
+        let account = v1::CreateAccountRequest { name: bob.clone(), groups: groups.clone(), ..Default::default() };
+        let uid = admin.create_account(account).await.unwrap().uid.unwrap();
+        Box::pin(allow(admin, "group:staff=write everyone=read")).await;
+        let vfs = Box::pin(office.mount(Box::pin(office.enrol("host", None)).await)).await;
+        Box::pin(create_files(&vfs, uid, Lin::ROOT, "a b c d")).await.unwrap();
+        Box::pin(vfs.flush_all()).await.unwrap();
+        let removal = v1::UpdateAccountRequest { name: bob, remove_groups: groups, ..Default::default() };
+        admin.update_account(removal).await.unwrap();
+        assert_eq!(Box::pin(create_files(&vfs, uid, Lin::ROOT, "late")).await, Err(Errno::ACCESS));
+    });
+}
+
+#[test]
+fn closing_a_directory_ends_the_leases_below_it() {
+    simulate(async || {
+        let office = Box::pin(Office::new()).await;
+        let admin = office.admin.open_session("test").await.unwrap();
+        let top = make(&admin, Lin::ROOT, "top", FileKind::Directory, 0o755).await;
+        let inner = make(&admin, top, "inner", FileKind::Directory, 0o777).await;
+        let vfs = Box::pin(office.mount(Box::pin(office.enrol("host", None)).await)).await;
+        Box::pin(create_files(&vfs, 6, inner, "a b c d")).await.unwrap();
+        let close = v1::SetAclRequest { path: "/top".into(), only: entries("user:5=write"), ..Default::default() };
+        office.admin.set_acl(close).await.unwrap();
+        assert_eq!(Box::pin(create_files(&vfs, 6, inner, "late")).await, Err(Errno::ACCESS));
+        assert_eq!(stat(&office.admin, "/top/inner/d").await.uid, 6);
+    });
+}
+
+async fn create_files(vfs: &std::sync::Arc<vfs::Vfs>, uid: u32, parent: Lin, names: &str) -> Result<(), Errno> {
+    for text in names.split(' ') {
+        let new = NewFile::new(FileKind::File, 0o666, FileOwner { uid, gid: uid });
+        user(uid).scope(Box::pin(vfs.create(Node::head(parent), name(text), new))).await.map_err(|error| error.0)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn owner_cannot_pass_a_closed_directory_by_inode_number() {
     simulate(async || {
         let office = Box::pin(Office::new()).await;

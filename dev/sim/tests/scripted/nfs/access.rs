@@ -29,7 +29,7 @@ fn clients_are_confined_to_their_exports_and_permissions() {
         unprivileged_writes_clear_set_id(&fixture, &home);
         snapshots_are_read_only(&fixture, &home, &secret);
         export_changes_apply_at_once(&fixture, &home, &secret);
-        handles_outlast_the_permissions_of_ancestors(&fixture, &other);
+        handles_do_not_pass_a_closed_ancestor(&fixture, &other);
         new_files_inherit_whatever_the_umask(&fixture);
     });
 }
@@ -230,15 +230,17 @@ fn export_changes_apply_at_once(fixture: &Fixture, home: &nfs_fh3, secret: &nfs_
     assert_eq!(alice.read(secret), Err(NFS3ERR_STALE), "a new export does not revive old handles");
 }
 
-fn handles_outlast_the_permissions_of_ancestors(fixture: &Fixture, export: &nfs_fh3) {
+fn handles_do_not_pass_a_closed_ancestor(fixture: &Fixture, export: &nfs_fh3) {
     let (root, bob) = (fixture.client(1, 0), fixture.client(1, 1001));
     let above = root.mkdir(export, "above").unwrap();
     let mounted = root.mkdir(&above, "mounted").unwrap();
     let file = root.create(&mounted, "file", 0o666).unwrap();
+    bob.write(&file, 0, b"open", FILE_SYNC).unwrap();
     root.set_attributes(&above, mode(0o700)).unwrap();
-    bob.write(&file, 0, b"kept", FILE_SYNC).unwrap();
-    assert_eq!(bob.read(&bob.lookup(&mounted, "file").unwrap()).unwrap(), b"kept");
-    bob.create(&mounted, "new", 0o644).unwrap();
+    assert_eq!(bob.read(&file), Err(NFS3ERR_ACCES));
+    assert_eq!(bob.write(&file, 0, b"shut", FILE_SYNC).err(), Some(NFS3ERR_ACCES));
+    assert_eq!(bob.create(&mounted, "new", 0o644), Err(NFS3ERR_ACCES));
+    assert_eq!(bob.access(&file), 0);
     assert_eq!(bob.lookup(&above, "mounted"), Err(NFS3ERR_ACCES));
     fixture.cluster.cli(1).ok("snapshot create closed");
     assert_eq!(bob.lookup(&mounted, ".snapshot/closed/file"), Err(NFS3ERR_ACCES));

@@ -160,3 +160,191 @@ fn raise_to_level_3_changes_nobodys_access() {
         assert_eq!(readers(&cluster, "/finance/plan"), "ann bob");
     });
 }
+
+const CLOSE: &str = "fs acl /finance/payroll --only group:payroll=write";
+
+#[test]
+fn rollback_reopens_nothing_unless_it_is_asked_to() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.all_ok(&["snapshot create monday", CLOSE, "fs acl /finance/plan --only user:carl=read"]);
+        assert!(may(&cluster, "ann", "append /finance/plan"));
+        let report = cli.ok("snapshot rollback monday /finance");
+        assert_eq!(readers(&cluster, "/finance/payroll/june"), "ann");
+        assert_eq!(readers(&cluster, "/finance/plan"), "ann carl");
+        assert_eq!(cli.ok("fs cat /finance/plan"), "text");
+        assert!(report.contains("/finance/payroll: access is not given back to user:carl, group:finance"), "{report}");
+        assert!(cli.ok("snapshot rollback monday /finance").contains("nothing differs"));
+
+        cli.all_ok(&["fs rm -r /finance/payroll", "snapshot restore monday /finance/payroll"]);
+        assert_eq!(readers(&cluster, "/finance/payroll/june"), "ann", "as in the newest snapshot");
+        let reopen = "snapshot rollback monday /finance --restore-permissions";
+        let preview = cli.ok(&format!("{reopen} --dry-run"));
+        assert!(preview.contains("/finance/payroll: access widens for user:carl, group:finance"), "{preview}");
+        cli.ok(reopen);
+        assert_eq!(readers(&cluster, "/finance/payroll/june"), "ann bob carl");
+    });
+}
+
+#[test]
+fn file_that_took_the_name_of_another_passes_on_only_its_withdrawals() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.all_ok(&["fs acl /finance/plan --only user:carl=read", "snapshot create monday"]);
+        assert!(may(&cluster, "bob", "rm /finance/plan") && may(&cluster, "bob", "append /finance/plan"));
+        cli.all_ok(&["fs acl /finance/plan --only group:finance=write", "snapshot rollback monday /finance"]);
+        assert_eq!(readers(&cluster, "/finance/plan"), "ann");
+    });
+}
+
+/// Backs up everything, and then closes `/finance/payroll`.
+fn closed_after_a_backup() -> Cluster {
+    let cluster = department(Cluster::formed(1).unwrap());
+    let cli = cluster.cli(1).in_dir(cluster.dir());
+    fs::create_dir(cluster.path("bucket")).unwrap();
+    cli.add_site("file://DIR/bucket");
+    cli.all_ok(&["policy create all --site cloud /", "backup run all", CLOSE]);
+    cluster
+}
+
+#[test]
+fn restore_from_a_backup_reopens_nothing_unless_it_is_asked_to() {
+    simulate(|| {
+        let cluster = closed_after_a_backup();
+        let cli = cluster.cli(1).in_dir(cluster.dir());
+        let restore = "restore --kit DIR/kit --path /finance/payroll --to-cluster";
+        for (path, option) in [("/finance/payroll", " --overwrite"), ("/finance/copy", "")] {
+            let run = cli.run(&format!("{restore} {path}{option}"));
+            assert_eq!(readers(&cluster, &format!("{path}/june")), "ann", "{path}");
+            run.assert_code(0).assert_stderr(&format!("{path}: access is not given back to user:carl"));
+        }
+        let run = cli.run(&format!("{restore} /finance/payroll --overwrite --restore-permissions"));
+        run.assert_code(0).assert_stderr("access widens for user:carl");
+        assert_eq!(readers(&cluster, "/finance/payroll/june"), "ann bob carl");
+    });
+}
+
+#[test]
+fn recovery_to_an_earlier_time_reopens_nothing() {
+    simulate(|| {
+        let cluster = closed_after_a_backup();
+        let cli = cluster.cli(1);
+        sim::cluster::sleep(std::time::Duration::from_secs(2));
+        cli.ok("fs mkdir /later");
+        let time = cli.json("fs stat /later")["mtime"].as_str().unwrap().to_owned();
+        sim::cluster::sleep(std::time::Duration::from_secs(2));
+        assert!(may(&cluster, "ann", "rm /finance/plan") && may(&cluster, "ann", "append /finance/plan"));
+        cli.all_ok(&["fs acl /finance/plan --only user:carl=read", "backup run all"]);
+        let recovered = Cluster::formed(1).unwrap();
+        let new = recovered.cli(1).in_dir(cluster.dir());
+        let run = new.run(&format!("cluster recover --kit DIR/kit --at {time}"));
+        for (path, reader) in [("payroll/june", "ann"), ("plan", "carl")] {
+            let reads = |user| new.rows(&format!("fs access /finance/{path} --user {user}"))[0]["allowed"] == true;
+            assert_eq!([reader, "bob"].map(reads), [true, false], "{path}");
+        }
+        run.assert_code(0).assert_stderr("/finance/payroll: access is not given back to");
+    });
+}
+
+#[test]
+fn recreated_parent_has_its_list() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.all_ok(&["fs acl /finance --set group:payroll=read --recursive", "snapshot create monday"]);
+        cli.all_ok(&["export update finance --disallow user:carl", "fs rm -r --yes /finance"]);
+        cli.ok("snapshot restore monday /finance/plan");
+        assert!(may(&cluster, "bob", "cat /finance/plan") && !may(&cluster, "carl", "cat /finance/plan"));
+    });
+}
+
+#[test]
+fn restored_directory_has_its_list_before_its_files() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        // Each of these directories takes the job a few commits.
+        let deep = format!("/finance{}", "/d".repeat(60));
+        cli.all_ok(&["fs acl /finance --set group:payroll=read --recursive", &format!("fs mkdir -p {deep}")]);
+        cli.all_ok(&["snapshot create monday", "export update finance --disallow user:carl"]);
+        cli.all_ok(&["fs rm -r --yes /finance", "snapshot rollback monday / --detach"]);
+        assert!((0..100).any(|_| may(&cluster, "bob", "cat /finance/plan")));
+        assert!(!may(&cluster, "carl", "cat /finance/plan"));
+        assert!(cli.try_ok(&format!("fs stat {deep}")).is_err(), "the job has ended too soon for this test");
+    });
+}
+
+#[test]
+fn inherited_entry_grants_only_below_its_directory() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.all_ok(&["fs mv /finance/payroll /payroll", "export update finance --allow user:dora=read"]);
+        assert_eq!(readers(&cluster, "/payroll/june"), "ann");
+        cli.ok("fs mv /payroll /finance/payroll");
+        assert_eq!(readers(&cluster, "/finance/payroll/june"), "ann bob carl dora");
+    });
+}
+
+#[test]
+fn change_of_a_list_names_nested_exports_and_crossing_links() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.all_ok(&["export create payroll /finance/payroll --allow user:carl=read", "fs ln /finance/plan /plan"]);
+        let advice = "fs acl /finance/payroll --set user:carl=read --recursive";
+        let run = cli.run("export update finance --disallow user:carl");
+        run.assert_code(0).assert_stderr(advice).assert_stderr("/finance/plan is also /plan");
+        cli.ok(advice);
+        assert_eq!(cli.rows("fs access /finance/payroll/june --user carl")[0]["allowed"], true);
+    });
+}
+
+#[test]
+fn what_leaves_a_closed_place_is_restored_for_its_owner_alone() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.all_ok(&["fs mkdir /finance/vault", "export create vault /finance/vault --allow user:ann=write"]);
+        assert!(may(&cluster, "ann", "append /finance/vault/key"));
+        cli.all_ok(&["snapshot create monday", "fs mv /finance/plan /finance/vault/plan"]);
+        cli.all_ok(&["fs mv /finance/payroll /finance/vault/payroll", "snapshot rollback monday /finance"]);
+        cli.ok("snapshot restore monday /finance/vault --to /finance/copy");
+        let found = ["plan", "payroll/june", "copy/key"].map(|path| readers(&cluster, &format!("/finance/{path}")));
+        assert_eq!(found, ["ann", "ann", ""]);
+    });
+}
+
+#[test]
+fn removal_of_an_entry_lets_nobody_in() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.ok("export update finance --allow user:bob=read");
+        cli.fails("export update finance --disallow user:bob", "would widen access to user:bob=write");
+        assert!(!may(&cluster, "bob", "append /finance/plan"));
+    });
+}
+
+#[test]
+fn standby_applies_the_lists_of_its_primary() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1).in_dir(cluster.dir());
+        fs::create_dir(cluster.path("bucket")).unwrap();
+        cli.add_site("file://DIR/bucket");
+        cli.ok("fs acl /finance/plan --set user:dora=read");
+        cli.all_ok(&["policy create all --site cloud / --continuous 1s", "backup run all"]);
+        let second = Cluster::formed(1).unwrap();
+        let standby = second.cli(1).in_dir(cluster.dir());
+        standby.ok("cluster follow --kit DIR/kit");
+        let reads = |user: &str| standby.rows(&format!("fs access /finance/plan --user {user}"))[0]["allowed"] == true;
+        assert_eq!(["bob", "carl", "dora"].map(reads), [true, true, false]);
+        cli.ok("export update finance --disallow user:carl");
+        eventually("the withdrawal", || !reads("carl"));
+        standby.ok("cluster promote");
+        assert_eq!(["bob", "carl", "dora"].map(reads), [true, false, false]);
+    });
+}
