@@ -30,6 +30,7 @@ mod job;
 mod journal;
 mod overwrite;
 mod parents;
+pub mod permissions;
 mod plan;
 mod prepare;
 mod recall;

@@ -24,7 +24,8 @@ pub async fn compare(
     repository: &Repository<Listed>,
 ) -> Result<(), ImportError> {
     let Scope::Path { path, names, mode, .. } = job.scope.clone() else { return Ok(()) };
-    let findings = Plan::build(context, scratch, job, 0, repository).await?.changes;
+    let Plan { changes: findings, warnings, .. } = Plan::build(context, scratch, job, 0, repository).await?;
+    warnings.into_iter().for_each(|warning| job.warn(warning));
     let Some(Findings { mut differences, growth, .. }) = findings else { return Ok(()) };
     let view = context.view().await?;
     match runtime::blocking(move || growth.check(&view, "restore")).await.map_err(wire::Failure::from) {

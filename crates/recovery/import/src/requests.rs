@@ -160,7 +160,7 @@ impl ImportContext {
 
     async fn path_job(
         &self,
-        v1::RestorePath { backup, interval, path, destination, overwrite, dry_run }: v1::RestorePath,
+        v1::RestorePath { backup, interval, path, destination, overwrite, dry_run, restore_permissions }: v1::RestorePath,
         site: Site,
         repository: &Repository<Listed>,
     ) -> Result<Job, ImportError> {
@@ -196,7 +196,13 @@ impl ImportContext {
         };
         let scope = Scope::Path { backup: info.epoch, interval: source.time, path, destination, names, mode };
         let commit = repository.head().map(|head| head.number);
-        Ok(Job { sources: vec![source], commit, parent, ..Job::new(scope, site) })
+        Ok(Job {
+            sources: vec![source],
+            commit,
+            parent,
+            restores_permissions: restore_permissions,
+            ..Job::new(scope, site)
+        })
     }
 }
 

@@ -289,6 +289,7 @@ impl Runner {
             if job.stage == seen.stage && (job.queue.plan != Some(plan.summary) || is_repeated(job)) {
                 job.queue = Queue::new(plan.summary);
                 job.lin_offset.get_or_insert(offset);
+                plan.warnings.iter().for_each(|warning| job.warn(warning.clone()));
             }
         };
         Ok(self.context.update(self.id, publish).await?.0)
@@ -309,11 +310,17 @@ impl Runner {
     ) -> Result<(), ImportError> {
         while let Some(claimed) = self.failed.unless_cancelled(Box::pin(self.claim(job, worker))).await {
             let Some(unit) = claimed? else { break };
+            if unit == 0 {
+                Box::pin(self.attach_lists(job)).await?;
+            }
             let items = plan.read(unit).await?;
             let copied = Box::pin(copy::run(&self.context, job, backup, fallbacks, unit, items, &self.failed)).await?;
             let Some(report) = copied else { break };
             if report.damaged > 0 {
                 self.check_not_pruned(job, plan.pruned).await?;
+            }
+            if unit < plan.summary.serial_units {
+                Box::pin(self.attach_lists(job)).await?;
             }
             // All directories exist now, and no file is copied until this unit is complete.
             if unit + 1 == plan.summary.serial_units {
@@ -346,17 +353,18 @@ impl Runner {
         Ok(())
     }
 
-    async fn reattach(&self, job: &Job) -> Result<Vec<String>, ImportError> {
-        let (Scope::Path { path, destination, .. }, Some(offset), Some(plan)) =
-            (&job.scope, job.lin_offset, job.queue.plan)
-        else {
-            return Ok(Vec::new());
-        };
-        if path_components(path).ne(path_components(destination)) {
-            return Ok(Vec::new());
+    /// Gives the directories that exist so far their access lists, before any file is copied into them.
+    async fn attach_lists(&self, job: &Job) -> Result<(), ImportError> {
+        let Some(tree) = restored_tree(job) else { return Ok(()) };
+        for message in tree.attach_lists(&*self.context.state).await? {
+            self.update(job, |job| job.warn(message.clone())).await?;
         }
-        let provenance = Provenance::Created(offset + 1..=offset + plan.counts.inodes());
-        let messages = RestoredTree { path: path.to_vec(), provenance }.reattach(&*self.context.state).await?;
+        Ok(())
+    }
+
+    async fn reattach(&self, job: &Job) -> Result<Vec<String>, ImportError> {
+        let Some(tree) = restored_tree(job) else { return Ok(Vec::new()) };
+        let messages = tree.reattach(&*self.context.state).await?;
         if !messages.is_empty() {
             self.context.host.flush_holders().await?;
         }
@@ -395,6 +403,14 @@ impl Runner {
     const fn worker(&self, index: u8) -> Worker {
         Worker { node: self.context.node, index }
     }
+}
+
+/// Returns `None` unless the job restores a path to its own place.
+fn restored_tree(job: &Job) -> Option<RestoredTree> {
+    let Scope::Path { path, destination, .. } = &job.scope else { return None };
+    let (offset, plan) = job.lin_offset.zip(job.queue.plan)?;
+    let provenance = Provenance::Created(offset + 1..=offset + plan.counts.inodes());
+    path_components(path).eq(path_components(destination)).then(|| RestoredTree { path: path.to_vec(), provenance })
 }
 
 pub fn no_source() -> ImportError {

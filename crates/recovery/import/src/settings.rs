@@ -11,8 +11,8 @@ use std::sync::Arc;
 use control::{State, StateError, optional};
 use namespace::{Failure, View};
 use types::{
-    AccessLists, Account, Action, Attributes, Condition, Export, FileKind, Lin, Name, Operation, PlacementCheck,
-    PlacementRule, QuotaOperation, RecordUpdate, RemovedDirectory, Stored, path_components,
+    AccessList, AccessLists, Account, Acl, Action, Attributes, Condition, Export, FileKind, Lin, Name, Operation,
+    PlacementCheck, PlacementRule, QuotaOperation, RecordUpdate, RemovedDirectory, Stored, path_components,
 };
 
 /// Where restored directories have come from. It keeps a directory that a client has made from inheriting anything.
@@ -49,14 +49,25 @@ struct Step {
     messages: Vec<String>,
 }
 
+type NextStep = fn(&RestoredTree, &View) -> Result<Option<Step>, Failure>;
+
 impl RestoredTree {
     /// Brings back the settings of the tree's directories, and returns a message for each. The caller must then flush the lease
     /// holders, so that they learn of new quotas.
     pub async fn reattach(&self, state: &(dyn State + 'static)) -> Result<Vec<String>, StateError> {
+        self.run(state, Self::next_step).await
+    }
+
+    /// Like [`Self::reattach`], for the access lists alone. A job calls it before it fills a directory that it has created.
+    pub async fn attach_lists(&self, state: &(dyn State + 'static)) -> Result<Vec<String>, StateError> {
+        self.run(state, Self::next_access_list).await
+    }
+
+    async fn run(&self, state: &(dyn State + 'static), next: NextStep) -> Result<Vec<String>, StateError> {
         let mut all = Vec::new();
         loop {
             let tree = self.clone();
-            let Some(Step { operations, messages }) = state.read(move |view| tree.next_step(&view)).await? else {
+            let Some(Step { operations, messages }) = state.read(move |view| next(&tree, &view)).await? else {
                 return Ok(all);
             };
             for operation in operations {
@@ -93,12 +104,8 @@ impl RestoredTree {
         let Some(Stored { value: mut lists, modified, .. }) = view.record::<AccessLists>(AccessLists::NAME)? else {
             return Ok(None);
         };
-        // Of several directories that have had the same path, the newest counts.
-        let mut candidates = Vec::from_iter(lists.by_alias.clone());
-        candidates.sort_by_key(|(_, list)| Reverse(list.directory));
-        for (alias, mut list) in candidates {
-            if is_removed(view, list.directory)?
-                && let Some(successor) = self.successor(view, list.directory, list.path.as_bytes())?
+        for (alias, mut list) in orphaned_lists(view)? {
+            if let Some(successor) = self.list_successor(view, alias, &list)?
                 && lists.of(successor.lin).is_none()
             {
                 let message = list.is_enforced.then(|| format!("the access list of {} is back", successor.path));
@@ -111,8 +118,45 @@ impl RestoredTree {
         Ok(None)
     }
 
-    /// Finds the successor of a removed directory at the path of its copy, at its path in the snapshot, or else at the `recorded` path.
-    fn successor(&self, live: &View, removed: Lin, recorded: &[u8]) -> Result<Option<Successor>, Failure> {
+    /// Returns the directories of the snapshot whose copies will take over a list, each with the directory that has it now.
+    /// Performs blocking I/O.
+    pub fn awaited_lists(&self, live: &View) -> Result<BTreeMap<Lin, Lin>, Failure> {
+        let mut awaited = BTreeMap::new();
+        let Provenance::Snapshot(saved) = &self.provenance else { return Ok(awaited) };
+        for (_, list) in orphaned_lists(live)? {
+            if let Some(path) = self.path_of(live, list.directory, list.path.as_bytes())?
+                && let Some(source) = directory_at(saved, &path)?.filter(|source| source.lin <= list.directory)
+            {
+                awaited.entry(source.lin).or_insert(list.directory);
+            }
+        }
+        Ok(awaited)
+    }
+
+    /// Unlike other settings, a list also goes to a directory above the tree, or to one that a client has made, because it must
+    /// protect the files that are restored there.
+    fn list_successor(&self, live: &View, alias: u32, list: &AccessList) -> Result<Option<Successor>, Failure> {
+        let removed = list.directory;
+        let is_related = |path: &Vec<u8>| path_components(path).zip(path_components(&self.path)).all(|(a, b)| a == b);
+        let Some(path) = self.path_of(live, removed, list.path.as_bytes())?.filter(is_related) else { return Ok(None) };
+        let Some(Attributes { lin, .. }) = directory_at(live, &path)? else { return Ok(None) };
+        let is_restored = match &self.provenance {
+            Provenance::Created(lins) => {
+                let default = optional(live.xattr(lin, &Acl::DEFAULT.into()))?.and_then(|value| Acl::decode(&value));
+                lins.contains(&lin.0)
+                    || default.is_some_and(|acl| acl.alias() == Some(alias))
+                    || orphaned_exports(live)?.iter().any(|export| export.value.root == removed)
+            }
+            Provenance::Copies(copies) => copies.get(&removed) == Some(&lin),
+            Provenance::Snapshot(saved) => {
+                directory_at(saved, &path)?.is_some_and(|source| source.lin <= removed && source.lin != lin)
+            }
+        };
+        Ok(is_restored.then(|| Successor { lin, path: String::from_utf8_lossy(&path).into_owned() }))
+    }
+
+    /// Returns where a removed directory is restored: at the path of its copy, at its path in the snapshot, or else at the `recorded` path.
+    fn path_of(&self, live: &View, removed: Lin, recorded: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
         let known_path = match &self.provenance {
             Provenance::Snapshot(saved) => optional(saved.directory_path(removed))?.flatten(),
             Provenance::Created(_) => None,
@@ -121,7 +165,11 @@ impl RestoredTree {
                 None => return Ok(None),
             },
         };
-        let path = known_path.as_deref().unwrap_or(recorded);
+        Ok(Some(known_path.as_deref().unwrap_or(recorded).to_vec()))
+    }
+
+    fn successor(&self, live: &View, removed: Lin, recorded: &[u8]) -> Result<Option<Successor>, Failure> {
+        let Some(path) = &self.path_of(live, removed, recorded)? else { return Ok(None) };
         let mut names = path_components(path);
         if !path_components(&self.path).all(|name| names.next() == Some(name)) {
             return Ok(None);
@@ -187,6 +235,22 @@ pub fn orphaned_exports(view: &View) -> Result<Vec<Stored<Export>>, Failure> {
             orphaned.push(export);
         }
     }
+    Ok(orphaned)
+}
+
+/// Returns the lists whose directories have been removed, with their aliases, newest first. One that an unfinished restore has
+/// moved ahead of its export counts too, so that the export never comes back without it.
+fn orphaned_lists(view: &View) -> Result<Vec<(u32, AccessList)>, Failure> {
+    let exports = orphaned_exports(view)?;
+    let mut orphaned = Vec::new();
+    for (alias, list) in &view.access_lists()?.by_alias {
+        let is_ahead =
+            exports.iter().any(|export| export.value.path == list.path && export.value.root < list.directory);
+        if is_ahead || is_removed(view, list.directory)? {
+            orphaned.push((*alias, list.clone()));
+        }
+    }
+    orphaned.sort_by_key(|(_, list)| Reverse(list.directory));
     Ok(orphaned)
 }
 

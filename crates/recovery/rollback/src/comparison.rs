@@ -14,6 +14,7 @@ use client::{FilePath, temporary_name};
 use cluster::ClusterError;
 use control::optional;
 use import::in_place::{Difference, Findings, lookup, quotas_in};
+use import::permissions::{Inode, Notes, Present};
 use namespace::{StoredContent, View};
 use types::{Account, Attributes, Change, ErrorKind, FileKind, Lin, Name, Removal, RenameMode};
 use wire::{ErrorCode, Failure};
@@ -57,6 +58,8 @@ pub enum Matching {
 pub struct Comparison {
     saved: View,
     live: View,
+    present: Present,
+    pub notes: Notes,
     /// The inodes at the compared path, in the snapshot and live. Set only with [`Matching::FollowRenames`], which
     /// follows renames below them.
     roots: Option<(Lin, Lin)>,
@@ -112,15 +115,17 @@ impl Comparison {
     /// Starts a comparison of `path`. `source` is the inode that the snapshot has there. Fails if a live ancestor of
     /// the path is no longer a directory.
     pub fn start(
+        present: Present,
         saved: View,
-        live: View,
         path: &FilePath,
         source: Lin,
         matching: Matching,
     ) -> Result<Self, ClusterError> {
         let mut this = Self {
             saved,
-            live,
+            live: present.live.clone(),
+            present,
+            notes: Notes::default(),
             roots: None,
             pending: Vec::new(),
             steps: Steps::default(),
@@ -235,13 +240,15 @@ impl Comparison {
 
     fn compare_metadata(&mut self, directory: Directory) -> Result<(), ClusterError> {
         let Some((source, copy)) = directory.saved.zip(directory.live) else { return Ok(()) };
-        let saved = self.saved.attributes(source)?;
+        let mut saved = self.decide(source, Some(copy), &directory.path)?;
         let live = self.live.attributes(copy)?;
         // Changed entries are reported themselves, so the directory's time that follows from them is no difference.
-        let mtime = if directory.is_touched { live.mtime } else { saved.mtime };
-        let differs = !self.has_same_metadata(&Attributes { mtime, ..saved }, &live)?;
+        if directory.is_touched {
+            saved.file.mtime = live.mtime;
+        }
+        let differs = !self.has_same_metadata(&saved, &live)?;
         if differs {
-            self.findings.update_directory(&directory.path, &saved, &live);
+            self.findings.update_directory(&directory.path, &saved.file, &live);
         }
         if differs || directory.is_touched {
             self.steps.updates.push((source, copy, directory.path));
@@ -279,7 +286,7 @@ impl Comparison {
         let difference = match (&saved, &live) {
             (Some(saved), Some(live)) if self.keep(saved, live, parent, &path)? => return Ok(false),
             (Some(_), Some(_)) => Difference::Modified,
-            (Some(_), None) => Difference::Added,
+            (Some(saved), None) => self.decide(saved.lin, None, &path).map(|_| Difference::Added)?,
             (None, Some(_)) => Difference::Removed,
             (None, None) => return Ok(is_renamed),
         };
@@ -300,7 +307,7 @@ impl Comparison {
         if saved.kind == FileKind::Directory && live.kind == FileKind::Directory {
             let directory = self.directory(Some(saved.lin), Some(live.lin), path.clone(), &parent.quotas)?;
             self.pending.push(Task::List(directory));
-        } else if !self.is_same_file(saved, live)? || !self.claim(saved, live) {
+        } else if !self.is_same_file(saved, live, path)? || !self.claim(saved, live) {
             return Ok(false);
         }
         self.findings.growth.transfer(live, &parent.quotas.now, &parent.quotas.after_rollback);
@@ -386,20 +393,33 @@ impl Comparison {
         is_kept
     }
 
-    fn has_same_metadata(&self, saved: &Attributes, live: &Attributes) -> Result<bool, ClusterError> {
-        Ok(saved.is_like(live)
-            && saved.xattrs == live.xattrs
-            && (saved.xattrs == 0 || self.saved.xattrs(saved.lin)? == self.live.xattrs(live.lin)?))
+    /// Returns an inode of the snapshot with the permissions that it gets in the place of `replaced`.
+    fn decide(&mut self, source: Lin, replaced: Option<Lin>, path: &FilePath) -> Result<Inode, ClusterError> {
+        let decision = self.present.decide_in(&self.saved, source, replaced)?;
+        self.notes.add(&self.present.check, path, &decision);
+        Ok(decision.inode)
+    }
+
+    fn has_same_metadata(&self, wanted: &Inode, live: &Attributes) -> Result<bool, ClusterError> {
+        Ok(wanted.file.is_like(live) && wanted.xattrs == self.live.xattrs(live.lin)?)
     }
 
     /// Compares the extents, since size and mtime can be forged. A clone of the snapshot's file is the same file.
-    fn is_same_file(&self, saved: &Attributes, live: &Attributes) -> Result<bool, ClusterError> {
+    fn is_same_file(&mut self, saved: &Attributes, live: &Attributes, path: &FilePath) -> Result<bool, ClusterError> {
         if saved.lin == live.lin && saved.revision == live.revision {
             return Ok(true);
         }
-        if !self.has_same_metadata(saved, live)? {
-            return Ok(false);
+        let has_same_content =
+            (saved.kind, saved.size) == (live.kind, live.size) && self.has_same_content(saved, live)?;
+        // An exact copy stays, even if the original was restricted before an admin restored its permissions.
+        if has_same_content && self.has_same_metadata(&Inode::read(&self.saved, saved.lin)?, live)? {
+            return Ok(true);
         }
+        let wanted = self.decide(saved.lin, Some(live.lin), path)?;
+        Ok(has_same_content && self.has_same_metadata(&wanted, live)?)
+    }
+
+    fn has_same_content(&self, saved: &Attributes, live: &Attributes) -> Result<bool, ClusterError> {
         if saved.kind == FileKind::File && saved.size == 0 {
             return Ok(true);
         }

@@ -5,18 +5,21 @@
 //! complete, and an interrupted copy leaves the files that it has finished. Memory grows with the depth of the tree,
 //! and with the number of hard-linked files whose other names have not been reached yet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use client::{
-    Client, ClientError, Entry, FilePath, Inode, Parts, Session, StoredContent, attributes_of, is_temporary,
-    metadata_changes, temporary_name,
+    ClientError, Entry, FilePath, Inode, Parts, Session, StoredContent, attributes_of, is_temporary, metadata_changes,
+    temporary_name,
 };
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
+use import::permissions::{self, SHARED_BITS};
 use types::{
     AttributeChanges, Attributes, Change, Content, Create, ErrorKind, FileKind, Lin, Name, NewInode, Removal,
     SnapshotId,
 };
+
+use crate::Safeguards;
 
 const RESTORE: &str = "restore";
 /// How many directory entries are read from the snapshot, and created, in one request.
@@ -50,6 +53,10 @@ pub struct TreeCopy {
     restored: Restored,
     /// Whether this continues an interrupted restore, so that some of the entries may exist already.
     resume: bool,
+    /// Without them, the copies get the permissions that the snapshot has.
+    pub(crate) safeguards: Option<Box<Safeguards>>,
+    /// The inodes of the snapshot whose copies only their owners may use, until the caller sets their permissions.
+    pub(crate) private: BTreeSet<Lin>,
 }
 
 /// A request to copy one inode of the snapshot into a live directory.
@@ -100,6 +107,8 @@ impl TreeCopy {
             links: kept.into_iter().map(|(source, copy)| (source, (copy, u32::MAX))).collect(),
             restored: Restored::default(),
             resume: false,
+            safeguards: None,
+            private: BTreeSet::new(),
         }
     }
 
@@ -116,18 +125,65 @@ impl TreeCopy {
         source: &FilePath,
         destination: &FilePath,
         resume: bool,
+        safeguards: Option<Box<Safeguards>>,
     ) -> Result<Self, ClientError> {
         let (parents, name) = destination.split_destination()?;
         session.pin_snapshot(snapshot, "restore").await?;
         let lin = session.client().find_in_snapshot(source, snapshot).await?;
-        let inode = session.client().describe(lin, Parts { xattrs: true, content: true }, Some(snapshot)).await?;
-        let parent = create_parents(session, destination, &parents, snapshot).await?;
+        let mut restore = Self { resume, safeguards, ..Self::empty(session, snapshot, BTreeMap::new()) };
+        let parent = Box::pin(restore.create_parents(destination, &parents)).await?;
+        let inode = restore.describe(lin, None, destination).await?;
         let item =
             Item::new(inode, RestoreEntry { source: lin, parent, name, replace: false, path: destination.clone() });
-        let mut restore = Self { resume, ..Self::empty(session, snapshot, BTreeMap::new()) };
         let copy = restore.create(&item).await?;
         restore.record(item, Ok(copy))?;
         Ok(restore)
+    }
+
+    /// Creates the missing parent directories of `path`, whose components are `names`, like `mkdir -p`, and returns the
+    /// innermost. A new directory is a copy of the one at the same path in the snapshot, if there is one. Symbolic links are not
+    /// followed.
+    async fn create_parents(&mut self, path: &FilePath, names: &[Name]) -> Result<Lin, ClientError> {
+        let session = self.session.clone();
+        let client = session.client();
+        let mut parent = client.root_directory();
+        let mut saved = Some(client.root_directory());
+        let mut prefix = FilePath::root();
+        for (index, name) in names.iter().enumerate() {
+            prefix = prefix.join(name);
+            if let Some(above) = saved {
+                let found = client.find_entry(above, name, Some(self.snapshot)).await?;
+                saved = found.filter(|found| found.kind == FileKind::Directory).map(|found| found.lin);
+            }
+            if let Some(found) = client.find_entry(parent, name, None).await? {
+                path.check_directory(index, found.kind)?;
+                parent = found.lin;
+                continue;
+            }
+            let mut inode = NewInode::new(FileKind::Directory, 0o755);
+            if let Some(lin) = saved {
+                let Inode { attributes: Attributes { mode, uid, gid, .. }, xattrs, .. } =
+                    self.describe(lin, None, &prefix).await?;
+                inode = NewInode { mode, uid, gid, xattrs, ..inode };
+            }
+            let create = Create::new(parent, name.clone(), inode);
+            parent = session.execute_on_inode("create the directory", Change::Create(create)).await?.lin;
+        }
+        if let Some(safeguards) = &mut self.safeguards {
+            safeguards.attach_existing().await?;
+        }
+        Ok(parent)
+    }
+
+    /// Reads an inode of the snapshot, with the permissions that it gets in the place of the live inode `replaced`.
+    async fn describe(&mut self, lin: Lin, replaced: Option<Lin>, path: &FilePath) -> Result<Inode, ClientError> {
+        let parts = Parts { xattrs: true, content: true };
+        let mut inode = self.session.client().describe(lin, parts, Some(self.snapshot)).await?;
+        if let Some(safeguards) = &mut self.safeguards {
+            permissions::Inode { file: inode.attributes, xattrs: inode.xattrs } =
+                safeguards.decide(lin, replaced, path).await?.inode;
+        }
+        Ok(inode)
     }
 }
 
@@ -165,6 +221,9 @@ impl TreeCopy {
     /// The cluster is unavailable or full. A problem with a single path is recorded in [`Self::restored`] instead.
     pub async fn step(&mut self) -> Result<bool, ClientError> {
         let Some(mut directory) = self.pending.pop() else { return Ok(false) };
+        if let Some(safeguards) = &mut self.safeguards {
+            Box::pin(safeguards.attach(directory.source.lin, directory.copy)).await?;
+        }
         let client = self.session.client();
         let (entries, more) =
             client.read_entries(directory.source.lin, directory.after.as_ref(), PAGE, Some(self.snapshot)).await?;
@@ -192,7 +251,17 @@ impl TreeCopy {
         for page in entries.chunks(PAGE as usize) {
             let lins: Vec<_> = page.iter().map(|entry| entry.source).collect();
             let parts = Parts { xattrs: true, content: true };
-            let inodes = self.session.client().describe_all(&lins, parts, Some(self.snapshot)).await?;
+            let mut inodes = self.session.client().describe_all(&lins, parts, Some(self.snapshot)).await?;
+            if let Some(safeguards) = &mut self.safeguards {
+                let decisions = Box::pin(safeguards.decide_all(page)).await?;
+                for (inode, decision) in inodes.iter_mut().zip(decisions) {
+                    let Ok(inode) = inode else { continue };
+                    permissions::Inode { file: inode.attributes, xattrs: inode.xattrs } = decision.inode;
+                }
+            }
+            for inode in inodes.iter_mut().flatten().filter(|inode| self.private.contains(&inode.attributes.lin)) {
+                inode.attributes.mode &= !SHARED_BITS;
+            }
             let mut items = Vec::new();
             for (entry, inode) in page.iter().cloned().zip(inodes) {
                 match inode {
@@ -212,10 +281,9 @@ impl TreeCopy {
         copy: Lin,
         path: &FilePath,
     ) -> Result<(), ClientError> {
-        let client = self.session.client();
+        let saved = self.describe(source, Some(copy), path).await?;
         let parts = Parts { xattrs: true, content: false };
-        let saved = client.describe(source, parts, Some(self.snapshot)).await?;
-        let current = match client.describe(copy, parts, None).await {
+        let current = match self.session.client().describe(copy, parts, None).await {
             Ok(current) => current,
             Err(error) => return self.fail(path, error),
         };
@@ -394,39 +462,4 @@ impl TreeCopy {
 
 const fn rejected(failure: wire::Failure) -> ClientError {
     ClientError::Rejected { action: RESTORE, failure }
-}
-
-/// Creates the missing parent directories of `path`, whose components are `names`, like `mkdir -p`, and returns the
-/// innermost. A new directory gets the owner, mode and extended attributes of the one at the same path in the snapshot,
-/// if there is one. Symbolic links are not followed.
-async fn create_parents(
-    session: &Session,
-    path: &FilePath,
-    names: &[Name],
-    snapshot: SnapshotId,
-) -> Result<Lin, ClientError> {
-    let client = session.client();
-    let mut parent = client.root_directory();
-    let mut saved = Some(client.root_directory());
-    for (index, name) in names.iter().enumerate() {
-        if let Some(above) = saved {
-            let found = client.find_entry(above, name, Some(snapshot)).await?;
-            saved = found.filter(|found| found.kind == FileKind::Directory).map(|found| found.lin);
-        }
-        if let Some(found) = client.find_entry(parent, name, None).await? {
-            path.check_directory(index, found.kind)?;
-            parent = found.lin;
-            continue;
-        }
-        let create = Create::new(parent, name.clone(), new_directory(client, saved, snapshot).await?);
-        parent = session.execute_on_inode("create the directory", Change::Create(create)).await?.lin;
-    }
-    Ok(parent)
-}
-
-async fn new_directory(client: &Client, saved: Option<Lin>, snapshot: SnapshotId) -> Result<NewInode, ClientError> {
-    let Some(lin) = saved else { return Ok(NewInode::new(FileKind::Directory, 0o755)) };
-    let Inode { attributes: Attributes { mode, uid, gid, .. }, xattrs, .. } =
-        client.describe(lin, Parts { xattrs: true, content: false }, Some(snapshot)).await?;
-    Ok(NewInode { uid, gid, xattrs, ..NewInode::new(FileKind::Directory, mode) })
 }

@@ -18,6 +18,7 @@ mod moves;
 mod requests;
 mod restore;
 mod rollback;
+mod safeguards;
 mod settings;
 mod undo;
 
@@ -25,4 +26,5 @@ pub use self::copy::{Restored, TreeCopy};
 pub use self::requests::SnapshotRestorer;
 pub use self::restore::SnapshotRestore;
 pub use self::rollback::Rollback;
+pub use self::safeguards::Safeguards;
 pub use self::settings::missing_export_alerts;

@@ -10,7 +10,9 @@ use client::{ClientError, FilePath, Session, attributes_of, temporary_name};
 use cluster::{ClusterError, ReplicatedState};
 use control::optional;
 use namespace::View;
-use types::{Change, Create, FileKind, Lin, Name, NewInode, Outcome, RenameMode};
+use types::{AttributeChanges, Attributes, Change, Create, FileKind, Lin, Name, NewInode, Outcome, RenameMode};
+
+use crate::Safeguards;
 
 const MOVE: &str = "move the directory back";
 
@@ -25,6 +27,7 @@ pub struct Mover<'a> {
     /// The file system as the snapshot has it.
     pub saved: &'a View,
     pub moves: &'a Moves,
+    pub safeguards: &'a mut Safeguards,
 }
 
 /// One directory on the path that is being restored, and what the live file system has in its place.
@@ -42,14 +45,15 @@ struct Component {
 impl Mover<'_> {
     /// Moves the directory that the snapshot has at `path` back there. Its ancestors are moved back first, or created
     /// if they are gone.
-    pub async fn move_back(&self, path: &FilePath) -> Result<(), ClientError> {
+    pub async fn move_back(&mut self, path: &FilePath) -> Result<(), ClientError> {
         let mut source = Lin::ROOT;
         let mut parent = Lin::ROOT;
         for name in path.prefixes().iter().filter_map(|prefix| prefix.last()) {
             let rejected = |error: ClusterError| ClientError::Rejected { action: MOVE, failure: error.into() };
             let component = self.read(source, parent, name).await.map_err(rejected)?;
             source = component.source;
-            parent = self.place(component, (parent, name.clone())).await?;
+            parent = self.place(component, (parent, name.clone()), path).await?;
+            self.safeguards.attach(source, parent).await?;
         }
         Ok(())
     }
@@ -72,7 +76,7 @@ impl Mover<'_> {
 
     /// Makes sure that the entry `to` is a directory, and returns that directory. It is the snapshot's directory moved
     /// back, one that is already there, or a new one.
-    async fn place(&self, component: Component, to: (Lin, Name)) -> Result<Lin, ClientError> {
+    async fn place(&mut self, component: Component, to: (Lin, Name), path: &FilePath) -> Result<Lin, ClientError> {
         let Component { source, link, occupant, temporary } = component;
         let first = match occupant {
             Some((lin, _)) if lin == source => return Ok(lin),
@@ -80,11 +84,19 @@ impl Mover<'_> {
             Some(_) => (to.0, temporary),
             None => to.clone(),
         };
+        let decision = self.safeguards.decide(source, link.is_some().then_some(source), path).await?;
+        let Attributes { mode, uid, gid, .. } = decision.inode.file;
         let Some(from) = link else {
-            // Only the owner may access the new directory, until the rollback restores its owner and mode.
-            let create = Create::new(first.0, first.1.clone(), NewInode::new(FileKind::Directory, 0o700));
+            let inode =
+                NewInode { uid, gid, xattrs: decision.inode.xattrs, ..NewInode::new(FileKind::Directory, mode) };
+            let create = Create::new(first.0, first.1.clone(), inode);
             return Ok(attributes_of(MOVE, self.add_and_swap(Change::Create(create), first, to).await?)?.lin);
         };
+        // It may be leaving a directory that has protected it.
+        if !decision.refused.is_empty() {
+            let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
+            self.session.execute_one(MOVE, Change::SetAttributes { lin: source, changes }).await?;
+        }
         // Prefer to swap with the occupant, which then keeps a visible name. That fails if the occupant contains the
         // directory or cannot leave its quota; it then gets the temporary name instead.
         let swap = Change::rename(from.clone(), to.clone(), RenameMode::Exchange);

@@ -54,7 +54,8 @@ impl SnapshotRestorer {
         principal: Principal,
         request: v1::StartRollbackRequest,
     ) -> Result<v1::Job, Failure> {
-        let v1::StartRollbackRequest { snapshot, path, dry_run, changed_by, changed_from } = request;
+        let v1::StartRollbackRequest { snapshot, path, dry_run, changed_by, changed_from, restore_permissions } =
+            request;
         self.check_primary().await?;
         let selected = path.clone();
         let select =
@@ -66,6 +67,7 @@ impl SnapshotRestorer {
             undo_snapshot: undo_snapshot_name("rollback", &self.seed),
             dry_run,
             changed_by,
+            restores_permissions: restore_permissions,
         };
         // Make mounts commit their buffered changes under the path. The job does so too, but only here can the caller
         // be warned of a mount that does not answer.

@@ -14,9 +14,9 @@ use types::{Action, ErrorKind, FileKind, Lin, Operation, OperationError, Snapsho
 use wire::v1::{self, RestoreJob, RestorePhase, restore_job};
 use wire::{Failure, JobName};
 
-use crate::SnapshotRestorer;
 use crate::copy::{Restored, TreeCopy};
 use crate::settings::reattach;
+use crate::{Safeguards, SnapshotRestorer};
 
 /// How many directory entries are read from the state at a time.
 const PAGE: usize = 1024;
@@ -127,7 +127,7 @@ impl SnapshotRestore {
         Ok(())
     }
 
-    /// Copies the tree. Returns the counts and failures, and a message for each export, quota or placement rule that
+    /// Copies the tree. Returns the counts and failures, the notes on permissions, and a message for each export, quota or placement rule that
     /// was reattached to a directory restored at its original path.
     async fn restore(
         &self,
@@ -139,7 +139,8 @@ impl SnapshotRestore {
         let source = parse(&self.path)?;
         let destination = parse(&self.destination)?;
         let snapshot = self.snapshot;
-        let start = TreeCopy::start(session, snapshot, &source, &destination, progress.is_repeated());
+        let safeguards = Box::new(Safeguards::new(state, self, false).await.map_err(job_error)?);
+        let start = TreeCopy::start(session, snapshot, &source, &destination, progress.is_repeated(), Some(safeguards));
         let mut restore = Box::pin(start).await.map_err(job_error)?;
 
         progress.begin("scanning");
@@ -149,11 +150,14 @@ impl SnapshotRestore {
         while Box::pin(restore.step()).await.map_err(job_error)? {
             progress.set_bytes(restore.restored().counts.bytes);
         }
-        let mut reattached = Vec::new();
-        if path_components(&self.path).eq(path_components(&self.destination)) {
-            reattached = reattach(state, Provenance::Snapshot(view), &self.path).await.map_err(Failure::from)?;
+        let mut messages = Vec::new();
+        if let Some(safeguards) = restore.safeguards.take() {
+            messages = [safeguards.notes.lines(), safeguards.attached].concat();
         }
-        Ok((restore.restored().clone(), reattached))
+        if path_components(&self.path).eq(path_components(&self.destination)) {
+            messages.extend(reattach(state, Provenance::Snapshot(view), &self.path).await.map_err(Failure::from)?);
+        }
+        Ok((restore.restored().clone(), messages))
     }
 }
 

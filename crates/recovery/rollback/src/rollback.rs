@@ -24,6 +24,7 @@ use crate::comparison::{Comparison, Matching, Steps};
 use crate::copy::{Restored, TreeCopy};
 use crate::moves::{Mover, Moves};
 use crate::restore::{SnapshotRestore, job_error};
+use crate::safeguards::{Safeguards, present};
 use crate::settings::reattach;
 use crate::undo::{ChangedBy, Undo};
 
@@ -40,6 +41,9 @@ pub struct Rollback {
     /// If set, only the changes of this user or network are undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) changed_by: Option<ChangedBy>,
+    /// Whether permissions are restored even where that widens access.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub(crate) restores_permissions: bool,
 }
 
 impl JobKind for Rollback {
@@ -67,7 +71,7 @@ impl JobKind for Rollback {
         let (session, guard) = Box::pin(self.restore.open_session(restorer, progress)).await?;
         let result = Box::pin(self.roll_back(&session, &restorer.state, progress)).await;
         guard.close().await;
-        result
+        Ok(RollbackJob { restore_permissions: self.restores_permissions, ..result? })
     }
 }
 
@@ -80,13 +84,15 @@ struct Versions {
     path: FilePath,
     /// The inode that the snapshot has at `path`.
     source: Lin,
+    may_widen: bool,
 }
 
 impl Versions {
     /// Starts a comparison of both versions.
     async fn compare(&self, matching: Matching) -> Result<Comparison, Failure> {
-        let Self { saved, live, path, source } = self.clone();
-        Ok(blocking(move || Comparison::start(saved, live, &path, source, matching)).await?)
+        let Self { saved, live, path, source, may_widen } = self.clone();
+        Ok(blocking(move || Comparison::start(present(&saved, live, may_widen)?, saved, &path, source, matching))
+            .await?)
     }
 
     /// Runs a whole comparison and discards its steps, for callers that need only its summary, such as the differences
@@ -135,8 +141,9 @@ impl Rollback {
         }
         let live = state.read(Ok::<_, ClusterError>).await.map_err(Failure::from)?;
         let saved = live.at(snapshot).map_err(ClusterError::from).map_err(Failure::from)?;
-        let versions = Versions { saved: saved.clone(), live, path, source };
+        let versions = Versions { saved: saved.clone(), live, path, source, may_widen: self.restores_permissions };
         let mut plan = Box::pin(versions.compare_all(Matching::FollowRenames)).await?;
+        let permission_notes = plan.notes.lines();
         let checked = blocking(move || plan.check_quotas().map(|()| (plan.findings.differences, plan.moves))).await;
         let (differences, moves) = checked.map_err(Failure::from)?;
         // A repeated attempt may find no differences because an earlier one did all the work. It must still report the
@@ -146,6 +153,7 @@ impl Rollback {
         let report = RollbackJob {
             snapshot: self.restore.snapshot_name.clone(),
             changes: Some(differences.describe(&self.restore.path, self.dry_run, undo_snapshot)),
+            permission_notes,
             ..RollbackJob::default()
         };
         if self.dry_run {
@@ -153,15 +161,19 @@ impl Rollback {
         }
 
         let mut restored = Restored::default();
+        let mut reattached = Vec::new();
         if !is_idle {
             self.prepare(session, state).await?;
             let applied = Box::pin(self.apply(versions, &moves, session, state, progress)).await;
-            restored = applied.map_err(|error| self.with_undo_snapshot(error))?;
+            let copy = applied.map_err(|error| self.with_undo_snapshot(error))?;
+            restored = copy.restored().clone();
+            reattached.extend(copy.safeguards.into_iter().flat_map(|safeguards| safeguards.attached));
         }
         // Reattach exports, quotas and placement rules even if no file differs: an earlier job may have been cancelled
         // just before this step.
-        let reattached =
+        let settings =
             Box::pin(reattach(state, Provenance::Snapshot(saved), &self.restore.path)).await.map_err(Failure::from)?;
+        reattached.extend(settings);
         Ok(RollbackJob { failed: restored.failed, failures: restored.failures, reattached, ..report })
     }
 
@@ -189,7 +201,7 @@ impl Rollback {
     }
 
     /// Changes the live tree: moves directories back, restores entries, and then removes the extra ones. Returns the
-    /// paths that failed.
+    /// finished copy.
     async fn apply(
         &self,
         mut versions: Versions,
@@ -197,10 +209,12 @@ impl Rollback {
         session: &Session,
         state: &ReplicatedState,
         progress: &Progress,
-    ) -> Result<Restored, JobError> {
+    ) -> Result<TreeCopy, JobError> {
         let snapshot = self.restore.snapshot;
         let mut unmoved = Vec::new();
-        let mover = Mover { session, state, saved: &versions.saved, moves };
+        let safeguards = Safeguards::new(state, &self.restore, self.restores_permissions).await;
+        let mut safeguards = Box::new(safeguards.map_err(job_error)?);
+        let mut mover = Mover { session, state, saved: &versions.saved, moves, safeguards: &mut safeguards };
         for path in moves.values() {
             unmoved.extend(Box::pin(mover.move_back(path)).await.err().map(|error| (path, error)));
         }
@@ -210,10 +224,14 @@ impl Rollback {
         let Comparison { kept, lacks_parent, .. } = Box::pin(versions.compare_all(Matching::ByName)).await?;
         progress.begin("cloning");
         let path = &versions.path;
-        let mut restore = match lacks_parent {
-            true => Box::pin(TreeCopy::start(session, snapshot, path, path, false)).await.map_err(job_error)?,
-            false => TreeCopy::empty(session, snapshot, kept),
-        };
+        let mut restore = TreeCopy::empty(session, snapshot, kept);
+        if lacks_parent {
+            let start = TreeCopy::start(session, snapshot, path, path, false, Some(safeguards));
+            restore = Box::pin(start).await.map_err(job_error)?;
+        } else {
+            Box::pin(safeguards.attach_existing()).await.map_err(job_error)?;
+            restore.safeguards = Some(safeguards);
+        }
         for (path, error) in unmoved {
             restore.fail(path, error).map_err(job_error)?;
         }
@@ -241,6 +259,6 @@ impl Rollback {
             }
             comparison = rest;
         }
-        Ok(restore.restored().clone())
+        Ok(restore)
     }
 }

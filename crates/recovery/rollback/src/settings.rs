@@ -27,6 +27,12 @@ pub async fn reattach(
     Ok(messages)
 }
 
+/// Gives the directories of a tree that exist so far their access lists, and returns a message for each.
+pub async fn attach_lists(state: &ReplicatedState, tree: &RestoredTree) -> Result<Vec<String>, ClusterError> {
+    let records: &(dyn State + 'static) = state;
+    Ok(Box::pin(tree.attach_lists(records)).await?)
+}
+
 /// Returns an alert for each export whose directory has been removed. Performs blocking I/O.
 pub fn missing_export_alerts(view: &View) -> Result<Vec<v1::Alert>, ClusterError> {
     let alert = |Stored { name, value, .. }: Stored<Export>| {

@@ -23,7 +23,7 @@ use types::{
 pub use self::edit::{Acls, Edit, entry};
 pub use self::job::EditTree;
 pub use self::path::Walk;
-pub use self::restricted::{Audience, representative};
+pub use self::restricted::Audience;
 use crate::ExportContext;
 
 /// Runs `read` on a linearizable view and its users and groups. If it reports that a client holds a lease, and so may

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use types::{AUTHENTICATED_GID, Acl, Change, Credentials, Directory, Grant, Permissions, Trustee};
+use types::{Acl, Change, Directory, Grant, Permissions, Trustee};
 
 use super::{Acls, Edit};
 
@@ -20,15 +20,6 @@ impl Audience {
             grants.iter().filter(|grant| grant.trustee != Trustee::Owner && grant.permissions != Permissions::NONE);
         let named = grants.iter().map(|grant| grant.trustee).filter(|trustee| trustee.is_named());
         Self { admitted: admitted.map(|grant| grant.trustee).collect(), named: named.collect() }
-    }
-}
-
-/// Returns the credentials of a user, or those of somebody who has nothing but the entry for a group or for everyone.
-pub fn representative(accounts: &Directory, trustee: Trustee) -> Credentials {
-    match trustee {
-        Trustee::User(uid) => accounts.complete(Credentials::new(uid, Credentials::NOBODY.gid)),
-        Trustee::Group(gid) => Credentials { uid: Credentials::NOBODY.uid, gid, groups: vec![AUTHENTICATED_GID] },
-        Trustee::Owner | Trustee::OwningGroup | Trustee::Everyone => Credentials::NOBODY,
     }
 }
 
@@ -71,11 +62,11 @@ impl Acls {
         narrowed
     }
 
-    /// Returns what a trustee's [`representative`] could do with the file if it had these entries, and another owner.
+    /// Returns what a trustee's [representative](Directory::representative) could do with the file if it had these entries, and another owner.
     pub fn granted(&self, grants: &[Grant], trustee: Trustee, accounts: &Directory) -> Permissions {
         let acl = Acl::from_grants(grants);
         let file = types::Attributes { mode: acl.mode(), uid: 0, ..self.file.clone() };
-        representative(accounts, trustee).permissions(&file, Some(&acl))
+        accounts.representative(trustee).permissions(&file, Some(&acl))
     }
 }
 

@@ -4,7 +4,7 @@ use cluster::ClusterError;
 use namespace::View;
 use types::{AccessList, Directory, Export, Grant, Lin, Permissions, Trustee};
 
-use crate::acl::{Acls, entry, representative};
+use crate::acl::{Acls, entry};
 
 /// Formats an entry as it is given on the command line.
 pub fn text(accounts: &Directory, grant: Grant) -> String {
@@ -18,7 +18,7 @@ fn quoted(word: &str) -> String {
 }
 
 fn limit(list: &AccessList, accounts: &Directory, trustee: Trustee) -> Permissions {
-    list.limit(&Export::default().subject(representative(accounts, trustee)))
+    list.limit(&Export::default().subject(accounts.representative(trustee)))
 }
 
 /// Names the new entries of a directory's list that its ACL refuses, and the removed ones that another entry makes up for.
@@ -30,7 +30,7 @@ pub fn on_change(view: &View, accounts: &Directory, root: Lin, before: &[Grant])
     };
     let path = client::printable(&view.directory_path(root)?.unwrap_or_default());
     for grant in list.entries.iter().filter(|grant| !before.contains(grant)) {
-        if !representative(accounts, grant.trustee).may(&acls.file, acls.access.as_ref(), grant.permissions) {
+        if !accounts.representative(grant.trustee).may(&acls.file, acls.access.as_ref(), grant.permissions) {
             let entry = text(accounts, *grant);
             let command = format!("holdfast fs acl {} --set {} --recursive", quoted(&path), quoted(&entry));
             warnings.push(format!(

@@ -259,6 +259,22 @@ impl Directory {
         }
     }
 
+    /// Returns the credentials of a user, or those of somebody who has nothing but the entry for a group or for everyone.
+    pub fn representative(&self, trustee: Trustee) -> Credentials {
+        // Not `nobody`, who owns the files of squashed clients.
+        let stranger = Credentials::new(u32::MAX, u32::MAX);
+        match trustee {
+            Trustee::User(uid) => self.complete(Credentials { uid, ..stranger }),
+            Trustee::Group(gid) => Credentials { gid, groups: vec![AUTHENTICATED_GID], ..stranger },
+            Trustee::Owner | Trustee::OwningGroup | Trustee::Everyone => stranger,
+        }
+    }
+
+    /// Iterates over the accounts that are known to be in a group.
+    pub fn members(&self, gid: u32) -> impl Iterator<Item = &Credentials> {
+        self.credentials.values().filter(move |account| account.is_in_group(gid))
+    }
+
     /// Returns the asserted groups that the cluster knows, and that the account with the asserted UID is not in.
     pub fn unconfirmed_groups(&self, asserted: &Credentials) -> Vec<u32> {
         let Some(account) = self.credentials.get(&asserted.uid) else { return Vec::new() };

@@ -23,8 +23,7 @@ impl Client {
         call_or_locally!(self, "promote the cluster", restores.promote(request), Long).await
     }
 
-    /// Starts a job that makes `path` equal to its version in a snapshot, or with `dry_run` reports what differs. Unless both
-    /// are empty, it undoes only the changes of the user `changed_by` or the network `changed_from`.
+    /// Starts a job that makes `path` equal to its version in a snapshot. `options` has the other fields of the request.
     ///
     /// # Errors
     /// `NotFound` if the snapshot lacks the path; `InvalidRequest` if it leads through a symbolic link or `..`; `Conflict` if
@@ -33,23 +32,16 @@ impl Client {
         &self,
         snapshot: SnapshotId,
         path: &FilePath,
-        dry_run: bool,
-        changed_by: &str,
-        changed_from: &str,
+        options: v1::StartRollbackRequest,
     ) -> Result<v1::Job, ClientError> {
         // A mistyped path should not leave a failed job behind.
         self.find_in_snapshot(path, snapshot).await?;
-        let (action, path) = match (changed_by, changed_from) {
+        let (action, path) = match (options.changed_by.as_str(), options.changed_from.as_str()) {
             ("", "") => ("start the rollback", path.clone()),
             _ => ("start the undo", path.absolute()),
         };
-        let request = v1::StartRollbackRequest {
-            snapshot: snapshot.0,
-            path: path.as_bytes().to_vec().into(),
-            dry_run,
-            changed_by: changed_by.to_owned(),
-            changed_from: changed_from.to_owned(),
-        };
+        let request =
+            v1::StartRollbackRequest { snapshot: snapshot.0, path: path.as_bytes().to_vec().into(), ..options };
         call!(self, action, restores.start_rollback(request)).await
     }
 

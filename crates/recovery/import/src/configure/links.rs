@@ -61,16 +61,25 @@ impl SavedLink {
     }
 }
 
-/// Returns the documents of the links whose creators still have their rights. Each expires when its creator's account ends.
-pub fn servable(saved: &Configuration, mut documents: BTreeMap<String, Value>) -> BTreeMap<String, Value> {
-    let users = users(saved);
-    let domain = Directory::new(DirectoryRecords {
+/// Returns the users and groups of a saved configuration.
+pub fn saved_directory(saved: &Configuration) -> Directory {
+    Directory::new(DirectoryRecords { users: stored(saved), ..domain_records(saved) })
+}
+
+fn domain_records(saved: &Configuration) -> DirectoryRecords {
+    DirectoryRecords {
         groups: stored(saved),
         domain: saved_records(saved).map(|(_, domain)| domain).next(),
         domain_accounts: stored(saved),
         domain_members: stored(saved),
         ..DirectoryRecords::default()
-    });
+    }
+}
+
+/// Returns the documents of the links whose creators still have their rights. Each expires when its creator's account ends.
+pub fn servable(saved: &Configuration, mut documents: BTreeMap<String, Value>) -> BTreeMap<String, Value> {
+    let users = users(saved);
+    let domain = Directory::new(domain_records(saved));
     documents.retain(|_, document| {
         let Ok(link) = SavedLink::deserialize(&*document) else { return false };
         let Some(creator) = &link.account else { return true };

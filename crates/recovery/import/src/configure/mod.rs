@@ -27,6 +27,7 @@ use types::{
 
 pub use self::credentials::UserCredentials;
 pub use self::ids::{FirstId, check_ids};
+pub use self::links::saved_directory;
 pub use self::mirror::mirror;
 pub use self::records::saved_records;
 pub use self::withdrawals::{apply_withdrawals, highest_lin, report_withdrawals, spare_own_admins};

@@ -220,6 +220,7 @@ impl From<Scope> for restore_job::Scope {
                 destination,
                 overwrite: mode != Mode::Create,
                 dry_run: mode == Mode::DryRun,
+                restore_permissions: false,
             }),
         }
     }

@@ -81,6 +81,9 @@ pub struct Job {
     /// Of a recovery that can be repeated, and of its repetitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts: Option<Attempts>,
+    /// Of a path: whether permissions are restored even where that widens access.
+    #[serde(default, skip_serializing_if = "types::encoding::is_default")]
+    pub restores_permissions: bool,
 }
 
 /// The snapshot that an overwrite took before its first change.
@@ -276,6 +279,7 @@ impl Job {
             undo: None,
             standby: None,
             attempts: None,
+            restores_permissions: false,
         }
     }
 
@@ -461,7 +465,10 @@ impl Job {
             (Some(own), Some(wanted)) => wanted.policy.is_empty() || wanted.policy == own.policy,
             (own, wanted) => own.is_none() && wanted.is_none(),
         };
-        self.scope == other.scope && self.site.repository == other.site.repository && has_same_policy
+        self.scope == other.scope
+            && self.restores_permissions == other.restores_permissions
+            && self.site.repository == other.site.repository
+            && has_same_policy
     }
 
     pub fn warn(&mut self, warning: String) {

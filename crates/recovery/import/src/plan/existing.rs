@@ -18,7 +18,7 @@ pub struct Place {
     /// Empty for the root directory.
     path: String,
     /// The inode that has it now.
-    inode: Option<Lin>,
+    pub inode: Option<Lin>,
     /// The directory quotas that cover it.
     quotas: Vec<Account>,
 }

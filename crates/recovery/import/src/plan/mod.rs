@@ -7,6 +7,7 @@
 mod coverage;
 mod existing;
 mod item;
+mod later;
 mod newer;
 mod walk;
 
@@ -23,6 +24,7 @@ use types::ErrorKind;
 use self::coverage::Coverage;
 use self::existing::Existing;
 pub use self::item::{Data, Item};
+use self::later::Later;
 use self::newer::Newer;
 use self::walk::Walk;
 use crate::in_place::Findings;
@@ -44,6 +46,8 @@ pub struct Plan {
     pub changes: Option<Findings>,
     /// The estimated size of one replica of its blocks.
     pub stored_bytes: u64,
+    /// Whose access widens, or is not given back.
+    pub warnings: Vec<String>,
     file: File,
     units: Vec<Range<u64>>,
 }
@@ -71,6 +75,7 @@ impl Plan {
         let files = context.files.clone();
         let name = context.seed.uuid().to_string();
         let spare_lins = job.spare_lins(index);
+        let (job, listed) = (job.clone(), repository.clone());
         let stop = CancelOnDrop::default();
         let stopped = stop.0.clone();
         // Mostly CPU-bound, with blocking reads of the state in between.
@@ -80,6 +85,7 @@ impl Plan {
             let attempts =
                 attempts.into_iter().map(|id| view.at(id)).collect::<Result<Vec<_>, _>>().map_err(deleted)?;
             let overwritten = undo.map(|id| view.at(id)).transpose().map_err(deleted)?.unwrap_or(view);
+            let later = Box::pin(Later::open(&job, &overwritten, &listed, backup.info())).await?;
             let existing = Some(overwritten).filter(|_| scope.overwrites());
             let existing = existing.map(|view| Existing::new(view, backup.keys().clone()));
             files.create_dirs(&dir)?;
@@ -87,7 +93,7 @@ impl Plan {
             files.remove(file.path())?;
             let newer = snapshot.map(|view| Newer { view, attempts, coverage, spare_lins, recreated: BTreeMap::new() });
             let units = UnitWriter::new(file, scope.clone());
-            let walk = Walk::new(backup, scope, newer, existing, SpillDir::new(&files, &dir.join(name)), units);
+            let walk = Walk::new(backup, scope, newer, existing, later, SpillDir::new(&files, &dir.join(name)), units);
             let cancelled = || Err(ImportError::rejected(ErrorKind::Unavailable, "planning was cancelled"));
             stopped.unless_cancelled(Box::pin(walk.run())).await.unwrap_or_else(cancelled)
         });
@@ -124,6 +130,7 @@ impl UnitWriter {
             summary: PlanSummary::default(),
             pruned: None,
             changes: None,
+            warnings: Vec::new(),
             stored_bytes: 0,
             file,
             units: Vec::new(),

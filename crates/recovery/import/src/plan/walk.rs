@@ -13,6 +13,7 @@ use types::{ErrorKind, FileKind, Lin, Name};
 
 use super::coverage::Candidate;
 use super::existing::{ContentHash, Existing, Place};
+use super::later::{Destination, Later};
 use super::newer::{Newer, Origin};
 use super::{Data, Item, Plan, UNIT_BYTES, UNIT_ROWS, UnitWriter, components};
 use crate::ImportError;
@@ -21,6 +22,9 @@ use crate::space::stored_bytes;
 
 /// Memory of each of the three sorters that exist at a time.
 const SORT_BYTES: usize = 24 << 20;
+
+/// A path for warnings stops growing at this length in bytes.
+const PATH_LENGTH_MAX: usize = 1024;
 
 /// A name of an inode in the backup.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -34,13 +38,19 @@ struct Link {
     origin: Option<Box<Origin>>,
     /// Its path in the cluster, in an overwrite.
     place: Option<Box<Place>>,
+    /// The start of its path in the cluster, for warnings about permissions.
+    path: String,
 }
 
 impl Sortable for Link {
     fn memory_size(&self) -> usize {
         let origin = self.origin.as_ref().map_or(0, |origin| 2 * origin.path.len() + size_of_val(&*origin.moved));
         let place = self.place.as_deref().map_or(0, Place::memory_size);
-        size_of::<Self>() + origin + place + self.entry.as_ref().map_or(0, |(_, name)| name.as_bytes().len())
+        size_of::<Self>()
+            + origin
+            + place
+            + self.path.len()
+            + self.entry.as_ref().map_or(0, |(_, name)| name.as_bytes().len())
     }
 }
 
@@ -57,6 +67,7 @@ pub struct Walk {
     scope: Scope,
     newer: Option<Newer>,
     existing: Option<Existing>,
+    later: Option<Later>,
     spill: Arc<SpillDir>,
     units: UnitWriter,
     /// The names of non-directories.
@@ -72,11 +83,12 @@ impl Walk {
         scope: Scope,
         newer: Option<Newer>,
         existing: Option<Existing>,
+        later: Option<Later>,
         spill: Arc<SpillDir>,
         units: UnitWriter,
     ) -> Self {
         let files = Sorter::new(&spill, SORT_BYTES);
-        Self { backup, scope, newer, existing, files, spill, units, count: 0, is_exact: true }
+        Self { backup, scope, newer, existing, later, files, spill, units, count: 0, is_exact: true }
     }
 
     pub async fn run(mut self) -> Result<Plan, ImportError> {
@@ -94,7 +106,8 @@ impl Walk {
                 self.units.end_directories()?;
                 self.plan_files().await?;
                 let changes = self.existing.map(|existing| existing.findings);
-                return Ok(Plan { changes, ..self.units.finish(self.is_exact)? });
+                let warnings = self.later.as_ref().map(Later::warnings).unwrap_or_default();
+                return Ok(Plan { changes, warnings, ..self.units.finish(self.is_exact)? });
             }
             let directories = std::mem::replace(&mut level, Sorter::new(&self.spill, SORT_BYTES)).finish();
             let mut reader = directories.read().await?;
@@ -116,7 +129,7 @@ impl Walk {
     async fn top(&mut self) -> Result<(Link, FileKind), ImportError> {
         let Scope::Path { path, names, .. } = &self.scope else {
             return Ok((
-                Link { source: Lin::ROOT, entry: None, ancestor: None, origin: None, place: None },
+                Link { source: Lin::ROOT, entry: None, ancestor: None, origin: None, place: None, path: String::new() },
                 FileKind::Directory,
             ));
         };
@@ -126,7 +139,8 @@ impl Walk {
         }
         let place = self.existing.as_mut().map(|existing| existing.destination(names)).transpose()?.map(Box::new);
         let name = names.last().map(|name| (Item::DESTINATION, name.clone()));
-        Ok((Link { source: entry.lin, entry: name, ancestor: None, origin: None, place }, entry.kind))
+        let path = names.iter().fold(String::new(), |above, name| self.join(&above, name));
+        Ok((Link { source: entry.lin, entry: name, ancestor: None, origin: None, place, path }, entry.kind))
     }
 
     async fn plan_directory(&mut self, link: Link, next_level: &mut Sorter<Link>) -> Result<(), ImportError> {
@@ -156,7 +170,8 @@ impl Walk {
             }
             let existing = self.existing.as_ref().zip(overwritten.as_ref());
             let place = existing.map(|(existing, parent)| existing.entry(parent, &row.name)).transpose()?.map(Box::new);
-            let link = Link { source: entry.lin, entry: Some((parent, row.name)), ancestor, origin: None, place };
+            let path = self.join(&link.path, &row.name);
+            let link = Link { source: entry.lin, entry: Some((parent, row.name)), ancestor, origin: None, place, path };
             match entry.kind {
                 FileKind::Directory => next_level.push(Link { origin: origin.clone().map(Box::new), ..link }).await?,
                 _ => self.files.push(link).await?,
@@ -165,15 +180,38 @@ impl Walk {
         Ok(())
     }
 
+    fn join(&self, above: &str, name: &Name) -> String {
+        if self.later.is_none() || above.len() >= PATH_LENGTH_MAX {
+            return above.to_owned();
+        }
+        format!("{above}/{}", String::from_utf8_lossy(name.as_bytes()))
+    }
+
+    /// Applies later permissions to an item. They depend on accounts and snapshots that may change during the job, so they must
+    /// not decide which items a plan has.
+    async fn narrow(
+        &mut self,
+        item: &mut Item,
+        source: Lin,
+        path: &str,
+        place: Option<&Place>,
+    ) -> Result<(), ImportError> {
+        let Some(later) = &mut self.later else { return Ok(()) };
+        let to = Destination { source, path, entry: item.links.first(), replaced: place.and_then(|place| place.inode) };
+        self.is_exact &= !later.narrow(&mut item.inode, &to).await?;
+        Ok(())
+    }
+
     /// Plans a new directory, or the update of one that is overwritten. Returns its LIN in the plan.
     async fn add_directory(&mut self, link: &Link) -> Result<Lin, ImportError> {
-        let item = self.item(link.entry.iter().cloned().collect(), self.inode(link.source).await?, true)?;
+        let mut item = self.item(link.entry.iter().cloned().collect(), self.inode(link.source).await?, true)?;
         let kept = match self.existing.as_mut().zip(link.place.as_deref()) {
             Some((existing, place)) => existing.keep_directory(place, &item.inode)?,
             None => None,
         };
         let lin = kept.map_or_else(|| self.new_lin(link.source), |(lin, _)| Item::of_existing(lin));
         if kept.is_none_or(|(_, differs)| differs) {
+            self.narrow(&mut item, link.source, &link.path, link.place.as_deref()).await?;
             self.units.push(Item { lin, ..item })?;
         }
         Ok(lin)
@@ -270,7 +308,7 @@ impl Walk {
             Scope::Cluster { .. } => FileRows::scan(&self.backup).await?,
             Scope::Path { .. } => FileRows::lookup(&self.backup),
         };
-        while let Some(Link { source, entry, place, .. }) = reader.next().await? {
+        while let Some(Link { source, entry, place, path, .. }) = reader.next().await? {
             let mut names = Vec::from_iter(entry);
             let mut places = Vec::from_iter(place.map(|place| *place));
             while let Some(link) = reader.next_if(|next| next.source == source).await? {
@@ -297,6 +335,7 @@ impl Walk {
             {
                 continue;
             }
+            self.narrow(&mut item, source, &path, places.first()).await?;
             item.lin = self.new_lin(source);
             if self.scope.is_instant() {
                 self.units.push(item)?;

@@ -6,10 +6,12 @@
 //! removes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use client::{FilePath, Session, temporary_name};
 use cluster::{ClusterError, ReplicatedState};
 use control::job::JobError;
+use import::{Provenance, RestoredTree};
 use namespace::View;
 use types::{
     Author, Change, Create, ErrorKind, FileKind, Guarded, Lin, NewInode, Operation, OperationError, Origin, Principal,
@@ -21,10 +23,11 @@ use super::Listing;
 use super::events::{Copied, Entry, Slot};
 use super::goal::{CHANGED, Content, Metadata};
 use super::guard::{Guard, Next};
-use super::plan::{Action, Edit, Plan, Step, Target};
+use super::plan::{Action, Edit, Phase, Plan, Step, Target};
 use crate::Rollback;
 use crate::copy::{RestoreEntry, TreeCopy};
 use crate::restore::job_error;
+use crate::settings::attach_lists;
 
 /// How many steps are applied together.
 const BATCH: usize = 128;
@@ -78,6 +81,8 @@ pub struct Applier<'a> {
     pub left: Listing,
     /// The paths at which a step was rejected, each with the error.
     pub failed: Listing,
+    /// A message for each access list that is back.
+    pub attached: Vec<String>,
 }
 
 impl<'a> Applier<'a> {
@@ -97,10 +102,16 @@ impl<'a> Applier<'a> {
             pinned: BTreeSet::from([job.restore.snapshot]),
             left,
             failed: Listing::default(),
+            attached: Vec::new(),
         };
-        for steps in phases.into_values() {
+        for (phase, steps) in phases {
             for batch in steps.chunks(BATCH) {
                 Box::pin(this.run_batch(batch)).await?;
+            }
+            if matches!(phase, Phase::Directories(_)) {
+                let tree =
+                    RestoredTree { path: Vec::new(), provenance: Provenance::Copies(Arc::new(this.created.clone())) };
+                this.attached.extend(attach_lists(state, &tree).await.map_err(Failure::from)?);
             }
         }
         Ok(this)
@@ -162,12 +173,14 @@ impl<'a> Applier<'a> {
         let failed = self.failed.count;
         let mut copies = BTreeMap::<SnapshotId, Vec<RestoreEntry>>::new();
         let mut paths = Vec::new();
+        let mut private = BTreeSet::new();
         let mut changes = Vec::new();
         for (index, step) in steps.iter().enumerate() {
             let Some(Slot { parent, name }) = self.temporary_slot(step, index) else { continue };
             let path = step.path.clone();
             changes.push(match step.action {
-                Action::Create { content: Content::Copy(version), .. } => {
+                Action::Create { content: Content::Copy(version), metadata, .. } => {
+                    private.extend(metadata.map(|_| version.lin));
                     let entry = RestoreEntry { source: version.lin, parent, name, replace: false, path };
                     copies.entry(version.snapshot).or_default().push(entry);
                     continue;
@@ -182,7 +195,7 @@ impl<'a> Applier<'a> {
             paths.push(path);
         }
         for (snapshot, entries) in copies {
-            Box::pin(self.copy(snapshot, &entries)).await?;
+            Box::pin(self.copy(snapshot, &entries, &private)).await?;
         }
         let results = self.session.execute(changes).await.map_err(job_error)?;
         for (path, result) in paths.iter().zip(results) {
@@ -194,8 +207,13 @@ impl<'a> Applier<'a> {
         Ok(self.failed.count > failed)
     }
 
-    /// Pins a snapshot and copies entries from it.
-    async fn copy(&mut self, snapshot: SnapshotId, entries: &[RestoreEntry]) -> Result<(), JobError> {
+    /// Pins a snapshot and copies entries from it. The `private` ones get their permissions later.
+    async fn copy(
+        &mut self,
+        snapshot: SnapshotId,
+        entries: &[RestoreEntry],
+        private: &BTreeSet<Lin>,
+    ) -> Result<(), JobError> {
         if self.pinned.insert(snapshot) {
             match self.session.pin_snapshot(snapshot, "rollback").await {
                 // The snapshot has been deleted since the plan was made. The next attempt plans with the remaining
@@ -209,6 +227,7 @@ impl<'a> Applier<'a> {
         // A directory is copied without its entries, since `TreeCopy::step` is never called. The plan has separate
         // steps for them.
         let mut restore = TreeCopy::empty(self.session, snapshot, BTreeMap::new());
+        restore.private.clone_from(private);
         Box::pin(restore.add(entries)).await.map_err(job_error)?;
         let restored = restore.restored();
         self.failed.count += restored.failed;

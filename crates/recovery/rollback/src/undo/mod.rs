@@ -68,6 +68,8 @@ struct Selection {
     /// The revision of the undo snapshot, once it exists. The user's later changes are kept like those of other users,
     /// because no snapshot could bring them back.
     until: Option<Revision>,
+    /// Whether permissions are restored even where that widens access.
+    may_widen: bool,
 }
 
 impl Selection {
@@ -127,8 +129,8 @@ impl Undo<'_> {
                 result.map_err(|error| self.job.with_undo_snapshot(error))?
             }
         };
-        let reattached = Box::pin(self.restore_settings()).await.map_err(Failure::from)?;
-        Ok(RollbackJob { reattached, ..report })
+        let settings = Box::pin(self.restore_settings()).await.map_err(Failure::from)?;
+        Ok(RollbackJob { reattached: [report.reattached, settings].concat(), ..report })
     }
 
     /// Reattaches the exports, quotas and placement rules of removed directories that this job or an earlier one has
@@ -143,7 +145,14 @@ impl Undo<'_> {
     fn selection(&self) -> Selection {
         let restore = &self.job.restore;
         let filter = self.changed_by.filter.clone();
-        Selection { snapshot: restore.snapshot, path: restore.path.clone(), root: self.root, filter, until: None }
+        Selection {
+            snapshot: restore.snapshot,
+            path: restore.path.clone(),
+            root: self.root,
+            filter,
+            until: None,
+            may_widen: self.job.restores_permissions,
+        }
     }
 
     /// Makes a plan and checks it against the quotas, unless an earlier attempt has already taken the undo snapshot.
@@ -174,12 +183,14 @@ impl Undo<'_> {
         let plan = self.plan(false).await?;
         let report = report.unwrap_or_else(|| self.report(&plan, undo_snapshot));
         progress.begin("undoing");
-        let Applier { left, failed, .. } = Box::pin(Applier::run(self.session, self.state, self.job, plan)).await?;
+        let Applier { left, failed, attached, .. } =
+            Box::pin(Applier::run(self.session, self.state, self.job, plan)).await?;
         Ok(RollbackJob {
             left: left.count,
             left_paths: left.lines,
             failed: failed.count,
             failures: failed.lines,
+            reattached: attached,
             ..report
         })
     }
@@ -204,6 +215,7 @@ impl Undo<'_> {
             changed_by: self.changed_by.description.clone(),
             left: plan.left.count,
             left_paths: plan.left.lines.clone(),
+            permission_notes: plan.notes.lines(),
             common_path: plan.common_path.clone().into(),
             ..RollbackJob::default()
         }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use client::{FilePath, metadata_changes, printable};
 use cluster::ClusterError;
 use import::in_place::{Difference, Differences, Growth, quotas_in};
+use import::permissions::{Inode, Notes, PermissionCheck};
 use namespace::View;
 use types::{Account, AttributeChanges, Change, FileKind, Lin, NewInode, Revision, path_components};
 
@@ -105,6 +106,7 @@ pub struct Plan {
     pub differences: Differences,
     /// The paths that cannot be restored in full, each with the reason.
     pub left: Listing,
+    pub notes: Notes,
     /// How the steps change the usage of each quota.
     pub growth: Growth,
     /// The deepest path that contains both the selected path and every change of the plan. A rollback of this path to
@@ -119,6 +121,7 @@ impl Plan {
     /// `AuditGap` if the file audit lacks changes that the plan depends on.
     pub fn new(live: View, selection: &Selection) -> Result<Self, ClusterError> {
         let mut plan = Self { revision: live.revision(), common_path: selection.path.clone(), ..Self::default() };
+        let check = PermissionCheck::new(&live, selection.may_widen)?;
         let mut files = Files::new(live, selection.snapshot)?;
         let mut scope = Scope::new(&files, selection)?;
         plan.differences.is_missing = scope.is_missing;
@@ -127,7 +130,7 @@ impl Plan {
             goals.insert(file, Goal::of(&files, file, &history)?);
         }
         let layout = Layout::resolve(files, goals, selection)?;
-        let mut builder = Builder { layout, plan, replaced: BTreeSet::new(), moved_aside: BTreeMap::new() };
+        let mut builder = Builder { layout, check, plan, replaced: BTreeSet::new(), moved_aside: BTreeMap::new() };
         builder.discard_leftovers(&mut scope)?;
         let order: Vec<_> = builder.layout.goals.keys().copied().collect();
         order.iter().try_for_each(|file| builder.make_room(*file))?;
@@ -174,6 +177,7 @@ pub fn metadata_change(live: &View, lin: Lin, metadata: Metadata) -> Result<Opti
 /// Turns the goals of a [`Layout`] into the steps of a [`Plan`].
 struct Builder {
     layout: Layout,
+    check: PermissionCheck,
     plan: Plan,
     /// The entries that a restored file replaces by its rename, so that they need no removal of their own.
     replaced: BTreeSet<Slot>,
@@ -287,12 +291,38 @@ impl Builder {
             self.plan.left.add(shown, reason);
         }
         if let Some(path) = path {
+            self.keep_narrower_permissions(&mut changes, &path)?;
             self.add_metadata(&changes, path)?;
         }
         for target in std::mem::take(&mut changes.arrivals) {
             self.add_arrival(&mut changes, target)?;
         }
         changes.departures.into_iter().try_for_each(|entry| self.add_removal(file, entry))
+    }
+
+    /// Makes a file keep its latest attributes if the earlier ones would admit more.
+    fn keep_narrower_permissions(&mut self, changes: &mut Changes, path: &FilePath) -> Result<(), ClusterError> {
+        let files = &self.layout.files;
+        let ((Some(Metadata::Saved { version, .. }), _) | (None, Some(Content::Copy(version)))) =
+            (changes.metadata, changes.content)
+        else {
+            return Ok(());
+        };
+        let (latest, metadata) = match changes.current {
+            Some(lin) => (Inode::read(&files.live, lin)?, Metadata::Live(lin)),
+            None => {
+                let Some(version) = files.newest(changes.file, Revision(u64::MAX))? else { return Ok(()) };
+                let latest = Inode::read(&files.live.at(version.snapshot)?, version.lin)?;
+                (latest, Metadata::Saved { version, has_mtime: false })
+            }
+        };
+        let decision =
+            self.check.decide(Inode::read(&files.live.at(version.snapshot)?, version.lin)?, Some(&latest), None);
+        self.plan.notes.add(&self.check, path, &decision);
+        if !decision.refused.is_empty() {
+            changes.metadata = Some(metadata);
+        }
+        Ok(())
     }
 
     /// Plans to restore the times of a recreated directory, or the attributes of an inode that is not replaced.

@@ -144,7 +144,7 @@ impl Fixture {
         let root = self.path.split('/').fold(Lin::ROOT, |parent, part| saved.lookup(parent, &name(part)).unwrap().lin);
         let path = format!("/{}", self.path).into_bytes();
         let filter = ActorFilter { uid: Some(BOB), ..ActorFilter::default() };
-        let plan = Plan::new(view, &Selection { snapshot, path, root, filter, until: None }).unwrap();
+        let plan = Plan::new(view, &Selection { snapshot, path, root, filter, until: None, may_widen: false }).unwrap();
         self.guard = Guard::new(plan.revision, plan.inodes.clone());
         self.created.clear();
         plan
@@ -258,6 +258,20 @@ fn everything_that_one_user_did_is_undone() {
         "bob mv p/d d; bob mv p d/p; bob mv d p",
     ] {
         check(script, ORIGINAL, &[], usize::MAX);
+    }
+}
+
+#[test]
+fn undo_gives_no_access_back() {
+    for script in
+        ["bob chmod p/a 600", "bob chmod p/a 600; bob write p/a X", "bob chmod p/a 600; ann snap noon; bob rm p/a"]
+    {
+        let mut fixture = Fixture::new();
+        fixture.run(script);
+        let notes = fixture.plan("monday").notes.lines();
+        assert!(notes[0].starts_with("/p/a: access is not given back to"), "{script}: {notes:?}");
+        fixture.undo("monday", usize::MAX);
+        assert_eq!(fixture.tree(), ORIGINAL.replace("=A", "=A:600"), "{script}");
     }
 }
 
@@ -420,7 +434,7 @@ fn only_the_users_own_rewrite_counts_as_a_write() {
     };
     let snapshot = view.snapshot_by_name("monday").unwrap().id;
     let filter = ActorFilter { uid: Some(BOB), ..ActorFilter::default() };
-    let selection = Selection { snapshot, path: b"/".to_vec(), root: Lin::ROOT, filter, until: None };
+    let selection = Selection { snapshot, path: b"/".to_vec(), root: Lin::ROOT, filter, until: None, may_widen: false };
     let files = Files::new(view, snapshot).unwrap();
     for events in [vec![write.clone(), rewrite(2)], vec![rewrite(BOB)]] {
         let mut history = History::default();

@@ -42,7 +42,7 @@ fn resumed_restore_accepts_only_its_own_files_and_removes_unfinished_ones() {
         let restore = async |resume| {
             let source = client::FilePath::new("/").unwrap();
             let destination = client::FilePath::new("/copy").unwrap();
-            let mut restore = TreeCopy::start(&session, snapshot, &source, &destination, resume).await.unwrap();
+            let mut restore = TreeCopy::start(&session, snapshot, &source, &destination, resume, None).await.unwrap();
             while restore.step().await.unwrap() {}
             restore.restored().clone()
         };

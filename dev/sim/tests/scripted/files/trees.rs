@@ -176,10 +176,10 @@ fn rollback_changes_only_what_differs_and_can_be_undone() {
         cli.fails("snapshot restore monday /tree", "/tree already exists");
         cli.fails("snapshot restore monday /tree", "holdfast snapshot rollback");
 
-        let planned = cli.json("snapshot rollback monday /tree --dry-run");
+        let planned = cli.json("snapshot rollback monday /tree --dry-run --restore-permissions");
         assert_eq!(cli.rows("snapshot list").len(), 1);
         assert_tree(&cluster, "tree", "after-dry-run");
-        let done = cli.json("snapshot rollback monday /tree");
+        let done = cli.json("snapshot rollback monday /tree --restore-permissions");
 
         assert_eq!(done["changes"], planned["changes"]);
         let audit = cli.ok("audit");
@@ -191,7 +191,7 @@ fn rollback_changes_only_what_differs_and_can_be_undone() {
         let again = cli.json("snapshot rollback monday /tree");
         assert_eq!(again["changes"], json!([]));
         assert_eq!(again["undo_snapshot"], Value::Null);
-        cli.ok(&["snapshot", "rollback", done["undo_snapshot"].as_str().unwrap(), "/tree"]);
+        cli.ok(&["snapshot", "rollback", done["undo_snapshot"].as_str().unwrap(), "/tree", "--restore-permissions"]);
         assert_tree(&cluster, "tree", "undone");
     });
 }
@@ -456,7 +456,7 @@ fn back_up(cluster: &Cluster) {
     cluster.cli(1).all_ok(&["policy create daily --site cloud /tree", "backup run daily"]);
 }
 
-const OVERWRITE: &str = "restore --kit DIR/kit --path /tree --to-cluster --overwrite /tree";
+const OVERWRITE: &str = "restore --kit DIR/kit --path /tree --to-cluster --overwrite --restore-permissions /tree";
 
 #[test]
 fn overwrite_replaces_only_what_differs_and_can_be_undone() {

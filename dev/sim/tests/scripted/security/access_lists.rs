@@ -128,6 +128,34 @@ fn snapshots_need_todays_permissions_too() {
 }
 
 #[test]
+fn removal_of_a_closed_file_does_not_reopen_its_snapshots() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.all_ok(&["snapshot create monday", "fs acl /finance/payroll --only group:payroll=write"]);
+        cli.all_ok(&["snapshot create tuesday", "fs rm -r /finance/payroll", "snapshot delete tuesday"]);
+        cli.ok("fs acl /finance/plan --only user:carl=read");
+        assert!(may(&cluster, "bob", "rm /finance/plan"));
+        assert_eq!(readers(&cluster, "--at monday /finance/plan"), "ann carl");
+        assert_eq!(readers(&cluster, "--at monday /finance/payroll/june"), "ann");
+        cli.ok("snapshot rollback monday /finance --restore-permissions");
+        assert_eq!(readers(&cluster, "/finance/plan"), "ann carl");
+        assert_eq!(readers(&cluster, "/finance/payroll/june"), "ann");
+    });
+}
+
+#[test]
+fn access_report_covers_outer_exports() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1);
+        cli.ok("export update finance --read-only");
+        let report = cli.ok("fs access /finance/plan --user bob");
+        assert!(report.contains(r#"is read-only, but export "all" allows it"#), "{report}");
+    });
+}
+
+#[test]
 fn raise_to_level_3_changes_nobodys_access() {
     simulate(|| {
         let cluster = Cluster::start_prepared(1, |node| node.set_variable("HOLDFAST_TEST_FORMAT_LEVEL", "2")).unwrap();

@@ -58,6 +58,11 @@ impl Filter {
         format!("?changed_by={user}&changed_from={network}")
     }
 
+    fn options(&self, dry_run: bool, restore_permissions: bool) -> v1::StartRollbackRequest {
+        let (changed_by, changed_from) = (self.user.clone(), self.network.clone());
+        v1::StartRollbackRequest { dry_run, changed_by, changed_from, restore_permissions, ..Default::default() }
+    }
+
     fn question(&self, path: &[u8]) -> String {
         let path = web::name::display(path);
         if self.is_empty() {
@@ -91,7 +96,8 @@ pub async fn preview(page: Page, Path(id): Path<u64>, Form(fields): Form<Fields>
     let client = page.client().await?;
     let snapshot = find(&client, id).await?;
     let filter = Filter::of(|name| fields.text(name).to_owned());
-    let started = Box::pin(start(&page, &client, snapshot.id, unescape(fields.exact("path")), &filter, true)).await;
+    let options = filter.options(true, fields.is_checked("restore_permissions"));
+    let started = Box::pin(start(&page, &client, snapshot.id, unescape(fields.exact("path")), &filter, options)).await;
     Ok(started.unwrap_or_else(|error| render(&page, &snapshot, &Fields::default(), &fields.rejected(error))))
 }
 
@@ -101,10 +107,11 @@ pub async fn confirm(page: Page, Path((id, job)): Path<(u64, String)>) -> PageRe
     let job = client.job(&job.parse::<JobName>().map_err(PageError::invalid)?).await?;
     let filter = Filter::of(|name| page.query_text(name));
     let previewed = report(&job, &snapshot).filter(|report| filter.fits(report));
+    let options = filter.options(false, previewed.as_ref().is_some_and(|report| report.restore_permissions));
     let Some(changes) = previewed.and_then(|report| report.changes).filter(|changes| changes.dry_run) else {
         return Err(PageError::new(StatusCode::CONFLICT, "Preview the rollback before you start it."));
     };
-    Box::pin(start(&page, &client, snapshot.id, changes.path.to_vec(), &filter, false)).await
+    Box::pin(start(&page, &client, snapshot.id, changes.path.to_vec(), &filter, options)).await
 }
 
 /// Starts a job, and redirects to its page.
@@ -114,10 +121,10 @@ async fn start(
     snapshot: SnapshotId,
     path: Vec<u8>,
     filter: &Filter,
-    dry_run: bool,
+    options: v1::StartRollbackRequest,
 ) -> PageResult {
     let path = FilePath::new(path).map_err(PageError::invalid)?;
-    let started = Box::pin(client.start_rollback(snapshot, &path, dry_run, &filter.user, &filter.network)).await?;
+    let started = Box::pin(client.start_rollback(snapshot, &path, options)).await?;
     let name = wait_briefly(page, client, &started).await?;
     Ok(page.redirect(&format!("/snapshots/{}/rollbacks/{name}{}", snapshot.0, filter.query()), ""))
 }
@@ -132,7 +139,7 @@ pub async fn show_rollback(page: Page, Path((id, job)): Path<(u64, String)>) -> 
         nav.crumbs { a href={ "/snapshots/" (id) } { "Snapshot " (ui::name(snapshot.name.as_bytes())) } }
         p { (link) }
         @if let Some(error) = &job.error { (ui::alert(Tone::Bad, ui::message(&error.message))) }
-        @if let Some(found) = report(&job, &snapshot) { (outcome(&page, &found)) (rollback_notes(&found)) }
+        @if let Some(found) = report(&job, &snapshot) { (rollback_notes(&found)) (outcome(&page, &found)) }
         @if has_incident { p { a.button href=(incident::PATH) { "Back to the incident" } } }
     };
     Ok(page.render("Rollback", if job.has_ended() { body } else { ui::live("rollback", body) }))
@@ -179,6 +186,7 @@ fn rollback_card(page: &Page, snapshot: SnapshotId, fields: &Fields) -> Markup {
         (fields.required("path", "Path", "Such as `/projects/film`. The preview changes nothing."))
         (fields.input("changed_by", "Only the changes of", "A user. The changes of everyone else are kept."))
         (fields.input("changed_from", "Only the changes from", "An IP address or a network."))
+        (fields.checkbox("restore_permissions", "Restore permissions: also give back access that has been withdrawn since"))
     };
     fields.card(page, &frame, controls)
 }

@@ -152,6 +152,7 @@ const fn restored_path(job: &RestoreJob) -> Option<&v1::RestorePath> {
 /// Shows what an undo has left, and the settings that came back with their directories.
 pub fn rollback_notes(report: &RollbackJob) -> Markup {
     html! {
+        @if !report.permission_notes.is_empty() { (ui::card("Permissions", lines(&report.permission_notes, 0))) }
         @if report.left > 0 { (ui::card("Left as they are", lines(&report.left_paths, report.left))) }
         @if !report.reattached.is_empty() { (ui::card("Restored settings", lines(&report.reattached, 0))) }
     }

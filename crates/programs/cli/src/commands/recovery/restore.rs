@@ -59,6 +59,9 @@ pub struct Arguments {
     /// --version-at.
     #[arg(long, conflicts_with_all = ["rebuild_tables", "include", "exclude", "at_commit", "version_at"])]
     to_cluster: bool,
+    /// Restore permissions even where that gives back access which has been withdrawn since; --dry-run says to whom
+    #[arg(long, requires = "to_cluster")]
+    restore_permissions: bool,
     /// With --to-cluster, return as soon as the job has started
     #[arg(long, requires = "to_cluster")]
     detach: bool,
@@ -75,6 +78,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
             destination: arguments.target.as_os_str().as_bytes().to_vec().into(),
             overwrite: arguments.overwrite,
             dry_run: arguments.dry_run,
+            restore_permissions: arguments.restore_permissions,
             ..Default::default()
         };
         return Box::pin(super::import::restore(source, &opened, wanted, arguments.detach, invocation)).await;

@@ -58,6 +58,7 @@ fn restore(mut report: v1::RestoreJob) -> v1::RestoreJob {
 fn rollback(mut report: v1::RollbackJob) -> v1::RollbackJob {
     report.failures.clear();
     report.left_paths.clear();
+    report.permission_notes.clear();
     report.changes.iter_mut().for_each(|changes| changes.listed.clear());
     report
 }

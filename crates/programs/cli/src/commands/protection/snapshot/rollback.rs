@@ -8,7 +8,7 @@ use clap::builder::NonEmptyStringValueParser;
 use client::{ClientError, FilePath, PathError, printable};
 use serde_json::{Value, json};
 use types::path_components;
-use wire::v1::{InPlaceChanges, Job, RollbackJob};
+use wire::v1::{InPlaceChanges, Job, RollbackJob, StartRollbackRequest};
 
 use crate::commands::cluster::job;
 use crate::error::CliError;
@@ -32,6 +32,9 @@ pub struct Arguments {
     /// List what would be added (+), modified (M), renamed back (R) or removed (-), and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// Restore permissions even where that gives back access which has been withdrawn since; --dry-run says to whom
+    #[arg(long)]
+    restore_permissions: bool,
     /// Return as soon as the job has started
     #[arg(long)]
     detach: bool,
@@ -41,8 +44,14 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     let path = FilePath::new(arguments.path.as_bytes().to_vec())?;
     let client = invocation.connect().await?;
     let snapshot = client.get_snapshot(&arguments.name).await?.id;
-    let [user, network] = [arguments.changed_by, arguments.changed_from].map(Option::unwrap_or_default);
-    let started = Box::pin(client.start_rollback(snapshot, &path, arguments.dry_run, &user, &network)).await;
+    let options = StartRollbackRequest {
+        dry_run: arguments.dry_run,
+        changed_by: arguments.changed_by.unwrap_or_default(),
+        changed_from: arguments.changed_from.unwrap_or_default(),
+        restore_permissions: arguments.restore_permissions,
+        ..Default::default()
+    };
+    let started = Box::pin(client.start_rollback(snapshot, &path, options)).await;
     let started = started.map_err(|error| match error {
         ClientError::Path(PathError::NotFound { path, .. }) => {
             CliError::NoMatch { what: format!("{path} in snapshot {}: see `holdfast snapshot list`", arguments.name) }
@@ -68,6 +77,7 @@ pub fn print(job: &Job, report: &RollbackJob, output: &mut Output) -> Result<(),
         lines.extend(outside_advice(&changes, &report.common_path));
         lines.extend(describe_left(*left, left_paths));
     }
+    lines.extend(report.permission_notes.iter().map(|line| printable(line.as_bytes())));
     let value = json!({
         "job": job.name,
         "snapshot": snapshot,
@@ -76,6 +86,7 @@ pub fn print(job: &Job, report: &RollbackJob, output: &mut Output) -> Result<(),
         "left": left,
         "left_paths": left_paths,
         "reattached": reattached,
+        "permission_notes": report.permission_notes,
     });
     output.result(lines.join("\n"), &text::merged(value, changes_value(&changes)))?;
     if *failed == 0 { Ok(()) } else { Err(CliError::Partial { failed: *failed, what: "path" }) }

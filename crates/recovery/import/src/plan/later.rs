@@ -1,0 +1,165 @@
+//! Applies the permissions that have been narrowed since a backup: in the cluster or, for a recovery to an earlier time, in the
+//! newest backups. Memory grows with the directories that have been replaced. All functions perform blocking I/O.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use backup::sites::DivergentBackups;
+use namespace::View;
+use repo::{Backup, BackupInfo, InodeRecord, Listed, Repository};
+use restore::sites::is_before;
+use types::encoding::Feature;
+use types::{AccessLists, FileKind, Lin, Name, Timestamp, path_components};
+
+use crate::ImportError;
+use crate::configure::{saved_directory, saved_records};
+use crate::job::{Job, Scope};
+use crate::permissions::{Decision, Inode, Notes, PermissionCheck, Present};
+use crate::prepare::{choose_sources, read_configuration};
+
+/// The later versions of a backup's inodes.
+pub struct Later {
+    check: PermissionCheck,
+    /// The cluster, unless this is a recovery.
+    present: Option<Present>,
+    /// Whether the backup's LINs denote the same files in the cluster.
+    has_same_lins: bool,
+    /// Newest first.
+    backups: Vec<Backup>,
+    /// The namesakes in `backups` of the directories that they lack.
+    successors: BTreeMap<Lin, Lin>,
+    notes: Notes,
+    damage: Option<ImportError>,
+}
+
+/// An inode of the backup, and where it is restored.
+pub struct Destination<'a> {
+    pub source: Lin,
+    pub path: &'a str,
+    /// Its directory in the plan, and its name.
+    pub entry: Option<&'a (Lin, Name)>,
+    /// The live inode that it overwrites.
+    pub replaced: Option<Lin>,
+}
+
+impl Later {
+    /// Returns `None` for a recovery to the latest state. `view` has the files that the job may overwrite.
+    pub async fn open(
+        job: &Job,
+        view: &View,
+        repository: &Repository<Listed>,
+        backup: &BackupInfo,
+    ) -> Result<Option<Self>, ImportError> {
+        // A node of the previous release must arrive at the same plan.
+        let may_widen = job.restores_permissions || !cluster::format_level::is_enabled(view, Feature::AccessLists)?;
+        let mut this = Self {
+            check: PermissionCheck::new(view, may_widen)?,
+            present: None,
+            has_same_lins: false,
+            backups: Vec::new(),
+            successors: BTreeMap::new(),
+            notes: Notes::default(),
+            damage: None,
+        };
+        match &job.scope {
+            Scope::Cluster { at: None, .. } => return Ok(None),
+            Scope::Cluster { at: Some(at), .. } => {
+                let opened = Box::pin(this.open_backups(repository, backup, *at)).await;
+                this.unless_damaged(opened)?;
+            }
+            Scope::Path { path, destination, interval, .. } => {
+                let divergent = view.record::<DivergentBackups>(&repository.id().to_string())?;
+                this.has_same_lins = view.sites()?.iter().any(|site| site.repository == repository.id())
+                    && divergent.is_none_or(|divergent| !divergent.value.epochs.contains(&backup.epoch));
+                let time = interval.unwrap_or(backup.snapshot_time);
+                let present = Present::new(view.clone(), may_widen, |snapshot| snapshot.created > time)?;
+                let is_elsewhere = path_components(path).ne(path_components(destination));
+                this.present = Some(Present { is_elsewhere, ..present });
+            }
+        }
+        Ok(Some(this))
+    }
+
+    async fn open_backups(
+        &mut self,
+        repository: &Repository<Listed>,
+        backup: &BackupInfo,
+        at: Timestamp,
+    ) -> Result<(), ImportError> {
+        let saved = read_configuration(repository, &choose_sources(repository, None)?).await?;
+        self.check.accounts = Arc::new(saved_directory(&saved));
+        self.check.lists = Arc::new(saved_records::<AccessLists>(&saved).next().unwrap_or_default().1);
+        let id = repository.id().to_string();
+        let divergent = saved_records::<DivergentBackups>(&saved).find(|(name, _)| *name == id).unwrap_or_default().1;
+        for info in repository.backups() {
+            if !is_before(info.snapshot_time, at)
+                && divergent.epochs.contains(&info.epoch) == divergent.epochs.contains(&backup.epoch)
+                && self.backups.iter().all(|newer| newer.info().policy != info.policy)
+            {
+                self.backups.push(repository.at(info.set, info.epoch)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Damage to the newest backup may be the reason for recovering an older one, so it only ends the comparison.
+    fn unless_damaged<T>(&mut self, result: Result<T, ImportError>) -> Result<Option<T>, ImportError> {
+        match result {
+            Err(error) if error.is_damage() => {
+                self.backups.clear();
+                self.damage = Some(error);
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// Takes from an inode the access that has been withdrawn since. Returns whether there was any.
+    pub async fn narrow(&mut self, record: &mut InodeRecord, to: &Destination<'_>) -> Result<bool, ImportError> {
+        let decision = match &self.present {
+            Some(present) => {
+                // No inode has LIN 0.
+                let lin = if self.has_same_lins { to.source } else { Lin(0) };
+                Some(present.decide(inode(lin, record), to.replaced)?)
+            }
+            None => {
+                let decided = Box::pin(self.decide_by_backups(inode(to.source, record), to)).await;
+                self.unless_damaged(decided)?.flatten()
+            }
+        };
+        let Some(decision) = decision else { return Ok(false) };
+        self.notes.add(&self.check, if to.path.is_empty() { "/" } else { to.path }, &decision);
+        let Inode { file, xattrs } = decision.inode;
+        (record.mode, record.uid, record.gid, record.xattrs) = (file.mode, file.uid, file.gid, xattrs);
+        Ok(!decision.refused.is_empty())
+    }
+
+    async fn decide_by_backups(&mut self, saved: Inode, to: &Destination<'_>) -> Result<Option<Decision>, ImportError> {
+        for backup in &self.backups {
+            if let Some(latest) = find(backup, to.source).await? {
+                return Ok(Some(self.check.decide(saved, Some(&latest), None)));
+            }
+            let Some((parent, name)) = to.entry else { continue };
+            let parent = *self.successors.get(parent).unwrap_or(parent);
+            if let Some(entry) = backup.entry(parent, name).await?.and_then(|row| row.entry) {
+                self.successors.extend((entry.kind == FileKind::Directory).then_some((to.source, entry.lin)));
+                let namesake = find(backup, entry.lin).await?;
+                return Ok(Some(self.check.decide(saved, None, namesake.as_ref())));
+            }
+        }
+        Ok(None)
+    }
+
+    pub fn warnings(&self) -> Vec<String> {
+        let damage = |error| format!("files that were restricted after that time may be open again: {error}");
+        self.damage.iter().map(damage).chain(self.notes.lines()).collect()
+    }
+}
+
+fn inode(lin: Lin, record: &InodeRecord) -> Inode {
+    Inode { file: record.attributes(lin), xattrs: record.xattrs.clone() }
+}
+
+async fn find(backup: &Backup, lin: Lin) -> Result<Option<Inode>, ImportError> {
+    Ok(backup.inode(lin).await?.and_then(|row| row.inode).map(|record| inode(lin, &record)))
+}
