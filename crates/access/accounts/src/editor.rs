@@ -115,7 +115,7 @@ impl<'a> Editor<'a> {
             && !request.reset_code
         {
             self.commit(|catalog| catalog.domain_change(uid, request)).await?;
-            return self.settle().await;
+            return self.spread_blocklist().await;
         }
         let name = catalog.local(&request.name)?.name.as_str();
         catalog.change(name, request)?;
@@ -129,7 +129,7 @@ impl<'a> Editor<'a> {
             Ok(update)
         })
         .await?;
-        self.settle().await
+        self.spread_blocklist().await
     }
 
     /// Deletes an account and revokes its certificates. Warns of the users that it has certified, which stay valid.
@@ -211,7 +211,7 @@ impl<'a> Editor<'a> {
         self.spread_blocklist().await
     }
 
-    /// Waits until the new blocklist is enforced by the SMB servers, and by the mounts that answer their users from
+    /// Waits until the new blocklist and memberships are enforced by the SMB servers, and by the mounts that answer their users from
     /// cached data.
     async fn spread_blocklist(&self) -> Result<(), ClusterError> {
         Box::pin(self.context.state.refresh_holders(Updated::Export(Lin::ROOT))).await?;

@@ -45,6 +45,9 @@ impl Permissions for PermissionsService {
             Some(tree) => Box::pin(tree.start(context, principal)).await?,
             None => None,
         };
+        if current.is_directory() {
+            Box::pin(context.state.recall_leases_below(current.file.lin)).await?;
+        }
         if is_share {
             context.smb.settle().await?;
         }

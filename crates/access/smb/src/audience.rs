@@ -31,6 +31,7 @@ impl Audience {
             return Ok(Some(Self::new(0, 0, &list.entries)));
         }
         let acl = control::optional(view.xattr(root, &Acl::ACCESS.into()))?.and_then(|value| Acl::decode(&value));
+        let acl = acl.map(|acl| view.confined_acl(root, acl)).transpose()?;
         let grants = lists.expand(acl.unwrap_or_else(|| Acl::of_mode(file.mode))).grants(file.mode);
         Ok(Some(Self::new(file.uid, file.gid, &grants)))
     }

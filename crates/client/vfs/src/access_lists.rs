@@ -42,6 +42,11 @@ struct Limit {
 }
 
 impl KnownLists {
+    /// Makes the next request of each user ask for its limit.
+    pub fn forget_limits(&mut self) {
+        self.limits.clear();
+    }
+
     fn new(response: &v1::ResolveAccessResponse) -> Self {
         let decode =
             |alias: &v1::AccessListAlias| Acl::decode(&alias.acl).map(|acl| (alias.gid, acl.grants(acl.mode())));

@@ -160,8 +160,9 @@ impl Acls {
             found => found.map(Some),
         };
         let lists = view.access_lists()?;
-        let access = find(Acl::ACCESS)?.and_then(|value| Acl::decode(&value));
-        let default = find(Acl::DEFAULT)?.and_then(|value| Acl::decode(&value));
+        let acl =
+            |name| find(name)?.and_then(|value| Acl::decode(&value)).map(|acl| view.confined_acl(lin, acl)).transpose();
+        let (access, default) = (acl(Acl::ACCESS)?, acl(Acl::DEFAULT)?);
         let follows_list =
             access.iter().chain(&default).filter_map(Acl::alias).any(|alias| lists.by_alias.contains_key(&alias));
         Ok(Self {

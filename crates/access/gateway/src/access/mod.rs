@@ -102,7 +102,7 @@ impl Access {
         let read = move |view: namespace::View| -> Result<Permissions, namespace::Failure> {
             let stored = if file.xattrs == 0 { None } else { control::optional(view.xattr(lin, &Acl::ACCESS.into()))? };
             let acl = match stored.and_then(|value| Acl::decode(&value)) {
-                Some(acl) => Some(view.access_lists()?.expand(acl)),
+                Some(acl) => Some(view.access_lists()?.expand(view.confined_acl(lin, acl)?)),
                 None => None,
             };
             Ok(subject.credentials.permissions(&file, acl.as_ref()) & view.access_limit(&subject, lin)?)

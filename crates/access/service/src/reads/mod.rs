@@ -4,7 +4,9 @@ use bytes::Bytes;
 use cluster::ClusterError;
 use namespace::{FileExtents, Need, StoredContent, View};
 use prost::Message as _;
-use types::{Account, Attributes, FileKind, LEASED_LINKS_MAX, Lin, Name, Quota, Revision, SPARSE_SIZE_MIN, Subject};
+use types::{
+    Account, Acl, Attributes, FileKind, LEASED_LINKS_MAX, Lin, Name, Quota, Revision, SPARSE_SIZE_MIN, Subject,
+};
 use wire::{Failure, v1};
 
 use super::admission::Admission;
@@ -148,10 +150,16 @@ fn inode(
     let attributes = if file.attributes.size > SPARSE_SIZE_MIN { view.stat(lin)? } else { file.attributes };
     let mut inode = v1::Inode { attributes: Some(attributes.into()), ..Default::default() };
     if request.with_xattrs {
-        let (xattrs, more) = match &admission.subject {
+        let (mut xattrs, more) = match &admission.subject {
             Some(subject) => view.readable_xattrs_after(subject, lin, after, bytes_max)?,
             None => view.xattrs_after(lin, after, bytes_max)?,
         };
+        // A mount expands any alias that it sees, because it does not know where an inode is.
+        for (_, value) in xattrs.iter_mut().filter(|(name, _)| *name == Acl::ACCESS || *name == Acl::DEFAULT) {
+            if let Some(acl) = Acl::decode(value).filter(|acl| acl.alias().is_some()) {
+                *value = view.confined_acl(lin, acl)?.encode();
+            }
+        }
         inode.xattrs = xattrs.into_iter().map(Into::into).collect();
         inode.more_xattrs = more;
         inode.last_access = view.last_access(lin)?.map(Into::into);

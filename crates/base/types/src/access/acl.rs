@@ -199,6 +199,13 @@ impl Acl {
         self.0.iter().find_map(Entry::alias)
     }
 
+    /// Removes the aliases of access lists.
+    #[must_use]
+    pub fn without_alias(mut self) -> Self {
+        self.0.retain(|entry| entry.alias().is_none());
+        self
+    }
+
     /// Replaces the alias of an access list by the users and groups that `entries_of` returns for it. The ACL's own entry for
     /// one of them prevails. An unknown alias stays, as a group without members.
     #[must_use]

@@ -152,8 +152,8 @@ pub struct Subject {
     pub credentials: Credentials,
     /// The authenticated caller, if any. Unlinked inodes remain accessible while one of its sessions has them open.
     pub principal: Option<Principal>,
-    /// Whether an inode only has to be beneath the root, without search permission on the directories between them, as for
-    /// an NFS file handle.
+    /// Whether the attributes of an inode can be read without search permission on the directories above it. An NFS client
+    /// revalidates its handles with any user's credentials. Below format level 3, changes need no such permission either.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub skips_ancestors: bool,
     /// Whether snapshots appear not to exist.

@@ -85,6 +85,10 @@ impl Vfs {
         let attachment = self.client.current_attachment().await?;
         self.learn_attachment(attachment);
         self.learn_access_version(access_version).await?;
+        // A change of memberships waits for the answer to a recall.
+        if !recalls.is_empty() {
+            self.access_lists.lock().forget_limits();
+        }
         Ok((number == epoch.number).then_some(recalls))
     }
 

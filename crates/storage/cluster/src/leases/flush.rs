@@ -134,7 +134,8 @@ impl ReplicatedState {
         let Audience { revision, writers, readers } =
             self.read(move |view: View| Audience::read(&view, &updated)).await?;
         let flushed = Box::pin(self.flush(revision, writers));
-        let (silent, ()) = futures::future::try_join(flushed, Box::pin(self.recall_sessions(readers))).await?;
+        let (silent, ()) =
+            futures::future::try_join(flushed, Box::pin(self.recall_sessions(readers, LEASE_VALIDITY))).await?;
         warn_about(&self.describe_sessions(silent).await?);
         Ok(())
     }
@@ -147,14 +148,25 @@ impl ReplicatedState {
     pub async fn recall_all_leases(&self) -> Result<Vec<String>, ClusterError> {
         let Audience { writers, readers, .. } =
             self.read(|view: View| Audience::read(&view, &Updated::Export(Lin::ROOT))).await?;
-        Box::pin(self.recall_sessions(&writers | &readers)).await?;
+        Box::pin(self.recall_sessions(&writers | &readers, LEASE_VALIDITY)).await?;
         let silent = self.read(|view: View| view.writers_below(Lin::ROOT)).await?;
         self.describe_sessions(silent.into_iter().collect()).await
     }
 
-    /// Recalls all leases of sessions. One that has not answered at the end of the wait has stopped using them.
-    async fn recall_sessions(&self, sessions: BTreeSet<SessionId>) -> Result<(), ClusterError> {
-        let deadline = self.clock.now() + LEASE_VALIDITY;
+    /// Recalls the leases of those who hold one at or below a directory. A lease outlasts the permission to search its path.
+    ///
+    /// # Errors
+    /// Raft failed.
+    pub async fn recall_leases_below(&self, directory: Lin) -> Result<(), ClusterError> {
+        let Audience { writers, readers, .. } =
+            self.read(move |view: View| Audience::read(&view, &Updated::Export(directory))).await?;
+        // A hostile holder goes on using its leases until they are revoked.
+        Box::pin(self.recall_sessions(&writers | &readers, super::recall::WAIT_MAX)).await
+    }
+
+    /// Recalls all leases of sessions. One that has not answered within [`LEASE_VALIDITY`] has stopped using them.
+    async fn recall_sessions(&self, sessions: BTreeSet<SessionId>, wait: Duration) -> Result<(), ClusterError> {
+        let deadline = self.clock.now() + wait;
         let mut recalls = Vec::new();
         for &session in &sessions {
             recalls.push(self.propose_lease_operation(LeaseOperation::RecallSession(session)));

@@ -11,7 +11,7 @@ use crate::{ClusterError, ReplicatedState};
 
 /// How long one request waits for holders: until a silent one has been revoked, but less than a client waits for a response.
 /// After a change of the leader it can take longer, and the client then repeats its request.
-const WAIT_MAX: Duration = Duration::from_secs(13);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(13);
 /// A directory whose holders have answered within this time may soon be leased again. After a slower answer it gets no lease
 /// for the whole cooldown, or the next change would wait as long.
 const PROMPT_ANSWER: Duration = Duration::from_secs(1);

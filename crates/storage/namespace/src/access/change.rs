@@ -22,7 +22,12 @@ pub fn authorize_change(tx: &mut Transaction<'_>, subject: &Subject, change: &Ch
     let cost = Cell::new(0);
     let now = tx.client_time.unwrap_or(tx.leader_clock);
     let has_former_rules = !subject.credentials.is_root() && tx.format_level()? < Feature::AccessLists.level();
-    let guard = Guard { session: tx.caller, has_former_rules, ..Guard::new(&*tx, ReadPoint::Head, subject, &cost)? };
+    let guard = Guard {
+        session: tx.caller,
+        has_former_rules,
+        is_change: true,
+        ..Guard::new(&*tx, ReadPoint::Head, subject, &cost)?
+    };
     let mut result = guard.change(&mut change, now);
     // A lease holder has reported a logged change as successful, perhaps just before it learned of a narrower list.
     let is_logged = tx.client_time.is_some();

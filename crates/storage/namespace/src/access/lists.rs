@@ -1,12 +1,70 @@
 //! Enforces the access lists of the directories from the subject's export down to an inode. They bind owners, handles and leases.
 
-use types::{Attributes, Lin, OperationError, Permissions};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 
-use super::{Guard, Need, PathSearch};
+use types::{AccessLists, Acl, Attributes, FileKind, Lin, OperationError, Permissions};
+
+use super::{DIRECTORIES_MAX, Guard, Need, PathSearch, is_beneath};
 use crate::error::Failure;
+use crate::schema::tables::Inodes;
+use crate::storage::database::Rows;
+use crate::storage::history::{ReadPoint, version};
 use crate::storage::tree;
 
+/// Confines the alias of an enforced list to the inodes at or below its directory.
+pub struct AliasScope<'a> {
+    pub rows: &'a dyn Rows,
+    pub point: ReadPoint,
+    pub lists: &'a AccessLists,
+    pub cost: &'a Cell<usize>,
+    /// A directory that is known to contain the inodes.
+    pub root: Lin,
+    /// Whether a list's directory contains another. It keeps the check of a path linear in its length.
+    pub known: RefCell<BTreeMap<(Lin, Lin), bool>>,
+}
+
+impl AliasScope<'_> {
+    /// Removes the alias from the stored ACL of an inode that is outside its scope.
+    pub fn confine(&self, file: &Attributes, acl: Acl) -> Result<Acl, Failure> {
+        let list = acl.alias().and_then(|alias| self.lists.by_alias.get(&alias));
+        let Some(top) = list.filter(|list| list.is_enforced).map(|list| list.directory) else { return Ok(acl) };
+        // A directory that has been restored since a snapshot has another LIN there.
+        let is_inside = top == self.root
+            || file.nlink == 0
+            || self.contains(top, file)?
+            || (self.point != ReadPoint::Head && version::<Inodes>(self.rows, self.point, &top)?.is_none());
+        Ok(if is_inside { acl } else { acl.without_alias() })
+    }
+
+    fn contains(&self, top: Lin, file: &Attributes) -> Result<bool, Failure> {
+        if file.kind != FileKind::Directory {
+            return is_beneath(self.rows, self.point, file.lin, top, self.cost);
+        }
+        let mut known = self.known.borrow_mut();
+        known.insert((top, top), true);
+        let mut walked = Vec::new();
+        let mut next = Some(file.lin);
+        while let Some(directory) = next.filter(|directory| !known.contains_key(&(top, *directory))) {
+            if known.len() + walked.len() > DIRECTORIES_MAX {
+                return Err(OperationError::TooDeep { lin: file.lin, limit: DIRECTORIES_MAX as u64 }.into());
+            }
+            self.cost.set(self.cost.get() + 1);
+            walked.push(directory);
+            next = tree::parent_of_directory(self.rows, self.point, directory)?;
+        }
+        let is_inside = next.is_some_and(|directory| known.get(&(top, directory)) == Some(&true));
+        known.extend(walked.into_iter().map(|directory| ((top, directory), is_inside)));
+        Ok(is_inside)
+    }
+}
+
 impl Guard<'_> {
+    pub(super) fn alias_scope(&self) -> AliasScope<'_> {
+        let Self { rows, point, cost, .. } = *self;
+        AliasScope { rows, point, lists: &self.lists, cost, root: self.subject.root, known: RefCell::default() }
+    }
+
     fn is_exempt(&self) -> bool {
         self.subject.credentials.is_root() || self.lists.enforced().next().is_none()
     }

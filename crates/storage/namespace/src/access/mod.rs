@@ -3,7 +3,7 @@
 //!
 //! Requests name inodes by LIN, which is easy to guess, so every check walks from the inode up to the export's root, like
 //! `subtree_check` in `exports(5)`. An inode outside the export is reported exactly like one that does not exist. A subject
-//! that [skips ancestors](Subject::skips_ancestors) needs no permission on the directories of that walk.
+//! that [skips ancestors](Subject::skips_ancestors) can read attributes without permission on the directories of that walk.
 //!
 //! Reads are checked on the view that serves them. Changes are checked as they are applied, so no other operation can come
 //! between the check and the change, and a retry returns the first result.
@@ -20,6 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 pub use change::authorize_change;
 pub use conflicts::{Accessor, check_targets, modified_by};
+pub use lists::AliasScope;
 use types::{
     AccessLists, Acl, Attributes, FileKind, LeaseMode, Lin, OperationError, Permissions, RecordKind, SessionId,
     SnapshotId, Subject,
@@ -79,6 +80,8 @@ pub struct Guard<'a> {
     /// Whether a change is checked as below format level 3: the owner of an inode needs no permission on its path, and only a
     /// snapshot's own permissions govern it.
     has_former_rules: bool,
+    /// Whether a change is checked, and not a read.
+    is_change: bool,
 }
 
 impl<'a> Guard<'a> {
@@ -107,13 +110,14 @@ impl<'a> Guard<'a> {
             session: None,
             lists: access_lists(rows)?,
             has_former_rules: false,
+            is_change: false,
         })
     }
 
     /// Checks the path to an inode and the permission on it.
     pub fn authorize(&self, lin: Lin, need: Need) -> Result<Protected, Failure> {
         let inode = self.inode(lin)?;
-        self.check_path(&inode.attributes)?;
+        self.check_path(&inode.attributes, need)?;
         self.authorize_entry(&inode, need)?;
         Ok(inode)
     }
@@ -173,11 +177,16 @@ impl<'a> Guard<'a> {
 
     /// Loads an inode without any check.
     pub fn inode(&self, lin: Lin) -> Result<Protected, Failure> {
+        self.inode_in(&self.alias_scope(), lin)
+    }
+
+    fn inode_in(&self, scope: &AliasScope<'_>, lin: Lin) -> Result<Protected, Failure> {
         self.cost.set(self.cost.get() + 2);
         let Stamped { revision, row } = tree::inode(self.rows, self.point, lin)?;
         let acl = if row.xattrs == 0 { None } else { self.xattr(lin, Acl::ACCESS)? };
-        let acl = acl.and_then(|value| Acl::decode(&value)).map(|acl| self.lists.expand(acl));
-        Ok(Protected { attributes: row.attributes(lin, revision), acl })
+        let attributes = row.attributes(lin, revision);
+        let acl = acl.and_then(|value| Acl::decode(&value)).map(|acl| scope.confine(&attributes, acl)).transpose()?;
+        Ok(Protected { attributes, acl: acl.map(|acl| self.lists.expand(acl)) })
     }
 
     fn xattr(&self, lin: Lin, name: &'static [u8]) -> Result<Option<Bytes>, StoreError> {
@@ -187,17 +196,19 @@ impl<'a> Guard<'a> {
 
     /// Checks that the inode has a path from the export's root, and one that the subject may search. The inode's owner may
     /// also pass the directories that it owns, and keeps a file that it has open.
-    fn check_path(&self, file: &Attributes) -> Result<(), Failure> {
+    fn check_path(&self, file: &Attributes, need: Need) -> Result<(), Failure> {
         let lin = file.lin;
         let Subject { root, credentials, .. } = self.subject;
+        let may_skip = self.has_former_rules || (!self.is_change && matches!(need, Need::Attributes | Need::Open));
         // In a snapshot, a directory may be below a private one that it has left since, and hold files that were never shared.
-        let skips_ancestors = self.subject.skips_ancestors && self.is_current;
+        let skips_ancestors = self.subject.skips_ancestors && may_skip && self.is_current;
+        let scope = self.alias_scope();
         let is_owner = credentials.owns(file);
         let is_searchable = |lin| {
             if skips_ancestors || credentials.is_root() || (is_owner && self.has_former_rules) {
                 return Ok(true);
             }
-            let directory = self.inode(lin)?;
+            let directory = self.inode_in(&scope, lin)?;
             let owns_both = is_owner && credentials.owns(&directory.attributes);
             let is_listed = self.lists.limit(lin, self.subject).contains(Permissions::EXECUTE);
             Ok(is_listed && (owns_both || self.check(&directory, Need::Search).is_ok()))

@@ -1,13 +1,13 @@
 //! Permission checks for reads.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use types::{AccessLists, Lin, Permissions, Record as _, Subject};
+use types::{AccessLists, Acl, Lin, OperationError, Permissions, Record as _, Subject};
 
 use super::View;
-use crate::access::{Guard, Need, Protected, is_beneath};
+use crate::access::{AliasScope, Guard, Need, Protected, is_beneath};
 use crate::error::{Failure, StoreError};
 use crate::schema::keys::RecordKey;
 use crate::schema::tables::Records;
@@ -59,8 +59,31 @@ impl View {
     /// As for [`Self::authorize`], if the subject cannot reach the inode.
     pub fn access_limit(&self, subject: &Subject, lin: Lin) -> Result<Permissions, Failure> {
         let cost = Cell::default();
-        let guard = Guard::new(&*self.rows, self.point, subject, &cost)?;
-        guard.limit(&guard.authorize(lin, Need::Attributes)?.attributes)
+        let by_path = Subject { skips_ancestors: false, ..subject.clone() };
+        let guard = Guard::new(&*self.rows, self.point, &by_path, &cost)?;
+        match guard.authorize(lin, Need::Attributes) {
+            Err(Failure::Rejected(OperationError::AccessDenied { .. })) if subject.skips_ancestors => {
+                Ok(Permissions::NONE)
+            }
+            inode => guard.limit(&inode?.attributes),
+        }
+    }
+
+    /// Removes the alias from a stored ACL of an inode, if that is not below the directory of the alias's list.
+    pub fn confined_acl(&self, lin: Lin, acl: Acl) -> Result<Acl, Failure> {
+        if acl.alias().is_none() {
+            return Ok(acl);
+        }
+        let (lists, cost) = (&*self.access_lists()?, &Cell::default());
+        let scope = AliasScope {
+            rows: &*self.rows,
+            point: self.point,
+            lists,
+            cost,
+            root: Lin::ROOT,
+            known: RefCell::default(),
+        };
+        scope.confine(&self.attributes(lin)?, acl)
     }
 
     /// Returns the access lists. Like all records, they are read at the head.
@@ -91,7 +114,9 @@ impl View {
             after = page.last().map(|(name, _)| name.clone());
             page.retain(|(name, _)| subject.credentials.may_read_xattr(&attributes, acl.as_ref(), name));
             let is_data = |name: &Bytes| name.starts_with(b"user.");
-            if page.iter().any(|(name, _)| is_data(name)) && !guard.limit(&attributes)?.contains(Permissions::READ) {
+            if page.iter().any(|(name, _)| is_data(name))
+                && !self.access_limit(subject, lin)?.contains(Permissions::READ)
+            {
                 page.retain(|(name, _)| !is_data(name));
             }
             // A client resumes after the last name that it received, so only the final page may be empty.

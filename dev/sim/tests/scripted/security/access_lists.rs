@@ -138,7 +138,7 @@ fn removal_of_a_closed_file_does_not_reopen_its_snapshots() {
         assert!(may(&cluster, "bob", "rm /finance/plan"));
         assert_eq!(readers(&cluster, "--at monday /finance/plan"), "ann carl");
         assert_eq!(readers(&cluster, "--at monday /finance/payroll/june"), "ann");
-        cli.ok("snapshot rollback monday /finance --restore-permissions");
+        cli.ok("snapshot rollback monday /finance");
         assert_eq!(readers(&cluster, "/finance/plan"), "ann carl");
         assert_eq!(readers(&cluster, "/finance/payroll/june"), "ann");
     });
@@ -184,7 +184,7 @@ fn raise_to_level_3_changes_nobodys_access() {
         cli.run(advice).assert_code(0).assert_stderr("/finance/payroll is private or restricted");
         assert_eq!(readers(&cluster, "/finance/plan"), "ann bob dora");
         assert_eq!(readers(&cluster, "/finance/payroll/june"), "ann");
-        cli.ok("snapshot rollback monday /finance");
+        cli.ok("snapshot rollback monday /finance --restore-permissions");
         assert_eq!(readers(&cluster, "/finance/plan"), "ann bob");
     });
 }
