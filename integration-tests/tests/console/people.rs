@@ -65,6 +65,8 @@ fn check_export_forms(admin: &Session) {
     post(admin, "/exports/finance", &format!("section=settings&etag={etag}"), 409);
     admin.expect("/exports/finance", &["Group finance", "of 2.00 GiB", "; read-only", "in no policy"]);
     post(admin, "/exports", "name=vault&path=/vault&who0=carl&level0=read", 303);
+    post(admin, "/files/permissions?path=/vault", "who0=ann&level0=read&only=on", 303);
+    assert!(!may_read(admin, "/vault", "carl"));
     post(admin, "/exports/vault", "section=access&entry.user:carl=remove", 303);
     admin.expect("/exports/vault", &[">nobody<"]);
 }

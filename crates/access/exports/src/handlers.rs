@@ -282,6 +282,7 @@ impl Update {
         {
             lists::require(view, "granting access to an export")?;
         }
+        allow.iter().try_for_each(|allow| lists::check_removals(view, directory, &export, allow))?;
         Ok(Self { export, allow, has_lists, former_address, modified })
     }
 }

@@ -1,10 +1,18 @@
 //! Warnings for an admin whose change of an access list or an ACL does less than it seems to.
 
+use std::collections::VecDeque;
+
 use cluster::ClusterError;
 use namespace::View;
-use types::{AccessList, Directory, Export, Grant, Lin, Permissions, Trustee};
+use types::{AccessList, Directory, Export, FileKind, Grant, Lin, Name, Permissions, Trustee};
+use wire::invalid_setting;
 
 use crate::acl::{Acls, entry};
+
+/// The most directory entries that one change of a list searches for hard links.
+const SEARCHED_MAX: usize = 10_000;
+/// The most hard links that it names.
+const NAMED_MAX: usize = 10;
 
 /// Formats an entry as it is given on the command line.
 pub fn text(accounts: &Directory, grant: Grant) -> String {
@@ -22,6 +30,7 @@ fn limit(list: &AccessList, accounts: &Directory, trustee: Trustee) -> Permissio
 }
 
 /// Names the new entries of a directory's list that its ACL refuses, and the removed ones that another entry makes up for.
+/// Also names what the change does to nested exports, and the hard links that escape it.
 pub fn on_change(view: &View, accounts: &Directory, root: Lin, before: &[Grant]) -> Result<Vec<String>, ClusterError> {
     let lists = view.access_lists()?;
     let mut warnings = Vec::new();
@@ -32,7 +41,7 @@ pub fn on_change(view: &View, accounts: &Directory, root: Lin, before: &[Grant])
     for grant in list.entries.iter().filter(|grant| !before.contains(grant)) {
         if !accounts.representative(grant.trustee).may(&acls.file, acls.access.as_ref(), grant.permissions) {
             let entry = text(accounts, *grant);
-            let command = format!("holdfast fs acl {} --set {} --recursive", quoted(&path), quoted(&entry));
+            let command = widening(&path, &entry);
             warnings.push(format!(
                 "the directory's own permissions give less than {entry}: to widen them, run `{command}`"
             ));
@@ -46,7 +55,102 @@ pub fn on_change(view: &View, accounts: &Directory, root: Lin, before: &[Grant])
                 .push(format!("the other entries still amount to {}", text(accounts, Grant { trustee, permissions })));
         }
     }
+    warnings.extend(nested_refusals(view, accounts, list, before)?);
+    if list.is_enforced && root != Lin::ROOT {
+        warnings.extend(crossing_links(view, root)?);
+    }
     Ok(warnings)
+}
+
+/// Refuses to remove an entry if the remaining ones would give its user or group more than it has.
+pub fn check_removals(view: &View, accounts: &Directory, export: &Export, allow: &[Grant]) -> Result<(), ClusterError> {
+    let lists = view.access_lists()?;
+    let Some(old) = lists.of(export.root) else { return Ok(()) };
+    let kept = Vec::from_iter(allow.iter().copied().filter(|grant| old.entries.contains(grant)));
+    let [remaining, new] = [kept.as_slice(), allow].map(|entries| super::new_list(export, entries));
+    for &Grant { trustee, .. } in old.entries.iter().filter(|old| allow.iter().all(|new| new.trustee != old.trustee)) {
+        let permissions = limit(&remaining, accounts, trustee) & limit(&new, accounts, trustee);
+        if !limit(old, accounts, trustee).contains(permissions) {
+            let entry = text(accounts, Grant { trustee, permissions });
+            let message = format!(
+                "removing the entry would widen access to {entry}, through other entries: set it to none to withdraw access, \
+                 or first allow {entry} and then remove it"
+            );
+            return Err(invalid_setting(message).into());
+        }
+    }
+    Ok(())
+}
+
+/// Names the entries of nested lists that have lost their effect, because the files there follow the changed list.
+fn nested_refusals(
+    view: &View,
+    accounts: &Directory,
+    list: &AccessList,
+    before: &[Grant],
+) -> Result<Vec<String>, ClusterError> {
+    let former = AccessList { entries: before.to_vec(), ..list.clone() };
+    let mut warnings = Vec::new();
+    for nested in view.access_lists()?.enforced().filter(|nested| nested.directory != list.directory) {
+        if !view.is_beneath(nested.directory, list.directory)? {
+            continue;
+        }
+        let acls = Acls::read(view, nested.directory)?;
+        let path = client::printable(&view.directory_path(nested.directory)?.unwrap_or_default());
+        for grant in nested.entries.iter().filter(|_| acls.follows_list) {
+            let had = limit(&former, accounts, grant.trustee) & grant.permissions;
+            if !accounts.representative(grant.trustee).may(&acls.file, acls.access.as_ref(), had) {
+                let entry = text(accounts, *grant);
+                let command = widening(&path, &entry);
+                warnings.push(format!(
+                    "the files of {path} follow this list too: to keep {entry} in their export, run `{command}`"
+                ));
+            }
+        }
+    }
+    Ok(warnings)
+}
+
+fn widening(path: &str, entry: &str) -> String {
+    format!("holdfast fs acl {} --set {} --recursive", quoted(path), quoted(entry))
+}
+
+/// Names the files that also have a name outside `root`. It searches level by level, and only the top of a large tree.
+fn crossing_links(view: &View, root: Lin) -> Result<Vec<String>, ClusterError> {
+    let mut warnings = Vec::new();
+    let mut pending = VecDeque::from([root]);
+    let mut searched = 0;
+    while let Some(directory) = pending.pop_front() {
+        for entry in view.read_directory(directory, None, SEARCHED_MAX + 1)? {
+            if searched >= SEARCHED_MAX || warnings.len() == NAMED_MAX {
+                warnings.push(
+                    "not all files were searched for hard links from outside, which the list does not limit: \
+                     `find -type f -links +1` on a mount shows the candidates"
+                        .to_owned(),
+                );
+                return Ok(warnings);
+            }
+            searched += 1;
+            if entry.kind == FileKind::Directory {
+                pending.push_back(entry.lin);
+            } else if view.attributes(entry.lin)?.nlink > 1 {
+                for (parent, name) in view.links(entry.lin)? {
+                    searched += 1;
+                    if !view.is_beneath(parent, root)? {
+                        let (inside, outside) = (path_of(view, directory, &entry.name)?, path_of(view, parent, &name)?);
+                        warnings.push(format!("{inside} is also {outside}, where the list does not limit it"));
+                        break;
+                    }
+                }
+            }
+        }
+    }
+    Ok(warnings)
+}
+
+fn path_of(view: &View, directory: Lin, name: &Name) -> Result<String, ClusterError> {
+    let above = client::printable(&view.directory_path(directory)?.unwrap_or_default());
+    Ok(format!("{}/{}", above.trim_end_matches('/'), client::printable(name.as_bytes())))
 }
 
 /// Names the users to whom new ACL entries give more than the innermost list on `path` allows. A group is named only if the

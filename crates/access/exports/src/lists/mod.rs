@@ -21,7 +21,7 @@ use types::{
 };
 use wire::{ErrorCode, Failure, invalid_setting, v1};
 
-pub use self::advice::unlisted;
+pub use self::advice::{check_removals, unlisted};
 pub use self::convert::{check_convertible, convert_acls};
 pub use self::resolve::resolve;
 use crate::ExportContext;

@@ -37,7 +37,7 @@ async fn submit(
     fields: &Fields,
 ) -> Result<Option<u64>, PageError> {
     let Changes { set, remove } = Changes::parse(page, fields).await?;
-    let request = v1::SetAclRequest {
+    let mut request = v1::SetAclRequest {
         path: location.path().into(),
         set,
         remove,
@@ -45,6 +45,10 @@ async fn submit(
         force: fields.is_checked("force"),
         only: Vec::new(),
     };
+    if fields.is_checked("only") {
+        request.only = std::mem::take(&mut request.set);
+        request.remove.clear();
+    }
     Ok(client.set_acl(request).await?.job)
 }
 
@@ -57,6 +61,7 @@ async fn render(page: &Page, fields: &Fields) -> PageResult {
     let frame = Frame::new("Who has access", &action, "Permissions/SetAcl", "Save permissions");
     let controls = html! {
         (access::controls(fields, &acl.entries))
+        (fields.checkbox("only", "Close it to everyone else: keep only the owner and the entries that are added or changed here"))
         (fields.checkbox("recursive", "Make the same change to everything inside"))
         (fields.checkbox("force", "Force: also open private and restricted files, and remove entries whose users keep access"))
     };
