@@ -104,7 +104,22 @@ impl Plan {
         });
         let exports = view.records::<Export>()?;
         let is_share = exports.iter().any(|export| export.value.root == root && export.value.smb_address.is_some());
-        let warnings = lists::unlisted(view, directory, &walk.lins, &edit.grants())?;
+        let mut warnings = lists::unlisted(view, directory, &walk.lins, &edit.grants())?;
+        if current.follows_list && !edit.is_exclusive && view.access_lists()?.of(root).is_some() {
+            let warning =
+                "what this changes stops following the export's access list, so a later `--allow` will not open it";
+            warnings.push(warning.to_owned());
+        }
+        let owner = Trustee::User(current.file.uid);
+        if edit.is_exclusive && current.granted(&after, owner, directory) == types::Permissions::NONE {
+            warnings.push(format!(
+                "{} owns it, so keeps access and can open it again: change the owner with `chown` on an admin's mount",
+                directory.describe(owner)
+            ));
+        }
+        if edit.is_exclusive && current.is_directory() && !request.recursive {
+            warnings.extend(lists::crossing_links(view, root)?);
+        }
         Ok(Self { current, summary: edit.summary(directory), edit, is_share, tree, warnings })
     }
 }

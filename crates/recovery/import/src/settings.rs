@@ -12,7 +12,7 @@ use control::{State, StateError, optional};
 use namespace::{Failure, View};
 use types::{
     AccessList, AccessLists, Account, Acl, Action, Attributes, Condition, Export, FileKind, Lin, Name, Operation,
-    PlacementCheck, PlacementRule, QuotaOperation, RecordUpdate, RemovedDirectory, Stored, path_components,
+    PlacementCheck, PlacementRule, QuotaOperation, RecordUpdate, RemovedDirectory, Revision, Stored, path_components,
 };
 
 /// Where restored directories have come from. It keeps a directory that a client has made from inheriting anything.
@@ -109,6 +109,7 @@ impl RestoredTree {
                 && lists.of(successor.lin).is_none()
             {
                 let message = list.is_enforced.then(|| format!("the access list of {} is back", successor.path));
+                list.add_predecessor(list.directory);
                 list.directory = successor.lin;
                 lists.by_alias.insert(alias, list);
                 let update = RecordUpdate::default().put(AccessLists::NAME, &lists, Condition::Unchanged(modified));
@@ -252,6 +253,19 @@ fn orphaned_lists(view: &View) -> Result<Vec<(u32, AccessList)>, Failure> {
     }
     orphaned.sort_by_key(|(_, list)| Reverse(list.directory));
     Ok(orphaned)
+}
+
+/// Returns the saved access lists. One that was set after the backup, on a directory which has replaced one of the backup, binds
+/// that one too. Performs blocking I/O.
+pub fn recovered_lists(view: &View, mut lists: AccessLists, backed_up: Revision) -> Result<AccessLists, Failure> {
+    for list in lists.by_alias.values_mut().filter(|list| list.is_enforced && list.directory.0 > backed_up.0) {
+        if is_removed(view, list.directory)?
+            && let Some(earlier) = directory_at(view, list.path.as_bytes())?
+        {
+            list.add_predecessor(earlier.lin);
+        }
+    }
+    Ok(lists)
 }
 
 fn is_removed(view: &View, directory: Lin) -> Result<bool, Failure> {

@@ -150,7 +150,7 @@ impl Inquiry<'_> {
         if verdict.allowed && self.subject.credentials.check_sticky(&parent.acls.file, &self.file.acls.file).is_err() {
             return Ok(ruling(parent, false, "the directory's sticky bit allows it only to the owner"));
         }
-        Ok(verdict)
+        Ok(self.obstacle(Permissions::WRITE)?.unwrap_or(verdict))
     }
 
     fn ownership(&self) -> v1::AccessVerdict {

@@ -116,7 +116,7 @@ fn widening(path: &str, entry: &str) -> String {
 }
 
 /// Names the files that also have a name outside `root`. It searches level by level, and only the top of a large tree.
-fn crossing_links(view: &View, root: Lin) -> Result<Vec<String>, ClusterError> {
+pub fn crossing_links(view: &View, root: Lin) -> Result<Vec<String>, ClusterError> {
     let mut warnings = Vec::new();
     let mut pending = VecDeque::from([root]);
     let mut searched = 0;
@@ -124,7 +124,7 @@ fn crossing_links(view: &View, root: Lin) -> Result<Vec<String>, ClusterError> {
         for entry in view.read_directory(directory, None, SEARCHED_MAX + 1)? {
             if searched >= SEARCHED_MAX || warnings.len() == NAMED_MAX {
                 warnings.push(
-                    "not all files were searched for hard links from outside, which the list does not limit: \
+                    "not all files were searched for hard links from outside, which this does not limit: \
                      `find -type f -links +1` on a mount shows the candidates"
                         .to_owned(),
                 );
@@ -138,7 +138,7 @@ fn crossing_links(view: &View, root: Lin) -> Result<Vec<String>, ClusterError> {
                     searched += 1;
                     if !view.is_beneath(parent, root)? {
                         let (inside, outside) = (path_of(view, directory, &entry.name)?, path_of(view, parent, &name)?);
-                        warnings.push(format!("{inside} is also {outside}, where the list does not limit it"));
+                        warnings.push(format!("{inside} is also {outside}, where only its own permissions protect it"));
                         break;
                     }
                 }

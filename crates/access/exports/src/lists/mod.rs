@@ -21,7 +21,7 @@ use types::{
 };
 use wire::{ErrorCode, Failure, invalid_setting, v1};
 
-pub use self::advice::{check_removals, unlisted};
+pub use self::advice::{check_removals, crossing_links, unlisted};
 pub use self::convert::{check_convertible, convert_acls};
 pub use self::resolve::resolve;
 use crate::ExportContext;
@@ -95,7 +95,7 @@ fn new_list(export: &Export, entries: &[Grant]) -> AccessList {
     let sorted: BTreeMap<_, _> = entries.iter().map(|grant| (grant.trustee, *grant)).collect();
     let entries: Vec<_> = sorted.into_values().collect();
     let is_enforced = entries != [writer(Trustee::Everyone)];
-    AccessList { directory: export.root, path: export.path.clone(), entries, is_enforced, former: None }
+    AccessList { directory: export.root, path: export.path.clone(), entries, is_enforced, ..AccessList::default() }
 }
 
 /// Replaces the list of a directory, and warns about entries that will not have the expected effect. When it returns, the
@@ -173,9 +173,9 @@ async fn store(
         while own.is_none() && lists.by_alias.contains_key(&alias) {
             alias = new_alias(context);
         }
-        let AccessList { entries, is_enforced, .. } = lists.by_alias.remove(&alias).unwrap_or_default();
+        let AccessList { entries, is_enforced, predecessors, .. } = lists.by_alias.remove(&alias).unwrap_or_default();
         let former = until.map(|until| FormerAccessList { entries, is_enforced, until });
-        lists.by_alias.insert(alias, AccessList { former, ..list.clone() });
+        lists.by_alias.insert(alias, AccessList { former, predecessors, ..list.clone() });
         if size(&lists) > SIZE_MAX {
             let message =
                 format!("a cluster can have at most {SIZE_MAX} access lists and entries: name groups instead of users");

@@ -30,9 +30,11 @@ pub fn resolve(
     let Some(subject) = subject(admission) else { return Ok(response) };
     let served = view.clone().served()?;
     for list in lists.enforced().filter(|_| !subject.credentials.is_root()) {
-        if served.is_beneath(list.directory, subject.root)? {
-            response.export_limit &= list.limit(&subject).bits();
-            response.has_nested_lists |= list.directory != subject.root;
+        for &directory in list.predecessors.iter().chain([&list.directory]) {
+            if served.is_beneath(directory, subject.root)? {
+                response.export_limit &= lists.limit(directory, &subject).bits();
+                response.has_nested_lists |= directory != subject.root;
+            }
         }
     }
     if let Some(lin) = request.lin.map(Lin) {

@@ -31,6 +31,9 @@ pub struct AccessList {
     /// Set while lease holders may not know of the last change yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<FormerAccessList>,
+    /// The directories that `directory` has replaced, oldest first. The list still binds them, as in snapshots.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub predecessors: Vec<Lin>,
 }
 
 /// A list before its last change. Mounts may still commit the changes that they have accepted under it.
@@ -56,10 +59,11 @@ impl AccessLists {
 
     /// Returns the list of a directory.
     pub fn of(&self, directory: Lin) -> Option<&AccessList> {
-        self.by_alias.values().find(|list| list.directory == directory)
+        let own = self.by_alias.values().find(|list| list.directory == directory);
+        own.or_else(|| self.by_alias.values().find(|list| list.predecessors.contains(&directory)))
     }
 
-    /// Like [`Self::of`], for changing it.
+    /// Returns a directory's own list, for changing it.
     pub fn of_mut(&mut self, directory: Lin) -> Option<&mut AccessList> {
         self.by_alias.values_mut().find(|list| list.directory == directory)
     }
@@ -95,6 +99,12 @@ impl AccessLists {
 }
 
 impl AccessList {
+    /// Makes the list bind one more earlier directory. It keeps the last 64.
+    pub fn add_predecessor(&mut self, directory: Lin) {
+        self.predecessors.push(directory);
+        self.predecessors.drain(..self.predecessors.len().saturating_sub(64));
+    }
+
     /// Returns the most that the list lets a subject do. As in an ACL, the user's own entry decides, or else those of its groups,
     /// or else the one for everyone. Root is exempt.
     pub fn limit(&self, subject: &Subject) -> Permissions {

@@ -18,6 +18,7 @@ use super::records::{needs_access_lists, saved_records};
 use super::withdrawals::own_admins;
 use crate::grant::Grant;
 use crate::job::Job;
+use crate::settings::recovered_lists;
 use crate::{ImportContext, ImportError};
 
 /// Records per proposal.
@@ -33,6 +34,9 @@ pub async fn mirror(
     repository: &Repository<Listed>,
     grant: &Grant,
 ) -> Result<(), ImportError> {
+    let lists = saved_records::<AccessLists>(saved).next().unwrap_or_default().1;
+    let revision = saved.revision;
+    let lists = context.state.read(move |view| recovered_lists(&view, lists, revision)).await?;
     let view = context.view().await?;
     let read = move || {
         let records = ClusterRole::MIRRORED_KINDS.map(|kind| view.raw_records(kind, "").collect::<Result<Vec<_>, _>>());
@@ -54,6 +58,9 @@ pub async fn mirror(
     writes.retain(|write| !admins.contains(&write.name));
     for (kind, present) in ClusterRole::MIRRORED_KINDS.into_iter().zip(records) {
         let mut wanted = if is_trusted { local.wanted(saved, kind) } else { local.wanted_without_secrets(saved, kind) };
+        if let Some(document) = wanted.get_mut(AccessLists::NAME).filter(|_| kind == AccessLists::KIND) {
+            *document = serde_json::json!(lists);
+        }
         for Stored { name, value, .. } in present {
             if wanted.get(&name) == serde_json::from_slice::<Value>(&value).ok().as_ref() {
                 wanted.remove(&name);

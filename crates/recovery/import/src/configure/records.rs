@@ -13,6 +13,7 @@ use types::{
 
 use super::{Configurer, FirstId};
 use crate::ImportError;
+use crate::settings::recovered_lists;
 
 /// Records written concurrently.
 const RECORDS_PER_BATCH: usize = 64;
@@ -46,9 +47,11 @@ impl Configurer<'_> {
             return Ok(false);
         }
         let restored = saved_records::<AccessLists>(saved).next().map(|(_, lists)| lists).unwrap_or_default();
+        let revision = saved.revision;
+        let restored = self.context.state.read(move |view| recovered_lists(&view, restored, revision)).await?;
         let add = move |lists: &mut AccessLists| {
             for (alias, list) in &restored.by_alias {
-                if lists.of(list.directory).is_none() {
+                if lists.of_mut(list.directory).is_none() {
                     lists.by_alias.entry(*alias).or_insert_with(|| list.clone());
                 }
             }

@@ -180,6 +180,10 @@ impl Guard<'_> {
         self.check_writable()?;
         self.check_lists(&directory.attributes, Need::Write)?;
         let existing = existing.map(|file| &file.attributes);
+        // Otherwise an outsider could put a directory of his own in the place of one that has a list.
+        if let Some(listed) = existing.filter(|file| self.lists.of(file.lin).is_some()) {
+            self.check_lists(listed, Need::Write)?;
+        }
         Ok(self.subject.credentials.check_entry_change(&directory.attributes, directory.acl.as_ref(), existing)?)
     }
 

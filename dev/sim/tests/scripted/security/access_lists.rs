@@ -376,3 +376,56 @@ fn standby_applies_the_lists_of_its_primary() {
         assert_eq!(["bob", "carl", "dora"].map(reads), [true, false, false]);
     });
 }
+
+/// Only its list keeps Bob out of `/finance/payroll`.
+fn nested_list() -> Cluster {
+    let cluster = department(Cluster::formed(1).unwrap());
+    cluster.cli(1).ok("export create payroll /finance/payroll --allow user:ann=write");
+    cluster
+}
+
+#[test]
+fn list_of_a_restored_directory_binds_its_earlier_snapshots() {
+    simulate(|| {
+        let cluster = nested_list();
+        let remove = "fs rm -r --yes /finance/payroll";
+        cluster.cli(1).all_ok(&["snapshot create monday", remove, "snapshot restore monday /finance/payroll", remove]);
+        assert_eq!(readers(&cluster, "--at monday /finance/payroll/june"), "ann");
+    });
+}
+
+#[test]
+fn only_its_writers_rename_a_listed_directory() {
+    simulate(|| {
+        let cluster = nested_list();
+        assert_eq!(["bob", "ann"].map(|user| may(&cluster, user, "mv /finance/payroll /finance/old")), [false, true]);
+    });
+}
+
+#[test]
+fn closing_a_directory_names_its_owner_and_crossing_links() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        assert!(may(&cluster, "bob", "ln /finance/payroll/june /finance/kept"));
+        let run = cluster.cli(1).run("fs acl /finance/payroll --only user:carl=write").assert_code(0);
+        run.assert_stderr("user:ann owns it").assert_stderr("/finance/payroll/june is also /finance/kept");
+    });
+}
+
+#[test]
+fn recovered_list_binds_the_earlier_directory_at_its_path() {
+    simulate(|| {
+        let cluster = department(Cluster::formed(1).unwrap());
+        let cli = cluster.cli(1).in_dir(cluster.dir());
+        fs::create_dir(cluster.path("bucket")).unwrap();
+        cli.add_site("file://DIR/bucket");
+        cli.all_ok(&["policy create all --site cloud /", "backup run all", "fs rm -r /finance/payroll"]);
+        cli.ok("export create payroll /finance/payroll --allow user:ann=write");
+        let recovered = Cluster::formed(1).unwrap();
+        let new = recovered.cli(1).in_dir(cluster.dir());
+        sim::cluster::sleep(std::time::Duration::from_secs(5));
+        new.ok("cluster recover --kit DIR/kit --no-adopt");
+        let reads = |user| new.rows(&format!("fs access /finance/payroll/june --user {user}"))[0]["allowed"] == true;
+        assert_eq!(["ann", "bob"].map(reads), [true, false]);
+    });
+}
