@@ -150,6 +150,9 @@ class Mount:
     def read(self, path):
         return self.path(path).read_bytes()
 
+    def list(self, path):
+        return os.listdir(self.path(path))
+
     def rename(self, path, target):
         self.path(path).rename(self.path(target))
 
@@ -164,7 +167,7 @@ class Mount:
 def mounted(directory, environment):
     """Yields the Mount of the client whose configuration `user create --output` has saved in `directory`."""
     root, log = directory / "mnt", directory / "log"
-    root.mkdir()
+    root.mkdir(exist_ok=True)
     command = [programs() / "holdfast", "--config", directory / "config.toml", "mount", "--rescue-dir", directory / "rescue", root]
     with open(log, "w") as file:
         process = subprocess.Popen(command, env=environment, stdout=file, stderr=file)
