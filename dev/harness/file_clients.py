@@ -1,19 +1,22 @@
 """One user's access to one export, through each protocol.
 
 Every client has `mkdir`, `write`, `read`, `rename`, `delete` and `publish`, which lets everyone read a file. Paths are relative to the
-export. A refusal raises PermissionError, and any other failure another OSError.
+export. A refusal raises PermissionError, and any other failure another OSError. All but Smbclient also have `held`, which opens a
+file and yields a function that writes or reads it once.
 """
 
 import os
 import shlex
 import subprocess
 import tempfile
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 from harness import guest
 from harness.cluster import programs, stop, wait_until
 
+ORIGINAL, EDITED = b"the original text", b"edited"
 PUBLISHED_MODE = 0o664
 EXIT_DENIED = 5
 GUEST_SCRIPT = """
@@ -21,6 +24,21 @@ stty -echo; umask 022
 echo "status 0"
 while read -r line; do (eval "$line") </dev/null 2>&1 && status=0 || status=$?; echo; echo "status $status"; done
 """
+
+
+@dataclass
+class Attempt:
+    """What a client reported."""
+
+    value: object = None
+    error: OSError | None = None
+
+
+def attempt(action, *arguments):
+    try:
+        return Attempt(value=action(*arguments))
+    except OSError as error:
+        return Attempt(error=error)
 
 
 class Smbclient:
@@ -128,6 +146,15 @@ class Nfs:
     def publish(self, path):
         self.run(f"chmod {PUBLISHED_MODE:o} {self.root}/{path}")
 
+    @contextmanager
+    def held(self, path, is_writing):
+        fifo = f"/fifo-{os.urandom(4).hex()}"
+        mode, use = ("<>", f"printf {EDITED.decode()} | dd conv=fsync >&3") if is_writing else ("<", "cat <&3")
+        script = f"exec 3{mode}{self.root}/{path}; echo >{fifo}-open; read go <{fifo}-use; {use}; s=$?; exec 3<&-; echo $s >{fifo}-status"
+        self.shell.run(f"mkfifo -m 666 {fifo}-open {fifo}-use {fifo}-status")
+        self.run(f"sh -c {shlex.quote(script)} >{fifo}-output 2>&1 & timeout 60 cat {fifo}-open")
+        yield lambda: self.shell.run(f"echo >{fifo}-use; read s <{fifo}-status; cat {fifo}-output; exit $s").encode()
+
 
 class Mount:
     """`holdfast mount` by a client that is pinned to an account. If it could not mount, each action fails with that error."""
@@ -161,6 +188,15 @@ class Mount:
 
     def publish(self, path):
         os.chmod(self.path(path), PUBLISHED_MODE)
+
+    @contextmanager
+    def held(self, path, is_writing):
+        file = os.open(self.path(path), os.O_WRONLY | os.O_SYNC if is_writing else os.O_RDONLY)
+        try:
+            yield lambda: os.write(file, EDITED) if is_writing else os.read(file, len(ORIGINAL))
+        finally:
+            with suppress(OSError):
+                os.close(file)
 
 
 @contextmanager

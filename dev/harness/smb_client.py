@@ -1,7 +1,7 @@
 """A client like those of `file_clients`, based on smbprotocol, which shares no code with Samba. `scripts/setup --smb` installs that."""
 
 import uuid
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 
 from smbprotocol.connection import Connection
@@ -24,6 +24,8 @@ from smbprotocol.open import FilePipePrinterAccessMask as Access
 from smbprotocol.security_descriptor import AccessAllowedAce, AclPacket, SDControl, SIDPacket, SMB2CreateSDBuffer
 from smbprotocol.session import Session
 from smbprotocol.tree import TreeConnect
+
+from harness.file_clients import EDITED
 
 BUFFER_SIZE = 65536
 READ_AND_EXECUTE = 0x001200A9
@@ -91,6 +93,23 @@ class Smbprotocol:
             parsed = response()
             parsed.unpack(header["data"].get_value())
             return parsed["buffer"].get_value()
+
+    @contextmanager
+    def held(self, path, is_writing):
+        stack = ExitStack()
+        file = stack.enter_context(self.opened(path, Access.GENERIC_WRITE if is_writing else Access.GENERIC_READ))
+
+        def use():
+            with stack:
+                return file.write(EDITED) if is_writing else file.read(0, BUFFER_SIZE)
+
+        yield use
+        with suppress(OSError):
+            stack.close()
+
+    def set_information(self, path, access, kind, value):
+        with self.opened(path, access) as file:
+            self.request(SMB2SetInfoRequest, file, info_type=InfoType.SMB2_0_INFO_FILE, file_info_class=kind, buffer=value)
 
     def mkdir(self, path):
         with self.opened(path, Access.FILE_READ_ATTRIBUTES, CreateDisposition.FILE_CREATE, CreateOptions.FILE_DIRECTORY_FILE):

@@ -8,12 +8,13 @@ import subprocess
 import sys
 import sysconfig
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from harness import file_clients, guest
-from harness.checks import samba
+from harness.checks import samba, windows_server, withdrawal
 from harness.checks.samba import ADDRESS, FIRST_DOMAIN_ID, PASSWORD
 from harness.cluster import cache, wait_until
+from harness.file_clients import EDITED, ORIGINAL, attempt
 
 ACTIONS = ["read", "edit", "create", "rename", "delete", "change-permissions"]
 ROWS = {
@@ -26,7 +27,6 @@ ROWS = {
 TABLE = {role: {action: word == "yes" for action, word in zip(ACTIONS, row.split(), strict=True)} for role, row in ROWS.items()}
 PROTOCOLS = ["smbclient", "smbprotocol", "nfs3", "nfs4.2", "mount"]
 ACCOUNTS = ["local", "domain"]
-ORIGINAL, EDITED = b"the original text", b"edited"
 EXIT_NOT_FOUND = 3
 LOCAL_SID = "S-1-5-21-1752132708-1717662580-1936548352"
 # MS-DTYP, section 2.4.3, and MS-SMB2, section 2.2.13.1.
@@ -41,6 +41,7 @@ class Department:
     share: str
     users: dict
     groups: dict
+    samba_tool: object = None
 
 
 LOCAL = Department(
@@ -52,21 +53,6 @@ DOMAIN = Department(
     dict(owner=r"OFFICE\erin", colleague=r"OFFICE\fred", partner=r"OFFICE\ivan", reader=r"OFFICE\gina", outsider=r"OFFICE\hugo"),
     dict(owner=r"OFFICE\sales", colleague=r"OFFICE\sales", partner="partners"),
 )
-
-
-@dataclass
-class Attempt:
-    """What a client reported."""
-
-    value: object = None
-    error: OSError | None = None
-
-
-def attempt(action, *arguments):
-    try:
-        return Attempt(value=action(*arguments))
-    except OSError as error:
-        return Attempt(error=error)
 
 
 def fault(is_allowed, error, found, before, after):
@@ -138,6 +124,13 @@ class Trial:
             self.wrong += 1
             print(f"WRONG {self.department.accounts}, {subject}: {problem}", flush=True)
 
+    def judge(self, subject, *outcome):
+        self.record(subject, fault(*outcome))
+
+    def verdicts(self, path, user):
+        lines = self.cluster.cli("--json", "fs", "access", path, "--user", user).splitlines()
+        return {verdict["action"]: verdict for verdict in map(json.loads, lines)}
+
     def smb(self, kind, role):
         return kind(ADDRESS, self.department.share, self.department.users[role], PASSWORD)
 
@@ -174,6 +167,9 @@ class Trial:
                 print(f"{self.department.accounts}, created through {creator}: {self.wrong} of {self.checked} wrong so far", flush=True)
             if "smbprotocol" in self.clients:
                 self.check_previous_versions()
+            withdrawal.check(self)
+        if self.department.samba_tool:
+            windows_server.check(self, self.department.samba_tool)
         print(f"{self.department.accounts}: {self.wrong} of {self.checked} checks are wrong", flush=True)
         return self.wrong == 0
 
@@ -222,8 +218,7 @@ class Trial:
 
     def check_fs_access(self, subject, path):
         for role, name in self.department.users.items():
-            lines = self.cluster.cli("--json", "fs", "access", self.absolute(path), "--user", name).splitlines()
-            verdicts = {verdict["action"]: verdict for verdict in map(json.loads, lines)}
+            verdicts = self.verdicts(self.absolute(path), name)
             self.compare_row(subject, role, {action: verdict["allowed"] for action, verdict in verdicts.items()}, verdicts.get)
 
     def check_smbcacls(self, subject, path, folder):
@@ -317,7 +312,7 @@ def domain_accounts(cluster):
         cluster.cli("smb", "refresh")
         cluster.cli("group", "create", DOMAIN.groups["partner"])
         cluster.cli("group", "add", DOMAIN.groups["partner"], DOMAIN.users["partner"])
-        yield DOMAIN
+        yield replace(DOMAIN, samba_tool=samba_tool)
 
 
 def share(cluster, department):

@@ -111,7 +111,7 @@ def populate(cluster, users, gids):
 
 
 def is_allowed(action, *arguments):
-    error = permissions.attempt(action, *arguments).error
+    error = file_clients.attempt(action, *arguments).error
     # libnfs reports some refusals only in its message.
     if error and not isinstance(error, PermissionError) and not (error.errno == errno.EFAULT and "ERR_ACCES" in str(error)):
         raise SystemExit(f"upgrade: {action}{arguments} was neither allowed nor refused: {error}")
