@@ -155,11 +155,8 @@ fn check_department(cli: &Cli, [ann, carl, eve, bob]: [Share<'_>; 4]) {
     let set = |user: Share<'_>, acl: &str| user.run("smbcacls", &["subdir/file", "--set", acl]);
     let before = ann.run("smbcacls", &["subdir/file", "--numeric"]).unwrap();
     assert!(set(carl, "ACL:HOLDFAST\\carl:ALLOWED/0/FULL").unwrap_err().contains(DENIED));
-    for acl in ["ACL:S-1-5-21-9-9-9-1000:DENIED/0/READ", "ACL:S-1-22-2-2000:DENIED/0/READ,ACL:S-1-5-11:ALLOWED/0/READ"]
-    {
-        let refusal = set(ann, acl).unwrap_err();
-        assert!(refusal.contains("NT_STATUS_INVALID_PARAMETER"), "{refusal}");
-    }
+    let refusal = set(ann, "ACL:S-1-22-2-2000:DENIED/0/READ,ACL:S-1-5-11:ALLOWED/0/READ").unwrap_err();
+    assert!(refusal.contains("NT_STATUS_INVALID_PARAMETER"), "{refusal}");
     assert_eq!(ann.run("smbcacls", &["subdir/file", "--numeric"]).unwrap(), before);
 
     // Full control that the owner grants is reported as it is enforced.

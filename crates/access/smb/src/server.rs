@@ -165,9 +165,7 @@ impl Server {
         if self.applied.as_ref().map_or(0, |old| old.access_version) != settings.access_version {
             self.vfs.refresh_access_lists().await.map_err(|error| error.to_string())?;
         }
-        if self.applied.is_none() {
-            windows_acl::install(&self.vfs, settings.domain_sid());
-        }
+        windows_acl::install(&self.vfs, &settings);
         self.audit.set_shares(&settings.shares);
         for share in &settings.shares {
             let path = settings::mount_point(share);

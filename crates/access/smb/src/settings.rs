@@ -300,6 +300,18 @@ shadow:sort = desc
         local.chain(rids.filter_map(|rid| Some(format!("{}-{rid}", self.domain_sid()?)))).collect()
     }
 
+    /// Returns the UIDs of the known users who act as root in some share.
+    pub fn admin_uids(&self) -> BTreeSet<u32> {
+        if self.shares.iter().all(|share| share.root_squash) {
+            return BTreeSet::new();
+        }
+        let local = self.users.values().filter(|(user, _)| user.is_admin).map(|(user, _)| user.run_as.uid);
+        let members = self.domain_members.iter().filter(|(_, member)| member.groups.contains(&ADMINISTRATORS_GID));
+        let domain_admins = DOMAIN_IDS.start() + DOMAIN_ADMINS_RID;
+        let of_domain = self.domain_users.iter().filter(|(_, groups)| groups.contains(&domain_admins));
+        local.chain(members.map(|(uid, _)| *uid)).chain(of_domain.map(|(uid, _)| *uid)).collect()
+    }
+
     /// Returns the users of the domain who are disabled or deleted in `new`, or have lost a group.
     pub fn demoted_in(&self, new: &Self) -> Vec<u32> {
         let lost =
@@ -342,7 +354,7 @@ shadow:sort = desc
             "
 [{}]
 path = {mount_point}
-# The mount learns from this file who uses the connection. Samba replaces quotes and line breaks in the name.
+# The mount learns from this file who uses the connection. Samba replaces quotes, `%` and line breaks in the name, so it cannot leave its quotes.
 root preexec = sh -c '/bin/echo user \"$0\" >> {mount_point}.%d' '%u'
 read only = {}
 oplocks = {is_caching}

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::ClientError;
+use futures::future::BoxFuture;
 use rustix::io::Errno;
 use types::{Acl, AttributeChanges, Attributes, Change, FileKind, Lin, XattrMode};
 use wire::v1;
@@ -53,6 +54,10 @@ pub trait WindowsAcls: Send + Sync {
 
     /// Returns the IDs in a new value that could be those of users or of groups.
     fn ambiguous_ids(&self, file: &FileAcls, value: &[u8]) -> Vec<u32>;
+
+    /// Asks the domain which of the IDs that a value denies are no groups. Unlike the cluster's copy of its accounts, the domain
+    /// can tell a deleted account from a new group. Returns none if it does not answer.
+    fn denied_users<'a>(&'a self, value: &'a [u8]) -> BoxFuture<'a, Vec<u32>>;
 
     /// Returns the ACLs for a new value, or `None` if it changes nothing. `users` are the ambiguous IDs that belong to users.
     ///
@@ -116,8 +121,13 @@ impl Vfs {
         self.write_back_node(node).await;
         let attributes = self.current_attributes(node).await?;
         let file = self.acls(node, &attributes).await?;
-        let users = self.users_among(&translator.ambiguous_ids(&file, &value)).await?;
-        let update = translator.translate(&file, &value, &users).map_err(|reason| {
+        let mut users = self.users_among(&translator.ambiguous_ids(&file, &value)).await?;
+        let mut translated = translator.translate(&file, &value, &users);
+        if translated.is_err() {
+            users.extend(translator.denied_users(&value).await);
+            translated = translator.translate(&file, &value, &users);
+        }
+        let update = translated.map_err(|reason| {
             tracing::warn!(lin = lin.0, "refused a Windows ACL, because {reason}");
             Errno::INVAL
         })?;

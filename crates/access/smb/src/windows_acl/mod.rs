@@ -15,20 +15,86 @@ mod tests;
 mod translate;
 
 use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::process::Stdio;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+use tokio::process::Command;
 use types::{Credentials, Trustee};
-use vfs::{AclUpdate, FileAcls, Vfs, WindowsAcls};
+use vfs::{AclUpdate, FileAcls, Requester, Vfs, WindowsAcls};
 
-use self::ndr::{DACL_PROTECTED, Descriptor};
+use self::ndr::{Ace, DACL_PROTECTED, Descriptor};
 use self::rights::{CHANGE_PERMISSIONS, INHERIT_ONLY, Scope, specific};
 use self::show::View;
-use self::sid::{Identity, Sids};
+use self::sid::{Identity, Sid, Sids};
 use self::translate::{Refusal, Translator, trustees_of};
+use crate::open_files::in_time;
+use crate::sandbox::run;
+use crate::settings::Settings;
 
-/// Makes the mounts of `vfs` translate Windows ACLs. A later call replaces the domain.
-pub fn install(vfs: &Vfs, domain_sid: Option<&str>) {
-    vfs.translate_windows_acls(Arc::new(Sids::new(domain_sid)));
+/// How many unknown SIDs are remembered, so that each is logged once.
+const REPORTED_MAX: usize = 1024;
+/// `SidTypeUser`, `SidTypeDeletedAccount` and `SidTypeUnknown` (MS-LSAT, section 2.2.13), as `wbinfo` prints them.
+const TYPES_WITHOUT_MEMBERS: [&str; 3] = ["1", "6", "8"];
+
+/// Makes the mounts of `vfs` translate Windows ACLs. A later call replaces the settings.
+pub fn install(vfs: &Vfs, settings: &Settings) {
+    vfs.translate_windows_acls(Arc::new(ServerAcls::new(settings.domain_sid(), settings.admin_uids())));
+}
+
+/// The translation of Windows ACLs for one server.
+struct ServerAcls {
+    sids: Sids,
+    /// The UIDs of those who act as root in some share.
+    admins: BTreeSet<u32>,
+    /// The unknown SIDs that have been logged.
+    reported: Mutex<BTreeSet<Sid>>,
+}
+
+impl ServerAcls {
+    fn new(domain_sid: Option<&str>, admins: BTreeSet<u32>) -> Self {
+        Self { sids: Sids::new(domain_sid), admins, reported: Mutex::default() }
+    }
+
+    /// Recent versions of macOS send a DACL without entries, which would lock everyone out. Whoever means that disables
+    /// inheritance too, or may be a file admin who copies a server.
+    fn is_empty_by_mistake(&self, new: &Descriptor) -> bool {
+        let may_be_admin = |relay: vfs::Relay| relay.uid.is_none_or(|uid| self.admins.contains(&uid));
+        new.dacl.as_ref().is_some_and(|dacl| dacl.aces.is_empty())
+            && new.control & DACL_PROTECTED == 0
+            && !Requester::current().and_then(|requester| requester.relay).is_some_and(may_be_admin)
+    }
+
+    fn report_unknown_sids(&self, new: &Descriptor) {
+        let aces = new.dacl.iter().flat_map(|dacl| &dacl.aces);
+        for Ace { sid, .. } in aces.filter(|ace| self.sids.identity(&ace.sid).is_none()) {
+            let mut reported = self.reported.lock();
+            if reported.len() < REPORTED_MAX && reported.insert(sid.clone()) {
+                tracing::warn!(
+                    "a Windows ACL names {sid}, which is no account of the cluster or its domain, and so may allow less \
+                     than on Windows: see docs/windows.md"
+                );
+            }
+        }
+    }
+
+    fn domain_id(&self, sid: &Sid) -> Option<u32> {
+        if let Some(Identity::Domain(id)) = self.sids.identity(sid) { Some(id) } else { None }
+    }
+
+    /// Parses the lines `SID -> NAME TYPE` of `wbinfo --lookup-sids`, and returns the IDs of those that are no groups.
+    fn parse_users(&self, answer: &str) -> Vec<u32> {
+        let user = |line: &str| {
+            let id = self.domain_id(&Sid::parse(line.split_once(" -> ")?.0)?)?;
+            TYPES_WITHOUT_MEMBERS.contains(&line.rsplit_once(' ')?.1).then_some(id)
+        };
+        answer.lines().filter_map(user).collect()
+    }
+}
+
+fn entries_of(value: &[u8]) -> Vec<Ace> {
+    Descriptor::decode(value).and_then(|new| new.dacl).map(|dacl| dacl.aces).unwrap_or_default()
 }
 
 /// Returns whether the Windows ACL that clients see lets a user other than the owner change it, or take ownership. No POSIX ACL
@@ -56,33 +122,44 @@ pub fn grants_control(file: &FileAcls, domain_sid: Option<&str>, who: &Credentia
     false
 }
 
-impl WindowsAcls for Sids {
+impl WindowsAcls for ServerAcls {
     fn show(&self, file: &FileAcls) -> Option<Vec<u8>> {
-        let [owner, group] = [Identity::User(file.uid), Identity::Group(file.gid)].map(|identity| self.sid(identity));
-        View { sids: self, file }.descriptor().encode(&owner, &group)
+        let [owner, group] =
+            [Identity::User(file.uid), Identity::Group(file.gid)].map(|identity| self.sids.sid(identity));
+        View { sids: &self.sids, file }.descriptor().encode(&owner, &group)
     }
 
     fn ambiguous_ids(&self, file: &FileAcls, value: &[u8]) -> Vec<u32> {
         let known: BTreeSet<_> = trustees_of(file).collect();
         let is_known = |id| known.contains(&Trustee::User(id)) || known.contains(&Trustee::Group(id));
-        let aces = Descriptor::decode(value).and_then(|new| new.dacl).map(|dacl| dacl.aces).unwrap_or_default();
-        let ids = aces.iter().filter_map(|ace| match self.identity(&ace.sid) {
-            Some(Identity::Domain(id)) if !is_known(id) => Some(id),
-            _ => None,
-        });
-        ids.collect()
+        entries_of(value).iter().filter_map(|ace| self.domain_id(&ace.sid)).filter(|id| !is_known(*id)).collect()
+    }
+
+    fn denied_users<'a>(&'a self, value: &'a [u8]) -> Pin<Box<dyn Future<Output = Vec<u32>> + Send + 'a>> {
+        let denials = entries_of(value).into_iter().filter(|ace| ace.is_deny && self.domain_id(&ace.sid).is_some());
+        let sids: Vec<_> = denials.map(|ace| ace.sid.to_string()).collect();
+        Box::pin(async move {
+            if sids.is_empty() {
+                return Vec::new();
+            }
+            // Without a controller, every SID would be unknown.
+            let mut command = Command::new("wbinfo");
+            command
+                .args(["--ping-dc", "--lookup-sids", &sids.join(","), "--ping-dc"])
+                .stdin(Stdio::null())
+                .kill_on_drop(true);
+            self.parse_users(&in_time(run("look up SIDs", &mut command)).await.unwrap_or_default())
+        })
     }
 
     fn translate(&self, file: &FileAcls, value: &[u8], users: &[u32]) -> Result<Option<AclUpdate>, String> {
         let new = Descriptor::decode(value).ok_or_else(|| Refusal::Unsupported.to_string())?;
-        let view = View { sids: self, file };
-        // Recent versions of macOS send a DACL without entries, which would lock everyone out. Whoever means that disables
-        // inheritance too.
-        let is_empty = new.dacl.as_ref().is_some_and(|dacl| dacl.aces.is_empty());
-        if (is_empty && new.control & DACL_PROTECTED == 0) || view.is_implied(&new) {
+        let view = View { sids: &self.sids, file };
+        if self.is_empty_by_mistake(&new) || view.is_implied(&new) {
             return Ok(None);
         }
-        let rights = Translator::new(self, file, users).translate(&new).map_err(|refusal| refusal.to_string())?;
+        let rights = Translator::new(&self.sids, file, users).translate(&new).map_err(|refusal| refusal.to_string())?;
+        self.report_unknown_sids(&new);
         Ok(Some(AclUpdate {
             is_protected: new.control & DACL_PROTECTED != 0,
             access: Scope::Access.acl(file, &rights.access),

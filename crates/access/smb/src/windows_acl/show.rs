@@ -74,7 +74,7 @@ impl View<'_> {
         }
         if let Some(dacl) = &mut stored.dacl {
             self.name_inherited_group(&mut dacl.aces);
-            self.name_administrators(&mut dacl.aces);
+            self.name_substitutes(&mut dacl.aces);
             dacl.aces = [self.missing_denials(&dacl.aces), std::mem::take(&mut dacl.aces)].concat();
         }
         Some(stored)
@@ -107,11 +107,14 @@ impl View<'_> {
         }
     }
 
-    /// No client is in `BUILTIN\Administrators`, so its entries go to the cluster's group.
-    fn name_administrators(&self, aces: &mut [Ace]) {
-        let administrators = Identity::Group(ADMINISTRATORS_GID);
-        for ace in aces.iter_mut().filter(|ace| self.sids.identity(&ace.sid) == Some(administrators)) {
-            ace.sid = self.sids.sid(administrators);
+    /// No client is in `BUILTIN\Administrators`, so its entries go to the cluster's group. Denials for unknown SIDs go to everyone.
+    fn name_substitutes(&self, aces: &mut [Ace]) {
+        for ace in aces {
+            if let Some(substitute @ (Identity::Group(ADMINISTRATORS_GID) | Identity::Everyone)) =
+                self.sids.subject_of(ace)
+            {
+                ace.sid = self.sids.sid(substitute);
+            }
         }
     }
 

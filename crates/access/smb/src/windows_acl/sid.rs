@@ -4,6 +4,7 @@ use std::fmt;
 
 use types::{ADMINISTRATORS_GID, AUTHENTICATED_GID, Credentials, DOMAIN_IDS, SYSTEM_GID, USERS_GID};
 
+use super::ndr::Ace;
 use crate::settings::LOCAL_SID;
 
 const USERS_RID: u32 = 513;
@@ -85,6 +86,13 @@ impl Sids {
             (UNIX, [2, gid]) if *gid != u32::MAX => Some(Identity::Group(*gid)),
             _ => self.local_identity(sid).or_else(|| self.domain_identity(sid)),
         }
+    }
+
+    /// Returns whom an entry binds. An unknown SID may be a group of a former server, whose members other entries let in, so a
+    /// denial for it binds everyone. No client of a share is INTERACTIVE or ANONYMOUS LOGON.
+    pub fn subject_of(&self, ace: &Ace) -> Option<Identity> {
+        let may_be_client = !matches!((ace.sid.authority, ace.sid.parts.as_slice()), (5, [4 | 7]));
+        self.identity(&ace.sid).or_else(|| (ace.is_deny && may_be_client).then_some(Identity::Everyone))
     }
 
     fn local_identity(&self, sid: &Sid) -> Option<Identity> {

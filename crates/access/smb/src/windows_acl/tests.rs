@@ -1,8 +1,9 @@
-use types::{Acl, Credentials, Grant, Permissions, Trustee};
-use vfs::{FileAcls, WindowsAcls as _};
+use types::{Acl, Credentials, Grant, Permissions, Protocol, Trustee};
+use vfs::{FileAcls, Relay, Requester, WindowsAcls as _};
 
+use super::ServerAcls;
 use super::ndr::{Ace, Dacl, Descriptor};
-use super::sid::{Identity, Sid, Sids};
+use super::sid::{Identity, Sid};
 use crate::settings::LOCAL_SID;
 
 const ANN: u32 = 70_000;
@@ -33,8 +34,8 @@ fn golden(version: usize) -> Vec<u8> {
     hex::decode(format!("{}{sids}{dacl}", headers[version - 1])).unwrap()
 }
 
-fn sids() -> Sids {
-    Sids::new(Some("S-1-5-21-1-2-3"))
+fn server() -> ServerAcls {
+    ServerAcls::new(Some("S-1-5-21-1-2-3"), [CARL].into())
 }
 
 fn sid(name: &str) -> Sid {
@@ -79,12 +80,12 @@ fn department() -> FileAcls {
 }
 
 fn shown(file: &FileAcls) -> Vec<Ace> {
-    Descriptor::decode(&sids().show(file).unwrap()).unwrap().dacl.unwrap().aces
+    Descriptor::decode(&server().show(file).unwrap()).unwrap().dacl.unwrap().aces
 }
 
 fn set(file: &FileAcls, aces: &[Ace], users: &[u32]) -> Result<FileAcls, String> {
     let value = value(aces);
-    let Some(update) = sids().translate(file, &value, users)? else { return Ok(file.clone()) };
+    let Some(update) = server().translate(file, &value, users)? else { return Ok(file.clone()) };
     let mode = file.mode & !0o777 | update.access.mode();
     Ok(FileAcls { mode, access: update.access, default: update.default, windows: Some(value.into()), ..file.clone() })
 }
@@ -107,7 +108,7 @@ fn values_of_samba_are_read_and_truncated_ones_are_not() {
 
 #[test]
 fn ids_round_trip_through_sids() {
-    let sids = sids();
+    let sids = server().sids;
     for id in [0, 1, 100, 65_534, 70_000, 99_999_018, 99_999_544, 99_999_545, 3_000_000_000] {
         for identity in [Identity::User(id), Identity::Group(id)] {
             assert_eq!(sids.identity(&sids.sid(identity)), Some(identity));
@@ -152,20 +153,20 @@ fn shown_acls_can_be_edited_without_changing_other_entries() {
 fn inheritance_by_samba_changes_nothing() {
     let file = FileAcls { access: department().access.with_mode(0o660), ..plain(false, 0o660) };
     let aces = [deny("carl", 0, CHANGES), allow("ann", 0, FULL), allow("finance", 0, WRITE), allow("carl", 0, READ)];
-    assert!(sids().translate(&file, &value(&aces), &[]).unwrap().is_none());
+    assert!(server().translate(&file, &value(&aces), &[]).unwrap().is_none());
     let mut aces = shown(&department());
     aces.swap(1, 2);
-    assert!(sids().translate(&department(), &value(&aces), &[]).unwrap().is_none());
+    assert!(server().translate(&department(), &value(&aces), &[]).unwrap().is_none());
 }
 
 #[test]
 fn empty_dacl_changes_nothing_but_a_missing_one_allows_everything() {
     let stored = set(&plain(false, 0o600), &[allow("users", 0, MODIFY)], &[]).unwrap();
     for file in [plain(false, 0o664), department(), stored] {
-        assert!(sids().translate(&file, &value(&[]), &[]).unwrap().is_none());
+        assert!(server().translate(&file, &value(&[]), &[]).unwrap().is_none());
     }
     let missing = Descriptor { control: 0x8004, dacl: None, sacl: None }.encode(&sid("ann"), &sid("users")).unwrap();
-    let update = sids().translate(&plain(true, 0o700), &missing, &[]).unwrap().unwrap();
+    let update = server().translate(&plain(true, 0o700), &missing, &[]).unwrap().unwrap();
     assert_eq!(update.access.mode(), 0o777);
 }
 
@@ -188,7 +189,7 @@ fn named_user_is_shown_to_gain_nothing_from_groups() {
     assert_eq!(shown(&directory), expected);
     assert_eq!(shown(&set(&directory, &expected, &[]).unwrap()), expected);
     let open = set(&directory, &[allow("carl", 0, READ), allow("S-1-5-11", 0, MODIFY)], &[]).unwrap();
-    assert_eq!((granted(&open, Trustee::User(CARL)), open.default), ("rwx".to_owned(), None));
+    assert_eq!((granted(&open, Trustee::User(CARL)), open.default), ("rwx".to_owned(), Some(Acl::of_mode(0o700))));
 }
 
 #[test]
@@ -236,21 +237,20 @@ fn builtin_administrators_become_the_group_of_the_cluster() {
 #[test]
 fn accounts_of_the_domain_become_users_or_groups() {
     let aces = [allow("S-1-5-21-1-2-3-1103", 0, MODIFY), allow("S-1-5-21-1-2-3-513", 0, READ)];
-    assert_eq!(sids().ambiguous_ids(&plain(false, 0o600), &value(&aces)), [100_001_103, 100_000_513]);
+    assert_eq!(server().ambiguous_ids(&plain(false, 0o600), &value(&aces)), [100_001_103, 100_000_513]);
     let file = set(&plain(false, 0o600), &aces, &[100_001_103]).unwrap();
     assert_eq!(
         [Trustee::User(100_001_103), Trustee::Group(100_000_513)].map(|who| granted(&file, who)),
         ["rw-", "r--"]
     );
     assert_eq!(shown(&file), aces);
-    assert!(sids().ambiguous_ids(&file, &value(&aces)).is_empty());
+    assert!(server().ambiguous_ids(&file, &value(&aces)).is_empty());
 }
 
 #[test]
 fn acls_that_cannot_be_enforced_are_refused() {
     let directory = plain(true, 0o755);
     for (aces, reason) in [
-        (vec![deny("S-1-5-21-9-9-9-1000", 11, READ)], "S-1-5-21-9-9-9-1000, which is no account"),
         (vec![deny("users", 0, 2), allow("finance", 0, MODIFY)], "denies the group"),
         (vec![deny("users", 0, 1), allow("carl", 0, READ)], "denies the group"),
         (vec![deny("users", 0, 1), allow("everyone", 0, READ)], "denies the group"),
@@ -260,7 +260,7 @@ fn acls_that_cannot_be_enforced_are_refused() {
     }
     let mut conditional = golden(1);
     conditional[68] = 9;
-    assert!(sids().translate(&directory, &conditional, &[]).unwrap_err().contains("conditional"));
+    assert!(server().translate(&directory, &conditional, &[]).unwrap_err().contains("conditional"));
     for aces in [
         vec![deny("users", 0, 0x0001_0000), allow("finance", 0, MODIFY)],
         vec![allow("users", 2, READ), allow("users", 9, 0x8000_0000), allow("creator", 5, 2)],
@@ -318,6 +318,37 @@ fn unknown_account_is_shown_but_admits_nobody() {
 fn empty_dacl_without_inheritance_leaves_only_the_owner() {
     let empty = Descriptor { control: 0x9404, dacl: Some(Dacl { revision: 2, aces: Vec::new() }), sacl: None };
     let value = empty.encode(&sid("ann"), &sid("users")).unwrap();
-    let update = sids().translate(&department(), &value, &[]).unwrap().unwrap();
+    let update = server().translate(&department(), &value, &[]).unwrap().unwrap();
     assert_eq!(update.access, Acl::of_mode(0o700));
+}
+
+#[test]
+fn empty_dacl_of_a_file_admin_leaves_only_the_owner() {
+    for (uid, expected) in [(ANN, None), (CARL, Some(Acl::of_mode(0o700)))] {
+        let relay = Relay { protocol: Protocol::Smb, uid: Some(uid), address: None, is_confined: false };
+        let translate = || server().translate(&department(), &value(&[]), &[]).unwrap();
+        let update = Requester::scope_sync(Some(Requester::attributed(relay)), translate);
+        assert_eq!(update.map(|update| update.access), expected);
+    }
+}
+
+#[test]
+fn denial_for_an_unknown_account_binds_everyone() {
+    let aces = |denied| [deny(denied, 3, CHANGES), allow("finance", 3, MODIFY)];
+    let directory = set(&department(), &aces("S-1-5-21-9-9-9-1000"), &[]).unwrap();
+    let finance = Trustee::Group(FINANCE);
+    assert_eq!([granted(&directory, finance), inherited(&directory, finance)], ["r-x", "r-x"]);
+    assert_eq!(shown(&directory), aces("everyone"));
+    assert_eq!(granted(&set(&department(), &aces("S-1-5-7"), &[]).unwrap(), finance), "rwx");
+}
+
+#[test]
+fn denial_for_a_deleted_account_of_the_domain_binds_nobody_else() {
+    let answer = "S-1-5-21-1-2-3-1200 -> <none>\\Team 8 2\nS-1-5-21-1-2-3-9999 -> <none>\\0000270F 8\n";
+    let users = server().parse_users(answer);
+    assert_eq!(users, [100_009_999]);
+    let aces = [deny("S-1-5-21-1-2-3-9999", 3, FULL), allow("finance", 3, MODIFY)];
+    let directory = set(&department(), &aces, &users).unwrap();
+    assert_eq!(granted(&directory, Trustee::Group(FINANCE)), "rwx");
+    assert_eq!(shown(&directory), aces);
 }

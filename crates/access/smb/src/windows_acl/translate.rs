@@ -17,8 +17,6 @@ use super::sid::{Identity, Sid, Sids};
 pub enum Refusal {
     #[display("it is malformed, or has a conditional or object entry: remove that")]
     Unsupported,
-    #[display("it has a denial for {_0}, which is no account of the cluster or its domain: remove that entry")]
-    UnknownSid(Sid),
     #[display("it denies the group {_0} what it allows others: deny users, or allow a smaller group")]
     GroupDenied(Sid),
 }
@@ -109,30 +107,27 @@ impl<'a> Translator<'a> {
     pub fn translate(&self, descriptor: &Descriptor) -> Result<Translation, Refusal> {
         let open = [Ace { is_deny: false, flags: 0, mask: FULL_CONTROL, sid: self.sids.sid(Identity::Everyone) }];
         let aces = descriptor.dacl.as_ref().map_or(open.as_slice(), |dacl| dacl.aces.as_slice());
-        let access = self.entries(aces, Scope::Access)?;
-        let inheritable = self.entries(aces, Scope::Default)?;
+        let access = self.entries(aces, Scope::Access);
+        let inheritable = self.entries(aces, Scope::Default);
+        // Without a default ACL, new files would be open to everyone. Windows gives them only to their owner.
+        let has_default = !inheritable.is_empty() || self.file.default.is_some();
         Ok(Translation {
             access: self.evaluate(&access, Scope::Access, |entry| !entry.only_creates())?,
-            default: if inheritable.is_empty() { None } else { Some(self.inherited(&inheritable)?) },
+            default: has_default.then(|| self.inherited(&inheritable)).transpose()?,
         })
     }
 
-    fn entries<'b>(&self, aces: &'b [Ace], scope: Scope) -> Result<Vec<Entry<'b>>, Refusal> {
+    fn entries<'b>(&self, aces: &'b [Ace], scope: Scope) -> Vec<Entry<'b>> {
         let mut entries = Vec::new();
         for ace in aces {
-            let identity = match self.sids.identity(&ace.sid) {
-                Some(identity) => identity,
-                // It may be a group of the former server, whose members other entries let in.
-                None if ace.is_deny => return Err(Refusal::UnknownSid(ace.sid.clone())),
-                None => continue,
-            };
+            let Some(identity) = self.sids.subject_of(ace) else { continue };
             let applies = match scope {
                 Scope::Access => ace.flags & INHERIT_ONLY == 0,
                 Scope::Default => self.file.is_directory && ace.flags & INHERIT != 0,
             };
             entries.extend(self.trustee(identity, scope).filter(|_| applies).map(|trustee| Entry { ace, trustee }));
         }
-        Ok(entries)
+        entries
     }
 
     fn trustee(&self, identity: Identity, scope: Scope) -> Option<Trustee> {
