@@ -49,7 +49,11 @@ impl Filesystem {
         let credentials = if self.is_server_itself(request) { Credentials::NOBODY } else { self.credentials(request) };
         // The mount admitted other users on the premise that the cluster tells them apart.
         let is_refused = self.0.vfs.is_newly_pinned() && credentials.uid != rustix::process::geteuid().as_raw();
-        let requester = Requester { export, credentials, relay: self.relay(request), caller: None };
+        let relay = self.relay(request);
+        if let Some(uid) = relay.and_then(|relay| relay.uid).filter(|_| !self.is_server_itself(request)) {
+            self.0.groups.of_accounts.insert(uid, credentials.clone());
+        }
+        let requester = Requester { export, credentials, relay, caller: None };
         Call { is_refused, ..self.call(request, Some(requester)) }
     }
 
@@ -223,7 +227,11 @@ impl Process {
 
 /// The credentials of a file server's threads, which cost more to read than most requests to answer. Unlike other programs, the
 /// server changes a thread's groups only together with its user.
-pub(super) struct RecentGroups(Cache<Process, (Instant, Credentials)>);
+pub(super) struct RecentGroups {
+    of_threads: Cache<Process, (Instant, Credentials)>,
+    /// Those of each account's latest request, by its UID.
+    of_accounts: Cache<u32, Credentials>,
+}
 
 impl RecentGroups {
     const THREADS_MAX: usize = 1024;
@@ -231,16 +239,21 @@ impl RecentGroups {
     const TTL: Duration = Duration::from_millis(100);
 
     pub(super) fn new() -> Self {
-        Self(Cache::new(Self::THREADS_MAX))
+        Self { of_threads: Cache::new(Self::THREADS_MAX), of_accounts: Cache::new(Self::THREADS_MAX) }
+    }
+
+    /// Returns the credentials with which the server acts for an account. The cluster may not know a new user's groups yet.
+    pub(super) fn of_account(&self, uid: u32) -> Credentials {
+        self.of_accounts.get(&uid).unwrap_or_else(|| Credentials::new(uid, Credentials::NOBODY.gid))
     }
 
     fn credentials_of(&self, process: Process) -> Credentials {
         let now = Clock::real().now();
-        if let Some((_, credentials)) = self.0.get(&process).filter(|(expires, _)| now < *expires) {
+        if let Some((_, credentials)) = self.of_threads.get(&process).filter(|(expires, _)| now < *expires) {
             return credentials;
         }
         let credentials = process.credentials();
-        self.0.insert(process, (now + Self::TTL, credentials.clone()));
+        self.of_threads.insert(process, (now + Self::TTL, credentials.clone()));
         credentials
     }
 }

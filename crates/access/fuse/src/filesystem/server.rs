@@ -60,7 +60,7 @@ impl State {
         Ok(*changes == AttributeChanges::default())
     }
 
-    /// Refuses a change that a file server makes by its own authority, if an access list lets its client only read. The server
+    /// Refuses a change that a file server makes by its own authority, unless the access lists let its client write. The server
     /// has checked nothing but the inode's ACL.
     pub(super) async fn check_server_change(&self, ino: INodeNo) -> Result<()> {
         let relay = Requester::current().and_then(|requester| requester.relay).filter(|relay| !relay.is_confined);
@@ -68,15 +68,9 @@ impl State {
             return Ok(());
         };
         let node = self.node(ino)?;
-        let credentials = Credentials::new(uid, Credentials::NOBODY.gid);
+        let credentials = self.groups.of_account(uid);
         let client = Requester { export, credentials, relay: Some(Relay { is_confined: true, ..relay }), caller: None };
-        let check = |wanted| client.clone().scope(Box::pin(self.vfs.check_limit(node, wanted)));
-        let Err(refusal) = check(Permissions::WRITE).await else { return Ok(()) };
-        // A client that may not even read by its account has reached the inode through groups that only the server knows.
-        match check(Permissions::READ).await {
-            Err(error) if error.0 == Errno::ACCESS => Ok(()),
-            _ => Err(refusal),
-        }
+        client.scope(Box::pin(self.vfs.check_limit(node, Permissions::WRITE))).await
     }
 
     pub(super) async fn find_xattr(&self, node: Node, name: Bytes) -> Result<Option<Bytes>> {
