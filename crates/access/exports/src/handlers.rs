@@ -277,10 +277,11 @@ impl Update {
         let allow = changes_allow.then(|| lists::parse(view, directory, &update.allow)).transpose()?;
         check_level(view, &export)?;
         let has_lists = lists::are_enabled(view)?;
-        if let Some(allow) = allow.as_ref().filter(|_| !has_lists)
-            && acl::export::widens(&Acls::read(view, root)?, allow, directory)
-        {
-            lists::require(view, "granting access to an export")?;
+        if let Some(allow) = allow.as_ref().filter(|_| !has_lists) {
+            if acl::export::widens(&Acls::read(view, root)?, allow, directory) {
+                lists::require(view, "granting access to an export")?;
+            }
+            acl::EditTree::check_nodes(view)?;
         }
         allow.iter().try_for_each(|allow| lists::check_removals(view, directory, &export, allow))?;
         Ok(Self { export, allow, has_lists, former_address, modified })

@@ -102,6 +102,9 @@ impl Plan {
             skips_exports: false,
             repeats_root: false,
         });
+        if tree.is_some() {
+            EditTree::check_nodes(view)?;
+        }
         let exports = view.records::<Export>()?;
         let is_share = exports.iter().any(|export| export.value.root == root && export.value.smb_address.is_some());
         let mut warnings = lists::unlisted(view, directory, &walk.lins, &edit.grants())?;

@@ -9,6 +9,7 @@ use cluster::ClusterError;
 use control::job::{self, JobError, JobKind, Progress};
 use namespace::{Accessor, View};
 use serde::{Deserialize, Serialize};
+use types::encoding::Feature;
 use types::{Action, Change, Directory, ErrorKind, Export, FileKind, Lin, Name, Permissions, Principal};
 use wire::{ErrorCode, Failure, JobName, v1};
 
@@ -65,6 +66,20 @@ struct Page {
 }
 
 impl EditTree {
+    /// Fails while a node of release 0.3.0 might run the job, which would open restricted directories.
+    pub fn check_nodes(view: &View) -> Result<(), ClusterError> {
+        let nodes = cluster::format_level::nodes_without(view, Feature::AccessLists)?;
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "cannot change the permissions of a tree, because release 0.3.0 would open its restricted directories: first \
+             upgrade {}. To lock a user out now, run `holdfast user block`",
+            nodes.join(", ")
+        );
+        Err(Failure::new(ErrorKind::Conflict, ErrorCode::ReleaseTooOld, message).into())
+    }
+
     /// Starts the job and returns its number, unless it would have nothing to do.
     pub async fn start(mut self, context: &ExportContext, principal: Principal) -> Result<Option<u64>, ClusterError> {
         let root = self.root;

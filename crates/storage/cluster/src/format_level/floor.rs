@@ -80,7 +80,7 @@ mod tests {
     use types::{Condition, NewNode, Operation, RecordUpdate, Registration, VolumeId};
 
     use super::*;
-    use crate::format_level::initial;
+    use crate::format_level::{Feature, initial, nodes_without};
 
     const FIRST: NodeId = NodeId(1);
 
@@ -104,6 +104,16 @@ mod tests {
         assert_eq!(after(&cluster, initial(FIRST, 1)), Some(Unfinished::Level));
         assert_eq!(unfinished_upgrade(&cluster.view(), NodeId(2)).unwrap(), None, "it has joined later in the log");
         assert_eq!(after(&cluster, initial(FIRST, FLOOR)), None);
+    }
+
+    #[test]
+    fn node_lacks_a_feature_until_it_declares_its_level() {
+        let cluster = cluster_of_one();
+        for (declared, expected) in [(FLOOR, vec!["n1"]), (Feature::AccessLists.level(), Vec::new())] {
+            let levels = Levels { level: FLOOR, declared: [(FIRST, declared)].into() };
+            after(&cluster, RecordUpdate::default().put(NAME, &levels, Condition::Any));
+            assert_eq!(nodes_without(&cluster.view(), Feature::AccessLists).unwrap(), expected);
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use control::{By, State, StateError};
 use namespace::{StoreError, View};
 use serde::{Deserialize, Serialize};
-use types::encoding::Feature;
+use types::encoding::{FORMAT_LEVEL, Feature};
 use types::{Action, Condition, ErrorKind, Node, NodeId, Principal, Record, RecordUpdate, Stored};
 use wire::{AlertCode, ErrorCode, Failure, v1};
 
@@ -53,6 +53,13 @@ pub fn is_enabled(view: &View, feature: Feature) -> Result<bool, StoreError> {
     Ok(current(view)? >= feature.level())
 }
 
+/// Returns the names of the members whose release lacked a feature when they last started.
+pub fn nodes_without(view: &View, feature: Feature) -> Result<Vec<String>, StoreError> {
+    let levels = view.record::<Levels>(NAME)?.map(|stored| stored.value).unwrap_or_default();
+    let lacks = |node: &Node| levels.declared.get(&node.id).copied().unwrap_or(0).max(levels.level) < feature.level();
+    Ok(view.nodes()?.into_iter().filter(lacks).map(|node| node.name).collect())
+}
+
 /// Checks that a release whose newest level is `supported` may be a member of a cluster at `level`.
 ///
 /// # Errors
@@ -68,9 +75,9 @@ pub fn admit(level: u32, supported: u32) -> Result<(), Failure> {
     Err(Failure::new(ErrorKind::Conflict, ErrorCode::ReleaseTooOld, message))
 }
 
-/// Returns the update that starts a new cluster at the level of its first node.
-pub fn initial(node: NodeId, supported: u32) -> RecordUpdate {
-    let levels = Levels { level: supported, declared: BTreeMap::from([(node, supported)]) };
+/// Returns the update that starts a new cluster at a level that its first node, which runs this release, supports.
+pub fn initial(node: NodeId, level: u32) -> RecordUpdate {
+    let levels = Levels { level, declared: BTreeMap::from([(node, level.max(FORMAT_LEVEL))]) };
     RecordUpdate::default().put(NAME, &levels, Condition::Any)
 }
 
