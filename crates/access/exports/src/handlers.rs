@@ -354,6 +354,7 @@ fn message(view: &View, directory: &Directory, export: Stored<Export>) -> Result
         smb_warning: smb.warning.unwrap_or_default(),
         allow: lists::allowed(view, directory, root)?,
         has_access_list: view.access_lists()?.of(root).is_some_and(|list| list.is_enforced),
+        limited_by_acl: lists::limited_by_acl(view, directory, root)?,
         etag: export.modified.to_string(),
         ..export.value.into()
     })

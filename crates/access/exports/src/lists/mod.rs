@@ -77,6 +77,20 @@ pub fn allowed(view: &View, accounts: &Directory, root: Lin) -> Result<Vec<v1::A
     Ok(entries(view, root)?.into_iter().map(|grant| entry(accounts, grant, true)).collect())
 }
 
+/// Returns the entries of an enforced list to which the ACL of its directory gives less, each with what it gives.
+pub fn limited_by_acl(view: &View, accounts: &Directory, root: Lin) -> Result<Vec<v1::AclEntry>, ClusterError> {
+    let lists = view.access_lists()?;
+    let Some(list) = lists.of(root).filter(|list| list.is_enforced) else { return Ok(Vec::new()) };
+    let Some(acls) = control::optional(Acls::read(view, root))? else { return Ok(Vec::new()) };
+    let grants = acls.grants();
+    let limited = |listed: &Grant| {
+        let permissions = acls.granted(&grants, listed.trustee, accounts) & listed.permissions;
+        let is_limited = permissions != listed.permissions && listed.trustee != Trustee::User(acls.file.uid);
+        is_limited.then(|| entry(accounts, Grant { permissions, ..*listed }, true))
+    };
+    Ok(list.entries.iter().filter_map(limited).collect())
+}
+
 fn entries(view: &View, root: Lin) -> Result<Vec<Grant>, ClusterError> {
     if let Some(list) = view.access_lists()?.of(root) {
         return Ok(list.entries.clone());

@@ -11,7 +11,7 @@ use crate::{InvalidMessage, v1};
 message!(
     Export: name, id, root, path, clients, read_only, root_squash, nfs, insecure, smb_address, smb_encrypt,
     smb_no_caching, audit_reads, blocked, block_suspects, no_snapshots;
-    blank: current_path, etag, smb_node, smb_problem, smb_warning, allow, acl_job, has_access_list
+    blank: current_path, etag, smb_node, smb_problem, smb_warning, allow, acl_job, has_access_list, limited_by_acl
 );
 
 field!(Network as String, |network| network.to_string(), |field, text| address(field, &text));

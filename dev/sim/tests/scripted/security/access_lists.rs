@@ -175,6 +175,8 @@ fn raise_to_level_3_changes_nobodys_access() {
         eventually("the raise", || cli.try_ok("cluster upgrade --to 3").is_ok());
         check();
         assert_eq!(cli.json("export show finance")["has_access_list"], true);
+        let shown = cli.ok("export show finance");
+        assert!(shown.contains("own permissions give only group:finance=read"), "{shown}");
 
         // The derived list has this entry already, but the ACL lets the group only read.
         let promotion = cli.run("export update finance --allow group:finance=write");

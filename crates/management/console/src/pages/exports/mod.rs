@@ -186,6 +186,9 @@ fn access_summary(export: &v1::Export) -> Markup {
             " " span.muted { "(not enforced: only the permissions of the files decide)" }
         } @else if export.allow.is_empty() {
             span.muted { "nobody" }
+        } @else if !export.limited_by_acl.is_empty() {
+            span.muted { "The directory's own permissions give only:" }
+            (access::summary(&export.limited_by_acl))
         }
     }
 }

@@ -298,6 +298,10 @@ async fn show(name: String, client: &Client, invocation: &mut Invocation) -> Res
     let mut lines: Vec<_> = HEADINGS.iter().zip(cells(export)).map(field).collect();
     let remark = if export.has_access_list { "" } else { " (not enforced: only the permissions of the files decide)" };
     lines.push(format!("allow:   {}{remark}", allowed(export)));
+    if !export.limited_by_acl.is_empty() {
+        let entries = export.limited_by_acl.iter().map(acl::entry_text).collect::<Vec<_>>().join(", ");
+        lines.push(format!("         The directory's own permissions give only {entries}: see `holdfast fs acl`."));
+    }
     lines.extend([String::new(), "Mount it with one of:".to_owned()]);
     lines.extend(nfs.iter().chain([&fuse]).map(|command| format!("  {command}")));
     lines.extend(smb.map(|share| format!("SMB clients connect to {}.", share.url)));
@@ -377,6 +381,7 @@ fn value(export: &v1::Export) -> Result<Value, CliError> {
         "blocked": export.blocked,
         "allow": export.allow,
         "has_access_list": export.has_access_list,
+        "limited_by_acl": export.limited_by_acl,
     });
     Ok(text::merged(fields.collect(), others))
 }
