@@ -7,6 +7,7 @@ use futures::stream::BoxStream;
 use namespace::{FileExtents, NamedLock, Need, SeekResult, View};
 use runtime::blocking;
 use tonic::{Request, Response, Status};
+use types::encoding::Feature;
 use types::{
     Change, Errno, ErrorKind, FileKind, Lin, Lock, Name, NewExtent, Operation, Outcome, RenameMode, RequestKey,
     Revision, Seek, SessionId, SnapshotId, Subject,
@@ -95,6 +96,13 @@ impl Namespace for NamespaceService {
         let context = self.0.context()?;
         context.require_formed().await?;
         self.admit(&request).await?;
+        if request.get_ref().format_level < Feature::AccessLists.level()
+            && context.state.peek(|view| Ok::<_, ClusterError>(view.access_version()?))? > 0
+        {
+            wire::warning::add(
+                "this client does not know access lists, so its mounts may refuse listed users: upgrade Holdfast here",
+            );
+        }
         let owner = principal(&request)?;
         let allowance = budget::allowance(request.extensions().get());
         match sessions::open(context, allowance, owner, request.into_inner().label).await? {

@@ -68,6 +68,10 @@ pub async fn convert_acls(context: &ExportContext) -> Result<(), ClusterError> {
     for list in acl::read(context, |view, _| missing_lists(view)).await? {
         store(context, control::By::NODE, list, Some(context.jobs.now().plus(GRACE))).await?;
     }
+    wire::warning::add(
+        "upgrade all mounts, and raise every standby too: mounts of release 0.3.0 refuse the users of new exports, and a \
+         standby at level 2 serves no exports",
+    );
     Ok(())
 }
 

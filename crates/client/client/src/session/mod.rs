@@ -142,7 +142,7 @@ impl Client {
     /// Fails if no node responds or the cluster is still bootstrapping.
     #[runtime::boxed]
     pub async fn open_session(&self, label: &str) -> Result<Session, ClientError> {
-        let request = v1::OpenSessionRequest { label: label.to_owned() };
+        let request = v1::OpenSessionRequest { label: label.to_owned(), format_level: types::encoding::FORMAT_LEVEL };
         let opened = call!(self, "open a session", namespace.open_session(request)).await?;
         let lease = opened.lease.and_then(|lease| Duration::try_from(lease).ok()).unwrap_or_default();
         let shared = Shared {

@@ -29,7 +29,7 @@ pub use self::credentials::UserCredentials;
 pub use self::ids::{FirstId, check_ids};
 pub use self::links::saved_directory;
 pub use self::mirror::mirror;
-pub use self::records::saved_records;
+pub use self::records::{needs_access_lists, saved_records};
 pub use self::withdrawals::{apply_withdrawals, highest_lin, report_withdrawals, spare_own_admins};
 use crate::context::import;
 use crate::grant::Grant;

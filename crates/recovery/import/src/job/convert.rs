@@ -9,7 +9,7 @@ use wire::{AlertCode, JobDetails as _, JobName};
 
 use super::{Counts, Job, Mode, Report, Scope, Source, Stage};
 use crate::prepare::REFETCH_COMMAND;
-use crate::standby::Standby;
+use crate::standby::{OUTDATED, Standby};
 
 /// The failed paths that the problems of a job name.
 const FAILURES_SHOWN: usize = 5;
@@ -25,7 +25,11 @@ pub fn alerts(view: &View, now: Timestamp) -> Result<Vec<v1::Alert>, StoreError>
             let summary =
                 |job: &Job| Some(format!("This cluster is a standby, {}.", following(job.standby.as_ref()?, now)));
             let standby = jobs.iter().find_map(summary).map(|summary| AlertCode::ClusterStandby.alert("", summary));
-            return Ok(jobs.iter().filter_map(|job| lag_alert(job, view.state_time())).chain(standby).collect());
+            let is_outdated = jobs.iter().flat_map(|job| &job.warnings).any(|warning| warning == OUTDATED);
+            let outdated =
+                is_outdated.then(|| AlertCode::StandbyOutdated.alert("", format!("On this standby, {OUTDATED}.")));
+            let lagging = jobs.iter().filter_map(|job| lag_alert(job, view.state_time()));
+            return Ok(lagging.chain(outdated).chain(standby).collect());
         }
         Some(ClusterRole::Demoting) => Some(AlertCode::ClusterDemoted.alert("", "The cluster is being demoted.")),
         Some(ClusterRole::Demoted) => Some(AlertCode::ClusterDemoted.alert("", "The cluster has been demoted.")),

@@ -11,10 +11,11 @@ use repo::names::Writer;
 use repo::sort::SpillDir;
 use repo::{Backup, BackupInfo, Interval, JournalCursor, Journals, Listed, RepoError, Repository};
 use runtime::blocking_future;
+use types::encoding::Feature;
 use types::{Epoch, ErrorKind, Revision, Timestamp};
 
 use super::difference::{Difference, Earlier};
-use super::{Base, Damage, Point, Served, Standby, Step, apply, snapshots};
+use super::{Base, Damage, OUTDATED, Point, Served, Standby, Step, apply, snapshots};
 use crate::grant::Grant;
 use crate::job::{Job, Report, Source, Stage, Worker};
 use crate::prepare::read_configuration;
@@ -144,7 +145,11 @@ impl Follower<'_> {
         let other_backup =
             self.repository.backups().first().map(|newest| newest.epoch).filter(|epoch| *epoch != backup.epoch);
         let found = Configurations { other_backup, interim: self.repository.interim_states().await? };
-        if self.applied.as_ref() != Some(&found) && (found.other_backup.is_some() || !found.interim.is_empty()) {
+        let has_news =
+            self.applied.as_ref() != Some(&found) && (found.other_backup.is_some() || !found.interim.is_empty());
+        let has_been_raised =
+            self.job.warnings.iter().any(|warning| warning == OUTDATED) && self.has_access_lists().await?;
+        if has_news || has_been_raised {
             let mut configuration = read_configuration(&self.repository, &[Source::of(backup)]).await?;
             Box::pin(self.mirror(&mut configuration)).await?;
         }
@@ -156,8 +161,18 @@ impl Follower<'_> {
     async fn mirror(&mut self, saved: &mut Configuration) -> Result<(), ImportError> {
         let warnings = configure::apply_withdrawals(&self.repository, saved).await?;
         configure::spare_own_admins(self.context, saved).await?;
+        let is_outdated = configure::needs_access_lists(saved) && !self.has_access_lists().await?;
         Box::pin(configure::mirror(self.context, &self.job, saved, &self.repository, &self.grant)).await?;
-        self.record(|job, _| configure::report_withdrawals(job, &warnings)).await
+        self.record(|job, _| {
+            job.warnings.retain(|warning| warning != OUTDATED);
+            job.warnings.extend(is_outdated.then(|| OUTDATED.to_owned()));
+            configure::report_withdrawals(job, &warnings);
+        })
+        .await
+    }
+
+    async fn has_access_lists(&self) -> Result<bool, ImportError> {
+        Ok(self.context.state.read(|view| cluster::format_level::is_enabled(&view, Feature::AccessLists)).await?)
     }
 
     /// Brings the repository up to date, and lists the intervals after the head's.

@@ -30,6 +30,9 @@ pub use self::unsent::unsent_settings;
 use crate::job::{Job, Stage, running};
 use crate::{ImportContext, ImportError};
 
+/// The warning of a standby whose format level is too low for its primary's exports. It also raises an alert.
+pub const OUTDATED: &str = "no exports are served, because the primary's access lists need format level 3";
+
 /// Returns the names of the policies that a promotion of this cluster would bring back. Blocks.
 pub fn awaiting_policies(view: &View) -> Result<Vec<String>, StoreError> {
     Ok(running(view)?.into_iter().filter_map(|job| job.standby).flat_map(|standby| standby.policies).collect())

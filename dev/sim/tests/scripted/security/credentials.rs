@@ -144,7 +144,7 @@ impl Activity {
         let mut files = v1::files_client::FilesClient::new(channel.clone());
         let endless = tokio_stream::pending::<v1::WriteFileRequest>();
         let upload = thief.runtime.spawn(async move { files.write(endless).await.is_ok() });
-        let open = v1::OpenSessionRequest { label: user.to_owned() };
+        let open = v1::OpenSessionRequest { label: user.to_owned(), ..Default::default() };
         let session =
             thief.runtime.block_on(NamespaceClient::new(channel).open_session(open)).unwrap().into_inner().session;
         let token = cli.ok(&as_user(user, "cluster token"));

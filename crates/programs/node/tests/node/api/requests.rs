@@ -41,7 +41,7 @@ async fn errors_carry_unique_logged_request_ids() {
     for number in [0, 1, 0, 1] {
         daemons.line(number, "node started").await;
         let connection = Endpoint::Unix(daemons.node(number).socket()).connect().await.unwrap();
-        let request = v1::OpenSessionRequest { label: "test".to_owned() };
+        let request = v1::OpenSessionRequest { label: "test".to_owned(), ..Default::default() };
         let rejected = Failure::from(connection.namespace().open_session(request).await.unwrap_err());
         assert_eq!(rejected.kind, ErrorKind::Conflict, "{rejected}");
         let name = rejected.request().expect("the error has a request ID").to_owned();
