@@ -1,6 +1,8 @@
 """The rows of `scripts/conformance --permissions` for readers who try to write, and for users whose access is withdrawn."""
 
+import re
 import struct
+import subprocess
 from contextlib import ExitStack, closing
 
 from harness.file_clients import EDITED, ORIGINAL, Smbclient, attempt
@@ -81,6 +83,20 @@ def check_nested_list(trial):
     trial.judge("an unlisted owner changes the ACL of a nested export", False, error, trial.acl("nested"), before, None)
 
 
+def check_closed_folder(trial):
+    """`fs acl` leaves a file open over SMB, and must print the command that closes it."""
+    owner = trial.clients["smbprotocol"]["owner"]
+    owner.mkdir("closed")
+    owner.write("closed/file", ORIGINAL)
+    with closing(trial.smb(type(owner), "colleague")) as colleague, colleague.held("closed/file", is_writing=True) as write:
+        command = trial.cluster.command("fs", "acl", trial.absolute("closed"), f"--only=user:{trial.department.users['owner']}=write")
+        warnings = subprocess.run(command, env=trial.cluster.environment, capture_output=True, text=True, check=True).stderr
+        for connection in re.findall(r"`holdfast fs open --close (\S+)`", warnings):
+            trial.cluster.cli("fs", "open", "--close", connection)
+        attempt(write)
+    trial.record("an open file in a closed folder", None if trial.content("closed/file") == ORIGINAL else f"written after {warnings!r}")
+
+
 def hold_files(trial, stack, role, paths, is_writing):
     """Opens a file through each protocol that can keep it open. Returns a function for each, which writes or reads it."""
     clients = {protocol: clients[role] for protocol, clients in trial.clients.items() if protocol != "smbclient"}
@@ -117,6 +133,7 @@ def check(trial):
     check_nested_list(trial)
     has_smb = "smbprotocol" in trial.clients
     if has_smb:
+        check_closed_folder(trial)
         for folder in "writer", "reader", "former-writer":
             prepare_smb_changes(trial, folder)
         check_smb_changes(trial, "owner", "writer", is_allowed=True)

@@ -49,7 +49,9 @@ async fn submit(
         request.only = std::mem::take(&mut request.set);
         request.remove.clear();
     }
-    Ok(client.set_acl(request).await?.job)
+    let job = client.set_acl(request).await?.job;
+    Box::pin(client.warn_about_open_files(location.path().into())).await;
+    Ok(job)
 }
 
 async fn render(page: &Page, fields: &Fields) -> PageResult {

@@ -74,6 +74,7 @@ pub async fn run(arguments: Arguments, invocation: &mut Invocation) -> Result<()
     if !arguments.detach {
         wait_for_job(job, client, output).await?;
     }
+    Box::pin(client.warn_about_open_files(path.clone())).await;
     show(&path, &acl.unwrap_or_default(), job.map(JobName::acl), output)
 }
 
